@@ -74,6 +74,31 @@ export interface EngineState {
   paths?: EnginePaths
 }
 
+/**
+ * What became of the new flows that this node placed on one backend node, for one service and address family, since the last
+ * report. Flows that other nodes redirected to this one are not counted.
+ */
+export interface HandshakeCounts {
+  /** Member index of the backend node; this node's own index for local flows. */
+  member: number
+  protocol: 6 | 17
+  port: number
+  isIpv6: boolean
+  /** New flows. A SYN that is moved to another backend node counts there as well. */
+  started: number
+  /** TCP: handshakes whose final ACK was seen. UDP: flows whose first reply was relayed, so in node-IP mode only. */
+  completed: number
+  /** SYNs that the client retransmitted while the flow was half-open on this backend node. */
+  retransmitted: number
+  /** Flows for which a SYN-ACK was relayed; in node-IP mode only. */
+  replied: number
+  /** Flows whose first packet the backend node refused with a RST or an ICMP error; in node-IP mode only. */
+  refused: number
+  /** A recently started flow, and the latest one with a retransmitted SYN, for asking the backend node about them. */
+  lastStarted?: FlowTuple
+  lastRetransmitted?: FlowTuple
+}
+
 /** A flow as it is handed over. */
 export interface FlowEntry extends FlowTuple {
   /** Member index; self's index for a flow that ends here. */
@@ -137,6 +162,8 @@ export interface Engine {
   followFlow(flow: FlowTuple, untilMs: number): Promise<Sightings>
   /** Adds or replaces entries, in slices; returns how many were taken. */
   importFlows(flows: FlowEntry[]): Promise<number>
+  /** Calls back with handshake counts, at most every 100 ms for each worker and only with rows that changed. */
+  onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void
   /** Calls back once if the worker ends by itself; the steering must be opened then. */
   onFailure(listener: (error: Error) => void): void
 }

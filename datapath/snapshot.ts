@@ -32,6 +32,11 @@ export interface SnapshotMember {
   macs: Uint8Array[]
   /** Node address, IPv4 as an unsigned 32-bit number in host order. */
   address: number
+  /**
+   * Further source addresses of the node's host, such as secondary and temporary ones; IPv4 as unsigned numbers, IPv6 as
+   * `ipv6Number`. Connections from them to a node IP are served on the entry node. Absent: none.
+   */
+  sourceAddresses?: readonly number[]
   /** Whether the member was met at another address than `address`, which may be a client's. */
   isElsewhere?: true
   /** Largest IP packet on the wire towards the member, bytes, outer header included. */
@@ -124,17 +129,6 @@ export interface SnapshotService {
   table: number
   /** Index of the table for flows of IPv6, which not every member can serve; absent: the same table. */
   ipv6Table?: number
-  /** Packets that enter the host's stack by the door, of those that end here; absent: none do. */
-  byDoor?: 'syn' | 'all'
-}
-
-/** An interface from which the host's firewall lets new connections in, where it does not from others. */
-export interface SnapshotDoor {
-  ifindex: number
-  /** MAC, 6 bytes. */
-  mac: Uint8Array
-  /** Whether packets of IPv6 enter by the door as well. */
-  hasIpv6: boolean
 }
 
 export interface SnapshotTable {
@@ -170,10 +164,6 @@ export interface Snapshot {
   restores?: number
   /** WireGuard on this host. Absent: it encrypts nothing. */
   wireguard?: SnapshotWireguard
-  /**
-   * Door for the programs in the kernel; the engine's thread delivers from its device. Absent: packets enter where they arrive.
-   */
-  door?: SnapshotDoor
   /**
    * End of the time in which members may send here what they only guess to be here, CLOCK_BOOTTIME, ms: while this host had no
    * daemon they tried its kernel with packets of flows that nobody else knew. Absent: nobody guesses.

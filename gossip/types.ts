@@ -103,6 +103,11 @@ export interface MemberRecord {
    * homes. Absent: none, as with older versions, which do not hear of them.
    */
   own?: OwnAddress[]
+  /**
+   * Further addresses of the host from which its programs may connect, such as secondary and temporary ones, of both families.
+   * Absent: none, as with older versions.
+   */
+  sourceAddresses?: string[]
   announces: Claim[]
   /** Published addresses that this host accepts and steers; nobody may send it flows of others. */
   accepts: string[]

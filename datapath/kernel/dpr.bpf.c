@@ -25,53 +25,17 @@
  * Nothing is verified but what reading needs, and outer headers, which nobody sees again: what is wrong with a packet of a known
  * flow its destination finds out.
  */
-#include "packets.h"
+#include "relay.h"
 #include "rules.h"
-#include "udp.h"
+#include "tunnel.h"
 
 /* ── the hook of traffic control ────────────────────────────────────────────────────────────────────────────────── */
 
-inline_always int to_worker(struct lane *lane, enum counter reason)
+/* Hands a packet that ends here to the host's stack. */
+inline_always int enter(struct __sk_buff *skb, struct lane *lane)
 {
-	count(lane, reason);
-	return TC_ACT_UNSPEC;
-}
-
-/* A packet that the kernel had no memory to change. Half of it may be, so nobody gets it; its sender repeats it. */
-inline_always int drop(struct lane *lane)
-{
-	count(lane, COUNT_CHANGE_FAILED);
-	return TC_ACT_SHOT;
-}
-
-/*
- * A packet that ends here, on its way into the host's own stack. Its firewall may let new connections in from one interface
- * alone, the engine's device say: then they enter by that one, as if they had come there.
- */
-inline_always int enter(struct __sk_buff *skb, const struct image *image, const struct packet *packet, struct lane *lane)
-{
-	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
-	/* Nothing says which datagram is the first. */
-	int opens = (packet->tcp_flags & (SYN | ACK)) == SYN || packet->key.protocol == IPPROTO_UDP;
-	__u32 port = table_of(image, &packet->key);
-
-	if (image->door == 0 || image->door == skb->ifindex || (packet->is_ipv6 && !(self->flags & MEMBER_DOOR_IPV6)) ||
-	    (!(port & DOOR_ALL) && !((port & DOOR_SYN) && opens))) {
-		count(lane, COUNT_HERE);
-		return to_stack(skb);
-	}
-	/* To another MAC it would be a packet for another host. */
-	if (bpf_skb_store_bytes(skb, 0, self->mac, ETH_ALEN, 0) != 0)
-		return drop(lane);
 	count(lane, COUNT_HERE);
-	to_stack(skb);
-	return bpf_redirect(image->door, BPF_F_INGRESS);
-}
-
-/* Whether it comes a second time, by the door. */
-inline_always int has_entered(const struct __sk_buff *skb, const struct image *image)
-{
-	return (skb->mark & JUDGED_MARK) && skb->ifindex == image->door;
+	return to_stack(skb);
 }
 
 inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, const struct member *member,
@@ -82,78 +46,6 @@ inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, c
 	spend_hop(&packet->ip, FORWARDS_MAX);
 	write_macs(ethernet, member);
 	count(lane, COUNT_MAC);
-	return bpf_redirect(member->ifindex, 0);
-}
-
-/* A word of an address has changed. @param transport where the header of TCP or UDP begins */
-inline_always int replace_in_sum(struct __sk_buff *skb, __u32 transport, __u8 protocol, __be32 from, __be32 to)
-{
-	/* This helper knows partial checksums, as of super-packets. */
-	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(to);
-
-	if (protocol == IPPROTO_UDP)
-		/* 0 says that there is none. */
-		return bpf_l4_csum_replace(skb, transport + offsetof(struct udphdr, check), from, to, flags | BPF_F_MARK_MANGLED_0);
-	return bpf_l4_csum_replace(skb, transport + offsetof(struct tcphdr, check), from, to, flags);
-}
-
-/* Gives a packet of IPv4 another address. Pointers into it are void then. @param field offset in the header */
-inline_always int replace_address(struct __sk_buff *skb, __u8 protocol, __u32 field, __be32 from, __be32 to)
-{
-	__u32 ip = ETH_HLEN, transport = ip + sizeof(struct iphdr);
-
-	return replace_in_sum(skb, transport, protocol, from, to) != 0 ||
-	       bpf_l3_csum_replace(skb, ip + offsetof(struct iphdr, check), from, to, sizeof(to)) != 0 ||
-	       bpf_skb_store_bytes(skb, ip + field, &to, sizeof(to), 0) != 0;
-}
-
-/* The same of IPv6, where the two addresses differ in their first word only. */
-inline_always int replace_address_ipv6(struct __sk_buff *skb, __u8 protocol, __u32 field, __be32 from, __be32 to)
-{
-	__u32 ip = ETH_HLEN, transport = ip + sizeof(struct ipv6hdr);
-
-	/* The helper takes it for IPv4, whose header has a sum of its own. What a card has summed up is right again with the flag. */
-	return replace_in_sum(skb, transport, protocol, from, to) != 0 ||
-	       bpf_skb_store_bytes(skb, ip + field, &to, sizeof(to), BPF_F_RECOMPUTE_CSUM) != 0;
-}
-
-/* In a tunnel, as most connections have them: IPv4 twice, TCP with timestamps. */
-#define SEGMENT_HEADERS 72
-
-/* Puts an outer header on a packet, and sends it to a member. @param outer is another one then, if tunnels there are in UDP */
-inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct lane *lane)
-{
-	__u64 flags = ADJUST_FIXED_GSO | ADJUST_ENCAP_IPV4;
-	__u32 bytes = sizeof(*outer), size = bpf_ntohs(outer->tot_len);
-	struct udphdr udp = {};
-	struct ethhdr *ethernet;
-	void *data;
-
-	/* Each segment of a super-packet leaves with headers of its own. */
-	if (skb->gso_segs > 1)
-		size += (skb->gso_segs - 1) * SEGMENT_HEADERS;
-	lane->counters[COUNT_TUNNEL_BYTES] += size;
-	if (member->port) {
-		write_udp(&udp, skb, member->port, bpf_ntohs(outer->tot_len) - sizeof(*outer));
-		name_protocol(outer, IPPROTO_UDP, sizeof(udp));
-		flags |= ADJUST_ENCAP_UDP;
-		bytes += sizeof(udp);
-	}
-	/* With this flag the kernel takes the frame for one of IPv4 from now on, whatever it was. */
-	if (bpf_skb_adjust_room(skb, bytes, BPF_ADJ_ROOM_MAC, flags) != 0)
-		return drop(lane);
-	data = (void *)(long)skb->data;
-	if (data + ETH_HLEN + sizeof(*outer) + sizeof(udp) > (void *)(long)skb->data_end)
-		return drop(lane);
-	ethernet = data;
-	ethernet->h_proto = bpf_htons(ETH_P_IP);
-	*(struct iphdr *)(data + ETH_HLEN) = *outer;
-	if (member->port)
-		*(struct udphdr *)(data + ETH_HLEN + sizeof(*outer)) = udp;
-	count(lane, COUNT_IPIP);
-	if (!knows_next_hop(member))
-		return bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
-	write_macs(data, member);
 	return bpf_redirect(member->ifindex, 0);
 }
 
@@ -215,130 +107,6 @@ inline_always const struct address *read_tunnelled_ipv6(const struct image *imag
 	return published;
 }
 
-/* NULL: it is no inner address. */
-inline_always const struct address *find_inner_ipv6(const struct image *image, const struct in6_addr *address)
-{
-	const struct address *found = is_reserved_ipv6(address) ? find_address(image, ipv6_number(address)) : NULL;
-
-	return found && (found->flags & ADDRESS_INNER) ? found : NULL;
-}
-
-/* The member to which this host has sent a flow. @returns HERE: none; less than 0: the worker has to find out */
-inline_always int served_by(const struct image *image, const struct flow_key *key)
-{
-	__u32 number = table_of(image, key);
-	const struct table *table = &image->tables[(number - 1) & (TABLES - 1)];
-	__u64 hash = opening_hash(key);
-	struct bucket *bucket = opening_bucket(hash);
-	struct flow flow = {};
-
-	if (bucket)
-		find_flow(key, hash, bucket, 0, now(), &flow);
-	if (!flow.what) {
-		if (number == 0 || !table->stateless || table->ring_slots == 0)
-			return -PASS_UNKNOWN;
-		return client_slot(image, table, key);
-	}
-	if (flow.what & KNOWN_WATCHED)
-		return -PASS_WATCHED;
-	if (flow.destination != HERE && !is_member(&image->members[flow.destination & (MEMBERS - 1)], &flow))
-		return -PASS_DESTINATION;
-	return flow.destination;
-}
-
-/* Whether a member's reply, whose tunnel is in order, may go on to its client. @returns 0, or the verdict on it */
-inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
-			       const struct flow_key *key)
-{
-	int destination = served_by(image, key);
-
-	if (destination < 0)
-		return to_worker(lane, -destination);
-	if (destination == HERE || image->members[destination & (MEMBERS - 1)].address != outer->saddr) {
-		count(lane, COUNT_INNER_REPLY);
-		return TC_ACT_SHOT;
-	}
-	return 0;
-}
-
-/* To its client, now that it bears the own address. */
-inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const struct member *self, int is_congested)
-{
-	count(lane, COUNT_STRIPPED);
-	count(lane, COUNT_RETURNED);
-	if (is_congested)
-		bpf_skb_ecn_set_ce(skb);
-	return bpf_redirect_neigh(self->ifindex, NULL, 0, 0);
-}
-
-/* A member's reply, from an inner address of this host: it gets the own one, and goes on to the client. */
-inline_always int give_back(struct __sk_buff *skb, const struct image *image, struct lane *lane, const struct address *inner,
-			    struct tunnelled *tunnelled, __u32 available)
-{
-	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
-	const struct iphdr *outer = &tunnelled->outer;
-	struct tcp_packet *packet = &tunnelled->inner;
-	struct flow_key key = {
-		.client = packet->ip.daddr,
-		.published = packet->ip.saddr,
-		.client_port = packet->tcp.dest,
-		.published_port = packet->tcp.source,
-		.protocol = packet->ip.protocol,
-	};
-	int is_congested = (outer->tos & 3) == CONGESTED;
-	__be32 own = inner->counterpart;
-	struct packet read;
-	int verdict;
-
-	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(image, outer, inner, packet->ip.tos) ||
-	    !came_rightly(image, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
-	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
-		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key);
-	if (verdict != 0)
-		return verdict;
-	spend_hop(&packet->ip, 255);
-	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(*outer), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
-	    replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
-		return drop(lane);
-	return send_back(skb, lane, self, is_congested);
-}
-
-/* The same for IPv6. The outer header has to be one of IPv6 first: see `ipv6_to_stack`. */
-inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *image, struct lane *lane,
-				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
-{
-	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
-	const struct iphdr *outer = &tunnelled->outer;
-	struct tcp_packet_ipv6 *packet = &tunnelled->inner;
-	struct flow_key key = {
-		.client = ipv6_number(&packet->ip.daddr),
-		.published = inner->address,
-		.client_port = packet->tcp.dest,
-		.published_port = packet->tcp.source,
-		.protocol = packet->ip.nexthdr,
-	};
-	int is_congested = (outer->tos & 3) == CONGESTED;
-	__be32 word = packet->ip.saddr.in6_u.u6_addr32[0], own = inner->counterpart;
-	struct packet read;
-	int verdict;
-
-	if (self->ifindex == 0 || inner->successor != HERE ||
-	    !is_simple_tunnel(image, outer, inner, traffic_class(&packet->ip)) ||
-	    !came_rightly(image, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
-	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
-		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key);
-	if (verdict != 0)
-		return verdict;
-	packet->ip.hop_limit--;
-	if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0 ||
-	    bpf_skb_adjust_room(skb, -(__s32)sizeof(struct ipv6hdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
-	    replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
-		return drop(lane);
-	return send_back(skb, lane, self, is_congested);
-}
-
 /* What a member has sent through a tunnel, of either family. */
 inline_always int strip(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_ipv6)
 {
@@ -384,7 +152,7 @@ inline_always int strip(struct __sk_buff *skb, const struct image *image, struct
 	count(lane, COUNT_STRIPPED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
-	return enter(skb, image, &packet, lane);
+	return enter(skb, lane);
 }
 
 inline_always int is_inner(const struct image *image, __be32 address)
@@ -422,8 +190,6 @@ int dpr_tc(struct __sk_buff *skb)
 
 	if (!is_ipv4_for_us(skb))
 		return TC_ACT_UNSPEC;
-	if (has_entered(skb, image))
-		return TC_ACT_OK;
 	if (data + FRAME_BYTES > (void *)(long)skb->data_end) {
 		/* Not much longer than that, or its headers lie in pages of their own. */
 		if (bpf_skb_pull_data(skb, FRAME_BYTES) != 0)
@@ -468,7 +234,7 @@ int dpr_tc(struct __sk_buff *skb)
 		return to_stack(skb);
 	}
 	if (verdict == TO_STACK)
-		return enter(skb, image, &packet, lane);
+		return enter(skb, lane);
 	if (verdict == TO_MEMBER) {
 		const struct member *member = &image->members[packet.destination & (MEMBERS - 1)];
 		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_INNER))
@@ -621,8 +387,6 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 
 	if (!lane || !is_for_us(skb, ETH_P_IPV6))
 		return TC_ACT_UNSPEC;
-	if (has_entered(skb, image))
-		return TC_ACT_OK;
 	if (data + FRAME_BYTES_IPV6 > (void *)(long)skb->data_end) {
 		if (bpf_skb_pull_data(skb, FRAME_BYTES_IPV6) != 0)
 			return TC_ACT_UNSPEC;
@@ -663,7 +427,7 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 		return to_stack(skb);
 	}
 	if (verdict == TO_STACK)
-		return enter(skb, image, &packet, lane);
+		return enter(skb, lane);
 	if (verdict == TO_MEMBER)
 		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, image,
 				 &image->members[packet.destination & (MEMBERS - 1)], lane);

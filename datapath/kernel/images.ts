@@ -18,7 +18,7 @@ import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
 import { u32 } from '../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import type { EngineLink } from '../engine.ts'
-import type { Snapshot, SnapshotAddress, SnapshotDoor, SnapshotTable } from '../snapshot.ts'
+import type { Snapshot, SnapshotAddress, SnapshotTable } from '../snapshot.ts'
 import type { Mapping } from './bpf-maps.ts'
 import type { KeptImage } from './predecessor.ts'
 import { ticksOf } from './layout.ts'
@@ -66,7 +66,6 @@ export class Images {
     view.setUint32(base + at.IMAGE.version, source.snapshot.version, true)
     view.setUint32(base + at.IMAGE.self, source.snapshot.self, true)
     view.setUint32(base + at.IMAGE.inlet, source.snapshot.wireguard?.inlet.ifindex ?? 0, true)
-    view.setUint32(base + at.IMAGE.door, source.snapshot.door?.ifindex ?? 0, true)
     this.#members(base + at.IMAGE.members, source)
     this.#addresses(base + at.IMAGE.addresses, source, nowMs)
     for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.IMAGE.senders, mac, 0)
@@ -92,7 +91,6 @@ export class Images {
       view.setUint32(slot + at.MEMBER.address, member.address)
       view.setUint8(slot + at.MEMBER.flags, forward | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
       if (isSelf) {
-        this.#door(slot, snapshot.door)
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(source), true)
         continue
       }
@@ -116,15 +114,6 @@ export class Images {
         bytes.set(hop.ownMac, slot + at.MEMBER.own_mac)
       }
     }
-  }
-
-  /** Writes the door into this host's own entry, which needs no next hop. */
-  #door(slot: number, door: SnapshotDoor | undefined): void {
-    if (door === undefined) return
-    const { view, bytes } = this.#shared
-    bytes.set(door.mac, slot + at.MEMBER.mac)
-    const flags = view.getUint8(slot + at.MEMBER.flags) | (door.hasIpv6 ? at.MEMBER_DOOR_IPV6 : 0)
-    view.setUint8(slot + at.MEMBER.flags, flags)
   }
 
   #keepMembers(base: number, { members: before }: KeptImage, { members }: Snapshot): void {
@@ -244,11 +233,10 @@ export class Images {
       this.#table(base + at.IMAGE.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
       return true
     })
-    for (const { protocol, port, table, ipv6Table = table, byDoor } of snapshot.services) {
+    for (const { protocol, port, table, ipv6Table = table } of snapshot.services) {
       if (known[table] !== true) continue
-      const door = byDoor === undefined ? 0 : byDoor === 'syn' ? at.DOOR_SYN : at.DOOR_ALL
       const ports = protocol === PROTOCOL_TCP ? at.IMAGE.tcp : at.IMAGE.udp
-      bytes[base + ports + port] = (table + 1) | (ipv6Table === table ? 0 : at.IPV6_APART) | door
+      bytes[base + ports + port] = (table + 1) | (ipv6Table === table ? 0 : at.IPV6_APART)
     }
   }
 

@@ -125,14 +125,13 @@ enum mode {
 
 #define MEMBER_ELIGIBLE 1
 #define MEMBER_FORWARD 2
-#define MEMBER_DOOR_IPV6 4 /* of this host's own entry: packets of IPv6 enter by the door as well */
 
 struct member {
 	__u32 generation;
 	__be32 address;
 	__u32 ifindex;
 	__u32 size; /* largest packet that may go there as it is, bytes */
-	__u8 mac[6]; /* of the next hop; zeros: the kernel finds it. This host's own entry has the door's */
+	__u8 mac[6]; /* of the next hop; zeros: the kernel finds it */
 	__u8 own_mac[6];
 	__u8 mode;
 	__u8 flags;
@@ -175,9 +174,6 @@ struct table {
 
 /* Of a port's table: flows of IPv6 have another one, which the worker knows. Like all of its flags a multiple of TABLES. */
 #define IPV6_APART 0x80
-/* What the host's firewall lets in by the door alone: SYNs, or all packets. */
-#define DOOR_SYN 0x20
-#define DOOR_ALL 0x40
 /* Units of 2^13 ticks (8.6 s), of which eight bits are kept. */
 #define QUIC_SHIFT 13
 /* For so long after a handshake, or after the worker has said so, clients speak QUIC with a port: a minute and a half. */
@@ -188,7 +184,7 @@ struct image {
 	__u32 version;
 	__u32 self;
 	__u32 inlet; /* interface on which WireGuard delivers; 0: nothing is encrypted */
-	__u32 door; /* interface by which some packets enter the host's stack, wherever they came; 0: none do */
+	__u32 unused;
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];
 	__u64 senders[SENDERS]; /* MAC of a member, or of this host with OWN_MAC; first byte lowest; 0: free */

@@ -15,8 +15,6 @@ export const PROBES = 8
 export const TABLES = 16
 export const SLOTS = 131_072
 export const IPV6_APART = 0x80
-export const DOOR_SYN = 0x20
-export const DOOR_ALL = 0x40
 export const QUIC_SHIFT = 13
 export const EVENTS = 16_384
 export const SPANS = 8
@@ -35,7 +33,6 @@ export const MODE_IPIP = 2
 
 export const MEMBER_ELIGIBLE = 1
 export const MEMBER_FORWARD = 2
-export const MEMBER_DOOR_IPV6 = 4
 
 export const ADDRESS_PUBLISHED = 1
 export const ADDRESS_OWN = 2
@@ -119,7 +116,6 @@ export const IMAGE = {
   version: 0,
   self: 4,
   inlet: 8,
-  door: 12,
   members: 16,
   addresses: 32_784,
   senders: 81_936,

@@ -61,6 +61,8 @@ export interface ProgramsOptions {
   hook?: XdpHook
   /** Time to hear of members, see `KernelMaps`; 10 s unless given. */
   awaitsMembersMs?: number
+  /** Maps that the programs share with the delivery programs (delivery.ts), by name. Absent: delivery is unchanged. */
+  deliveryMaps?: Readonly<Record<string, number>> | undefined
   log: ClassifierLog
 }
 
@@ -108,7 +110,8 @@ export class Programs extends Classifier {
           programs,
           maps: MAPS,
           since: sinceAtomics(),
-          ...(kept === undefined ? { entries: sized } : { reused: kept }),
+          ...(kept === undefined && { entries: sized }),
+          reused: { ...kept, ...this.#options.deliveryMaps },
         })
       const object = hook === 'tc' ? load(ALWAYS) : loadWithXdp(load, this.#options.log)
       this.#object = object

@@ -5,7 +5,14 @@
 import { randomBytes } from 'node:crypto'
 import type { AnnounceSchedule } from '../paths/announcer.ts'
 import { COUNTER, sharedCounters, sharedCountersBuffer } from '../counters.ts'
-import { LINKS_MAX, type Engine, type EngineLink, type EngineState, type FlowEntry } from '../engine.ts'
+import {
+  LINKS_MAX,
+  type Engine,
+  type EngineLink,
+  type EngineState,
+  type FlowEntry,
+  type HandshakeCounts,
+} from '../engine.ts'
 import { isAboutBpf } from '../errors.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
@@ -68,6 +75,7 @@ export class TunEngine implements Engine {
   readonly #pathsBuffer = sharedPathsBuffer()
   readonly #paths = sharedPaths(this.#pathsBuffer)
   readonly #failureListeners: ((error: Error) => void)[] = []
+  readonly #handshakeListeners: ((counts: readonly HandshakeCounts[]) => void)[] = []
   #choice: QueueChoice = { seed: 0, workers: 1 }
   /** Why there are fewer workers than were wanted. */
   #reason: string | undefined
@@ -201,6 +209,10 @@ export class TunEngine implements Engine {
     const parts = partFlows(flows, this.#choice)
     const taken = await Promise.all(parts.map((part, i) => importInSlices(this.#worker(i), part)))
     return taken.reduce((sum, count) => sum + count, 0)
+  }
+
+  onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void {
+    this.#handshakeListeners.push(listener)
   }
 
   onFailure(listener: (error: Error) => void): void {

@@ -173,6 +173,7 @@ export function wrongField(
     gossipAddress: isIpv4,
     gossipPort: (v) => isInteger(v, 1, 65_535),
     gossipIpv6: (v) => v === undefined || isCanonicalIpv6(v),
+    sourceAddresses: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isIpAddress),
     attachments: (v) => isArrayOf(v, ATTACHMENTS_MAX, isAttachment),
     homes: (v) => isArrayOf(v, ADDRESSES_MAX, isPublished),
     anycast: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isAnycast),

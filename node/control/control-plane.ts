@@ -39,7 +39,6 @@ import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
 import { RecordPublisher } from './own-record.ts'
 import type { RoundFacts, ClusterPicture } from './picture.ts'
 import { hashesOf, PictureMaker } from './picture-maker.ts'
-import type { OwnDoor } from './snapshot-builder.ts'
 import { SnapshotPublisher } from './snapshot-publisher.ts'
 
 /**
@@ -111,7 +110,6 @@ export class ControlPlane {
   /** Links of the attachments in the record. */
   #links: OwnLinks
   #claims = NO_CLAIMS
-  #door: OwnDoor | undefined
   #handoff: Orphanage | undefined
   /**
    * End of the time in which members may send here what they only guess to be here, ms; Infinity: this node does not steer yet,
@@ -211,7 +209,6 @@ export class ControlPlane {
       !this.#isUnsure(nowMs) &&
       this.#membership.lastExchangeAgeMs() < QUIET_ROUND_MS &&
       this.#wanted === last.wanted &&
-      this.#door === last.door &&
       this.#mesh?.snapshot === last.wireguard &&
       this.#handoff?.isWaiting !== true &&
       (this.#handoff?.version ?? 0) === this.published.orphansVersion
@@ -278,7 +275,6 @@ export class ControlPlane {
       guessesUntilMs: this.#guessesUntilMs,
       inlet: this.#mesh?.inlet,
       wireguard: this.#mesh?.snapshot,
-      door: this.#door,
     }
   }
 
@@ -338,11 +334,6 @@ export class ControlPlane {
     const isPublished = this.#record.standing.accepts.some(isIpv6Text)
     if (!isPublished && !this.#ranges.some(({ base }) => typeof base === 'bigint')) return
     this.#record.setRoutesIpv6(this.#routesIpv6(this.#record.attachments.map(({ ifindex }) => ifindex)))
-  }
-
-  /** Sets the interface by which new connections enter the host's stack; undefined: the one on which they arrive. */
-  setDoor(door: OwnDoor | undefined): void {
-    this.#door = door
   }
 
   /** Tells everybody how the servers of this host are, and heeds it here. */

@@ -33,7 +33,6 @@ import type { OwnStanding } from './own-record.ts'
 import { memberWarnings } from './picture-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, waysTo, type PathChoice, type Ways } from './path-choice.ts'
-import type { OwnDoor } from './snapshot-builder.ts'
 
 /** Facts that a round goes by: control-plane.ts gathers them, and nothing else is asked while the picture is made. */
 export interface RoundFacts {
@@ -68,8 +67,6 @@ export interface RoundFacts {
   /** Inlet where encrypted tunnels arrive, and the device that they pass; undefined: this node encrypts nothing. */
   readonly inlet: Inlet | undefined
   readonly wireguard: SnapshotWireguard | undefined
-  /** Interface by which new connections enter the host's stack; undefined: by where they arrive. */
-  readonly door: OwnDoor | undefined
 }
 
 /** Memory that lasts from one round to the next. */

@@ -1,14 +1,7 @@
 /** Builds the engine's snapshot from the picture of the cluster and the policy's tables. Pure. */
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
-import type {
-  Snapshot,
-  SnapshotAddress,
-  SnapshotDoor,
-  SnapshotMember,
-  SnapshotService,
-  SnapshotTable,
-} from '../../datapath/snapshot.ts'
+import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import type { Attachment } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
 import { isClaimed, type PublishedAddress } from '../addresses/claims.ts'
@@ -30,13 +23,8 @@ export interface SnapshotInputs {
   orphansOf: (address: string) => SnapshotAddress['orphans']
 }
 
-/** Door into this host's stack, with the packets that the host's firewall wants the programs in the kernel to send through it. */
-export interface OwnDoor extends SnapshotDoor {
-  services: readonly { protocol: 'tcp' | 'udp'; port: number; packets: 'syn' | 'all' }[]
-}
-
 export function buildSnapshot({ version, picture, tables, leaseUntilMs, orphansOf }: SnapshotInputs): Snapshot {
-  const { known, addresses, config, claims, unsure, door, wireguard } = picture
+  const { known, addresses, config, claims, unsure, wireguard } = picture
   const { groupOf, ipv6GroupOf = groupOf } = picture.services
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
@@ -66,7 +54,6 @@ export function buildSnapshot({ version, picture, tables, leaseUntilMs, orphansO
       port,
       table: groupOf[service]!,
       ...(ipv6GroupOf[service] !== groupOf[service] && { ipv6Table: ipv6GroupOf[service]! }),
-      ...enteringBy(door, protocol, port),
     })),
     tables: tables.map((table, group) => ({
       ...snapshotTable(unsure ? keeping(table) : table),
@@ -74,7 +61,6 @@ export function buildSnapshot({ version, picture, tables, leaseUntilMs, orphansO
     })),
     leaseUntilMs,
     ...(wireguard !== undefined && { wireguard }),
-    ...(door !== undefined && { door: { ifindex: door.ifindex, mac: door.mac, hasIpv6: door.hasIpv6 } }),
     ...(restores !== undefined && { restores: parseIpv4(restores) }),
     guessesUntilMs: picture.guessesUntilMs,
   }
@@ -95,11 +81,6 @@ function innerOf(
   // Packets on the wire may bear another own address than members reach.
   const address = ipv6 === undefined ? config.nodeAddress : own
   return { own: { address: ipNumber(address), ...(ipv6 !== undefined && { ipv6 }) } }
-}
-
-function enteringBy(door: OwnDoor | undefined, protocol: string, port: number): Pick<SnapshotService, 'byDoor'> {
-  const found = door?.services.find((service) => service.protocol === protocol && service.port === port)
-  return found === undefined ? {} : { byDoor: found.packets }
 }
 
 /** Numbers of published addresses, kept since one snapshot follows the other with the same addresses. */
@@ -156,6 +137,7 @@ function snapshotMember(
     mac: link === undefined ? NO_MAC : parseMac(link.theirs.mac),
     macs: record.attachments.filter(isOwn).map(({ mac }) => parseMac(mac)),
     address: parseIpv4(record.gossipAddress),
+    ...(record.sourceAddresses !== undefined && { sourceAddresses: record.sourceAddresses.map(ipNumber) }),
     ...(isMetElsewhere(member) && { isElsewhere: true as const }),
     mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
     ...(wireguard !== undefined && record.encryption !== undefined

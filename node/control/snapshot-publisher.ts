@@ -54,12 +54,12 @@ export class SnapshotPublisher {
     const last = this.#last
     this.orphansVersion = orphansVersion
     const version = this.version + 1
-    const { unsure, lasting, guessesUntilMs, engine, isAwaiting, wireguard, door, nowMs } = picture
+    const { unsure, lasting, guessesUntilMs, engine, isAwaiting, wireguard, nowMs } = picture
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
     const tables = this.#tablesOf(picture, version)
     const paths = engine.paths?.version ?? 0
     const versions = [paths, hostsVersion, orphansVersion]
-    const madeOf = [lasting, tables, unsure, guessesUntilMs, isAwaiting, wireguard, door, ...versions]
+    const madeOf = [lasting, tables, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#engine.renewLease(leaseUntilMs)
       return

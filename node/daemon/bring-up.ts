@@ -136,8 +136,7 @@ export class BringUp {
 
   async #steer(plan: HostPlan): Promise<void> {
     const { parts, host, membership, log, asked } = this.#options
-    const { control, firewall, handoff, mesh } = parts
-    await firewall.look(boottimeMs())
+    const { control, handoff, mesh } = parts
     control.turn()
     // Flows that end here are recovered before the first packet comes: theirs must not look like orphans.
     const scope = control.socketScope(plan.publishedAddresses)!

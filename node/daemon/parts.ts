@@ -3,12 +3,10 @@
  * of the others stands here and nowhere else. Whatever has to be closed is in the undo list.
  */
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { createCommands } from '../../datapath/linux/command.ts'
 import { ClientAsker } from '../../datapath/linux/client-asker.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
-import { boottimeMs, interfaceIndex } from '../../datapath/linux/libc.ts'
+import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
-import { parseMac } from '../../datapath/packet/bytes.ts'
 import type { TunEngine } from '../../datapath/tun/tun-engine.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
@@ -19,7 +17,6 @@ import { drainedHost } from '../control/successors.ts'
 import { Drain, DrainedFile } from './drain.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventBook } from '../event-book.ts'
-import { FirewallWatch } from '../firewall/firewall-watch.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { Forgetting } from '../members/forgetting.ts'
 import { handoffViews } from '../handoff/handoff-view.ts'
@@ -75,7 +72,6 @@ export interface DaemonParts {
   handoff: FlowHandoff
   takeover: TakeoverRunner
   forgetting: Forgetting
-  firewall: FirewallWatch
   names: Names
   mesh: WireguardMesh | undefined
 }
@@ -168,7 +164,6 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     tell: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())
-  const firewall = watchFirewall(reloader, choice, { engine, control, health }, log)
   return {
     engine,
     neighbours,
@@ -180,49 +175,9 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     handoff,
     takeover,
     forgetting,
-    firewall,
     names,
     mesh,
   }
-}
-
-function watchFirewall(
-  reloader: Reloader,
-  { classifier }: EngineChoice,
-  { engine, control, health }: Pick<DaemonParts, 'engine' | 'control' | 'health'>,
-  log: Logger,
-): FirewallWatch {
-  const macOf = (name: string): string | undefined =>
-    name === reloader.config.datapath.device
-      ? engine.deviceMac()
-      : control.picture.wanted.find((attachment) => attachment.interface === name)?.mac
-  return new FirewallWatch({
-    commands: createCommands(),
-    subject: () => ({
-      config: reloader.config,
-      attachments: control.picture.wanted.map((attachment) => attachment.interface),
-      engine: classifier.hasLeftOut ? 'tun' : engine.kind,
-    }),
-    found: ({ door, services, hasIpv6, closed }) => {
-      const mac = door === undefined ? undefined : macOf(door)
-      control.setDoor(
-        door === undefined || mac === undefined
-          ? undefined
-          : { ifindex: interfaceIndex(door), mac: parseMac(mac), hasIpv6, services },
-      )
-      if (door !== undefined)
-        log.info({ event: 'firewall', door }, 'new connections enter where the firewall lets them')
-      health.setFaults(
-        'firewall',
-        closed.map(({ protocol, port, chain }) => ({
-          service: `${protocol}/${port}`,
-          why: `the firewall of this host (${chain}) drops new connections`,
-          remedy: `Let ${protocol}/${port} in from ${reloader.config.datapath.device} and from the attachments.`,
-        })),
-      )
-    },
-    failed: (error) => log.warn({ event: 'firewall', error }, 'the rules of the firewall cannot be read'),
-  })
 }
 
 function makeHandoff(

@@ -11,7 +11,6 @@ import type { Cluster } from '../members/cluster.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { EngineWatch } from './engine-watch.ts'
 import type { EventBook } from '../event-book.ts'
-import type { FirewallWatch } from '../firewall/firewall-watch.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { HostFollower } from '../control/host-follower.ts'
@@ -46,7 +45,6 @@ export interface RoundsParts {
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
-  firewall: Pick<FirewallWatch, 'look'>
   names: Pick<Names, 'tick'>
   follower: Pick<HostFollower, 'follow'>
   interfaces: Pick<AttachmentFollower, 'look' | 'news'>
@@ -92,7 +90,6 @@ export class Rounds {
     load,
     sockets,
     cluster,
-    firewall,
     reloader,
     resources,
     warnings,
@@ -110,7 +107,6 @@ export class Rounds {
       const silentMs = watch.check(heartbeatMs, boottimeMs())
       if (silentMs !== undefined) this.#die('engine-hung', engineHung(silentMs))
       void resources.tick(boottimeMs())
-      void firewall.look(boottimeMs())
       watchLoad(load, warnings, book, boottimeMs())
       groups.look(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { picture } = control

@@ -114,6 +114,10 @@ export class FakeEngine implements Engine {
     return { core: this.#core, transfer: this.#transfer }
   }
 
+  onHandshakes(): void {
+    // It counts no handshakes.
+  }
+
   onFailure(): void {
     // The fake has no thread that could fail.
   }

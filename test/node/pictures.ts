@@ -57,7 +57,7 @@ export function found(
 
 export interface Chosen
   extends
-    Partial<Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'nowMs' | 'door' | 'wireguard'>>,
+    Partial<Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'nowMs' | 'wireguard'>>,
     Partial<Pick<Config, 'addressing' | 'encryption' | 'services' | 'anycast'>> {
   members: readonly Member[]
   /** Attachments of this host that can be used. */
@@ -102,7 +102,6 @@ export function factsOf(chosen: Chosen): RoundFacts {
     guessesUntilMs: 0,
     inlet: undefined,
     wireguard: chosen.wireguard,
-    door: chosen.door,
   }
 }
 

@@ -1,7 +1,7 @@
 /** The rules about packets, decided by the programs in the kernel first, and by the core where those pass on. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { readEngineState } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { isNoClient } from '../../../datapath/packet/ip-view.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
@@ -57,31 +57,6 @@ it('a question over UDP that meets the hook of the driver, too, is one question'
   expect(runBpfProgram(h.programs.fd('dpr_xdp')!, frame).verdict).toBe(XDP_PASS)
   expect(h.send(question)).toBe('local')
   expect([h.core.activeFlows(100), h.core.flows.entries]).toEqual([1, 0])
-})
-
-it('what the firewall lets in by one interface alone enters by that, as if it had come there', () => {
-  const TC_ACT_REDIRECT = 7
-  const door = parseMac('02:00:00:00:00:d0')
-  const by = (byDoor: 'syn' | 'all', hasIpv6 = false) => {
-    const h = new KernelHarness()
-    h.change({
-      services: h.snapshot.services.map((service) => ({ ...service, byDoor })),
-      door: { ifindex: 9, mac: door, hasIpv6 },
-    })
-    return (flags: string) => {
-      const packet = tcpPacket({ sourcePort: 40_002, flags })
-      const { verdict, frame } = runBpfProgram(h.programs.fd('dpr_tc')!, frameOf(packet))
-      return { isSentOn: verdict === TC_ACT_REDIRECT, isToDoor: door.every((byte, at) => frame[at] === byte) }
-    }
-  }
-  const syns = by('syn')
-  expect(syns('S')).toEqual({ isSentOn: true, isToDoor: true })
-  expect(syns('A')).toEqual({ isSentOn: false, isToDoor: false })
-  const all = by('all')
-  expect([all('S'), all('A')]).toEqual([
-    { isSentOn: true, isToDoor: true },
-    { isSentOn: true, isToDoor: true },
-  ])
 })
 
 it('a packet whose length the kernel does not change is dropped, and counted as that', () => {

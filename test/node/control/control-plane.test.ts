@@ -61,6 +61,7 @@ class FakeEngine implements Engine {
     end: async () => 0,
     onFlows: () => undefined,
   }
+  onHandshakes(): void {}
   onFailure(): void {}
 }
 

@@ -1,0 +1,134 @@
+/*
+ * Node-IP mode on the entry node: relays the replies of backend nodes to their clients (docs/design/own-addresses.md).
+ */
+#ifndef DPR_RELAY_H
+#define DPR_RELAY_H
+
+#include "rules.h"
+#include "tunnel.h"
+
+/* NULL: it is no inner address. */
+inline_always const struct address *find_inner_ipv6(const struct image *image, const struct in6_addr *address)
+{
+	const struct address *found = is_reserved_ipv6(address) ? find_address(image, ipv6_number(address)) : NULL;
+
+	return found && (found->flags & ADDRESS_INNER) ? found : NULL;
+}
+
+/* The member to which this host has sent a flow. @returns HERE: none; less than 0: the worker has to find out */
+inline_always int served_by(const struct image *image, const struct flow_key *key)
+{
+	__u32 number = table_of(image, key);
+	const struct table *table = &image->tables[(number - 1) & (TABLES - 1)];
+	__u64 hash = opening_hash(key);
+	struct bucket *bucket = opening_bucket(hash);
+	struct flow flow = {};
+
+	if (bucket)
+		find_flow(key, hash, bucket, 0, now(), &flow);
+	if (!flow.what) {
+		if (number == 0 || !table->stateless || table->ring_slots == 0)
+			return -PASS_UNKNOWN;
+		return client_slot(image, table, key);
+	}
+	if (flow.what & KNOWN_WATCHED)
+		return -PASS_WATCHED;
+	if (flow.destination != HERE && !is_member(&image->members[flow.destination & (MEMBERS - 1)], &flow))
+		return -PASS_DESTINATION;
+	return flow.destination;
+}
+
+/* Whether a member's reply, whose tunnel is in order, may go on to its client. @returns 0, or the verdict on it */
+inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
+			       const struct flow_key *key)
+{
+	int destination = served_by(image, key);
+
+	if (destination < 0)
+		return to_worker(lane, -destination);
+	if (destination == HERE || image->members[destination & (MEMBERS - 1)].address != outer->saddr) {
+		count(lane, COUNT_INNER_REPLY);
+		return TC_ACT_SHOT;
+	}
+	return 0;
+}
+
+/* To its client, now that it bears the own address. */
+inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const struct member *self, int is_congested)
+{
+	count(lane, COUNT_STRIPPED);
+	count(lane, COUNT_RETURNED);
+	if (is_congested)
+		bpf_skb_ecn_set_ce(skb);
+	return bpf_redirect_neigh(self->ifindex, NULL, 0, 0);
+}
+
+/* A member's reply, from an inner address of this host: it gets the own one, and goes on to the client. */
+inline_always int give_back(struct __sk_buff *skb, const struct image *image, struct lane *lane, const struct address *inner,
+			    struct tunnelled *tunnelled, __u32 available)
+{
+	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
+	const struct iphdr *outer = &tunnelled->outer;
+	struct tcp_packet *packet = &tunnelled->inner;
+	struct flow_key key = {
+		.client = packet->ip.daddr,
+		.published = packet->ip.saddr,
+		.client_port = packet->tcp.dest,
+		.published_port = packet->tcp.source,
+		.protocol = packet->ip.protocol,
+	};
+	int is_congested = (outer->tos & 3) == CONGESTED;
+	__be32 own = inner->counterpart;
+	struct packet read;
+	int verdict;
+
+	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(image, outer, inner, packet->ip.tos) ||
+	    !came_rightly(image, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
+	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
+		return to_worker(lane, PASS_TUNNEL);
+	verdict = refuse_reply(image, lane, outer, &key);
+	if (verdict != 0)
+		return verdict;
+	spend_hop(&packet->ip, 255);
+	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(*outer), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
+	    replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
+		return drop(lane);
+	return send_back(skb, lane, self, is_congested);
+}
+
+/* The same for IPv6. The outer header has to be one of IPv6 first: see `ipv6_to_stack`. */
+inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *image, struct lane *lane,
+				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
+{
+	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
+	const struct iphdr *outer = &tunnelled->outer;
+	struct tcp_packet_ipv6 *packet = &tunnelled->inner;
+	struct flow_key key = {
+		.client = ipv6_number(&packet->ip.daddr),
+		.published = inner->address,
+		.client_port = packet->tcp.dest,
+		.published_port = packet->tcp.source,
+		.protocol = packet->ip.nexthdr,
+	};
+	int is_congested = (outer->tos & 3) == CONGESTED;
+	__be32 word = packet->ip.saddr.in6_u.u6_addr32[0], own = inner->counterpart;
+	struct packet read;
+	int verdict;
+
+	if (self->ifindex == 0 || inner->successor != HERE ||
+	    !is_simple_tunnel(image, outer, inner, traffic_class(&packet->ip)) ||
+	    !came_rightly(image, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
+	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
+		return to_worker(lane, PASS_TUNNEL);
+	verdict = refuse_reply(image, lane, outer, &key);
+	if (verdict != 0)
+		return verdict;
+	packet->ip.hop_limit--;
+	if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0 ||
+	    bpf_skb_adjust_room(skb, -(__s32)sizeof(struct ipv6hdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
+	    replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
+		return drop(lane);
+	return send_back(skb, lane, self, is_congested);
+}
+
+#endif
