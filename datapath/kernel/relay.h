@@ -60,6 +60,8 @@ inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const stru
 	count(lane, COUNT_RETURNED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
+	/* Egress filters leave a relayed reply alone: it belongs to no local socket. */
+	skb->mark |= JUDGED_MARK;
 	return bpf_redirect_neigh(self->ifindex, NULL, 0, 0);
 }
 
