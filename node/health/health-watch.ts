@@ -36,6 +36,13 @@ export interface HealthWatchOptions {
   shownBy: () => (address: string) => string
   /** Own addresses of this host by a configuration, as packets bear them, by the inner ones that stand for them. */
   ownOf: (config: Config) => ReadonlyMap<string, string>
+  /**
+   * The node's own address if redirected connections of this service and family are translated to it; undefined if they
+   * keep the alias address as their destination.
+   */
+  deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
+  /** Number of handshakes that real clients have completed with this node's server. Only its growth matters. */
+  completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
   /** Puts an event into the book, without a line in the log. */
   note: (event: RecordedEvent) => void
 }
