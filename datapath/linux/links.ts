@@ -10,8 +10,10 @@
  *
  *   request     nlmsghdr 16 | ifinfomsg 16 | attribute IFLA_EXT_MASK: without statistics
  *               nlmsghdr 16 | ifaddrmsg 8
+ *               nlmsghdr 16 | tcmsg 20
  *   ifinfomsg   0 family | 2 hardware type | 4 index | 8 flags | 12 change
  *   ifaddrmsg   0 family | 1 prefix length | 2 flags | 3 scope | 4 index
+ *   tcmsg       0 family | 4 index | 8 handle | 12 parent | 16 info
  */
 import { readFileSync } from 'node:fs'
 import { DatapathError } from '../errors.ts'
@@ -35,6 +37,10 @@ const RTM_NEWLINK = 16
 const RTM_GETLINK = 18
 const RTM_NEWADDR = 20
 const RTM_GETADDR = 22
+const RTM_NEWQDISC = 36
+const RTM_GETQDISC = 38
+const QDISC_BYTES = 20
+const TCA_KIND = 1
 const LINK_BYTES = 16
 const ADDRESS_BYTES = 8
 const IFLA_ADDRESS = 1
@@ -100,6 +106,8 @@ export interface KernelLink extends InterfaceIdentity {
   up: boolean
   /** IPv4 addresses, in the kernel's order. */
   addresses: KernelAddress[]
+  /** Whether the interface has the `ingress` qdisc in place of `clsact`; see `hasEgressHook`. */
+  hasIngressQdisc?: true
 }
 
 const buffer = new libc.NativeMemory(DATAGRAM_BYTES_MAX)
@@ -142,7 +150,7 @@ export class LinkTable {
     try {
       for (let attempt = 1; ; attempt++) {
         const links = new Map<number, KernelLink>()
-        const isWhole = [requestLinks, requestAddresses].every((make) => this.#dump(fd, make, links))
+        const isWhole = [requestLinks, requestAddresses, requestQdiscs].every((make) => this.#dump(fd, make, links))
         if (isWhole || attempt === ATTEMPTS) return [...links.values()]
       }
     } finally {
@@ -170,6 +178,15 @@ export class LinkTable {
     if (dump.errno !== 0) throw failure(libc.describeErrno(dump.errno))
     return !dump.interrupted
   }
+}
+
+/**
+ * Whether tc egress filters can be attached to an interface: it has a `clsact` qdisc, or can be given one. The older `ingress`
+ * qdisc occupies the same slot and has no egress hook. The kernel then attaches "egress" filters to ingress, without an error.
+ * @throws DatapathError E_LINK_TABLE
+ */
+export function hasEgressHook({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): boolean {
+  return !new LinkTable().read().some((link) => link.ifindex === ifindex && link.hasIngressQdisc === true)
 }
 
 function openSocket(flags: number): number {
@@ -205,6 +222,11 @@ export function requestAddresses(sequence: number): Uint8Array {
   return finishRequest(request, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, sequence)
 }
 
+function requestQdiscs(sequence: number): Uint8Array {
+  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + QDISC_BYTES))
+  return finishRequest(request, RTM_GETQDISC, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+}
+
 /** Reads one datagram of answers into `links`, by index. Addresses of an interface that is not there are passed over. */
 export function readLinkMessages(
   datagram: DataView,
@@ -215,6 +237,15 @@ export function readLinkMessages(
   readMessages(datagram, bytes, dump, (type, body, end) => {
     if (type === RTM_NEWLINK && body + LINK_BYTES <= end) readLink(datagram, body, end, links)
     else if (type === RTM_NEWADDR && body + ADDRESS_BYTES <= end) readAddress(datagram, body, end, links)
+    else if (type === RTM_NEWQDISC && body + QDISC_BYTES <= end) readQdisc(datagram, body, end, links)
+  })
+}
+
+function readQdisc(datagram: DataView, body: number, end: number, links: Map<number, KernelLink>): void {
+  const link = links.get(datagram.getInt32(body + 4, true))
+  if (link === undefined) return
+  eachAttribute(datagram, body + QDISC_BYTES, end, (type, from, bytes) => {
+    if (type === TCA_KIND && text(datagram, from, bytes) === 'ingress') link.hasIngressQdisc = true
   })
 }
 
