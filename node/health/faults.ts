@@ -1,19 +1,9 @@
 /**
- * Faults of this host: services that are published here and that clients would not find, at one address or at all of them.
- * Peers that announce such an address send no new connections of the service here, this host passes those that arrive on to
- * peers, and `dpr status` warns until it is over. Failed checks (health-checks.ts) count in the same way.
+ * Faults of this node: services that refuse connections, at one address or at all of them (listener-states.ts). Peers
+ * redirect no new connections of the service here, this node redirects those that arrive, and `dpr status` warns. Failed
+ * health checks (health-checks.ts) count in the same way.
  *
- * To add a reason, let whatever finds it report to the daemon's `HealthWatch`, under a name of its own:
- *
- *     health.setFaults('firewall', [
- *       { service: 'tcp/80', why: 'the firewall of this host drops what clients send', remedy: 'Let tcp/80 in.' },
- *       { service: 'tcp/25', address: '10.1.0.101', why: '…', remedy: '…' },
- *     ])
- *     health.setFaults('firewall', [])     when all is well again
- *
- * A report replaces the one before it of the same name; the same report again changes nothing, so it can be made with every
- * look. Say that something is a fault only when it is certain: a wrong one takes a good host out of service. Whoever reports
- * has to ignore what passes by itself, such as the restart of a server.
+ * A fault takes a node out of service, so it must rest on an observation. Predictions belong in `dpr doctor`.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'

@@ -8,7 +8,7 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
-import type { CheckSpec, RunCheck } from './run-check.ts'
+import type { CheckSpec } from './run-check.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface CheckedService extends OwnService {
@@ -42,9 +42,17 @@ export interface CheckStatus {
   answer: string | undefined
 }
 
+/** Runs one check of a service at an address; never rejects. */
+export type RunServiceCheck = (
+  spec: CheckSpec,
+  address: string,
+  service: OwnService,
+  signal: AbortSignal,
+) => Promise<CheckResult>
+
 export interface HealthChecksOptions {
   services: readonly CheckedService[]
-  run: RunCheck
+  run: RunServiceCheck
   /** Text of this node, its identity, say: its checks keep out of step with those of others. */
   seed: string
   onChange: (change: HealthChange) => void
@@ -52,7 +60,7 @@ export interface HealthChecksOptions {
 
 interface Check {
   readonly service: string
-  readonly port: number
+  readonly target: OwnService
   readonly address: string
   readonly spec: CheckSpec
   readonly jitter: Jitter
@@ -66,7 +74,7 @@ interface Check {
 const NONE: ReadonlyMap<string, Health> = new Map()
 
 export class HealthChecks {
-  readonly #run: RunCheck
+  readonly #run: RunServiceCheck
   readonly #seed: string
   readonly #onChange: (change: HealthChange) => void
   #services: readonly CheckedService[]
@@ -170,7 +178,7 @@ export class HealthChecks {
   #newCheck(service: OwnService, spec: CheckSpec, address: string, key: string, nowMs: number): Check {
     return {
       service: serviceName(service),
-      port: service.port,
+      target: { protocol: service.protocol, port: service.port },
       address,
       spec,
       jitter: new Jitter(hash32(`${this.#seed} ${key}`)),
@@ -190,7 +198,7 @@ export class HealthChecks {
   }
 
   async #finish(check: Check, signal: AbortSignal): Promise<void> {
-    const result = await this.#run(check.spec, check.address, check.port, signal)
+    const result = await this.#run(check.spec, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
     this.#heard(check, result)

@@ -1,11 +1,11 @@
 /**
- * Watches the services of this host, in the daemon: health checks and looks at who listens, run with the control loop's
- * rounds, and faults that others report (faults.ts). The result is told to the cluster by the record, said in the log
- * when something changes, and shown by `status` and metrics.
+ * Watches this node's services: runs health checks and listener probes from the control loop. The result is gossiped in
+ * the node's record, logged when it changes, and shown by `status` and metrics.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OutsideView } from '../../datapath/tun/outside-view.ts'
 import type { CheckJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
@@ -14,7 +14,7 @@ import type { RecordedEvent } from '../event-book.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
 import { changeWords, faultChanges, faultWarnings, isServed, servingOf, type Fault, type Serving } from './faults.ts'
-import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
+import { HealthChecks, type CheckedService, type HealthChange, type RunServiceCheck } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { hostHeader } from './bounded-get.ts'
 import { checkRunner, type RunCheck } from './run-check.ts'
@@ -55,6 +55,8 @@ export class HealthWatch {
   readonly #note: HealthWatchOptions['note']
   readonly #shownBy: HealthWatchOptions['shownBy']
   readonly #ownOf: HealthWatchOptions['ownOf']
+  readonly #deliversToOwnAddress: NonNullable<HealthWatchOptions['deliversToOwnAddress']>
+  readonly #completedHandshakes: NonNullable<HealthWatchOptions['completedHandshakes']>
   /** Own addresses in force, by the inner ones. */
   #own: ReadonlyMap<string, string>
   /** Addresses where clients arrive. */
@@ -63,14 +65,17 @@ export class HealthWatch {
   #services: readonly OwnService[]
   /** Published addresses that the host accepts, or will in a moment. */
   #accepted: readonly string[] = []
-  /** Faults by who reported them. */
-  readonly #faults = new Map<string, readonly Fault[]>()
+  /** Refusals that probes have observed. */
+  #faults: readonly Fault[] = []
   #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
   /** Parts from which `#serving` was derived. */
   #madeOf: readonly unknown[] = []
 
   /** @throws NodeError E_CONFIG_INVALID if the certificate of an authority cannot be read */
-  constructor({ config, control, id, log, shownBy, ownOf, note }: HealthWatchOptions) {
+  constructor(options: HealthWatchOptions) {
+    const { config, control, id, log, shownBy, ownOf, note } = options
+    this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
+    this.#completedHandshakes = options.completedHandshakes ?? (() => 0)
     this.#control = control
     this.#log = log
     this.#note = note
@@ -80,7 +85,7 @@ export class HealthWatch {
     this.#services = config.services
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
-      report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
+      report: (faults) => this.#setFaults(faults.map(this.#known)),
       failed: (error) => log.warn({ event: 'listeners', error }, 'a server that ends is noticed by its checks alone'),
     })
     this.#checks = new HealthChecks({
@@ -97,7 +102,7 @@ export class HealthWatch {
     this.#accepted = accepted
     this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), accepted)
     this.#listen()
-    await Promise.race([this.#listeners.looked(), sleep(FIRST_MS)])
+    await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
     while (!this.#checks.allTested() && boottimeMs() < endMs) await sleep(FIRST_POLL_MS)
     this.#tell()
   }
@@ -126,11 +131,24 @@ export class HealthWatch {
     return inner === undefined ? fault : { ...fault, address: inner }
   }
 
-  /** Runs checks that name the address that clients know. */
-  #asClients(run: RunCheck): RunCheck {
-    return (spec, address, port, signal) => {
-      const { type, host = hostHeader(this.#shownBy()(address), port, type) } = spec
-      return run({ ...spec, host }, this.#served(address), port, signal)
+  /**
+   * Local addresses that connections to an address are delivered to, in order of preference. With transparent delivery,
+   * another node's alias address becomes this node's own address, unless the server listens on the alias address only.
+   */
+  readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
+    const served = this.#served(address)
+    const own = isInnerAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
+    return own === undefined ? [served] : [own, served]
+  }
+
+  /** Runs checks where clients' connections are delivered, with the Host header that clients send. */
+  #asClients(run: RunCheck): RunServiceCheck {
+    return async (spec, address, service, signal) => {
+      const { type, host = hostHeader(this.#shownBy()(address), service.port, type) } = spec
+      const [preferred, fallback] = this.#destinationsOf(service, address)
+      const result = await run({ ...spec, host }, preferred, service.port, signal)
+      if (result.outcome !== 'refused' || fallback === undefined || signal.aborted) return result
+      return run({ ...spec, host }, fallback, service.port, signal)
     }
   }
 
@@ -148,7 +166,16 @@ export class HealthWatch {
       return isDead || ofIt.some((check) => this.#served(check.address) === address && !isToldBetter(check.health))
     }
     const accepted = this.#accepted.map(this.#served)
-    this.#listeners.look({ services: this.#services, accepted, isChecked }, nowMs)
+    this.#listeners.scan(
+      {
+        services: this.#services,
+        accepted,
+        isChecked,
+        destinationsOf: this.#destinationsOf,
+        completedHandshakes: this.#completedHandshakes,
+      },
+      nowMs,
+    )
   }
 
   /**
@@ -163,14 +190,11 @@ export class HealthWatch {
     this.#tell()
   }
 
-  /**
-   * Says what this host does not serve, in place of what was said under the same name before; see faults.ts.
-   * @param by who says so: `firewall`
-   */
-  setFaults(by: string, faults: readonly Fault[]): void {
-    const before = this.#faults.get(by) ?? []
+  /** Replaces the faults, and reports those that began or ended. */
+  #setFaults(faults: readonly Fault[]): void {
+    const before = this.#faults
     if (JSON.stringify(faults) === JSON.stringify(before)) return
-    this.#faults.set(by, [...faults])
+    this.#faults = faults
     this.#tell()
     const changes = faultChanges(before, faults)
     const { begun, ended } = changeWords({
@@ -225,11 +249,11 @@ export class HealthWatch {
   /** Faults of services that are configured. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
-    return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
+    return this.#faults.filter(({ service }) => names.has(service))
   }
 
   #tell(): void {
-    const madeOf = [this.#checks.health(), this.#services, this.#accepted, ...this.#faults.values()]
+    const madeOf = [this.#checks.health(), this.#services, this.#accepted, this.#faults]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
     this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())

@@ -1,156 +1,205 @@
 /**
- * Published addresses at which a service has no server, from looks at the kernel's sockets once a second. Time and
- * findings come in, faults go out. A server in a container has no socket on the host, so where none is seen, a knock at
- * the port decides:
+ * Finds the addresses at which a service refuses connections. Pure: time, listening sockets and probe results come in
+ * once a second, faults go out.
  *
- *     a socket ───────────────────────────────────────────────────────────▶ served
- *     none ─▶ knock ─┬─ open ─────────────────────────────────────────────▶ served
- *                    ├─ closed ─┬─ by a server that was seen before ──────▶ not served
- *                    │          └─ of one that was never seen ─┬─ usually ─▶ not served
- *                    │                                         └─ rules for named interfaces may lead to it ─▶ unknown
- *                    └─ silence ─▶ not served if this host translates nothing, else unknown
+ * The socket table only selects what to probe, because a server in a container has no socket on the host. A fault
+ * always rests on observed refusals (RST, ICMP port unreachable):
  *
- * What is unknown counts as served, as without DPR. A server that restarts is back before a few looks in a row have
- * missed it.
+ *     a socket listens ─────────────────────────────────▶ served
+ *     no socket ─▶ probe ─┬─ accepted ──────────────────▶ served
+ *                         ├─ no answer ─────────────────▶ served, once the last refusal has expired
+ *                         └─ refused ─┬─────────────────▶ not served
+ *                                     └─ but real clients complete handshakes ─▶ served
  */
 import type { Listeners } from '../../datapath/linux/listeners.ts'
-import type { Translations } from '../../datapath/linux/translations.ts'
-import type { Door } from '../../datapath/tun/outside-view.ts'
 import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
-import { serviceName, type Health, type OwnService } from './service-groups.ts'
+import { serviceName, type OwnService } from './service-groups.ts'
 
-/** Numbers of looks in a row that change a verdict. */
+/** Consecutive results that change a verdict. A server that restarts is back before `fall` probes have missed it. */
 const THRESHOLDS = { rise: 2, fall: 3 }
-/** Interval of knocks where nothing changes, to notice a container that starts or ends, ms. */
-const SETTLED_KNOCK_MS = 3_000
-/** Largest number of knocks at a look; the doors take turns. */
-export const KNOCKS_MAX = 32
+/** Probe interval while the verdict is stable, to notice a container that starts or stops. */
+const STABLE_PROBE_MS = 3_000
+/** How long a refusal outlasts unanswered probes. The kernel rate-limits ICMP errors, so some UDP probes get no answer. */
+const REFUSAL_LIFETIME_MS = 15_000
+/** Scans with new handshakes that overrule refused probes. One is not enough: a server's last handshakes are reported late. */
+const OVERRULING_SCANS = 2
+/** Most probes per scan; addresses take turns. */
+export const PROBES_MAX = 32
 
-/** Result of a knock; undefined: no answer. */
-export type Found = 'open' | 'closed' | undefined
+/** Undefined: no answer, or none that says what clients get. */
+export type ProbeResult = 'open' | 'closed' | undefined
 
-/** A service at an address where the latest looks saw no socket. */
-interface Missing {
-  readonly door: Door
-  readonly service: string
-  state: CheckState
-  knockedMs: number
+/** A service at an address without a listening socket. */
+export interface ProbeTarget extends OwnService {
+  readonly address: string
+  /** Local addresses that connections to `address` may be delivered to, in order of preference. */
+  readonly destinations: readonly string[]
+  /** How the service's server was found earlier, if at all. */
+  readonly seenBy: 'socket' | 'probe' | undefined
 }
 
-export interface ListenerLook {
+export interface ListenerScan {
   services: readonly OwnService[]
-  /** Published addresses that this host accepts. */
+  /** VIPs, alias addresses and own addresses that this node accepts. */
   accepted: readonly string[]
   listeners: Pick<Listeners, 'has'>
-  /** Whether health checks say how a service is at an address. */
+  destinationsOf: (service: OwnService, address: string) => readonly string[]
+  /** Running total of the handshakes that real clients have completed with this node's server. */
+  completedHandshakes: (service: OwnService, isIpv6: boolean) => number
+  /** Whether a health check covers the service at this address. */
   isChecked: (service: string, address: string) => boolean
 }
 
-export class ListenerStates {
-  readonly #missing = new Map<string, Missing>()
-  /** Services whose servers have been seen: by a socket, or by a knock. */
-  readonly #known = new Map<string, 'socket' | 'knock'>()
-  /** Services and addresses of the look before: those that are not in `#missing` had a server. */
-  #before: { services: ReadonlySet<string>; accepted: ReadonlySet<string> } | undefined
-  #accepted: readonly string[] = []
-  #isChecked: ListenerLook['isChecked'] = () => false
+interface Tracked {
+  readonly service: OwnService
+  readonly address: string
+  /** Undefined while a socket listens. */
+  destinations: readonly string[] | undefined
+  state: CheckState
+  probedMs: number
+  answeredMs: number
+  /** Whether the latest answer was a refusal. */
+  isRefusing: boolean
+}
 
-  /** @returns the doors to knock at; tell `heard` what was found there */
-  look({ services, accepted, listeners, isChecked }: ListenerLook, nowMs: number): Door[] {
-    const wanted = new Set<string>()
-    for (const { protocol, port } of services) {
-      const service = serviceName({ protocol, port })
-      for (const address of accepted) {
-        const key = `${service} ${address}`
-        if (listeners.has(protocol, port, address)) {
-          this.#known.set(service, 'socket')
-          if (this.#take(key, { outcome: 'passed' }, nowMs) === 'healthy') this.#missing.delete(key)
-          wanted.add(key)
+/** Real traffic of a service and address family while probes are refused at all its addresses. */
+interface Traffic {
+  completed: number
+  scansWithHandshakes: number
+}
+
+export class ListenerStates {
+  /** By `placeKey`. An address is absent while it has a socket and no fault. */
+  readonly #tracked = new Map<string, Tracked>()
+  /** By service name. */
+  readonly #seenBy = new Map<string, 'socket' | 'probe'>()
+  /** By `familyKey`. */
+  #traffic = new Map<string, Traffic>()
+  #last: Omit<ListenerScan, 'listeners'> | undefined
+
+  /** Takes in one scan of the socket table. @returns what to probe; pass each result to `probed` */
+  scan({ listeners, ...scan }: ListenerScan, nowMs: number): ProbeTarget[] {
+    const knownServices = new Set(this.#last?.services.map(serviceName))
+    const knownAddresses = new Set(this.#last?.accepted)
+    const current = new Set<string>()
+    for (const service of scan.services) {
+      for (const address of scan.accepted) {
+        const key = placeKey(service, address)
+        current.add(key)
+        const destinations = scan.destinationsOf(service, address)
+        if (destinations.some((one) => listeners.has(service.protocol, service.port, one))) {
+          this.#seenBy.set(serviceName(service), 'socket')
+          this.#socketFound(key, nowMs)
           continue
         }
-        wanted.add(key)
-        if (this.#missing.has(key)) continue
-        const wasServed = this.#before?.services.has(service) === true && this.#before.accepted.has(address)
-        const state = { ...untested(nowMs), tested: wasServed }
-        this.#missing.set(key, { door: { protocol, address, port }, service, state, knockedMs: -Infinity })
+        const wasServed = knownServices.has(serviceName(service)) && knownAddresses.has(address)
+        const tracked = this.#tracked.get(key) ?? newTracked(service, address, wasServed, nowMs)
+        this.#tracked.set(key, Object.assign(tracked, { destinations }))
       }
     }
-    for (const key of this.#missing.keys()) if (!wanted.has(key)) this.#missing.delete(key)
-    this.#before = { services: new Set(services.map(serviceName)), accepted: new Set(accepted) }
-    this.#accepted = accepted
-    this.#isChecked = isChecked
-    return this.#toKnock(listeners, nowMs)
+    for (const key of this.#tracked.keys()) if (!current.has(key)) this.#tracked.delete(key)
+    this.#last = scan
+    this.#observeTraffic(scan)
+    return this.#due(nowMs)
   }
 
-  /** Whether `heard` has to know how this host translates, which is dear to find out. */
-  needsTranslations(door: Door, found: Found): boolean {
-    return found === undefined || (found === 'closed' && !this.#isKnown(door))
+  probed(target: ProbeTarget, result: ProbeResult, nowMs: number): void {
+    const name = serviceName(target)
+    if (result === 'open' && !this.#seenBy.has(name)) this.#seenBy.set(name, 'probe')
+    const tracked = this.#tracked.get(placeKey(target, target.address))
+    if (tracked === undefined) return
+    if (result !== undefined) tracked.answeredMs = nowMs
+    else if (tracked.isRefusing && nowMs - tracked.answeredMs < REFUSAL_LIFETIME_MS) return
+    record(tracked, result === 'closed' ? REFUSED : PASSED, nowMs)
   }
 
-  /** Takes in what a knock at a door has found. */
-  heard(door: Door, found: Found, translations: Translations, nowMs: number): void {
-    const service = serviceName(door)
-    if (found === 'open' && !this.#known.has(service)) this.#known.set(service, 'knock')
-    this.#take(`${service} ${door.address}`, this.#resultOf(door, found, translations), nowMs)
-  }
-
-  #resultOf(door: Door, found: Found, translations: Translations): CheckResult {
-    if (found === 'open') return { outcome: 'passed' }
-    const isSeenAsClientsDo = !isIpv6Text(door.address) && translations === 'any'
-    const isSure = translations === 'none' || (found === 'closed' && (isSeenAsClientsDo || this.#isKnown(door)))
-    return { outcome: isSure ? 'refused' : 'unknown', why: 'nobody listens' }
-  }
-
-  /** Whether a knock would find the server of a door, as it did before. With IPv6 nobody knocks as from outside. */
-  #isKnown(door: Door): boolean {
-    const known = this.#known.get(serviceName(door))
-    return known === 'socket' || (known === 'knock' && !isIpv6Text(door.address))
-  }
-
-  /** Faults where no check has anything to say. */
+  /** Faults at the addresses that no health check covers. */
   faults(): Fault[] {
-    const byService = new Map<string, string[]>()
-    for (const { service, state, door } of this.#missing.values()) {
-      if (state.health === 'healthy' || this.#isChecked(service, door.address)) continue
-      byService.set(service, [...(byService.get(service) ?? []), door.address])
-    }
-    return [...byService].flatMap(([service, addresses]) =>
-      addresses.length === this.#accepted.length
-        ? { service, why: 'nobody listens at this port', remedy: START }
-        : addresses.map((address) => ({ service, address, ...(isInnerAddress(address) ? PASSED_ON : SINGLE) })),
+    if (this.#last === undefined) return []
+    const { accepted, isChecked } = this.#last
+    const refused = [...this.#tracked.values()].filter(
+      ({ service, address, state }) =>
+        state.health !== 'healthy' && !isChecked(serviceName(service), address) && !this.#isOverruled(service, address),
+    )
+    return [...Map.groupBy(refused, ({ service }) => serviceName(service))].flatMap(([service, places]) =>
+      places.length === accepted.length
+        ? { service, ...NO_SERVER }
+        : places.map(({ address }) => ({ service, address, ...(isInnerAddress(address) ? AT_ALIAS : AT_ADDRESS) })),
     )
   }
 
-  #toKnock(listeners: Pick<Listeners, 'has'>, nowMs: number): Door[] {
-    const isDue = ({ state, knockedMs, door: { protocol, port, address } }: Missing): boolean => {
-      const isSettled = state.tested && state.streak === 0
-      return nowMs - knockedMs >= (isSettled ? SETTLED_KNOCK_MS : 0) && !listeners.has(protocol, port, address)
-    }
-    const due = [...this.#missing.values()].filter(isDue).toSorted((a, b) => a.knockedMs - b.knockedMs)
-    return due.slice(0, KNOCKS_MAX).map((one) => {
-      one.knockedMs = nowMs
-      return one.door
-    })
+  #socketFound(key: string, nowMs: number): void {
+    const tracked = this.#tracked.get(key)
+    if (tracked === undefined) return
+    tracked.destinations = undefined
+    record(tracked, PASSED, nowMs)
+    if (tracked.state.health === 'healthy') this.#tracked.delete(key)
   }
 
-  #take(key: string, result: CheckResult, nowMs: number): Health | undefined {
-    const one = this.#missing.get(key)
-    if (one === undefined) return undefined
-    one.state = afterResult(one.state, result, THRESHOLDS, nowMs)
-    return one.state.health
+  /** Handshakes are not counted per address, so they contradict the probes only if every address of a family refuses. */
+  #observeTraffic({ services, accepted, completedHandshakes }: Omit<ListenerScan, 'listeners'>): void {
+    const before = this.#traffic
+    this.#traffic = new Map()
+    for (const [isIpv6, addresses] of Map.groupBy(accepted, isIpv6Text)) {
+      for (const service of services) {
+        if (!addresses.every((address) => this.#tracked.get(placeKey(service, address))?.isRefusing)) continue
+        const key = familyKey(service, isIpv6)
+        const completed = completedHandshakes(service, isIpv6)
+        const last = before.get(key) ?? { completed, scansWithHandshakes: 0 }
+        const scansWithHandshakes = last.scansWithHandshakes + (completed > last.completed ? 1 : 0)
+        this.#traffic.set(key, { completed, scansWithHandshakes })
+      }
+    }
+  }
+
+  #isOverruled(service: OwnService, address: string): boolean {
+    const traffic = this.#traffic.get(familyKey(service, isIpv6Text(address)))
+    return traffic !== undefined && traffic.scansWithHandshakes >= OVERRULING_SCANS
+  }
+
+  #due(nowMs: number): ProbeTarget[] {
+    const isDue = ({ destinations, state, probedMs }: Tracked): boolean =>
+      destinations !== undefined && nowMs - probedMs >= (state.tested && state.streak === 0 ? STABLE_PROBE_MS : 0)
+    const due = [...this.#tracked.values()].filter(isDue).toSorted((a, b) => a.probedMs - b.probedMs)
+    // Under the ICMP rate limit only the first probes are answered: the longest unanswered go first.
+    const chosen = due.slice(0, PROBES_MAX).toSorted((a, b) => a.answeredMs - b.answeredMs)
+    return chosen.map((tracked) => {
+      tracked.probedMs = nowMs
+      const { service, address, destinations = [] } = tracked
+      const { protocol, port } = service
+      return { protocol, port, address, destinations, seenBy: this.#seenBy.get(serviceName(service)) }
+    })
   }
 }
 
-const START = 'Start its server, or take the service out of the configuration.'
-const SINGLE = {
+function newTracked(service: OwnService, address: string, wasServed: boolean, nowMs: number): Tracked {
+  const state = { ...untested(nowMs), tested: wasServed }
+  return { service, address, destinations: [], state, probedMs: -Infinity, answeredMs: -Infinity, isRefusing: false }
+}
+
+function record(tracked: Tracked, result: CheckResult, nowMs: number): void {
+  tracked.isRefusing = result.outcome === 'refused'
+  tracked.state = afterResult(tracked.state, result, THRESHOLDS, nowMs)
+}
+
+const placeKey = (service: OwnService, address: string): string => `${serviceName(service)} ${address}`
+const familyKey = (service: OwnService, isIpv6: boolean): string => `${serviceName(service)} ${isIpv6 ? 6 : 4}`
+
+const PASSED: CheckResult = { outcome: 'passed' }
+const REFUSED: CheckResult = { outcome: 'refused', why: 'nobody listens' }
+
+const NO_SERVER = {
+  why: 'nobody listens at this port',
+  remedy: 'Start its server, or take the service out of the configuration.',
+}
+const AT_ADDRESS = {
   why: 'nobody listens there',
   remedy: 'Let its server listen on all addresses (0.0.0.0 and [::]), or on these as well.',
 }
-/** Fault at an inner address: there arrives what other hosts pass on, and no server is told to listen there. */
-const PASSED_ON = {
-  why: 'its server does not listen for clients that other hosts pass on',
+const AT_ALIAS = {
+  why: 'its server refuses connections that other nodes redirect',
   remedy: 'Let it listen on all addresses (0.0.0.0 and [::]).',
 }

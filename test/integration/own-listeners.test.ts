@@ -68,7 +68,7 @@ it.each([
     const found = await eventually('a warning', told, (text) =>
       text.includes(`tcp/80 at ${at} gets no new clients here`),
     )
-    expect(found).toContain('its server does not listen for clients that other hosts pass on. Let it listen on all')
+    expect(found).toContain('its server refuses connections that other nodes redirect. Let it listen on all')
   },
 )
 

@@ -51,7 +51,7 @@ class Host {
     this.checks = new HealthChecks({
       services,
       seed,
-      run: (_spec, address, port, signal) => this.#run(address, port, signal),
+      run: (_spec, address, { port }, signal) => this.#run(address, port, signal),
       onChange: (change) => this.changes.push(change),
     })
   }

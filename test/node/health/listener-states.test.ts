@@ -1,8 +1,18 @@
-/** Servers that listen, look by look, once a second: their sockets, and what knocks find where there are none. */
+/** Faults from socket scans and probes, one scan a second. */
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import { Listeners } from '../../../datapath/linux/listeners.ts'
 import type { Translations } from '../../../datapath/linux/translations.ts'
-import { KNOCKS_MAX, ListenerStates, type Found } from '../../../node/health/listener-states.ts'
+import { isInnerAddress } from '../../../datapath/packet/inner-address.ts'
+import {
+  ListenerStates,
+  PROBES_MAX,
+  type ListenerScan,
+  type ProbeResult,
+} from '../../../node/health/listener-states.ts'
+import { probeAll, probeByLoopback } from '../../../node/health/port-probe.ts'
+import { eventually } from '../../patience.ts'
 
 const [P1, P2, P6] = ['10.1.0.101', '10.1.0.102', '2001:db8::101'] as const
 const WEB = { protocol: 'tcp', port: 80 } as const
@@ -14,151 +24,217 @@ class Host {
   accepted: readonly string[] = [P1, P2]
   /** Addresses with a socket for each service. */
   sockets: readonly string[] = [P1, P2]
-  /** Result of a knock at an address; a host without containers refuses. */
-  found: (address: string) => Found = () => 'closed'
+  /** Result of a probe from outside; a host without containers refuses. */
+  found: (address: string) => ProbeResult = () => 'closed'
+  loopback: ProbeResult = 'closed'
   translations: Translations = 'any'
   checked: readonly string[] = []
+  /** Address that alias addresses are translated to. */
+  own: string | undefined
+  handshakesPerScan = 0
+  handshakes = 0
   knocks = 0
   nowMs = 0
 
-  /** Looks some times. @returns where nobody is served then: `tcp/80 10.1.0.102`, or `tcp/80` */
-  look(times = 1): string[] {
+  /** Scans some times. @returns the faults: `tcp/80 10.1.0.102`, or `tcp/80` */
+  async look(times = 1): Promise<string[]> {
     for (let i = 0; i < times; i++, this.nowMs += 1_000) {
       const listeners = new Listeners()
       for (const { protocol, port } of this.services)
         for (const address of this.sockets) listeners.add(protocol, port, address, 4)
-      const { services, accepted } = this
-      const isChecked = (_: string, address: string): boolean => this.checked.includes(address)
-      for (const door of this.states.look({ services, accepted, listeners, isChecked }, this.nowMs)) {
-        this.knocks++
-        const found = this.found(door.address)
-        // Translations that nobody asks for must not matter.
-        const translations = this.states.needsTranslations(door, found) ? this.translations : 'by-interface'
-        this.states.heard(door, found, translations, this.nowMs)
+      const { services, accepted, own } = this
+      this.handshakes += this.handshakesPerScan
+      const scan: ListenerScan = {
+        services,
+        accepted,
+        listeners,
+        isChecked: (_, address) => this.checked.includes(address),
+        destinationsOf: (_, address) => (own !== undefined && isInnerAddress(address) ? [own, address] : [address]),
+        completedHandshakes: () => this.handshakes,
       }
+      const targets = this.states.scan(scan, this.nowMs)
+      const results = await probeAll(targets, {
+        outside: {
+          knock: ({ address }) => {
+            this.knocks++
+            return Promise.resolve(this.found(address))
+          },
+        },
+        loopback: () => Promise.resolve(this.loopback),
+        translations: () => Promise.resolve(this.translations),
+      })
+      for (const [index, target] of targets.entries()) this.states.probed(target, results[index], this.nowMs)
     }
     return this.states.faults().map(({ service, address }) => [service, address].filter(Boolean).join(' '))
   }
 }
 
 describe('a host', () => {
-  it('with a server everywhere is not knocked at', () => {
+  it('with a server everywhere is not knocked at', async () => {
     const host = new Host()
-    expect(host.look(10)).toEqual([])
+    expect(await host.look(10)).toEqual([])
     expect(host.knocks).toBe(0)
   })
 
-  it('whose server lacks an address is found out at the first look, and forgiven at the second after that', () => {
+  it('whose server lacks an address is found out at the first look, and forgiven at the second after that', async () => {
     const host = new Host()
     host.sockets = [P1]
-    expect(host.look()).toEqual([`tcp/80 ${P2}`])
+    expect(await host.look()).toEqual([`tcp/80 ${P2}`])
     host.sockets = [P1, P2]
-    expect(host.look()).toEqual([`tcp/80 ${P2}`])
-    expect(host.look()).toEqual([])
+    expect(await host.look()).toEqual([`tcp/80 ${P2}`])
+    expect(await host.look()).toEqual([])
   })
 
-  it('whose server has the own address alone lacks what other hosts pass on, and is told so', () => {
+  it('whose server has the own address alone lacks what other hosts pass on, and is told so', async () => {
     const host = new Host()
     host.accepted = ['10.1.0.1', '250.2.0.1', 'a001:db8::2']
     host.sockets = ['10.1.0.1']
-    expect(host.look(4)).toEqual(['tcp/80 250.2.0.1', 'tcp/80 a001:db8::2'])
+    expect(await host.look(4)).toEqual(['tcp/80 250.2.0.1', 'tcp/80 a001:db8::2'])
     expect(new Set(host.states.faults().map(({ why }) => why))).toEqual(
-      new Set(['its server does not listen for clients that other hosts pass on']),
+      new Set(['its server refuses connections that other nodes redirect']),
     )
   })
 
-  it('that publishes another address is asked at once whether it is served', () => {
+  it('that publishes another address is asked at once whether it is served', async () => {
     const host = new Host()
     host.accepted = [P1]
     host.sockets = [P1]
-    host.look(3)
+    await host.look(3)
     host.accepted = [P1, P2]
-    expect(host.look()).toEqual([`tcp/80 ${P2}`])
+    expect(await host.look()).toEqual([`tcp/80 ${P2}`])
     host.accepted = [P1]
-    expect(host.look()).toEqual([])
+    expect(await host.look()).toEqual([])
   })
 
-  it('whose server restarts within two seconds stays in service; one that is gone does not', () => {
+  it('whose server restarts within two seconds stays in service; one that is gone does not', async () => {
     const host = new Host()
     host.services = [DNS]
-    host.look(5)
+    await host.look(5)
     for (let restart = 0; restart < 5; restart++) {
       host.sockets = []
-      expect(host.look(2)).toEqual([])
+      expect(await host.look(2)).toEqual([])
       host.sockets = [P1, P2]
-      expect(host.look()).toEqual([])
+      expect(await host.look()).toEqual([])
     }
     host.sockets = []
-    expect(host.look(3)).toEqual(['udp/53'])
+    expect(await host.look(3)).toEqual(['udp/53'])
     host.sockets = [P1, P2]
-    expect(host.look(2)).toEqual([])
+    expect(await host.look(2)).toEqual([])
   })
 
-  it('is not judged where a health check looks, and at once where it does so no longer', () => {
+  it('is not judged where a health check looks, and at once where it does so no longer', async () => {
     const host = new Host()
     host.sockets = []
     host.checked = [P1, P2]
-    expect(host.look(5)).toEqual([])
+    expect(await host.look(5)).toEqual([])
     host.checked = [P1]
-    expect(host.look()).toEqual([`tcp/80 ${P2}`])
+    expect(await host.look()).toEqual([`tcp/80 ${P2}`])
   })
 })
 
 describe('where no socket is seen', () => {
-  const rows: { name: string; address?: string; found: Found; translations: Translations; served: boolean }[] = [
-    { name: 'a container answers', found: 'open', translations: 'by-interface', served: true },
-    { name: 'nobody answers', found: 'closed', translations: 'any', served: false },
-    {
-      name: 'a rule may lead what arrives by eth0 elsewhere',
-      found: 'closed',
-      translations: 'by-interface',
-      served: true,
-    },
-    {
-      name: 'a firewall says nothing, and no rule leads elsewhere',
-      found: undefined,
-      translations: 'none',
-      served: false,
-    },
-    {
-      name: 'a firewall says nothing, and a rule may lead elsewhere',
-      found: undefined,
-      translations: 'any',
-      served: true,
-    },
-    { name: 'IPv6 is asked by the host itself', address: P6, found: 'closed', translations: 'any', served: true },
-    { name: 'and has no rules', address: P6, found: 'closed', translations: 'none', served: false },
-  ]
-  it.each(rows)('$name: $served', ({ address = P1, found, translations, served }) => {
+  it.each<[string, string, ProbeResult, ProbeResult, Translations, boolean]>([
+    ['a container answers', P1, 'open', 'closed', 'by-interface', true],
+    ['the probe is refused', P1, 'closed', 'closed', 'any', false],
+    ['a DNAT rule for eth0 may bypass the refusal', P1, 'closed', 'closed', 'by-interface', true],
+    ['no probe is answered', P1, undefined, undefined, 'none', true],
+    ['only loopback answers, with a refusal', P1, undefined, 'closed', 'none', false],
+    ['a DNAT rule may bypass the refusal on loopback', P1, undefined, 'closed', 'any', true],
+    ['IPv6 is refused on loopback, and there is DNAT', P6, undefined, 'closed', 'any', true],
+    ['IPv6 is refused on loopback', P6, undefined, 'closed', 'none', false],
+    ['IPv6 gets no answer', P6, undefined, undefined, 'none', true],
+  ])('%s', async (_name, address, found, loopback, translations, isServed) => {
     const host = new Host()
-    Object.assign(host, { accepted: [address], sockets: [], found: () => found, translations })
-    expect(host.look(5)).toEqual(served ? [] : ['tcp/80'])
+    Object.assign(host, { accepted: [address], sockets: [], found: () => found, loopback, translations })
+    expect(await host.look(5)).toEqual(isServed ? [] : ['tcp/80'])
   })
 
-  it('rules do not matter once the server has been seen', () => {
+  it('a refusal survives rate-limited answers, but expires', async () => {
+    const host = new Host()
+    host.sockets = []
+    await host.look(5)
+    host.found = () => undefined
+    expect(await host.look(10)).toEqual(['tcp/80'])
+    expect(await host.look(10)).toEqual([])
+  })
+
+  it('completed handshakes overrule refused probes, also after the traffic stops', async () => {
+    const host = new Host()
+    Object.assign(host, { sockets: [], handshakesPerScan: 1 })
+    expect(await host.look(4)).toEqual([])
+    host.handshakesPerScan = 0
+    expect(await host.look(100)).toEqual([])
+  })
+
+  it('the last handshakes of a stopped server overrule nothing, even if reported late', async () => {
+    const host = new Host()
+    await host.look(3)
+    host.sockets = []
+    await host.look(2)
+    host.handshakes += 50
+    expect(await host.look(5)).toEqual(['tcp/80'])
+  })
+
+  it('handshakes at one address do not overrule refusals at another', async () => {
+    const host = new Host()
+    Object.assign(host, { sockets: [P1], handshakesPerScan: 1 })
+    expect(await host.look(10)).toEqual([`tcp/80 ${P2}`])
+  })
+
+  it('rules do not matter once the server has been seen', async () => {
     const host = new Host()
     host.translations = 'by-interface'
-    host.look()
+    await host.look()
     host.sockets = []
-    expect(host.look(3)).toEqual(['tcp/80'])
+    expect(await host.look(3)).toEqual(['tcp/80'])
   })
 
-  it('a container that ends, and another one that starts, are noticed within seconds', () => {
+  it('a container that ends, and another one that starts, are noticed within seconds', async () => {
     const host = new Host()
     Object.assign(host, { sockets: [], found: () => 'open' })
-    expect(host.look(5)).toEqual([])
+    expect(await host.look(5)).toEqual([])
     host.found = () => 'closed'
-    expect(host.look(6)).toEqual(['tcp/80'])
+    expect(await host.look(6)).toEqual(['tcp/80'])
     host.found = () => 'open'
-    expect(host.look(5)).toEqual([])
+    expect(await host.look(5)).toEqual([])
   })
 
-  it('a thousand addresses are knocked at in turns', () => {
+  it('a thousand addresses are knocked at in turns', async () => {
     const host = new Host()
     const accepted = Array.from({ length: 1_000 }, (_, i) => `10.2.${i >> 8}.${i & 255}`)
     Object.assign(host, { accepted, sockets: [accepted[0]!] })
-    host.look()
-    expect(host.knocks).toBe(KNOCKS_MAX)
-    expect(host.look(Math.ceil(1_000 / KNOCKS_MAX))).toHaveLength(999)
+    await host.look()
+    expect(host.knocks).toBe(PROBES_MAX)
+    expect(await host.look(Math.ceil(1_000 / PROBES_MAX))).toHaveLength(999)
   })
+})
+
+describe('with transparent delivery', () => {
+  const [OWN, ...ALIASES] = ['10.1.0.1', '250.2.0.1', '250.3.0.1'] as const
+  it.each<[string, string[], string[], string[], number]>([
+    ['a socket on the own address serves the alias addresses', [OWN], [], [], 0],
+    ['a container on the own address does, with one probe', [], [OWN], [], 1],
+    ['sockets on the alias addresses serve these only', ALIASES, [], [`tcp/80 ${OWN}`], 1],
+    ['a container on the alias addresses does', [], ALIASES, [`tcp/80 ${OWN}`], 3],
+    ['no server is a fault', [], [], ['tcp/80'], 3],
+  ])('%s', async (_name, sockets, containers, faults, probes) => {
+    const host = new Host()
+    Object.assign(host, { own: OWN, accepted: [OWN, ...ALIASES], sockets })
+    host.found = (address) => (containers.includes(address) ? 'open' : 'closed')
+    expect(await host.look()).toEqual(faults)
+    expect(host.knocks).toBe(probes)
+  })
+})
+
+it('a UDP probe on loopback reports a closed port only after ICMP port unreachable', async () => {
+  const server = createSocket('udp4').bind(0, '127.0.0.1')
+  await once(server, 'listening')
+  const endpoint = { protocol: 'udp', address: '127.0.0.1', port: server.address().port } as const
+  expect(await probeByLoopback(endpoint)).toBeUndefined()
+  await once(server.close(), 'close')
+  await eventually(
+    'a refusal',
+    () => probeByLoopback(endpoint),
+    (result) => result === 'closed',
+  )
 })

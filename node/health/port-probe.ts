@@ -1,0 +1,76 @@
+/**
+ * Probes a port that has no listening socket on the host. `closed` always means an observed RST or ICMP port unreachable.
+ *
+ * A probe does not take a client's path: it enters by a TUN device (outside-view.ts, IPv4 only) or by loopback. Where
+ * DNAT rules could send clients to a server that the probe misses, its refusal is discarded. NAT rules can only
+ * discard a refusal; they never exclude a node.
+ */
+import { createSocket } from 'node:dgram'
+import { connect } from 'node:net'
+import type { Translations } from '../../datapath/linux/translations.ts'
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import type { OutsideView } from '../../datapath/tun/outside-view.ts'
+import type { ProbeResult, ProbeTarget } from './listener-states.ts'
+import type { OwnService } from './service-groups.ts'
+
+const TIMEOUT_MS = 300
+
+interface Endpoint extends OwnService {
+  readonly address: string
+}
+
+export interface ProbePaths {
+  outside: Pick<OutsideView, 'knock'>
+  loopback: (endpoint: Endpoint) => Promise<ProbeResult>
+  /** Expensive; called only when the result depends on it. */
+  translations: () => Promise<Translations>
+}
+
+/** Probes each target's destinations in order until one does not refuse. Targets that share a destination share its probe. */
+export function probeAll(targets: readonly ProbeTarget[], paths: ProbePaths): Promise<ProbeResult[]> {
+  const started = new Map<string, Promise<ProbeResult>>()
+  return Promise.all(
+    targets.map(async ({ protocol, port, destinations, seenBy }) => {
+      for (const address of destinations) {
+        const key = `${protocol} ${port} ${address}`
+        if (!started.has(key)) started.set(key, probe({ protocol, port, address }, seenBy, paths))
+        const result = await started.get(key)
+        if (result !== 'closed') return result
+      }
+      return 'closed'
+    }),
+  )
+}
+
+async function probe(endpoint: Endpoint, seenBy: ProbeTarget['seenBy'], paths: ProbePaths): Promise<ProbeResult> {
+  const isIpv6 = isIpv6Text(endpoint.address)
+  const result = isIpv6 ? undefined : await paths.outside.knock(endpoint)
+  if (result === 'open') return result
+  if (result === 'closed') {
+    return seenBy !== undefined || (await paths.translations()) !== 'by-interface' ? result : undefined
+  }
+  // Loopback skips DNAT in prerouting, but no ICMP rate limit applies to it.
+  const isRepresentative = (isIpv6 && seenBy === 'socket') || (await paths.translations()) === 'none'
+  return isRepresentative ? paths.loopback(endpoint) : undefined
+}
+
+/** Opens a TCP connection, or sends an empty datagram, from the address to itself. */
+export async function probeByLoopback({ protocol, address, port }: Endpoint): Promise<ProbeResult> {
+  const { promise, resolve } = Promise.withResolvers<ProbeResult>()
+  const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
+  const timer = setTimeout(() => resolve(undefined), TIMEOUT_MS)
+  if (protocol === 'tcp') {
+    const socket = connect({ host: address, port, localAddress: address }, () => resolve('open')).on('error', onError)
+    await promise
+    socket.destroy()
+  } else {
+    const socket = createSocket(isIpv6Text(address) ? 'udp6' : 'udp4')
+    socket.on('error', onError).on('message', () => resolve('open'))
+    socket.on('connect', () => socket.send(''))
+    socket.bind({ address }, () => socket.connect(port, address))
+    await promise
+    socket.close()
+  }
+  clearTimeout(timer)
+  return promise
+}
