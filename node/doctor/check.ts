@@ -19,6 +19,8 @@ export interface ExaminedHost {
   readonly attachments: readonly HostAttachment[]
   /** Engine that a daemon would have here. */
   readonly engine: 'tun' | 'bpf'
+  /** Whether redirected connections would be delivered like direct ones, which needs eBPF. */
+  readonly isTransparent: boolean
   /** Name of the engine's device. */
   readonly device: string
 }

@@ -11,6 +11,7 @@ import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
+import { publishedOwn } from '../control/own-record.ts'
 import { judgeAnycast, readAnycast } from './anycast.ts'
 import { judgeClusterKey, judgeInterfaces, judgeReach, readConfiguration } from './configuration.ts'
 import { lookAtEncryption } from './encryption.ts'
@@ -80,7 +81,8 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   })
   const device = config?.datapath.device ?? DEVICE_USUAL
   const refusal = refusalOfPrograms()
-  const subject = { commands, config, links, attachments, device, engine: engineHere(config, refusal) }
+  const isTransparent = refusal === undefined && config?.addressing !== 'nat'
+  const subject = { commands, config, links, attachments, device, isTransparent, engine: engineHere(config, refusal) }
   await examineKernel(subject, refusal, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
   return findings
@@ -117,7 +119,7 @@ async function examineServices(
   kinds: readonly LinkKind[],
   check: Check,
 ): Promise<void> {
-  const { commands, config, device, engine } = subject
+  const { commands, config, device, isTransparent } = subject
   const attachments = subject.attachments.map((own) => own.interface)
   let tables: readonly FirewallTable[] = []
   await check('addresses', async () => judgeAddresses(await readAddresses(subject, config)))
@@ -130,18 +132,21 @@ async function examineServices(
       ...judgeReach(config),
     ])
   }
-  await check('IPv6', () => lookAtIpv6(subject.attachments, config))
+  const publishedRanges = [...config.publishedRanges, ...publishedOwn(config).map(({ address }) => address)]
+  await check('IPv6', () => lookAtIpv6(subject.attachments, { ...config, publishedRanges }))
   await check('gossip port', () => lookAtGossipPort(config))
   await check('encryption', () => lookAtEncryption(commands, config))
   await check('firewall', async () => {
     tables = await readFirewall(commands)
-    return judgeFirewall({ tables, attachments, device, engine, config })
+    return judgeFirewall({ tables, attachments, device, isTransparent, config })
   })
   await check('bridges', async () => {
     const isFiltered = (await readSysctl('net/bridge/bridge-nf-call-iptables')) === 1
     return judgeBridges({ tables, attachments, device, links: kinds, isFiltered, services: config.services })
   })
-  await check('servers', async () => judgeServers(await readListeningProcesses(), config, tables))
+  await check('servers', async () =>
+    judgeServers({ listeners: await readListeningProcesses(), config, tables, isTransparent }),
+  )
   const { names } = config
   if (names !== undefined) await check('names', () => lookAtNames(names))
 }

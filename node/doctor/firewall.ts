@@ -1,36 +1,33 @@
 /**
- * Whether the host's own firewall lets pass what DPR needs. The steering comes before it and changes what it sees:
- * packets for published addresses arrive from the engine's device, and tunnelled ones never reach the input hook, so no
- * rule about protocol 4 matters there. Tunnelled packets that this host sends do pass the output hook. See
- * docs/network.md.
+ * Predicts whether the host firewall lets DPR's traffic pass. Only certain drops are reported (../firewall/rules.ts).
  *
- * Only what surely is dropped is reported (../firewall/rules.ts).
+ * With transparent delivery a redirected connection looks like a direct one, so a service only has to be open on the
+ * interface and address that clients use. Without it, new connections arrive on the TUN device, and in node-IP mode
+ * redirected ones have an alias address as destination. Incoming IPIP packets never reach the input hook; outgoing ones
+ * do pass the output hook. See docs/network.md.
  */
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress, isStandIn } from '../config/stand-in.ts'
-import { doorsOf, droppedFrom, FRESH, inletOf } from '../firewall/doors.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
-import { orOk, warning, type Judgement, type ExaminedHost } from './check.ts'
-import { publishesIpv6, type LinkKind } from './interfaces.ts'
+import { someOf } from '../warnings.ts'
+import { orOk, problem, warning, type Judgement } from './check.ts'
+import { servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
+import type { LinkKind } from './interfaces.ts'
 
 export interface FirewallFacts {
   tables: readonly FirewallTable[]
-  /** Names of the interfaces on which packets for published addresses arrive. */
+  /** Names of the interfaces on which clients' packets arrive. */
   attachments: readonly string[]
+  /** Name of the TUN device. */
   device: string
-  engine: ExaminedHost['engine']
-  config: Pick<
-    Config,
-    | 'addressing'
-    | 'encryption'
-    | 'gossip'
-    | 'nodeAddress'
-    | 'nodeAddressIpv6'
-    | 'publishedRanges'
-    | 'services'
-    | 'wireguard'
-  >
+  /** Whether redirected connections are delivered like direct ones. */
+  isTransparent: boolean
+  config: AddressConfig & Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard'>
 }
+
+/** First packet of an IPv4 connection. */
+const FRESH = { ctstate: 'new', ctstatus: 'none', nfproto: 'ipv4' } as const
 
 interface Need {
   hook: Hook
@@ -44,11 +41,13 @@ export function judgeFirewall(facts: FirewallFacts): readonly Judgement[] {
   const { tables, ...host } = facts
   const needs = [...gossipNeeds(host), ...tunnelNeeds(host), ...ipv6Needs(host)]
   const found = needs.flatMap(({ hook, packet, what, status, remedy }): Judgement[] => {
-    const seeing = packet.nfproto === 'ipv4' ? tables : tables.filter(({ name }) => name.startsWith('table inet '))
-    const chain = droppedBy(seeing, hook, packet)
+    const chain = droppedBy(tables, hook, packet)
     return chain === undefined ? [] : [{ status, found: `${chain}, drops ${what}`, remedy }]
   })
-  return orOk([...found, ...judgeServices(facts)], 'no rule surely drops what DPR needs')
+  return orOk(
+    [...found, ...host.config.services.flatMap((service) => judgeService(facts, service))],
+    'no rule surely drops what DPR needs',
+  )
 }
 
 type Host = Omit<FirewallFacts, 'tables'>
@@ -75,32 +74,70 @@ function gossipNeeds({ attachments, config }: Host): Need[] {
   })
 }
 
-/**
- * Judges the ways of new clients to each service. A service that is closed wherever new connections may enter gets
- * none. One that is closed on some of these ways works, as long as a daemon runs that chooses the other.
- */
-function judgeServices({ tables, attachments, device, engine, config }: FirewallFacts): Judgement[] {
-  const inlet = inletOf(config)
-  const arriving = inlet === undefined ? attachments : [...attachments, inlet]
-  const { closed } = doorsOf({ tables, attachments, inlet, device, engine, services: config.services })
-  const ways = [
-    { iifname: device, when: ', as some do' },
-    ...arriving.map((iifname) => ({ iifname, when: ', as all do while no daemon runs' })),
-  ]
-  return config.services.flatMap((service) => {
-    const name = `${service.protocol}/${service.port}`
-    const remedy = `let ${name} in from ${[device, ...arriving].join(' and from ')}`
-    const shut = closed.find(({ protocol, port }) => protocol === service.protocol && port === service.port)
-    if (shut !== undefined) {
-      return [{ status: 'problem', found: `${shut.chain}, drops all new clients of ${name}`, remedy }]
-    }
-    return ways.flatMap(({ iifname, when }) => {
-      const chain = droppedFrom(tables, service, iifname)
-      return chain === undefined
-        ? []
-        : [warning(`${chain}, drops clients of ${name} that arrive from ${iifname}${when}`, remedy)]
-    })
-  })
+type Service = Config['services'][number]
+
+/** Where the first packet of a connection enters the stack. An absent destination may be any VIP. */
+interface Arrival {
+  iifname: string
+  nfproto: ServedFamily['nfproto']
+  daddr?: string
+}
+
+/** It is a problem if no client can reach the service, and a warning if some cannot. */
+function judgeService(facts: FirewallFacts, service: Service): Judgement[] {
+  const { tables, attachments, device, isTransparent, config } = facts
+  const name = `${service.protocol}/${service.port}`
+  const families = servedFamilies(config)
+  const chainOf = (arrival: Arrival): string | undefined => droppingChain(tables, service, arrival)
+  const direct = attachments.flatMap((iifname) => families.flatMap((family) => arrivalsOn(iifname, family)))
+  const viaDevice = families.flatMap((family) => [...arrivalsOn(device, family), ...aliasArrivals(device, family)])
+  const needed = isTransparent ? direct : [...viaDevice, ...direct]
+  const remedy = `allow ${name} on ${[...new Set(needed.map(({ iifname }) => iifname))].join(' and ')}`
+  // Transparent delivery falls back to the TUN device on a host that only accepts connections there.
+  const chains = (isTransparent ? [...direct, ...viaDevice] : viaDevice).map(chainOf)
+  if (chains.length > 0 && !chains.includes(undefined)) {
+    return [problem(`${chains[0]}, drops all new clients of ${name}`, remedy)]
+  }
+  const dropped = needed.filter((arrival) => chainOf(arrival) !== undefined)
+  return [
+    ...Map.groupBy(
+      dropped,
+      (arrival) => `${chainOf(arrival)}, drops clients of ${name} that arrive from ${arrival.iifname}`,
+    ),
+  ].map(([found, arrivals]) => warning(`${found} (to ${someOf(arrivals.map(destinationText), NAMED_MAX)})`, remedy))
+}
+
+/** Most addresses that one finding names. */
+const NAMED_MAX = 3
+
+function destinationText({ nfproto, daddr }: Arrival): string {
+  return daddr ?? `any ${nfproto === 'ipv4' ? 'IPv4' : 'IPv6'} VIP`
+}
+
+function arrivalsOn(iifname: string, { nfproto, own, hasVips, vips }: ServedFamily): Arrival[] {
+  const addresses = own === undefined ? vips : [own.address, ...vips]
+  const known = addresses.map((daddr) => ({ iifname, nfproto, daddr }))
+  return hasVips && vips.length === 0 ? [...known, { iifname, nfproto }] : known
+}
+
+/** The node's own alias address stands for those of its peers, which the configuration does not name. */
+function aliasArrivals(iifname: string, { nfproto, own }: ServedFamily): Arrival[] {
+  return own === undefined ? [] : [{ iifname, nfproto, daddr: own.inner }]
+}
+
+/** The chain that drops a new connection on its way to a local server or to a container. */
+function droppingChain(
+  tables: readonly FirewallTable[],
+  { protocol, port }: Service,
+  arrival: Arrival,
+): string | undefined {
+  const packet = { ...FRESH, ...arrival, protocol, dport: String(port), daddrtype: 'local' }
+  const early = droppedBy(tables, 'prerouting', packet)
+  if (early !== undefined) return early
+  if (!mayBeTranslated(tables, packet)) return droppedBy(tables, 'input', packet)
+  // The destination after DNAT is not known here.
+  const { iifname, nfproto } = arrival
+  return droppedBy(tables, 'forward', { ...FRESH, iifname, nfproto, protocol, ctstatus: 'dnat' })
 }
 
 function tunnelNeeds({ attachments, config }: Host): Need[] {
@@ -116,7 +153,7 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
       remedy: `let udp/${port} in from the other nodes`,
     }))
   }
-  const protocols = [['ipencap', 4] as const, ...(publishesIpv6(config) ? [['ipv6', 41] as const] : [])]
+  const protocols = [['ipencap', 4] as const, ...(servesIpv6(config) ? [['ipv6', 41] as const] : [])]
   return attachments.flatMap((oifname) =>
     protocols.map(([protocol, number]): Need => ({
       hook: 'output',
@@ -129,12 +166,12 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
 }
 
 /**
- * Needs of IPv6 clients. What arrives from the engine's device is answered by another interface, which firewalld does
- * not let pass unless it is told.
+ * Without transparent delivery, IPv6 connections arrive on the TUN device and replies leave by another interface. That
+ * fails firewalld's default reverse path filter.
  */
-function ipv6Needs({ device, engine, config }: Host): Need[] {
+function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
   const [service] = config.services
-  if (service === undefined || !publishesIpv6(config)) return []
+  if (isTransparent || service === undefined || !servesIpv6(config)) return []
   const { protocol, port } = service
   const packet = {
     ...FRESH,
@@ -146,10 +183,18 @@ function ipv6Needs({ device, engine, config }: Host): Need[] {
   } as const
   const what = `clients of IPv6 that arrive from ${device}, since their answers leave elsewhere`
   const remedy = 'with firewalld: IPv6_rpfilter=no in /etc/firewalld/firewalld.conf, then systemctl restart firewalld'
-  return [{ hook: 'prerouting', packet, what, status: engine === 'bpf' ? 'warning' : 'problem', remedy }]
+  return [
+    {
+      hook: 'prerouting',
+      packet,
+      what,
+      status: config.publishedRanges.some(isIpv6Text) ? 'problem' : 'warning',
+      remedy,
+    },
+  ]
 }
 
-export interface BridgeFacts extends Omit<FirewallFacts, 'config' | 'engine'> {
+export interface BridgeFacts extends Omit<FirewallFacts, 'config' | 'isTransparent'> {
   links: readonly LinkKind[]
   /** Whether net.bridge.bridge-nf-call-iptables is on; docker and kube-proxy turn it on. */
   isFiltered: boolean

@@ -1,6 +1,6 @@
 /**
- * Listeners on the ports that matter: nobody else on that of gossip, and the servers on every published address of the
- * cluster, which means on all addresses, since any host may get any client.
+ * Checks listening sockets: the gossip port must be free, and each service needs a server on every address that its
+ * connections are delivered to.
  */
 import { readFile } from 'node:fs/promises'
 import type { Config } from '../config/keys.ts'
@@ -8,7 +8,7 @@ import { hostAddress } from '../config/stand-in.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { contains, parseAddress, parseBlock } from '../config/ipv4.ts'
-import { publishesIpv6 } from './interfaces.ts'
+import { servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
 import { ok, orOk, problem, warning, type Judgement } from './check.ts'
 
@@ -68,28 +68,56 @@ export function judgeGossipPort(
   return orOk(taken ? [problem(`another process listens on port ${port}`, remedy)] : [], `${port} is free`)
 }
 
-/** @param tables of the firewall: a port that is translated, to a container say, needs no listener here */
-export function judgeServers(
-  listeners: readonly Listener[],
-  config: Pick<Config, 'published' | 'publishedRanges' | 'services'>,
-  tables: readonly FirewallTable[],
-): readonly Judgement[] {
-  const { services } = config
-  const found = services.flatMap(({ protocol, port }): Judgement[] => {
+export interface ServerFacts {
+  listeners: readonly Listener[]
+  config: AddressConfig & Pick<Config, 'services'>
+  /** A port with a DNAT rule, to a container say, needs no listener on the host. */
+  tables: readonly FirewallTable[]
+  /** Whether redirected connections are delivered to the node's own address. */
+  isTransparent: boolean
+}
+
+export function judgeServers(facts: ServerFacts): readonly Judgement[] {
+  const { listeners, config, tables } = facts
+  const found = config.services.flatMap(({ protocol, port }): Judgement[] => {
     const packet = { protocol, dport: String(port), daddrtype: 'local', ctstate: 'new', ctstatus: 'none' }
-    if (mayBeTranslated(tables, { ...packet, nfproto: 'ipv4' })) return []
-    const there = listeners.filter((one) => one.protocol === protocol && one.port === port)
-    const here = there.map(({ address }) => address).filter((address) => !isIpv6Text(address))
+    const families = servedFamilies(config)
+    if (families.some(({ nfproto }) => mayBeTranslated(tables, { ...packet, nfproto }))) return []
+    const sockets = listeners.filter((one) => one.protocol === protocol && one.port === port)
+    const lacking = families.find((family) => !isCovered(family, addressesOf(sockets, family), facts))
+    if (lacking === undefined) return []
     const name = `${protocol}/${port}`
-    if (here.includes('*') || coversCluster(here, config)) {
-      if (!publishesIpv6(config) || there.some(({ address, ipv6 }) => ipv6 && address !== '::1')) return []
-      return [warning(`${name} is served to clients of IPv4 only`, 'let the server listen on [::] as well')]
+    const addresses = addressesOf(sockets, lacking)
+    const wildcard = lacking.nfproto === 'ipv4' ? '0.0.0.0' : '[::]'
+    if (addresses.length > 0) {
+      const remedy = `let the server listen on all addresses (${wildcard}): clients of any published address may be sent here`
+      return [warning(`${name} is served on ${addresses.join(', ')} only`, remedy)]
     }
-    if (here.length === 0) return [warning(`nobody listens on ${name}`, 'start the server, on all addresses (0.0.0.0)')]
-    const remedy = 'let the server listen on all addresses (0.0.0.0): clients of any published address may be sent here'
-    return [warning(`${name} is served on ${here.join(', ')} only`, remedy)]
+    if (lacking === families[0])
+      return [warning(`nobody listens on ${name}`, `start the server, on all addresses (${wildcard})`)]
+    return [warning(`${name} is served to clients of IPv4 only`, 'let the server listen on [::] as well')]
   })
-  return orOk(found, `${services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')} served`)
+  return orOk(found, `${config.services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')} served`)
+}
+
+/** Bound addresses of one family. An IPv6 wildcard socket usually accepts IPv4 as well. */
+function addressesOf(sockets: readonly Listener[], { nfproto }: ServedFamily): string[] {
+  const isOfFamily = ({ address, ipv6 }: Listener): boolean =>
+    nfproto === 'ipv4' ? !isIpv6Text(address) : ipv6 === true && address !== '::1'
+  return sockets.filter(isOfFamily).map(({ address }) => address)
+}
+
+function isCovered(
+  family: ServedFamily,
+  addresses: readonly string[],
+  { config, isTransparent }: ServerFacts,
+): boolean {
+  const { nfproto, own, hasVips } = family
+  if (addresses.includes('*')) return true
+  // Without transparent delivery the server would have to list every peer's alias address.
+  if (own !== undefined && !(isTransparent && addresses.includes(own.address))) return false
+  if (!hasVips) return true
+  return nfproto === 'ipv4' ? coversCluster(addresses, config) : addresses.length > 0
 }
 
 /**
@@ -100,8 +128,6 @@ function coversCluster(
   here: readonly string[],
   { published, publishedRanges }: Pick<Config, 'published' | 'publishedRanges'>,
 ): boolean {
-  // Clients of other hosts' own addresses come to inner ones, which nobody lists.
-  if (publishedRanges.length === 0) return false
   const ranges = publishedRanges.flatMap((range) => parseBlock(range) ?? [])
   const own = published.filter((address) => parseAddress(address) !== undefined)
   const listed = here.filter((address) => ranges.some((range) => contains(range, parseAddress(address)!)))

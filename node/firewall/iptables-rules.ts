@@ -21,12 +21,12 @@ const HOOKS: Readonly<Record<string, Hook>> = {
 }
 
 /** @param kind what comes before a table's name: `table ip` for those that nftables lists as well */
-export function iptablesTables(saved: string, kind: string): FirewallTable[] {
-  const tables: { name: string; base: BaseChain[]; chains: Map<string, Rule[]> }[] = []
+export function iptablesTables(saved: string, kind: string, family: FirewallTable['family'] = 'ip'): FirewallTable[] {
+  const tables: (Pick<FirewallTable, 'name' | 'family'> & { base: BaseChain[]; chains: Map<string, Rule[]> })[] = []
   for (const line of saved.split('\n')) {
     const table = tables.at(-1)
     const [, name] = /^\*(\S+)/u.exec(line) ?? []
-    if (name !== undefined) tables.push({ name: `${kind} ${name}`, base: [], chains: new Map() })
+    if (name !== undefined) tables.push({ name: `${kind} ${name}`, family, base: [], chains: new Map() })
     const [, chain, policy] = /^:(\S+) (\S+)/u.exec(line) ?? []
     if (table !== undefined && chain !== undefined) {
       table.chains.set(chain, [])
@@ -60,12 +60,14 @@ const FIELDS: Readonly<Record<string, Field>> = {
 const SILENT = ['-m', '--comment']
 
 function ruleOf(text: string): Rule {
-  const words = text.match(/"(?:[^"\\]|\\.)*"|\S+/gu) ?? []
+  const words: string[] = text.match(/"(?:[^"\\]|\\.)*"|\S+/gu) ?? []
   const tests: Rule['tests'][number][] = []
   let negated = false
   for (let at = 0; at < words.length; at++) {
     const word = words[at]!
     const value = words[at + 1] ?? ''
+    if (word === '-j' && (value === 'NOTRACK' || words.includes('--notrack')))
+      return { tests, act: { kind: 'notrack' } }
     if (word === '-j' || word === '-g') return { tests, act: actOf(word, value) }
     if (word === '!') {
       negated = true
@@ -82,6 +84,7 @@ function ruleOf(text: string): Rule {
 /** Values in nft's words: `443,8000:8100` → `443`, `8000-8100`; `eth+` → `eth*`; `RELATED,ESTABLISHED` → in small letters */
 function valuesOf(field: Field, text: string): string[] {
   if (field === 'iifname' || field === 'oifname') return [text.replace(/\+$/u, '*')]
+  if (field === 'saddr' || field === 'daddr') return [text]
   if (field === 'protocol') return [protocolName(text)]
   return text.split(',').map((value) => value.toLowerCase().replace(':', '-'))
 }

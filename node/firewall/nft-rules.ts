@@ -2,7 +2,16 @@
  * The ruleset of nftables, from `nft -j list ruleset` (libnftables-json(5)), in the form of rules.ts. What is not
  * understood becomes unclear, never an error: the format grows with nft.
  */
-import { protocolName, type Act, type BaseChain, type Fate, type Field, type Hook, type Rule } from './rules.ts'
+import {
+  protocolName,
+  type FirewallTable,
+  type Act,
+  type BaseChain,
+  type Fate,
+  type Field,
+  type Hook,
+  type Rule,
+} from './rules.ts'
 
 interface Listing {
   nftables: {
@@ -24,18 +33,19 @@ interface NamedSet {
 }
 
 type Tests = Rule['tests']
+type Family = FirewallTable['family']
 
-/** Families whose tables see IPv4 packets on their way through the host's stack; those of `inet` see IPv6 as well. */
-const FAMILIES = ['ip', 'inet']
+/** Families whose tables see IP packets on their way through the host's stack. */
+const FAMILIES: readonly string[] = ['ip', 'ip6', 'inet'] satisfies Family[]
 const HOOKS: readonly string[] = ['prerouting', 'input', 'forward', 'output'] satisfies Hook[]
 /** Statements that leave a packet's fate to the next ones. */
-const PASSING = ['counter', 'log', 'mangle', 'set', 'notrack', 'ct helper', 'ct timeout', 'ct expectation', 'comment']
+const PASSING = ['counter', 'log', 'mangle', 'set', 'ct helper', 'ct timeout', 'ct expectation', 'comment']
 
-export function nftTables(json: string) {
-  const tables = new Map<string, { base: BaseChain[]; chains: Map<string, Rule[]> }>()
+export function nftTables(json: string): FirewallTable[] {
+  const tables = new Map<string, { family: Family; base: BaseChain[]; chains: Map<string, Rule[]> }>()
   const tableOf = (family: string, name: string) => {
     const key = `table ${family} ${name}`
-    const table = tables.get(key) ?? { base: [], chains: new Map<string, Rule[]>() }
+    const table = tables.get(key) ?? { family: family as Family, base: [], chains: new Map<string, Rule[]>() }
     tables.set(key, table)
     return table
   }
@@ -74,8 +84,9 @@ type Elements = (name: string) => unknown[] | undefined
 /** Rules that a listed one stands for: mostly one; a verdict map becomes one for each of its elements. */
 function rulesOf(statements: readonly unknown[], elements: Elements): Rule[] {
   const tests: Tests[number][] = []
-  for (const statement of statements) {
+  for (const [index, statement] of statements.entries()) {
     const [kind, body] = only(statement)
+    if (kind === 'notrack') return [{ tests, act: { kind } }, ...rulesOf(statements.toSpliced(index, 1), elements)]
     if (kind === 'match') tests.push(...testsOf(body, elements))
     else if (kind === 'vmap') return verdictMap(tests, body, elements)
     else if (kind === 'limit' || (kind === 'xt' && body['type'] === 'match')) tests.push('unclear')
@@ -130,6 +141,9 @@ const FIELDS: Readonly<Record<string, Field>> = {
   'ip protocol': 'protocol',
   'ip saddr': 'saddr',
   'ip daddr': 'daddr',
+  'ip6 nexthdr': 'protocol',
+  'ip6 saddr': 'saddr',
+  'ip6 daddr': 'daddr',
   'th dport': 'dport',
   'tcp dport': 'dport',
   'udp dport': 'dport',
@@ -146,10 +160,14 @@ function comparison(left: unknown, values: readonly string[], negated: boolean):
   const words = kind === 'fib' ? [kind, body['result'], body['flags']] : [header || kind, body['key'] ?? body['field']]
   const field = FIELDS[words.flat().join(' ')]
   const test = field && { field, values: field === 'protocol' ? values.map(protocolName) : values, negated }
-  // A look into a header means that the header is there.
-  if (header.endsWith('6')) return [{ field: 'nfproto', values: ['ipv6'], negated: false }]
-  const isUpper = header !== '' && header !== 'ip' && header !== 'th'
-  return [...(isUpper ? [{ field: 'protocol' as const, values: [header], negated: false }] : []), test ?? 'unclear']
+  return [...impliedBy(header), test ?? 'unclear']
+}
+
+/** A match on a header's field implies that the packet has this header. */
+function impliedBy(header: string): Tests {
+  if (header === '' || header === 'th' || header === 'ether') return []
+  if (header !== 'ip' && header !== 'ip6') return [{ field: 'protocol', values: [header], negated: false }]
+  return [{ field: 'nfproto', values: [header === 'ip' ? 'ipv4' : 'ipv6'], negated: false }]
 }
 
 /** Value as text: `80`, `{ range: [1, 9] }` → `1-9`, `{ prefix: { addr, len } }` → `addr/len`; what else there is → `@`, a set */

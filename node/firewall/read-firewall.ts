@@ -13,34 +13,27 @@ const TIMEOUT_MS = 5_000
 /** Largest output that is read: rules of a host with some thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
-/**
- * @param textMax characters of a listing that are read at most; what is longer counts as no rules at all
- * @throws DatapathError E_HOST_COMMAND if nft cannot list them
- */
-export async function readFirewall(commands: Commands, textMax = Infinity): Promise<FirewallTable[]> {
-  const bounded = (text: string | undefined, empty = ''): string =>
-    text === undefined || text.length > textMax ? empty : text
-  const listed = nftTables(bounded(await listRules(commands, textMax), '{"nftables":[]}'))
-  const written = iptablesTables(bounded(await ask('iptables-nft-save')), 'table ip')
+/** @throws DatapathError E_HOST_COMMAND if nft cannot list the rules */
+export async function readFirewall(commands: Commands): Promise<FirewallTable[]> {
+  const listed = nftTables(await commands.run('nft', ['-j', 'list', 'ruleset']))
+  const written = [...(await readIptables('ip')), ...(await readIptables('ip6'))]
   const names = new Set(written.map(({ name }) => name))
-  const old = hasOldTables() ? ((await ask('iptables-legacy-save')) ?? (await ask('iptables-save'))) : undefined
+  return [...listed.filter(({ name }) => !names.has(name)), ...written]
+}
+
+async function readIptables(family: 'ip' | 'ip6'): Promise<FirewallTable[]> {
+  const tool = `${family}tables`
+  const legacy = hasLegacyTables(family) ? ((await ask(`${tool}-legacy-save`)) ?? (await ask(`${tool}-save`))) : ''
   return [
-    ...listed.filter(({ name }) => !names.has(name)),
-    ...written,
-    ...iptablesTables(bounded(old), 'iptables-legacy table'),
+    ...iptablesTables((await ask(`${tool}-nft-save`)) ?? '', `table ${family}`, family),
+    ...iptablesTables(legacy ?? '', `${tool}-legacy table`, family),
   ]
 }
 
-/** Lists the rules. What makes a listing long are the elements of sets, block lists say: then they are left out. */
-async function listRules(commands: Commands, textMax: number): Promise<string> {
-  const all = await commands.run('nft', ['-j', 'list', 'ruleset'])
-  return all.length > textMax ? commands.run('nft', ['-j', '-t', 'list', 'ruleset']) : all
-}
-
-/** Whether old tables are in use: asking for tables that nobody uses would make the kernel load them. */
-export function hasOldTables(): boolean {
+/** Listing legacy tables that nobody uses would make the kernel load them. */
+function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
   try {
-    return readFileSync('/proc/net/ip_tables_names', 'latin1').trim() !== ''
+    return readFileSync(`/proc/net/${family}_tables_names`, 'latin1').trim() !== ''
   } catch {
     return false
   }

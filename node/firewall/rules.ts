@@ -3,9 +3,11 @@
  * (rates, marks, sets): such a rule may match or not, and both are followed. So "dropped" is said only of a packet that
  * no rule can let pass, and a firewall that is not understood raises no alarm.
  *
+ * Only `dpr doctor` uses these verdicts. They are predictions, so the daemon never acts on them.
+ *
  * Rules of nftables and of iptables come in the same form: nft-rules.ts, iptables-rules.ts.
  */
-import { blockOf, contains, parseAddress, parsePrefix } from '../config/ipv4.ts'
+import { BlockList, isIP } from 'node:net'
 
 export type Hook = 'prerouting' | 'input' | 'forward' | 'output'
 
@@ -46,6 +48,8 @@ export type Act =
   | { kind: 'return' }
   /** Act that only counts, logs or marks: the next rule follows. */
   | { kind: 'none' }
+  /** Exempts the packet from conntrack; the next rule follows. */
+  | { kind: 'notrack' }
   | { kind: 'unclear' }
 
 export interface Rule {
@@ -65,16 +69,20 @@ export interface BaseChain {
 export interface FirewallTable {
   /** Name by which an operator finds the table: `table inet filter`. */
   name: string
+  /** Address family that the table sees; `inet`: both. */
+  family: 'ip' | 'ip6' | 'inet'
   base: readonly BaseChain[]
   chains: ReadonlyMap<string, readonly Rule[]>
 }
 
 /** The first chain that lets no such packet pass, as `table inet filter, chain input`; undefined if all may. */
 export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: FirewallPacket): string | undefined {
-  for (const table of tables) {
+  const seeing = tablesSeeing(tables, packet)
+  const variants = mayBeUntracked(seeing, packet) ? [packet, { ...packet, ctstate: 'untracked' }] : [packet]
+  for (const table of seeing) {
     for (const base of table.base.filter((candidate) => candidate.hook === hook)) {
-      const fates = fatesIn(table, base, packet)
-      if (fates.size === 1 && fates.has('drop')) return `${table.name}, chain ${base.chain}`
+      const fates = variants.flatMap((variant) => [...fatesIn(table, base, variant)])
+      if (fates.every((fate) => fate === 'drop')) return `${table.name}, chain ${base.chain}`
     }
   }
   return undefined
@@ -82,10 +90,22 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
 
 /** Whether a packet that arrives may get another destination, a container's say, and so never reach the input hook. */
 export function mayBeTranslated(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
-  return tables.some((table) =>
+  return tablesSeeing(tables, packet).some((table) =>
     table.base.some(
       (base) => base.isNat && base.hook === 'prerouting' && fatesIn(table, base, packet).has('translate'),
     ),
+  )
+}
+
+function tablesSeeing(tables: readonly FirewallTable[], { nfproto }: FirewallPacket): FirewallTable[] {
+  return tables.filter(({ family }) => family !== (nfproto === 'ipv4' ? 'ip6' : 'ip'))
+}
+
+function mayBeUntracked(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
+  const mayMatch = ({ tests }: Rule): boolean =>
+    tests.every((test) => test === 'unclear' || holds(test, packet) !== false)
+  return tables.some(({ chains }) =>
+    [...chains.values()].flat().some((rule) => rule.act.kind === 'notrack' && mayMatch(rule)),
   )
 }
 
@@ -135,6 +155,7 @@ function outcomesOf(act: Act, enter: (chain: string) => Set<Outcome>): { ends: I
     case 'return':
       return { ends: ['return'], goesOn: false }
     case 'none':
+    case 'notrack':
       return { ends: [], goesOn: true }
     case 'unclear':
       return { ends: ['accept', 'translate'], goesOn: true }
@@ -162,7 +183,15 @@ function fits(value: string, wanted: string): boolean | undefined {
   if (wanted.endsWith('*')) return value.startsWith(wanted.slice(0, -1))
   const [, from, to] = /^(\d+)-(\d+)$/u.exec(wanted) ?? []
   if (from !== undefined) return Number(value) >= Number(from) && Number(value) <= Number(to)
-  const [address, block] = [parseAddress(value), parsePrefix(wanted)]
-  if (address !== undefined && block !== undefined) return contains(blockOf(block.address, block.prefixLength), address)
-  return address !== undefined && wanted.includes('-') ? undefined : false
+  const version = isIP(value)
+  if (version === 0) return false
+  if (wanted.includes('-')) return undefined
+  const [network = '', length = version === 4 ? '32' : '128'] = wanted.split('/')
+  if (isIP(network) !== version) return false
+  // iptables prints a mask that is no prefix as an address.
+  if (!/^\d+$/u.test(length)) return undefined
+  const family = version === 4 ? 'ipv4' : 'ipv6'
+  const block = new BlockList()
+  block.addSubnet(network, Number(length), family)
+  return block.check(value, family)
 }

@@ -328,30 +328,34 @@ describe('firewall', () => {
   const noTunnels = [':OUTPUT ACCEPT [0:0]', '-A OUTPUT -p ipencap -j DROP'] as const
   it.each<[string, ReturnType<typeof saved>, string, string[]]>([
     ['none', [], '', ['ok']],
-    ['all that is needed is open', saved(CLOSED, GOSSIP, web('dpr0'), web('eth0')), '', ['ok']],
+    ['open on the interface that clients use', saved(CLOSED, GOSSIP, web('eth0')), '', ['ok']],
+    ['gossip is closed', saved(CLOSED, web('eth0')), '', ['problem: table ip filter, chain INPUT, drops gossip']],
     [
-      'gossip is closed',
-      saved(CLOSED, web('dpr0'), web('eth0')),
+      'the service is closed',
+      saved(CLOSED, GOSSIP),
       '',
-      ['problem: table ip filter, chain INPUT, drops gossip'],
-    ],
-    [
-      'open on the interface only',
-      saved(CLOSED, GOSSIP, web('eth0')),
-      'datapath: { engine: tun }',
       ['problem: table ip filter, chain INPUT, drops all new clients of tcp/80'],
     ],
     [
-      'open on the device only',
-      saved(CLOSED, GOSSIP, web('dpr0')),
-      'datapath: { engine: tun }',
-      ['clients of tcp/80 that arrive from eth0, as all do while no daemon runs'],
-    ],
-    [
-      'the same with the bpf engine',
+      'open on the TUN device only',
       saved(CLOSED, GOSSIP, web('dpr0')),
       '',
-      ['warning: table ip filter, chain INPUT, drops clients of tcp/80 that arrive from eth0, as all do while no'],
+      ['warning: table ip filter, chain INPUT, drops clients of tcp/80 that arrive from eth0 (to 10.1.0.101)'],
+    ],
+    [
+      'the service is exempt from conntrack, and untracked packets are accepted',
+      [
+        ...iptablesTables('*raw\n:PREROUTING ACCEPT\n-A PREROUTING -p tcp --dport 80 -j CT --notrack', 'table ip'),
+        ...saved(CLOSED, GOSSIP, '-A INPUT -m conntrack --ctstate UNTRACKED -j ACCEPT'),
+      ],
+      '',
+      ['ok'],
+    ],
+    [
+      'untracked packets are accepted, but the service is tracked',
+      saved(CLOSED, GOSSIP, '-A INPUT -m conntrack --ctstate UNTRACKED -j ACCEPT'),
+      '',
+      ['drops all new clients of tcp/80'],
     ],
     ['the server is in a container', [...saved(CLOSED, GOSSIP), ...translating], '', ['ok']],
     ['tunnels are dropped', saved(...noTunnels), '', ['warning: table ip filter, chain OUTPUT, drops tunnels']],
@@ -364,15 +368,14 @@ describe('firewall', () => {
     ['tunnels are dropped, and nobody tunnels', saved(...noTunnels), 'addressing: mac', ['ok']],
     ['tunnels that arrive never come here', saved(':INPUT ACCEPT', '-A INPUT -p ipencap -j DROP'), '', ['ok']],
   ])('%s', (_name, tables, more, found) => {
-    const engine = engineHere(config(more), undefined)
-    const facts = { tables, attachments: ['eth0'], device: 'dpr0', engine, config: config(more) }
+    const facts = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: config(more) }
     expect(said(judgeFirewall(facts))).toEqual(like(...found))
   })
 
   it('gossip of hosts without IPv4 comes to the IPv6 address', () => {
     const accept = GOSSIP.replace('-A INPUT', '-A INPUT -d 10.1.0.1/32')
-    const tables = iptablesTables(`*filter\n${CLOSED}\n${accept}`, 'table inet')
-    const host = { tables, attachments: ['eth0'], device: 'dpr0', engine: 'bpf' } as const
+    const tables = iptablesTables(`*filter\n${CLOSED}\n${accept}`, 'table inet', 'inet')
+    const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
     const judge = (nodeAddressIpv6: string | undefined) =>
       said(judgeFirewall({ ...host, config: { ...config(), services: [], nodeAddressIpv6 } }))
     expect(judge(undefined)).toEqual(like('ok'))
@@ -384,27 +387,75 @@ describe('firewall', () => {
   it('tunnels with IPv6 are a protocol of their own', () => {
     const tables = saved(':OUTPUT ACCEPT [0:0]', '-A OUTPUT -p ipv6 -j DROP')
     const more = { ...config(), publishedRanges: ['2001:db8::/64'] }
-    const host = { tables, attachments: ['eth0'], device: 'dpr0', engine: 'bpf' } as const
+    const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
     expect(said(judgeFirewall({ ...host, config: config() }))).toEqual(like('ok'))
     const found = 'drops tunnels to members in other segments (protocol 41 out by eth0)'
     expect(said(judgeFirewall({ ...host, config: more }))).toEqual(like(found))
   })
 
-  it.each([
-    ['where none is published', ['10.1.0.96/28'], 'ok'],
+  const nodeIp = {
+    ...config(),
+    publishNodeAddress: true,
+    nodeAddressIpv6: '2001:db8::1',
+    publishedRanges: [],
+    published: [],
+  }
+  const ipv6Vips = { ...config(), publishedRanges: ['2001:db8::100/120'], published: ['2001:db8::101'] }
+  const saved6 = (...rules: string[]) =>
+    iptablesTables(`*filter\n${CLOSED}\n${[GOSSIP, ...rules].join('\n')}`, 'table ip6', 'ip6')
+  const to = (address: string) => `-A INPUT -d ${address} -p tcp -m tcp --dport 80 -j ACCEPT`
+  it.each<[string, ReturnType<typeof saved>, ReturnType<typeof config>, string, string]>([
     [
-      'where it is published',
-      ['10.1.0.96/28', '2001:db8::/64'],
-      'warning: table inet firewalld, chain filter_PREROUTING, drops clients of IPv6 that arrive from dpr0',
+      'a rule names the interface',
+      saved(CLOSED, GOSSIP, web('eth0')),
+      config(),
+      'ok',
+      'problem: table ip filter, chain INPUT, drops all new',
     ],
-  ])('IPv6 whose answers leave elsewhere is dropped, %s', (_name, publishedRanges, found) => {
-    const host = {
-      attachments: ['eth0'],
-      device: 'dpr0',
-      engine: 'bpf',
-      config: { ...config(), publishedRanges },
-    } as const
-    expect(said(judgeFirewall({ tables: FIREWALLD, ...host }))).toEqual(like(found))
+    [
+      'a rule names the own address',
+      saved(CLOSED, GOSSIP, to('10.1.0.1/32')),
+      nodeIp,
+      'ok',
+      'arrive from dpr0 (to 250.1.0.1)',
+    ],
+    [
+      '240.0.0.0/4 is dropped',
+      saved(':INPUT ACCEPT', '-A INPUT -d 240.0.0.0/4 -j DROP'),
+      nodeIp,
+      'ok',
+      '(to 250.1.0.1)',
+    ],
+    ['a rule names the own IPv6 address', saved6(to('2001:db8::1/128')), nodeIp, 'ok', '(to a001:db8::1)'],
+    [
+      'only IPv6 is published and open',
+      [...saved(CLOSED, GOSSIP), ...saved6(to('2001:db8::100/120'))],
+      ipv6Vips,
+      'ok',
+      'ok',
+    ],
+    ['another IPv6 range is open', saved6(to('2001:db8::200/120')), ipv6Vips, 'drops all new', 'drops all new'],
+    ['firewalld checks IPv6 reverse paths, and no IPv6 is published', FIREWALLD, config(), 'ok', 'ok'],
+    [
+      'firewalld checks them for VIPs',
+      FIREWALLD,
+      ipv6Vips,
+      'ok',
+      'problem: table inet firewalld, chain filter_PREROUTING',
+    ],
+    ['firewalld checks them in node-IP mode', FIREWALLD, nodeIp, 'ok', 'drops clients of IPv6 that arrive from dpr0'],
+  ])('with and without transparent delivery: %s', (_name, tables, used, transparent, otherwise) => {
+    const judge = (isTransparent: boolean) =>
+      said(judgeFirewall({ tables, attachments: ['eth0'], device: 'dpr0', isTransparent, config: used }))
+    expect(judge(true)).toEqual(like(transparent))
+    expect(judge(false)).toEqual(like(otherwise))
+  })
+
+  it('IPv6 is closed in node-IP mode', () => {
+    const facts = { tables: saved6(), attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: nodeIp }
+    expect(said(judgeFirewall(facts))).toEqual(
+      like('warning: table ip6 filter, chain INPUT, drops clients of tcp/80 that arrive from eth0 (to 2001:db8::1)'),
+    )
   })
 })
 
@@ -476,16 +527,21 @@ describe('listeners', () => {
     ['no server', [at('*', 443)], [], 'warning: nobody listens on tcp/80'],
     ['a server in a container', [], translating, 'ok'],
   ])('%s', (_name, listeners, tables, found) => {
-    expect(said(judgeServers(listeners, config(), tables))).toEqual(like(found))
+    expect(said(judgeServers({ listeners, config: config(), tables, isTransparent: true }))).toEqual(like(found))
   })
 
-  it.each<[string, Listener[], string]>([
-    ['a server on all addresses', [at('*')], 'ok'],
-    ['a server on the own address only', [at('10.1.0.1')], 'warning: tcp/80 is served on 10.1.0.1 only'],
-    ['no server', [], 'warning: nobody listens on tcp/80'],
-  ])('where clients are told the own address: %s', (_name, listeners, found) => {
-    const own = { publishNodeAddress: true, publishedRanges: [], published: [] }
-    expect(said(judgeServers(listeners, { ...config(), ...own }, []))).toEqual(like(found))
+  const ownAddresses = [at('10.1.0.1'), { ...at('2001:db8::1'), ipv6: true as const }]
+  it.each<[string, Listener[], boolean, string]>([
+    ['a server on all addresses', [{ ...at('*'), ipv6: true }], false, 'ok'],
+    ['a server on the own addresses', ownAddresses, true, 'ok'],
+    ['the same without transparent delivery', ownAddresses, false, 'warning: tcp/80 is served on 10.1.0.1 only'],
+    ['a server for IPv4', [at('*')], true, 'warning: tcp/80 is served to clients of IPv4 only'],
+    ['no server', [], true, 'warning: nobody listens on tcp/80'],
+  ])('in node-IP mode: %s', (_name, listeners, isTransparent, found) => {
+    const own = { publishNodeAddress: true, nodeAddressIpv6: '2001:db8::1', publishedRanges: [], published: [] }
+    expect(said(judgeServers({ listeners, config: { ...config(), ...own }, tables: [], isTransparent }))).toEqual(
+      like(found),
+    )
   })
 
   it.each<[string, Listener[], string]>([
@@ -495,7 +551,9 @@ describe('listeners', () => {
     ['a server for IPv6', [{ ...at('2001:db8::1'), ipv6: true }], 'warning: nobody listens on tcp/80'],
   ])('where IPv6 is published: %s', (_name, listeners, found) => {
     const publishedRanges = ['10.1.0.96/28', '2001:db8::/64']
-    expect(said(judgeServers(listeners, { ...config(), publishedRanges }, []))).toEqual(like(found))
+    expect(
+      said(judgeServers({ listeners, config: { ...config(), publishedRanges }, tables: [], isTransparent: true })),
+    ).toEqual(like(found))
   })
 })
 

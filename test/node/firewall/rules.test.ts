@@ -191,6 +191,21 @@ describe('rules of nftables', () => {
     expect(droppedBy(tables, hook, packet)).toBe(isDropped ? 'table inet filter, chain in' : undefined)
   })
 
+  it('accepts as untracked what a notrack rule may match', () => {
+    const untracked = [match({ ct: { key: 'state' } }, 'untracked', 'in'), accept]
+    const tables = nft('input', 'drop', [untracked], { raw: [[match(port, 80), { notrack: null }]] })
+    expect(droppedBy(tables, 'input', web)).toBeUndefined()
+    expect(droppedBy(tables, 'input', gossip)).toBeDefined()
+  })
+
+  it.each([
+    ['a ban of one IPv6 client', match(payload('ip6', 'saddr'), '2001:db8::9')],
+    ['a rule about IPv4', match(payload('ip', 'protocol'), 'tcp')],
+    ['a rule about ICMPv6', match(payload('icmpv6', 'type'), 'echo-request')],
+  ])('%s does not drop all IPv6 clients', (_name, test) => {
+    expect(droppedBy(nft('input', 'accept', [[test, drop]]), 'input', { ...web, nfproto: 'ipv6' })).toBeUndefined()
+  })
+
   it('passes over tables that IPv4 packets do not see', () => {
     const chain = { family: 'ip6', table: 'filter', name: 'in', hook: 'input', policy: 'drop' }
     expect(droppedBy(nftTables(JSON.stringify({ nftables: [{ chain }] })), 'input', web)).toBeUndefined()

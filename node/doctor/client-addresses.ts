@@ -1,0 +1,37 @@
+/** The addresses that clients connect to on this node, as its firewall and its servers see them. */
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import type { Config } from '../config/keys.ts'
+import { arrivingOwn } from '../control/own-record.ts'
+
+export type AddressConfig = Pick<
+  Config,
+  'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt' | 'published' | 'publishedRanges'
+>
+
+/** An address family that the node serves. */
+export interface ServedFamily {
+  nfproto: 'ipv4' | 'ipv6'
+  /** In node-IP mode: the node's own address, and its alias address. */
+  own: { address: string; inner: string } | undefined
+  /** Whether the cluster may have VIPs of this family. */
+  hasVips: boolean
+  /** VIPs whose preferred owner is this node. */
+  vips: readonly string[]
+}
+
+export function servedFamilies(config: AddressConfig): ServedFamily[] {
+  const families = (['ipv4', 'ipv6'] as const).map((nfproto) => {
+    const isOfFamily = (text: string): boolean => isIpv6Text(text) === (nfproto === 'ipv6')
+    return {
+      nfproto,
+      own: arrivingOwn(config).find(({ address }) => isOfFamily(address)),
+      hasVips: config.publishedRanges.some(isOfFamily),
+      vips: config.published.filter(isOfFamily),
+    }
+  })
+  return families.filter(({ own, hasVips }) => own !== undefined || hasVips)
+}
+
+export function servesIpv6(config: AddressConfig): boolean {
+  return servedFamilies(config).some(({ nfproto }) => nfproto === 'ipv6')
+}
