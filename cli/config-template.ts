@@ -5,7 +5,13 @@ import { flowsFullAt } from '../node/health/own-load.ts'
 import type { Config } from '../node/config/keys.ts'
 import { isStandIn, withoutStandIn } from '../node/config/stand-in.ts'
 
-export function renderConfig(settled: Config): string {
+/** Documentation ranges (RFC 5737), which exist on no network. A cluster that keeps one publishes nothing. */
+export const PLACEHOLDER_RANGES: readonly string[] = ['192.0.2.0/24', '198.51.100.0/24', '203.0.113.0/24']
+
+const PLACEHOLDER_NOTE = '\n# A PLACEHOLDER STANDS HERE (RFC 5737): put your own block in its place.'
+
+/** @param hasPlaceholder whether `publishedRanges` is still to be filled in */
+export function renderConfig(settled: Config, hasPlaceholder = false): string {
   const config = withoutStandIn(settled)
   const { gossip, policy, load, datapath, log } = config
   return `# Configuration of this DPR node. Reference: docs/reference/config.md
@@ -42,7 +48,7 @@ ${config.publishNodeAddress === true ? '' : '# '}publishNodeAddress: true
 ${config.nodeAddressIpv6 === undefined ? '# nodeAddressIpv6: "2001:db8::7"' : `nodeAddressIpv6: ${flow(config.nodeAddressIpv6)}`}
 
 # Blocks that hold every published address of the cluster, and no other address. The same on every node: what lies
-# outside is refused, whoever announces it.
+# outside is refused, whoever announces it.${hasPlaceholder ? PLACEHOLDER_NOTE : ''}
 publishedRanges: ${flow(config.publishedRanges)}
 
 # Addresses that clients are told and whose home is this node: it announces them while it runs.

@@ -52,6 +52,16 @@ export function guessNodeAddress(
   return candidates.find((address) => address !== undefined)
 }
 
+/** Guesses an IPv4 node address: as `guessNodeAddress` without IPv6, and a link-local address as the last resort. */
+export function guessIpv4Address(
+  interfaces = networkInterfaces(),
+  preferred = defaultRouteInterface(networkTable('route')),
+): string | undefined {
+  const all = [interfaces[preferred ?? ''], ...Object.values(interfaces)].flatMap((entries = []) => entries)
+  const ipv4 = all.filter(({ family, internal }) => family === 'IPv4' && !internal).map(({ address }) => address)
+  return ipv4.find((address) => !address.startsWith('169.254.')) ?? ipv4[0]
+}
+
 /** Guesses the IPv6 address, that of the default route's interface; undefined if it has none, or several. */
 export function guessIpv6Address(
   interfaces = networkInterfaces(),

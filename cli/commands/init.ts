@@ -2,19 +2,27 @@
  * `dpr init`: writes a configuration file and, on the cluster's first host, a cluster key. Flags are checked as the
  * configuration's own keys before anything is written. Said twice it does nothing the second time, as scripts want it.
  *
- * Where no published address is named, clients are told the host's own one: that works on every network.
+ * Where no published address is named, clients are told the host's own one: that works on every network. Where the flags
+ * rule that out, the file is for floating-VIP mode, with a placeholder for the VIP range.
  */
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
 import { items, loadConfig, parseConfig, valueAt, type FlagValues } from '../../node/config/config.ts'
 import { makeDirectory } from '../../node/files/directory.ts'
-import { NodeError, errnoOf } from '../../node/errors.ts'
-import { coveringBlocks, formatIpBlock, parseIp } from '../../node/config/ip.ts'
+import { NodeError, errnoOf, problemsOf } from '../../node/errors.ts'
+import { coveringBlocks, formatIpBlock, isIn, parseIp, parseIpBlock } from '../../node/config/ip.ts'
 import { hostAddress, isStandIn, withoutStandIn } from '../../node/config/stand-in.ts'
 import { writeFileAtomic } from '../../node/files/atomic-file.ts'
-import { renderConfig } from '../config-template.ts'
-import { elsewhere, guessIpv6Address, guessName, guessNodeAddress, startCommand } from '../host-guesses.ts'
+import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
+import {
+  elsewhere,
+  guessIpv4Address,
+  guessIpv6Address,
+  guessName,
+  guessNodeAddress,
+  startCommand,
+} from '../host-guesses.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { KEYS, type Config } from '../../node/config/keys.ts'
 import { published as isPublished } from '../../node/config/values.ts'
@@ -47,11 +55,13 @@ export default class Init extends Command {
     const keyFile = join(dir, 'cluster.key')
     if (flags['key-only']) return this.#tellKey(keyFile, ensureKey(dir, keyFile))
     const answers = overrideValues('init', flags)
-    const given = configFrom(keyFile, answers)
+    const { given, objections } = configFrom(keyFile, answers)
+    const hasPlaceholder =
+      given.publishNodeAddress !== true && given.published.length === 0 && flags['published-ranges'] === undefined
     const remote = elsewhere(given.gossip.seeds)
     const isAsked = flags['encryption'] !== undefined
     const config: Config = isAsked ? given : { ...given, encryption: encryptionFor(given, remote) }
-    const text = renderConfig(config)
+    const text = renderConfig(config, hasPlaceholder)
     // The text is parsed as the daemon will parse it, before it is written.
     parseConfig(text, configFile)
 
@@ -77,10 +87,17 @@ export default class Init extends Command {
         `encryption is cross-segment, since ${remote.join(', ')} is on another network: it needs wg, see the file`,
       )
     }
-    if (config.publishedRanges.length > 0 && flags['published-ranges'] === undefined) {
+    if (hasPlaceholder) {
+      this.log('publishedRanges holds a placeholder: put your own block there first')
+    } else if (config.publishedRanges.length > 0 && flags['published-ranges'] === undefined) {
       const ranges = config.publishedRanges.join(', ')
       this.log(
         `publishedRanges is ${ranges}, for this node's addresses: every node needs the same, wide enough for all`,
+      )
+    }
+    if (objections.length > 0) {
+      this.logToStderr(
+        `warning: the file is for floating-VIP mode, since node-IP mode is not possible: ${objections.join('; ')}`,
       )
     }
   }
@@ -142,13 +159,34 @@ function byText(one: unknown, other: unknown): number {
   return JSON.stringify(one) < JSON.stringify(other) ? -1 : 1
 }
 
-/** @throws NodeError E_CONFIG_INVALID that names the flag, or the guess, that is wrong */
-function configFrom(clusterKeyFile: string, flags: FlagValues): Config {
-  const nodeAddress = flags['node-address'] ?? guessNodeAddress()
+/**
+ * Makes the configuration from flags and guesses. Node-IP mode is only a guess, so flags that conflict with it, such as a service
+ * on the SSH port, are no error.
+ * @returns with `objections`, the reasons against node-IP mode, if `publishedRanges` is a placeholder for that reason
+ * @throws NodeError E_CONFIG_INVALID that names the flag, or the guess, that is wrong
+ */
+function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config; objections: string[] } {
+  const hasVips = flags['published'] !== undefined || flags['published-ranges'] !== undefined
+  try {
+    return { given: guessConfig(clusterKeyFile, flags, !hasVips), objections: [] }
+  } catch (error) {
+    // Only node-IP mode has a use for --node-address-ipv6.
+    if (hasVips || flags['node-address-ipv6'] !== undefined) throw error
+    const objections = problemsOf(error).map(({ message }) => message.replace(/^guess:\S+ /u, ''))
+    return { given: guessConfig(clusterKeyFile, flags, false), objections }
+  }
+}
+
+/** @param isOwn whether to use node-IP mode */
+function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean): Config {
+  // IPv4 VIPs need an IPv4 node address, even where only IPv6 has a default route.
+  const needsIpv4 =
+    !isOwn && !(flags['published'] ?? flags['published-ranges'] ?? '').split(',').every((text) => text.includes(':'))
+  const nodeAddress =
+    flags['node-address'] ?? (needsIpv4 ? guessIpv4Address() : undefined) ?? guessNodeAddress() ?? guessIpv4Address()
   if (nodeAddress === undefined) {
     throw new NodeError('E_USAGE', 'this host has no address but loopback', { remedy: 'name one: --node-address' })
   }
-  const isOwn = flags['published'] === undefined && flags['published-ranges'] === undefined
   // Most networks let neither protocol 4 nor 41 pass, and an address that is translated needs a tunnel that knows it.
   const needsUdp = isOwn || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
@@ -157,7 +195,7 @@ function configFrom(clusterKeyFile: string, flags: FlagValues): Config {
     name: guessName(),
     nodeAddress,
     clusterKeyFile,
-    publishedRanges: rangesOf(flags['published']),
+    publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress),
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
     ...(isOwn && !isIpv6Alone && { nodeAddressIpv6: guessIpv6Address() }),
@@ -167,11 +205,11 @@ function configFrom(clusterKeyFile: string, flags: FlagValues): Config {
 }
 
 /** The smallest block of each family that holds the node's own published addresses; other nodes' may need larger ones. */
-function rangesOf(published: string | undefined): string[] {
-  if (published === undefined) return []
-  const right = items(published).filter((text) => isPublished.safeParse(text).success)
-  // If no address is right, any block will do: the error about the addresses is enough.
-  return right.length === 0 ? ['192.0.2.0/24'] : coveringBlocks(right.map((text) => parseIp(text)!)).map(formatIpBlock)
+function rangesOf(published: string | undefined, nodeAddress: string): string[] {
+  const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
+  if (right.length > 0) return coveringBlocks(right.map((text) => parseIp(text)!)).map(formatIpBlock)
+  const own = parseIp(nodeAddress)
+  return [PLACEHOLDER_RANGES.find((range) => own === undefined || !isIn(parseIpBlock(range)!, own))!]
 }
 
 /**

@@ -11,6 +11,7 @@ import {
   defaultIpv6Interface,
   defaultRouteInterface,
   elsewhere,
+  guessIpv4Address,
   guessIpv6Address,
   guessName,
   guessNodeAddress,
@@ -46,6 +47,21 @@ describe('dpr init', () => {
     expect(readClusterKeyFile(key).secret).toHaveLength(32)
     expect(statSync(key).mode & 0o777).toBe(0o600)
     expect(statSync(config).mode & 0o777).toBe(0o644)
+  })
+
+  test.each([
+    ['--services tcp/22', 'SSH listens'],
+    ['--services tcp/80,tcp/7600', 'gossip listens'],
+    ['--services udp/51820', 'WireGuard listens'],
+    ['--gossip-port 80', 'gossip listens'],
+  ])('%s rules out node-IP mode: writes a placeholder for VIPs, and warns', async (flags, reason) => {
+    const { exitCode, stdout, stderr } = await init(...ADDRESS, ...flags.split(' '))
+    expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [expect.stringContaining(reason)] })
+    expect(stdout).toContain('publishedRanges holds a placeholder')
+    const loaded = loadConfig({ file: config, env: {}, flags: {} })
+    expect(loaded).toMatchObject({ publishedRanges: ['192.0.2.0/24'], encryption: 'none' })
+    expect(loaded.publishNodeAddress).not.toBe(true)
+    expect((await init(...ADDRESS, ...flags.split(' '))).stdout).toContain('nothing to do')
   })
 
   test('without encryption, what is passed on at an own address travels in UDP', async () => {
@@ -84,6 +100,12 @@ describe('dpr init', () => {
     ['none', { eth0: of('IPv6', 'fe80::1') }, [undefined, 'eth0'], undefined],
   ])('the node address is guessed: %s', (_, interfaces, routed, address) => {
     expect(guessNodeAddress(interfaces, routed, PASSING)).toBe(address)
+  })
+
+  test('IPv4 VIPs get an IPv4 node address even without an IPv4 default route, a link-local one last', () => {
+    const linkLocal = { eth0: [...ETH0, ...of('IPv4', '169.254.1.1')] }
+    expect(guessIpv4Address({ ...linkLocal, lan: of('IPv4', '10.0.0.1') }, 'eth0')).toBe('10.0.0.1')
+    expect(guessIpv4Address(linkLocal, 'eth0')).toBe('169.254.1.1')
   })
 
   test('writes what the flags say', async () => {
