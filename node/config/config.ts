@@ -13,6 +13,7 @@ import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config, type K
 import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rules.ts'
 import { serviceWord, remedyForService } from './service-words.ts'
 import { withStandIn } from './stand-in.ts'
+import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, nameSlips, type Mended, type Verdict } from './slips.ts'
 
 /** Largest file that is read: a configuration is a few dozen lines; whatever is larger is another file. */
@@ -49,7 +50,7 @@ export function configFileOf(env: Environment): string {
 }
 
 /**
- * Checks the text of a configuration; pure.
+ * Checks the text of a configuration. Only the default of `wireguard.device` depends on the host.
  * @param name how messages call the text: its path
  * @throws NodeError E_CONFIG_INVALID with every problem
  */
@@ -85,8 +86,19 @@ function examine({ text, origin }: Mended, at: At, env: Environment, flags: Flag
     ...firstAtEachPlace(whole.error?.issues ?? []).flatMap((issue) => issueProblems(issue, issue.path, value, place)),
     ...checkRules(wellFormedSections(value)).map((found) => ruleProblem(found, value, place)),
   ]
-  const config = problems.length === 0 && whole.data !== undefined ? deepFreeze(withStandIn(whole.data)) : undefined
-  return { ...(config !== undefined && { config }), problems, isYaml: true }
+  const config = problems.length === 0 && whole.data !== undefined ? withStandIn(whole.data) : undefined
+  return {
+    ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }),
+    problems,
+    isYaml: true,
+  }
+}
+
+/** Lets the host's rules decide the name of the WireGuard device, if the node has one and the configuration does not name it. */
+function withAdaptedDevice(config: Config, given: unknown): Config {
+  const isNamed = (given as { wireguard?: { device?: string } | null }).wireguard?.device !== undefined
+  if (isNamed || config.encryption === 'none') return config
+  return { ...config, wireguard: { ...config.wireguard, device: adaptedWireguardDevice() } }
 }
 
 /** First issue at each place: a value of the wrong type may break further checks, which were meant for the right one. */
