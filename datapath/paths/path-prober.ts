@@ -8,6 +8,7 @@
  *   while this host passes nothing on ── less often in a cluster of more than six
  *   an answer goes back by a way that is up; by every way if the asker doubts, so that loss is charged to the
  *   direction that has it, and past all ways of redirected packets as well
+ *   in node-IP mode replies return through the tunnel, so only a probe response that did the same counts
  *
  * The control plane decides what follows from a state; only the tunnel's MTU acts in the engine, and at once.
  */
@@ -123,6 +124,8 @@ export class PathProber {
   #dueMs = Infinity
   /** Whether flows of this host go to members. */
   #isUsed = false
+  /** Whether backend nodes send replies back through the tunnel to this node (node-IP mode), as opposed to DSR. */
+  #relaysReplies = false
 
   constructor(options: PathProberOptions) {
     this.#keys = options.keys
@@ -145,6 +148,7 @@ export class PathProber {
       if (member?.probe === undefined || member.generation !== peer.generation) this.#forget(peer)
     }
     this.#byAddress.clear()
+    this.#relaysReplies = snapshot.addresses.some(({ own }) => own !== undefined)
     for (const [index, member] of snapshot.members.entries()) {
       if (member?.probe === undefined || index === snapshot.self || index >= MEMBERS_MAX) continue
       const linkMtu = tunnelMtuTo(member, snapshot)
@@ -213,6 +217,7 @@ export class PathProber {
       peer.mtu.answered(read.wireBytes, nowMs)
       this.#noteMtu(peer)
     } else {
+      if (way === BY_IPIP && came !== BY_IPIP && this.#relaysReplies) return NOTHING
       if (health === undefined || !health.answered(read.sequence, nowMs)) return this.#refuse()
       this.#note(peer, way, health)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)

@@ -21,6 +21,19 @@ function until(n: Net, isSo: () => boolean, maxMs = 60_000): number {
   return n.nowMs - start
 }
 
+it.each([
+  ['stays open in the other direction with DSR', false, 'unknown up'],
+  ['is closed in both directions in node-IP mode', true, 'unknown down'],
+])('a tunnel that is blocked in one direction %s', (_, isNodeIp, fromA) => {
+  const n = net(2, { probe: { mac: false }, isNodeIp })
+  n.run(2_000)
+  n.loses = cut(B, A, BY_IPIP)
+  n.run(4_000)
+  expect([n.hosts[A]!.sees(B), n.hosts[B]!.sees(A)]).toEqual([fromA, 'unknown down'])
+  n.loses = () => false
+  until(n, () => n.hosts[A]!.sees(B) === 'unknown up' && n.hosts[B]!.sees(A) === 'unknown up')
+})
+
 describe('a new member', () => {
   it('is not known, asked at once by both ways, and used after the first answer', () => {
     const n = net()

@@ -26,6 +26,8 @@ interface HostOptions {
   otherKey?: Uint8Array
   nonce?: number
   probe?: Partial<SnapshotProbe>
+  /** Whether the host is in node-IP mode. */
+  isNodeIp?: boolean
 }
 
 export class Host {
@@ -36,10 +38,12 @@ export class Host {
   readonly silent = new UnansweredSyns()
   readonly prober: PathProber
   members: SnapshotMember[]
+  readonly #isNodeIp: boolean
   #version = 0
 
   constructor(number: number, hosts: number, options: HostOptions = {}) {
     this.number = number
+    this.#isNodeIp = options.isNodeIp ?? false
     this.address = addressOf(number)
     const probe = { mac: true, ipip: true, address: parseIpv4(P1), ...options.probe }
     this.members = Array.from({ length: hosts }, (_, i) =>
@@ -67,7 +71,14 @@ export class Host {
       version: ++this.#version,
       self: this.number,
       members: this.members,
-      addresses: [{ address: parseIpv4(P1), role: 'announcer', orphans: { do: 'local' } }],
+      addresses: [
+        {
+          address: parseIpv4(P1),
+          role: 'announcer',
+          orphans: { do: 'local' },
+          ...(this.#isNodeIp && { own: { address: this.address } }),
+        },
+      ],
       services: [],
       tables: [tableOf()],
       leaseUntilMs: Infinity,
