@@ -347,3 +347,6 @@ export interface Membership {
   /** Counters since the start and gauges, by name, for metrics. */
   counters(): PeerCounters
 }
+
+/** Most `sourceAddresses` of a member: a /27 of secondary addresses, at 1.3 KiB of its record at worst. */
+export const SOURCE_ADDRESSES_MAX = 32

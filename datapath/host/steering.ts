@@ -36,6 +36,7 @@ import { removeReplies } from '../kernel/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
 import { isInnerAddress } from '../packet/inner-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
+import { setAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
 import { isThe, type HostContext } from './host-context.ts'
 
@@ -68,7 +69,10 @@ export async function addFilters(
   const changes = await steeringChanges(context.commands, plan, device)
   const { add, remove } = changes
   for (const program of journal.entries.drivers) classifier?.drivers.add(program)
-  const withoutQdisc = await interfacesWithoutQdisc(context.commands, plan.interfaces)
+  const qdiscs = await readQdiscs(context.commands)
+  const withoutQdisc = plan.interfaces.filter(({ name }) => !qdiscs.has(name))
+  const withoutEgressHook = plan.interfaces.map(({ name }) => name).filter((name) => qdiscs.get(name) === 'ingress')
+  await setAliasGuard(context, withoutEgressHook)
   await journal.record((draft) => {
     for (const { name, ifindex } of plan.interfaces) {
       const identity = { interface: name, ifindex }
@@ -96,7 +100,7 @@ export async function addFilters(
   })
   // Packets that leave from an inner address are steered, too, since only tunnels may carry them.
   const inner = plan.publishedAddresses.filter(isInnerAddress)
-  const leaving = await leavingChanges(context.commands, plan.interfaces, inner, device)
+  const leaving = await leavingChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),
     ...leaving,
@@ -113,7 +117,8 @@ export async function addFilters(
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.publishedAddresses.some(isIpv6Text)) classifier?.attachIpv6(own)
     if (plan.hasUdpTunnels !== true || own.isInlet) removeUdpTunnels(own)
-    if (inner.length === 0 || own.isInlet || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
+    const sendsReplies = inner.length > 0 && !own.isInlet && !withoutEgressHook.includes(own.name)
+    if (!sendsReplies || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
     else classifier.attachReplies(own, inner.some(isIpv6Text))
   }
   return remove
@@ -123,13 +128,15 @@ export async function addFilters(
 async function leavingChanges(
   commands: Commands,
   interfaces: HostPlan['interfaces'],
+  withoutEgressHook: readonly string[],
   inner: readonly string[],
   device: string,
 ): Promise<string[]> {
   const lines: string[] = []
-  const isWanted = { ip: inner.some((text) => !isIpv6Text(text)), ipv6: inner.some(isIpv6Text) }
   for (const { name, isInlet } of interfaces) {
     if (isInlet) continue
+    const sources = withoutEgressHook.includes(name) ? [] : inner
+    const isWanted = { ip: sources.some((text) => !isIpv6Text(text)), ipv6: sources.some(isIpv6Text) }
     const listing = await commands.run('tc', ['filter', 'show', 'dev', name, 'egress'])
     for (const family of LEAVING_FAMILIES) {
       const there = leavingFilter(listing, device, family)
@@ -150,6 +157,7 @@ export async function releaseFilters(
   const journal = await context.journal()
   const stale = journal.entries.filters.filter((entry) => !interfaces.some(isThe(entry)))
   if (stale.length === 0) return
+  if (interfaces.length === 0) await setAliasGuard(context, [])
   for (const entry of stale) {
     // Released versions take a preference of the journal for one of IPv4, so it has none of IPv6.
     const preferences = [...entry.preferences, ...IPV6_PREFERENCES]
@@ -161,15 +169,21 @@ export async function releaseFilters(
   })
 }
 
-/** Returns those of the interfaces that have neither clsact nor the older ingress, which serves as well. */
+/** Returns those of the interfaces that have neither clsact nor the older ingress qdisc, which is enough for ingress filters. */
 export async function interfacesWithoutQdisc<T extends { name: string }>(
   commands: Commands,
   interfaces: readonly T[],
 ): Promise<T[]> {
+  const qdiscs = await readQdiscs(commands)
+  return interfaces.filter(({ name }) => !qdiscs.has(name))
+}
+
+/** Reads the kind of qdisc that holds the filters, `clsact` or `ingress`, by interface name. */
+async function readQdiscs(commands: Commands): Promise<Map<string, string>> {
   // The listing is read as text: what some versions of tc print as JSON is none, where an interface has an hfsc.
   const listing = await commands.run('tc', ['qdisc', 'show'])
-  const have = new Set(Array.from(listing.matchAll(/^qdisc (?:clsact|ingress) \S+ dev (\S+)/gmu), ([, name]) => name))
-  return interfaces.filter(({ name }) => !have.has(name))
+  const found = listing.matchAll(/^qdisc (clsact|ingress) \S+ dev (\S+)/gmu)
+  return new Map(Array.from(found, ([, kind, name]) => [name!, kind!]))
 }
 
 /** Lines that bring the filters of all interfaces to what is wanted: first `add`, later `remove`. */
@@ -313,7 +327,7 @@ interface LinkWithXdp {
 export async function removeQdisc(commands: Commands, identity: JournalInterface): Promise<void> {
   const { interface: name } = identity
   await unlessGone(commands, identity, async () => {
-    if ((await interfacesWithoutQdisc(commands, [{ name }])).length > 0) return
+    if ((await readQdiscs(commands)).get(name) !== 'clsact') return
     for (const direction of ['ingress', 'egress']) {
       if ((await commands.run('tc', ['filter', 'show', 'dev', name, direction])).trim() !== '') return
     }

@@ -7,7 +7,7 @@ import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './address-map
 import { type KernelObject, loadObject } from './libbpf.ts'
 import { type FilterPlace, filterName, filterProgram, putFilter, removeFilter } from './tc-filter.ts'
 import { DatapathError } from '../errors.ts'
-import type { InterfaceIdentity } from '../linux/links.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 
 const NAME = 'dpr-udp'
 /** Preferences ahead of all that reads tunnels, and behind all that makes them. */
@@ -34,7 +34,7 @@ export class UdpTunnels {
 
   /**
    * Puts the programs on interfaces, each of which has a clsact qdisc already. Filters that an earlier daemon or call left there
-   * are replaced without a gap.
+   * are replaced without a gap. An interface without an egress hook only decapsulates.
    * @param knownAs the address of this host by which members know it
    * @throws DatapathError E_NO_BPF, also where somebody else has a filter
    */
@@ -49,7 +49,8 @@ export class UdpTunnels {
       for (const link of links) {
         const [arriving, leaving] = placesOn(link)
         put(link, arriving, unwrap)
-        put(link, leaving, wrap)
+        if (hasEgressHook(link)) put(link, leaving, wrap)
+        else if (filterName(leaving) === NAME) removeFilter(leaving)
       }
     } finally {
       if (!isSame) before?.close()
@@ -67,7 +68,10 @@ export class UdpTunnels {
 
   /** Whether one of these interfaces has lost a filter. */
   isMissing(links: readonly InterfaceIdentity[]): boolean {
-    return links.some((link) => placesOn(link).some((place) => filterProgram(place) === undefined))
+    return links.some((link) => {
+      const [arriving, leaving] = placesOn(link)
+      return filterProgram(arriving) === undefined || (filterProgram(leaving) === undefined && hasEgressHook(link))
+    })
   }
 
   /** Lets programs and maps go, which stay at work where they are attached. Idempotent. */

@@ -17,6 +17,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { DatapathError } from '../errors.ts'
+import { formatIpv6 } from '../packet/ip-text.ts'
 import * as libc from './libc.ts'
 import {
   ATTRIBUTE_HEADER_BYTES,
@@ -50,6 +51,8 @@ const IFLA_EXT_MASK = 29
 const RTEXT_FILTER_SKIP_STATS = 8
 const IFA_ADDRESS = 1
 const IFA_LOCAL = 2
+const IFA_F_TEMPORARY = 0x01
+const IFA_F_DEPRECATED = 0x20
 const ARPHRD_ETHER = 1
 const IFF_UP = 0x1
 const IFF_RUNNING = 0x40
@@ -90,6 +93,14 @@ export interface KernelAddress {
   prefixLength: number
 }
 
+export interface KernelIpv6Address {
+  /** As RFC 5952 writes it. */
+  address: string
+  /** Whether it is a privacy address (RFC 8981). */
+  isTemporary: boolean
+  isDeprecated: boolean
+}
+
 /** An interface by name, and by the index that tells it from a later one of the same name. */
 export interface InterfaceIdentity {
   name: string
@@ -106,6 +117,8 @@ export interface KernelLink extends InterfaceIdentity {
   up: boolean
   /** IPv4 addresses, in the kernel's order. */
   addresses: KernelAddress[]
+  /** IPv6 addresses, if `addIpv6Addresses` has added them. */
+  ipv6Addresses?: KernelIpv6Address[]
   /** Whether the interface has the `ingress` qdisc in place of `clsact`; see `hasEgressHook`. */
   hasIngressQdisc?: true
 }
@@ -314,6 +327,24 @@ export function readIpv6Addresses(): string {
   } catch {
     return ''
   }
+}
+
+/**
+ * Adds their IPv6 addresses to interfaces.
+ * @param listing from `readIpv6Addresses`: lines of `address index length scope flags name`, the numbers in hex
+ */
+export function addIpv6Addresses(links: readonly KernelLink[], listing: string): KernelLink[] {
+  const rows = Map.groupBy(listing.matchAll(/^([\da-f]{32}) (\w+) \w+ \w+ (\w+) /gmu), ([, , index]) =>
+    Number.parseInt(index!, 16),
+  )
+  return links.map((link) => ({
+    ...link,
+    ipv6Addresses: (rows.get(link.ifindex) ?? []).map(([, digits, , flags]) => ({
+      address: formatIpv6(Buffer.from(digits!, 'hex')),
+      isTemporary: (Number.parseInt(flags!, 16) & IFA_F_TEMPORARY) !== 0,
+      isDeprecated: (Number.parseInt(flags!, 16) & IFA_F_DEPRECATED) !== 0,
+    })),
+  }))
 }
 
 /** Column of /proc/net/dev, counted behind the name: 8 of receive, then transmit bytes, packets, errs, drop. */

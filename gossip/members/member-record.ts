@@ -26,6 +26,7 @@ import { packValue, unpackValue } from './bounded-msgpack.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
+import { SOURCE_ADDRESSES_MAX } from '../types.ts'
 import type {
   Anycast,
   Attachment,
@@ -173,7 +174,7 @@ export function wrongField(
     gossipAddress: isIpv4,
     gossipPort: (v) => isInteger(v, 1, 65_535),
     gossipIpv6: (v) => v === undefined || isCanonicalIpv6(v),
-    sourceAddresses: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isIpAddress),
+    sourceAddresses: (v) => v === undefined || isArrayOf(v, SOURCE_ADDRESSES_MAX, isIpAddress),
     attachments: (v) => isArrayOf(v, ATTACHMENTS_MAX, isAttachment),
     homes: (v) => isArrayOf(v, ADDRESSES_MAX, isPublished),
     anycast: (v) => v === undefined || isArrayOf(v, ADDRESSES_MAX, isAnycast),
@@ -294,6 +295,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
       anycast: frozenList(map.anycast, ({ address, announced }) => ({ address, announced })),
     }),
     ...(map.own !== undefined && { own: frozenList(map.own, ({ address, inner }) => ({ address, inner })) }),
+    ...(map.sourceAddresses !== undefined && { sourceAddresses: frozenList(map.sourceAddresses, flat) }),
     announces: frozenList(map.announces, ({ address, epoch }) => ({ address, epoch })),
     accepts: frozenList(map.accepts, (address) => address),
     services: frozenList(map.services, freezeService),

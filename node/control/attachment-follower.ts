@@ -7,9 +7,10 @@
  *   no address     stays what it was, under its last address, while the interface is the same one
  *   other address  the record follows; but the node address is the configuration's, and the host waits for its return
  */
+import { egressHookProblem } from './egress-hook.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress } from '../config/stand-in.ts'
-import { attachment, ownAddress, type HostAttachment } from './host-facts.ts'
+import { attachment, ownAddress, withSourceAddresses, type HostAttachment } from './host-facts.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
@@ -19,7 +20,8 @@ const READ_ANYWAY_MS = 10_000
 /** Time after which a table that could not be read is tried again. */
 const RETRY_MS = 1_000
 
-type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'attachments'>
+type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'attachments'> &
+  Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges' | 'tunnels'>>
 
 export interface Attached {
   attachments: HostAttachment[]
@@ -45,6 +47,8 @@ export function attachedNow(
       continue
     }
     if (!found.up) troubles.push(`the interface ${name} is down`)
+    const hookProblem = egressHookProblem(config, found)
+    if (hookProblem !== undefined) troubles.push(`${hookProblem.found}; ${hookProblem.remedy}`)
     const last = before.find(({ ifindex, interface: named }) => ifindex === found.ifindex && named === name)
     const own = ownAddress(found, config, last?.address)
     if (own !== undefined) attachments.push(attachment(found, own, segment))
@@ -57,7 +61,8 @@ export function attachedNow(
     troubles.push(`the node address ${hostAddress(config)} is on no interface: peers cannot reach this node there`)
   }
   const isFirst = ({ address }: HostAttachment): boolean => address === config.nodeAddress
-  return { attachments: [...attachments.filter(isFirst), ...attachments.filter((own) => !isFirst(own))], troubles }
+  const ordered = [...attachments.filter(isFirst), ...attachments.filter((own) => !isFirst(own))]
+  return { attachments: withSourceAddresses(config, interfaces, ordered), troubles }
 }
 
 /** Returns the attachments of the configuration; without any, the interface that has the node address, or had it last. */

@@ -6,7 +6,14 @@ import { readFileSync } from 'node:fs'
 import { availableParallelism, networkInterfaces } from 'node:os'
 import type { EngineLink } from '../../datapath/engine.ts'
 import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
-import { LinkTable, type KernelAddress, type KernelLink } from '../../datapath/linux/links.ts'
+import {
+  addIpv6Addresses,
+  LinkTable,
+  readIpv6Addresses,
+  type KernelAddress,
+  type KernelLink,
+} from '../../datapath/linux/links.ts'
+import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { canonicalIp, isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import { blockOf, formatBlock, parsePrefix } from '../config/ipv4.ts'
@@ -14,6 +21,10 @@ import type { Config } from '../config/keys.ts'
 import { hostAddress, isStandIn } from '../config/stand-in.ts'
 import { WORKERS_MAX } from '../config/values.ts'
 import { NodeError } from '../errors.ts'
+import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
+
+/** Interval at which IPv6 addresses are polled. Netlink would report every router advertisement that renews a lifetime. */
+const IPV6_POLL_MS = 1_000
 
 /** Interface of this host on one segment. `address` is the host's own there: never a published one. */
 export interface HostAttachment extends KernelAddress {
@@ -26,6 +37,10 @@ export interface HostAttachment extends KernelAddress {
   mtu: number
   /** Whether the interface is set up, and has a carrier. */
   up: boolean
+  /** Whether the interface has the `ingress` qdisc, and therefore no tc egress hook. */
+  hasIngressQdisc?: true
+  /** On the first attachment in node-IP mode: addresses of any interface from which this host may connect to other nodes. */
+  sourceAddresses?: string[]
 }
 
 /** Number of workers that the configuration asks for on this host; `auto` is one for each core that this process may use. */
@@ -37,15 +52,28 @@ type OwnAddresses = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>
 
 /** Table of the kernel's interfaces. One that has the IPv6 address of a host without IPv4 has the stand-in for it as well. */
 export class HostTable extends LinkTable {
-  readonly #config: OwnAddresses
+  readonly #config: OwnAddresses & SourceConfig
+  /** IPv6 addresses at the last reading; they are followed in node-IP mode only. */
+  #ipv6 = ''
+  #polledMs = -Infinity
 
-  constructor(config: OwnAddresses) {
+  constructor(config: OwnAddresses & SourceConfig) {
     super()
     this.#config = config
   }
 
   override read(): KernelLink[] {
-    return addStandIn(super.read(), this.#config)
+    const links = addStandIn(super.read(), this.#config)
+    if (this.#config.publishNodeAddress !== true) return links
+    this.#ipv6 = readIpv6Addresses()
+    return addIpv6Addresses(links, this.#ipv6)
+  }
+
+  override changed(): boolean {
+    if (super.changed()) return true
+    if (this.#config.publishNodeAddress !== true || boottimeMs() - this.#polledMs < IPV6_POLL_MS) return false
+    this.#polledMs = boottimeMs()
+    return readIpv6Addresses() !== this.#ipv6
   }
 }
 
@@ -116,7 +144,7 @@ export function resolveAttachments(
  * @throws NodeError as `resolveAttachments`
  */
 export function attachmentsAtStart(
-  config: Parameters<typeof resolveAttachments>[0],
+  config: Parameters<typeof resolveAttachments>[0] & SourceConfig,
   interfaces: readonly KernelLink[],
 ): HostAttachment[] {
   const ownOf = (wanted: { interface: string }): KernelAddress | undefined => {
@@ -130,7 +158,19 @@ export function attachmentsAtStart(
     return typeof address === 'bigint' || own.some((one) => isIn(parseIpBlock(cidrOf(one))!, address))
   }
   const isEnough = own.some(({ address }) => address === config.nodeAddress) && config.published.every(isHere)
-  return resolveAttachments(isEnough ? { ...config, attachments: there } : config, interfaces)
+  const attachments = resolveAttachments(isEnough ? { ...config, attachments: there } : config, interfaces)
+  return withSourceAddresses(config, interfaces, attachments)
+}
+
+/** Gives the first attachment the host's source addresses. */
+export function withSourceAddresses(
+  config: SourceConfig,
+  interfaces: readonly KernelLink[],
+  attachments: readonly HostAttachment[],
+): HostAttachment[] {
+  const indices = attachments.map(({ ifindex }) => ifindex)
+  const found = sourceAddresses(config, interfaces, indices)
+  return attachments.map((own, i) => (i === 0 && found.length > 0 ? { ...own, sourceAddresses: found } : own))
 }
 
 function attach(
@@ -166,6 +206,7 @@ export function attachment(found: KernelLink, chosen: KernelAddress, segment: st
     mac: found.mac,
     mtu: found.mtu,
     up: found.up,
+    ...(found.hasIngressQdisc === true && { hasIngressQdisc: true }),
   }
 }
 

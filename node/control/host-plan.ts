@@ -66,7 +66,13 @@ export function hostPlan(
   const own = arrivingOwn(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
   // A host without IPv4 can answer nobody from an address of IPv4.
-  const publishedAddresses = isStandIn(config.nodeAddress) ? all.filter(isIpv6Text) : all
+  const answerable = isStandIn(config.nodeAddress) ? all.filter(isIpv6Text) : all
+  // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version redirect
+  // only to nodes that accept their alias address.
+  const ownAliases = arrivingOwn(config).map(({ inner }) => inner)
+  const publishedAddresses = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
+    ? answerable.filter((address) => !isInnerAddress(address) || ownAliases.includes(address))
+    : answerable
   const spread = new Set([
     ...view.addresses.flatMap(({ address, isAnycast }) => (isAnycast === true ? address : [])),
     ...config.anycast,

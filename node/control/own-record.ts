@@ -76,6 +76,9 @@ export function ownRecord(
 ): OwnRecord {
   const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, names } = own
   const isServing = stage === 'serving' || stage === 'restarting'
+  const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
+    (address) => !publishedOwn(config).some((told) => told.address === address),
+  )
   return {
     name: config.name,
     bootId,
@@ -89,6 +92,7 @@ export function ownRecord(
       ...publishedOwn(config).map(({ inner }) => inner),
     ],
     ...(config.publishNodeAddress === true && { own: publishedOwn(config) }),
+    ...(sourceAddresses.length > 0 && { sourceAddresses }),
     ...(config.anycast.length > 0 && {
       anycast: config.anycast.map((address) => ({ address, announced: routes?.includes(address) === true })),
     }),
@@ -294,7 +298,7 @@ export class RecordPublisher {
 
   /** Puts another configuration into the record. @throws GossipError E_GOSSIP_FACTS; then nothing has changed */
   adopt(config: Config): void {
-    this.#membership.setRecord(ownRecord(config, this.#attachments, this.#bootId, this.#own))
+    this.#publish(config, this.#own)
     this.#config = config
     if (this.#scope !== undefined) this.#scope = this.scopeOf(this.#own.accepts)
   }
@@ -302,8 +306,20 @@ export class RecordPublisher {
   /** Changes the record, and tells gossip. @throws GossipError E_GOSSIP_FACTS; then nothing has changed */
   #say(change: Partial<OwnState>): void {
     const own = { ...this.#own, ...change }
-    this.#membership.setRecord(ownRecord(this.#config, this.#attachments, this.#bootId, own))
+    this.#publish(this.#config, own)
     this.#own = own
+  }
+
+  #publish(config: Config, own: OwnState): void {
+    const record = ownRecord(config, this.#attachments, this.#bootId, own)
+    try {
+      this.#membership.setRecord(record)
+    } catch (error) {
+      // A record at its size limit does without the source addresses: everything else matters more.
+      const { sourceAddresses, ...smaller } = record
+      if (sourceAddresses === undefined) throw error
+      this.#membership.setRecord(smaller)
+    }
   }
 }
 

@@ -18,6 +18,7 @@ import { gatewaysOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
+import { egressHookProblem } from '../control/egress-hook.ts'
 import { withIpv6 } from '../control/host-facts.ts'
 import { someOf } from '../warnings.ts'
 
@@ -79,14 +80,19 @@ export async function readFilters({ commands, attachments }: ExaminedHost): Prom
   return listings
 }
 
-/**
- * Filters of others at our preferences, and ahead of them.
- * @param early interfaces with programs at the hook that the kernel asks before all filters (tcx, Linux 6.6)
- */
+/** State of the tc hooks, apart from their filters. */
+export interface Hooks {
+  /** Interfaces with programs at the hook that the kernel asks before all filters (tcx, Linux 6.6). */
+  early?: ReadonlySet<string>
+  /** Findings about interfaces that lack an egress hook. */
+  withoutEgress?: readonly Judgement[]
+}
+
+/** Filters of others at our preferences and ahead of them, and missing hooks. */
 export function judgeFilters(
   listings: Listings,
   device: string,
-  early: ReadonlySet<string> = new Set(),
+  { early = new Set(), withoutEgress = [] }: Hooks = {},
 ): readonly Judgement[] {
   const found = [...listings].flatMap(([name, listing]): Judgement[] => {
     const ahead = early.has(name)
@@ -115,7 +121,7 @@ export function judgeFilters(
         warning(`${name} has a filter of somebody else at preference ${preference}: ${without}`, remedy),
       )
   })
-  return orOk(found, 'nobody else’s at the preferences of dpr')
+  return orOk([...withoutEgress, ...found], 'nobody else’s at the preferences of dpr')
 }
 
 /** First preference of filters that are not ours. Infinity: there is none. */
@@ -124,9 +130,14 @@ function firstPreference(listing: string): number {
   return Math.min(...preferences.filter((preference) => hasForeignProgram(listing, preference)))
 }
 
-/** Interfaces with programs that see packets before any filter. */
-export function readEarlyPrograms({ attachments }: ExaminedHost): ReadonlySet<string> {
-  return new Set(attachments.filter(({ ifindex }) => hasEarlyProgram(ifindex)).map((own) => own.interface))
+/** Reads which interfaces have programs that see packets before any filter, and which lack an egress hook. */
+export function readEarlyPrograms({ attachments, config }: ExaminedHost): Hooks {
+  return {
+    early: new Set(attachments.filter(({ ifindex }) => hasEarlyProgram(ifindex)).map((own) => own.interface)),
+    withoutEgress: attachments
+      .flatMap((own) => egressHookProblem(config ?? {}, { ...own, name: own.interface }) ?? [])
+      .map(({ found, remedy }) => warning(found, remedy)),
+  }
 }
 
 /** Whether only others have filters at a preference: programs of ours have names that begin with `dpr-`. */

@@ -308,6 +308,12 @@ describe('member records', () => {
     expect(parseRecord(packValue({ ...map, ipv6: apart({}) })).ok).toBe(true)
   })
 
+  test('source addresses of both families arrive as they were signed', () => {
+    const record = { ...parsedRecord(a).record, sourceAddresses: ['2001:db8::aa', '10.1.0.22'] }
+    const { bytes } = signRecord({ record, version: 1, left: false }, a)
+    expect(parseRecord(bytes)).toMatchObject({ ok: true, parsed: { record } })
+  })
+
   test.each([
     { field: 'id', value: 'QmXyz' },
     { field: 'name', value: '' },
@@ -317,6 +323,8 @@ describe('member records', () => {
     { field: 'gossipAddress', value: '10.1.0' },
     { field: 'gossipAddress', value: '10.1.0.01' },
     { field: 'gossipPort', value: 65536 },
+    { field: 'sourceAddresses', value: ['2001:DB8::1'] },
+    { field: 'sourceAddresses', value: Array.from({ length: 33 }, (_, i) => `10.0.0.${i}`) },
     { field: 'attachments', value: [{ segment: 's', address: '10.0.0.1', mac: '02:00:00:00:00:0G', mtu: 1500 }] },
     { field: 'homes', value: ['::1'] },
     { field: 'announces', value: [{ address: '10.0.0.1', epoch: 0 }] },

@@ -192,7 +192,7 @@ filter protocol ip pref 48099 bpf chain 0 handle 0x1 dpr-udp direct-action not_i
     expect(said(judgeFilters(new Map([['eth0', listing]]), 'dpr0'))).toEqual(like(found))
   })
   it('a program at the hook before all filters', () => {
-    const found = judgeFilters(new Map([['eth0', ours]]), 'dpr0', new Set(['eth0']))
+    const found = judgeFilters(new Map([['eth0', ours]]), 'dpr0', { early: new Set(['eth0']) })
     expect(said(found)).toEqual(like('warning: eth0 has a BPF program (tcx) of somebody else ahead'))
   })
 })

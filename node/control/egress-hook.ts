@@ -1,0 +1,21 @@
+/** Describes what a missing tc egress hook means for this node, in the same words for `dpr status` and `dpr doctor`. Pure. */
+import type { KernelLink } from '../../datapath/linux/links.ts'
+import type { Config } from '../config/keys.ts'
+
+/** Returns undefined if the interface has an egress hook, or if the configuration needs none. */
+export function egressHookProblem(
+  { publishNodeAddress, tunnels }: Partial<Pick<Config, 'publishNodeAddress' | 'tunnels'>>,
+  { name, hasIngressQdisc }: Pick<KernelLink, 'name' | 'hasIngressQdisc'>,
+): { found: string; remedy: string } | undefined {
+  if (hasIngressQdisc !== true || (publishNodeAddress !== true && tunnels !== 'udp')) return undefined
+  const effects = [
+    ...(publishNodeAddress === true ? ['serve connections that other nodes redirect in node-IP mode'] : []),
+    ...(tunnels === 'udp' ? ['send through UDP tunnels'] : []),
+  ]
+  return {
+    found: `${name} has an ingress qdisc, which has no egress hook: this node cannot ${effects.join(' or ')}`,
+    remedy:
+      `replace it with clsact (tc qdisc del dev ${name} ingress; tc qdisc replace dev ${name} clsact), ` +
+      'and add its filters again with "ingress" in place of "parent ffff:"',
+  }
+}

@@ -1,0 +1,51 @@
+/**
+ * Chooses the addresses from which programs on this host may connect to another node's IP. In node-IP mode the entry node must
+ * serve such connections itself: redirected to this host, their source would be a local address, and the reply would never
+ * leave. Pure.
+ */
+import type { KernelLink } from '../../datapath/linux/links.ts'
+import { SOURCE_ADDRESSES_MAX } from '../../gossip/types.ts'
+import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
+import type { Config } from '../config/keys.ts'
+
+/** Blocks of stand-in, loopback, link-local, multicast and alias addresses. */
+const NO_SOURCES = [
+  '0.0.0.0/8',
+  '127.0.0.0/8',
+  '169.254.0.0/16',
+  '224.0.0.0/3',
+  '::/3',
+  '4000::/2',
+  '8000::/2',
+  'fe00::/7',
+]
+
+export type SourceConfig = Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges'>>
+
+/**
+ * Lists the host's global addresses without VIPs; none outside node-IP mode. If there are too many, those that the kernel is
+ * most likely to choose are kept: temporary addresses, then the others of the attachments, then those of other interfaces.
+ * @param attached indices of the interfaces that are attachments
+ */
+export function sourceAddresses(
+  { publishNodeAddress, publishedRanges = [] }: SourceConfig,
+  interfaces: readonly KernelLink[],
+  attached: readonly number[],
+): string[] {
+  if (publishNodeAddress !== true) return []
+  const excluded = [...NO_SOURCES, ...publishedRanges].map((text) => parseIpBlock(text)!)
+  const ranked = interfaces.flatMap(({ ifindex, addresses, ipv6Addresses = [] }) => {
+    const rank = attached.includes(ifindex) ? 1 : 3
+    return [
+      ...addresses.map(({ address }) => ({ address, rank })),
+      ...ipv6Addresses.map(({ address, isTemporary, isDeprecated }) => ({
+        address,
+        rank: rank + (isDeprecated ? 1 : isTemporary ? -1 : 0),
+      })),
+    ]
+  })
+  const usable = ranked
+    .filter(({ address }) => !excluded.some((block) => isIn(block, parseIp(address)!)))
+    .toSorted((a, b) => a.rank - b.rank)
+  return [...new Set(usable.map(({ address }) => address))].slice(0, SOURCE_ADDRESSES_MAX)
+}
