@@ -65,7 +65,7 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 	/* A super-packet is as large as its segments. */
 	if (skb->gso_size > 0)
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
-	if (size > member->size)
+	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(lane, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], member);
 	spend_hop(&packet->ip, 255);
@@ -293,7 +293,7 @@ int dpr_reply(struct __sk_buff *skb)
 		size = sizeof(packet->ip) + skb->gso_size +
 		       transport_bytes(&packet->tcp, packet->ip.protocol);
 	}
-	if (size > home->size)
+	if (size > home->size || needs_segmentation(skb, packet->ip.protocol, home))
 		return to_worker(lane, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], home);
 	return send_in(&outer, skb, home, lane);
@@ -330,7 +330,7 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 		return to_worker(lane, PASS_SIZE);
 	if (skb->gso_size > 0)
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
-	if (size > member->size)
+	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(lane, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], member);
 	spend_hop_ipv6(&packet->ip, 255);
@@ -368,7 +368,7 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 		size = sizeof(packet->ip) + skb->gso_size +
 		       transport_bytes(&packet->tcp, packet->ip.nexthdr);
 	}
-	if (size > home->size)
+	if (size > home->size || needs_segmentation(skb, packet->ip.nexthdr, home))
 		return to_worker(lane, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], home);
 	return send_in(&outer, skb, home, lane);

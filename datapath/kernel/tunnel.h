@@ -53,6 +53,16 @@ inline_always int replace_address_ipv6(struct __sk_buff *skb, __u8 protocol, __u
 	       bpf_skb_store_bytes(skb, ip + field, &to, sizeof(to), BPF_F_RECOMPUTE_CSUM) != 0;
 }
 
+/*
+ * Whether a GSO packet has to be segmented in user space before it is encapsulated: UDP (UDP_SEGMENT or GRO) into a UDP tunnel.
+ * A virtual link delivers it unsegmented, and decapsulation in eBPF leaves SKB_GSO_UDP_TUNNEL set. `udp4_ufo_fragment` and
+ * `udp6_ufo_fragment` then take the inner UDP header for the tunnel's, and drop the packet. Call it before any rewrite.
+ */
+inline_always int needs_segmentation(const struct __sk_buff *skb, __u8 protocol, const struct member *member)
+{
+	return skb->gso_size > 0 && protocol == IPPROTO_UDP && member->port;
+}
+
 /* In a tunnel, as most connections have them: IPv4 twice, TCP with timestamps. */
 #define SEGMENT_HEADERS 72
 
