@@ -56,6 +56,8 @@ export const EVENT_TYPES = [
   'resources',
   // Servers.
   'health',
+  'ejected',
+  'restored',
   'load-source',
   // Settings of the whole cluster.
   'policy',

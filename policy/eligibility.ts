@@ -9,6 +9,7 @@
  *     suspect ───── counts for the average, receives nothing; unless more than a third of the view is suspect, when
  *                   it is probably this node that hears badly and suspicion changes nothing
  *     unreachable ─ alive by gossip, but the packet path from here is broken: receives nothing from here
+ *     ejected ───── its handshakes fail: receives nothing and does not count for the average, but keeps its Maglev slots
  */
 import { PolicyError } from './errors.ts'
 import { averageLoad, byId, totalCapacity, type Reading } from './readings.ts'
@@ -32,6 +33,21 @@ export interface Service {
 
 /** @throws PolicyError `E_POLICY_VIEW` if no member is self, which is the caller's bug */
 export function whoServes(readings: readonly Reading[]): Service {
+  const unrestricted = serviceOf(readings)
+  if (readings.every(({ member }) => member.share === undefined)) return unrestricted
+  const { lasting, settled } = unrestricted
+  const service = serviceOf(readings.map(refusedIfEjected))
+  const eligible = service.eligible.map((one) =>
+    one === service.self ? one : { ...one, capacity: one.capacity * (one.member.share ?? 1) },
+  )
+  return { ...service, eligible, lasting, settled }
+}
+
+function refusedIfEjected(reading: Reading): Reading {
+  return reading.member.share === 0 ? { ...reading, member: { ...reading.member, health: 'refused' } } : reading
+}
+
+function serviceOf(readings: readonly Reading[]): Service {
   const self = readings.find(({ member }) => member.self)
   if (self === undefined) {
     throw new PolicyError('E_POLICY_VIEW', 'no member of the view is self', 'Mark this node in the view it builds.')

@@ -40,6 +40,11 @@ export interface PolicyMember {
    * an entry for are still looked for there. Absent where no routers spread flows.
    */
   served?: boolean
+  /**
+   * Fraction of its normal share of new flows that outlier ejection leaves the member: 0 while it is ejected, more during a trial.
+   * Maglev tables ignore it, because they must be the same on every node. Absent: 1.
+   */
+  share?: number
 }
 
 /** Everything a policy may look at. Exactly one member is self. */

@@ -35,6 +35,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/files': [],
   'node/handoff': [],
   'node/hosts': [],
+  'node/ejection': [],
   'node/addresses': ['config'],
   'node/health': ['config'],
   'node/firewall': ['config'],
@@ -42,7 +43,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/wireguard': ['config', 'files'],
   'node/members': ['config', 'files'],
   'node/api': ['config', 'files', 'members'],
-  'node/control': ['config', 'files', 'members', 'addresses', 'handoff', 'health'],
+  'node/control': ['config', 'files', 'members', 'addresses', 'handoff', 'health', 'ejection'],
   'node/survey': ['config', 'api', 'control'],
   'node/daemon': [
     'config',

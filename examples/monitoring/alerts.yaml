@@ -88,6 +88,19 @@ groups:
             Gossip between {{ $labels.name }} and the others does not pass: a firewall, the network or another cluster key.
             `dpr doctor` and `dpr peers` on {{ $labels.name }} say more: docs/troubleshooting.md#reading-dpr-peers.
 
+      - alert: DprBackendEjected
+        # One alert for each backend node and service, however many entry nodes have ejected it. An ejection expires while no
+        # traffic is redirected, so short gaps are bridged.
+        expr: count by (job, backend, service, family, stage) (count_over_time(dpr_backend_ejected[2m]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#a-node-is-ejected'
+          summary: '{{ $labels.backend }}: ejected for {{ $labels.service }} ({{ $labels.family }}): {{ $labels.stage }}'
+          description: >-
+            Connections to {{ $labels.backend }} fail, so other nodes serve them. `dpr status --cluster` says what to check:
+            docs/troubleshooting.md#a-node-is-ejected.
+
       - alert: DprRestartsAgain
         expr: changes(dpr_start_time_seconds[1h]) * on (job, instance) group_left (name) dpr_build_info > 3
         for: 1m

@@ -37,6 +37,8 @@ export interface PeerJson {
   tunnelPort?: number
   /** Whether the member may receive new flows from here. */
   eligible: boolean
+  /** Services for which this node has ejected the member; absent: none. */
+  ejections?: EjectionJson[]
   /** How long the member has had its status, as seen from here, ms. Absent from the answers of older daemons, as is `version`. */
   statusForMs?: number
   /** Version of the member's daemon. */
@@ -44,6 +46,22 @@ export interface PeerJson {
   /** Flows of this node that live at the member. */
   flows: number
   reportAgeMs: number
+}
+
+/** Where the packets of failed handshakes were last seen. */
+export type EjectionStage = 'not-delivered' | 'no-reply' | 'reply-lost' | 'refused' | 'unknown'
+
+/** A backend node that gets no new flows of one service and address family from this node, because its handshakes fail. */
+export interface EjectionJson {
+  /** Name and id of the backend node, which may be this node. */
+  node: string
+  id: string
+  /** For example `tcp/80`. */
+  service: string
+  family: 'ipv4' | 'ipv6'
+  stage: EjectionStage
+  /** Time since the ejection, ms. */
+  forMs: number
 }
 
 /** Answer to `POST /v1/peers/forget`. */
@@ -414,6 +432,8 @@ export interface StatusJson {
   allowed: number | null
   /** Services in the order of the configuration. Absent from the answers of older daemons. */
   services?: OwnServiceJson[]
+  /** Backend nodes that this node has ejected. Absent from the answers of older daemons. */
+  ejections?: EjectionJson[]
   /** Checks of the services that have one. */
   checks: CheckJson[]
   uptimeMs: number

@@ -174,6 +174,15 @@ export const METRIC_GROUPS = {
   ],
   flows: [
     gauge(
+      'backend_ejected',
+      '1 for each backend node that this node has ejected; `stage` is where its packets were last seen.',
+      ['backend', 'service', 'family', 'stage'],
+      (s) => s.control.ejections.ejected.map(({ node, service, family, stage }) => [1, node, service, family, stage]),
+    ),
+    counter('ejections_total', 'Times that this node ejected a backend node.', [], (s) => [
+      [s.control.ejections.total],
+    ]),
+    gauge(
       'service_health',
       '1 for the state in which the checks of a service here have found it, 0 for the other states.',
       ['service', 'health'],

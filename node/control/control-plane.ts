@@ -8,7 +8,8 @@
  *     picture ──▶ status.ts, member-book.ts, …: answers of the control socket, metrics, what members ask
  *        ├──────▶ takeover, handoff, drain: take it as an argument, and give back wishes
  *        ▼
- *     acts: the engine's snapshot (snapshot-publisher.ts), questions to silent hosts (dead-hosts.ts)
+ *     acts: the engine's snapshot (snapshot-publisher.ts), questions to silent hosts (dead-hosts.ts), outlier
+ *           ejection (../ejection)
  *
  * A wish that cannot wait starts the next round at once, and never one within another. Before the first round nothing reaches the
  * engine.
@@ -16,6 +17,7 @@
 import type { Engine } from '../../datapath/engine.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { readIpv6Routes } from '../../datapath/linux/routes.ts'
+import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
@@ -26,6 +28,8 @@ import type { ClaimState } from '../addresses/takeover-runner.ts'
 import { parseIpBlock, type IpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { LOAD_SAMPLE_MS, SUSPICION_MIN_MS } from '../constants.ts'
+import { Diagnosis } from '../ejection/diagnosis.ts'
+import { Ejector } from '../ejection/ejector.ts'
 import type { RecordedEvent } from '../event-book.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { Serving } from '../health/faults.ts'
@@ -84,7 +88,9 @@ export interface ControlPlaneOptions {
   mesh?: Pick<WireguardMesh, 'inlet' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Asks the hosts of members whether they live. */
   asker: HostAsker
-  /** Called when an address gets another announcer, and with what becomes of flows at members that are gone. */
+  /** Lists this host's sockets, to tell other nodes whether a failed handshake was answered here. */
+  sockets?: Pick<SocketSource, 'list'>
+  /** Records events: a new VIP owner, flows at members that are gone, ejections. */
   tell?: (event: RecordedEvent, level: 'info' | 'warn') => void
   /** Whether clients of IPv6 can be answered by these interfaces, or by a default route. */
   routesIpv6?: (interfaces: readonly number[]) => boolean
@@ -100,6 +106,7 @@ export class ControlPlane {
   readonly #record: RecordPublisher
   readonly #maker: PictureMaker
   readonly #hosts: DeadHosts
+  readonly #ejector: Ejector
   readonly #meetings: Meetings
   readonly #routers = new RouterWatch()
   readonly #ranges: readonly IpBlock[]
@@ -151,6 +158,14 @@ export class ControlPlane {
       indexFile: options.indexFile,
       left: options.left ?? { served: [], anycast: [] },
       tell: (change) => tell({ type: 'announcer', ...change }, 'info'),
+    })
+    const listSockets = async () => {
+      const { scope } = this.#record
+      return scope === undefined ? undefined : await options.sockets?.list(scope)
+    }
+    this.#ejector = new Ejector(new Diagnosis({ membership, engine, listSockets, now: boottimeMs }), tell)
+    engine.onHandshakes((counts) => {
+      if (this.#ejector.observe(counts, boottimeMs())) this.#wish()
     })
     const [seed] = hashesOf(membership.id)
     this.published = new SnapshotPublisher(engine, load, seed, config.policy, options.before)
@@ -271,6 +286,7 @@ export class ControlPlane {
       claims: this.#claims,
       absent: this.#meetings.absent,
       existing: this.#hosts.existing,
+      ejections: this.#ejector.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,
       guessesUntilMs: this.#guessesUntilMs,
       inlet: this.#mesh?.inlet,
@@ -293,6 +309,10 @@ export class ControlPlane {
     const linksUp = this.#record.attachments.filter(({ up }) => up)
     if (this.#hosts.judge(picture, { orphansWait, isRestarting }, linksUp)) {
       // The next round knows what becomes of flows at these hosts, and follows at once.
+      this.#wish()
+      return
+    }
+    if (this.#ejector.judge(picture)) {
       this.#wish()
       return
     }
@@ -400,6 +420,11 @@ export class ControlPlane {
   }
 
   // ---- what is no part of the picture
+
+  /** Records whether this host's server answered one local UDP flow. Other backend nodes are compared with these samples. */
+  observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean): void {
+    this.#ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs())
+  }
 
   /** Whether a dead member may have flows that nobody else knows of. */
   isAnyUndecided(): boolean {

@@ -24,6 +24,7 @@ import type { ClaimState } from '../addresses/takeover-runner.ts'
 import type { IpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { isStandIn } from '../config/stand-in.ts'
+import type { EjectionState } from '../ejection/ejector.ts'
 import { groupServices, serviceName, type Health, type ServiceGroups } from '../health/service-groups.ts'
 import type { HostAttachment } from './host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
@@ -60,6 +61,8 @@ export interface RoundFacts {
   readonly absent: ReadonlySet<string>
   /** Says what becomes of flows that live at a member (host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
+  /** Backend nodes whose handshakes fail. `policyViews` does not reflect them; the snapshot publisher applies them. */
+  readonly ejections: EjectionState
   /** Whether members from before this start may not have been heard of yet. */
   readonly isAwaiting: boolean
   /** End of the time in which members may send here what they only guess to be here, ms. */

@@ -47,7 +47,7 @@ export class ServiceTables {
 }
 
 /** Number of a member's inputs that change between two looks at one and the same membership. */
-const FIELDS = 7
+const FIELDS = 8
 
 /**
  * Last answer of a policy. A policy is asked ten times a second, and most of the time nothing has happened that it would answer
@@ -93,6 +93,7 @@ function readInputs({ members, localLimit }: PolicyView, settings: PolicySetting
     inputs[at++] = member.myFlowsAtReport
     inputs[at++] = member.reachable ? 1 : 0
     inputs[at++] = member.served === undefined ? NaN : member.served ? 1 : 0
+    inputs[at++] = member.share ?? 1
   }
   return inputs
 }

@@ -6,6 +6,7 @@ import type { Attachment } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
 import { isClaimed, type PublishedAddress } from '../addresses/claims.ts'
 import { isMetElsewhere, isPreferred } from '../../gossip/preferred.ts'
+import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
 import { hasStopped } from './own-record.ts'
 import { snapshotProbe, tunnelPortOf } from './path-choice.ts'
@@ -16,6 +17,8 @@ const NO_MAC = new Uint8Array(6)
 export interface SnapshotInputs {
   version: number
   picture: ClusterPicture
+  /** Service groups and policy views with ejections applied. Absent: those of the picture. */
+  placement?: Placement
   /** Routing table of each group of services. */
   tables: readonly RoutingTable[]
   leaseUntilMs: number
@@ -23,9 +26,11 @@ export interface SnapshotInputs {
   orphansOf: (address: string) => SnapshotAddress['orphans']
 }
 
-export function buildSnapshot({ version, picture, tables, leaseUntilMs, orphansOf }: SnapshotInputs): Snapshot {
+export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
+  const { version, picture, tables, leaseUntilMs, orphansOf } = inputs
+  const placement: Placement = inputs.placement ?? picture
   const { known, addresses, config, claims, unsure, wireguard } = picture
-  const { groupOf, ipv6GroupOf = groupOf } = picture.services
+  const { groupOf, ipv6GroupOf = groupOf } = placement.services
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
   const probed = new Set(probedAt(known).values())
@@ -57,7 +62,7 @@ export function buildSnapshot({ version, picture, tables, leaseUntilMs, orphansO
     })),
     tables: tables.map((table, group) => ({
       ...snapshotTable(unsure ? keeping(table) : table),
-      ...refusingOf(picture.policyViews[group]!),
+      ...refusingOf(placement.policyViews[group]!, placement.ejected?.[group]),
     })),
     leaseUntilMs,
     ...(wireguard !== undefined && { wireguard }),
@@ -147,9 +152,11 @@ function snapshotMember(
   }
 }
 
-/** Returns the living members that have no server for a group of services. */
-function refusingOf({ members }: PolicyView): Pick<SnapshotTable, 'refusing'> {
-  const refusing = members.filter(({ status, health }) => status === 'alive' && health === 'refused')
+/** Returns the living members that have no server for a group of services, or are ejected for it. */
+function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): Pick<SnapshotTable, 'refusing'> {
+  const refusing = members.filter(
+    ({ index, status, health }) => (status === 'alive' && health === 'refused') || ejected.includes(index),
+  )
   return refusing.length === 0 ? {} : { refusing: Uint16Array.from(refusing, ({ index }) => index) }
 }
 

@@ -9,6 +9,7 @@ import { policies } from '../../policy/policies.ts'
 import type { PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
 import { CONTROL_LEASE_MS, RING_SLOTS_MAX, MAGLEV_SLOTS, REPORT_FRESH_MS, REPORT_STALE_MS } from '../constants.ts'
+import { restrictViews, type Placement } from '../ejection/restricted-views.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import { ServiceTables } from './service-tables.ts'
 import type { ClusterPicture } from './picture.ts'
@@ -56,15 +57,17 @@ export class SnapshotPublisher {
     const version = this.version + 1
     const { unsure, lasting, guessesUntilMs, engine, isAwaiting, wireguard, nowMs } = picture
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
-    const tables = this.#tablesOf(picture, version)
+    const { restrictions } = picture.ejections
+    const placement = restrictViews(picture, picture.config.services, restrictions)
+    const tables = this.#tablesOf(picture, placement, version)
     const paths = engine.paths?.version ?? 0
     const versions = [paths, hostsVersion, orphansVersion]
-    const madeOf = [lasting, tables, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
+    const madeOf = [lasting, tables, restrictions, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#engine.renewLease(leaseUntilMs)
       return
     }
-    const built = buildSnapshot({ version, picture, tables, leaseUntilMs, orphansOf })
+    const built = buildSnapshot({ version, picture, placement, tables, leaseUntilMs, orphansOf })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
       this.#last = { snapshot: last.snapshot, unsure, madeOf }
@@ -95,17 +98,21 @@ export class SnapshotPublisher {
     return this.#last?.snapshot.tables[0]?.localLimit ?? Infinity
   }
 
-  #tablesOf(picture: ClusterPicture, version: number): readonly RoutingTable[] {
+  #tablesOf(picture: ClusterPicture, { services, policyViews }: Placement, version: number): readonly RoutingTable[] {
     const settings = policySettings(this.policy)
-    const views = this.#limited(picture, settings)
-    return this.#tables.get(picture.lasting, picture.services, views, settings, (policyView) =>
+    const views = this.#limited(policyViews, picture, settings)
+    return this.#tables.get(picture.lasting, services, views, settings, (policyView) =>
       policies[settings.name](policyView, settings, this.#seed ^ version),
     )
   }
 
   /** Returns the views of the policy, with the local limit where that has to be found by trying. */
-  #limited({ policyViews, engine, nowMs }: ClusterPicture, settings: PolicySettings): readonly PolicyView[] {
-    const localLimit = this.#load.limit(engine.activeFlows, nowMs, () => targetOf(policyViews[0], settings))
+  #limited(
+    policyViews: readonly PolicyView[],
+    { engine, nowMs }: ClusterPicture,
+    settings: PolicySettings,
+  ): readonly PolicyView[] {
+    const localLimit = this.#load.limit(engine.activeFlows, nowMs, () => targetOf(policyViews[0]!, settings))
     return localLimit === undefined ? policyViews : policyViews.map((one) => ({ ...one, localLimit }))
   }
 }

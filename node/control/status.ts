@@ -4,11 +4,14 @@
  */
 import type { EngineState } from '../../datapath/engine.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/announcers.ts'
 import { shownAddress } from '../addresses/claims.ts'
-import type { AddressJson, EncryptionJson, PathJson, PeerJson, StatusJson } from '../api/control-api.ts'
+import type { AddressJson, EjectionJson, EncryptionJson, PathJson, PeerJson, StatusJson } from '../api/control-api.ts'
 import { memberAddress } from '../config/stand-in.ts'
+import { ejectedText } from '../ejection/ejection-text.ts'
+import type { EjectionState } from '../ejection/ejector.ts'
 import { serviceName } from '../health/service-groups.ts'
 import { countStatuses } from '../members/member-events.ts'
 import type { HistorySample } from '../survey/history.ts'
@@ -46,7 +49,9 @@ export function peersJson(picture: ClusterPicture): PeerJson[] {
   return picture.known.map((known) => peerJson(known, services, picture))
 }
 
-function peerJson(known: KnownMember, services: readonly string[], { engine, nowMs }: ClusterPicture): PeerJson {
+function peerJson(known: KnownMember, services: readonly string[], picture: ClusterPicture): PeerJson {
+  const { engine, nowMs } = picture
+  const ejections = ejectionsJson(picture).filter(({ id }) => id === known.id)
   const { member, mode, ways, index, health, healthSinceMs, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
   return {
@@ -75,12 +80,24 @@ function peerJson(known: KnownMember, services: readonly string[], { engine, now
     mode: mode ?? null,
     encrypted: mode === 'ipip' && ways.encryption !== 'none',
     ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
-    eligible: mode !== undefined && mayServe(known),
+    eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, picture),
+    ...(ejections.length > 0 && { ejections }),
     statusForMs: Math.max(0, Math.round(nowMs - member.statusSinceMs)),
     version: record.software,
     flows: self ? engine.activeFlows : (engine.flowsByMember[index] ?? 0),
     reportAgeMs: Math.round(report.ageMs),
   }
+}
+
+function ejectionsJson({ ejections, nowMs }: ClusterPicture): EjectionJson[] {
+  return ejections.ejected.map(({ sinceMs, ...ejection }) => ({ ...ejection, forMs: Math.round(nowMs - sinceMs) }))
+}
+
+/** Whether one node's ejections cover every service in every address family that is in use. */
+function isFullyEjected(ejections: readonly EjectionJson[], { config, addresses }: ClusterPicture): boolean {
+  if (ejections.length === 0) return false
+  const families = new Set(addresses.map(({ address }) => isIpv6Text(address)))
+  return ejections.length >= config.services.length * families.size
 }
 
 /** Returns for how long something has been as it is, ms; null: for as long as it is known. */
@@ -142,6 +159,7 @@ export function statusJson(
       sinceMs: age(self.healthSinceMs[place], nowMs),
       checked: service.check !== undefined,
     })),
+    ejections: ejectionsJson(picture),
     checks: host.checks,
     uptimeMs: Math.round(nowMs - startedMs),
     pid: process.pid,
@@ -180,10 +198,10 @@ function reachJson(
 }
 
 /** Warnings by subject, without those about this host alone: other members may say the same. */
-type ClusterWarnings = Record<'cluster' | 'paths' | 'differences', string[]>
+type ClusterWarnings = Record<'cluster' | 'paths' | 'ejections' | 'differences', string[]>
 
 function clusterWarnings(
-  { members, warnings }: ClusterPicture,
+  { members, warnings, ejections }: ClusterPicture,
   paths: readonly PathJson[],
   encryption: EncryptionJson['scope'] | undefined,
   isPolicySet: boolean,
@@ -191,6 +209,7 @@ function clusterWarnings(
   return {
     cluster: [...warnings],
     paths: [...pathWarnings(paths), ...clearWarnings(paths, encryption)],
+    ejections: ejections.ejected.map(ejectedText),
     differences: differences(members, isPolicySet),
   }
 }
@@ -241,6 +260,7 @@ export interface ControlFigures {
   sockets: SocketCounters
   uptimeMs: number
   paths: PathCounts
+  ejections: Pick<EjectionState, 'ejected' | 'total'>
 }
 
 /** Gathers the figures for metrics. */
@@ -268,6 +288,7 @@ export function controlFigures(
     sockets,
     uptimeMs: nowMs - startedMs,
     paths: countPaths(picture),
+    ejections: picture.ejections,
   }
 }
 

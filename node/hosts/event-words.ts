@@ -50,6 +50,8 @@ export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Excl
   unsure: { says: 'the host stood still, and doubted what it knew', tone: 'doubtful' },
   resources: { says: 'the host runs out of something', tone: 'doubtful' },
   health: { says: 'a server is well, or not' },
+  ejected: { says: 'connections to a backend node fail, so other nodes get its new ones', tone: 'bad' },
+  restored: { says: 'an ejection has ended' },
   'load-source': { says: 'the load is measured in another way' },
   policy: { says: 'somebody set the policy of the cluster' },
 }

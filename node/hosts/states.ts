@@ -26,6 +26,11 @@ export const HOST_STATES = {
     explanation: 'none of its services takes connections: others get its clients',
   },
   failing: { tone: 'bad', serves: false, explanation: 'its services answer wrongly or late: others get its clients' },
+  ejected: {
+    tone: 'bad',
+    serves: false,
+    explanation: 'connections that this node sends there fail, so other nodes get them until a retry succeeds',
+  },
   'steering open': {
     tone: 'bad',
     serves: true,
@@ -130,6 +135,10 @@ function statesOf(host: KnownHost, version: string, hasWays: boolean): HostState
     const since = drainingForMs === null ? [] : [`for ${duration(drainingForMs)}`]
     states.push(stateOf('draining', [...since, ...(ill === undefined ? [] : [ill.details])].join(', ')))
   } else if (ill !== undefined) states.push(ill)
+  if (host.ejections !== undefined) {
+    const details = host.ejections.map(({ service, family, stage }) => `${service} ${family}: ${stage}`)
+    states.push({ ...stateOf('ejected', details.join(', ')), serves: host.eligible })
+  }
   // A host that is drained gets nothing more.
   if (!host.draining && isOverloaded(load)) states.push(stateOf('overloaded', `load ${load.toFixed(2)}`))
   if (own) {

@@ -155,6 +155,8 @@ function versionTroubles(hosts: readonly ToldHost[]): Trouble[] {
 
 /** Beginning of a warning that the state of the host says already. */
 const OF_DRAIN = 'draining since '
+/** Matches the warning about an ejected backend node (ejection/ejection-text.ts). */
+const OF_EJECTION = /^\S+ is ejected for /u
 const AS_WISHED = 'nothing needs to be done'
 
 /** Troubles that a host tells of itself. */
@@ -174,7 +176,14 @@ function warningTroubles(host: ToldHost): Trouble[] {
     if (OF_VERSIONS.test(what) || what.startsWith(OF_DRAIN)) return []
     const forMs = own.warningsForMs?.[i] ?? null
     return [
-      { tone: ofServices.has(what) ? 'bad' : 'doubtful', who: [host.name], what, forMs, remedy: '', about: 'host' },
+      {
+        tone: ofServices.has(what) || OF_EJECTION.test(what) ? 'bad' : 'doubtful',
+        who: [host.name],
+        what,
+        forMs,
+        remedy: '',
+        about: 'host',
+      },
     ]
   })
   // Somebody may have wanted what only the slower engine can do.

@@ -129,6 +129,20 @@ const CASES: readonly Case[] = [
     fires: [],
   },
   {
+    is: 'two entry nodes have ejected the same backend node',
+    when: {
+      'h1 dpr_backend_ejected{backend="h2",family="ipv4",service="tcp/80",stage="no-reply"}': 1,
+      'h3 dpr_backend_ejected{backend="h2",family="ipv4",service="tcp/80",stage="no-reply"}': 1,
+    },
+    fires: [
+      [
+        'DprBackendEjected',
+        { ...cluster, backend: 'h2', family: 'ipv4', service: 'tcp/80', stage: 'no-reply' },
+        'h2: ejected for tcp/80 (ipv4): no-reply',
+      ],
+    ],
+  },
+  {
     is: 'everything is just below its limit, or soon over',
     when: {
       'h1 up': `1+0x${MINUTES - 4} 0+0x4`,

@@ -17,6 +17,7 @@ import {
   type Memory,
   type ClusterPicture,
 } from '../../node/control/picture.ts'
+import { NO_EJECTIONS } from '../../node/ejection/ejector.ts'
 import { HOST_ATTACHMENT } from './members.ts'
 
 const CONFIG = parseConfig(
@@ -57,7 +58,9 @@ export function found(
 
 export interface Chosen
   extends
-    Partial<Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'nowMs' | 'wireguard'>>,
+    Partial<
+      Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'ejections' | 'nowMs' | 'wireguard'>
+    >,
     Partial<Pick<Config, 'addressing' | 'encryption' | 'services' | 'anycast'>> {
   members: readonly Member[]
   /** Attachments of this host that can be used. */
@@ -98,6 +101,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     },
     absent: chosen.absent ?? new Set(),
     existing: chosen.existing ?? (() => 'forward'),
+    ejections: chosen.ejections ?? NO_EJECTIONS,
     isAwaiting: false,
     guessesUntilMs: 0,
     inlet: undefined,

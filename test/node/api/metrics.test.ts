@@ -58,9 +58,13 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
       anycast: 2,
       unannounced: 1,
       rounds: 600,
-      warnings: { cluster: [], paths: [], differences: ['h2 has version 0.2.0; this node has 0.1.0'] },
+      warnings: { cluster: [], paths: [], ejections: [], differences: ['h2 has version 0.2.0; this node has 0.1.0'] },
       sockets: { lists: 9, fromText: 0, translated: 0, interrupted: 1, ignored: 0, incomplete: 0 },
       uptimeMs: 65_000,
+      ejections: {
+        ejected: [{ node: 'h2', id: 'id-h2', service: 'tcp/80', family: 'ipv6', stage: 'no-reply', sinceMs: 0 }],
+        total: 3,
+      },
       paths: {
         ways: {
           mac: { up: 1, down: 1, unknown: 0 },

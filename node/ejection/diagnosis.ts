@@ -1,0 +1,119 @@
+/**
+ * Finds out where the packets of a failed handshake were last seen, by asking the backend node about one flow. The answer only
+ * goes into messages; no decision depends on it.
+ *
+ *   request   | 1 protocol | 4 client address | 2 client port | 4 VIP or alias address | 2 service port |
+ *   response  | 1 index into STAGES |
+ */
+import type { Engine } from '../../datapath/engine.ts'
+import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
+import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
+import { TokenBucket } from '../../gossip/rate-limit.ts'
+import type { Topic } from '../../gossip/topic.ts'
+import type { Membership } from '../../gossip/types.ts'
+import type { EjectionStage } from '../api/control-api.ts'
+import type { Counts } from './handshake-history.ts'
+
+/** The order is part of the wire format. */
+const STAGES: readonly EjectionStage[] = ['unknown', 'not-delivered', 'no-reply', 'reply-lost']
+const REQUEST_BYTES = 13
+const TIMEOUT_MS = 1_000
+/** Requests answered per second and in a burst, from all members together. */
+const REQUESTS_PER_SECOND = 20
+const REQUESTS_BURST = 100
+/** Shortest time between two socket lists, which are expensive on a busy host. */
+const SOCKET_LIST_MS = 1_000
+
+export const TOPIC_HANDSHAKE: Topic<FlowTuple> = {
+  name: 'handshake',
+  questionBytes: REQUEST_BYTES,
+  answerBytes: 1,
+  read(bytes) {
+    const protocol = bytes[0]
+    if (bytes.length !== REQUEST_BYTES || (protocol !== 6 && protocol !== 17)) return undefined
+    const view = new DataView(bytes.buffer, bytes.byteOffset)
+    return {
+      protocol,
+      clientAddress: view.getUint32(1),
+      clientPort: view.getUint16(5),
+      publishedAddress: view.getUint32(7),
+      publishedPort: view.getUint16(11),
+    }
+  },
+}
+
+function encodeRequest(flow: FlowTuple): Uint8Array {
+  const view = new DataView(new ArrayBuffer(REQUEST_BYTES))
+  view.setUint8(0, flow.protocol)
+  view.setUint32(1, flow.clientAddress)
+  view.setUint16(5, flow.clientPort)
+  view.setUint32(7, flow.publishedAddress)
+  view.setUint16(11, flow.publishedPort)
+  return new Uint8Array(view.buffer)
+}
+
+export interface DiagnosisOptions {
+  membership: Pick<Membership, 'id' | 'ask' | 'onAsk'>
+  engine: Pick<Engine, 'traceFlow'>
+  /** Lists this host's TCP sockets of services; undefined if they cannot be listed. */
+  listSockets: () => Promise<LocalSockets | undefined>
+  now: () => number
+}
+
+export class Diagnosis {
+  readonly #options: DiagnosisOptions
+  readonly #rate: TokenBucket
+  #sockets: { atMs: number; list: Promise<LocalSockets | undefined> } | undefined
+
+  /** Starts answering the other members' requests. */
+  constructor(options: DiagnosisOptions) {
+    this.#options = options
+    this.#rate = new TokenBucket(REQUESTS_PER_SECOND, REQUESTS_BURST, options.now())
+    options.membership.onAsk(TOPIC_HANDSHAKE, async (_from, flow) => {
+      const stage = this.#rate.take(options.now()) ? await this.#inspect(flow) : 'unknown'
+      return Uint8Array.of(STAGES.indexOf(stage))
+    })
+  }
+
+  /**
+   * Never rejects.
+   * @param counts of the failed flows; in node-IP mode they may already tell
+   * @param flow one of the failed flows
+   */
+  async stageOf(id: string, counts: Counts, flow: FlowTuple | undefined): Promise<EjectionStage> {
+    const failed = counts.started - counts.completed
+    if (counts.refused > failed / 2) return 'refused'
+    if (counts.replied - counts.completed > failed / 2) return 'reply-lost'
+    if (flow === undefined) return 'unknown'
+    const { membership } = this.#options
+    try {
+      if (id === membership.id) return await this.#inspect(flow)
+      const [index = 0] = await membership.ask(id, TOPIC_HANDSHAKE, encodeRequest(flow), TIMEOUT_MS)
+      return STAGES[index] ?? 'unknown'
+    } catch {
+      // The node is unreachable, or its version does not know the topic.
+      return 'unknown'
+    }
+  }
+
+  /** Looks for a flow on this node. */
+  async #inspect(flow: FlowTuple): Promise<EjectionStage> {
+    const { entry } = await this.#options.engine.traceFlow(flow)
+    if (entry === undefined) return 'not-delivered'
+    if (flow.protocol === 17) return 'no-reply'
+    const sockets = await this.#listSockets()
+    // A list that is older than the flow cannot have its socket.
+    if (sockets === undefined || sockets.takenMs < entry.createdMs) return 'unknown'
+    const ports = ((flow.clientPort << 16) | flow.publishedPort) >>> 0
+    const hasSocket = sockets.ports.some((one, i) => one === ports && sockets.client[i] === flow.clientAddress)
+    return hasSocket ? 'reply-lost' : 'no-reply'
+  }
+
+  #listSockets(): Promise<LocalSockets | undefined> {
+    const nowMs = this.#options.now()
+    if (this.#sockets === undefined || nowMs - this.#sockets.atMs >= SOCKET_LIST_MS) {
+      this.#sockets = { atMs: nowMs, list: this.#options.listSockets() }
+    }
+    return this.#sockets.list
+  }
+}

@@ -1,0 +1,208 @@
+/**
+ * Connects the outlier detectors, one per service and address family, to the control plane: feeds them handshake counts and the
+ * cluster state, records their decisions as events, and provides the restrictions for the routing tables.
+ */
+import type { HandshakeCounts } from '../../datapath/engine.ts'
+import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
+import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
+import type { ClusterPicture } from '../control/picture.ts'
+import type { RecordedEvent } from '../event-book.ts'
+import type { Diagnosis } from './diagnosis.ts'
+import { ejectedText, restoredText } from './ejection-text.ts'
+import { NO_COUNTS, type Counts } from './handshake-history.ts'
+import { OutlierDetector, type Candidate, type Change } from './outlier-detector.ts'
+import { poolKey, type Restrictions } from './restricted-views.ts'
+
+/** Number of retransmitted flows remembered per service, so that one persistent client counts once. */
+const RETRANSMITTED_MAX = 32
+/** A retransmitted flow is preferred for the diagnosis up to this age: it is known to be real. */
+const RETRANSMITTED_FRESH_MS = 2_000
+
+export interface Ejection extends Omit<EjectionJson, 'forMs'> {
+  readonly sinceMs: number
+}
+
+/** An immutable value; the same object as long as nothing changes. */
+export interface EjectionState {
+  readonly restrictions: Restrictions
+  readonly ejected: readonly Ejection[]
+  /** Number of ejections since the daemon started. */
+  readonly total: number
+}
+
+export const NO_EJECTIONS: EjectionState = { restrictions: new Map(), ejected: [], total: 0 }
+
+/** The backend nodes of one service and address family. */
+interface Pool {
+  readonly protocol: 'tcp' | 'udp'
+  readonly port: number
+  readonly isIpv6: boolean
+  readonly detector: OutlierDetector
+  readonly ejected: Map<string, { ejection: Ejection; isAnnounced: boolean }>
+  /** Flows for the diagnosis, by node id. */
+  readonly samples: Map<string, { flow: FlowTuple; keepUntilMs: number }>
+  readonly retransmitted: FlowTuple[]
+}
+
+export class Ejector {
+  readonly #diagnosis: Pick<Diagnosis, 'stageOf'>
+  readonly #tell: (event: RecordedEvent, level: 'info' | 'warn') => void
+  readonly #pools = new Map<string, Pool>()
+  #picture: ClusterPicture | undefined
+  #state = NO_EJECTIONS
+  #stateText = ''
+  #total = 0
+
+  constructor(diagnosis: Pick<Diagnosis, 'stageOf'>, tell: (event: RecordedEvent, level: 'info' | 'warn') => void) {
+    this.#diagnosis = diagnosis
+    this.#tell = tell
+    this.#updateState()
+  }
+
+  get state(): EjectionState {
+    return this.#state
+  }
+
+  /** Records the datapath's counts. @returns whether `judge` should follow at once, to keep a trial small */
+  observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
+    const picture = this.#picture
+    if (picture === undefined) return false
+    const ids = new Map(picture.known.map(({ index, id }) => [index, id]))
+    let isUrgent = false
+    for (const row of rows) {
+      const id = ids.get(row.member)
+      const pool = this.#poolOf(picture, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
+      // The datapath does not see replies to local UDP flows; `observeLocalUdp` provides samples instead.
+      if (id === undefined || pool === undefined || (pool.protocol === 'udp' && id === picture.self.id)) continue
+      pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
+      keepSample(pool, id, row, nowMs)
+      isUrgent ||= row.started > 0 && pool.detector.isOnTrial(id)
+    }
+    return isUrgent
+  }
+
+  observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean, nowMs: number): void {
+    const picture = this.#picture
+    if (picture === undefined) return
+    const counts = { ...NO_COUNTS, started: 1, completed: isAnswered ? 1 : 0 }
+    this.#poolOf(picture, 'udp', port, isIpv6)?.detector.observe(picture.self.id, counts, nowMs)
+  }
+
+  /** Runs the detectors. @returns whether `state` differs from the one in the picture */
+  judge(picture: ClusterPicture): boolean {
+    this.#picture = picture
+    for (const [key, pool] of this.#pools) {
+      const candidates = candidatesOf(picture, pool)
+      if (candidates === undefined) {
+        this.#pools.delete(key)
+        continue
+      }
+      const { detector, samples } = pool
+      if (picture.unsure) detector.discardEvidence()
+      const changes = [...detector.setCandidates(candidates), ...detector.judge(picture.nowMs)]
+      for (const change of changes) this.#apply(pool, change, picture)
+      if (samples.size > candidates.length) samples.clear()
+    }
+    this.#updateState()
+    return this.#state !== picture.ejections
+  }
+
+  /** Returns undefined for a service that cannot be judged. Pools are created on demand, so idle services cost nothing. */
+  #poolOf(picture: ClusterPicture, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
+    const key = poolKey(protocol, port, isIpv6)
+    const known = this.#pools.get(key)
+    if (known !== undefined) return known
+    const candidates = candidatesOf(picture, { protocol, port, isIpv6 })
+    if (candidates === undefined) return undefined
+    const detector = new OutlierDetector(protocol)
+    detector.setCandidates(candidates)
+    const pool = { protocol, port, isIpv6, detector, ejected: new Map(), samples: new Map(), retransmitted: [] }
+    this.#pools.set(key, pool)
+    return pool
+  }
+
+  #apply(pool: Pool, change: Change, { known, nowMs }: ClusterPicture): void {
+    const { id } = change
+    if (change.type === 'restored') {
+      const { ejection } = pool.ejected.get(id)!
+      pool.ejected.delete(id)
+      this.#tell({ type: 'restored', member: ejection.node, why: restoredText(ejection, change.reason) }, 'info')
+      return
+    }
+    if (change.type === 'ejected') {
+      const ejection: Ejection = {
+        node: known.find((one) => one.id === id)!.member.record.name,
+        id,
+        service: `${pool.protocol}/${pool.port}`,
+        family: pool.isIpv6 ? 'ipv6' : 'ipv4',
+        stage: 'unknown',
+        sinceMs: nowMs,
+      }
+      pool.ejected.set(id, { ejection, isAnnounced: false })
+      this.#total++
+    }
+    void this.#diagnose(pool, id, change.counts)
+  }
+
+  /** The event waits for the stage; the ejection itself does not. */
+  async #diagnose(pool: Pool, id: string, counts: Counts): Promise<void> {
+    const entry = pool.ejected.get(id)!
+    const stage: EjectionStage = await this.#diagnosis.stageOf(id, counts, pool.samples.get(id)?.flow)
+    if (pool.ejected.get(id) !== entry) return
+    if (entry.isAnnounced && (stage === 'unknown' || stage === entry.ejection.stage)) return
+    entry.ejection = { ...entry.ejection, stage }
+    entry.isAnnounced = true
+    this.#tell({ type: 'ejected', member: entry.ejection.node, why: ejectedText(entry.ejection) }, 'warn')
+  }
+
+  #updateState(): void {
+    const pools = [...this.#pools]
+    const restrictions = pools
+      .map(([key, { detector }]) => [key, detector.restrictions()] as const)
+      .filter(([, byId]) => byId.size > 0)
+    const ejected = pools.flatMap(([, pool]) => [...pool.ejected.values()].map(({ ejection }) => ejection))
+    const text = JSON.stringify([restrictions.map(([key, byId]) => [key, [...byId]]), ejected])
+    if (text === this.#stateText) return
+    this.#stateText = text
+    this.#state = { restrictions: new Map(restrictions), ejected, total: this.#total }
+  }
+}
+
+/** Returns the living members; undefined if the service is not configured or its replies cannot be observed. */
+function candidatesOf(
+  { config, services, policyViews, known, addresses, nowMs }: ClusterPicture,
+  { protocol, port, isIpv6 }: Pick<Pool, 'protocol' | 'port' | 'isIpv6'>,
+): Candidate[] | undefined {
+  const service = config.services.findIndex((one) => one.protocol === protocol && one.port === port)
+  const group = (isIpv6 ? services.ipv6GroupOf : services.groupOf)?.[service]
+  if (group === undefined) return undefined
+  // With DSR, UDP replies bypass the entry node.
+  const usesDsr = ({ address, own }: (typeof addresses)[number]) => own === undefined && isIpv6Text(address) === isIpv6
+  if (protocol === 'udp' && addresses.some(usesDsr)) return undefined
+  return policyViews[group]!.members.flatMap((member, place): Candidate[] => {
+    const { id, self, status, health, draining, reachable, reportAgeMs } = member
+    if (status === 'dead' || status === 'left') return []
+    const { bootId, incarnation } = known[place]!.member.record
+    const isAvailable = status === 'alive' && health !== 'refused' && !draining && reachable
+    return [{ id, life: `${bootId} ${incarnation}`, isSelf: self, isAvailable, heardMs: nowMs - reportAgeMs }]
+  })
+}
+
+/** Drops a report's retransmissions if they end with a flow that has been counted before. */
+function withoutRepeats({ retransmitted }: Pool, row: HandshakeCounts): Counts {
+  const flow = row.lastRetransmitted
+  if (flow === undefined || row.retransmitted === 0) return row
+  if (retransmitted.some((one) => isSameFlow(one, flow))) return { ...row, retransmitted: 0 }
+  if (retransmitted.push(flow) > RETRANSMITTED_MAX) retransmitted.shift()
+  return row
+}
+
+function keepSample({ samples }: Pool, id: string, row: HandshakeCounts, nowMs: number): void {
+  const { lastStarted, lastRetransmitted } = row
+  if (lastRetransmitted !== undefined && row.retransmitted > 0) {
+    samples.set(id, { flow: lastRetransmitted, keepUntilMs: nowMs + RETRANSMITTED_FRESH_MS })
+  } else if (lastStarted !== undefined && nowMs >= (samples.get(id)?.keepUntilMs ?? 0)) {
+    samples.set(id, { flow: lastStarted, keepUntilMs: nowMs })
+  }
+}

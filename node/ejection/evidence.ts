@@ -1,0 +1,141 @@
+/**
+ * Compares the handshakes of one backend node with those of the others (docs/design/ejection.md). Pure.
+ *
+ * There are two kinds of failure. A *confirmed* failure is a retransmitted SYN or a refusal: a real client was waiting. A
+ * *silent* failure is a flow that merely did not complete, which is also true of every forged SYN.
+ */
+import { addCounts, HISTORY_MS, NO_COUNTS, type Counts, type HandshakeHistory } from './handshake-history.ts'
+
+/** Time allowed for a handshake before it counts as failed. */
+export const ROUND_TRIP_MS = 300
+/** Earliest report of a SYN's retransmission: the initial RTO of 1 s (RFC 6298), less one reporting interval. */
+export const RETRANSMIT_MS = 900
+/** Fewest flows from which a completion rate is computed. */
+export const SAMPLE_MIN = 10
+/** Fewest confirmed failures for an ejection. */
+export const CONFIRMED_MIN = 4
+/** Shortest period over which flows with retransmitted SYNs must have failed. */
+const DROP_SPAN_MS = 600
+/** The same for refusals and silent failures. It is longer, because a server restart causes both. */
+const REFUSAL_SPAN_MS = 2_500
+/** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
+const SIGNIFICANCE = 9
+/** A partial failure must show in this many consecutive periods, so that a burst of bad clients is not mistaken for one. */
+const PARTIAL_PERIODS = 3
+export const PARTIAL_PERIOD_MS = 2_000
+
+/** The flows of a backend node since it last completed one. */
+export interface FailureStreak {
+  /** Start of the first flow. */
+  readonly sinceMs: number
+  /** Flows with a retransmitted SYN that were not refused. */
+  readonly dropped: number
+  readonly refused: number
+  /** Flows for which no reply was seen. */
+  readonly silent: number
+}
+
+/** Summed counts of the backend nodes that another one is compared with. */
+export interface Reference extends Counts {
+  readonly backends: number
+}
+
+/** Returns undefined if no flow has failed since the last completed one. */
+export function failureStreak(history: HandshakeHistory, nowMs: number): FailureStreak | undefined {
+  const sinceMs = history.first('started', Math.max(history.last('completed', nowMs), nowMs - HISTORY_MS))
+  const dueMs = nowMs - ROUND_TRIP_MS
+  if (sinceMs > dueMs) return undefined
+  const { started, retransmitted, replied, refused } = history.sum(sinceMs, dueMs)
+  const retransmittable = history.sum(sinceMs, dueMs - RETRANSMIT_MS).started
+  return {
+    sinceMs,
+    dropped: Math.max(0, Math.min(retransmitted, retransmittable) - refused),
+    refused: Math.min(refused, started),
+    silent: Math.max(0, started - replied),
+  }
+}
+
+export function confirmedFailures({ started, retransmitted, refused }: Counts): number {
+  return Math.min(started, Math.max(retransmitted, refused))
+}
+
+/** Sums the histories that have completed a handshake in the period. The others may be broken too. */
+export function referenceOf(others: readonly HandshakeHistory[], fromMs: number, toMs: number): Reference {
+  const working = others.map((history) => history.sum(fromMs, toMs)).filter(({ completed }) => completed > 0)
+  return { ...working.reduce((sum, counts) => addCounts(sum, counts), NO_COUNTS), backends: working.length }
+}
+
+/** Whether so many flows complete that a silent failure means something. This is false during a SYN flood. */
+export function completesMost({ started, completed }: Counts): boolean {
+  return completed > 0 && completed >= 0.75 * started
+}
+
+/**
+ * Whether a failure streak justifies an ejection. The reference covers only the period between the first and the last failed
+ * flow: successes after that could also mean that a client-side problem has ended.
+ */
+export function isOutlier(
+  history: HandshakeHistory,
+  { sinceMs, dropped, refused, silent }: FailureStreak,
+  others: readonly HandshakeHistory[],
+  nowMs: number,
+): boolean {
+  const dueMs = nowMs - ROUND_TRIP_MS
+  const lastStartMs = history.last('started', dueMs)
+  const concurrent = referenceOf(others, sinceMs, lastStartMs)
+  const isCalm = completesMost(concurrent)
+  const othersFailed = confirmedFailures(referenceOf(others, sinceMs, nowMs))
+  const isConfirmed = (failed: number, untilMs: number, spanMs: number): boolean => {
+    if (failed < CONFIRMED_MIN || untilMs - sinceMs < spanMs) return false
+    const { completed } = referenceOf(others, sinceMs, untilMs)
+    return completed >= othersFailed && significance(failed, 0, othersFailed, completed) >= SIGNIFICANCE
+  }
+  // During a flood the last flow is probably forged, so the period ends with the last flow known to be real.
+  const lastDropMs = isCalm ? lastStartMs : history.last('retransmitted', dueMs) - RETRANSMIT_MS
+  if (isConfirmed(dropped, lastDropMs, DROP_SPAN_MS)) return true
+  if (isConfirmed(refused, history.last('refused', nowMs), REFUSAL_SPAN_MS)) return true
+  const { started, completed, backends } = concurrent
+  return (
+    isCalm &&
+    lastStartMs - sinceMs >= REFUSAL_SPAN_MS &&
+    // With its share of the real clients, a working node would have completed this many, whatever else it received.
+    Math.min(silent, completed / backends) >= SAMPLE_MIN &&
+    significance(silent, 0, Math.max(0, started - completed), completed) >= SIGNIFICANCE
+  )
+}
+
+/** Whether a backend node has failed at least half of its real clients in the period that ends at `toMs`. */
+export function failsHalf(history: HandshakeHistory, toMs: number): boolean {
+  const counts = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
+  return confirmedFailures(counts) >= Math.max(CONFIRMED_MIN, counts.completed)
+}
+
+/** Whether a backend node has steadily failed at least half of its real clients while the others failed few. */
+export function isPartialOutlier(
+  history: HandshakeHistory,
+  others: () => readonly HandshakeHistory[],
+  nowMs: number,
+): boolean {
+  for (let period = 0; period < PARTIAL_PERIODS; period++) {
+    const toMs = nowMs - period * PARTIAL_PERIOD_MS
+    if (!failsHalf(history, toMs)) return false
+    const own = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
+    const reference = referenceOf(others(), toMs - PARTIAL_PERIOD_MS, toMs)
+    const othersFailed = confirmedFailures(reference)
+    if (reference.completed < 4 * othersFailed) return false
+    if (significance(confirmedFailures(own), own.completed, othersFailed, reference.completed) < SIGNIFICANCE)
+      return false
+  }
+  return true
+}
+
+/** Log-likelihood ratio (half the G statistic) of a 2×2 table, against the hypothesis that both rows have one failure rate. */
+function significance(failed: number, completed: number, othersFailed: number, othersCompleted: number): number {
+  const entropy = (a: number, b: number): number => xLogX(a + b) - xLogX(a) - xLogX(b)
+  const pooled = entropy(failed + othersFailed, completed + othersCompleted)
+  return pooled - entropy(failed, completed) - entropy(othersFailed, othersCompleted)
+}
+
+function xLogX(x: number): number {
+  return x > 0 ? x * Math.log(x) : 0
+}

@@ -1,0 +1,82 @@
+/** Handshake counts of one backend node over the last half minute, summed over any period. Pure. */
+
+/** The fields are those of `HandshakeCounts` in datapath/engine.ts. */
+export interface Counts {
+  readonly started: number
+  readonly completed: number
+  readonly retransmitted: number
+  readonly replied: number
+  readonly refused: number
+}
+
+export const NO_COUNTS: Counts = { started: 0, completed: 0, retransmitted: 0, replied: 0, refused: 0 }
+
+/** How long counts are kept: long enough to collect a significant sample at one connection a second. */
+export const HISTORY_MS = 30_000
+/** Reports that arrive within this time share one entry, so the number of workers does not affect memory. */
+const MERGE_MS = 50
+
+export function addCounts(a: Counts, b: Counts, sign = 1): Counts {
+  return {
+    started: a.started + sign * b.started,
+    completed: a.completed + sign * b.completed,
+    retransmitted: a.retransmitted + sign * b.retransmitted,
+    replied: a.replied + sign * b.replied,
+    refused: a.refused + sign * b.refused,
+  }
+}
+
+export class HandshakeHistory {
+  /** Running totals, oldest first. */
+  readonly #entries: { atMs: number; total: Counts }[] = []
+  /** Running total before the oldest entry. */
+  #base = NO_COUNTS
+
+  add(counts: Counts, nowMs: number): void {
+    const last = this.#entries.at(-1)
+    const total = addCounts(last?.total ?? this.#base, counts)
+    if (last !== undefined && nowMs - last.atMs < MERGE_MS) last.total = total
+    else this.#entries.push({ atMs: nowMs, total })
+    while (this.#entries[0]!.atMs < nowMs - HISTORY_MS) this.#base = this.#entries.shift()!.total
+  }
+
+  /** Discards all counts. */
+  clear(): void {
+    this.#entries.length = 0
+  }
+
+  /** Sum of the counts reported from `fromMs` to `toMs`, both inclusive. */
+  sum(fromMs: number, toMs: number): Counts {
+    if (toMs < fromMs) return NO_COUNTS
+    const [from, to] = [this.#search(({ atMs }) => atMs >= fromMs), this.#search(({ atMs }) => atMs > toMs)]
+    return addCounts(this.#totalBefore(to), this.#totalBefore(from), -1)
+  }
+
+  /** Time of the first report after `afterMs` that counts a `field`; Infinity if there is none. */
+  first(field: keyof Counts, afterMs: number): number {
+    const before = this.#totalBefore(this.#search(({ atMs }) => atMs > afterMs))[field]
+    return this.#entries[this.#search(({ total }) => total[field] > before)]?.atMs ?? Infinity
+  }
+
+  /** Time of the last report up to `toMs` that counts a `field`; -Infinity if there is none. */
+  last(field: keyof Counts, toMs: number): number {
+    const reached = this.#totalBefore(this.#search(({ atMs }) => atMs > toMs))[field]
+    if (reached === this.#base[field]) return -Infinity
+    return this.#entries[this.#search(({ total }) => total[field] >= reached)]!.atMs
+  }
+
+  #totalBefore(index: number): Counts {
+    return this.#entries[index - 1]?.total ?? this.#base
+  }
+
+  /** Binary search for the first entry that satisfies a monotonic predicate. */
+  #search(isReached: (entry: { atMs: number; total: Counts }) => boolean): number {
+    let [low, high] = [0, this.#entries.length]
+    while (low < high) {
+      const middle = (low + high) >> 1
+      if (isReached(this.#entries[middle]!)) high = middle
+      else low = middle + 1
+    }
+    return low
+  }
+}

@@ -1,0 +1,357 @@
+/**
+ * Decides which backend nodes are ejected for one service and address family (docs/design/ejection.md). Pure.
+ *
+ *     serving ──flows fail──▶ suspect ──the others complete theirs──▶ ejected
+ *        ▲                       │ a flow completes, or the others fail too   │ a trial succeeds
+ *        └───────────────────────┴────────────────────────────────────────────┘
+ *
+ * Suspect and ejected nodes alternate between a backoff without new flows and a trial with a few. The suspect state is not
+ * reported. It moves new flows to the other nodes, so that there is something to compare with.
+ */
+import {
+  completesMost,
+  CONFIRMED_MIN,
+  confirmedFailures,
+  failsHalf,
+  failureStreak,
+  isOutlier,
+  isPartialOutlier,
+  PARTIAL_PERIOD_MS,
+  referenceOf,
+  RETRANSMIT_MS,
+  ROUND_TRIP_MS,
+  SAMPLE_MIN,
+  type FailureStreak,
+} from './evidence.ts'
+import { addCounts, HandshakeHistory, HISTORY_MS, NO_COUNTS, type Counts } from './handshake-history.ts'
+
+/** Failures in a row that make a node suspect. */
+const SUSPECT_CONFIRMED = 2
+const SUSPECT_SILENT = 5
+/** First and longest backoff of each state; the time doubles after each failed trial. */
+const SUSPECT_BACKOFF_MS = [300, 2_000] as const
+/** The first one outlasts the second retransmission of the SYNs that revealed the fault, so that they are moved. */
+const EJECTED_BACKOFF_MS = [3_000, 16_000] as const
+/** First and longest time for which a node cannot become suspect again after the others failed too. */
+const IMMUNITY_MS = [4_000, 64_000] as const
+/** A trial stops taking flows after this many real ones, or this long after its first flow. */
+const TRIAL_FLOWS = 3
+const TRIAL_OPEN_MS = 500
+/** Time for a trial's flows to complete or to be retransmitted. */
+const TRIAL_WAIT_MS = RETRANSMIT_MS + 2 * ROUND_TRIP_MS
+/** Above this rate of real connections a trial gets less than the node's normal share, but at least the smallest share. */
+const TRIAL_PER_SECOND = 50
+const TRIAL_SHARE_MIN = 0.05
+/** An ejection ends this long after its last observed failure, if trials get no flows. */
+const EJECTION_EXPIRY_MS = 25_000
+/** A node that is ejected again within this time keeps its backoff. */
+const RELAPSE_MS = 60_000
+/** How long an ejection waits for a sign of life from the node. A dead node is left to the failure detector. */
+const LIVENESS_WAIT_MS = 5_000
+
+/** A cluster member that could serve the service. */
+export interface Candidate {
+  readonly id: string
+  /** Changes when the node restarts. */
+  readonly life: string
+  readonly isSelf: boolean
+  /** False if the node gets no new flows for another reason, such as a failed probe or a drain. */
+  readonly isAvailable: boolean
+  /** Time at which the node was last known to be running. */
+  readonly heardMs: number
+}
+
+/** How new flows are kept away from a backend node. */
+export interface Restriction {
+  /** Fraction of its normal share of new flows: 0, or up to 1 during a trial. */
+  readonly share: number
+  /** Whether the datapath moves the node's unanswered flows elsewhere. */
+  readonly isRefusing: boolean
+}
+
+export type Change =
+  /** `counts` are those of the failed flows. */
+  | { type: 'ejected' | 'trial-failed'; id: string; counts: Counts }
+  | { type: 'restored'; id: string; reason: 'recovered' | 'expired' | 'restarted' | 'removed' }
+
+type Phase =
+  | { name: 'backoff'; untilMs: number }
+  | { name: 'trial'; sinceMs: number; share: number }
+  | { name: 'waiting'; sinceMs: number; untilMs: number }
+
+interface Exclusion {
+  readonly state: 'suspect' | 'ejected'
+  readonly sinceMs: number
+  phase: Phase
+  /** Number of the current backoff, from 0. */
+  attempt: number
+  failedMs: number
+}
+
+interface Backend {
+  candidate: Candidate
+  readonly history: HandshakeHistory
+  exclusion: Exclusion | undefined
+  /** Set when the others failed too; a completed handshake ends it. Confirmed failures override one that silence caused. */
+  immunity: { sinceMs: number; attempt: number; coversConfirmed: boolean } | undefined
+  lastEjection: { endedMs: number; attempt: number } | undefined
+}
+
+export class OutlierDetector {
+  readonly #isUdp: boolean
+  readonly #backends = new Map<string, Backend>()
+
+  /** @param protocol with UDP, this node's own flows are samples that serve only as a reference */
+  constructor(protocol: 'tcp' | 'udp') {
+    this.#isUdp = protocol === 'udp'
+  }
+
+  /** Records a report. Reports about nodes that `setCandidates` has not named are ignored. */
+  observe(id: string, counts: Counts, nowMs: number): void {
+    const backend = this.#backends.get(id)
+    if (backend === undefined) return
+    backend.history.add(counts, nowMs)
+    if (counts.completed > 0 && backend.immunity !== undefined && !failsHalf(backend.history, nowMs)) {
+      backend.immunity = undefined
+    }
+  }
+
+  /** Whether a node is taking trial flows, so that `judge` should follow each of its reports at once. */
+  isOnTrial(id: string): boolean {
+    return this.#backends.get(id)?.exclusion?.phase.name === 'trial'
+  }
+
+  /** Sets the living members. Everything is forgotten about a node that has restarted or is no longer listed. */
+  setCandidates(candidates: readonly Candidate[]): Change[] {
+    const changes: Change[] = []
+    const lives = new Map(candidates.map(({ id, life }) => [id, life]))
+    for (const [id, { candidate, exclusion }] of this.#backends) {
+      if (lives.get(id) === candidate.life) continue
+      this.#backends.delete(id)
+      const reason = lives.has(id) ? 'restarted' : 'removed'
+      if (exclusion?.state === 'ejected') changes.push({ type: 'restored', id, reason })
+    }
+    for (const candidate of candidates) {
+      const backend = this.#backends.get(candidate.id) ?? newBackend(candidate)
+      backend.candidate = candidate
+      this.#backends.set(candidate.id, backend)
+      if (!candidate.isAvailable) discardEvidence(backend)
+    }
+    return changes
+  }
+
+  /** Discards all counts and suspicions, after a stall of this process has distorted their timing. Ejections remain. */
+  discardEvidence(): void {
+    for (const backend of this.#backends.values()) discardEvidence(backend)
+  }
+
+  /** Advances all states. Call it about ten times a second. */
+  judge(nowMs: number): Change[] {
+    // This node comes last, so it is the one that keeps serving when all fail.
+    const backends = [...this.#backends.values()].toSorted((a, b) => +a.candidate.isSelf - +b.candidate.isSelf)
+    const changes = backends.flatMap((backend) =>
+      backend.exclusion?.state === 'ejected'
+        ? this.#judgeEjected(backend, backend.exclusion, nowMs)
+        : this.#judgeServing(backend, nowMs),
+    )
+    for (const backend of backends) {
+      if (backend.exclusion?.state === 'suspect') this.#judgeSuspect(backend, backend.exclusion, nowMs)
+    }
+    return changes
+  }
+
+  /** Restrictions by node id. If no other node is left, this node serves even if it is ejected. */
+  restrictions(): Map<string, Restriction> {
+    const isAnyLeft = [...this.#backends.values()].some(isServing)
+    const restrictions = new Map<string, Restriction>()
+    for (const [id, { candidate, exclusion }] of this.#backends) {
+      if (exclusion === undefined || (candidate.isSelf && !isAnyLeft)) continue
+      const { state, phase } = exclusion
+      // Refusing moves every UDP flow, including the trial's answered ones.
+      const isRefusing = state === 'ejected' && (phase.name === 'backoff' || (phase.name === 'waiting' && !this.#isUdp))
+      const share = phase.name === 'trial' ? phase.share : 0
+      if (share < 1) restrictions.set(id, { share, isRefusing })
+    }
+    return restrictions
+  }
+
+  /** Histories of the other nodes that take new flows. */
+  #others(backend: Backend): HandshakeHistory[] {
+    return [...this.#backends.values()].filter((one) => one !== backend && isServing(one)).map(({ history }) => history)
+  }
+
+  /** Ejects a serving or suspect node, or makes a serving one suspect. */
+  #judgeServing(backend: Backend, nowMs: number): Change[] {
+    const { candidate, history } = backend
+    if (!candidate.isAvailable || (this.#isUdp && candidate.isSelf)) return []
+    if (isPartialOutlier(history, () => this.#others(backend), nowMs)) {
+      return [this.#eject(backend, nowMs - PARTIAL_PERIOD_MS, nowMs)]
+    }
+    const streak = failureStreak(history, nowMs)
+    const symptom = symptomOf(history, streak, nowMs)
+    if (symptom === undefined) return []
+    const others = this.#others(backend)
+    if (
+      streak !== undefined &&
+      hasSurvived(candidate, streak.sinceMs, nowMs) &&
+      isOutlier(history, streak, others, nowMs)
+    ) {
+      return [this.#eject(backend, streak.sinceMs, nowMs)]
+    }
+    if (backend.exclusion === undefined && maySuspect(backend, symptom, others, nowMs)) {
+      const phase = backoff(SUSPECT_BACKOFF_MS, 0, nowMs)
+      backend.exclusion = { state: 'suspect', sinceMs: nowMs, phase, attempt: 0, failedMs: nowMs }
+    }
+    return []
+  }
+
+  #eject(backend: Backend, failingSinceMs: number, nowMs: number): Change {
+    const { lastEjection: last } = backend
+    const attempt = last !== undefined && nowMs - last.endedMs < RELAPSE_MS ? last.attempt + 1 : 0
+    const phase = backoff(EJECTED_BACKOFF_MS, attempt, nowMs)
+    backend.exclusion = { state: 'ejected', sinceMs: nowMs, phase, attempt, failedMs: nowMs }
+    return { type: 'ejected', id: backend.candidate.id, counts: backend.history.sum(failingSinceMs, nowMs) }
+  }
+
+  #judgeSuspect(backend: Backend, exclusion: Exclusion, nowMs: number): void {
+    const streak = failureStreak(backend.history, nowMs)
+    const others = this.#others(backend)
+    const isUnbroken = streak !== undefined && streak.sinceMs <= exclusion.sinceMs
+    const isConfirmed = !isUnbroken || symptomOf(backend.history, streak, nowMs)?.isConfirmed === true
+    if (!isUnbroken && !failsHalf(backend.history, nowMs)) {
+      backend.exclusion = undefined
+    } else if (others.length === 0 || haveFailedToo(others, isConfirmed, exclusion.sinceMs, nowMs)) {
+      backend.exclusion = undefined
+      const attempt = (backend.immunity?.attempt ?? -1) + 1
+      backend.immunity = { sinceMs: nowMs, attempt, coversConfirmed: isConfirmed }
+    } else if (this.#advanceTrial(backend, exclusion, nowMs)) {
+      // A partial failure is judged by rates, which takes a steady sample.
+      exclusion.attempt = isUnbroken ? exclusion.attempt + 1 : 0
+      exclusion.phase = backoff(SUSPECT_BACKOFF_MS, exclusion.attempt, nowMs)
+    }
+  }
+
+  #judgeEjected(backend: Backend, exclusion: Exclusion, nowMs: number): Change[] {
+    const { id } = backend.candidate
+    const { phase } = exclusion
+    if (phase.name !== 'waiting') {
+      if (this.#advanceTrial(backend, exclusion, nowMs) && phase.name === 'trial') {
+        exclusion.phase = { name: 'waiting', sinceMs: phase.sinceMs, untilMs: nowMs + TRIAL_WAIT_MS }
+        return []
+      }
+      return nowMs - exclusion.failedMs < EJECTION_EXPIRY_MS ? [] : [restore(backend, exclusion, 'expired', nowMs)]
+    }
+    if (nowMs < phase.untilMs) return []
+    const counts = backend.history.sum(phase.sinceMs, nowMs)
+    const failed = confirmedFailures(counts)
+    if (counts.completed > 2 * failed) return [restore(backend, exclusion, 'recovered', nowMs)]
+    exclusion.phase = backoff(EJECTED_BACKOFF_MS, ++exclusion.attempt, nowMs)
+    const isSilent = counts.started > counts.replied
+    const isFlooded = isFlood(referenceOf(this.#others(backend), phase.sinceMs, nowMs))
+    // A trial that may have had only forged SYNs proves nothing.
+    if (failed === 0 && (!isSilent || isFlooded)) return []
+    exclusion.failedMs = nowMs
+    return [{ type: 'trial-failed', id, counts }]
+  }
+
+  /** Starts a trial when the backoff is over. @returns whether a trial has had enough flows */
+  #advanceTrial(backend: Backend, exclusion: Exclusion, nowMs: number): boolean {
+    const { phase } = exclusion
+    if (phase.name !== 'trial' && nowMs < phase.untilMs) return false
+    const lastSecond = referenceOf(this.#others(backend), nowMs - 1_000, nowMs)
+    if (phase.name !== 'trial') {
+      const share = Math.min(1, Math.max(TRIAL_SHARE_MIN, TRIAL_PER_SECOND / lastSecond.completed))
+      exclusion.phase = { name: 'trial', sinceMs: nowMs, share }
+      return false
+    }
+    const realFraction = isFlood(lastSecond) ? lastSecond.completed / lastSecond.started : 1
+    const { history } = backend
+    return (
+      history.sum(phase.sinceMs, nowMs).started * realFraction >= TRIAL_FLOWS ||
+      nowMs - history.first('started', phase.sinceMs) >= TRIAL_OPEN_MS
+    )
+  }
+}
+
+function newBackend(candidate: Candidate): Backend {
+  const history = new HandshakeHistory()
+  return { candidate, history, exclusion: undefined, immunity: undefined, lastEjection: undefined }
+}
+
+function isServing({ candidate, exclusion }: Backend): boolean {
+  return candidate.isAvailable && exclusion === undefined
+}
+
+function discardEvidence(backend: Backend): void {
+  backend.history.clear()
+  if (backend.exclusion?.state === 'suspect') backend.exclusion = undefined
+}
+
+function restore(backend: Backend, { attempt }: Exclusion, reason: 'recovered' | 'expired', nowMs: number): Change {
+  backend.exclusion = undefined
+  backend.lastEjection = { endedMs: nowMs, attempt }
+  backend.history.clear()
+  return { type: 'restored', id: backend.candidate.id, reason }
+}
+
+function doubled([firstMs, longestMs]: readonly [number, number], attempt: number): number {
+  return Math.min(longestMs, firstMs * 2 ** attempt)
+}
+
+function backoff(range: readonly [number, number], attempt: number, nowMs: number): Phase {
+  return { name: 'backoff', untilMs: nowMs + doubled(range, attempt) }
+}
+
+/** Failures that are worth a comparison. */
+interface Symptom {
+  readonly sinceMs: number
+  readonly isConfirmed: boolean
+}
+
+function symptomOf(history: HandshakeHistory, streak: FailureStreak | undefined, nowMs: number): Symptom | undefined {
+  if (streak !== undefined && streak.dropped + streak.refused >= SUSPECT_CONFIRMED) {
+    return { sinceMs: streak.sinceMs, isConfirmed: true }
+  }
+  if (failsHalf(history, nowMs)) return { sinceMs: nowMs - PARTIAL_PERIOD_MS, isConfirmed: true }
+  return streak !== undefined && streak.silent >= SUSPECT_SILENT
+    ? { sinceMs: streak.sinceMs, isConfirmed: false }
+    : undefined
+}
+
+function isFlood({ started, completed }: Counts): boolean {
+  return started >= SAMPLE_MIN && completed < started / 2
+}
+
+/** Whether a node was still running after its flows began to fail. */
+function hasSurvived({ heardMs }: Candidate, failingSinceMs: number, nowMs: number): boolean {
+  return heardMs > failingSinceMs || nowMs - failingSinceMs >= LIVENESS_WAIT_MS
+}
+
+function maySuspect(
+  { immunity }: Backend,
+  { sinceMs, isConfirmed }: Symptom,
+  others: readonly HandshakeHistory[],
+  nowMs: number,
+): boolean {
+  if (others.length === 0) return false
+  const reference = referenceOf(others, sinceMs, nowMs)
+  if (reference.completed >= SAMPLE_MIN && completesMost(reference)) return true
+  const isImmune = immunity !== undefined && nowMs - immunity.sinceMs < doubled(IMMUNITY_MS, immunity.attempt)
+  if (isConfirmed) return !(isImmune && immunity.coversConfirmed)
+  return !isImmune && !isFlood(reference)
+}
+
+/** Whether the flows that were moved away from a suspect fail in the same way elsewhere, or nothing came of moving them. */
+function haveFailedToo(
+  others: readonly HandshakeHistory[],
+  isConfirmed: boolean,
+  suspectSinceMs: number,
+  nowMs: number,
+): boolean {
+  if (nowMs - suspectSinceMs >= HISTORY_MS / 2) return true
+  const sumUntil = (toMs: number): Counts =>
+    others.reduce((sum, history) => addCounts(sum, history.sum(suspectSinceMs, toMs)), NO_COUNTS)
+  const all = sumUntil(nowMs)
+  if (isConfirmed) return confirmedFailures(all) >= Math.max(CONFIRMED_MIN, all.completed / 2)
+  return isFlood({ ...all, started: sumUntil(nowMs - ROUND_TRIP_MS).started })
+}

@@ -1,0 +1,185 @@
+/** From handshake counts to routing tables, status and events, in virtual time. */
+import { describe, expect, it } from 'vitest'
+import type { HandshakeCounts } from '../../../datapath/engine.ts'
+import type { Snapshot } from '../../../datapath/snapshot.ts'
+import type { Member, MemberRecord } from '../../../gossip/types.ts'
+import { parseConfig } from '../../../node/config/config.ts'
+import { DEFAULTS, type Config } from '../../../node/config/keys.ts'
+import type { ClusterPicture } from '../../../node/control/picture.ts'
+import { SnapshotPublisher } from '../../../node/control/snapshot-publisher.ts'
+import { peersJson } from '../../../node/control/status.ts'
+import { Ejector } from '../../../node/ejection/ejector.ts'
+import { NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
+import type { RecordedEvent } from '../../../node/event-book.ts'
+import { OwnLoad } from '../../../node/health/own-load.ts'
+import { statesText, toldHosts } from '../../../node/hosts/states.ts'
+import { memberOf } from '../members.ts'
+import { memoryOf, pictureOf } from '../pictures.ts'
+
+const VIP = '10.1.0.101'
+const ALIAS = '250.1.0.1'
+const CONFIG = parseConfig(
+  `{ name: h1, nodeAddress: 10.1.0.1, publishedRanges: [10.1.0.96/28],
+     services: [{ protocol: tcp, port: 80 }, { protocol: udp, port: 53 }] }`,
+  'c.yaml',
+)
+const [H1, H2, H3] = [0, 1, 2]
+type Row = Partial<HandshakeCounts> & { member: number }
+
+/** A busy entry node h1, an idle h2, and h3. */
+class Cluster {
+  readonly events: RecordedEvent[] = []
+  readonly ejector = new Ejector({ stageOf: async () => 'no-reply' }, (event) => this.events.push(event))
+  readonly #memory = memoryOf()
+  readonly #publisher: SnapshotPublisher
+  members: Member[]
+  unsure = false
+  nowMs = 0
+  picture!: ClusterPicture
+
+  constructor(policy: Config['policy']['name'] = 'above-average', isNodeIp = false) {
+    const services = CONFIG.services.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
+    const common = { services, accepts: [isNodeIp ? ALIAS : VIP] }
+    const home: Partial<MemberRecord> = isNodeIp
+      ? { homes: [ALIAS], own: [{ address: '10.1.0.1', inner: ALIAS }] }
+      : { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
+    this.members = [
+      memberOf('h1', { ...common, ...home }, { self: true, report: { load: 0.6 } }),
+      memberOf('h2', common),
+      memberOf('h3', common, { report: { load: 0.3 } }),
+    ]
+    const engine = { publish: () => undefined, renewLease: () => undefined }
+    const load = new OwnLoad({ config: CONFIG, reader: () => undefined, nowMs: 0 })
+    this.#publisher = new SnapshotPublisher(engine, load, 1, { ...DEFAULTS.policy, name: policy, slowStartMs: 0 })
+    this.#round()
+  }
+
+  /** Reports the same counts ten times a second. */
+  async run(ms: number, rows: readonly Row[], each = () => undefined as void): Promise<void> {
+    for (const endMs = this.nowMs + ms; this.nowMs < endMs; await Promise.resolve()) {
+      this.nowMs += 100
+      const full = rows.map((row) => ({ ...NO_COUNTS, protocol: 6 as const, port: 80, isIpv6: false, ...row }))
+      this.ejector.observe(full, this.nowMs)
+      each()
+      this.#round()
+    }
+  }
+
+  #round(): void {
+    do {
+      const { members, nowMs, unsure } = this
+      const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
+      this.picture = { ...pictureOf(chosen, this.#memory), unsure }
+    } while (this.ejector.judge(this.picture))
+    this.#publisher.publish(this.picture, { hostsVersion: 0, orphansVersion: 0, orphansOf: () => ({ do: 'local' }) })
+  }
+
+  table(port: number): Snapshot['tables'][number] {
+    const { services, tables } = this.#publisher.snapshot!
+    return tables[services.find((service) => service.port === port)!.table]!
+  }
+
+  get ejected(): string[] {
+    return this.ejector.state.ejected.map(({ node, service }) => `${node} ${service}`)
+  }
+}
+
+const working = (member: number): Row => ({ member, started: 5, completed: 5 })
+const dropping = (member: number): Row => ({ member, started: 5, retransmitted: 5 })
+const H2_DROPS = [working(H1), dropping(H2)]
+
+describe('an ejection', () => {
+  it('removes the node from the ring and the average of one service, and is reported', async () => {
+    const cluster = new Cluster()
+    const before = cluster.table(80)
+    expect([...before.ring]).toContain(H2)
+    await cluster.run(2_000, H2_DROPS)
+    const { ring, refusing, localLimit, fallback } = cluster.table(80)
+    expect([...ring]).not.toContain(H2)
+    expect(refusing).toEqual(Uint16Array.of(H2))
+    expect(localLimit).toBeGreaterThan(before.localLimit)
+    expect(fallback).toEqual(before.fallback)
+    expect([cluster.table(53).ring.includes(H2), cluster.table(53).refusing]).toEqual([true, undefined])
+    expect(cluster.events).toMatchObject([{ type: 'ejected', member: 'h2' }])
+    expect(cluster.events[0]!.why).toMatch(/^h2 is ejected for tcp\/80 \(IPv4\).*no reply sent/u)
+    expect(toldHosts(peersJson(cluster.picture)).map(statesText)).toEqual([
+      'alive',
+      'ejected (tcp/80 ipv4: no-reply)',
+      'alive',
+    ])
+  })
+
+  it('is preceded by a suspicion that diverts new flows, but moves no SYN and is not reported', async () => {
+    const cluster = new Cluster()
+    await cluster.run(500, [{ member: H2, started: 5 }])
+    const { ring, refusing } = cluster.table(80)
+    expect([ring.includes(H2), refusing, cluster.events]).toEqual([false, undefined, []])
+  })
+
+  it('leaves a stateless ring as it is', async () => {
+    const cluster = new Cluster('hash')
+    const { ring } = cluster.table(80)
+    await cluster.run(2_000, H2_DROPS)
+    expect(cluster.table(80)).toMatchObject({ ring, refusing: Uint16Array.of(H2) })
+  })
+
+  it('of this node passes all clients on, until no other node is left', async () => {
+    const cluster = new Cluster()
+    await cluster.run(2_000, [dropping(H1), working(H2)])
+    expect(cluster.table(80)).toMatchObject({ localLimit: 0, refusing: Uint16Array.of(H1) })
+    expect(new Set(cluster.table(80).ring)).toEqual(new Set([H2, H3]))
+    cluster.members = cluster.members.slice(0, 1)
+    await cluster.run(100, [])
+    expect([cluster.ejected, cluster.table(80).refusing]).toEqual([['h1 tcp/80'], undefined])
+    expect(cluster.table(80).localLimit).toBeGreaterThan(0)
+  })
+
+  it.each<[string, (member: Member) => Member, number, RegExp]>([
+    ['the node restarts', (one) => ({ ...one, record: { ...one.record, incarnation: 2 } }), 100, /restarted/u],
+    ['the node dies', (one) => ({ ...one, status: 'dead' }), 100, /dead/u],
+    ['no flows are sent there', (one) => one, 26_000, /no recent connection/u],
+  ])('ends when %s', async (_name, change, ms, why) => {
+    const cluster = new Cluster()
+    await cluster.run(2_000, H2_DROPS)
+    cluster.members = cluster.members.with(H2, change(cluster.members[H2]!))
+    await cluster.run(ms, [])
+    expect([cluster.ejected, cluster.table(80).refusing]).toEqual([[], undefined])
+    expect(cluster.events).toMatchObject([{ type: 'ejected' }, { type: 'restored', why: expect.stringMatching(why) }])
+  })
+
+  it('is not caused by counts from a stall of this process', async () => {
+    const cluster = new Cluster()
+    cluster.unsure = true
+    await cluster.run(3_000, H2_DROPS)
+    expect(cluster.events).toEqual([])
+  })
+
+  it('is not caused by one client that keeps retransmitting among forged SYNs', async () => {
+    const cluster = new Cluster()
+    const lastRetransmitted = {
+      protocol: 6,
+      clientAddress: 1,
+      clientPort: 2,
+      publishedAddress: 3,
+      publishedPort: 80,
+    } as const
+    await cluster.run(5_000, [
+      { member: H1, started: 100, completed: 1 },
+      { member: H2, started: 100, retransmitted: 1, lastRetransmitted },
+    ])
+    expect(cluster.events).toEqual([])
+  })
+})
+
+describe('UDP flows without replies', () => {
+  it.each([
+    { name: 'eject a node if local flows are answered', isNodeIp: true, isAnswered: true, ejected: ['h2 udp/53'] },
+    { name: 'eject nobody if the service is one-way', isNodeIp: true, isAnswered: false, ejected: [] },
+    { name: 'eject nobody with DSR, where no reply is seen', isNodeIp: false, isAnswered: true, ejected: [] },
+  ])('$name', async ({ isNodeIp, isAnswered, ejected }) => {
+    const cluster = new Cluster('above-average', isNodeIp)
+    const rows = [H1, H2].map((member) => ({ member, protocol: 17 as const, port: 53, started: 5 }))
+    await cluster.run(5_000, rows, () => cluster.ejector.observeLocalUdp(53, false, isAnswered, cluster.nowMs))
+    expect(cluster.ejected).toEqual(ejected)
+  })
+})

@@ -1,0 +1,138 @@
+/** Simulates clients, an entry node and backend nodes around an outlier detector, in virtual time. */
+import { exponential, indexByShare, randomStream } from '../../../lab/simulate/random.ts'
+import { addCounts, NO_COUNTS, type Counts } from '../../../node/ejection/handshake-history.ts'
+import { OutlierDetector, type Change, type Restriction } from '../../../node/ejection/outlier-detector.ts'
+
+const STEP_MS = 10
+const REPORT_MS = 100
+/** Pauses between a client's SYNs; it gives up after the last one. */
+const RETRANSMIT_MS = [1_000, 2_000, 4_000, 8_000]
+export const SELF = 'h1'
+
+export interface Traffic {
+  seconds: number
+  /** Real connections a second. */
+  rate: number
+  mode: 'dsr' | 'node-ip'
+  /** `spread`: evenly. `idle`: everything to h2 while it is unrestricted. `local`: the same for this node. `hash`: fixed slots. */
+  placement: 'spread' | 'idle' | 'local' | 'hash'
+  nodes?: number
+  /** What a backend node does with a SYN; undefined: it answers. */
+  fault?: (node: string, nowMs: number, random: number) => 'drop' | 'reject' | undefined
+  /** Probability that a packet between a client and the cluster is lost. */
+  loss?: (nowMs: number) => number
+  /** Fraction of clients that never receive a reply. */
+  deaf?: number
+  /** Forged SYNs a second. */
+  forged?: (nowMs: number) => number
+  roundTripMs?: number
+  /** Time after which nothing is heard from h2. */
+  deadMs?: number
+}
+
+export interface Outcome {
+  changes: (Change & { atMs: number })[]
+  /** Clients that gave up or were refused. */
+  lost: number
+  /** Start times of the clients whose first SYN met a fault. */
+  exposedMs: number[]
+  /** Fraction of the time in which some node was restricted. */
+  restricted: number
+}
+
+export function simulate(traffic: Traffic, seed: number): Outcome {
+  const { seconds, rate, mode, placement, nodes = 3, roundTripMs = 40, deaf = 0, deadMs = Infinity } = traffic
+  const random = randomStream(seed, 'traffic')
+  const ids = Array.from({ length: nodes }, (_, i) => `h${i + 1}`)
+  const detector = new OutlierDetector('tcp')
+  const outcome: Outcome = { changes: [], lost: 0, exposedMs: [], restricted: 0 }
+  const timers = new Map<number, (() => void)[]>()
+  const report = new Map<string, Counts>()
+  let restrictions = new Map<string, Restriction>()
+  let nowMs = 0
+
+  const after = (ms: number, act: () => void) => timers.set(nowMs + ms, [...(timers.get(nowMs + ms) ?? []), act])
+  const count = (id: string, some: Partial<Counts>) =>
+    report.set(id, addCounts(report.get(id) ?? NO_COUNTS, { ...NO_COUNTS, ...some }))
+  const isLost = () => random() < (traffic.loss?.(nowMs) ?? 0)
+  const isRelayed = (id: string) => mode === 'node-ip' && id !== SELF
+  const shareOf = (id: string) => restrictions.get(id)?.share ?? 1
+  const isRefusing = (id: string) => restrictions.get(id)?.isRefusing === true
+  const spread = (among: readonly string[]): string => {
+    const total = among.reduce((sum, id) => sum + shareOf(id), 0)
+    if (total === 0) return SELF
+    const shares = among.map((id) => shareOf(id) / total)
+    return among[indexByShare(random, shares)]!
+  }
+  const place = (): string => {
+    if (placement === 'spread') return spread(ids)
+    if (placement === 'hash') {
+      const slot = ids[Math.floor(random() * nodes)]!
+      return isRefusing(slot) ? SELF : slot
+    }
+    const preferred = placement === 'idle' ? 'h2' : SELF
+    return random() < shareOf(preferred) ? preferred : spread(ids.filter((id) => id !== preferred))
+  }
+
+  const connect = (): void => {
+    const isDeaf = random() < deaf
+    let backend: string | undefined
+    let [isReplied, isRetransmitted] = [false, false]
+    /** @returns whether the client is done */
+    const arrive = (attempt: number): boolean => {
+      const previous = backend
+      if (previous !== undefined) {
+        // The ejector counts only the first retransmission of a flow.
+        if (!isRetransmitted) count(previous, { retransmitted: 1 })
+        isRetransmitted = true
+        const moves = isRelayed(previous) ? !isReplied : isRefusing(previous)
+        if (moves) backend = placement === 'hash' ? SELF : spread(ids.filter((id) => id !== previous))
+      }
+      const id = (backend ??= place())
+      if (id !== previous) count(id, { started: 1 })
+      const fault = traffic.fault?.(id, nowMs, random())
+      if (fault !== undefined && attempt === 0) outcome.exposedMs.push(nowMs)
+      if (fault === 'reject' && isRelayed(id)) count(id, { refused: 1 })
+      else if (fault === 'reject') return ++outcome.lost > 0
+      if (fault !== undefined) return false
+      if (isRelayed(id) && !isReplied) count(id, { replied: 1 })
+      isReplied = true
+      if (isDeaf || isLost()) return false
+      // After a lost ACK, the client's retransmitted request completes the handshake.
+      after(roundTripMs + (isLost() ? 300 : 0), () => count(id, { completed: 1 }))
+      return true
+    }
+    const send = (attempt: number): void => {
+      if (!isLost() && arrive(attempt)) return
+      if (attempt === RETRANSMIT_MS.length) outcome.lost++
+      else after(RETRANSMIT_MS[attempt]!, () => send(attempt + 1))
+    }
+    send(0)
+  }
+
+  let nextMs = exponential(random, 1_000 / rate)
+  for (; nowMs < seconds * 1_000; nowMs += STEP_MS) {
+    for (const act of timers.get(nowMs) ?? []) act()
+    timers.delete(nowMs)
+    for (; nextMs <= nowMs; nextMs += exponential(random, 1_000 / rate)) connect()
+    // Forged SYNs are placed in up to five batches a step.
+    const forged = Math.floor(((traffic.forged?.(nowMs) ?? 0) * STEP_MS) / 1_000 + random())
+    const batch = Math.ceil(forged / 5)
+    for (let sent = 0; sent < forged; sent += batch) {
+      const id = place()
+      const isAnswered = isRelayed(id) && traffic.fault?.(id, nowMs, random()) === undefined
+      count(id, { started: batch, replied: isAnswered ? batch : 0 })
+    }
+    if (nowMs % REPORT_MS !== 0) continue
+    for (const [id, counts] of report) detector.observe(id, counts, nowMs)
+    report.clear()
+    const heardMs = (id: string) => Math.min(nowMs - 200, id === 'h2' ? deadMs : Infinity)
+    detector.setCandidates(
+      ids.map((id) => ({ id, life: '1', isSelf: id === SELF, isAvailable: true, heardMs: heardMs(id) })),
+    )
+    outcome.changes.push(...detector.judge(nowMs).map((change) => ({ ...change, atMs: nowMs })))
+    restrictions = detector.restrictions()
+    if (restrictions.size > 0) outcome.restricted += REPORT_MS / (seconds * 1_000)
+  }
+  return outcome
+}
