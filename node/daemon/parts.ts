@@ -113,6 +113,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     indexFile,
     mesh,
     asker: { neighbours, ping: new HostPing() },
+    sockets: socketReader,
     tell: (event, level) => book.record(event, level),
   })
   const sockets = new OwnSockets({ sockets: socketReader, engine, scope: () => control.socketScope() })
