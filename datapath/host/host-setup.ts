@@ -16,7 +16,9 @@
  * steps of one object run one after another, however they are called; two daemons are kept apart by a lock. The order is
  * here; the changes are in interfaces.ts, steering.ts and nft.ts.
  */
-import { readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
+import type { Delivery } from '../delivery/delivery.ts'
+import { hasFilter, removeDeliveryFilters } from '../delivery/filters.ts'
+import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
 import {
   addLoopbackAddresses,
@@ -66,6 +68,8 @@ export interface HostSetupOptions {
   log: HostLog
   /** Classifier to put in front of the steering filters, where the host lets it. */
   classifier?: HostContext['classifier']
+  /** Transparent delivery; absent: packets enter the stack where the datapath leaves them. */
+  delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached'> | undefined
   /** Directories in which tools are searched, in PATH form; the process's PATH and the system directories unless given. */
   path?: string
 }
@@ -120,7 +124,8 @@ export interface HostSetup {
 
 const NOTHING = { interfaces: [], publishedAddresses: [], anycast: [], clamps: [] } as const
 
-export function createHostSetup({ runtimeDirectory, device, log, classifier, path }: HostSetupOptions): HostSetup {
+export function createHostSetup(options: HostSetupOptions): HostSetup {
+  const { runtimeDirectory, device, log, classifier, delivery, path } = options
   const commands = createCommands(path)
   const guard = createGuard(commands.path, () => void restoreGuard())
   const locked = new LockedJournal(runtimeDirectory, device, log)
@@ -237,6 +242,26 @@ export function createHostSetup({ runtimeDirectory, device, log, classifier, pat
     }
   }
 
+  /** A host that cannot have the filters goes on without transparent delivery. */
+  function attachDelivery(plan: HostPlan): void {
+    try {
+      if (delivery === undefined) for (const link of plan.interfaces) removeDeliveryFilters(link)
+      else delivery.attach(plan)
+    } catch (error) {
+      delivery?.suspend()
+      log.warn({ event: 'delivery', error }, 'redirected connections are not delivered like direct ones')
+    }
+  }
+
+  /** Has packets from the worker delivered like those of the eBPF programs. */
+  async function attachDeliveryToDevice(): Promise<void> {
+    if (delivery === undefined) return
+    const link = await readDevice(commands, device)
+    if (link === undefined) throw interfaceGone(device)
+    if (!hasFilter(link, 'first')) await commands.run('tc', ['qdisc', 'replace', 'dev', device, 'clsact'])
+    delivery.attachDevice(link)
+  }
+
   async function follow(plan: HostPlan, links: ReadonlyMap<string, AddressedInterface>): Promise<void> {
     interfaceNames = plan.interfaces.map(({ name }) => name)
     for (const name of interfaceNames) judged.add(name)
@@ -244,12 +269,14 @@ export function createHostSetup({ runtimeDirectory, device, log, classifier, pat
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
     const uplink = plan.interfaces.find(({ isInlet }) => isInlet !== true)?.name
     routes = plan.routes === undefined ? undefined : { ...plan.routes, device: uplink }
-    if (steering) await keepDeviceOpen()
+    if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
     await keepInletsOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
     await setTables(context, plan, [...judged])
     await letKernelGiveWay(false)
+    if (steering) delivery?.suspendIfDetached(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
+    if (steering) attachDelivery(plan)
     // Addresses that routes announce come last, with the routes.
     await addLoopbackAddresses(
       commands,
@@ -280,10 +307,10 @@ export function createHostSetup({ runtimeDirectory, device, log, classifier, pat
     if (steering && routes !== undefined) await addRoutes(context, routes, routes.device)
   }
 
-  async function openSteering(options: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
+  async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
     const journal = await context.journal()
     for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks]) judged.add(name)
-    if (options.holdResets) await holdResets(context, [...judged], options.holdSeconds)
+    if (hold.holdResets) await holdResets(context, [...judged], hold.holdSeconds)
     await releaseFilters(context, NOTHING)
     steering = false
     if (routes !== undefined) await leaseRoutes(context, routes.addresses, routes.device, routes.leaseSeconds)
@@ -371,11 +398,11 @@ export function createHostSetup({ runtimeDirectory, device, log, classifier, pat
         await letKernelGiveWay(true)
       }),
 
-    open: (options) =>
+    open: (hold) =>
       inTurn(async () => {
-        await openSteering(options)
-        if (!options.holdResets) await removeTables(context, RESET_TABLE)
-        log.info(options, 'steering is open')
+        await openSteering(hold)
+        if (!hold.holdResets) await removeTables(context, RESET_TABLE)
+        log.info(hold, 'steering is open')
       }),
 
     undo: () =>

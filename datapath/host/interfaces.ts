@@ -11,6 +11,7 @@
  * IPv6 addresses are deprecated there (RFC 4862, 5.5.4): what clients send is accepted and answered as ever, but the host begins
  * no connection from one while it has an address of its own.
  */
+import { removeDeliveryFilters } from '../delivery/filters.ts'
 import { DatapathError } from '../errors.ts'
 import { deleteDevices, readDevice, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
 import { interfaceGone, isThe, type HostContext } from './host-context.ts'
@@ -123,8 +124,10 @@ export async function releaseInterfaces(
     const { owner } = change
     if (owner === undefined || present.get(owner.name)?.ifindex === owner.ifindex) await restore(change)
   }
-  for (const entry of fallbacks)
-    if (!kept(entry)) await removeFallback(context.commands, entry, journal.entries.drivers)
+  for (const entry of fallbacks.filter((one) => !kept(one))) {
+    await removeFallback(context.commands, entry, journal.entries.drivers)
+    removeDeliveryFilters(entry)
+  }
   for (const entry of qdiscs) if (!kept(entry)) await removeQdisc(context.commands, entry)
   if (reflection !== undefined) await restore(reflection)
   await journal.record((draft) => {

@@ -240,6 +240,8 @@ function resetTable(
     `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
     // What the host says to itself was never in question.
     ...(steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]),
+    // Transparent delivery hands the worker's packets back to the bridge.
+    `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump returned;`,
     isJudged,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
     ...(steered === '' || ownDoors.length === 0

@@ -25,17 +25,26 @@
  * Nothing is verified but what reading needs, and outer headers, which nobody sees again: what is wrong with a packet of a known
  * flow its destination finds out.
  */
+#include "delivery.h"
 #include "relay.h"
 #include "rules.h"
 #include "tunnel.h"
 
 /* ── the hook of traffic control ────────────────────────────────────────────────────────────────────────────────── */
 
-/* Hands a packet that ends here to the host's stack. */
-inline_always int enter(struct __sk_buff *skb, struct lane *lane)
+/* Hands a packet that ends here to the host's stack. @param flags of its destination address */
+inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
 {
+	enum target target = flags & ADDRESS_INNER ? TARGET_ALIAS : flags & ADDRESS_HAS_INNER ? TARGET_OWN : TARGET_VIP;
+	int verdict = is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
+					 packet->tcp_flags) ?
+			      to_stack(skb) :
+			      deliver(skb, came);
+
+	if (verdict == TC_ACT_SHOT)
+		return drop(lane);
 	count(lane, COUNT_HERE);
-	return to_stack(skb);
+	return verdict;
 }
 
 inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, const struct member *member,
@@ -152,7 +161,7 @@ inline_always int strip(struct __sk_buff *skb, const struct image *image, struct
 	count(lane, COUNT_STRIPPED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
-	return enter(skb, lane);
+	return enter(skb, &packet, published->flags, CAME_TUNNELLED, lane);
 }
 
 inline_always int is_inner(const struct image *image, __be32 address)
@@ -229,12 +238,8 @@ int dpr_tc(struct __sk_buff *skb)
 	if (reason != 0)
 		return to_worker(lane, reason);
 	verdict = decide(image, lane, published, &packet);
-	if (verdict == TO_STACK && (published->flags & ADDRESS_HAS_INNER)) {
-		count(lane, COUNT_HERE);
-		return to_stack(skb);
-	}
 	if (verdict == TO_STACK)
-		return enter(skb, lane);
+		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER) {
 		const struct member *member = &image->members[packet.destination & (MEMBERS - 1)];
 		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_INNER))
@@ -422,12 +427,8 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 	if (reason != 0)
 		return to_worker(lane, reason);
 	verdict = decide(image, lane, published, &packet);
-	if (verdict == TO_STACK && (published->flags & ADDRESS_HAS_INNER)) {
-		count(lane, COUNT_HERE);
-		return to_stack(skb);
-	}
 	if (verdict == TO_STACK)
-		return enter(skb, lane);
+		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER)
 		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, image,
 				 &image->members[packet.destination & (MEMBERS - 1)], lane);

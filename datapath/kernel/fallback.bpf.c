@@ -53,8 +53,10 @@ struct {
 	__type(value, __u32);
 } services SEC(".maps");
 
-/* What `dpr_restore` puts back. */
-const volatile __be32 restored;
+const volatile struct {
+	__be32 restored; /* what `dpr_restore` puts back */
+	__u32 has_delivery; /* whether the next filter delivers decapsulated packets (delivery.bpf.c) */
+} settings;
 
 inline_always int is_in(void *addresses, const __be32 *address)
 {
@@ -115,7 +117,7 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
 	if (is_congested && verdict == TC_ACT_OK)
 		bpf_skb_ecn_set_ce(skb);
-	return verdict;
+	return verdict == TC_ACT_OK && settings.has_delivery ? TC_ACT_UNSPEC : verdict;
 }
 
 SEC("tc")
@@ -140,7 +142,7 @@ int dpr_restore(struct __sk_buff *skb)
 		__be16 port;
 	} packet;
 	const struct iphdr *ip = &packet.ip;
-	__be32 address = restored;
+	__be32 address = settings.restored;
 	struct service service = {};
 	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(address);
 	__u32 checksum = ETH_HLEN + sizeof(*ip);

@@ -70,7 +70,8 @@ export interface FallbackRestoring {
   services: readonly NodePort[]
 }
 
-export function createFallbackDecap(restoring?: FallbackRestoring): FallbackDecap {
+/** @param hasDelivery whether the filters of transparent delivery follow, and deliver what this one decapsulates */
+export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery = false): FallbackDecap {
   const addresses = {
     own: new AddressMap('own'),
     members: new AddressMap('members'),
@@ -106,7 +107,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring): FallbackDeca
     const before = object
     try {
       addresses.own.replace(interfaces.map(({ address }) => address))
-      object = load(restoring)
+      object = load(restoring, hasDelivery)
       const { programs, maps } = object
       for (const name of ADDRESS_MAPS) addresses[name].fill(maps[name])
       putServices(maps.services, restoring?.services ?? [])
@@ -143,14 +144,14 @@ export function createFallbackDecap(restoring?: FallbackRestoring): FallbackDeca
 }
 
 /** Loads new maps, empty, and the programs that read them. */
-function load(restoring: FallbackRestoring | undefined): KernelObject<ProgramName, MapName> {
+function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
   const sizes = ADDRESS_MAPS.map((name) => [name, ADDRESS_MAP_ENTRIES_MAX] as const)
   return loadObject({
     path: 'fallback.bpf.o',
     programs: restoring === undefined ? ['dpr_decap', 'dpr_decap_inlet'] : ['dpr_restore'],
     maps: [...ADDRESS_MAPS, 'services'],
     entries: { ...Object.fromEntries(sizes), services: Math.max(1, restoring?.services.length ?? 0) },
-    ...(restoring !== undefined && { constants: addressBytes(restoring.published) }),
+    constants: Uint8Array.of(...addressBytes(restoring?.published ?? '0.0.0.0'), Number(hasDelivery), 0, 0, 0),
   })
 }
 

@@ -3,7 +3,7 @@
  * those of servers in containers (conntrack.ts), and counts what was odd about it.
  */
 import { open } from 'node:fs/promises'
-import { SocketList, type LocalSockets, type SocketScope } from '../rules/local-sockets.ts'
+import { SocketList, type LocalSockets, type SocketScope, type SocketTranslations } from '../rules/local-sockets.ts'
 import { Conntrack } from './conntrack.ts'
 import { boottimeMs } from './libc.ts'
 import { SockDiag } from './sock-diag.ts'
@@ -38,11 +38,13 @@ export interface SocketSource {
 export interface SocketTables {
   sockets?: Pick<SockDiag, 'addTo' | 'counters' | 'close'>
   connections?: Pick<Conntrack, 'addTo' | 'counters' | 'close'>
+  translations?: SocketTranslations | undefined
 }
 
 export class SocketReader implements SocketSource {
   readonly #sockets: NonNullable<SocketTables['sockets']>
   readonly #connections: NonNullable<SocketTables['connections']>
+  readonly #translations: SocketTranslations | undefined
   #hasDiag = true
   #lists = 0
   #fromText = 0
@@ -52,7 +54,8 @@ export class SocketReader implements SocketSource {
   #expected = 0
   #last: Promise<unknown> = Promise.resolve()
 
-  constructor({ sockets = new SockDiag(), connections = new Conntrack() }: SocketTables = {}) {
+  constructor({ sockets = new SockDiag(), connections = new Conntrack(), translations }: SocketTables = {}) {
+    this.#translations = translations
     this.#sockets = sockets
     this.#connections = connections
   }
@@ -64,7 +67,7 @@ export class SocketReader implements SocketSource {
   }
 
   async #list(scope: SocketScope, flows: number | undefined): Promise<LocalSockets> {
-    const list = new SocketList(scope, boottimeMs(), this.#expected)
+    const list = new SocketList(scope.with(this.#translations), boottimeMs(), this.#expected)
     this.#hasDiag &&= await this.#sockets.addTo(list)
     if (!this.#hasDiag) {
       await addFromText(list)

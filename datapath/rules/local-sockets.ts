@@ -45,6 +45,18 @@ export const SOCKETS_MAX = 2 ** 20
 const SOCKETS_MIN = 256
 const BYTES_PER_SOCKET = 13
 
+/** Translations of transparent delivery: a redirected connection's socket shows the own address instead of its alias address. */
+export interface SocketTranslations {
+  /** Own addresses at which sockets may be translated. Read once for each list. */
+  readonly addresses: readonly number[]
+  /**
+   * Destination address and client port on the wire of a socket at such an address, valid until the next call.
+   * @param ports as in the flow table
+   * @returns undefined if the connection is not translated
+   */
+  onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined
+}
+
 /**
  * Scope of a list, which speaks for TCP services on published addresses. Sockets of clients that came to this host's own
  * address show that one, and belong to flows of its inner address.
@@ -57,18 +69,26 @@ export class SocketScope {
   readonly own: ReadonlyMap<number, number>
   /** All addresses that sockets may show. */
   readonly shown: Uint32Array
+  readonly translations: SocketTranslations | undefined
+  /** Addresses at which sockets may be translated. */
+  readonly translated: readonly number[]
   readonly #shown: ReadonlySet<number>
+  readonly #onWire: ReadonlySet<number>
   readonly #ports: ReadonlySet<number>
 
   constructor(
     addresses: Iterable<number>,
     servicePorts: Iterable<number>,
     own: ReadonlyMap<number, number> = new Map(),
+    translations?: SocketTranslations,
   ) {
     this.addresses = Uint32Array.from(addresses)
     this.servicePorts = Uint16Array.from(servicePorts)
     this.own = own
-    this.#shown = new Set([...this.addresses, ...own.keys()])
+    this.translations = translations
+    this.translated = translations?.addresses ?? []
+    this.#onWire = new Set([...this.addresses, ...own.keys()])
+    this.#shown = new Set([...this.#onWire, ...this.translated])
     this.shown = Uint32Array.from(this.#shown)
     this.#ports = new Set(this.servicePorts)
   }
@@ -76,6 +96,18 @@ export class SocketScope {
   /** Whether a service is in the scope. @param address as a socket shows it */
   has(address: number, port: number): boolean {
     return this.#ports.has(port) && this.#shown.has(address)
+  }
+
+  /** The published address of flows with this destination on the wire; undefined: they are outside the scope. */
+  publishedAt(destination: number): number | undefined {
+    return this.#onWire.has(destination) ? (this.own.get(destination) ?? destination) : undefined
+  }
+
+  /** The same scope, with the sockets of translated connections. */
+  with(translations: SocketTranslations | undefined): SocketScope {
+    return translations === undefined
+      ? this
+      : new SocketScope(this.addresses, this.servicePorts, this.own, translations)
   }
 }
 
@@ -124,14 +156,19 @@ export class SocketList {
   add(client: number, clientPort: number, address: number, publishedPort: number, state: number): void {
     const shown = state === TCP_NEW_SYN_RECV ? TCP_SYN_RECV : state
     if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, publishedPort)) return
+    const wire = this.scope.translated.includes(address)
+      ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown)
+      : undefined
+    const published = this.scope.publishedAt(wire?.destination ?? address)
+    if (published === undefined) return
     if (this.#count === this.#arrays.state.length && !this.#grow()) {
       this.#complete = false
       return
     }
     const at = this.#count++
     this.#arrays.client[at] = client
-    this.#arrays.published[at] = this.scope.own.get(address) ?? address
-    this.#arrays.ports[at] = (clientPort << 16) | publishedPort
+    this.#arrays.published[at] = published
+    this.#arrays.ports[at] = ((wire?.clientPort ?? clientPort) << 16) | publishedPort
     this.#arrays.state[at] = shown
   }
 

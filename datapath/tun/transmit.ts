@@ -62,6 +62,7 @@ const SOCKADDR_IN6_BYTES = 28
 const SOCKADDR_IN6_ADDRESS = 8
 /** Offset of the destination in an IPv4 header. */
 const IPV4_DESTINATION = 16
+const MAC_BYTES = 6
 const ETHERTYPE_AT = 12
 const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
@@ -74,6 +75,8 @@ const NAMED_MAX = 128
 interface RawPiecesOptions {
   core: RewritingCore
   values: Float64Array
+  tapFd: number
+  tapMac: Uint8Array
   /** Source of ICMP errors. */
   nodeAddress: number
   /** Where this worker begins in what all of them count through, 0 to 1. */
@@ -85,8 +88,6 @@ interface RawPiecesOptions {
 export interface TransmitterOptions extends RawPiecesOptions {
   /** Mirror of flows that is flushed before anything leaves: the answer to it may come at once. */
   mirror?: Pick<FlowMirror, 'correct' | 'flush'> | undefined
-  tapFd: number
-  tapMac: Uint8Array
   /** Packet socket with PACKET_VNET_HDR. */
   packetFd: number
   /** Raw IP socket with IP_HDRINCL, bound to the node address. */
@@ -140,7 +141,10 @@ export class Transmitter {
     this.#raw = new RawPieces(options, () => this.flush())
   }
 
-  /** Delivers the packet into the host's own stack, as if the frame had arrived on the TAP. */
+  /**
+   * Delivers the packet into the host's own stack through the TAP. The source MAC tells transparent delivery how the packet
+   * came (`dpr_from_tun` in delivery.bpf.c).
+   */
   local(slot: Uint8Array, slotAddress: number, frameBytes: number): void {
     const { packet, routing } = this.#core
     const { stripped } = packet
@@ -149,7 +153,8 @@ export class Transmitter {
       slot.copyWithin(VNET_AT + stripped, VNET_AT, IP_AT)
       vnet.shiftVnetHeader(slot, VNET_AT + stripped, stripped)
       put16(slot, FRAME_AT + stripped + ETHERTYPE_AT, packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
-    }
+      slot.set(this.#tapMac, FRAME_AT + stripped + MAC_BYTES)
+    } else if (this.#macOfInterface.size > 1) slot.copyWithin(FRAME_AT + MAC_BYTES, FRAME_AT, FRAME_AT + MAC_BYTES)
     slot.set(this.#tapMac, FRAME_AT + stripped)
     const from = slotAddress + VNET_AT + stripped
     const bytes = vnet.VNET_HEADER_BYTES + frameBytes - stripped
@@ -320,6 +325,8 @@ class RawPieces {
   readonly #values: Float64Array
   readonly #nodeAddress: number
   readonly #flushAll: () => void
+  readonly #tap: Pick<RawPiecesOptions, 'tapFd' | 'tapMac'>
+  readonly #errorFrame = new libc.NativeMemory(IP_AT + IPV6_MTU_MIN)
   readonly #cutMemory = new libc.NativeMemory(CUTS_MAX * CUT_BYTES)
   readonly #cuts = this.#cutMemory.bytes
   readonly #clear = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES)
@@ -339,6 +346,7 @@ class RawPieces {
     this.#values = values
     this.#nodeAddress = nodeAddress
     this.#flushAll = flushAll
+    this.#tap = options
     this.#icmpPerSecond = icmpPerSecond
     this.#icmpTokens = icmpPerSecond
     // Workers in step would give two fragmentable packets for the same member the same id (RFC 6864, 4.3).
@@ -459,6 +467,10 @@ class RawPieces {
     if (this.#icmpTokens < 1) return
     this.#icmpTokens--
     this.#values[COUNTER.icmpSent]!++
+    if (!packet.isReply && this.#core.routing.isInner(packet.source)) {
+      this.#tooBigForOwnReply(slot, mtu)
+      return
+    }
     // A client's member is told in the client's name, in a tunnel: nobody else but clients speaks to an inner address.
     const outerBytes = packet.isReply ? OUTER_HEADER_BYTES : 0
     const outerAt = this.#nextCut()
@@ -477,6 +489,26 @@ class RawPieces {
         : this.#addressed(this.#clear, packet.source)
     const header = this.#cutMemory.address + outerAt
     batch.add(header, outerBytes + headerBytes, slotAddress + packet.offset, quoted, 0)
+  }
+
+  /**
+   * Tells this host's own server that a reply from an alias address does not fit the tunnel. The error is delivered like a
+   * tunnelled packet from the client, so that it is translated to the address of the server's socket.
+   */
+  #tooBigForOwnReply(slot: Uint8Array, mtu: number): void {
+    const { packet } = this.#core
+    const { bytes, address } = this.#errorFrame
+    const { tapFd, tapMac } = this.#tap
+    bytes.set(tapMac, FRAME_AT)
+    bytes.set(tapMac, FRAME_AT + MAC_BYTES)
+    put16(bytes, FRAME_AT + ETHERTYPE_AT, packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
+    let length = TOO_BIG_HEADER_BYTES
+    if (packet.isIpv6) {
+      const quoted = writePacketTooBig(slot, packet, Math.max(mtu, IPV6_MTU_MIN), bytes, IP_AT)
+      bytes.set(slot.subarray(packet.offset, packet.offset + quoted), IP_AT + length)
+      length += quoted
+    } else length = writeFragmentationNeeded(slot, packet, mtu, packet.destination, bytes, IP_AT)
+    libc.write(tapFd, address + VNET_AT, IP_AT - VNET_AT + length)
   }
 
   /** Queues a RST, or a question, from a published address to a client, by the host's routes. Ports as in the flow table. */

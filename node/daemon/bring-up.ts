@@ -103,6 +103,7 @@ export class BringUp {
     if (reason !== undefined) log.warn({ event: 'workers', count, reason }, 'one worker handles all packets')
     // The filters go before the device: a redirect to a device that is gone drops for ever.
     const closeEngine = async (options: { holdResets: boolean; holdSeconds?: number }) => {
+      parts.delivery?.releaseDevice()
       await host.open(options)
       this.#steering = 'open'
       await engine.close()
@@ -136,7 +137,8 @@ export class BringUp {
 
   async #steer(plan: HostPlan): Promise<void> {
     const { parts, host, membership, log, asked } = this.#options
-    const { control, handoff, mesh } = parts
+    const { engine, control, deliveryWatch, handoff, mesh } = parts
+    deliveryWatch?.configure(plan.publishedAddresses)
     control.turn()
     // Flows that end here are recovered before the first packet comes: theirs must not look like orphans.
     const scope = control.socketScope(plan.publishedAddresses)!
@@ -150,6 +152,7 @@ export class BringUp {
     await host.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
+    await deliveryWatch?.begin(engine, control.picture.self.index, plan.publishedAddresses)
   }
 
   #follow(plan: HostPlan): HostFollower {
@@ -158,7 +161,10 @@ export class BringUp {
     const { services, tunnels, nodeAddress: own, gossip } = reloader.config
     const udp = tunnels === 'udp' ? new UdpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
-    const decap = createFallbackDecap(restored === undefined ? undefined : { published: restored, services })
+    const decap = createFallbackDecap(
+      restored === undefined ? undefined : { published: restored, services },
+      parts.delivery !== undefined,
+    )
     const encrypts = mesh !== undefined
     const follower = new HostFollower({
       host,

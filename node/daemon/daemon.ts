@@ -283,10 +283,14 @@ class Daemon {
     const early = this.#early
     const indices = attachments.map(({ ifindex }) => ifindex)
     const choice = early?.choice ?? chooseEngine(config, indices, log)
-    const { classifier } = choice
-    const closeClassifier = (): void => classifier.close()
+    const { classifier, delivery } = choice
+    const closeClassifier = (): void => {
+      classifier.close()
+      delivery?.close()
+    }
     undo.add('classifier', closeClassifier, closeClassifier, true)
-    const host = early?.host ?? createHostSetup({ runtimeDirectory, device: config.datapath.device, log, classifier })
+    const host =
+      early?.host ?? createHostSetup({ runtimeDirectory, device: config.datapath.device, log, classifier, delivery })
     const parts = makeParts({
       reloader,
       attachments,

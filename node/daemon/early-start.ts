@@ -47,8 +47,8 @@ function endAtOnce(error: unknown): never {
   process.exit(exitCodeOf(error))
 }
 
-async function listSockets(scope: SocketScope): Promise<LocalSockets> {
-  const reader = new SocketReader()
+async function listSockets(scope: SocketScope, { delivery }: EngineChoice): Promise<LocalSockets> {
+  const reader = new SocketReader({ translations: delivery?.table })
   try {
     return await reader.list(scope)
   } finally {
@@ -76,11 +76,15 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
       attachments.map(({ ifindex }) => ifindex),
       log,
     )
-    undo.push(() => choice.classifier.close())
-    if (choice.classifier instanceof Programs) throw new Error('the other engine runs now')
+    const { classifier, delivery } = choice
+    undo.push(() => {
+      classifier.close()
+      delivery?.close()
+    })
+    if (classifier instanceof Programs) throw new Error('the other engine runs now')
     const engine = createEngine(config, attachments, readClusterKeys(config), choice)
     const { runtimeDirectory, datapath, exits } = config
-    const host = createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier: choice.classifier })
+    const host = createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery })
     undo.push(async () => {
       await host.open({ holdResets: true })
       await engine.close()
@@ -99,7 +103,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
       ports,
       ownNumbers(config),
     )
-    const sockets = flowsOfSockets(await listSockets(scope), self, boottimeMs())
+    const sockets = flowsOfSockets(await listSockets(scope, choice), self, boottimeMs())
     let count = 0
     for (const flows of [...left.flows, sockets]) count += (await engine.transfer.take(flows)).taken
     await host.steer(left.plan)

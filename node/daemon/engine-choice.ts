@@ -4,6 +4,7 @@
  * wants what only the tun engine can do, or this host does not run them; then it says why, in one sentence for log,
  * `dpr status` and `dpr doctor`.
  */
+import { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DatapathError } from '../../datapath/errors.ts'
 import { type BypassMaps, BypassProgram } from '../../datapath/kernel/bypass.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
@@ -19,12 +20,16 @@ import type { ClusterKeys } from '../members/cluster-keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'
 
 const HASH_KEY_BYTES = 16
+/** Size of the translation table on a node with VIPs only, which needs it just for other nodes' node IPs. */
+const VIP_TRANSLATIONS = 65_536
 
 export interface EngineChoice {
   /** Programs that decide ahead of the worker, open already. */
   classifier: BypassProgram | Programs
   /** Maps of the classifier that the engine needs. */
   maps: { bypass?: BypassMaps } | { kernel: KernelMaps }
+  /** Transparent delivery, open already; undefined where the host cannot run it, and with addressing `nat`. */
+  delivery: Delivery | undefined
   /** Why the tun engine runs though nobody has asked for it. */
   reason?: string
 }
@@ -35,6 +40,39 @@ export interface EngineChoice {
  * @throws DatapathError E_NO_BPF, E_NO_LIBBPF if the configuration asks for the bpf engine and for no other
  */
 export function chooseEngine(config: Config, interfaces: readonly number[], log: Logger): EngineChoice {
+  const delivery = openDelivery(config, interfaces, log)
+  try {
+    return { ...chooseClassifier(config, interfaces, delivery, log), delivery }
+  } catch (error) {
+    delivery?.close()
+    throw error
+  }
+}
+
+function openDelivery(config: Config, interfaces: readonly number[], log: Logger): Delivery | undefined {
+  const { addressing, datapath, publishedRanges, publishNodeAddress } = config
+  if (addressing === 'nat') return undefined
+  const isNodeIp = publishNodeAddress === true || publishedRanges.length === 0
+  try {
+    return new Delivery(interfaces, Math.min(datapath.flowTableEntries, isNodeIp ? Infinity : VIP_TRANSLATIONS))
+  } catch (error) {
+    if (!(error instanceof DatapathError)) throw error
+    log.info(
+      { event: 'delivery', reason: error.message },
+      'no transparent delivery: its eBPF programs cannot be loaded',
+    )
+    return undefined
+  }
+}
+
+type ClassifierChoice = Omit<EngineChoice, 'delivery'>
+
+function chooseClassifier(
+  config: Config,
+  interfaces: readonly number[],
+  delivery: Delivery | undefined,
+  log: Logger,
+): ClassifierChoice {
   const { engine, hook, flowTableEntries, unprovenShare } = config.datapath
   if (engine === 'tun') return withBypass(config, log)
   const wish = wishForTun(config)
@@ -48,6 +86,7 @@ export function chooseEngine(config: Config, interfaces: readonly number[], log:
     unprovenShare,
     hook,
     awaitsMembersMs: awaitsMembersMs(config),
+    deliveryMaps: delivery?.maps,
     log,
   })
   try {
@@ -60,7 +99,7 @@ export function chooseEngine(config: Config, interfaces: readonly number[], log:
   }
 }
 
-function withBypass({ datapath }: Config, log: Logger): EngineChoice {
+function withBypass({ datapath }: Config, log: Logger): ClassifierChoice {
   const classifier = new BypassProgram(datapath.bypass, log)
   return { classifier, maps: classifier.open() }
 }

@@ -17,6 +17,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { z } from 'zod'
+import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { RESETS_PER_SECOND } from '../../datapath/rules/dead-flows.ts'
 import { readStored } from '../../datapath/linux/stored-file.ts'
@@ -292,9 +293,11 @@ export class ClientResets {
 
 async function endSockets(scope: SocketScope): Promise<Ended> {
   const diag = new SockDiag()
+  const translations = TranslationTable.attached()
   try {
-    return await diag.end(scope, RESETS_PER_SECOND)
+    return await diag.end(scope.with(translations), RESETS_PER_SECOND)
   } finally {
+    translations?.close()
     diag.close()
   }
 }

@@ -2,6 +2,8 @@
  * The parts of a daemon that is a member of its cluster, made and wired, and none of them at work yet: what each may see
  * of the others stands here and nowhere else. Whatever has to be closed is in the undo list.
  */
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import { atSocket, type TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { ClientAsker } from '../../datapath/linux/client-asker.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
@@ -14,6 +16,7 @@ import { ControlPlane } from '../control/control-plane.ts'
 import { arrivingOwn } from '../control/own-record.ts'
 import { OwnSockets } from '../control/own-sockets.ts'
 import { drainedHost } from '../control/successors.ts'
+import { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import { Drain, DrainedFile } from './drain.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventBook } from '../event-book.ts'
@@ -73,13 +76,16 @@ export interface DaemonParts {
   takeover: TakeoverRunner
   forgetting: Forgetting
   names: Names
+  /** Transparent delivery and its watch; undefined where the host has none. */
+  delivery: Delivery | undefined
+  deliveryWatch: DeliveryWatch | undefined
   mesh: WireguardMesh | undefined
 }
 
 export function makeParts(setup: PartsSetup): DaemonParts {
   const { reloader, attachments, left, keys, cluster, mesh, choice, early, exits, undo, book, log, warnings } = setup
   const { config } = reloader
-  const { classifier } = choice
+  const { classifier, delivery } = choice
   const { membership } = cluster
   const engine = early?.engine ?? createEngine(config, attachments, keys, choice)
   const bootId = readBootId()
@@ -95,7 +101,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const neighbours = new Neighbours()
   undo.add('neighbours', () => neighbours.close())
   const servers = new TranslatedServers({ ask: (question, timeoutMs) => neighbours.ask(question, timeoutMs) })
-  const socketReader = new SocketReader({ connections: new Conntrack(servers) })
+  const socketReader = new SocketReader({ connections: new Conntrack(servers), translations: delivery?.table })
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: sourceReader, nowMs: boottimeMs() })
   const leases = new RestartLeases()
@@ -128,7 +134,19 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     { engine, control: drainedHost(control, sockets), keep, wallMs: Date.now, nowMs: boottimeMs },
     drainedSince,
   )
-  const health = new HealthWatch({
+  const deliveryWatch =
+    delivery &&
+    new DeliveryWatch({
+      delivery,
+      subject: () => ({ config: reloader.config, accepted: control.picture.plan.publishedAddresses }),
+      setFaults: (faults) => health.setFaults('delivery', faults),
+      observeUdp: () => undefined,
+      note: (event) => book.note(event),
+      log,
+    })
+  const health: HealthWatch = new HealthWatch({
+    deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
+    completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     config,
     control,
     id: membership.id,
@@ -144,7 +162,13 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     log.info({ event: 'programs', continued: isContinued, anew: isAnew }, `the programs in the kernel ${what}`)
   }
   const resumed = classifier instanceof Programs && classifier.isContinued ? config.published : []
-  const handoff = makeHandoff(reloader, cluster, { engine, control, neighbours, servers, resumed }, undo, { book, log })
+  const handoff = makeHandoff(
+    reloader,
+    cluster,
+    { engine, control, neighbours, servers, resumed, translations: delivery?.table },
+    undo,
+    { book, log },
+  )
   const takeover = new TakeoverRunner({
     config,
     membership,
@@ -177,6 +201,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     takeover,
     forgetting,
     names,
+    delivery,
+    deliveryWatch,
     mesh,
   }
 }
@@ -187,12 +213,13 @@ function makeHandoff(
   parts: Pick<DaemonParts, 'engine' | 'control' | 'neighbours'> & {
     servers: TranslatedServers
     resumed: readonly string[]
+    translations: TranslationTable | undefined
   },
   undo: UndoList,
   { book, log }: { book: EventBook; log: Logger },
 ): FlowHandoff {
-  const { engine, control, neighbours, servers, resumed } = parts
-  const sockets = new SocketReader({ connections: new Conntrack(servers) })
+  const { engine, control, neighbours, servers, resumed, translations } = parts
+  const sockets = new SocketReader({ connections: new Conntrack(servers), translations })
   const clients = new ClientAsker()
   const handoff = new FlowHandoff({
     membership: {
@@ -204,7 +231,7 @@ function makeHandoff(
     engine,
     sockets,
     neighbours,
-    askClient: (connection) => void clients.ask(connection),
+    askClient: (connection) => void clients.ask(atSocket(connection, translations, control.socketScope())),
     known: knownBefore,
     resumed,
     scope: () => control.socketScope(),

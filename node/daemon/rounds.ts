@@ -17,6 +17,7 @@ import type { HostFollower } from '../control/host-follower.ts'
 import type { Logger } from '../log.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../control/own-links.ts'
+import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { Names } from '../names/names.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
@@ -45,6 +46,7 @@ export interface RoundsParts {
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
+  deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<Names, 'tick'>
   follower: Pick<HostFollower, 'follow'>
   interfaces: Pick<AttachmentFollower, 'look' | 'news'>
@@ -147,6 +149,7 @@ function controlRound(parts: RoundsParts): () => void {
       cluster.setAttachments(attachments)
     }
     mesh?.tick({ members, version: membership.version(), mtu: smallestMtu(attachments) })
+    parts.deliveryWatch?.tick(nowMs)
     health.tick()
     control.tick()
     const { picture } = control

@@ -6,6 +6,7 @@ import { existsSync, readlinkSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HostLog } from '../../datapath/host/host-context.ts'
+import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
 import { readStored } from '../../datapath/linux/stored-file.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
@@ -68,7 +69,8 @@ export async function waitForConnections(
 ): Promise<number> {
   const ending = await new ClientResets({ runtimeDirectory, log }).ending()
   if (ending === undefined) return 0
-  const sockets = new SocketReader()
+  const translations = TranslationTable.attached()
+  const sockets = new SocketReader({ translations })
   const endMs = performance.now() + (drainMs ?? ending.drainMs)
   try {
     for (;;) {
@@ -79,6 +81,7 @@ export async function waitForConnections(
     }
   } finally {
     sockets.close()
+    translations?.close()
   }
 }
 

@@ -33,7 +33,7 @@ const load = (services: readonly NodePort[]) => {
     programs: ['dpr_restore'],
     maps: ['own', 'members', 'services'],
     entries: { own: 4, members: 4, services: services.length },
-    constants: addressBytes(P),
+    constants: Uint8Array.of(...addressBytes(P), 0, 0, 0, 0),
   })
   OWN.fill(object.maps.own)
   MEMBERS.fill(object.maps.members)

@@ -1,0 +1,293 @@
+/**
+ * Control side of transparent delivery (docs/design/delivery.md): loads its programs, with the maps of an earlier daemon if there
+ * are any, attaches them, and tells them about the host's addresses and interfaces.
+ */
+import { randomBytes } from 'node:crypto'
+import { networkInterfaces, totalmem } from 'node:os'
+import type { HostPlan } from '../host/plan.ts'
+import { Mapping } from '../kernel/bpf-maps.ts'
+import { type KernelObject, loadObject } from '../kernel/libbpf.ts'
+import { type AttachedMap, programId, programName } from '../kernel/program-info.ts'
+import * as libc from '../linux/libc.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
+import { routeTo } from '../linux/routes.ts'
+import type { NodePort } from '../linux/tc.ts'
+import { parseIpv4, parseMac } from '../packet/bytes.ts'
+import { ipNumber, isIpv6Text, parseIpv6 } from '../packet/ip-text.ts'
+import { attachedMaps, attachFilter, DELIVERY_MAPS, type DeliveryMap, hasFilter } from './filters.ts'
+import {
+  DELIVERY,
+  DELIVERY_LAYOUT,
+  FAMILY,
+  LINK,
+  NAT_BUCKET,
+  NAT_WAYS,
+  OPEN_SECONDS,
+  secondsOf,
+  UDP_SECONDS,
+} from './layout.ts'
+import { type Route, setServices } from './routes.ts'
+import { TranslationTable } from './translation-table.ts'
+
+const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
+/** Share of the host's memory that the translation table may take: 24 MiB of 4 GiB. */
+const MEMORY_SHARE = 1 / 160
+const BUCKETS_MIN = 1_024
+/** Entries of the maps `aliases` (twice the number of published addresses) and `datagrams`. */
+const ALIASES_MAX = 2_048
+const DATAGRAMS_MAX = 2_048
+/** Time without a call of `tick` after which the TUN device counts as gone. */
+const DEVICE_LEASE_MS = 700
+/** An address behind the default route (RFC 5737). Only its route is looked up. */
+const ANY_CLIENT = parseIpv4('203.0.113.255')
+
+/** bpf(2): BPF_LINK_CREATE with the attach type BPF_SK_LOOKUP. */
+const LINK_CREATE = 28
+const SK_LOOKUP = 36
+const LINK_ATTRIBUTES_BYTES = 16
+
+export interface DeliveryLink extends InterfaceIdentity {
+  mac: string
+}
+
+export interface DeliveryLinks {
+  /** Interfaces with the own IPv4 and IPv6 address. */
+  own: readonly [DeliveryLink | undefined, DeliveryLink | undefined]
+  /** Interface with the default route. */
+  uplink: DeliveryLink | undefined
+  /** The TUN datapath's device. */
+  device: DeliveryLink | undefined
+  all: readonly DeliveryLink[]
+}
+
+export class Delivery {
+  readonly table: TranslationTable
+  /** Whether the maps are an earlier daemon's. */
+  readonly isContinued: boolean
+  /** Whether the next daemon can find the maps again. Without that, translated connections would not survive a restart. */
+  readonly isRecoverable: boolean
+  readonly #object: KernelObject<(typeof PROGRAMS)[number], DeliveryMap>
+  /** Descriptor of the link of `dpr_observe`; negative if the kernel refused it. */
+  readonly #observer: number
+  #links: DeliveryLinks = { own: [undefined, undefined], uplink: undefined, device: undefined, all: [] }
+  #plan: HostPlan | undefined
+  #own: readonly string[] = []
+  #hasEgress = false
+  #mayTranslate = false
+  #isClosed = false
+
+  /**
+   * @param interfaces indices of the interfaces on which an earlier daemon may have left its programs
+   * @param flows how many flows the translation table is to hold
+   * @throws DatapathError E_NO_BPF, E_NO_LIBBPF
+   */
+  constructor(interfaces: readonly number[], flows: number) {
+    const found = attachedMaps(interfaces)
+    const kept = found !== undefined && hasThisLayout(found.delivery) ? found : undefined
+    const buckets = kept?.translations.entriesMax ?? bucketsFor(flows, totalmem())
+    try {
+      this.#object = loadObject({
+        path: 'delivery.bpf.o',
+        programs: PROGRAMS,
+        maps: DELIVERY_MAPS,
+        ...(kept === undefined
+          ? { entries: { translations: buckets, aliases: ALIASES_MAX, datagrams: DATAGRAMS_MAX } }
+          : { reused: Object.fromEntries(Object.values(kept).map(({ name, fd }) => [name, fd])) }),
+      })
+    } finally {
+      for (const { fd } of Object.values(found ?? {})) libc.close(fd)
+    }
+    const { maps, programs } = this.#object
+    this.table = new TranslationTable(maps.delivery, maps.translations, buckets)
+    this.isContinued = kept !== undefined
+    this.isRecoverable = programName(programId(programs.dpr_depart)) !== undefined
+    this.#observer = observeLookups(programs.dpr_observe)
+    const { view } = this.table.state
+    if (this.isContinued) {
+      this.#mayTranslate = this.translates(false) || this.translates(true)
+      return
+    }
+    view.setUint32(DELIVERY.seed, randomBytes(4).readUInt32LE(), true)
+    view.setUint32(DELIVERY.bucket_shift, 32 - Math.log2(buckets), true)
+    view.setUint32(DELIVERY.layout, DELIVERY_LAYOUT, true)
+    this.table.setClock(libc.boottimeMs())
+  }
+
+  /** Descriptors of the maps, for the other programs that deliver packets. */
+  get maps(): Readonly<Record<DeliveryMap, number>> {
+    return this.#object.maps
+  }
+
+  /** Descriptor of a program. */
+  program(name: (typeof PROGRAMS)[number]): number {
+    return this.#object.programs[name]
+  }
+
+  get links(): DeliveryLinks {
+    return this.#links
+  }
+
+  /** Whether the outcome of first packets can be observed: at egress and at the socket lookup. */
+  get canObserve(): boolean {
+    return this.#hasEgress && this.#observer >= 0 && !this.#isClosed
+  }
+
+  /** Whether new redirected flows of a family may get the own address. */
+  translates(isIpv6: boolean): boolean {
+    return !this.#isClosed && this.table.state.view.getUint16(familyAt(isIpv6) + FAMILY.translates, true) === 1
+  }
+
+  /** Attaches to the TUN datapath's device, which has a clsact qdisc. @throws DatapathError E_NO_BPF */
+  attachDevice(device: DeliveryLink): void {
+    attachFilter(device, 'first', this.program('dpr_from_tun'))
+    this.#links = { ...this.#links, device }
+    this.#writeLink(DELIVERY.device, device)
+  }
+
+  /**
+   * Suspends delivery if an interface of the last plan has lost its filter: a packet that is handed to that interface would be
+   * steered to the worker again. `attach` resumes it.
+   */
+  suspendIfDetached({ interfaces }: HostPlan): void {
+    const known = new Set(this.#plan?.interfaces.map(({ ifindex }) => ifindex))
+    if (interfaces.some((link) => known.has(link.ifindex) && !hasFilter(link, 'first'))) this.suspend()
+  }
+
+  /** Leaves packets as the datapaths deliver them. */
+  suspend(): void {
+    this.table.state.view.setUint32(DELIVERY.is_active, 0, true)
+  }
+
+  /** Attaches to the interfaces of a plan, which have their qdiscs, and activates delivery. @throws DatapathError E_NO_BPF */
+  attach(plan: HostPlan): void {
+    let hasEgress = true
+    for (const link of plan.interfaces) {
+      attachFilter(link, 'first', this.program('dpr_arrive'))
+      attachFilter(link, 'last', this.program('dpr_unjudged'))
+      if (link.isInlet === true) continue
+      if (hasEgressHook(link)) attachFilter(link, 'egress', this.program('dpr_depart'))
+      else hasEgress = false
+    }
+    this.#plan = plan
+    this.#hasEgress = hasEgress
+    this.#writeHost()
+    this.table.state.view.setUint32(DELIVERY.is_active, 1, true)
+  }
+
+  /** Sets this node's own addresses, at most one of each family. */
+  setOwnAddresses(addresses: readonly string[]): void {
+    this.#own = addresses
+    const { bytes, view } = this.table.state
+    for (const isIpv6 of [false, true]) {
+      const address = addresses.find((one) => isIpv6Text(one) === isIpv6)
+      const at = familyAt(isIpv6)
+      if (address !== undefined && isIpv6) bytes.set(parseIpv6(address)!, at + FAMILY.own)
+      else if (address !== undefined) view.setUint32(at + FAMILY.own, parseIpv4(address))
+      view.setUint32(at + FAMILY.own_number, address === undefined ? 0 : ipNumber(address))
+    }
+    this.#writeHost()
+  }
+
+  setServices(services: readonly NodePort[]): Route[] {
+    return setServices(this.table.state, services)
+  }
+
+  /** Lets new redirected flows get the own address. UDP flows that began earlier need `table.keepUdpFlow` first. */
+  beginTranslating(): void {
+    this.#mayTranslate = this.isRecoverable
+    this.#writeHost()
+  }
+
+  /** Renews the lease of the TUN device, and ends lookups that no flow needs any more. Call it several times a second. */
+  tick(nowMs: number): void {
+    if (this.#isClosed) return
+    const { view } = this.table.state
+    this.table.setClock(nowMs)
+    view.setBigUint64(DELIVERY.device_until_ns, BigInt(Math.round(nowMs + DEVICE_LEASE_MS)) * 1_000_000n, true)
+    for (const [field, seconds] of [
+      [DELIVERY.displaced_at, OPEN_SECONDS],
+      [DELIVERY.outbound_at, UDP_SECONDS],
+    ] as const) {
+      const at = view.getUint32(field, true)
+      if (at !== 0 && secondsOf(nowMs) - at > seconds) view.setUint32(field, 0, true)
+    }
+  }
+
+  /** Tells the programs that the TUN device is about to go. */
+  releaseDevice(): void {
+    if (!this.#isClosed) this.table.state.view.setBigUint64(DELIVERY.device_until_ns, 0n)
+  }
+
+  /** Lets programs and maps go, which stay at work where they are attached. Idempotent. */
+  close(): void {
+    if (this.#isClosed) return
+    this.#isClosed = true
+    if (this.#observer >= 0) libc.close(this.#observer)
+    this.table.close()
+    this.#object.close()
+  }
+
+  #writeHost(): void {
+    if (this.#plan === undefined) return
+    const { interfaces, clamps } = this.#plan
+    const { view } = this.table.state
+    const nics = interfaces.filter(({ isInlet }) => isInlet !== true)
+    const routed = routeTo(ANY_CLIENT)?.ifindex
+    const uplink = nics.find(({ ifindex }) => ifindex === routed) ?? nics[0]
+    const listed = networkInterfaces()
+    const own = [false, true].map((isIpv6) => {
+      const at = familyAt(isIpv6)
+      const address = this.#own.find((one) => isIpv6Text(one) === isIpv6)
+      const link = nics.find(({ name }) => listed[name]?.some((one) => one.address === address) === true) ?? uplink
+      const limits = clamps.filter((clamp) => clamp.isBothWays === true && isIpv6Text(clamp.address) === isIpv6)
+      const hasOwn = view.getUint32(at + FAMILY.own_number) !== 0
+      this.#writeLink(at + FAMILY.link, link)
+      view.setUint16(at + FAMILY.mss, limits.length === 0 ? 0 : Math.min(...limits.map(({ mss }) => mss)), true)
+      view.setUint16(at + FAMILY.translates, Number(hasOwn && this.#mayTranslate && this.#hasEgress), true)
+      return link
+    })
+    this.#writeLink(DELIVERY.uplink, uplink)
+    this.#writeLink(
+      DELIVERY.inlet,
+      interfaces.find(({ isInlet }) => isInlet === true),
+    )
+    for (const [i, link] of nics.entries()) this.#writeLink(DELIVERY.links + i * LINK.bytes, link)
+    view.setUint32(DELIVERY.link_count, nics.length, true)
+    this.#links = { own: [own[0], own[1]], uplink, device: this.#links.device, all: interfaces }
+  }
+
+  #writeLink(at: number, link: DeliveryLink | undefined): void {
+    const { bytes, view } = this.table.state
+    if (link !== undefined) bytes.set(parseMac(link.mac), at + LINK.mac)
+    view.setUint32(at + LINK.ifindex, link?.ifindex ?? 0, true)
+  }
+}
+
+function familyAt(isIpv6: boolean): number {
+  return DELIVERY.families + Number(isIpv6) * FAMILY.bytes
+}
+
+function hasThisLayout({ fd, valueBytes }: AttachedMap): boolean {
+  const state = new Mapping(fd, 4)
+  const layout = state.view.getUint32(DELIVERY.layout, true)
+  state.close()
+  return valueBytes === DELIVERY.bytes && layout === DELIVERY_LAYOUT
+}
+
+/** Number of buckets in the translation table, a power of two. */
+function bucketsFor(flows: number, memoryBytes: number): number {
+  const affordable = (memoryBytes * MEMORY_SHARE) / NAT_BUCKET.bytes
+  return Math.max(BUCKETS_MIN, 2 ** Math.round(Math.log2(Math.min(flows / NAT_WAYS, affordable))))
+}
+
+/** Attaches a program to the socket lookups of this network namespace. @returns the link's descriptor; negative on failure */
+function observeLookups(programFd: number): number {
+  const namespace = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
+  const { view, address } = new libc.NativeMemory(LINK_ATTRIBUTES_BYTES)
+  view.setInt32(0, programFd, true)
+  view.setInt32(4, namespace, true)
+  view.setUint32(8, SK_LOOKUP, true)
+  const link = libc.bpf(LINK_CREATE, address, LINK_ATTRIBUTES_BYTES)
+  libc.close(namespace)
+  return link
+}

@@ -1,0 +1,79 @@
+/**
+ * The tc filters of transparent delivery (../kernel/delivery.bpf.c): where they sit, and how the maps behind them are found again.
+ */
+import { DatapathError } from '../errors.ts'
+import { type AttachedMap, mapsOf, programId } from '../kernel/program-info.ts'
+import { type FilterPlace, filterName, filterProgram, putFilter, removeFilter } from '../kernel/tc-filter.ts'
+import { close } from '../linux/libc.ts'
+import type { InterfaceIdentity } from '../linux/links.ts'
+
+const NAME = 'dpr-delivery'
+/** tc priorities for IPv4 and IPv6: ahead of all other filters of DPR, and behind them. */
+const PRIORITIES = { first: [48_098, 48_097], last: [48_121, 48_122] } as const
+
+export type Hook = 'first' | 'last' | 'egress'
+const HOOKS: readonly Hook[] = ['first', 'last', 'egress']
+
+export const DELIVERY_MAPS = ['delivery', 'translations', 'aliases', 'datagrams'] as const
+export type DeliveryMap = (typeof DELIVERY_MAPS)[number]
+
+function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPlace, ipv6: FilterPlace] {
+  const [ipv4, ipv6] = PRIORITIES[hook === 'last' ? 'last' : 'first']
+  const place = { ifindex, ...(hook === 'egress' && { isEgress: true as const }) }
+  return [
+    { ...place, priority: ipv4 },
+    { ...place, priority: ipv6, isIpv6: true },
+  ]
+}
+
+/**
+ * Attaches a program for both families to an interface that has a clsact qdisc, or replaces an earlier daemon's without a gap.
+ * @throws DatapathError E_NO_BPF, also if another filter holds the priority
+ */
+export function attachFilter({ name, ifindex }: InterfaceIdentity, hook: Hook, programFd: number): void {
+  for (const place of placesOf(ifindex, hook)) {
+    // Replacing a program by itself would trigger a netlink event, and with that another check of the host.
+    if (filterProgram(place) === programId(programFd)) continue
+    const holder = filterName(place)
+    const { errno, reason } =
+      holder === undefined || holder === NAME
+        ? putFilter(place, programFd, NAME)
+        : { errno: -1, reason: `the filter ${holder} has its priority` }
+    if (errno === 0) continue
+    throw new DatapathError(
+      'E_NO_BPF',
+      `cannot attach the delivery filter to ${name}: ${reason}`,
+      `It needs CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and tc priority ${place.priority} to itself.`,
+    )
+  }
+}
+
+export function hasFilter({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, hook: Hook): boolean {
+  return placesOf(ifindex, hook).every((place) => filterName(place) === NAME)
+}
+
+/** Removes the delivery filters from an interface, whichever daemon attached them. */
+export function removeDeliveryFilters({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): void {
+  for (const place of HOOKS.flatMap((hook) => placesOf(ifindex, hook))) {
+    if (filterName(place) === NAME) removeFilter(place)
+  }
+}
+
+/**
+ * Opens the maps of the delivery programs that are attached to one of the interfaces. The caller closes the descriptors.
+ * @returns undefined if there are none, or without CAP_SYS_ADMIN
+ */
+export function attachedMaps(interfaces: readonly number[]): Record<DeliveryMap, AttachedMap> | undefined {
+  for (const ifindex of interfaces) {
+    const [place] = placesOf(ifindex, 'egress')
+    const program = filterName(place) === NAME ? filterProgram(place) : undefined
+    const found = program === undefined ? [] : mapsOf(program)
+    const named = DELIVERY_MAPS.map((name) => found.find((map) => map.name === name))
+    const isWhole = !named.includes(undefined)
+    for (const map of found) if (!isWhole || !named.includes(map)) close(map.fd)
+    if (isWhole) {
+      return Object.fromEntries(named.map((map) => [map!.name, map])) as Record<DeliveryMap, AttachedMap>
+    }
+  }
+  return undefined
+}

@@ -1,0 +1,126 @@
+/**
+ * Repeats a client's first packet in several delivery variants at once, and reports what the host does with each. The packets
+ * pass the real firewall; the replies are dropped at egress, so the client notices nothing, and no server sees a connection.
+ */
+import { randomInt } from 'node:crypto'
+import { writeFile } from 'node:fs/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { putAddress } from '../kernel/bpf-maps.ts'
+import { createCommands } from '../linux/command.ts'
+import * as libc from '../linux/libc.ts'
+import type { NodePort } from '../linux/tc.ts'
+import { formatIpv4, parseMac, put16, u32 } from '../packet/bytes.ts'
+import { FIRST_PACKET_BYTES_MAX, writeFirstPacket } from '../packet/first-packet.ts'
+import { formatIpv6, parseIpv6 } from '../packet/ip-text.ts'
+import { ipv6Number } from '../packet/ipv6-number.ts'
+import { openTun } from '../tun/tap.ts'
+import type { Delivery, DeliveryLink } from './delivery.ts'
+import { DELIVERY, PROBE, PROBE_PORTS } from './layout.ts'
+import { type Outcome, outcomeOf } from './routes.ts'
+
+/** The host's stack answers within microseconds, but a reply may have to wait for ARP. */
+const ANSWER_MS = 50
+/** Source ports, above Linux's ephemeral range. */
+const PORT_MIN = 61_000
+const PORT_MAX = 65_536 - PROBE_PORTS
+const ETHERNET_BYTES = 14
+/** Addresses of the control interface; the IPv6 one is of the discard prefix (RFC 6666). */
+const CONTROL_IPV4 = Uint8Array.of(169, 254, 77, 76)
+const CONTROL_IPV6 = parseIpv6('100::4450:52')!
+
+/** bpf(2): BPF_PROG_TEST_RUN. */
+const TEST_RUN = 10
+const RUN_ATTRIBUTES_BYTES = 40
+
+export interface ProbeTarget {
+  link: Pick<DeliveryLink, 'ifindex' | 'mac'>
+  /** 4 or 16 bytes. */
+  destination: Uint8Array
+}
+
+export class DeliveryProber {
+  readonly #delivery: Delivery
+  readonly #frame = new libc.NativeMemory(ETHERNET_BYTES + FIRST_PACKET_BYTES_MAX)
+  readonly #attributes = new libc.NativeMemory(RUN_ATTRIBUTES_BYTES)
+
+  constructor(delivery: Delivery) {
+    this.#delivery = delivery
+  }
+
+  /** Sends one probe to each of at most `PROBE_PORTS` targets. One call at a time. */
+  probe(service: NodePort, client: Uint8Array, targets: readonly ProbeTarget[]): Promise<Outcome[]> {
+    const senders = targets.map(({ link, destination }) => ({
+      destination,
+      send: (bytes: number) => this.#inject(link, bytes),
+    }))
+    return this.#run(service, client, senders)
+  }
+
+  /**
+   * Sends a probe through a temporary interface to an address of that interface. No firewall rule names either, so the outcome
+   * shows what the firewall does with packets that it was not written for.
+   * @throws DatapathError E_NO_TUN, E_HOST_COMMAND
+   */
+  async probeUnnamed(service: NodePort, client: Uint8Array): Promise<Outcome> {
+    const isIpv6 = client.length > 4
+    const destination = isIpv6 ? CONTROL_IPV6 : CONTROL_IPV4
+    const { fd, name } = openTun('probe-dpr%d')
+    try {
+      await writeFile(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '2')
+      const address = isIpv6
+        ? `${formatIpv6(destination)}/128 nodad preferred_lft 0`
+        : `${formatIpv4(u32(destination, 0))}/32 scope link`
+      await createCommands().run('ip', ['-batch', '-'], `link set dev ${name} up\naddress add ${address} dev ${name}\n`)
+      const send = (bytes: number): void => void libc.write(fd, this.#frame.address + ETHERNET_BYTES, bytes)
+      return (await this.#run(service, client, [{ destination, send }]))[0]!
+    } finally {
+      libc.close(fd)
+    }
+  }
+
+  async #run(
+    { protocol, port }: NodePort,
+    client: Uint8Array,
+    senders: readonly { destination: Uint8Array; send: (bytes: number) => void }[],
+  ): Promise<Outcome[]> {
+    const unknown = senders.map(() => outcomeOf(0))
+    if (!this.#delivery.canObserve) return unknown
+    const { view, bytes } = this.#delivery.table.state
+    const firstPort = randomInt(PORT_MIN, PORT_MAX)
+    const sendAll = (isReset: boolean): void => {
+      for (const [i, { destination, send }] of senders.entries()) {
+        const packet = { protocol, source: client, sourcePort: firstPort + i, destination, port, isReset }
+        send(writeFirstPacket(this.#frame.bytes.subarray(ETHERNET_BYTES), packet))
+      }
+    }
+    const at = DELIVERY.probe
+    bytes.fill(0, at, at + PROBE.bytes)
+    view.setUint16(at + PROBE.service_port, port)
+    view.setUint16(at + PROBE.first_port, firstPort, true)
+    view.setUint32(at + PROBE.client, client.length > 4 ? ipv6Number(client, 0) : u32(client, 0))
+    sendAll(false)
+    await sleep(ANSWER_MS)
+    if (!this.#delivery.canObserve) return unknown
+    const outcomes = senders.map((_, i) => outcomeOf(bytes[at + PROBE.seen + i]!))
+    // The resets remove the half-open sockets, which would otherwise retransmit their SYN-ACKs.
+    if (protocol === 'tcp') sendAll(true)
+    view.setUint32(at + PROBE.client, 0)
+    return outcomes
+  }
+
+  #inject({ ifindex, mac }: ProbeTarget['link'], packetBytes: number): void {
+    const frame = this.#frame.bytes
+    frame.fill(0, 0, ETHERNET_BYTES)
+    frame.set(parseMac(mac))
+    // A locally administered source address.
+    frame[6] = 0x02
+    put16(frame, 12, frame[ETHERNET_BYTES]! >> 4 === 6 ? 0x86dd : 0x0800)
+    this.#delivery.table.state.view.setUint32(DELIVERY.probe + PROBE.ifindex, ifindex, true)
+    const { view, bytes, address } = this.#attributes
+    bytes.fill(0)
+    view.setUint32(0, this.#delivery.program('dpr_inject'), true)
+    view.setUint32(8, ETHERNET_BYTES + packetBytes, true)
+    putAddress(view, 16, this.#frame.address)
+    libc.bpf(TEST_RUN, address, RUN_ATTRIBUTES_BYTES)
+  }
+}

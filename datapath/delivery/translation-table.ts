@@ -1,0 +1,200 @@
+/**
+ * The daemon's view of the translation table (../kernel/translations.h), in shared memory. A redirected connection's socket shows
+ * this node's own address, while the flow table and the other nodes know the flow by its alias address.
+ */
+import { networkInterfaces } from 'node:os'
+import { Mapping } from '../kernel/bpf-maps.ts'
+import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
+import type { AskedConnection } from '../linux/client-asker.ts'
+import { type SocketScope, type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
+import { attachedMaps } from './filters.ts'
+import {
+  DELIVERY,
+  DELIVERY_LAYOUT,
+  FAMILY,
+  NAT_ALIAS,
+  NAT_BUCKET,
+  NAT_CLOSED,
+  NAT_KEPT,
+  NAT_OPEN,
+  NAT_POINTER,
+  NAT_UDP,
+  NAT_WAYS,
+  secondsOf,
+  TRANSLATION,
+} from './layout.ts'
+
+const KEY_BYTES = 8
+
+export class TranslationTable implements SocketTranslations {
+  /** The map `delivery`. */
+  readonly state: Mapping
+  readonly #buckets: Mapping
+  readonly #found = { destination: 0, clientPort: 0 }
+  #isClosed = false
+
+  /** The descriptors may be closed afterwards. @throws DatapathError E_NO_BPF */
+  constructor(stateFd: number, translationsFd: number, buckets: number) {
+    this.state = new Mapping(stateFd, DELIVERY.bytes)
+    this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
+  }
+
+  /** The table of the programs that are attached in this network namespace, with or without a daemon. */
+  static attached(): TranslationTable | undefined {
+    const maps = attachedMaps(Object.keys(networkInterfaces()).map((name) => interfaceIndex(name)))
+    if (maps === undefined) return undefined
+    try {
+      const { delivery, translations } = maps
+      if (delivery.valueBytes !== DELIVERY.bytes) return undefined
+      const table = new TranslationTable(delivery.fd, translations.fd, translations.entriesMax)
+      if (table.state.view.getUint32(DELIVERY.layout, true) === DELIVERY_LAYOUT) return table
+      table.close()
+      return undefined
+    } finally {
+      for (const { fd } of Object.values(maps)) close(fd)
+    }
+  }
+
+  get addresses(): number[] {
+    if (this.#isClosed) return []
+    this.setClock(boottimeMs())
+    return [this.#ownNumber(false), this.#ownNumber(true)].filter((number) => number !== 0)
+  }
+
+  setClock(nowMs: number): void {
+    this.state.view.setUint32(DELIVERY.now, secondsOf(nowMs), true)
+  }
+
+  /** Also protects the connection's entry from eviction, since it has a socket. */
+  onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined {
+    const main = this.#isClosed ? -1 : this.#find(client, ports, 0)
+    if (main < 0) return undefined
+    const { view } = this.#buckets
+    const found = this.#found
+    found.destination = view.getUint32(main + TRANSLATION.destination)
+    found.clientPort = view.getUint16(main + TRANSLATION.other_port)
+    this.#refresh(main, state)
+    if (found.clientPort === ports >>> 16) return found
+    const pointer = this.#find(client, withClientPort(ports, found.clientPort), NAT_POINTER, found.destination)
+    if (pointer >= 0) this.#refresh(pointer, state)
+    if ((this.#flags(main) & NAT_ALIAS) === 0) this.state.view.setUint32(DELIVERY.displaced_at, this.#now, true)
+    return found
+  }
+
+  /**
+   * The client port with which the stack sees a TCP flow at the own address.
+   * @param ports as in the flow table
+   * @returns undefined if the flow has no entry
+   */
+  localPortOf(client: number, destination: number, ports: number): number | undefined {
+    if (this.#isClosed) return undefined
+    const { view } = this.#buckets
+    const pointer = this.#find(client, ports, NAT_POINTER, destination)
+    if (pointer >= 0) return view.getUint16(pointer + TRANSLATION.other_port)
+    return this.#find(client, ports, 0, destination) < 0 ? undefined : ports >>> 16
+  }
+
+  /** The own address of a family, as a number and in 16 bytes; the number is 0 if there is none. */
+  ownAddress(isIpv6: boolean): { number: number; bytes: Uint8Array } {
+    const at = DELIVERY.families + Number(isIpv6) * FAMILY.bytes + FAMILY.own
+    return { number: this.#ownNumber(isIpv6), bytes: this.state.bytes.slice(at, at + 16) }
+  }
+
+  /** Has a UDP flow keep its alias address, at which its server already knows it. Does nothing if its bucket is full. */
+  keepUdpFlow(client: number, alias: number, ports: number): void {
+    const { view } = this.#buckets
+    const bucket = this.#bucketOf(client, ports)
+    for (let way = 0; way < NAT_WAYS; way++) {
+      const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
+      if (view.getBigUint64(key) !== 0n) continue
+      const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
+      view.setUint32(entry + TRANSLATION.destination, alias)
+      view.setUint16(entry + TRANSLATION.flags, NAT_UDP | NAT_ALIAS | NAT_POINTER | NAT_KEPT, true)
+      view.setUint32(entry + TRANSLATION.seen, this.#now, true)
+      view.setBigUint64(key, (BigInt(client) << 32n) | BigInt(ports))
+      return
+    }
+  }
+
+  /** Unmaps the memory; later lookups find nothing. Idempotent. */
+  close(): void {
+    if (this.#isClosed) return
+    this.#isClosed = true
+    this.state.close()
+    this.#buckets.close()
+  }
+
+  get #now(): number {
+    return this.state.view.getUint32(DELIVERY.now, true)
+  }
+
+  #ownNumber(isIpv6: boolean): number {
+    return this.state.view.getUint32(DELIVERY.families + Number(isIpv6) * FAMILY.bytes + FAMILY.own_number)
+  }
+
+  #flags(entry: number): number {
+    return this.#buckets.view.getUint16(entry + TRANSLATION.flags, true)
+  }
+
+  #refresh(entry: number, state: number): void {
+    const { view } = this.#buckets
+    view.setUint32(entry + TRANSLATION.seen, this.#now, true)
+    const flags = this.#flags(entry)
+    // A socket list is a moment old, so it does not undo a close. A forged RST closes an entry, but its socket keeps the tuple.
+    if (state === TCP_ESTABLISHED && (flags & (NAT_OPEN | NAT_CLOSED)) === 0) {
+      view.setUint16(entry + TRANSLATION.flags, flags | NAT_OPEN, true)
+    }
+  }
+
+  /** Offset of a TCP entry; −1: none. @param kind 0 for a main entry, or NAT_POINTER */
+  #find(client: number, ports: number, kind: number, destination?: number): number {
+    const { view } = this.#buckets
+    const bucket = this.#bucketOf(client, ports)
+    for (let way = 0; way < NAT_WAYS; way++) {
+      const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
+      if (view.getUint32(key) !== client || view.getUint32(key + 4) !== ports >>> 0) continue
+      const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
+      if ((this.#flags(entry) & (NAT_UDP | NAT_POINTER)) !== kind) continue
+      if (destination === undefined || view.getUint32(entry + TRANSLATION.destination) === destination) return entry
+    }
+    return -1
+  }
+
+  /** `nat_hash` of translations.h, which reads the key's bytes as little-endian words. */
+  #bucketOf(client: number, ports: number): number {
+    const { view } = this.state
+    const seed = view.getUint32(DELIVERY.seed, true)
+    let hash = Math.imul(swapBytes(client) ^ seed, 0xcc9e_2d51)
+    hash = Math.imul((hash ^ (hash >>> 15)) + swapBytes(ports), 0x85eb_ca6b)
+    hash = Math.imul((hash ^ (hash >>> 13)) + seed, 0xc2b2_ae35)
+    return (hash >>> view.getUint32(DELIVERY.bucket_shift, true)) * NAT_BUCKET.bytes
+  }
+}
+
+/** A connection of the flow table, with the address and client port that its socket shows. */
+export function atSocket(
+  connection: AskedConnection,
+  table: TranslationTable | undefined,
+  scope: SocketScope | undefined,
+): AskedConnection {
+  if (table === undefined || table.addresses.length === 0) return connection
+  const { client, published, ports, ipv6 } = connection
+  const [direct] = [...(scope?.own ?? [])].find(([, alias]) => alias === published) ?? []
+  const localPort = table.localPortOf(client, direct ?? published, ports)
+  if (localPort === undefined && direct === undefined) return connection
+  const own = table.ownAddress(ipv6 !== undefined)
+  return {
+    client,
+    published: own.number,
+    ports: withClientPort(ports, localPort ?? ports >>> 16),
+    ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes } }),
+  }
+}
+
+function withClientPort(ports: number, clientPort: number): number {
+  return ((clientPort << 16) | (ports & 0xffff)) >>> 0
+}
+
+function swapBytes(word: number): number {
+  return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
+}

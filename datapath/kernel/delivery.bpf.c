@@ -1,0 +1,259 @@
+/*
+ * The programs of transparent delivery that run beside either datapath (docs/design/delivery.md). The filters keep them and their
+ * maps alive while no daemon runs.
+ *
+ *   NIC ingress, first   dpr_arrive     lets delivered packets, and responses to the host's own UDP requests, skip the datapath
+ *   NIC ingress, last    dpr_unjudged   delivers while no datapath does: what the fallback decapsulator leaves, and direct flows
+ *   TUN device ingress   dpr_from_tun   delivers what the worker wrote
+ *   NIC egress, first    dpr_depart     restores the alias address and client port in replies
+ *   socket lookup        dpr_observe    notes that a sampled packet or a probe has passed the firewall
+ *   run by the daemon    dpr_inject     delivers a probe
+ */
+#include "delivery.h"
+
+/* Whether the packet's source or destination may be the own address. Cheap: the host's whole traffic comes by. */
+inline_always int may_be_own(const struct __sk_buff *skb, const struct delivery *d, enum end end)
+{
+	const struct iphdr *ip = (void *)(long)skb->data + ETH_HLEN;
+
+	if (skb->protocol != bpf_htons(ETH_P_IP))
+		return d->families[1].own_number != 0;
+	if ((void *)(ip + 1) > (void *)(long)skb->data_end)
+		return 1;
+	return (end == SOURCE ? ip->saddr : ip->daddr) == d->families[0].own_number;
+}
+
+SEC("tc")
+int dpr_arrive(struct __sk_buff *skb)
+{
+	struct delivery *d = delivery_state();
+	struct translation *entry;
+	const struct headers *h;
+
+	if (skb->mark & JUDGED_MARK)
+		return TC_ACT_OK;
+	if (!d || d->outbound_at == 0 || !may_be_own(skb, d, DESTINATION) || !(h = parse_frame(skb)) ||
+	    h->protocol != IPPROTO_UDP || !is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION))
+		return TC_ACT_UNSPEC;
+	if (h->fragment == LATER_FRAGMENT) {
+		const struct datagram *datagram = find_datagram(d, h);
+		return datagram && datagram->is_outbound ? to_stack(skb) : TC_ACT_UNSPEC;
+	}
+	if (service_number(d, IPPROTO_UDP, h->ports[DESTINATION]) == 0)
+		return TC_ACT_UNSPEC;
+	entry = find_main(d, nat_key(h->numbers[SOURCE], h->ports[SOURCE], h->ports[DESTINATION]), NAT_UDP);
+	if (!entry || !(entry->flags & NAT_OUTBOUND))
+		return TC_ACT_UNSPEC;
+	read_clock(d);
+	if (!is_live(d, entry))
+		return TC_ACT_UNSPEC;
+	d->outbound_at = entry->seen = d->now;
+	if (h->fragment == FIRST_FRAGMENT) {
+		struct datagram datagram = { .is_outbound = 1 };
+		note_datagram(d, h, &datagram);
+	}
+	return to_stack(skb);
+}
+
+SEC("tc")
+int dpr_unjudged(struct __sk_buff *skb)
+{
+	const struct delivery *d = delivery_state();
+
+	/* The fallback decapsulator marks what it has taken out of a tunnel. */
+	if (skb->mark & JUDGED_MARK)
+		return deliver(skb, CAME_TUNNELLED);
+	return d && may_be_own(skb, d, DESTINATION) ? deliver(skb, CAME_UNJUDGED) : TC_ACT_UNSPEC;
+}
+
+inline_always int is_same_mac(const __u8 *a, const __u8 *b)
+{
+	const __u16 *x = (const __u16 *)a, *y = (const __u16 *)b;
+
+	return ((x[0] ^ y[0]) | (x[1] ^ y[1]) | (x[2] ^ y[2])) == 0;
+}
+
+/*
+ * The worker says by the source MAC how a packet came (../tun/transmit.ts): the device's own MAC means through a tunnel, an
+ * interface's MAC means on that interface, and any other means on the first interface.
+ */
+SEC("tc")
+int dpr_from_tun(struct __sk_buff *skb)
+{
+	const struct delivery *d = delivery_state();
+	struct ethhdr ethernet __attribute__((aligned(8))) = {};
+	__u32 came = CAME_BY_WORKER;
+
+	if (!d || bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) != 0)
+		return TC_ACT_UNSPEC;
+	if (is_same_mac(ethernet.h_source, ethernet.h_dest))
+		return deliver(skb, came | CAME_TUNNELLED);
+	for (__u32 i = 0; i < DELIVERY_LINKS && i < d->link_count; i++)
+		if (is_same_mac(ethernet.h_source, d->links[i].mac))
+			return deliver(skb, came | i << CAME_LINK_SHIFT);
+	return deliver(skb, came);
+}
+
+/* Notes what became of a flow's first packet, if it is a sample or a probe. @returns whether it is a probe */
+inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_ipv6, __u8 seen)
+{
+	__u16 place = bpf_ntohs(port_of_key(key)) - d->probe.first_port;
+	struct route *routes = d->routes[service_number(d, protocol, key >> 48)][is_ipv6 & 1];
+
+	if (d->probe.client == (__be32)key && d->probe.service_port == key >> 48 && place < PROBE_PORTS) {
+		asm volatile("" : "+r"(place));
+		d->probe.seen[place & (PROBE_PORTS - 1)] |= seen;
+		return 1;
+	}
+	if (routes[0].sample == key)
+		routes[0].seen |= seen;
+	if (routes[1].sample == key)
+		routes[1].seen |= seen;
+	return 0;
+}
+
+/* Whether the worker sent the packet in the name of the own address: a relayed reply or a RST. */
+inline_always int is_from_raw_socket(struct __sk_buff *skb)
+{
+	struct bpf_sock *socket = skb->sk;
+
+	socket = socket ? bpf_sk_fullsock(socket) : NULL;
+	return socket && socket->protocol == IPPROTO_RAW;
+}
+
+/* An ICMP error of this host about a client's packet. */
+__attribute__((noinline)) int depart_error(struct __sk_buff *skb)
+{
+	struct delivery *d = delivery_state();
+	const struct headers *h = parsed_headers(0), *quoted;
+	const struct translation *entry;
+	__u64 key;
+
+	if (!d || !h || !(quoted = parse_quoted(skb, h)) ||
+	    service_number(d, quoted->protocol, quoted->ports[DESTINATION]) == 0 || is_from_raw_socket(skb))
+		return TC_ACT_UNSPEC;
+	key = nat_key(quoted->numbers[SOURCE], quoted->ports[SOURCE], quoted->ports[DESTINATION]);
+	/* A UDP probe has a TTL of 1: "time exceeded" says that it would have been forwarded to a container. */
+	if (observe(d, key, quoted->protocol, h->is_ipv6,
+		    *(const __u8 *)h->ports == (h->is_ipv6 ? ICMPV6_TIME_EXCEEDED : ICMP_TIME_EXCEEDED) ? SEEN_ANSWERED : SEEN_REFUSED))
+		return TC_ACT_SHOT;
+	entry = is_own(&d->families[h->is_ipv6 & 1], quoted, DESTINATION) ? find_main(d, key, protocol_bit(quoted)) : NULL;
+	if (!entry)
+		return TC_ACT_UNSPEC;
+	if (set_port(skb, quoted, SOURCE, entry->other_port) != 0 ||
+	    ((entry->flags & NAT_ALIAS) && (rewrite_address(skb, 1, DESTINATION, entry->destination) != 0 ||
+					    rewrite_address(skb, 0, SOURCE, entry->destination) != 0)))
+		return TC_ACT_SHOT;
+	return TC_ACT_UNSPEC;
+}
+
+/* The entry of a packet from a service at the own address, which has been noted in it; NULL: it leaves as it is. */
+inline_always const struct translation *follow_server(struct delivery *d, const struct headers *h, __u64 key)
+{
+	int way = find_main_way(key, protocol_bit(h));
+	struct translation *entry = entry_at(d, key, way);
+
+	if (h->protocol == IPPROTO_UDP) {
+		read_clock(d);
+		if (!entry || !is_live(d, entry)) {
+			d->outbound_at = d->now;
+			add_translation(key, h->numbers[SOURCE], h->ports[DESTINATION], NAT_UDP | NAT_OUTBOUND);
+			return NULL;
+		}
+		if (entry->flags & NAT_OUTBOUND)
+			d->outbound_at = d->now;
+	}
+	if (!entry)
+		return NULL;
+	if (h->tcp_flags & SYN) {
+		read_clock(d);
+		/* The SYN did not pass `deliver`, as after a downgrade: the entry is an earlier connection's. */
+		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
+			free_way(d, key, way);
+			return NULL;
+		}
+	} else if (h->protocol == IPPROTO_TCP && !(entry->flags & NAT_OPEN)) {
+		entry->flags |= NAT_OPEN;
+	}
+	note_packet(d, entry, h->tcp_flags, NAT_SERVER_FIN);
+	return entry;
+}
+
+SEC("tc")
+int dpr_depart(struct __sk_buff *skb)
+{
+	struct delivery *d = delivery_state();
+	const struct translation *entry;
+	struct datagram datagram = {};
+	const struct family *family;
+	const struct headers *h;
+	__u64 key;
+
+	/* The eBPF datapath marks the replies that it relays. */
+	if (!d || !d->is_active || (skb->mark & JUDGED_MARK) || !(h = parse_frame(skb)))
+		return TC_ACT_UNSPEC;
+	family = &d->families[h->is_ipv6 & 1];
+	if (h->fragment == LATER_FRAGMENT) {
+		const struct datagram *first = is_own(family, h, SOURCE) && !is_from_raw_socket(skb) ? find_datagram(d, h) : NULL;
+		return first && first->alias != 0 && rewrite_address(skb, 0, SOURCE, first->alias) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	}
+	if (is_icmp_error(h))
+		return depart_error(skb);
+	if (!has_ports(h) || service_number(d, h->protocol, h->ports[SOURCE]) == 0 || is_from_raw_socket(skb))
+		return TC_ACT_UNSPEC;
+	key = nat_key(h->numbers[DESTINATION], h->ports[DESTINATION], h->ports[SOURCE]);
+	if ((h->protocol == IPPROTO_UDP || (h->tcp_flags & (SYN | RST))) &&
+	    observe(d, key, h->protocol, h->is_ipv6, h->tcp_flags & RST ? SEEN_REFUSED : SEEN_ANSWERED))
+		return TC_ACT_SHOT;
+	if (!is_own(family, h, SOURCE))
+		return TC_ACT_UNSPEC;
+	entry = follow_server(d, h, key);
+	if (entry && (entry->flags & NAT_ALIAS))
+		datagram.alias = entry->destination;
+	if (h->fragment == FIRST_FRAGMENT)
+		note_datagram(d, h, &datagram);
+	if (entry && set_port(skb, h, DESTINATION, entry->other_port) != 0)
+		return TC_ACT_SHOT;
+	if (datagram.alias != 0 && (rewrite_address(skb, 0, SOURCE, datagram.alias) != 0 ||
+				    ((h->tcp_flags & SYN) && clamp_mss(skb, family->mss) != 0)))
+		return TC_ACT_SHOT;
+	return TC_ACT_UNSPEC;
+}
+
+SEC("sk_lookup")
+int dpr_observe(struct bpf_sk_lookup *lookup)
+{
+	struct delivery *d = delivery_state();
+	__u8 protocol = lookup->protocol, is_ipv6 = lookup->family != 2 /* AF_INET */;
+	__be16 port = bpf_htons(lookup->local_port);
+	struct in6_addr client;
+	__be32 number;
+
+	asm volatile("" : "+r"(port));
+	if (!d || service_number(d, protocol, port) == 0)
+		return SK_PASS;
+	number = lookup->remote_ip4;
+	if (is_ipv6) {
+#pragma unroll
+		for (int i = 0; i < 4; i++)
+			client.in6_u.u6_addr32[i] = *(volatile __u32 *)&lookup->remote_ip6[i];
+		number = ipv6_number(&client);
+	}
+	/* A server must not see a UDP probe; a TCP probe ends before the server could accept it. */
+	return observe(d, nat_key(number, lookup->remote_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
+		       SK_DROP :
+		       SK_PASS;
+}
+
+SEC("tc")
+int dpr_inject(struct __sk_buff *skb)
+{
+	const struct delivery *d = delivery_state();
+
+	if (!d)
+		return TC_ACT_SHOT;
+	to_stack(skb);
+	return bpf_clone_redirect(skb, d->probe.ifindex, BPF_F_INGRESS) == 0 ? TC_ACT_OK : TC_ACT_SHOT;
+}
+
+char LICENSE[] SEC("license") = "Apache-2.0";

@@ -1,0 +1,253 @@
+/**
+ * Watches whether the host accepts what DPR delivers to it. The eBPF programs sample one first packet per route and tick; when a
+ * sample is not accepted, the route's variant is chosen again (variant-choice.ts). A host that accepts its clients is never probed.
+ */
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import { DeliveryProber } from '../../datapath/delivery/prober.ts'
+import { isTransparent, type Route, type Sample, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
+import type { Engine } from '../../datapath/engine.ts'
+import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { nftGeneration } from '../../datapath/linux/nft-generation.ts'
+import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
+import { pagesOf } from '../../datapath/rules/flow-query.ts'
+import type { Config } from '../config/keys.ts'
+import { isStandIn } from '../config/stand-in.ts'
+import type { RecordedEvent } from '../event-book.ts'
+import type { Fault } from '../health/faults.ts'
+import { type OwnService, serviceName } from '../health/service-groups.ts'
+import type { Logger } from '../log.ts'
+import { failsReversePath, probeRoute } from './route-probes.ts'
+import { isAccepted, type VariantChoice } from './variant-choice.ts'
+
+/** Time in which the host's stack has dealt with a first packet, and time in which a UDP server has replied. */
+const STACK_MS = 50
+const REPLY_MS = 1_000
+/** Pause between probes of a route that change nothing. It doubles, and starts again when the nftables ruleset changes. */
+const PAUSE_MIN_MS = 1_000
+const PAUSE_MAX_MS = 30_000
+/** Interval of probes while a UDP service is unreachable, and the time after which real datagrams get another try. */
+const UNREACHABLE_PROBE_MS = 2_000
+const UNREACHABLE_MS = 60_000
+
+export interface DeliveryWatchOptions {
+  delivery: Delivery
+  /** The configuration in force, and the published addresses that this host accepts. */
+  subject: () => { config: Config; accepted: readonly string[] }
+  /** Reports UDP services that the firewall drops. An entry node cannot observe that with DSR, or for a one-way service. */
+  setFaults: (faults: readonly Fault[]) => void
+  /** Reports whether the server replied to a sampled UDP flow that was not tunnelled. */
+  observeUdp: (port: number, isIpv6: boolean, isAnswered: boolean) => void
+  note: (event: RecordedEvent) => void
+  log: Pick<Logger, 'info' | 'warn'>
+}
+
+interface Watched {
+  readonly route: Route
+  /** When the present sample was first seen. */
+  sampledMs: number | undefined
+  /** A client that transparent delivery has served. */
+  served: Uint8Array | undefined
+  /** The sample for whose client the fallback was chosen. */
+  reason: Sample | undefined
+  /** Number of samples that were answered. */
+  answered: number
+  pauseMs: number
+  probedMs: number
+  ruleset: number | undefined
+  /** A UDP sample that no variant gets past the firewall, and since when. */
+  unreachable: { sample: Sample; sinceMs: number } | undefined
+}
+
+export class DeliveryWatch {
+  readonly #options: DeliveryWatchOptions
+  readonly #prober: DeliveryProber
+  #watched: Watched[] = []
+  #services: Config['services'] | undefined
+  #own: readonly string[] = []
+  #isProbing = false
+
+  constructor(options: DeliveryWatchOptions) {
+    this.#options = options
+    this.#prober = new DeliveryProber(options.delivery)
+  }
+
+  /** Tells the programs the services and the own addresses. Call it before packets are steered. */
+  configure(accepted: readonly string[]): void {
+    const { delivery, subject } = this.#options
+    const { services, nodeAddress, nodeAddressIpv6 } = subject().config
+    if (services !== this.#services) {
+      this.#services = services
+      this.#watched = delivery.setServices(services).map((route) => ({
+        route,
+        sampledMs: undefined,
+        served: undefined,
+        reason: undefined,
+        answered: 0,
+        pauseMs: 0,
+        probedMs: -Infinity,
+        ruleset: undefined,
+        unreachable: undefined,
+      }))
+    }
+    // Without alias addresses nothing is translated. Once there was one, its connections may outlast it in the list.
+    if (this.#own.length === 0 && !accepted.some(isInnerAddress)) return
+    const own = [isStandIn(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
+    if (own.join() === this.#own.join()) return
+    this.#own = own
+    delivery.setOwnAddresses(own)
+  }
+
+  /** Starts translating. UDP flows that an earlier version has delivered to an alias address stay there. */
+  async begin(engine: Pick<Engine, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
+    const { delivery, log } = this.#options
+    const aliases = new Set(accepted.filter(isInnerAddress).map(ipNumber))
+    if (aliases.size > 0 && !delivery.translates(false) && !delivery.translates(true)) {
+      for await (const page of pagesOf(engine, {
+        protocol: PROTOCOL_UDP,
+        destination: { index: self, generation: 0 },
+      })) {
+        for (const [i, alias] of page.published.entries()) {
+          if (aliases.has(alias)) delivery.table.keepUdpFlow(page.client[i]!, alias, page.ports[i]!)
+        }
+      }
+    }
+    delivery.beginTranslating()
+    if (aliases.size > 0 && !delivery.isRecoverable) {
+      log.warn(
+        { event: 'delivery' },
+        'redirected connections keep their alias address: translation needs CAP_SYS_ADMIN',
+      )
+    }
+  }
+
+  /** Call it ten times a second. */
+  tick(nowMs: number): void {
+    const { delivery, subject } = this.#options
+    delivery.tick(nowMs)
+    if (!delivery.canObserve) return
+    this.configure(subject().accepted)
+    for (const watched of this.#watched) {
+      this.#readSample(watched, nowMs)
+      const { unreachable, probedMs } = watched
+      if (unreachable === undefined) continue
+      if (nowMs - unreachable.sinceMs >= UNREACHABLE_MS && watched.served === undefined) this.#setUnreachable(watched)
+      else if (!this.#isProbing && nowMs - probedMs >= UNREACHABLE_PROBE_MS)
+        void this.#probe(watched, unreachable.sample)
+    }
+  }
+
+  /** The own address, if redirected connections of a service and family are translated to it. */
+  ownAddressFor(service: OwnService, isIpv6: boolean): string | undefined {
+    if (!this.#options.delivery.translates(isIpv6)) return undefined
+    const keepsAlias = this.#of(service, isIpv6).some(({ route }) => route.isTunnelled && route.variant.keepsAlias)
+    return keepsAlias ? undefined : this.#own.find((address) => isIpv6Text(address) === isIpv6)
+  }
+
+  /** Number of sampled clients that the server has answered. */
+  answered(service: OwnService, isIpv6: boolean): number {
+    return this.#of(service, isIpv6).reduce((sum, { answered }) => sum + answered, 0)
+  }
+
+  #of({ protocol, port }: OwnService, isIpv6: boolean): Watched[] {
+    return this.#watched.filter(
+      ({ route }) => route.service.protocol === protocol && route.service.port === port && route.isIpv6 === isIpv6,
+    )
+  }
+
+  #readSample(watched: Watched, nowMs: number): void {
+    const { route } = watched
+    const { sample, service } = route
+    if (sample === undefined) return
+    watched.sampledMs ??= nowMs
+    const isUdp = service.protocol === 'udp'
+    const patienceMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
+    if (!sample.isAnswered && nowMs - watched.sampledMs < patienceMs) return
+    const isGood = isAccepted(service.protocol, sample)
+    const isInFallback = !isTransparent(route.variant)
+    const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)
+    // The sample waits for the prober, since it may be the only one that comes.
+    if (wantsProbe && this.#isProbing) return
+    route.dropSample()
+    watched.sampledMs = undefined
+    if (sample.isAnswered) watched.answered++
+    if (isUdp && !route.isTunnelled) this.#options.observeUdp(service.port, route.isIpv6, sample.isAnswered)
+    if (isGood && !isInFallback) watched.served = sample.client
+    if (isGood) this.#setUnreachable(watched)
+    if (!wantsProbe) return
+    // Behind two uplinks the reverse-path filter drops only some clients: the fallback stays for as long as those need it.
+    const { reason } = watched
+    const isStillNeeded = isGood && reason !== undefined && failsReversePath(this.#options.delivery, route, reason)
+    void this.#probe(watched, isStillNeeded ? reason : sample)
+  }
+
+  #isProbeDue(watched: Watched, nowMs: number): boolean {
+    const sinceMs = nowMs - watched.probedMs
+    return sinceMs >= watched.pauseMs || (sinceMs >= PAUSE_MIN_MS && nftGeneration() !== watched.ruleset)
+  }
+
+  async #probe(watched: Watched, sample: Sample): Promise<void> {
+    const { delivery, log } = this.#options
+    const ruleset = nftGeneration()
+    const isAgain = ruleset === watched.ruleset
+    watched.pauseMs = Math.min(PAUSE_MAX_MS, Math.max(PAUSE_MIN_MS, isAgain ? 2 * watched.pauseMs : 0))
+    watched.ruleset = ruleset
+    this.#isProbing = true
+    try {
+      const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
+      if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
+    } catch (error) {
+      log.warn({ event: 'delivery', error }, 'delivery variants could not be probed')
+    } finally {
+      watched.probedMs = boottimeMs()
+      this.#isProbing = false
+    }
+  }
+
+  #follow(watched: Watched, sample: Sample, choice: VariantChoice): void {
+    const { route } = watched
+    const isDropped = choice.is === 'blocked' || (choice.is === 'failed' && !choice.isReached)
+    this.#setUnreachable(watched, isDropped && route.service.protocol === 'udp' ? sample : undefined)
+    if (choice.is === 'failed') return
+    const variant = choice.is === 'blocked' ? TRANSPARENT : choice.variant
+    const before = route.variant
+    if (variant.entrance === before.entrance && variant.keepsAlias === before.keepsAlias) return
+    route.variant = variant
+    watched.reason = isTransparent(variant) ? undefined : sample
+    const why = this.#describe(route, variant, sample)
+    this.#options.note({ type: 'health', why })
+    this.#options.log.info({ event: 'delivery', service: serviceName(route.service), ...variant }, why)
+  }
+
+  #describe({ service, isIpv6, isTunnelled }: Route, variant: Variant, { arrival }: Sample): string {
+    const { device, uplink, all } = this.#options.delivery.links
+    const flows = `${isTunnelled ? 'tunnelled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'} connections to ${serviceName(service)}`
+    if (isTransparent(variant)) return `${flows} are delivered like direct ones again`
+    const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === arrival), device, uplink }[
+      variant.entrance
+    ]
+    const how = [link === undefined ? [] : `on ${link.name}`, variant.keepsAlias ? 'at their alias address' : []].flat()
+    return `${flows} are now delivered ${how.join(' ')}: the host does not accept them like direct ones`
+  }
+
+  #setUnreachable(watched: Watched, sample?: Sample): void {
+    if ((sample === undefined) === (watched.unreachable === undefined)) return
+    watched.unreachable = sample && { sample, sinceMs: boottimeMs() }
+    const { accepted } = this.#options.subject()
+    this.#options.setFaults(
+      this.#watched
+        .filter(({ unreachable }) => unreachable !== undefined)
+        .flatMap(({ route: { service, isIpv6 } }) =>
+          accepted
+            .filter((address) => isIpv6Text(address) === isIpv6)
+            .map((address) => ({
+              service: serviceName(service),
+              address,
+              why: 'its datagrams were dropped before they reached a socket',
+              remedy: `Allow ${serviceName(service)} in the firewall of this host.`,
+            })),
+        ),
+    )
+  }
+}

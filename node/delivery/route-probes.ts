@@ -1,0 +1,76 @@
+/** Turns a sampled packet into the question and the probes by which its route's variant is chosen. */
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import type { DeliveryProber, ProbeTarget } from '../../datapath/delivery/prober.ts'
+import { isTransparent, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
+import { routeTo } from '../../datapath/linux/routes.ts'
+import { hasStrictReversePath } from '../../datapath/linux/reverse-path.ts'
+import { formatIpv4, u32 } from '../../datapath/packet/bytes.ts'
+import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { formatIpv6 } from '../../datapath/packet/ip-text.ts'
+import { chooseVariant, type VariantChoice } from './variant-choice.ts'
+
+export interface RouteProbeParts {
+  delivery: Delivery
+  prober: Pick<DeliveryProber, 'probe' | 'probeUnnamed'>
+}
+
+/** Whether the reverse-path filter drops a client on the interface that clients use. */
+export function failsReversePath(delivery: Delivery, route: Route, sample: Sample): boolean {
+  const link = linksOf(delivery, route, sample).clients
+  if (route.isIpv6 || link === undefined || !hasStrictReversePath(link.name)) return false
+  return routeTo(u32(sample.client, 0))?.ifindex !== link.ifindex
+}
+
+/** @param served address of a client that transparent delivery has served on this route */
+export function probeRoute(
+  { delivery, prober }: RouteProbeParts,
+  route: Route,
+  sample: Sample,
+  served: Uint8Array | undefined,
+): Promise<VariantChoice> {
+  const links = linksOf(delivery, route, sample)
+  if (links.clients === undefined) return Promise.resolve({ is: 'failed', isReached: true })
+  const isTranslated = isAlias(sample.destination) && delivery.translates(route.isIpv6)
+  const own = delivery.table.ownAddress(route.isIpv6).bytes.subarray(0, sample.destination.length)
+  const entrances = (['clients', 'arrival', 'device', 'uplink'] as const).filter(
+    (entrance) => entrance === 'clients' || (links[entrance] ?? links.clients)!.ifindex !== links.clients!.ifindex,
+  )
+  const fallbacks = (isTranslated ? [false, true] : [false])
+    .flatMap((keepsAlias) => entrances.map((entrance) => ({ entrance, keepsAlias })))
+    .filter((variant) => !isTransparent(variant))
+  const targetOf = ({ entrance, keepsAlias }: Variant): ProbeTarget => ({
+    link: links[entrance]!,
+    destination: isTranslated && !keepsAlias ? own : sample.destination,
+  })
+  const { service } = route
+  return chooseVariant(
+    {
+      protocol: service.protocol,
+      client: sample.client,
+      served,
+      fallbacks,
+      failsReversePath: failsReversePath(delivery, route, sample),
+    },
+    {
+      probe: (client, variants) => prober.probe(service, client, variants.map(targetOf)),
+      probeUnnamed: (client) => prober.probeUnnamed(service, client),
+    },
+  )
+}
+
+/** The interface of each entrance, as delivery.h picks it; undefined where the entrance does not apply. */
+function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, destination }: Sample) {
+  const { own, uplink, device, all } = delivery.links
+  const arrived = all.find(({ ifindex }) => ifindex === arrival)
+  if (isTunnelled) {
+    const clients = isAlias(destination) ? own[Number(isIpv6)] : uplink
+    return { clients, arrival: arrived, device, uplink }
+  }
+  // A client of the own address has chosen its interface; a VIP's packet may come from another node by any segment.
+  const isDirect = destination.every((byte, i) => byte === delivery.table.ownAddress(isIpv6).bytes[i])
+  return { clients: arrived, arrival: undefined, device, uplink: isDirect ? undefined : uplink }
+}
+
+function isAlias(address: Uint8Array): boolean {
+  return isInnerAddress(address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0)))
+}
