@@ -84,7 +84,10 @@ export interface HandshakeCounts {
   protocol: 6 | 17
   port: number
   isIpv6: boolean
-  /** New flows. A SYN that is moved to another backend node counts there as well. */
+  /**
+   * New flows. A SYN that is moved to another backend node counts there as well. UDP: only flows that are redirected in node-IP
+   * mode, since nothing can be observed about the others.
+   */
   started: number
   /** TCP: handshakes whose final ACK was seen. UDP: flows whose first reply was relayed, so in node-IP mode only. */
   completed: number

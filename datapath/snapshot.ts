@@ -141,7 +141,10 @@ export interface SnapshotTable {
   fallback: Uint16Array
   /** `fallback` as it was a while ago, for UDP flows that routers may have sent to another host since; absent: it is the same. */
   settled?: Uint16Array
-  /** Members, this host included, whose kernels answer that nobody listens: flows of UDP that they have move. Absent: none. */
+  /**
+   * Members, this node included, that have no listening server or are ejected. Their UDP flows and retransmitted SYNs move to
+   * another backend node, and so do new flows whose slot names them. Absent: none.
+   */
   refusing?: Uint16Array
 }
 

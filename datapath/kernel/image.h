@@ -114,12 +114,14 @@ inline_always __u32 client_slot(const struct image *image, const struct table *t
 	return slot_at(image, table->ring_at, table->ring_slots, sip_hash(words, 0));
 }
 
-/* Where the stable table, the same on all hosts, puts a flow. */
+/* Where the stable table, the same on all hosts, puts a flow. With policy hash, the ring is the stable table. */
 inline_always __u32 stable_slot(const struct image *image, const struct table *table, const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
 	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);
 
+	if (table->stateless)
+		return table->ring_slots == 0 ? HERE : client_slot(image, table, key);
 	if (table->stable_slots == 0)
 		return HERE;
 	return slot_at(image, table->stable_at, table->stable_slots,

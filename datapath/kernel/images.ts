@@ -27,6 +27,8 @@ import * as at from './layout.ts'
 
 /** Share of the limit up to which half-open flows count towards it; see active-flows.ts. */
 const OPENING_SHARE = 0.1
+/** Limit for further source addresses: a fuller table would slow down the lookup for every packet. */
+const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
 const HASH = 0x9e37_79b1
 const MAC_BYTES = 6
 /** Size of a sender: a MAC, and whether it is this host's own. */
@@ -75,6 +77,7 @@ export class Images {
       this.#keepAddresses(base + at.IMAGE.addresses, kept, source.snapshot)
       for (const mac of kept.senders) this.#sender(base + at.IMAGE.senders, mac, 0)
     }
+    this.#sourceAddresses(base + at.IMAGE.addresses, source.routing)
     this.#services(base, source)
     Atomics.store(words, at.SHARED.current / 4, next)
   }
@@ -172,6 +175,11 @@ export class Images {
       const clear = routing.maySendClear(address, nowMs) ? at.ADDRESS_CLEAR : 0
       this.#address(base, address, at.ADDRESS_MEMBER | clear)
     }
+  }
+
+  /** Enters the nodes' further source addresses, without flags. Call it last, so that they take only slots that are left over. */
+  #sourceAddresses(base: number, { sourceAddresses }: Routing): void {
+    for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) this.#address(base, address, 0)
   }
 
   /**

@@ -43,6 +43,7 @@ import { NextHops, type NextHop } from '../linux/routes.ts'
 import type { SipKey } from '../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { HostLoad } from '../rules/active-flows.ts'
+import { HANDSHAKES_BYTES } from '../rules/handshakes.ts'
 import type { KernelNews } from '../rules/kernel-flow-table.ts'
 import * as libc from '../linux/libc.ts'
 
@@ -106,6 +107,7 @@ export interface KernelMaps {
   openings: number
   lanes: number
   shared: number
+  handshakes: number
   /** Number of processors, each of which has a lane. */
   processors: number
   /** Numbers of buckets in `openings` and in `known`, powers of two. */
@@ -126,6 +128,7 @@ export class KernelMemory {
   readonly lanes: Mapping
   readonly openings: Mapping
   readonly known: Mapping
+  readonly handshakes: Mapping
   /** Whether the programs were at work before this daemon, with flows of their own in these maps. */
   readonly isContinued: boolean
   /** The programs of the daemon before this one, until their flows are taken. */
@@ -138,6 +141,7 @@ export class KernelMemory {
     this.lanes = new Mapping(maps.lanes, LANE.bytes * maps.processors)
     this.openings = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
+    this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
     const { view } = this.shared
     for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
     this.isContinued = view.getUint32(SHARED.layout, true) === LAYOUT
@@ -155,7 +159,7 @@ export class KernelMemory {
   /** Unmaps the memory. Whoever reads or writes it afterwards crashes the process: call it last. */
   close(): void {
     this.forgetPredecessor()
-    for (const mapping of [this.shared, this.lanes, this.openings, this.known]) mapping.close()
+    for (const mapping of [this.shared, this.lanes, this.openings, this.known, this.handshakes]) mapping.close()
   }
 
   forgetPredecessor(): void {

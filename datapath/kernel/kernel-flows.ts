@@ -26,9 +26,10 @@ import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import type { RewritingCore } from '../rules/core.ts'
 import { FlowMirror } from './flow-mirror.ts'
 import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration, writeKnown } from './known.ts'
-import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, timeOf } from './layout.ts'
+import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-channel.ts'
-import { Openings } from './openings.ts'
+import type { HandshakeMemory } from '../rules/handshakes.ts'
+import { FlowHash, Openings } from './openings.ts'
 import type { KernelFlowTable, KernelOpening } from '../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
@@ -53,6 +54,7 @@ const PENDING_MAX = 256
 type Rules = Pick<RewritingCore, 'flows' | 'routing'>
 
 export class KernelFlows implements KernelFlowTable {
+  readonly handshakes: HandshakeMemory
   readonly #known: KnownFlows
   /** Flows that find no room in `#known`. */
   readonly #apart: FlowMirror
@@ -63,6 +65,8 @@ export class KernelFlows implements KernelFlowTable {
   readonly #state: Uint8Array
   readonly #pending = new Int32Array(PENDING_MAX)
   #pendingCount = 0
+  /** Whether an entry was removed since the last flush: the programs may still have its half-open flow. */
+  #isStale = false
   /** Table of the pending entries. */
   #table: FlowTable | undefined
   /** Memory for one flow at a time; `#view` and `#at` say where a flow was found. */
@@ -93,6 +97,14 @@ export class KernelFlows implements KernelFlowTable {
         writeKnown(values.view, index * KNOWN.bytes, flows, entry, nowMs())
       },
     }
+    const hash = new FlowHash(shared.view, SHARED.factors)
+    this.handshakes = {
+      words: memory.handshakes.words,
+      hashOf(client, published, ports, protocol) {
+        hash.of(client, published, ports, protocol)
+        return hash.high
+      },
+    }
     this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
     this.#apart = new FlowMirror(maps.flows, shape, capacity)
     this.#flows = new HashMap(maps.flows)
@@ -117,7 +129,8 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   correct(): void {
-    this.#apart.correct()
+    if (this.#isStale) this.flush()
+    else this.#apart.correct()
   }
 
   flush(): void {
@@ -133,6 +146,7 @@ export class KernelFlows implements KernelFlowTable {
       if (!hasRoom) this.#apart.admit(flows, entry)
     }
     this.#pendingCount = 0
+    this.#isStale = false
     this.#apart.flush()
   }
 
@@ -148,6 +162,7 @@ export class KernelFlows implements KernelFlowTable {
   #revoke(flows: FlowTable, entry: number): void {
     const isThere = (this.#state[entry]! & KNOWN_THERE) !== 0
     this.#state[entry] = 0
+    this.#isStale = true
     if (isThere && !this.#known.remove(...tupleOf(flows, entry))) this.#apart.know(entry, true)
     this.#apart.revoke(flows, entry)
   }

@@ -117,6 +117,67 @@ struct bucket {
 	__u64 present[2];
 };
 
+/*
+ * Handshake tracking: see handshakes.h. No other daemon reads this map, so changes to it leave LAYOUT as it is.
+ */
+#define HANDSHAKE_BUCKET_BITS 13
+#define HANDSHAKE_WAYS 8
+/* Bits of `state`: the member index, flags, and the time of the last counted SYN. */
+#define HANDSHAKE_MEMBER 0x3ff
+#define HANDSHAKE_USED 0x400
+#define HANDSHAKE_REPEATED 0x800
+#define HANDSHAKE_MOVED 0x1000
+#define HANDSHAKE_REPLIED 0x2000
+#define HANDSHAKE_REFUSED 0x4000
+#define HANDSHAKE_TIME_SHIFT 16
+/* Times are in units of 2^6 ticks (67 ms). */
+#define HANDSHAKE_UNIT_SHIFT 6
+/* A SYN is a retransmission after 0.5 s. An earlier one is a duplicate, or the same packet at the next hook. */
+#define HANDSHAKE_REPEAT_GAP 8
+/* 69 s: longer than a half-open flow lasts. */
+#define HANDSHAKE_LIFETIME 1024
+
+struct handshake {
+	__u32 tag; /* flow hash XOR initial sequence number */
+	__u32 state; /* 0: free */
+} __attribute__((aligned(8)));
+
+enum handshake_event {
+	HANDSHAKES_STARTED,
+	HANDSHAKES_RETRANSMITTED,
+	HANDSHAKES_COMPLETED,
+	HANDSHAKES_REPLIED,
+	HANDSHAKES_REFUSED,
+};
+
+#define ROW_BITS 12
+/* Bits of `key`, above the member index. */
+#define ROW_USED 0x400
+#define ROW_UDP 0x800
+#define ROW_IPV6 0x1000
+#define ROW_PORT_SHIFT 16
+#define ROW_COUNTS 8
+
+/* In host byte order. */
+struct handshake_sample {
+	__u32 client;
+	__u32 published;
+	__u32 client_port;
+};
+
+/* Counters of one backend node, service and address family. */
+struct handshake_row {
+	__u32 key; /* 0: free */
+	__u32 counts[ROW_COUNTS]; /* by `enum handshake_event` */
+	struct handshake_sample samples[2]; /* the latest started flow, and the latest with a retransmission */
+	__u32 unused;
+};
+
+struct handshakes {
+	struct handshake records[1 << HANDSHAKE_BUCKET_BITS][HANDSHAKE_WAYS];
+	struct handshake_row rows[1 << ROW_BITS];
+};
+
 enum mode {
 	MODE_NONE, /* or one that the worker has to see to */
 	MODE_MAC,

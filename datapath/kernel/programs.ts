@@ -29,6 +29,8 @@ export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_tc_ipv6', 'dpr_reply', 'dpr_reply_ipv6'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss'] as const
 type MapName = (typeof MAPS)[number]
+/** Maps that every daemon creates for itself. */
+type LoadedMap = MapName | 'handshakes'
 /** Names of the maps in the kernel: libbpf puts the object's name in front of `.bss`. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   flows: 'flows',
@@ -68,7 +70,7 @@ export interface ProgramsOptions {
 
 export class Programs extends Classifier {
   readonly #options: ProgramsOptions
-  #object: KernelObject<ProgramName, MapName> | undefined
+  #object: KernelObject<ProgramName, LoadedMap> | undefined
   readonly #hooks = new Map<number, 'tc' | 'xdp'>()
   /** Whether the programs have the flows of a daemon before this one, and have gone on with them. */
   isContinued = false
@@ -104,11 +106,11 @@ export class Programs extends Classifier {
     this.isAnew = predecessor !== undefined
     try {
       const { '.bss': _, ...sized } = entries
-      const load = (programs: readonly ProgramName[]): KernelObject<ProgramName, MapName> =>
+      const load = (programs: readonly ProgramName[]): KernelObject<ProgramName, LoadedMap> =>
         loadObject({
           path: OBJECT,
           programs,
-          maps: MAPS,
+          maps: [...MAPS, 'handshakes'],
           since: sinceAtomics(),
           ...(kept === undefined && { entries: sized }),
           reused: { ...kept, ...this.#options.deliveryMaps },

@@ -15,42 +15,41 @@ inline_always const struct address *find_inner_ipv6(const struct image *image, c
 	return found && (found->flags & ADDRESS_INNER) ? found : NULL;
 }
 
-/* The member to which this host has sent a flow. @returns HERE: none; less than 0: the worker has to find out */
-inline_always int served_by(const struct image *image, const struct flow_key *key)
+/*
+ * Whether a member's reply, whose tunnel is in order, may go on to its client: only if the flow's entry names that member.
+ * @returns 0, or the verdict on the reply
+ */
+inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
+			       const struct flow_key *key, __u8 tcp_flags)
 {
-	__u32 number = table_of(image, key);
-	const struct table *table = &image->tables[(number - 1) & (TABLES - 1)];
 	__u64 hash = opening_hash(key);
 	struct bucket *bucket = opening_bucket(hash);
+	const struct member *member;
 	struct flow flow = {};
+	__u32 at = now();
+	int is_allowed;
 
 	if (bucket)
-		find_flow(key, hash, bucket, 0, now(), &flow);
-	if (!flow.what) {
-		if (number == 0 || !table->stateless || table->ring_slots == 0)
-			return -PASS_UNKNOWN;
-		return client_slot(image, table, key);
-	}
+		find_flow(key, hash, bucket, 0, at, &flow);
+	if (!flow.what)
+		return to_worker(lane, PASS_UNKNOWN);
 	if (flow.what & KNOWN_WATCHED)
-		return -PASS_WATCHED;
-	if (flow.destination != HERE && !is_member(&image->members[flow.destination & (MEMBERS - 1)], &flow))
-		return -PASS_DESTINATION;
-	return flow.destination;
-}
-
-/* Whether a member's reply, whose tunnel is in order, may go on to its client. @returns 0, or the verdict on it */
-inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
-			       const struct flow_key *key)
-{
-	int destination = served_by(image, key);
-
-	if (destination < 0)
-		return to_worker(lane, -destination);
-	if (destination == HERE || image->members[destination & (MEMBERS - 1)].address != outer->saddr) {
-		count(lane, COUNT_INNER_REPLY);
-		return TC_ACT_SHOT;
+		return to_worker(lane, PASS_WATCHED);
+	member = &image->members[flow.destination & (MEMBERS - 1)];
+	if (flow.destination != HERE && !is_member(member, &flow))
+		return to_worker(lane, PASS_DESTINATION);
+	is_allowed = flow.destination != HERE && member->address == outer->saddr;
+	if (is_allowed && flow.state != STATE_LASTED) {
+		if (key->protocol == IPPROTO_UDP)
+			complete_handshake(HANDSHAKE(key, hash, 0), at);
+		else if (flow.state == STATE_OPENING)
+			is_allowed = answer_handshake(HANDSHAKE(key, hash, flow.initial),
+						      flow.destination | (tcp_flags & RST ? HANDSHAKE_REFUSED : 0), at);
 	}
-	return 0;
+	if (is_allowed)
+		return 0;
+	count(lane, COUNT_INNER_REPLY);
+	return TC_ACT_SHOT;
 }
 
 /* To its client, now that it bears the own address. */
@@ -81,14 +80,14 @@ inline_always int give_back(struct __sk_buff *skb, const struct image *image, st
 	};
 	int is_congested = (outer->tos & 3) == CONGESTED;
 	__be32 own = inner->counterpart;
-	struct packet read;
+	struct packet read = {};
 	int verdict;
 
 	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(image, outer, inner, packet->ip.tos) ||
 	    !came_rightly(image, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
 	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key);
+	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags);
 	if (verdict != 0)
 		return verdict;
 	spend_hop(&packet->ip, 255);
@@ -114,7 +113,7 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *imag
 	};
 	int is_congested = (outer->tos & 3) == CONGESTED;
 	__be32 word = packet->ip.saddr.in6_u.u6_addr32[0], own = inner->counterpart;
-	struct packet read;
+	struct packet read = {};
 	int verdict;
 
 	if (self->ifindex == 0 || inner->successor != HERE ||
@@ -122,7 +121,7 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *imag
 	    !came_rightly(image, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
 	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key);
+	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags);
 	if (verdict != 0)
 		return verdict;
 	packet->ip.hop_limit--;

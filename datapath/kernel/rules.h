@@ -6,6 +6,7 @@
 
 #include <stddef.h>
 #include "account.h"
+#include "handshakes.h"
 #include "image.h"
 #include "known.h"
 #include "openings.h"
@@ -58,6 +59,41 @@ inline_always int towards(const struct image *image, struct lane *lane, struct p
 	return TO_MEMBER;
 }
 
+inline_always __u32 index_of(const struct image *image, __u32 destination)
+{
+	return (destination == HERE ? image->self : destination) & (MEMBERS - 1);
+}
+
+/* Whether a member is alive but has no working server for the table's services, or is ejected. */
+inline_always int is_refusing(const struct image *image, const struct table *table, __u32 destination)
+{
+	__u32 index = index_of(image, destination);
+
+	return table->refusing[index / 64] >> (index & 63) & 1;
+}
+
+/* Node-IP mode: replies pass through this node. */
+inline_always int is_relayed(const struct address *published)
+{
+	return published->flags & ADDRESS_HAS_INNER;
+}
+
+/* Whether redirected flows get no entries. In node-IP mode they always do: only an entry authorizes a reply. */
+inline_always int is_stateless(const struct table *table, const struct address *published)
+{
+	return table->stateless && !is_relayed(published);
+}
+
+/* Whether this node takes the flows that another backend node fails to serve. If not, the worker picks a backend node. */
+inline_always int is_fallback(const struct image *image, const struct table *table, const struct packet *packet)
+{
+	return (__s32)(shared.lease - packet->now) < 0 ||
+	       ((image->members[index_of(image, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(image, table, HERE));
+}
+
+/* Result of `place`: the worker has to choose. */
+#define UNPLACED 0xfffe
+
 /*
  * The paper's decision, at the moment the request arrives; see destination-choice.ts. Where the worker has to decide again, it
  * counts, and takes the ring's slot.
@@ -65,17 +101,23 @@ inline_always int towards(const struct image *image, struct lane *lane, struct p
 inline_always __u32 place(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
 			  const struct address *published, const struct packet *packet)
 {
+	int is_crowded = packet->now - shared.crowded + CLOCK_LAG < CROWDED;
 	__u32 destination, *cursor;
 
 	if ((__s32)(shared.lease - packet->now) < 0) {
 		count(lane, COUNT_LEASE_EXPIRED);
 		return HERE;
 	}
-	if (packet->now - shared.crowded + CLOCK_LAG < CROWDED) {
+	if (is_crowded || table->stateless) {
 		destination = stable_slot(image, table, &packet->key);
+		if (is_refusing(image, table, destination)) {
+			if (!is_fallback(image, table, packet))
+				return UNPLACED;
+			destination = HERE;
+		}
 		if (destination == image->self)
 			destination = HERE;
-		if (destination == HERE || takes_new(image, destination))
+		if (is_crowded && (destination == HERE || takes_new(image, destination)))
 			count(lane, COUNT_CROWDED);
 		return destination;
 	}
@@ -140,13 +182,47 @@ inline_always int starts_anew(const struct image *image, const struct address *p
 		return 0;
 	if (!is_member(member, flow))
 		return 1;
+	/* In node-IP mode, only `move_handshake` takes a flow from a member that may have replied. */
 	if (flow->state == STATE_OPENING)
-		return !(member->flags & MEMBER_ELIGIBLE);
+		return !(member->flags & (is_relayed(published) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
 	/* Its end may have passed unseen, and its server be dead since. */
 	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != 0 && flow->initial != packet->sequence &&
 	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= SILENT;
+}
+
+/*
+ * Moves a half-open flow to this node if its SYN is retransmitted and its backend node has failed; see `#move` in tcp-flows.ts.
+ * @returns 1: moved; 0: not moved; less than 0: the reason for punting the SYN
+ */
+inline_always int move_syn(const struct image *image, const struct table *table, const struct address *published,
+			   const struct packet *packet, const struct flow *flow, __u64 hash)
+{
+	if (packet->from_member || !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
+		return 0;
+	if (!flow->what || flow->state != STATE_OPENING || flow->initial != packet->sequence)
+		return 0;
+	if (!(is_relayed(published) && flow->destination != HERE) && !is_refusing(image, table, flow->destination))
+		return 0;
+	if (!is_fallback(image, table, packet))
+		return -PASS_DESTINATION;
+	if (flow->destination == HERE)
+		return 0;
+	if (flow->known && !is_heard())
+		return -PASS_NEWS;
+	return move_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(image, HERE), packet->now) != 0;
+}
+
+inline_always void note_placed(const struct image *image, const struct packet *packet, __u64 hash, __u32 destination)
+{
+	start_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(image, destination), packet->now);
+}
+
+inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __u32 initial)
+{
+	if (!packet->from_member && !(packet->tcp_flags & (SYN | RST)))
+		complete_handshake(HANDSHAKE(&packet->key, hash, initial), packet->now);
 }
 
 inline_always int decide_syn(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
@@ -163,8 +239,11 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 		.seen = packet->now,
 		.report = packet->now >> SPAN_SHIFT,
 	};
+	int moved = move_syn(image, table, published, packet, flow, hash);
 
-	if (flow->what && !starts_anew(image, published, flow, packet)) {
+	if (moved < 0)
+		return pass(lane, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
+	if (!moved && flow->what && !starts_anew(image, published, flow, packet)) {
 		if (flow->opening) {
 			flow->opening->created = packet->now;
 		} else {
@@ -176,29 +255,38 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return pass(lane, PASS_ODD);
-	if (flow->known && !is_heard())
+	if (!moved && flow->known && !is_heard())
 		return pass(lane, PASS_NEWS);
-	/* The flow before it was here, though its slot is another host's: nothing may lead later packets after that one. */
-	if (flow->what && table->stateless && !packet->from_member && table->ring_slots != 0 &&
-	    client_slot(image, table, &packet->key) != image->self) {
-		if (flow->opening)
-			flow->opening->hash = 0;
-		return pass(lane, PASS_STALE);
-	}
 	if (packet->from_member) {
 		if (is_new)
 			count(lane, COUNT_FLOWS_RECEIVED);
-	} else {
-		/* By slot it was found to be this host's. */
-		__u32 destination = table->stateless ? HERE : place(image, lane, table, number, published, packet);
+	} else if (!moved) {
+		__u32 destination = HERE;
+
+		if (!is_stateless(table, published)) {
+			destination = place(image, lane, table, number, published, packet);
+		} else if (table->ring_slots != 0) {
+			__u32 slot = client_slot(image, table, &packet->key);
+
+			if (is_refusing(image, table, slot)) {
+				if (!is_fallback(image, table, packet))
+					destination = UNPLACED;
+			} else if (slot != image->self) {
+				/* The new flow goes by its slot, so the entry of the previous flow has to be removed. */
+				if (flow->opening)
+					flow->opening->hash = 0;
+				return pass(lane, PASS_STALE);
+			}
+		}
 		if (destination != HERE) {
-			if (!takes_new(image, destination))
+			if (destination == UNPLACED || !takes_new(image, destination))
 				return pass(lane, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = image->members[destination & (MEMBERS - 1)].generation;
 		}
 		if (is_new)
 			count(lane, destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+		note_placed(image, packet, hash, destination);
 	}
 	if (flow->known) {
 		if (flow->state == STATE_OPENED || flow->state == STATE_LASTED)
@@ -235,6 +323,7 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 
 	if ((packet->tcp_flags & RST) || ((packet->tcp_flags & FIN) && is_blind(packet, flow)))
 		return 0;
+	note_acknowledged(packet, hash, flow->initial);
 	opened.next = packet->sequence + packet->payload;
 	opened.acknowledged = acknowledged_by(packet, flow);
 	opened.state = packet->tcp_flags & FIN ? STATE_ENDED : STATE_OPENED;
@@ -346,28 +435,22 @@ inline_always int decide_known(const struct image *image, struct lane *lane, con
 	return towards(image, lane, packet, flow->destination);
 }
 
-/* Whether a member's server is dead while the member lives. */
-inline_always int is_refusing(const struct image *image, const struct table *table, __u32 destination)
-{
-	__u32 index = (destination == HERE ? image->self : destination) & (MEMBERS - 1);
-
-	return table->ring_slots != 0 && (table->refusing[index / 64] >> (index & 63) & 1);
-}
-
 /* Whether a flow of UDP goes on where it went before. */
-inline_always int stays(const struct image *image, const struct table *table, const struct packet *packet,
-			const struct flow *flow)
+inline_always int stays(const struct image *image, const struct table *table, const struct address *published,
+			const struct packet *packet, const struct flow *flow)
 {
 	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
 
 	if (flow->destination == HERE) {
 		if (packet->from_member || table->ring_slots == 0)
 			return 1;
-		if (table->stateless)
+		if (is_stateless(table, published))
 			return client_slot(image, table, &packet->key) == image->self;
 		return !is_refusing(image, table, HERE);
 	}
-	if (packet->from_member || table->stateless || is_refusing(image, table, flow->destination) || !forwards(image, flow))
+	if (packet->from_member || is_stateless(table, published) || !forwards(image, flow))
+		return 0;
+	if (table->ring_slots != 0 && is_refusing(image, table, flow->destination))
 		return 0;
 	/* A handshake of QUIC that the client has answered goes on there, or nowhere: see `struct known` for what says so. */
 	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
@@ -447,7 +530,7 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 	if (flow->what & KNOWN_WATCHED)
 		return pass(lane, PASS_WATCHED);
 	if (flow->what) {
-		if (!stays(image, table, packet, flow))
+		if (!stays(image, table, published, packet, flow))
 			return pass(lane, PASS_STALE);
 		if (follow_udp(packet, flow, bucket, hash))
 			return pass(lane, flow->known ? PASS_QUIC : PASS_NEWS);
@@ -465,13 +548,15 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
 			destination = stable_slot(image, table, &packet->key);
-		else if (!table->stateless)
+		else if (!is_stateless(table, published))
 			destination = place(image, lane, table, number, published, packet);
 		if (destination != HERE && destination != image->self) {
-			if (!takes_new(image, destination))
+			if (destination == UNPLACED || !takes_new(image, destination))
 				return pass(lane, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = image->members[destination & (MEMBERS - 1)].generation;
+			if (is_relayed(published))
+				note_placed(image, packet, hash, destination);
 		}
 		count(lane, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
 	}
@@ -518,16 +603,22 @@ inline_always int decide(const struct image *image, struct lane *lane, const str
 	find_flow(&packet->key, hash, bucket, is_syn || is_udp, packet->now, &flow);
 	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what))
 		return pass(lane, PASS_DESTINATION);
-	if (table->stateless && !packet->from_member && !flow.what) {
+	if (is_stateless(table, published) && !packet->from_member && !flow.what) {
 		__u32 destination;
 		if (!packet->is_ipv6 && is_no_client(packet->key.client))
 			return pass(lane, PASS_ODD);
 		if (table->ring_slots == 0)
 			return TO_STACK;
+		if (!is_udp)
+			note_acknowledged(packet, hash, packet->sequence - 1);
 		destination = client_slot(image, table, &packet->key);
-		if (destination != image->self) {
+		if (destination != image->self && !(is_syn && is_refusing(image, table, destination))) {
 			if (!(image->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
 				return pass(lane, PASS_DESTINATION);
+			if (is_syn) {
+				repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now);
+				note_placed(image, packet, hash, destination);
+			}
 			if (is_syn || is_udp)
 				count_sent(lane, hash, packet->sequence);
 			return towards(image, lane, packet, destination);

@@ -23,11 +23,20 @@ import { exportFlows, type FlowPage, type FlowQuery } from './flow-query.ts'
 import type { FlowTable } from './flow-table.ts'
 import { type FlowTrace, type FlowTuple, FlowTracer, FlowWatch } from './flow-trace.ts'
 import { Fragments } from './fragments.ts'
+import { type HandshakeMemory, Handshakes, HANDSHAKES_BYTES } from './handshakes.ts'
 import { IcmpErrors } from './icmp-errors.ts'
 import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from './local-sockets.ts'
 import { asksPerSecond, Orphans } from './orphans.ts'
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_PROBE, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import {
+  PROTOCOL_ICMP,
+  PROTOCOL_ICMPV6,
+  PROTOCOL_PROBE,
+  PROTOCOL_TCP,
+  PROTOCOL_UDP,
+  TCP_ACK,
+  TCP_SYN,
+} from '../packet/ip-view.ts'
 import { ORPHANS_LOCAL, Routing } from './routing.ts'
 import { Shedding } from './shedding.ts'
 import type { SipKey } from '../packet/siphash.ts'
@@ -69,6 +78,8 @@ export interface CoreOptions {
   bypass?: LocalBypass
   /** The kernel's flow table, if the kernel sees to most packets of TCP flows by itself; instead of a bypass. */
   kernel?: KernelFlowTable
+  /** Memory for handshake tracking. Default: that of `kernel`, otherwise private memory. */
+  handshakes?: HandshakeMemory
   /** Counts of all workers, if there are others besides this core's. */
   host?: HostCounts
   /** This worker's part of the flows about which the host may ask, 0 to 1. */
@@ -88,6 +99,7 @@ export class RewritingCore {
   /** Flows whose destination is gone. */
   readonly dead: DeadFlows
   readonly orphans: Orphans
+  readonly handshakes: Handshakes
   readonly newFlows = new NewFlowQueue()
   /** Choice of the packets that are left out when the device's queue overflows. */
   readonly shedding = new Shedding()
@@ -132,7 +144,25 @@ export class RewritingCore {
     const choice = new DestinationChoice(routing, active, values, key, packet)
     const dead = new DeadFlows(flows, routing, choice, values, packet, options.resetsPerSecond, kernel)
     const orphans = new Orphans(flows, routing, choice, values, packet)
-    const parts = { active, routing, choice, shedding, values, packet, bypass, dead, orphans, newFlows, kernel }
+    const handshakes = new Handshakes(
+      options.handshakes ??
+        kernel?.handshakes ?? { words: new Int32Array(HANDSHAKES_BYTES / 4), hashOf: flows.hashOf.bind(flows) },
+    )
+    const parts = {
+      active,
+      routing,
+      choice,
+      shedding,
+      values,
+      packet,
+      bypass,
+      dead,
+      orphans,
+      newFlows,
+      kernel,
+      handshakes,
+    }
+    this.handshakes = handshakes
     this.watch = new FlowWatch(kernel)
     this.routing = routing
     this.flows = flows
@@ -152,7 +182,7 @@ export class RewritingCore {
     this.#icmp = new IcmpErrors(flows, routing, choice, packet, orphans, addresses, whereabouts)
     this.#decapsulation = new Decapsulation(routing, this.#icmp, packet, ownAddresses)
     this.#fragments = new Fragments(key, routing, choice, values, packet)
-    this.#own = new OwnAddresses(routing, choice, packet, this.#icmp, this.#fragments, whereabouts)
+    this.#own = new OwnAddresses(routing, choice, packet, this.#icmp, this.#fragments, whereabouts, flows, handshakes)
     this.#tracer = new FlowTracer({ ...parts, tcp: this.#tcp, udp: this.#udp, bypass: bypass ?? kernel })
   }
 
@@ -369,7 +399,8 @@ export class RewritingCore {
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||
           this.routing.isOwnOfOther(packet.source) ||
-          this.routing.ownAt(packet.source) !== undefined)
+          this.routing.ownAt(packet.source) !== undefined ||
+          (isPlaced(packet) && this.routing.isSourceOfNode(packet.source)))
     }
     if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.namesNode()) {
       return this.#atNodeAddress(bytes, fromMember, checksumKnown, nowMs)
@@ -436,6 +467,11 @@ export class RewritingCore {
     }
     return verdict
   }
+}
+
+/** Whether the packet may open a flow. Other TCP packets follow their entry, even if their source has become a node's. */
+function isPlaced({ protocol, flags }: Packet): boolean {
+  return protocol === PROTOCOL_UDP || (protocol === PROTOCOL_TCP && (flags & (TCP_SYN | TCP_ACK)) === TCP_SYN)
 }
 
 /** Counter of each verdict's packets; a dropped one is counted under its reason. */

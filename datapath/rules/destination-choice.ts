@@ -17,6 +17,8 @@ import type { SnapshotTable } from '../snapshot.ts'
 const RECENT_OPENINGS = 4_096
 /** Time after a handshake was displaced in which new flows are placed by the stable table, ms. */
 const CROWDED_MS = 1_000
+/** Number of ring slots that are searched for an alternative backend node: bounds the work per packet. */
+const ALTERNATIVE_SLOTS_MAX = 64
 
 export class DestinationChoice {
   /** Whether the control plane is alive. */
@@ -47,7 +49,13 @@ export class DestinationChoice {
   choose(table: SnapshotTable, tableIndex: number, entry: number, nowMs: number): number {
     const packet = this.#packet
     if (!this.leaseFresh) return packet.local(REASON['lease-expired'])
-    if (nowMs - this.#flows.crowdedMs < CROWDED_MS) return this.towards(this.stableSlot(table), REASON.crowded)
+    const isCrowded = nowMs - this.#flows.crowdedMs < CROWDED_MS
+    if (isCrowded || table.stateless) {
+      const slot = this.stableSlot(table)
+      const isSilent = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
+      const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isSilent ? LOCAL : slot
+      return this.towards(destination, isCrowded ? REASON.crowded : REASON.slot)
+    }
     const { localLimit, ring } = table
     if (ring.length === 0) return packet.local(REASON['ring-empty'])
     if (this.#active.countWithout(entry, localLimit) < localLimit) return packet.local(REASON['below-limit'])
@@ -58,6 +66,32 @@ export class DestinationChoice {
     const next = this.#routing.slotAhead(tableIndex, ring, 0)
     if (next === this.#routing.self) return packet.local(REASON['ring-self'])
     return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.towards(next, REASON.ring)
+  }
+
+  /** Member index of a destination. */
+  indexOf(destination: number): number {
+    return destination === LOCAL ? this.#routing.self : destination
+  }
+
+  /** Whether a destination is alive but has no working server for the table's services, or is ejected. */
+  isRefusing({ refusing }: SnapshotTable, destination: number): boolean {
+    return refusing !== undefined && refusing.includes(this.indexOf(destination))
+  }
+
+  /**
+   * The destination for the packet's flow instead of one that has failed: this node if it can serve, otherwise another member
+   * of the ring. If there is none, the flow stays where it is, or is served locally if that destination is refusing.
+   */
+  alternativeTo(table: SnapshotTable, failed: number): number {
+    const { self, eligible, existing } = this.#routing
+    if (!this.leaseFresh || (eligible[self] === 1 && !this.isRefusing(table, self))) return LOCAL
+    const { ring } = table
+    for (let i = 0; i < Math.min(ring.length, ALTERNATIVE_SLOTS_MAX); i++) {
+      const member = ring[(this.#packet.sourcePort + i) % ring.length]!
+      const isUsable = eligible[member] === 1 && existing[member] === EXISTING_FORWARD
+      if (isUsable && member !== failed && !this.isRefusing(table, member)) return member
+    }
+    return this.isRefusing(table, failed) ? LOCAL : failed
   }
 
   /** Takes the slot of the ring by which `choose` has placed a flow, if it was by the ring. */
@@ -99,15 +133,16 @@ export class DestinationChoice {
   /**
    * The destination that the stable Maglev table, the same on all hosts, gives a flow, which is so found again without an
    * entry. Routers hash anew when a host comes or goes: if they spread an address, its flows of UDP are looked for where
-   * they were until then.
+   * they were until then. With policy hash, the ring is the stable table.
    */
   stableSlotOf(
-    { fallback, settled }: SnapshotTable,
+    { fallback, settled, stateless, ring }: SnapshotTable,
     client: number,
     published: number,
     ports: number,
     protocol: number,
   ): number {
+    if (stateless) return ring.length === 0 ? LOCAL : this.bySlot(ring, client, ports >>> 16)
     const isSpread = settled !== undefined && protocol === PROTOCOL_UDP && this.#routing.isAnycast(published)
     const slots = isSpread ? settled : fallback
     if (slots.length === 0) return LOCAL

@@ -230,7 +230,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
   if (destination !== flow.LOCAL) {
     if (routing.present[destination] !== 1 || routing.generation[destination] !== generation) return false
     // Where slots decide, an entry would only be in their way.
-    if (routing.tables[tableIndex]!.stateless) return false
+    if (routing.isStateless(routing.tables[tableIndex]!, published)) return false
   }
   const hash = table.hashOf(client, published, ports, protocol)
   const known = table.find(hash, client, published, ports, protocol)

@@ -15,6 +15,9 @@ import type { DestinationChoice } from './destination-choice.ts'
 import { GONE, UNKNOWN, type Whereabouts } from './whereabouts.ts'
 
 const ICMP_HEADER_BYTES = 8
+const UNREACHABLE = 3
+const FRAGMENTATION_NEEDED = 4
+const UNREACHABLE_IPV6 = 1
 
 export class IcmpErrors {
   readonly #flows: FlowTable
@@ -63,6 +66,13 @@ export class IcmpErrors {
     const quote = this.#quote
     if (!this.#reads(bytes, published, true) || quote.client !== this.#packet.destination) return UNKNOWN
     return this.#whereabouts.of(quote.protocol, quote.client, published, quote.ports, nowMs)
+  }
+
+  /** Whether the packet, an ICMP error, says "destination unreachable" for another reason than the packet's size. */
+  isRefusal(bytes: Uint8Array): boolean {
+    const { offset, headerBytes, isIpv6 } = this.#packet
+    const at = offset + headerBytes
+    return isIpv6 ? bytes[at] === UNREACHABLE_IPV6 : bytes[at] === UNREACHABLE && bytes[at + 1] !== FRAGMENTATION_NEEDED
   }
 
   /** Whether the packet is an error about a flow of a service of ours, at this published address. */

@@ -4,6 +4,7 @@
  * the kernel sees to most flows by itself (`KernelFlowTable`): the core has their table, but not their packets.
  */
 import type { FlowTable } from './flow-table.ts'
+import type { HandshakeMemory } from './handshakes.ts'
 
 /** Hands packets of flows that end here to the local stack without us. */
 export interface LocalBypass {
@@ -47,6 +48,8 @@ export interface KernelOpening {
 }
 
 export interface KernelFlowTable {
+  /** Handshake records and counters, which the core shares with the eBPF programs. */
+  readonly handshakes: HandshakeMemory
   /** Whether the kernel sees to the flow of this entry: then it alone knows how far its client is. */
   has(entry: number): boolean
   /** Tells the kernel that the entry changed its state; FREE on either side means made or removed. */

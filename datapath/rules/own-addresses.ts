@@ -9,10 +9,12 @@
  */
 import { DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
+import { type FlowTable, HALF_OPEN, UDP_UNCONFIRMED, UDP_YOUNG } from './flow-table.ts'
 import type { Fragments } from './fragments.ts'
+import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY } from './packet.ts'
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_RST } from '../packet/ip-view.ts'
 import { EXISTING_RESET, type OwnInnerAddress, type Routing } from './routing.ts'
 import type { Whereabouts } from './whereabouts.ts'
 
@@ -26,6 +28,8 @@ export class OwnAddresses {
   readonly #icmp: IcmpErrors
   readonly #fragments: Fragments
   readonly #whereabouts: Whereabouts
+  readonly #flows: FlowTable
+  readonly #handshakes: Handshakes
 
   constructor(
     routing: Routing,
@@ -34,7 +38,11 @@ export class OwnAddresses {
     icmp: IcmpErrors,
     fragments: Fragments,
     whereabouts: Whereabouts,
+    flows: FlowTable,
+    handshakes: Handshakes,
   ) {
+    this.#flows = flows
+    this.#handshakes = handshakes
     this.#routing = routing
     this.#choice = choice
     this.#packet = packet
@@ -89,7 +97,8 @@ export class OwnAddresses {
     packet.own = own
     if (packet.ttl <= 1) return packet.drop(DROP['ip-ttl'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
-    const verdict = this.#isGiven(bytes, own.address, nowMs) ? VERDICT_REPLY : packet.drop(DROP['inner-reply'])
+    const isAllowed = this.#isGiven(bytes, own.address, nowMs) && this.#answer(bytes, nowMs)
+    const verdict = isAllowed ? VERDICT_REPLY : packet.drop(DROP['inner-reply'])
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
       packet.isFirstFragment = true
@@ -109,6 +118,30 @@ export class OwnAddresses {
     if (this.#routing.address[member] !== packet.sender || this.#routing.present[member] !== 1) return false
     packet.member = member
     return true
+  }
+
+  /** Notes the reply in the handshake record of the flow that `#isGiven` has found. @returns whether to relay the reply */
+  #answer(bytes: Uint8Array, nowMs: number): boolean {
+    const flows = this.#flows
+    const { entry } = this.#whereabouts
+    if (entry < 0) return true
+    const state = flows.state[entry]!
+    if (state > HALF_OPEN && state !== UDP_YOUNG && state !== UDP_UNCONFIRMED) return true
+    const { protocol, flags, member } = this.#packet
+    const isIcmp = protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP
+    if (isIcmp && !this.#icmp.isRefusal(bytes)) return true
+    const isRefusal = isIcmp || (protocol === PROTOCOL_TCP && (flags & TCP_RST) !== 0)
+    const initial = state <= HALF_OPEN ? flows.initialSequence[entry]! : 0
+    return this.#handshakes
+      .select(
+        flows.client[entry]!,
+        flows.published[entry]!,
+        flows.ports[entry]!,
+        flows.protocol[entry]!,
+        initial,
+        nowMs,
+      )
+      .answer(member, isRefusal)
   }
 }
 

@@ -77,6 +77,8 @@ const REASONS = {
   /** By hash: the stateless table's slot (its member may be silent), or the stable table. */
   slot: undefined,
   'slot-held': undefined,
+  /** The slot's member is refusing, so another backend node serves the flow. Reported as `slot`. */
+  'slot-refusing': undefined,
   'table-full': 'tablePressure',
   'after-table-full': 'tablePressure',
   crowded: 'tablePressure',
@@ -100,6 +102,7 @@ type Reason = keyof typeof REASONS
 /** Names under which reasons are told that people need not tell apart. */
 const TOLD_AS = {
   'entry-unproven': 'entry-held',
+  'slot-refusing': 'slot',
   'orphan-unasked': 'orphan-asked',
   'orphan-unanswered': 'orphan-absent',
 } as const

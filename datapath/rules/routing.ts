@@ -113,6 +113,8 @@ export class Routing {
   #homes: ReadonlyMap<number, number> = new Map()
   /** Own addresses of other hosts that have inner ones. */
   #ownOfOthers = new OwnAddressesOf([])
+  /** `SnapshotMember.sourceAddresses` of all members. */
+  sourceAddresses: ReadonlySet<number> = new Set()
   /** Whether an inner address is published: only then the methods about such addresses have anything to say. */
   hasInner = false
   #anycast: ReadonlySet<number> = new Set()
@@ -230,6 +232,9 @@ export class Routing {
       snapshot.addresses.flatMap(({ address, home }) => (home === undefined ? [] : [[address, home]])),
     )
     this.#ownOfOthers = new OwnAddressesOf(snapshot.addresses.filter(({ home }) => home !== undefined))
+    this.sourceAddresses = new Set(
+      own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
+    )
     this.hasInner = own.length > 0 || this.#homes.size > 0
     this.#successors = new Map(
       snapshot.addresses.flatMap(({ address, role, newAnnouncer }) =>
@@ -337,6 +342,21 @@ export class Routing {
   /** The own address of this host for which this inner one stands. */
   ownOf(inner: number): OwnInnerAddress | undefined {
     return this.#ownByInner.get(inner)
+  }
+
+  /** Node-IP mode: whether replies from this published address pass through this node. */
+  isRelayed(published: number): boolean {
+    return this.hasInner && this.#ownByInner.has(published)
+  }
+
+  /** Whether redirected flows get no entries. In node-IP mode they always do: only an entry authorizes a reply. */
+  isStateless(table: SnapshotTable, published: number): boolean {
+    return table.stateless && !this.isRelayed(published)
+  }
+
+  /** Whether an address is a further source address of a node, such as a secondary or temporary one. */
+  isSourceOfNode(address: number): boolean {
+    return this.sourceAddresses.has(address)
   }
 
   /** The member at whose host an inner address is at home, if that is another one. */

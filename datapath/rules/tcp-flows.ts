@@ -2,6 +2,7 @@
  * TCP (RFC 9293) as a rewriter sees it: the client's side only. Follows each flow from its SYN to its FIN or RST.
  *
  *   known flow ──▶ where it went before, always
+ *   retransmitted SYN whose backend node has failed ──▶ another backend node (handshakes.ts)
  *   SYN ─▶ active < limit? ──▶ local, else the next slot of the ring
  *   known flow of a host that is gone ──▶ RST (dead-flows.ts)
  *   orphan ──────▶ orphans.ts
@@ -14,9 +15,10 @@ import type { DeadFlows } from './dead-flows.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
 import type { NewFlowQueue } from './handed-flows.ts'
+import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelNews, LocalBypass } from './kernel-flow-table.ts'
 import type { Orphans } from './orphans.ts'
-import { type Packet, REASON, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
+import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import * as ip from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
@@ -65,6 +67,7 @@ export interface TcpParts {
   orphans: Orphans
   newFlows: NewFlowQueue
   kernel: KernelFlowTable | undefined
+  handshakes: Handshakes
 }
 
 export class TcpFlows {
@@ -80,6 +83,7 @@ export class TcpFlows {
   readonly #orphans: Orphans
   readonly #newFlows: NewFlowQueue
   readonly #kernel: KernelFlowTable | undefined
+  readonly #handshakes: Handshakes
   #pressureUntilMs = -Infinity
 
   constructor(parts: TcpParts) {
@@ -95,6 +99,7 @@ export class TcpFlows {
     this.#orphans = parts.orphans
     this.#newFlows = parts.newFlows
     this.#kernel = parts.kernel
+    this.#handshakes = parts.handshakes
   }
 
   /** End of the time in which the stable table finds flows without an entry; −Infinity: the flow table was never full. */
@@ -128,6 +133,10 @@ export class TcpFlows {
     const known = this.#active.find(hash, source, destination, ports, ip.PROTOCOL_TCP, nowMs)
     const entry = !isOpening(packet) && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)
+    if (!sentByMember && !isOpening(packet)) this.#acknowledged(entry, nowMs)
+    else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
+      return this.#moved(hash, entry, nowMs)
+    }
     const verdict = this.judge(tableIndex, hash, entry, sentByMember, treatment, false, nowMs)
     if (packet.why === REASON.entry) {
       if (isOpening(packet)) this.#repeated(entry, nowMs)
@@ -136,6 +145,46 @@ export class TcpFlows {
     }
     if (verdict === VERDICT_RESET) return this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, treatment, nowMs)
+  }
+
+  /** Selects the handshake record of the packet's flow. @param initial sequence number of the SYN */
+  #handshake(initial: number, nowMs: number): Handshakes {
+    const { source, destination, ports } = this.#packet
+    return this.#handshakes.select(source, destination, ports, ip.PROTOCOL_TCP, initial, nowMs)
+  }
+
+  /** Counts the packet if it completes a handshake. Without an entry, only its sequence number shows that. */
+  #acknowledged(entry: number, nowMs: number): void {
+    const { state, initialSequence } = this.#flows
+    if (entry >= 0 && (state[entry]! > flow.HALF_OPEN || this.#isBlind(entry))) return
+    if ((this.#packet.flags & (ip.TCP_SYN | ip.TCP_RST)) !== 0) return
+    this.#handshake(entry < 0 ? this.#packet.sequence - 1 : initialSequence[entry]!, nowMs).complete()
+  }
+
+  /**
+   * Moves the selected handshake, whose SYN was retransmitted without a relayed reply, to another backend node. If replies
+   * bypass this node (DSR, local flows), the backend node may have answered, so the flow moves only after an ejection.
+   * @returns whether it was moved; `packet.member` is its destination then
+   */
+  #move(tableIndex: number, entry: number): boolean {
+    if (entry < 0 || !this.#repeatsOpening(entry)) return false
+    const choice = this.#choice
+    const table = this.#routing.tables[tableIndex]!
+    const from = this.#flows.destination[entry]!
+    const isRelayed = from !== flow.LOCAL && this.#routing.isRelayed(this.#packet.destination)
+    if (!isRelayed && !choice.isRefusing(table, from)) return false
+    const to = choice.alternativeTo(table, from)
+    this.#packet.member = to
+    return to !== from && this.#handshakes.move(choice.indexOf(to))
+  }
+
+  /** Replaces the entry of a flow that `#move` has moved. @returns the verdict on its SYN */
+  #moved(hash: number, entry: number, nowMs: number): number {
+    const destination = this.#packet.member
+    this.#flows.remove(entry)
+    this.#insert(hash, flow.YOUNG, destination, nowMs)
+    this.#sentTo(destination, nowMs)
+    return this.#choice.towards(destination, REASON.entry)
   }
 
   /**
@@ -157,7 +206,8 @@ export class TcpFlows {
     const choice = this.#choice
     const table = this.#routing.tables[tableIndex]!
     const opens = isOpening(packet)
-    if (table.stateless && !sentByMember) return this.#bySlot(table, entry, opens, nowMs)
+    if (!sentByMember && this.#routing.isStateless(table, packet.destination))
+      return this.#bySlot(table, entry, opens, nowMs)
     const disagrees = this.#disagrees(entry, sentByMember)
     if (opens) {
       if (entry >= 0 && !disagrees && !this.#startsAnew(entry, nowMs)) {
@@ -242,16 +292,23 @@ export class TcpFlows {
 
   /**
    * The verdict of a stateless table. The flow table only follows flows that end here, to know how many they are; and such a
-   * flow stays when its slot moves away, since most of its packets may bypass us.
+   * flow stays when its slot moves away, since most of its packets may bypass us. A new flow whose slot is a refusing member
+   * is served elsewhere, and gets an entry as well.
    */
   #bySlot(table: SnapshotTable, entry: number, opens: boolean, nowMs: number): number {
     const packet = this.#packet
-    // The slot decides even if the control plane is silent: without entries, keeping new flows here would take the old ones
-    // along.
-    if (table.ring.length === 0) return packet.local(REASON['ring-empty'])
     if (entry >= 0) {
       if (!opens) return this.#known(entry)
       if (!this.#startsAnew(entry, nowMs)) return this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
+    }
+    // The slot decides even if the control plane is silent: without entries, keeping new flows here would take the old ones
+    // along.
+    if (table.ring.length === 0) return packet.local(REASON['ring-empty'])
+    if (opens && table.refusing !== undefined) {
+      const slot = this.#choice.stableSlot(table)
+      if (this.#choice.isRefusing(table, slot)) {
+        return this.#choice.towards(this.#choice.alternativeTo(table, slot), REASON['slot-refusing'])
+      }
     }
     return this.#choice.slotTowards(table.ring)
   }
@@ -271,8 +328,10 @@ export class TcpFlows {
     if (!this.#choice.holdsGeneration(entry)) return true
     const routing = this.#routing
     const mayServe = routing.eligible[destination] === 1
-    if (halfOpen) return !mayServe
-    if (routing.existing[destination] !== EXISTING_FORWARD) return true
+    const forwards = routing.existing[destination] === EXISTING_FORWARD
+    // In node-IP mode, only `#move` takes a flow from a member that may have replied.
+    if (halfOpen) return !mayServe && !(forwards && routing.isRelayed(this.#packet.destination))
+    if (!forwards) return true
     // The end of the old connection may have passed unseen, as a server's RST does, and the server be dead since.
     const isOther = isKnown && this.#flows.initialSequence[entry] !== this.#packet.sequence
     if (mayServe || !isOther) return false
@@ -327,12 +386,18 @@ export class TcpFlows {
         return verdict
     }
     const opens = isOpening(packet)
-    if (!sentByMember && this.#routing.tables[tableIndex]!.stateless) {
-      if (opens && packet.why !== REASON['ring-empty'])
-        this.#openedBySlot(hash, entry, verdict === VERDICT_LOCAL, nowMs)
+    const destination = verdict === VERDICT_LOCAL ? flow.LOCAL : packet.member
+    const isStateless = this.#routing.isStateless(this.#routing.tables[tableIndex]!, packet.destination)
+    const isUntracked = isStateless && packet.why === REASON['ring-empty']
+    if (opens && !sentByMember && !isUntracked && verdict !== VERDICT_DROP && verdict !== VERDICT_HOLD) {
+      // `decide` has selected the handshake.
+      this.#handshakes.start(this.#choice.indexOf(destination))
+    }
+    if (!sentByMember && isStateless) {
+      if (opens && entry >= 0) this.#flows.remove(entry)
+      if (opens && !isUntracked) this.#openedBySlot(hash, destination, nowMs)
       return verdict
     }
-    const destination = verdict === VERDICT_LOCAL ? flow.LOCAL : packet.member
     // The SYN may have been counted before, when its flow went elsewhere.
     const isCounted = opens && entry >= 0 && !this.#disagrees(entry, sentByMember) && this.#repeatsOpening(entry)
     if (entry >= 0) this.#flows.remove(entry)
@@ -345,10 +410,10 @@ export class TcpFlows {
     return verdict
   }
 
-  #openedBySlot(hash: number, entry: number, isLocal: boolean, nowMs: number): void {
-    if (entry >= 0) this.#flows.remove(entry)
+  #openedBySlot(hash: number, destination: number, nowMs: number): void {
+    const isLocal = destination === flow.LOCAL
     this.#choice.countOnce(hash ^ this.#packet.sequence, hash, isLocal)
-    if (isLocal) this.#insert(hash, flow.YOUNG, flow.LOCAL, nowMs)
+    if (isLocal || this.#packet.why === REASON['slot-refusing']) this.#insert(hash, flow.YOUNG, destination, nowMs)
   }
 
   /** Notes a flow that the packet has opened. @param isCounted whether it was counted before, when it went elsewhere */

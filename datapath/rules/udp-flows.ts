@@ -14,6 +14,7 @@ import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
+import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelNews } from './kernel-flow-table.ts'
 import { type Packet, REASON, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
@@ -29,7 +30,10 @@ const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.UDP_IDLE]!
 const UDP_HEADER_BYTES = 8
 const NO_ENTRY = -1
 
-type UdpParts = Pick<TcpParts, 'active' | 'routing' | 'choice' | 'shedding' | 'values' | 'packet' | 'kernel'>
+type UdpParts = Pick<
+  TcpParts,
+  'active' | 'routing' | 'choice' | 'shedding' | 'values' | 'packet' | 'kernel' | 'handshakes'
+>
 
 export class UdpFlows {
   readonly #active: ActiveFlows
@@ -40,11 +44,13 @@ export class UdpFlows {
   readonly #values: Float64Array
   readonly #packet: Packet
   readonly #kernel: KernelFlowTable | undefined
+  readonly #handshakes: Handshakes
   /** Id of a QUIC connection, while its flow gets another entry. */
   readonly #id = new Uint32Array(ID_WORDS)
   #pressureUntilMs = -Infinity
 
-  constructor({ active, routing, choice, shedding, values, packet, kernel }: UdpParts) {
+  constructor({ active, routing, choice, shedding, values, packet, kernel, handshakes }: UdpParts) {
+    this.#handshakes = handshakes
     this.#active = active
     this.#flows = active.flows
     this.#routing = routing
@@ -105,11 +111,12 @@ export class UdpFlows {
 
   /** Whether a flow goes on where it went before. */
   #stays(tableIndex: number, entry: number, sentByMember: boolean): boolean {
-    const { stateless, ring, refusing } = this.#routing.tables[tableIndex]!
+    const table = this.#routing.tables[tableIndex]!
+    const { ring } = table
+    const stateless = this.#routing.isStateless(table, this.#packet.destination)
     const destination = this.#flows.destination[entry]!
     const { self } = this.#routing
-    const isRefused =
-      refusing !== undefined && ring.length > 0 && refusing.includes(destination === flow.LOCAL ? self : destination)
+    const isRefused = ring.length > 0 && this.#choice.isRefusing(table, destination)
     if (destination === flow.LOCAL) {
       const { source, sourcePort } = this.#packet
       if (sentByMember || ring.length === 0) return true
@@ -157,10 +164,12 @@ export class UdpFlows {
     const choice = this.#choice
     const table: SnapshotTable = this.#routing.tables[tableIndex]!
     if (sentByMember) return this.#packet.local(REASON['from-member'])
-    if (table.stateless) {
+    if (this.#routing.isStateless(table, this.#packet.destination)) {
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.slotTowards(table.ring)
     }
     if (entry < 0 && this.#flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
+    // Policy hash places by slot in any case.
+    if (table.stateless && this.#choice.leaseFresh) return choice.choose(table, tableIndex, entry, nowMs)
     if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
     // Routers may send the next packet to another host, which finds the same place without asking.
     if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.stableSlot(table), REASON.slot)
@@ -177,11 +186,11 @@ export class UdpFlows {
     sentByMember: boolean,
     nowMs: number,
   ): number {
-    const { why, member } = this.#packet
+    const { why, member, source, destination, ports } = this.#packet
     const isLocal = verdict === VERDICT_LOCAL
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
-    if (!sentByMember && this.#routing.tables[tableIndex]!.stateless) {
+    if (!sentByMember && this.#routing.isStateless(this.#routing.tables[tableIndex]!, destination)) {
       // The flow table only follows flows that end here, to know how many they are.
       this.#choice.countOnce(hash, hash, isLocal)
       return isLocal ? this.#insert(hash, flow.LOCAL, nowMs) : NO_ENTRY
@@ -194,6 +203,10 @@ export class UdpFlows {
     this.#choice.took(tableIndex)
     if (entry < 0) {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
+    }
+    // Only relayed replies show what becomes of a UDP flow.
+    if (!isLocal && this.#routing.isRelayed(destination)) {
+      this.#handshakes.select(source, destination, ports, PROTOCOL_UDP, 0, nowMs).start(member)
     }
     return this.#insert(hash, isLocal ? flow.LOCAL : member, nowMs)
   }

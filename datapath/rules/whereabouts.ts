@@ -20,6 +20,8 @@ export const UNKNOWN = -1
 export const GONE = -2
 
 export class Whereabouts {
+  /** Entry that the last call of `of` found; −1: none. */
+  entry = -1
   readonly #active: ActiveFlows
   readonly #routing: Routing
   readonly #choice: DestinationChoice
@@ -49,6 +51,7 @@ export class Whereabouts {
     packet.why = REASON.entry
     const hash = flows.hashOf(client, published, ports, protocol)
     const entry = this.#active.find(hash, client, published, ports, protocol, nowMs)
+    this.entry = entry
     if (entry >= 0) {
       const destination = flows.destination[entry]!
       return destination === LOCAL || choice.holdsGeneration(entry) ? destination : GONE
@@ -56,7 +59,7 @@ export class Whereabouts {
     const table = this.#routing.tables[this.#routing.tableOf(protocol, ports & 0xffff, published)]
     packet.why = REASON['no-service']
     if (table === undefined) return LOCAL
-    if (table.stateless) {
+    if (this.#routing.isStateless(table, published)) {
       packet.why = REASON[table.ring.length === 0 ? 'ring-empty' : 'slot']
       return table.ring.length === 0 ? LOCAL : choice.bySlot(table.ring, client, ports >>> 16)
     }

@@ -124,6 +124,9 @@ export class TunEngine implements Engine {
           },
           (error) => this.#failed(error),
           (...news) => this.transfer.tell(...news),
+          (counts) => {
+            for (const listener of this.#handshakeListeners) listener(counts)
+          },
         ),
     )
     const started = await Promise.allSettled(this.#workers.map((worker) => worker.start()))

@@ -6,7 +6,7 @@ import { Worker } from 'node:worker_threads'
 import { DatapathError, type DatapathErrorCode } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
 import type { AnnounceSchedule } from '../paths/announcer.ts'
-import type { EngineLink, FlowEntry } from '../engine.ts'
+import type { EngineLink, FlowEntry, HandshakeCounts } from '../engine.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
 import type { LocalSockets } from '../rules/local-sockets.ts'
@@ -85,6 +85,7 @@ export type FromWorker =
   | { type: 'answer'; request: number; value: FlowPage | FlowTrace | Sightings | number | HandoffAnswer }
   /** Orphans to be asked about, flows that were watched for, or that have ended. */
   | { type: 'flows'; kind: FlowsKind; flows: FlowTuples; nowMs: number }
+  | { type: 'handshakes'; counts: HandshakeCounts[] }
 
 export type HandoffAnswer = Taken | Uint8Array<ArrayBuffer> | FlowSequences
 
@@ -108,6 +109,7 @@ export class WorkerLink {
   readonly #setup: Omit<WorkerSetup, 'wakeFd'>
   readonly #failed: (error: Error) => void
   readonly #told: FlowsListener
+  readonly #counted: (counts: readonly HandshakeCounts[]) => void
   readonly #pending = new Map<number, Pending>()
   #worker: Worker | undefined
   #exited: Promise<void> = Promise.resolve()
@@ -118,8 +120,15 @@ export class WorkerLink {
   /**
    * @param failed called at most once, if the worker ends by itself after it has started
    * @param told called with flows for the handoff
+   * @param counted called with the worker's handshake counts
    */
-  constructor(setup: Omit<WorkerSetup, 'wakeFd'>, failed: (error: Error) => void, told: FlowsListener) {
+  constructor(
+    setup: Omit<WorkerSetup, 'wakeFd'>,
+    failed: (error: Error) => void,
+    told: FlowsListener,
+    counted: (counts: readonly HandshakeCounts[]) => void,
+  ) {
+    this.#counted = counted
     this.#setup = setup
     this.#failed = failed
     this.#told = told
@@ -191,6 +200,7 @@ export class WorkerLink {
 
   #receive(message: FromWorker): void {
     if (message.type === 'flows') this.#told(message.kind, message.flows, message.nowMs)
+    if (message.type === 'handshakes') this.#counted(message.counts)
     if (message.type === 'refused') this.#fail(refusalOf(message))
     if (message.type !== 'answer') return
     const pending = this.#pending.get(message.request)

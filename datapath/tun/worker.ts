@@ -38,6 +38,8 @@ const POLL_MS = 50
 const IDLE_POLL_MS = 250
 /** Longest time between two rounds of housekeeping (expiry, counts) under load. */
 const TICK_MS = 5
+/** Interval between two reports of handshake counts. */
+const HANDSHAKES_EVERY_MS = 100
 /** Most ICMP errors a second, of all workers together. */
 const ICMP_PER_SECOND = 100
 const SEND_BUFFER_BYTES = 8 * 1024 * 1024
@@ -204,6 +206,9 @@ function runUntilClosed(opened: Opened): void {
   const leadReady = (i: number): boolean => ready(OWN_FDS + i)
 
   let tickedMs = 0
+  let reportedMs = 0
+  /** Whether the last report had rows. Half-open flows in the kernel have no entries here, but their counts are urgent. */
+  let hasHandshakes = false
   /** Whether a message waits for the next tick to take effect. */
   let isTickDue = false
   let sleepMs = 0
@@ -258,9 +263,15 @@ function runUntilClosed(opened: Opened): void {
     loop.replay(nowMs)
     loop.tick(nowMs)
     transfer.news((kind, flows) => reply({ type: 'flows', kind, flows, nowMs }, [flows.buffer]), nowMs)
+    if (nowMs - reportedMs >= HANDSHAKES_EVERY_MS) {
+      reportedMs = nowMs
+      const counts = core.handshakes.takeCounts()
+      hasHandshakes = counts.length > 0
+      if (hasHandshakes) reply({ type: 'handshakes', counts })
+    }
     queue.tick(nowMs)
     if (lead?.tick(nowMs) === true) watch()
-    const mayIdle = core.flows.entries === 0 && (lead?.mayAnnounce ?? true)
+    const mayIdle = core.flows.entries === 0 && !hasHandshakes && (lead?.mayAnnounce ?? true)
     sleepMs = loop.isKeeping ? TICK_MS : mayIdle ? idleMs(lead, nowMs) : POLL_MS
   }
 }

@@ -12,6 +12,7 @@ import { formatIpv4, parseIpv4, parseMac, u32 } from '../../datapath/packet/byte
 import { ipv6Number } from '../../datapath/packet/ipv6-number.ts'
 import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
+import type { HandshakeMemory } from '../../datapath/rules/handshakes.ts'
 import type { KernelFlowTable, LocalBypass } from '../../datapath/rules/kernel-flow-table.ts'
 import * as core from '../../datapath/rules/core.ts'
 import { familyInUse, ipv6Of } from './packets.ts'
@@ -70,6 +71,7 @@ export interface HarnessOptions {
   bypass?: LocalBypass
   kernel?: KernelFlowTable
   host?: HostCounts
+  handshakes?: HandshakeMemory
   /** Member that the first snapshot does not name. */
   without?: number
   /** Whether the core hears of the cluster only when `begin` is called. */
@@ -90,7 +92,7 @@ export class Harness {
   constructor(
     table: Partial<SnapshotTable> = {},
     flowTableEntries = 1_024,
-    { own = '10.1.0.1', bypass, kernel, host, without, isLate = false, nowMs = 1_000 }: HarnessOptions = {},
+    { own = '10.1.0.1', bypass, kernel, host, handshakes, without, isLate = false, nowMs = 1_000 }: HarnessOptions = {},
   ) {
     this.nowMs = nowMs
     this.core = new core.RewritingCore({
@@ -101,6 +103,7 @@ export class Harness {
       ...(bypass && { bypass }),
       ...(kernel && { kernel }),
       ...(host && { host }),
+      ...(handshakes && { handshakes }),
     })
     this.snapshot = {
       version: 1,

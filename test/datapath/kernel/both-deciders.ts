@@ -45,6 +45,7 @@ import {
   UDP_UNCONFIRMED,
   UDP_YOUNG,
 } from '../../../datapath/rules/flow-table.ts'
+import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
 import { spendHop } from '../../../datapath/rules/loop-guard.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
@@ -147,6 +148,8 @@ export class BothDeciders {
   readonly #random: RandomPackets
   /** Load that the core sees: active flows of its host, and those that are being opened. */
   readonly #load = new Int32Array(HOST_LOAD_CELLS)
+  /** Handshake records of the core that decides alone. */
+  readonly #handshakes = new Int32Array(HANDSHAKES_BYTES / 4)
   readonly #alone: Harness
   readonly #behind: KernelHarness
 
@@ -154,8 +157,9 @@ export class BothDeciders {
     this.seed = seed
     this.#random = new RandomPackets(mulberry32(seed))
     const host = { load: new HostLoad(this.#load), unanswered: new UnansweredSyns() }
-    this.#alone = new Harness({}, FLOWS, { host })
     this.#behind = new KernelHarness({}, FLOWS)
+    const handshakes = { ...this.#behind.kernelFlows.handshakes, words: this.#handshakes }
+    this.#alone = new Harness({}, FLOWS, { host, handshakes })
     // The factors, which place handshakes in their table, are fixed here; elsewhere they are drawn by lot.
     const { view } = this.#behind.memory.shared
     for (const [i, factor] of FACTORS.entries()) view.setBigUint64(SHARED.factors + i * 8, factor, true)
@@ -210,7 +214,7 @@ export class BothDeciders {
     const ring = Uint16Array.from({ length: 1 + random.below(4) }, () => random.one([SELF, B, C, B, C]))
     return {
       members: [
-        member('a', '10.1.0.1', { mode: 'self' }),
+        member('a', '10.1.0.1', { mode: 'self', eligible: random.chance(0.8) }),
         member('b', '10.1.0.2', health()),
         member('c', '10.2.0.1', { ...tunnel, ...health(), mtu: random.one([1_500, 1_400]) }),
       ],
@@ -221,6 +225,7 @@ export class BothDeciders {
           ring,
           stateless: random.chance(0.2),
           fallback: Uint16Array.of(SELF, B, C),
+          refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
         },
       ],
     }
@@ -313,6 +318,7 @@ export class BothDeciders {
     const { client, published, ports, protocol } = key
     const { flows } = this.#alone.core
     const hash = flows.hashOf(client, published, ports, protocol)
+    this.#bucketOf(key, this.#handshakes).set(this.#bucketOf(key, this.#behind.memory.handshakes.words))
     const before = flows.find(hash, client, published, ports, protocol)
     if (before >= 0) flows.remove(before)
     const known = this.#inKernel(key)
@@ -333,6 +339,21 @@ export class BothDeciders {
     flows.nextSequence[entry] = next
     flows.lastAck[entry] = acknowledged
     flows.setSeen(entry, seenMs)
+  }
+
+  /** The handshake records among which the flow's would be. */
+  #bucketOf({ client, published, ports, protocol }: FlowKey, words: Int32Array): Int32Array {
+    const { HANDSHAKE_BUCKET_BITS, HANDSHAKE_WAYS } = RECORD_LAYOUT
+    const hash = this.#behind.kernelFlows.handshakes.hashOf(client, published, ports, protocol)
+    const at = (hash >>> (32 - HANDSHAKE_BUCKET_BITS)) * HANDSHAKE_WAYS * 2
+    return words.subarray(at, at + HANDSHAKE_WAYS * 2)
+  }
+
+  /** Tags, members and flags of a bucket's records. Times are left out: the two clocks differ slightly. */
+  #recordsOf(key: FlowKey, words: Int32Array): string {
+    return this.#bucketOf(key, words)
+      .map((word, i) => (i % 2 === 0 ? word : word & 0xffff))
+      .join()
   }
 
   #inKernel(key: FlowKey): (Flow & { seenMs: number }) | undefined {
@@ -385,6 +406,10 @@ export class BothDeciders {
   /** Difference in what the packet has made of its flow. */
   #differenceOfFlows(keys: readonly FlowKey[]): string | undefined {
     for (const key of keys) {
+      const records = [this.#behind.memory.handshakes.words, this.#handshakes].map((words) =>
+        this.#recordsOf(key, words),
+      )
+      if (records[0] !== records[1]) return `handshake records ${records.join(' and ')}`
       const [one, other] = [this.#inKernel(key), this.#inCore(key)]
       const [left, right] = [one, other].map((flow) => flow && JSON.stringify(comparable(flow)))
       // The program leaves it to the next SYN to find that a handshake was given up.

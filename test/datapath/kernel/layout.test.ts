@@ -6,6 +6,8 @@ import { expect, it } from 'vitest'
 import { FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
 import * as layout from '../../../datapath/kernel/layout.ts'
 import { JUDGED_MARK } from '../../../datapath/kernel/classifier.ts'
+import { ROW_LAYOUT } from '../../../datapath/rules/handshake-counters.ts'
+import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
 
 const DIRECTORY = join(import.meta.dirname, '../../../datapath/kernel')
 const MACHINE = arch() === 'arm64' ? 'aarch64' : 'x86_64'
@@ -32,7 +34,9 @@ const same = (left: string, right: number): string => `_Static_assert((${left}) 
 
 function assertions(): string[] {
   return [
-    ...Object.entries({ ...layout }).flatMap(([name, value]) => (typeof value === 'number' ? [same(name, value)] : [])),
+    ...Object.entries({ ...layout, ...RECORD_LAYOUT, ...ROW_LAYOUT }).flatMap(([name, value]) =>
+      typeof value === 'number' ? [same(name, value)] : [],
+    ),
     ...Object.entries(STRUCTURES).flatMap(([structure, { bytes, ...members }]) => [
       same(`sizeof(struct ${structure})`, bytes!),
       ...Object.entries(members).map(([name, at]) =>
@@ -45,6 +49,7 @@ function assertions(): string[] {
         i,
       ),
     ),
+    same('sizeof(struct handshakes)', HANDSHAKES_BYTES),
     ...layout.NEWS.map((name, i) => same(`NEWS_${name.toUpperCase()}`, i)),
   ]
 }

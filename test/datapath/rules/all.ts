@@ -3,6 +3,7 @@ import { coreRules } from './core.ts'
 import { deadFlowRules } from './dead-flows.ts'
 import { formerAnnouncerRules } from './former-announcer.ts'
 import { fragmentRules } from './fragments.ts'
+import { handshakeRules } from './handshakes.ts'
 import { limitRules } from './limits.ts'
 import { ownAddressRules } from './own-addresses.ts'
 import { quicRules } from './quic.ts'
@@ -21,4 +22,5 @@ export const RULES = {
   udp: udpRules,
   quic: quicRules,
   'own-addresses': ownAddressRules,
+  handshakes: handshakeRules,
 } as const

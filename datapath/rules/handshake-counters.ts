@@ -1,0 +1,115 @@
+/**
+ * Handshake counters per backend node, service and address family. The rows lie in an open-addressing table that the eBPF
+ * programs write as well (`count_handshake` in ../kernel/handshakes.h). `take` resets the counters and frees idle rows, so the
+ * table only needs room for the rows of one report interval.
+ */
+import type { HandshakeCounts } from '../engine.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import { isIpv6Number } from '../packet/ipv6-number.ts'
+import type { FlowTuple } from './flow-trace.ts'
+
+/** Counters of a row. The first two have a sample flow. */
+export const [STARTED, RETRANSMITTED, COMPLETED, REPLIED, REFUSED] = [0, 1, 2, 3, 4] as const
+const EVENTS = ['started', 'retransmitted', 'completed', 'replied', 'refused'] as const
+
+/** Layout of the rows: `struct handshake_row` in ../kernel/layout.h, which a test compares with these numbers. */
+export const ROW_LAYOUT = {
+  ROW_BITS: 12,
+  ROW_USED: 0x400,
+  ROW_UDP: 0x800,
+  ROW_IPV6: 0x1000,
+  ROW_PORT_SHIFT: 16,
+  ROW_COUNTS: 8,
+  PROBES: 8,
+  HANDSHAKES_STARTED: STARTED,
+  HANDSHAKES_RETRANSMITTED: RETRANSMITTED,
+  HANDSHAKES_COMPLETED: COMPLETED,
+  HANDSHAKES_REPLIED: REPLIED,
+  HANDSHAKES_REFUSED: REFUSED,
+} as const
+const { ROW_BITS, ROW_USED, ROW_UDP, ROW_IPV6, ROW_PORT_SHIFT, ROW_COUNTS, PROBES } = ROW_LAYOUT
+
+/** Offsets in a row, in words. The key comes first. A sample is client address, published address and client port. */
+const COUNTS_AT = 1
+const SAMPLES_AT = COUNTS_AT + ROW_COUNTS
+const SAMPLE_WORDS = 3
+const ROW_WORDS = 16
+const ROWS = 1 << ROW_BITS
+export const ROWS_BYTES = ROWS * ROW_WORDS * 4
+
+export class HandshakeCounters {
+  readonly #words: Int32Array
+
+  constructor(words: Int32Array) {
+    this.#words = words
+  }
+
+  /** Counts an event, unless the table has no room for its row. @param ports as in the flow table */
+  add(member: number, event: number, client: number, published: number, ports: number, isUdp: boolean): void {
+    const words = this.#words
+    const kind = (isUdp ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
+    const key = ROW_USED | member | kind | (ports << ROW_PORT_SHIFT)
+    const first = Math.imul(key, 0x9e37_79b1) >>> (32 - ROW_BITS)
+    for (let i = 0; i < PROBES; i++) {
+      const row = ((first + i) & (ROWS - 1)) * ROW_WORDS
+      const found = words[row] || Atomics.compareExchange(words, row, 0, key)
+      if (found !== 0 && found !== key) continue
+      if (event <= RETRANSMITTED) {
+        const sample = row + SAMPLES_AT + event * SAMPLE_WORDS
+        words[sample] = client
+        words[sample + 1] = published
+        words[sample + 2] = ports >>> 16
+      }
+      Atomics.add(words, row + COUNTS_AT + event, 1)
+      return
+    }
+  }
+
+  /** Returns the rows that changed since the last call. */
+  take(): HandshakeCounts[] {
+    const words = this.#words
+    // A key has two rows if an earlier row of its probe sequence was freed.
+    const taken = new Map<number, HandshakeCounts>()
+    for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) {
+      const key = words[row]!
+      if (key === 0) continue
+      const added = EVENTS.map((_, event) => Atomics.exchange(words, row + COUNTS_AT + event, 0))
+      if (added.every((count) => count === 0)) {
+        Atomics.store(words, row, 0)
+        continue
+      }
+      const counts = taken.get(key) ?? emptyCounts(key)
+      taken.set(key, counts)
+      for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
+      if (added[STARTED]! > 0) counts.lastStarted = this.#sample(row, STARTED, counts)
+      if (added[RETRANSMITTED]! > 0) counts.lastRetransmitted = this.#sample(row, RETRANSMITTED, counts)
+    }
+    return [...taken.values()]
+  }
+
+  #sample(row: number, event: number, { protocol, port }: HandshakeCounts): FlowTuple {
+    const words = this.#words
+    const at = row + SAMPLES_AT + event * SAMPLE_WORDS
+    return {
+      protocol,
+      clientAddress: words[at]! >>> 0,
+      clientPort: words[at + 2]!,
+      publishedAddress: words[at + 1]! >>> 0,
+      publishedPort: port,
+    }
+  }
+}
+
+function emptyCounts(key: number): HandshakeCounts {
+  return {
+    member: key & (ROW_USED - 1),
+    protocol: (key & ROW_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
+    port: key >>> ROW_PORT_SHIFT,
+    isIpv6: (key & ROW_IPV6) !== 0,
+    started: 0,
+    completed: 0,
+    retransmitted: 0,
+    replied: 0,
+    refused: 0,
+  }
+}

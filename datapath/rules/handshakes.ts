@@ -1,0 +1,205 @@
+/**
+ * Handshake tracking on the entry node. Every new flow that this node places has a record until its handshake completes,
+ * whether or not it has a flow table entry. The record names the backend node and has four flags:
+ *
+ *   REPEATED   the client retransmitted its SYN while the flow was on this backend node
+ *   MOVED      the flow was on another backend node before
+ *   REPLIED    a reply was relayed to the client, so the flow must not move
+ *   REFUSED    the backend node answered with a RST or an ICMP error
+ *
+ * Relaying a reply and moving a SYN both change the record by compare-and-swap, so only one of them succeeds. With the eBPF
+ * datapath, the programs (../kernel/handshakes.h) apply the same operations to the same memory.
+ *
+ * The table is set-associative, and the oldest record is evicted. A flow without a record is neither counted nor moved.
+ */
+import type { HandshakeCounts } from '../engine.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import {
+  COMPLETED,
+  HandshakeCounters,
+  REFUSED,
+  REPLIED,
+  RETRANSMITTED,
+  ROWS_BYTES,
+  STARTED,
+} from './handshake-counters.ts'
+
+/** Layout of the records: `struct handshake` in ../kernel/layout.h, which a test compares with these numbers. */
+export const RECORD_LAYOUT = {
+  HANDSHAKE_BUCKET_BITS: 13,
+  HANDSHAKE_WAYS: 8,
+  HANDSHAKE_MEMBER: 0x3ff,
+  HANDSHAKE_USED: 0x400,
+  HANDSHAKE_REPEATED: 0x800,
+  HANDSHAKE_MOVED: 0x1000,
+  HANDSHAKE_REPLIED: 0x2000,
+  HANDSHAKE_REFUSED: 0x4000,
+  HANDSHAKE_TIME_SHIFT: 16,
+  HANDSHAKE_UNIT_SHIFT: 6,
+  HANDSHAKE_REPEAT_GAP: 8,
+  HANDSHAKE_LIFETIME: 1_024,
+} as const
+const {
+  HANDSHAKE_BUCKET_BITS,
+  HANDSHAKE_WAYS,
+  HANDSHAKE_MEMBER,
+  HANDSHAKE_USED,
+  HANDSHAKE_REPEATED,
+  HANDSHAKE_MOVED,
+  HANDSHAKE_REPLIED,
+  HANDSHAKE_REFUSED,
+  HANDSHAKE_TIME_SHIFT,
+  HANDSHAKE_UNIT_SHIFT,
+  HANDSHAKE_REPEAT_GAP,
+  HANDSHAKE_LIFETIME,
+} = RECORD_LAYOUT
+
+/** A record is two words: the tag, then the state. */
+const BUCKET_WORDS = HANDSHAKE_WAYS * 2
+const RECORDS_WORDS = BUCKET_WORDS << HANDSHAKE_BUCKET_BITS
+/** Size of `struct handshakes`: the records, then the counters. */
+export const HANDSHAKES_BYTES = RECORDS_WORDS * 4 + ROWS_BYTES
+/** Time unit of the records, 67 ms: a multiple of the eBPF programs' tick of 2^20 ns. */
+const UNIT_MS = 2 ** (20 + HANDSHAKE_UNIT_SHIFT) / 1e6
+const AGE_MAX = 0xffff
+const NONE = -1
+
+export interface HandshakeMemory {
+  /** At least `HANDSHAKES_BYTES`, zeroed at first. */
+  words: Int32Array
+  /** Keyed 32-bit hash of a flow. All users of `words` must use the same one. */
+  hashOf(client: number, published: number, ports: number, protocol: number): number
+}
+
+/** Call `select` first: the other operations apply to the selected handshake. Members are indices, self's for local flows. */
+export class Handshakes {
+  readonly #memory: HandshakeMemory
+  readonly #words: Int32Array
+  readonly #counters: HandshakeCounters
+  readonly #flow = { client: 0, published: 0, ports: 0, protocol: 0 }
+  #bucket = 0
+  #tag = 0
+  #now = 0
+  /** Index of the record's state word, or NONE, and the state as `select` read it. */
+  #at = NONE
+  #state = 0
+
+  constructor(memory: HandshakeMemory) {
+    this.#memory = memory
+    this.#words = memory.words
+    this.#counters = new HandshakeCounters(memory.words.subarray(RECORDS_WORDS))
+  }
+
+  /** @param ports as in the flow table. @param initial sequence number of the SYN; 0 for UDP */
+  select(client: number, published: number, ports: number, protocol: number, initial: number, nowMs: number): this {
+    const words = this.#words
+    const hash = this.#memory.hashOf(client, published, ports, protocol)
+    this.#flow.client = client
+    this.#flow.published = published
+    this.#flow.ports = ports
+    this.#flow.protocol = protocol
+    this.#bucket = (hash >>> (32 - HANDSHAKE_BUCKET_BITS)) * BUCKET_WORDS
+    this.#tag = hash ^ initial
+    this.#now = Math.floor(nowMs / UNIT_MS) & AGE_MAX
+    this.#at = NONE
+    for (let at = this.#bucket + 1; at < this.#bucket + BUCKET_WORDS && this.#at === NONE; at += 2) {
+      if (words[at - 1] !== this.#tag) continue
+      this.#state = Atomics.load(words, at)
+      if (this.#ageOf(this.#state) <= HANDSHAKE_LIFETIME) this.#at = at
+    }
+    return this
+  }
+
+  /** Notes that the flow is placed on a member. */
+  start(member: number): void {
+    if (this.#at === NONE) {
+      const at = this.#oldest()
+      this.#words[at - 1] = this.#tag
+      Atomics.store(this.#words, at, this.#stamped(HANDSHAKE_USED | member))
+    } else {
+      if ((this.#state & HANDSHAKE_MEMBER) === member) return
+      Atomics.store(this.#words, this.#at, this.#stamped(HANDSHAKE_USED | HANDSHAKE_MOVED | member))
+    }
+    this.#count(member, STARTED)
+  }
+
+  /** Counts a SYN if it is a retransmission. @returns whether the client has retransmitted, and no reply was relayed */
+  repeat(): boolean {
+    if (this.#at === NONE) return false
+    if (
+      this.#ageOf(this.#state) > HANDSHAKE_REPEAT_GAP &&
+      this.#swap(this.#stamped(this.#state | HANDSHAKE_REPEATED))
+    ) {
+      this.#count(this.#state, RETRANSMITTED)
+    }
+    return (this.#state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) === HANDSHAKE_REPEATED
+  }
+
+  /** @returns whether the flow now belongs to the member; false if a reply was relayed first */
+  move(member: number): boolean {
+    if (this.#at === NONE || (this.#state & HANDSHAKE_REPLIED) !== 0) return false
+    if (!this.#swap(this.#stamped(HANDSHAKE_USED | HANDSHAKE_MOVED | member))) return false
+    this.#count(member, STARTED)
+    return true
+  }
+
+  /** Notes the final ACK of a TCP handshake, or a reply of a UDP flow. */
+  complete(): void {
+    const state = this.#state
+    if (this.#at !== NONE && this.#swap(0)) this.#count(state, COMPLETED)
+  }
+
+  /**
+   * Notes a member's reply to a half-open TCP flow or a new UDP flow. The refusal of a first SYN is not relayed, so that the
+   * retransmission can be served elsewhere. The refusal of a retransmission is.
+   * @returns whether to relay the reply
+   */
+  answer(member: number, isRefusal: boolean): boolean {
+    const state = this.#state
+    if (this.#at === NONE) return true
+    if (this.#flow.protocol !== PROTOCOL_TCP) {
+      if (this.#swap(0)) this.#count(state, isRefusal ? REFUSED : COMPLETED)
+      return true
+    }
+    if ((state & HANDSHAKE_MEMBER) !== member) return false
+    if ((state & HANDSHAKE_REPLIED) !== 0) return true
+    const refused = isRefusal ? HANDSHAKE_REFUSED : 0
+    const isRelayed = !isRefusal || (state & (HANDSHAKE_REPEATED | HANDSHAKE_MOVED)) !== 0
+    if (!this.#swap(state | refused | (isRelayed ? HANDSHAKE_REPLIED : 0))) return false
+    if ((state & refused) === 0) this.#count(member, isRefusal ? REFUSED : REPLIED)
+    return isRelayed
+  }
+
+  /** Returns the counts since the last call. */
+  takeCounts(): HandshakeCounts[] {
+    return this.#counters.take()
+  }
+
+  #count(member: number, event: number): void {
+    const { client, published, ports, protocol } = this.#flow
+    this.#counters.add(member & HANDSHAKE_MEMBER, event, client, published, ports, protocol === PROTOCOL_UDP)
+  }
+
+  /** Units since the last counted SYN, plus 1: another writer's clock may be one unit ahead. A free record is the oldest. */
+  #ageOf(state: number): number {
+    return state === 0 ? AGE_MAX : (this.#now + 1 - (state >>> HANDSHAKE_TIME_SHIFT)) & AGE_MAX
+  }
+
+  #stamped(state: number): number {
+    return (this.#now << HANDSHAKE_TIME_SHIFT) | (state & 0xffff)
+  }
+
+  #swap(state: number): boolean {
+    if (Atomics.compareExchange(this.#words, this.#at, this.#state, state) !== this.#state) return false
+    this.#state = state
+    return true
+  }
+
+  #oldest(): number {
+    let oldest = this.#bucket + 1
+    for (let at = oldest + 2; at < this.#bucket + BUCKET_WORDS; at += 2) {
+      if (this.#ageOf(this.#words[at]!) >= this.#ageOf(this.#words[oldest]!)) oldest = at
+    }
+    return oldest
+  }
+}
