@@ -28,6 +28,7 @@ import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/addresses/takeover-runner.ts'
 import { followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
+import { TOPIC_HANDSHAKE } from '../node/ejection/diagnosis.ts'
 import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/end-teller.ts'
 import {
   acceptedFlows,
@@ -330,6 +331,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return claim !== undefined
     },
   },
+  'a request about a failed handshake': {
+    valid: [Buffer.from('060a090009c350fa0100010050', 'hex')],
+    parse: (bytes) => {
+      const flow = TOPIC_HANDSHAKE.read(bytes)
+      if (flow !== undefined) expect([6, 17]).toContain(flow.protocol)
+      return flow !== undefined
+    },
+  },
   'a question about a host': {
     valid: [
       survey.encodeSurveyQuestion('host', {}),
@@ -401,6 +410,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_OVER: ['flows that are said to be over'],
   TOPIC_SURVEY: ['a question about a host', ...survey.SUBJECTS.map(answerAbout)],
   TOPIC_RELEASE: ['a question whether an address is given up', 'whether an address was given up'],
+  TOPIC_HANDSHAKE: ['a request about a failed handshake'],
   TOPIC_POLICY: ['by which policy a member goes'],
   TOPIC_REACH: ['where a member sees another one'],
 }

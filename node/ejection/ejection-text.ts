@@ -7,7 +7,7 @@ const STAGES: Readonly<Record<EjectionStage, (node: string) => string>> = {
   'not-delivered': (node) =>
     `not delivered: the packets do not reach DPR on ${node}. Check the network and packet filters between the nodes`,
   'no-reply': (node) =>
-    `no reply sent: the packets reach ${node}, but nothing answers. Check the firewall and the server on ${node}`,
+    `no reply sent: the packets reach ${node}, but its server does not answer. Check the firewall and the server on ${node}`,
   'reply-lost': (node) =>
     `reply lost: ${node} answers, but the clients do not receive it. Check the routes and egress filters of ${node}`,
   refused: (node) => `refused: ${node} answers with a RST or ICMP error. Check the firewall and the server on ${node}`,
@@ -17,7 +17,7 @@ const STAGES: Readonly<Record<EjectionStage, (node: string) => string>> = {
 const REASONS = {
   recovered: 'its connections succeed again',
   expired: 'no recent connection has failed, so it is eligible again',
-  restarted: 'it has restarted and is eligible again',
+  restarted: 'it has restarted or rejoined, so it is eligible again',
   removed: 'it is dead or has left the cluster',
 } as const
 

@@ -28,6 +28,8 @@ import { addCounts, HandshakeHistory, HISTORY_MS, NO_COUNTS, type Counts } from 
 /** Failures in a row that make a node suspect. */
 const SUSPECT_CONFIRMED = 2
 const SUSPECT_SILENT = 5
+/** Without confirmed failures, this node suspects itself only after `SAMPLE_MIN` flows within this time. */
+const SCAN_MS = 10_000
 /** First and longest backoff of each state; the time doubles after each failed trial. */
 const SUSPECT_BACKOFF_MS = [300, 2_000] as const
 /** The first one outlasts the second retransmission of the SYNs that revealed the fault, so that they are moved. */
@@ -52,7 +54,7 @@ const LIVENESS_WAIT_MS = 5_000
 /** A cluster member that could serve the service. */
 export interface Candidate {
   readonly id: string
-  /** Changes when the node restarts. */
+  /** Changes when the node restarts or rejoins. */
   readonly life: string
   readonly isSelf: boolean
   /** False if the node gets no new flows for another reason, such as a failed probe or a drain. */
@@ -328,12 +330,15 @@ function hasSurvived({ heardMs }: Candidate, failingSinceMs: number, nowMs: numb
 }
 
 function maySuspect(
-  { immunity }: Backend,
+  { candidate, history, immunity }: Backend,
   { sinceMs, isConfirmed }: Symptom,
   others: readonly HandshakeHistory[],
   nowMs: number,
 ): boolean {
   if (others.length === 0) return false
+  // A port scan alone should not make an idle node redirect its clients.
+  const isSlow = history.sum(nowMs - SCAN_MS, nowMs).started < SAMPLE_MIN
+  if (candidate.isSelf && !isConfirmed && isSlow) return false
   const reference = referenceOf(others, sinceMs, nowMs)
   if (reference.completed >= SAMPLE_MIN && completesMost(reference)) return true
   const isImmune = immunity !== undefined && nowMs - immunity.sinceMs < doubled(IMMUNITY_MS, immunity.attempt)

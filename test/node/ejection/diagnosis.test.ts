@@ -1,0 +1,61 @@
+/** Where packets were last seen: one node asks another about a flow. */
+import { expect, it } from 'vitest'
+import type { FlowTrace, FlowTuple } from '../../../datapath/rules/flow-trace.ts'
+import { SocketList, SocketScope, TCP_SYN_RECV } from '../../../datapath/rules/local-sockets.ts'
+import { Diagnosis, TOPIC_HANDSHAKE } from '../../../node/ejection/diagnosis.ts'
+import { NO_COUNTS, type Counts } from '../../../node/ejection/handshake-history.ts'
+import { FakeMembership } from '../fake-membership.ts'
+import { memberOf } from '../members.ts'
+
+const FLOW: FlowTuple = {
+  protocol: 6,
+  clientAddress: 0xc000_0209,
+  clientPort: 50_000,
+  publishedAddress: 0xfa01_0001,
+  publishedPort: 80,
+}
+
+interface Backend {
+  /** Creation time of the flow's entry; the socket list is taken at 1,000 ms. Absent: there is no entry. */
+  createdMs?: number
+  socketPort?: number
+  isOld?: true
+}
+
+function node(name: string, { createdMs, socketPort }: Backend) {
+  const membership = new FakeMembership([memberOf(name, {}, { self: true })])
+  const traceFlow = async (flow: FlowTuple) => {
+    expect(flow).toEqual(FLOW)
+    return { entry: createdMs === undefined ? undefined : { createdMs } } as FlowTrace
+  }
+  const listSockets = async () => {
+    const list = new SocketList(new SocketScope([FLOW.publishedAddress], [80]), 1_000)
+    if (socketPort !== undefined) list.add(FLOW.clientAddress, socketPort, FLOW.publishedAddress, 80, TCP_SYN_RECV)
+    return list.finish()
+  }
+  return { membership, diagnosis: new Diagnosis({ membership, engine: { traceFlow }, listSockets, now: () => 0 }) }
+}
+
+it.each<[string, Backend, Partial<Counts>, string]>([
+  ['the backend node has no entry', {}, {}, 'not-delivered'],
+  ['it has only another client port’s socket', { createdMs: 0, socketPort: 50_001 }, {}, 'no-reply'],
+  ['it has a half-open socket', { createdMs: 0, socketPort: 50_000 }, {}, 'reply-lost'],
+  ['its socket list is older than the flow', { createdMs: 2_000 }, {}, 'unknown'],
+  ['it does not know the topic', { isOld: true }, {}, 'unknown'],
+  ['the entry node relayed SYN-ACKs', {}, { replied: 10 }, 'reply-lost'],
+  ['the entry node saw refusals', {}, { refused: 10 }, 'refused'],
+])('%s', async (_name, backend, counts, stage) => {
+  const [entry, other] = [node('h1', {}), node('h2', backend)]
+  const { name } = TOPIC_HANDSHAKE
+  if (!backend.isOld)
+    entry.membership.asks.prepare('id-h2', name, (from, bytes) => other.membership.asks.ask(from, name, bytes))
+  expect(await entry.diagnosis.stageOf('id-h2', { ...NO_COUNTS, started: 10, ...counts }, FLOW)).toBe(stage)
+})
+
+it('a malformed request is not understood, and a malformed response means unknown', async () => {
+  const requests = [new Uint8Array(0), new Uint8Array(12).fill(6), new Uint8Array(13).fill(1)]
+  expect(requests.map(TOPIC_HANDSHAKE.read)).toEqual([undefined, undefined, undefined])
+  const { membership, diagnosis } = node('h1', {})
+  membership.asks.prepare('id-h2', TOPIC_HANDSHAKE.name, () => Uint8Array.of(200))
+  expect(await diagnosis.stageOf('id-h2', { ...NO_COUNTS, started: 10 }, FLOW)).toBe('unknown')
+})
