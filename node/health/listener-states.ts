@@ -7,7 +7,7 @@
  *
  *     a socket listens ─────────────────────────────────▶ served
  *     no socket ─▶ probe ─┬─ accepted ──────────────────▶ served
- *                         ├─ no answer ─────────────────▶ served, once the last refusal has expired
+ *                         ├─ no answer ─────────────────▶ served
  *                         └─ refused ─┬─────────────────▶ not served
  *                                     └─ but real clients complete handshakes ─▶ served
  */
@@ -22,7 +22,7 @@ import { serviceName, type OwnService } from './service-groups.ts'
 const THRESHOLDS = { rise: 2, fall: 3 }
 /** Probe interval while the verdict is stable, to notice a container that starts or stops. */
 const STABLE_PROBE_MS = 3_000
-/** How long a refusal outlasts unanswered probes. The kernel rate-limits ICMP errors, so some UDP probes get no answer. */
+/** How long a refusal outlasts unanswered probes whose answers are rate-limited. */
 const REFUSAL_LIFETIME_MS = 15_000
 /** Scans with new handshakes that overrule refused probes. One is not enough: a server's last handshakes are reported late. */
 const OVERRULING_SCANS = 2
@@ -112,7 +112,7 @@ export class ListenerStates {
     const tracked = this.#tracked.get(placeKey(target, target.address))
     if (tracked === undefined) return
     if (result !== undefined) tracked.answeredMs = nowMs
-    else if (tracked.isRefusing && nowMs - tracked.answeredMs < REFUSAL_LIFETIME_MS) return
+    else if (tracked.isRefusing && isRateLimited(target) && nowMs - tracked.answeredMs < REFUSAL_LIFETIME_MS) return
     record(tracked, result === 'closed' ? REFUSED : PASSED, nowMs)
   }
 
@@ -173,6 +173,11 @@ export class ListenerStates {
       return { protocol, port, address, destinations, seenBy: this.#seenBy.get(serviceName(service)) }
     })
   }
+}
+
+/** The kernel rate-limits ICMP errors, except on loopback, which IPv6 probes use. */
+function isRateLimited({ protocol, address }: ProbeTarget): boolean {
+  return protocol === 'udp' && !isIpv6Text(address)
 }
 
 function newTracked(service: OwnService, address: string, wasServed: boolean, nowMs: number): Tracked {

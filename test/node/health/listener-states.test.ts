@@ -149,12 +149,20 @@ describe('where no socket is seen', () => {
     expect(await host.look(5)).toEqual(isServed ? [] : ['tcp/80'])
   })
 
-  it('a refusal survives rate-limited answers, but expires', async () => {
+  it('silence ends a TCP fault', async () => {
     const host = new Host()
     host.sockets = []
+    expect(await host.look(5)).toEqual(['tcp/80'])
+    host.found = () => undefined
+    expect(await host.look(4)).toEqual([])
+  })
+
+  it('a UDP refusal survives rate-limited answers, but expires', async () => {
+    const host = new Host()
+    Object.assign(host, { services: [DNS], sockets: [] })
     await host.look(5)
     host.found = () => undefined
-    expect(await host.look(10)).toEqual(['tcp/80'])
+    expect(await host.look(10)).toEqual(['udp/53'])
     expect(await host.look(10)).toEqual([])
   })
 
