@@ -1,0 +1,7 @@
+/** The host set-up matrix (matrix/suite.ts) in floating-VIP mode. */
+import { describeMatrix } from './matrix/suite.ts'
+
+describeMatrix('floating VIP, by MAC', 'bpf')
+describeMatrix('floating VIP, by MAC', 'tun')
+describeMatrix('floating VIP, by tunnel', 'bpf')
+describeMatrix('floating VIP, by tunnel', 'tun')
