@@ -65,8 +65,8 @@ export class HealthWatch {
   #services: readonly OwnService[]
   /** Published addresses that the host accepts, or will in a moment. */
   #accepted: readonly string[] = []
-  /** Refusals that probes have observed. */
-  #faults: readonly Fault[] = []
+  /** Faults by who observed them. */
+  readonly #faults = new Map<string, readonly Fault[]>()
   #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
   /** Parts from which `#serving` was derived. */
   #madeOf: readonly unknown[] = []
@@ -85,7 +85,7 @@ export class HealthWatch {
     this.#services = config.services
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
-      report: (faults) => this.#setFaults(faults.map(this.#known)),
+      report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
       failed: (error) => log.warn({ event: 'listeners', error }, 'a server that ends is noticed by its checks alone'),
     })
     this.#checks = new HealthChecks({
@@ -190,11 +190,14 @@ export class HealthWatch {
     this.#tell()
   }
 
-  /** Replaces the faults, and reports those that began or ended. */
-  #setFaults(faults: readonly Fault[]): void {
-    const before = this.#faults
+  /**
+   * Replaces the faults that one source has observed (faults.ts), and reports those that began or ended.
+   * @param by name of the source: `listeners`
+   */
+  setFaults(by: string, faults: readonly Fault[]): void {
+    const before = this.#faults.get(by) ?? []
     if (JSON.stringify(faults) === JSON.stringify(before)) return
-    this.#faults = faults
+    this.#faults.set(by, [...faults])
     this.#tell()
     const changes = faultChanges(before, faults)
     const { begun, ended } = changeWords({
@@ -249,11 +252,11 @@ export class HealthWatch {
   /** Faults of services that are configured. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
-    return this.#faults.filter(({ service }) => names.has(service))
+    return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
   }
 
   #tell(): void {
-    const madeOf = [this.#checks.health(), this.#services, this.#accepted, this.#faults]
+    const madeOf = [this.#checks.health(), this.#services, this.#accepted, ...this.#faults.values()]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
     this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())
