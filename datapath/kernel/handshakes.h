@@ -73,7 +73,12 @@ inline_always int swap_state(struct handshake *record, __u32 from, __u32 to)
 	return __sync_val_compare_and_swap(&record->state, from, to) == from;
 }
 
-/* @param who see `who_is`. @param where the published address, and the protocol in the upper half */
+inline_always __u64 where_is(const struct flow_key *key)
+{
+	return key->published | (__u64)key->protocol << 32;
+}
+
+/* @param who see `who_is`. @param where see `where_is` */
 verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
 {
 	struct handshakes *tables = handshake_tables();
@@ -99,7 +104,7 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 	if (!row)
 		return 0;
 	if (event <= HANDSHAKES_RETRANSMITTED) {
-		struct handshake_sample *sample = event == HANDSHAKES_STARTED ? &row->samples[0] : &row->samples[1];
+		struct handshake_sample *sample = &row->samples[opaque(event, who) & 1];
 
 		sample->client = bpf_ntohl(who);
 		sample->published = bpf_ntohl(where);
@@ -109,8 +114,8 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 	return 0;
 }
 
-/* A new flow is placed on `member`. */
-verified_once int start_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
+/* A new flow is placed on `member`. @returns whether to count it; the caller does, which saves a stack frame */
+verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
 {
 	struct handshake *bucket = handshake_bucket(id);
 	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | member, oldest = 0;
@@ -130,7 +135,7 @@ verified_once int start_handshake(__u64 who, __u64 where, __u64 id, __u32 member
 		}
 		*(volatile __u64 *)&bucket[opaque(oldest, id) & (HANDSHAKE_WAYS - 1)] = (__u64)fresh << 32 | (__u32)id;
 	}
-	return count_handshake(who, where, member, HANDSHAKES_STARTED);
+	return 1;
 }
 
 /* Counts a SYN if it is a retransmission. @returns whether the client has retransmitted, and no reply was relayed */
@@ -195,7 +200,6 @@ verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sende
 }
 
 /* The first three arguments of the operations above. @param initial sequence number of the SYN; 0 for UDP */
-#define HANDSHAKE(key, hash, initial) \
-	who_is(key), (key)->published | (__u64)(key)->protocol << 32, handshake_id(hash, initial)
+#define HANDSHAKE(key, hash, initial) who_is(key), where_is(key), handshake_id(hash, initial)
 
 #endif

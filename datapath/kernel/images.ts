@@ -46,6 +46,8 @@ export interface ImageSource {
   /** Largest packet that a tunnel has proved to carry, by the index of the member at its end. */
   tunnelMtu: Int32Array
   nextHop(address: number): NextHop | undefined
+  /** Whether the interface of `uplinkOf` offloads the segmentation of IP-in-IP packets. */
+  offloadsTunnels: boolean
 }
 
 export class Images {
@@ -68,6 +70,7 @@ export class Images {
     view.setUint32(base + at.IMAGE.version, source.snapshot.version, true)
     view.setUint32(base + at.IMAGE.self, source.snapshot.self, true)
     view.setUint32(base + at.IMAGE.inlet, source.snapshot.wireguard?.inlet.ifindex ?? 0, true)
+    view.setUint32(base + at.IMAGE.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
     this.#members(base + at.IMAGE.members, source)
     this.#addresses(base + at.IMAGE.addresses, source, nowMs)
     for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.IMAGE.senders, mac, 0)
@@ -94,7 +97,7 @@ export class Images {
       view.setUint32(slot + at.MEMBER.address, member.address)
       view.setUint8(slot + at.MEMBER.flags, forward | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
       if (isSelf) {
-        view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(source), true)
+        view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }
       // Nothing is sent to a host that is proven to be gone: the worker answers in its place.
@@ -296,15 +299,12 @@ class SlotRoom {
   }
 }
 
-/**
- * Interface by which replies leave that other members have sent here: the one with the address that clients know; 0: there is
- * none.
- */
-function uplinkOf({ snapshot, links }: ImageSource): number {
+/** The interface through which relayed replies leave: the one with the node IP. */
+export function uplinkOf(snapshot: Snapshot, links: readonly EngineLink[]): EngineLink | undefined {
   const owns = snapshot.addresses.flatMap(({ own }) => own?.address ?? [])
-  if (owns.length === 0) return 0
+  if (owns.length === 0) return undefined
   const outside = links.filter(({ ifindex }) => ifindex !== snapshot.wireguard?.inlet.ifindex)
-  return (outside.find(({ address }) => owns.includes(address)) ?? outside[0])?.ifindex ?? 0
+  return outside.find(({ address }) => owns.includes(address)) ?? outside[0]
 }
 
 /** MAC for WireGuard's device, which takes packets without MACs: it only says that none has to be found. */

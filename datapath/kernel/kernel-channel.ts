@@ -12,7 +12,7 @@ import { COUNTER, type CounterName, DROP, type DropReason } from '../counters.ts
 import type { EngineLink } from '../engine.ts'
 import { MODE_IPIP } from '../rules/routing.ts'
 import type { Snapshot } from '../snapshot.ts'
-import { Images } from './images.ts'
+import { Images, uplinkOf } from './images.ts'
 import { wholeGeneration } from './known.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
@@ -40,6 +40,7 @@ import {
 import { Mapping } from './bpf-maps.ts'
 import { type KeptImage, readImage, Predecessor, type PredecessorMaps } from './predecessor.ts'
 import { NextHops, type NextHop } from '../linux/routes.ts'
+import { offloadsTunnels } from '../linux/tunnel-offload.ts'
 import type { SipKey } from '../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { HostLoad } from '../rules/active-flows.ts'
@@ -183,6 +184,8 @@ export interface KernelChannelOptions {
   now: () => number
   /** Next hops, by the kernel's routes unless a test has its own. */
   hops?: Pick<NextHops, 'follow' | 'to'>
+  /** Reads an interface's offload setting, from the kernel unless a test has its own. */
+  offloadsTunnels?: typeof offloadsTunnels
 }
 
 export class KernelChannel {
@@ -216,6 +219,8 @@ export class KernelChannel {
   #hopsMs = -Infinity
   /** Next hops and packet sizes of the tunnels, as the image has them. */
   #ways = ''
+  /** `ImageSource.offloadsTunnels`, as the image has it. */
+  #isOffloading = false
   /** Handshakes that end here and began within the last second; `#asked` is the same of first packets over UDP. */
   #opening = 0
   #asked = 0
@@ -412,7 +417,8 @@ export class KernelChannel {
     const nextHop = this.#nextHops(nowMs)
     const links = this.#links
     const own = { ownAddresses, macOfInterface, links }
-    const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop }
+    this.#isOffloading = this.#offloadsTunnels()
+    const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
     this.#images.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
     this.#publishedMs = nowMs
     this.#ways = this.#waysNow(nextHop)
@@ -437,9 +443,15 @@ export class KernelChannel {
     if (isMoved) this.#crowded = past
   }
 
-  /** Whether tunnels leave by another neighbour, or carry packets of another size, than the image says. */
+  /** Whether tunnels leave by another neighbour, or carry packets of another size, than the image says, or offloads changed. */
   #haveWaysChanged(nowMs: number): boolean {
-    return this.#tunnels().length > 0 && this.#waysNow(this.#nextHops(nowMs)) !== this.#ways
+    if (this.#tunnels().length === 0) return false
+    return this.#waysNow(this.#nextHops(nowMs)) !== this.#ways || this.#offloadsTunnels() !== this.#isOffloading
+  }
+
+  #offloadsTunnels(): boolean {
+    const uplink = this.#snapshot && uplinkOf(this.#snapshot, this.#links)
+    return uplink !== undefined && (this.#options.offloadsTunnels ?? offloadsTunnels)(uplink.name)
   }
 
   #tunnels(): number[] {

@@ -245,7 +245,7 @@ struct image {
 	__u32 version;
 	__u32 self;
 	__u32 inlet; /* interface on which WireGuard delivers; 0: nothing is encrypted */
-	__u32 unused;
+	__u32 offloads_tunnels; /* the interface for relayed replies has tx-ipxip4-segmentation on */
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];
 	__u64 senders[SENDERS]; /* MAC of a member, or of this host with OWN_MAC; first byte lowest; 0: free */

@@ -116,6 +116,7 @@ export const IMAGE = {
   version: 0,
   self: 4,
   inlet: 8,
+  offloads_tunnels: 12,
   members: 16,
   addresses: 32_784,
   senders: 81_936,

@@ -17,10 +17,11 @@ inline_always const struct address *find_inner_ipv6(const struct image *image, c
 
 /*
  * Whether a member's reply, whose tunnel is in order, may go on to its client: only if the flow's entry names that member.
+ * @param is_in_udp receives whether the member's tunnels are in UDP
  * @returns 0, or the verdict on the reply
  */
 inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
-			       const struct flow_key *key, __u8 tcp_flags)
+			       const struct flow_key *key, __u8 tcp_flags, int *is_in_udp)
 {
 	__u64 hash = opening_hash(key);
 	struct bucket *bucket = opening_bucket(hash);
@@ -38,6 +39,7 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
 	member = &image->members[flow.destination & (MEMBERS - 1)];
 	if (flow.destination != HERE && !is_member(member, &flow))
 		return to_worker(lane, PASS_DESTINATION);
+	*is_in_udp = member->port;
 	is_allowed = flow.destination != HERE && member->address == outer->saddr;
 	if (is_allowed && flow.state != STATE_LASTED) {
 		if (key->protocol == IPPROTO_UDP)
@@ -50,6 +52,37 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
 		return 0;
 	count(lane, COUNT_INNER_REPLY);
 	return TC_ACT_SHOT;
+}
+
+/* BPF_F_ADJ_ROOM_DECAP_L3_IPV6 and BPF_F_ADJ_ROOM_DECAP_IPXIP4, which older headers lack. */
+#define ADJUST_DECAP_IPV6 (1ULL << 8)
+#define ADJUST_DECAP_IPXIP4 (1ULL << 11)
+
+/*
+ * Removes a reply's outer header. GRO marks merged IP-in-IP packets with SKB_GSO_IPXIP4, and drivers such as ice and i40e drop a
+ * packet that has the mark but no tunnel. If the kernel cannot clear the mark, the packet is segmented before it reaches a
+ * driver: by the kernel on an interface without tunnel offload, otherwise on its way to the worker. GRO does not merge UDP tunnels.
+ * @returns 0, or the verdict on the reply
+ */
+inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_in_udp,
+				    int is_ipv6)
+{
+	__s32 bytes = sizeof(struct iphdr);
+
+	if (skb->gso_size > 0 && !is_in_udp) {
+		if (bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC,
+					ADJUST_FIXED_GSO | ADJUST_DECAP_IPXIP4 | (is_ipv6 ? ADJUST_DECAP_IPV6 : 0)) == 0)
+			return 0;
+		if (image->offloads_tunnels)
+			return to_worker(lane, PASS_TUNNEL);
+	}
+	/* The outer header has to become an IPv6 header first: see `ipv6_to_stack`. */
+	if (is_ipv6) {
+		if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0)
+			return drop(lane);
+		bytes = sizeof(struct ipv6hdr);
+	}
+	return bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? 0 : drop(lane);
 }
 
 /* To its client, now that it bears the own address. */
@@ -81,23 +114,27 @@ inline_always int give_back(struct __sk_buff *skb, const struct image *image, st
 	int is_congested = (outer->tos & 3) == CONGESTED;
 	__be32 own = inner->counterpart;
 	struct packet read = {};
-	int verdict;
+	int verdict, is_in_udp = 0;
 
 	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(image, outer, inner, packet->ip.tos) ||
 	    !came_rightly(image, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
 	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags);
+	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags, &is_in_udp);
+	if (verdict == 0)
+		verdict = decapsulate_reply(skb, image, lane, is_in_udp, 0);
 	if (verdict != 0)
 		return verdict;
+	packet = (void *)(long)skb->data + ETH_HLEN;
+	if ((void *)(&packet->ip + 1) > (void *)(long)skb->data_end)
+		return drop(lane);
 	spend_hop(&packet->ip, 255);
-	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(*outer), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
-	    replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
+	if (replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
 		return drop(lane);
 	return send_back(skb, lane, self, is_congested);
 }
 
-/* The same for IPv6. The outer header has to be one of IPv6 first: see `ipv6_to_stack`. */
+/* The same for IPv6. */
 inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *image, struct lane *lane,
 				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
 {
@@ -114,20 +151,23 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *imag
 	int is_congested = (outer->tos & 3) == CONGESTED;
 	__be32 word = packet->ip.saddr.in6_u.u6_addr32[0], own = inner->counterpart;
 	struct packet read = {};
-	int verdict;
+	int verdict, is_in_udp = 0;
 
 	if (self->ifindex == 0 || inner->successor != HERE ||
 	    !is_simple_tunnel(image, outer, inner, traffic_class(&packet->ip)) ||
 	    !came_rightly(image, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
 	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags);
+	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags, &is_in_udp);
+	if (verdict == 0)
+		verdict = decapsulate_reply(skb, image, lane, is_in_udp, 1);
 	if (verdict != 0)
 		return verdict;
+	packet = (void *)(long)skb->data + ETH_HLEN;
+	if ((void *)(&packet->ip + 1) > (void *)(long)skb->data_end)
+		return drop(lane);
 	packet->ip.hop_limit--;
-	if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0 ||
-	    bpf_skb_adjust_room(skb, -(__s32)sizeof(struct ipv6hdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0 ||
-	    replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
+	if (replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
 		return drop(lane);
 	return send_back(skb, lane, self, is_congested);
 }

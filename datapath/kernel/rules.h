@@ -216,7 +216,10 @@ inline_always int move_syn(const struct image *image, const struct table *table,
 
 inline_always void note_placed(const struct image *image, const struct packet *packet, __u64 hash, __u32 destination)
 {
-	start_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(image, destination), packet->now);
+	__u32 member = index_of(image, destination);
+
+	if (start_handshake(handshake_id(hash, packet->sequence), member, packet->now))
+		count_handshake(who_is(&packet->key), where_is(&packet->key), member, HANDSHAKES_STARTED);
 }
 
 inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __u32 initial)

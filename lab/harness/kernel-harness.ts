@@ -40,6 +40,8 @@ const LINK = { name: 'eth0', ifindex: 2, mac: OWN_MAC, address: parseIpv4('10.1.
 export interface KernelHarnessOptions extends HarnessOptions {
   /** Real interface, on which the kernel finds every neighbour. Absent: one that does not exist, and a router. */
   link?: EngineLink
+  /** Whether the interface offloads the segmentation of IP-in-IP packets. */
+  offloadsTunnels?: boolean
 }
 
 export class KernelHarness extends Harness {
@@ -92,6 +94,7 @@ export class KernelHarness extends Harness {
       links: [link],
       tunnelMtu: new Int32Array(1_024).fill(1_500),
       now: () => clock.nowMs,
+      offloadsTunnels: () => options.offloadsTunnels === true,
       hops: { follow: () => undefined, to: () => ({ ifindex: link.ifindex, ownMac: link.mac, mac }) },
     })
     // The worker begins to turn before it hears of the cluster.

@@ -10,6 +10,7 @@ import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
 
 const TC_ACT_SHOT = 2
+const TC_ACT_UNSPEC = 0xffff_ffff
 const flowOf = (clientPort: number) => ({
   protocol: 6 as const,
   clientAddress: parseIpv4('10.9.0.9'),
@@ -67,6 +68,22 @@ it('a packet whose length the kernel does not change is dropped, and counted as 
   h.keepUp()
   const { drops, packetsDropped, packetsIn, packetsIpip } = readEngineState(h.shared).counters
   expect([drops['change-failed'], packetsDropped, packetsIn, packetsIpip]).toEqual([1, 1, 1, 0])
+})
+
+// The test run builds GSO packets that the kernel refuses to resize, like a kernel without BPF_F_ADJ_ROOM_DECAP_IPXIP4.
+it.each([
+  ['is punted unchanged if the interface offloads tunnels', true, TC_ACT_UNSPEC],
+  ['is decapsulated in the ordinary way otherwise', false, TC_ACT_SHOT],
+])('a merged reply whose tunnel mark cannot be cleared %s', (_what, offloadsTunnels, expected) => {
+  const h = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { offloadsTunnels })
+  const [nodeIp, alias] = ['10.1.0.1', '250.1.0.1']
+  const own = { address: parseIpv4(alias), own: { address: parseIpv4(nodeIp) } }
+  h.change({ addresses: [{ ...own, role: 'other', isRouted: true, orphans: { do: 'local' } }] })
+  expect(h.send(tcpPacket({ destination: nodeIp, sourcePort: 1 }))).toBe('ipip c')
+  const reply = tcpPacket({ source: alias, destination: '10.9.0.9', sourcePort: 80, destinationPort: 1, flags: 'A' })
+  const sent = frameOf(ipipPacket({ source: '10.2.0.1' }, reply))
+  const { verdict, frame } = runBpfProgram(h.programs.fd('dpr_tc')!, sent, 1_000)
+  expect([verdict, frame.equals(sent)]).toEqual([expected, true])
 })
 
 it('of a flow whose address has moved the worker hears as long as its packets come, or else it would not count', () => {

@@ -210,12 +210,12 @@ export function handshakeRules(Kind: typeof Harness): void {
     })
 
     it.each([
-      ['RST', (h: Harness) => client(h, NODE_IP).replyFrom(B, 'RA')],
+      ['a RST', (h: Harness) => client(h, NODE_IP).replyFrom(B, 'RA')],
       [
-        'ICMP error',
+        'an ICMP error',
         (h: Harness) => tunnelFrom(h, B, portUnreachable(tcpPacket({ destination: ALIAS, sourcePort: 1 }))),
       ],
-    ])('a %s is held back for the first SYN, and relayed for a retransmission', (_what, refuse) => {
+    ])('%s is held back for the first SYN, and relayed for a retransmission', (_what, refuse) => {
       const h = nodeIpCluster({ stateless })
       const one = client(h, NODE_IP)
       expect([one.syn(), refuse(h), one.retransmit()]).toEqual(['ipip b', 'drop inner-reply', 'local'])
