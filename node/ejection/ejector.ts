@@ -3,7 +3,6 @@
  * cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
 import type { HandshakeCounts } from '../../datapath/engine.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
 import type { ClusterPicture } from '../control/picture.ts'
@@ -73,8 +72,7 @@ export class Ejector {
     for (const row of rows) {
       const id = ids.get(row.member)
       const pool = this.#poolOf(picture, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
-      // The datapath does not see replies to local UDP flows; `observeLocalUdp` provides samples instead.
-      if (id === undefined || pool === undefined || (pool.protocol === 'udp' && id === picture.self.id)) continue
+      if (id === undefined || pool === undefined) continue
       pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
       keepSample(pool, id, row, nowMs)
       isUrgent ||= row.started > 0 && pool.detector.isOnTrial(id)
@@ -108,7 +106,7 @@ export class Ejector {
     return this.#state !== picture.ejections
   }
 
-  /** Returns undefined for a service that cannot be judged. Pools are created on demand, so idle services cost nothing. */
+  /** Returns undefined for a service that is not configured. Pools are created on demand, so idle services cost nothing. */
   #poolOf(picture: ClusterPicture, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
     const key = poolKey(protocol, port, isIpv6)
     const known = this.#pools.get(key)
@@ -169,17 +167,14 @@ export class Ejector {
   }
 }
 
-/** Returns the living members; undefined if the service is not configured or its replies cannot be observed. */
+/** Returns the living members; undefined if the service is not configured. */
 function candidatesOf(
-  { config, services, policyViews, known, addresses, nowMs }: ClusterPicture,
+  { config, services, policyViews, known, nowMs }: ClusterPicture,
   { protocol, port, isIpv6 }: Pick<Pool, 'protocol' | 'port' | 'isIpv6'>,
 ): Candidate[] | undefined {
   const service = config.services.findIndex((one) => one.protocol === protocol && one.port === port)
   const group = (isIpv6 ? services.ipv6GroupOf : services.groupOf)?.[service]
   if (group === undefined) return undefined
-  // With DSR, UDP replies bypass the entry node.
-  const usesDsr = ({ address, own }: (typeof addresses)[number]) => own === undefined && isIpv6Text(address) === isIpv6
-  if (protocol === 'udp' && addresses.some(usesDsr)) return undefined
   return policyViews[group]!.members.flatMap((member, place): Candidate[] => {
     const { id, self, status, health, draining, reachable, reportAgeMs } = member
     if (status === 'dead' || status === 'left') return []

@@ -107,6 +107,8 @@ export function isOutlier(
 /** Whether a backend node has failed at least half of its real clients in the period that ends at `toMs`. */
 export function failsHalf(history: HandshakeHistory, toMs: number): boolean {
   const counts = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
+  // Retransmissions may belong to earlier flows, so some of this period's flows must be missing too.
+  if (counts.completed > 0.9 * counts.started) return false
   return confirmedFailures(counts) >= Math.max(CONFIRMED_MIN, counts.completed)
 }
 

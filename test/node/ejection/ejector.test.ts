@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { HandshakeCounts } from '../../../datapath/engine.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
-import type { Member, MemberRecord } from '../../../gossip/types.ts'
+import type { Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { DEFAULTS, type Config } from '../../../node/config/keys.ts'
 import type { ClusterPicture } from '../../../node/control/picture.ts'
@@ -17,7 +17,6 @@ import { memberOf } from '../members.ts'
 import { memoryOf, pictureOf } from '../pictures.ts'
 
 const VIP = '10.1.0.101'
-const ALIAS = '250.1.0.1'
 const CONFIG = parseConfig(
   `{ name: h1, nodeAddress: 10.1.0.1, publishedRanges: [10.1.0.96/28],
      services: [{ protocol: tcp, port: 80 }, { protocol: udp, port: 53 }] }`,
@@ -37,12 +36,10 @@ class Cluster {
   nowMs = 0
   picture!: ClusterPicture
 
-  constructor(policy: Config['policy']['name'] = 'above-average', isNodeIp = false) {
+  constructor(policy: Config['policy']['name'] = 'above-average') {
     const services = CONFIG.services.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
-    const common = { services, accepts: [isNodeIp ? ALIAS : VIP] }
-    const home: Partial<MemberRecord> = isNodeIp
-      ? { homes: [ALIAS], own: [{ address: '10.1.0.1', inner: ALIAS }] }
-      : { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
+    const common = { services, accepts: [VIP] }
+    const home = { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
     this.members = [
       memberOf('h1', { ...common, ...home }, { self: true, report: { load: 0.6 } }),
       memberOf('h2', common),
@@ -173,12 +170,11 @@ describe('an ejection', () => {
 
 describe('UDP flows without replies', () => {
   it.each([
-    { name: 'eject a node if local flows are answered', isNodeIp: true, isAnswered: true, ejected: ['h2 udp/53'] },
-    { name: 'eject nobody if the service is one-way', isNodeIp: true, isAnswered: false, ejected: [] },
-    { name: 'eject nobody with DSR, where no reply is seen', isNodeIp: false, isAnswered: true, ejected: [] },
-  ])('$name', async ({ isNodeIp, isAnswered, ejected }) => {
-    const cluster = new Cluster('above-average', isNodeIp)
-    const rows = [H1, H2].map((member) => ({ member, protocol: 17 as const, port: 53, started: 5 }))
+    { name: 'eject a node if local flows are answered', isAnswered: true, ejected: ['h2 udp/53'] },
+    { name: 'eject nobody if the service is one-way', isAnswered: false, ejected: [] },
+  ])('$name', async ({ isAnswered, ejected }) => {
+    const cluster = new Cluster()
+    const rows = [{ member: H2, protocol: 17 as const, port: 53, started: 5 }]
     await cluster.run(5_000, rows, () => cluster.ejector.observeLocalUdp(53, false, isAnswered, cluster.nowMs))
     expect(cluster.ejected).toEqual(ejected)
   })

@@ -5,8 +5,8 @@ import { OutlierDetector, type Change, type Restriction } from '../../../node/ej
 
 const STEP_MS = 10
 const REPORT_MS = 100
-/** Pauses between a client's SYNs; it gives up after the last one. */
-const RETRANSMIT_MS = [1_000, 2_000, 4_000, 8_000]
+/** Pauses between the SYNs of a Linux 6.5 client; it gives up after the last one. */
+const RETRANSMIT_MS = [1_000, 1_000, 1_000, 1_000, 1_000, 2_000, 4_000, 8_000]
 export const SELF = 'h1'
 
 export interface Traffic {
@@ -77,14 +77,12 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
   const connect = (): void => {
     const isDeaf = random() < deaf
     let backend: string | undefined
-    let [isReplied, isRetransmitted] = [false, false]
+    let isReplied = false
     /** @returns whether the client is done */
     const arrive = (attempt: number): boolean => {
       const previous = backend
       if (previous !== undefined) {
-        // The ejector counts only the first retransmission of a flow.
-        if (!isRetransmitted) count(previous, { retransmitted: 1 })
-        isRetransmitted = true
+        count(previous, { retransmitted: 1 })
         const moves = isRelayed(previous) ? !isReplied : isRefusing(previous)
         if (moves) backend = placement === 'hash' ? SELF : spread(ids.filter((id) => id !== previous))
       }
