@@ -18,6 +18,8 @@ export const CONFIRMED_MIN = 4
 const DROP_SPAN_MS = 600
 /** The same for refusals and silent failures. It is longer, because a server restart causes both. */
 const REFUSAL_SPAN_MS = 2_500
+/** The fraction that counts as most flows. */
+const MOST = 0.75
 /** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
 const SIGNIFICANCE = 9
 /** A partial failure must show in this many consecutive periods, so that a burst of bad clients is not mistaken for one. */
@@ -67,7 +69,7 @@ export function referenceOf(others: readonly HandshakeHistory[], fromMs: number,
 
 /** Whether so many flows complete that a silent failure means something. This is false during a SYN flood. */
 export function completesMost({ started, completed }: Counts): boolean {
-  return completed > 0 && completed >= 0.75 * started
+  return completed > 0 && completed >= MOST * started
 }
 
 /**
@@ -108,7 +110,7 @@ export function isOutlier(
 export function failsHalf(history: HandshakeHistory, toMs: number): boolean {
   const counts = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
   // Retransmissions may belong to earlier flows, so some of this period's flows must be missing too.
-  if (counts.completed > 0.9 * counts.started) return false
+  if (completesMost(counts)) return false
   return confirmedFailures(counts) >= Math.max(CONFIRMED_MIN, counts.completed)
 }
 
@@ -125,6 +127,7 @@ export function isPartialOutlier(
     const reference = referenceOf(others(), toMs - PARTIAL_PERIOD_MS, toMs)
     const othersFailed = confirmedFailures(reference)
     if (reference.completed < 4 * othersFailed) return false
+    if (own.completed * reference.started > MOST * reference.completed * own.started) return false
     if (significance(confirmedFailures(own), own.completed, othersFailed, reference.completed) < SIGNIFICANCE)
       return false
   }

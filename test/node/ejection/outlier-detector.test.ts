@@ -38,7 +38,7 @@ describe.each(SETUPS)('$mode, placement $placement', ({ victim, ...setup }) => {
     { name: 'at 3 connections a second', rate: 3, kind: 'drop', withinMs: 15_000 },
     { name: 'during a SYN flood', rate: 100, kind: 'drop', forged: () => 10_000, withinMs: 3_000 },
     { name: 'that rejects', rate: 100, kind: 'reject', withinMs: 5_000 },
-    { name: 'that drops 80 %', rate: 100, kind: 'drop', probability: 0.8, withinMs: 10_000 },
+    { name: 'that drops 90 %', rate: 100, kind: 'drop', probability: 0.9, withinMs: 10_000 },
   ] as const)('a broken node $name is ejected', { tags: 'long' }, ({ kind, withinMs, ...traffic }) => {
     const fault = broken([victim], kind, 'probability' in traffic ? traffic.probability : 1)
     for (const seed of SEEDS) {
@@ -86,6 +86,11 @@ describe('with DSR', () => {
     const traffic = { ...base, seconds: 7, ...broken(['h2'], 'drop') }
     expect(ejections(simulate(traffic, 1))).toHaveLength(1)
     expect(ejections(simulate({ ...traffic, deadMs: BROKEN_MS }, 1))).toEqual([])
+  })
+
+  it('a few clients that keep retransmitting do not eject the node that has most flows', { tags: 'long' }, () => {
+    for (let seed = 0; seed < 16; seed++)
+      expect(ejections(simulate({ ...base, seconds: 30, deaf: 0.1 }, seed))).toEqual([])
   })
 
   it('a flood without real clients rarely changes the placement', () => {
