@@ -1,5 +1,5 @@
 /**
- * "What is wrong?": ten faults in a real cluster, each named on the first page with its host, its cause and what to do, and gone from
+ * "What is wrong?": eleven faults in a real cluster, each named on the first page with its host, its cause and what to do, and gone from
  * there when it is mended. In a real browser, which shows one page for each window that people have: light and dark, wide and narrow.
  * How long it took is printed at the end; no verdict depends on it.
  */
@@ -10,8 +10,8 @@ import type { Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
-import { SteadyClient } from '../../lab/load/clients.ts'
-import { publishedBy } from '../../lab/spec.ts'
+import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
+import { CLIENT_ADDRESS, publishedBy } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { FaultCluster } from '../fault/cluster.ts'
 import { startOnSmallDisk } from '../fault/inject-process.ts'
@@ -185,11 +185,25 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a firewall shuts a service',
-    said: /h2.*tcp\/80.*(?:chain|no answer)/su,
+    said: /h2.*tcp\/80.*no answer/su,
     async begin() {
       const rules = 'table inet site { chain in { type filter hook input priority 0; tcp dport 80 drop; }; }'
       await run('h2', ['nft', rules])
       return () => run('h2', ['nft', 'delete table inet site'])
+    },
+  },
+  {
+    name: 'a firewall drops clients, but not the health check',
+    said: /h2 is ejected for tcp\/80 \(IPv4\).*no reply sent.*Check the firewall/su,
+    async begin() {
+      const rule = `ip saddr ${CLIENT_ADDRESS} tcp dport 80 drop`
+      await run('h2', ['nft', `table inet site { chain in { type filter hook input priority 0; ${rule}; }; }`])
+      const client = new ProbeClient(lab, publishedBy(lab.host('h2'))[0]!, 50, 10_000)
+      return async () => {
+        await run('h2', ['nft', 'delete table inet site'])
+        await untilPasses(async () => expect((await lab.status('h2')).ejections).toEqual([]))
+        await client.end()
+      }
     },
   },
   {
