@@ -440,7 +440,8 @@ export const configSchema = a.section({
   wireguard: a
     .section({
       device: key(a.wireguardDevice.default(usualWireguardDevice), {
-        otherwise: 'in the machine’s network namespace `dprwg0`, in another one with its number',
+        otherwise:
+          'in the machine’s network namespace `dprwg0`, in another one with its number; a numbered name that the host’s firewall uses is kept',
         is: 'name of the WireGuard device that DPR creates; a second one adds `-in` to it',
       }),
       // Port that WireGuard's own documentation uses.
