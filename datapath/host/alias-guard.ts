@@ -4,6 +4,7 @@
  *
  * The tables are not in the journal, which has to stay readable for released versions. Each process looks for them once instead.
  */
+import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 import { INNER_RANGE, INNER_RANGE_IPV6, isInnerAddress } from '../packet/inner-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import type { HostContext } from './host-context.ts'
@@ -16,21 +17,32 @@ const PRIORITY = 101
 const exists = new WeakMap<HostContext, boolean>()
 
 /**
- * Drops packets from or to alias addresses that would leave by these interfaces. Without interfaces, removes the rules.
+ * Drops packets from or to alias addresses that would leave by those of the interfaces that have no egress hook.
  * @throws DatapathError E_HOST_COMMAND
  */
-export async function setAliasGuard(context: HostContext, interfaces: readonly string[]): Promise<void> {
-  const aliases = (await context.journal()).entries.steered.filter(isInnerAddress)
-  if (interfaces.length > 0 && aliases.length > 0) {
-    exists.set(context, true)
-    const ipv6 = aliases.some(isIpv6Text) ? tableText('ip6', INNER_RANGE_IPV6, interfaces) : ''
-    await context.tables.write(TABLE, tableText('ip', INNER_RANGE, interfaces) + ipv6)
-  } else if (exists.get(context) ?? aliases.length > 0) {
-    const tables = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
-    const lines = tables.filter((line) => line.endsWith(` ${TABLE}`)).map((line) => `delete ${line};\n`)
-    if (lines.length > 0) await context.tables.write(TABLE, lines.join(''), { anew: true })
-    exists.set(context, false)
-  }
+export async function addAliasGuard(context: HostContext, interfaces: readonly InterfaceIdentity[]): Promise<void> {
+  const aliases = await aliasesOf(context)
+  const names = aliases.length === 0 ? [] : interfaces.filter((link) => !hasEgressHook(link)).map(({ name }) => name)
+  if (names.length === 0) return
+  exists.set(context, true)
+  const ipv6 = aliases.some(isIpv6Text) ? tableText('ip6', INNER_RANGE_IPV6, names) : ''
+  await context.tables.write(TABLE, tableText('ip', INNER_RANGE, names) + ipv6)
+}
+
+/**
+ * Removes the rules, also those of an earlier daemon. Call it after the egress filters are in place.
+ * @throws DatapathError E_HOST_COMMAND
+ */
+export async function removeAliasGuard(context: HostContext): Promise<void> {
+  if (!(exists.get(context) ?? (await aliasesOf(context)).length > 0)) return
+  const tables = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
+  const lines = tables.filter((line) => line.endsWith(` ${TABLE}`)).map((line) => `delete ${line};\n`)
+  if (lines.length > 0) await context.tables.write(TABLE, lines.join(''), { anew: true })
+  exists.set(context, false)
+}
+
+async function aliasesOf(context: HostContext): Promise<string[]> {
+  return (await context.journal()).entries.steered.filter(isInnerAddress)
 }
 
 function tableText(family: 'ip' | 'ip6', range: string, interfaces: readonly string[]): string {

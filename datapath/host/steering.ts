@@ -36,7 +36,7 @@ import { removeReplies } from '../kernel/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
 import { isInnerAddress } from '../packet/inner-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
-import { setAliasGuard } from './alias-guard.ts'
+import { addAliasGuard, removeAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
 import { isThe, type HostContext } from './host-context.ts'
 
@@ -66,13 +66,13 @@ export async function addFilters(
 ): Promise<string[]> {
   const { classifier, device } = context
   const journal = await context.journal()
+  await addAliasGuard(context, plan.interfaces)
   const changes = await steeringChanges(context.commands, plan, device)
   const { add, remove } = changes
   for (const program of journal.entries.drivers) classifier?.drivers.add(program)
   const qdiscs = await readQdiscs(context.commands)
   const withoutQdisc = plan.interfaces.filter(({ name }) => !qdiscs.has(name))
   const withoutEgressHook = plan.interfaces.map(({ name }) => name).filter((name) => qdiscs.get(name) === 'ingress')
-  await setAliasGuard(context, withoutEgressHook)
   await journal.record((draft) => {
     for (const { name, ifindex } of plan.interfaces) {
       const identity = { interface: name, ifindex }
@@ -117,10 +117,12 @@ export async function addFilters(
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.publishedAddresses.some(isIpv6Text)) classifier?.attachIpv6(own)
     if (plan.hasUdpTunnels !== true || own.isInlet) removeUdpTunnels(own)
-    const sendsReplies = inner.length > 0 && !own.isInlet && !withoutEgressHook.includes(own.name)
-    if (!sendsReplies || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
+    // Without an egress hook, the reply programs' place is that of the ingress programs.
+    if (withoutEgressHook.includes(own.name)) continue
+    if (inner.length === 0 || own.isInlet || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
     else classifier.attachReplies(own, inner.some(isIpv6Text))
   }
+  if (withoutEgressHook.length === 0) await removeAliasGuard(context)
   return remove
 }
 
@@ -157,7 +159,7 @@ export async function releaseFilters(
   const journal = await context.journal()
   const stale = journal.entries.filters.filter((entry) => !interfaces.some(isThe(entry)))
   if (stale.length === 0) return
-  if (interfaces.length === 0) await setAliasGuard(context, [])
+  if (interfaces.length === 0) await removeAliasGuard(context)
   for (const entry of stale) {
     // Released versions take a preference of the journal for one of IPv4, so it has none of IPv6.
     const preferences = [...entry.preferences, ...IPV6_PREFERENCES]
