@@ -8,11 +8,11 @@ const ROOT = resolve(import.meta.dirname, '..')
 export const OLDER = '501e46e'
 
 /** Unpacks it there unless it is there already. It runs with this version's modules. */
-function olderCheckout(directory: string): void {
+function olderCheckout(directory: string, commit: string): void {
   if (existsSync(join(directory, 'node_modules'))) return
   mkdirSync(directory, { recursive: true })
   const archive = `${directory}.tar`
-  execFileSync('git', ['archive', '-o', archive, OLDER], { cwd: ROOT })
+  execFileSync('git', ['archive', '-o', archive, commit], { cwd: ROOT })
   execFileSync('tar', ['-xf', archive, '-C', directory])
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
 }
@@ -21,7 +21,7 @@ function olderCheckout(directory: string): void {
  * Runs the older version instead of this one: for `startDaemon`, whose command line begins with this version's program.
  * @param directory of the test's own, where it is unpacked
  */
-export function olderDaemon(directory: string): string[] {
-  olderCheckout(directory)
+export function olderDaemon(directory: string, commit = OLDER): string[] {
+  olderCheckout(directory, commit)
   return ['sh', '-c', `shift; exec ${join(directory, 'cli', 'dpr')} "$@"`, 'older']
 }

@@ -74,14 +74,14 @@ it('a port where nobody listens is refused, although marks are overwritten', asy
   expect(stderr).not.toMatch(/timed out/i)
 })
 
-it('a firewall that shuts a service is named, and peers send nothing there until it is open again', async () => {
+it('a node whose firewall drops a service is ejected, and serves again when the firewall is opened', async () => {
   await rules('h3', closed(''))
-  const warnings = async () => (await lab.status('h3')).warnings.filter((text) => text.includes('chain in'))
-  expect(await eventually('a warning', warnings, (found) => found.length > 0)).toEqual([
-    expect.stringContaining('tcp/80 gets no new clients here, because the firewall of this host'),
-  ])
-  await eventually('peers know', answers, (found) => found.every((from) => from === 'h1' || from === 'h2'))
+  const warnings = async () => {
+    await answers()
+    return (await lab.status('h1')).warnings.filter((text) => text.includes('h3') && text.includes('tcp/80'))
+  }
+  await eventually('h1 has ejected h3', warnings, (found) => found.length > 0)
   await lab.exec('h3', ['nft', 'delete', 'table', 'inet', 'site'])
   await eventually('h3 serves again', answers, (found) => found.includes('h3'))
-  expect(await warnings()).toEqual([])
+  await eventually('the warning has gone', warnings, (found) => found.length === 0)
 })

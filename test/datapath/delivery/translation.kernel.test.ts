@@ -1,0 +1,184 @@
+/** The delivery programs, packet by packet: what they make of a frame must equal, byte for byte, the frame built from scratch. */
+import { execFileSync } from 'node:child_process'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { Delivery } from '../../../datapath/delivery/delivery.ts'
+import { removeDeliveryFilters } from '../../../datapath/delivery/filters.ts'
+import type { HostPlan } from '../../../datapath/host/plan.ts'
+import { put16 } from '../../../datapath/packet/bytes.ts'
+import { formatIpv6, ipNumber } from '../../../datapath/packet/ip-text.ts'
+import { SocketList, SocketScope, TCP_ESTABLISHED } from '../../../datapath/rules/local-sockets.ts'
+import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
+import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
+import { icmpError, ipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import type { TcpFields } from '../../../lab/harness/packets.ts'
+
+const [CLIENT, OWN, ALIAS, OTHER_ALIAS] = ['10.9.0.9', '10.1.0.2', '250.1.0.1', '250.1.0.3']
+const TC_ACT_SHOT = 2
+/** The kernel runs test frames on the loopback device. */
+const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
+const MSS = 1_300
+const mssOption = (mss: number, ...before: number[]) =>
+  Uint8Array.from([...before, 2, 4, mss >> 8, mss & 0xff, 0, 0, 0, 0].slice(0, 8))
+
+beforeAll(() => {
+  enterOwnNetworkNamespace()
+  execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+})
+afterAll(() => useFamily(4))
+
+describe.each([4, 6] as const)('IPv%i', (family) => {
+  const text = (address: string): string => (family === 4 ? address : formatIpv6(ipv6Of(address)))
+  const number = (address: string): number => ipNumber(text(address))
+  const plan: HostPlan = {
+    device: 'dpr0',
+    interfaces: [LOOPBACK],
+    publishedAddresses: [text(ALIAS)],
+    clamps: [{ address: text(ALIAS), mss: MSS, isBothWays: true }],
+  }
+  let delivery: Delivery
+
+  function open(): Delivery {
+    const opened = new Delivery([LOOPBACK.ifindex], 0)
+    opened.setServices([
+      { protocol: 'tcp', port: 80 },
+      { protocol: 'udp', port: 53 },
+    ])
+    opened.setOwnAddresses([text(OWN)])
+    opened.attach(plan)
+    opened.beginTranslating()
+    return opened
+  }
+  beforeEach(() => {
+    useFamily(family)
+    delivery = open()
+  })
+  afterEach(() => {
+    removeDeliveryFilters(LOOPBACK)
+    delivery.close()
+  })
+
+  function run(program: 'dpr_from_tun' | 'dpr_depart', packet: Uint8Array, isTunnelled = false) {
+    const frame = new Uint8Array(14 + packet.length)
+    frame[6] = isTunnelled ? 0 : 2
+    put16(frame, 12, family === 4 ? 0x0800 : 0x86dd)
+    frame.set(packet, 14)
+    const { verdict, frame: out } = runBpfProgram(delivery.program(program), frame)
+    return verdict === TC_ACT_SHOT ? undefined : new Uint8Array(out.subarray(14))
+  }
+  const redirected = (packet: Uint8Array) => run('dpr_from_tun', packet, true)
+  const direct = (packet: Uint8Array) => run('dpr_from_tun', packet)
+  const departs = (packet: Uint8Array) => run('dpr_depart', packet)
+  const request = (destination: string, fields: TcpFields = {}) => tcpPacket({ destination, ...fields })
+  const reply = (source: string, fields: TcpFields = {}) =>
+    tcpPacket({ source, destination: CLIENT, sourcePort: 80, destinationPort: 40_000, flags: 'A', ...fields })
+  const datagram = (destination: string, fields = {}) => udpPacket({ destination, payload: pattern(64), ...fields })
+  const answer = (source: string, fields = {}) =>
+    udpPacket({ source, destination: CLIENT, sourcePort: 53, destinationPort: 40_000, payload: pattern(64), ...fields })
+  const clientPortOf = (packet: Uint8Array | undefined): number => Buffer.from(packet!).readUInt16BE(family === 4 ? 20 : 40)
+
+  it('a redirected connection gets the own address, and its replies the alias address', () => {
+    expect(redirected(request(ALIAS))).toEqual(request(OWN))
+    expect(departs(reply(OWN, { flags: 'SA' }))).toEqual(reply(ALIAS, { flags: 'SA' }))
+    const data = { flags: 'PA', payload: pattern(333), options: Uint8Array.of(1, 1, 1, 0) }
+    expect(redirected(request(ALIAS, data))).toEqual(request(OWN, data))
+    expect(departs(reply(OWN, data))).toEqual(reply(ALIAS, data))
+  })
+
+  it('leaves direct connections, other ports and connections that are older than the table alone', () => {
+    expect(direct(request(OWN))).toEqual(request(OWN))
+    expect(departs(reply(OWN))).toEqual(reply(OWN))
+    for (const fields of [{ sourcePort: 40_001, flags: 'A' }, { destinationPort: 81 }]) {
+      expect(redirected(request(ALIAS, fields))).toEqual(request(ALIAS, fields))
+    }
+  })
+
+  it.each([[[]], [[1]]])('lowers the MSS in both directions, behind the options %j', (before) => {
+    const [large, small] = [1_460, MSS].map((mss) => ({ tcpOptions: mssOption(mss, ...before) }))
+    expect(redirected(request(ALIAS, large))).toEqual(request(OWN, small))
+    expect(departs(reply(OWN, { flags: 'SA', ...large }))).toEqual(reply(ALIAS, { flags: 'SA', ...small }))
+    const lower = { sourcePort: 40_001, tcpOptions: mssOption(MSS - 1, ...before) }
+    expect(redirected(request(ALIAS, lower))).toEqual(request(OWN, lower))
+  })
+
+  it.each([
+    [OWN, ALIAS],
+    [ALIAS, OWN],
+    [ALIAS, OTHER_ALIAS],
+  ])('one client port towards %s and then %s: the later connection gets another port', (first, second) => {
+    const send = (to: string, fields = {}) => (to === OWN ? direct : redirected)(request(to, fields))
+    expect(send(first)).toEqual(request(OWN))
+    const port = clientPortOf(send(second))
+    expect(port).not.toBe(40_000)
+    expect(send(first, { flags: 'A' })).toEqual(request(OWN, { flags: 'A' }))
+    expect(departs(reply(OWN))).toEqual(reply(first))
+    expect(departs(reply(OWN, { destinationPort: port }))).toEqual(reply(second))
+    // The later one keeps its port when the earlier one has ended.
+    send(first, { flags: 'R' })
+    expect(send(second, { flags: 'A' })).toEqual(request(OWN, { flags: 'A', sourcePort: port }))
+
+    const scope = new SocketScope([ALIAS, OTHER_ALIAS].map(number), [80], new Map([[number(OWN), 7]]), delivery.table)
+    const list = new SocketList(scope, 0)
+    list.add(number(CLIENT), port, number(OWN), 80, TCP_ESTABLISHED)
+    const { published, ports } = list.finish()
+    expect([published[0], ports[0]! >>> 16]).toEqual([second === OWN ? 7 : number(second), 40_000])
+  })
+
+  it('a closed connection leaves its port to the next one', () => {
+    redirected(request(ALIAS))
+    redirected(request(ALIAS, { flags: 'FA' }))
+    departs(reply(OWN, { flags: 'FA' }))
+    expect(direct(request(OWN))).toEqual(request(OWN))
+    expect(departs(reply(OWN, { flags: 'SA' }))).toEqual(reply(OWN, { flags: 'SA' }))
+  })
+
+  it('translates fragments in both directions', () => {
+    const pieces = (whole: Uint8Array, source: string, destination: string) => {
+      const payload = whole.subarray(family === 4 ? 20 : 40)
+      const fields = { source, destination, protocol: 17, dontFragment: false }
+      return [
+        ipPacket({ ...fields, moreFragments: true }, payload.subarray(0, 32)),
+        ipPacket({ ...fields, fragmentOffset: 32 }, payload.subarray(32)),
+      ]
+    }
+    expect(pieces(datagram(ALIAS), CLIENT, ALIAS).map(redirected)).toEqual(pieces(datagram(OWN), CLIENT, OWN))
+    expect(pieces(answer(OWN), OWN, CLIENT).map(departs)).toEqual(pieces(answer(ALIAS), ALIAS, CLIENT))
+    // The same identification in a direct flow's datagram.
+    const other = pieces(answer(OWN, { destinationPort: 40_001 }), OWN, CLIENT)
+    expect(other.map(departs)).toEqual(other)
+  })
+
+  it('translates ICMP errors in both directions, with the quoted port', () => {
+    // A quoted checksum is not updated; 0 keeps it out of the comparison.
+    const none = { checksum: 0 }
+    direct(datagram(OWN))
+    const port = clientPortOf(redirected(datagram(ALIAS)))
+    const tooBig = (to: string, destinationPort: number) =>
+      icmpError({ source: '10.9.0.1', destination: to }, 3, 4, answer(to, { destinationPort, ...none }))
+    expect(redirected(tooBig(ALIAS, 40_000))).toEqual(tooBig(OWN, port))
+    const refusal = (source: string, sourcePort: number) =>
+      icmpError({ source, destination: CLIENT }, 3, 3, datagram(source, { sourcePort, ...none }))
+    expect(departs(refusal(OWN, port))).toEqual(refusal(ALIAS, 40_000))
+  })
+
+  it('a UDP flow from before translation began keeps its alias address', () => {
+    delivery.table.keepUdpFlow(number(CLIENT), number(ALIAS), 40_000 * 65_536 + 53)
+    expect(redirected(datagram(ALIAS))).toEqual(datagram(ALIAS))
+    expect(redirected(datagram(ALIAS, { sourcePort: 40_001 }))).toEqual(datagram(OWN, { sourcePort: 40_001 }))
+  })
+
+  it('the next daemon continues with the table', () => {
+    redirected(request(ALIAS))
+    delivery.close()
+    delivery = open()
+    expect(departs(reply(OWN))).toEqual(reply(ALIAS))
+  })
+
+  it('a SYN flood of four times the table evicts no open connection', () => {
+    redirected(request(ALIAS))
+    departs(reply(OWN))
+    for (let port = 1; port <= 32_768; port++) {
+      if (redirected(request(ALIAS, { source: '10.9.0.10', sourcePort: port })) === undefined) expect.fail(`dropped ${port}`)
+    }
+    expect(departs(reply(OWN))).toEqual(reply(ALIAS))
+  })
+})

@@ -1,0 +1,205 @@
+/**
+ * Transparent delivery in a node-IP cluster with WireGuard: clients of h1 that h2 serves, across upgrades, restarts, port
+ * collisions, and firewalls that were adapted to earlier releases. Servers and clients run in this process.
+ */
+import { createSocket, type Socket as UdpSocket } from 'node:dgram'
+import { once } from 'node:events'
+import { connect, createServer, type Socket } from 'node:net'
+import { afterAll, afterEach, beforeAll, expect, it, onTestFinished } from 'vitest'
+import type { Lab } from '../../lab/lab.ts'
+import { namespaceFile } from '../../lab/processes.ts'
+import { labDown, labUp } from '../../lab/up.ts'
+import { olderDaemon } from '../older-version.ts'
+import { eventually } from '../patience.ts'
+import { enter } from '../stock-kernels/guest/traffic.ts'
+import { temporaryDirectory } from '../temporary.ts'
+import { agreed, dprJson } from './hosts.ts'
+
+const NAME = `delivery${process.pid}`
+const HOSTS = ['h1', 'h2']
+const [H1, H2, ALIAS_OF_H1] = ['10.1.0.1', '10.1.0.2', '250.1.0.1']
+/** The last release without transparent delivery. */
+const BEFORE = '396f6c9a'
+const SERVICES = [
+  { protocol: 'tcp', port: 80 },
+  { protocol: 'udp', port: 5300 },
+]
+const directory = temporaryDirectory('delivery')
+
+let lab: Lab
+const servers: { close(): unknown }[] = []
+const clients: Socket[] = []
+
+/** Every reply names the host, and the address at which its server got the request. */
+async function serve(host: string, addresses: readonly string[]): Promise<void> {
+  await lab.exec(host, ['sysctl', '-w', 'net.ipv4.ip_nonlocal_bind=1'])
+  enter(namespaceFile(lab.namespace(host)))
+  const server = createServer((socket) => {
+    socket.on('error', () => undefined)
+    socket.on('data', () => socket.write(`${host} ${socket.localAddress}`))
+  })
+  await once(server.listen(80, '0.0.0.0'), 'listening')
+  servers.push(server)
+  for (const address of addresses) {
+    const socket = createSocket('udp4').bind(5300, address)
+    socket.on('message', (_, from) => socket.send(`${host} ${address}`, from.port, from.address))
+    await once(socket, 'listening')
+    servers.push(socket)
+  }
+}
+
+beforeAll(async () => {
+  const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES }]))
+  const shape = { network: 'provider', segments: 1, hostsPerSegment: 2, encryption: 'all', family: '4' } as const
+  lab = await labUp({ name: NAME, policy: 'ring', daemons: false, server: 'exec sleep 1d', overrides, ...shape })
+  await serve('h1', [H1])
+  await serve('h2', [H2, ALIAS_OF_H1])
+  enter(namespaceFile(lab.namespace('client')))
+  await lab.startDaemon('h1')
+  await lab.startDaemon('h2', ['env', 'DPR_SUPERVISED=1', ...olderDaemon(directory, BEFORE)])
+  await agreed(lab, HOSTS)
+})
+afterEach(() => {
+  for (const socket of clients.splice(0)) socket.destroy()
+})
+afterAll(async () => {
+  for (const server of servers) server.close()
+  await labDown(NAME)
+})
+
+async function ask(socket: Socket, timeoutMs = 30_000): Promise<string> {
+  socket.write('?')
+  return String((await once(socket, 'data', { signal: AbortSignal.timeout(timeoutMs) }))[0])
+}
+
+let nextPort = 20_000
+
+function open(host: string, localPort = nextPort++): Socket {
+  const socket = connect({ host, port: 80, localPort, localAddress: '0.0.0.0' }).on('error', () => undefined)
+  clients.push(socket)
+  return socket
+}
+
+/** Opens connections to an address until one gets this answer. @param prepare is called first, with the client's port */
+async function answeredBy(address: string, answer: string, prepare?: (port: number) => Promise<void>): Promise<Socket> {
+  const attempt = async () => {
+    const port = nextPort++
+    await prepare?.(port)
+    const socket = open(address, port)
+    return { socket, said: await ask(socket) }
+  }
+  return (await eventually(`an answer "${answer}"`, attempt, ({ said }) => said === answer)).socket
+}
+
+async function askUdp(socket: UdpSocket): Promise<string> {
+  socket.send('?', 5300, H1)
+  const [data, from] = (await once(socket, 'message', { signal: AbortSignal.timeout(1_000) })) as [Buffer, { address: string }]
+  expect(from.address).toBe(H1)
+  return String(data)
+}
+
+async function udpFlowAnsweredBy(answer: string): Promise<UdpSocket> {
+  const attempt = async () => {
+    const socket = createSocket('udp4')
+    onTestFinished(() => void socket.close())
+    return { socket, said: await askUdp(socket).catch(() => 'nothing') }
+  }
+  return (await eventually(`a datagram "${answer}"`, attempt, ({ said }) => said === answer)).socket
+}
+
+/** Datagrams may be lost while a daemon is replaced. */
+const udpAnswer = (socket: UdpSocket) => eventually('a reply', () => askUdp(socket), Boolean)
+
+async function restart(signal: NodeJS.Signals, meanwhile?: () => Promise<void>): Promise<void> {
+  await lab.killDaemon('h2', signal)
+  await meanwhile?.()
+  await lab.startDaemon('h2', ['env', 'DPR_SUPERVISED=1'])
+  await agreed(lab, HOSTS)
+}
+
+async function firewall(policy: 'accept' | 'drop', rule: string): Promise<void> {
+  const cluster = 'iifname lo accept; ct state established,related accept; tcp dport 7600 accept; udp dport 51820 accept'
+  const chain = `type filter hook input priority filter; policy ${policy}; ${cluster}; meta l4proto icmp accept; ${rule}`
+  const { stderr } = await lab.exec('h2', ['nft', `table inet site { chain in { ${chain}; }; }`])
+  expect(stderr).toBe('')
+}
+
+async function removeFirewall(): Promise<void> {
+  await lab.exec('h2', ['nft', 'delete table inet site'])
+}
+
+it('flows that are open during an upgrade stay at the alias address, and new ones get the own address', async () => {
+  const tcp = await answeredBy(H1, `h2 ${ALIAS_OF_H1}`)
+  const udp = await udpFlowAnsweredBy(`h2 ${ALIAS_OF_H1}`)
+  await udpAnswer(udp)
+  await restart('SIGTERM')
+  await answeredBy(H1, `h2 ${H2}`)
+  await udpFlowAnsweredBy(`h2 ${H2}`)
+  expect([await ask(tcp), await udpAnswer(udp)]).toEqual([`h2 ${ALIAS_OF_H1}`, `h2 ${ALIAS_OF_H1}`])
+})
+
+it('one client port towards both nodes: both connections work, also without a daemon and with the next one', async () => {
+  const sharing = async (first: string, second: string): Promise<Socket[]> => {
+    let earlier = await answeredBy(first, `h2 ${H2}`)
+    for (;;) {
+      const later = open(second, earlier.localPort)
+      if ((await ask(later)) === `h2 ${H2}`) return [earlier, later]
+      // The ring alternates, so the next pair starts elsewhere in it.
+      await ask(open(second))
+      earlier = await answeredBy(first, `h2 ${H2}`)
+    }
+  }
+  const sockets = [...(await sharing(H1, H2)), ...(await sharing(H2, H1))]
+  const allWork = async (): Promise<void> => {
+    for (const socket of sockets) expect(await ask(socket)).toBe(`h2 ${H2}`)
+  }
+  await allWork()
+  await restart('SIGTERM', allWork)
+  await restart('SIGKILL', allWork)
+  await allWork()
+
+  // The socket list must name each flow as the other nodes know it, or the next daemon would forget it.
+  const { flows } = await dprJson<{ flows: { client: string; published: string }[] }>(lab, 'h2', 'flows')
+  const listed = flows.map((flow) => JSON.stringify(flow))
+  for (const { localPort, remoteAddress } of sockets) {
+    expect(listed.filter((text) => text.includes(`${localPort}`) && text.includes(`"${remoteAddress}`))).toHaveLength(1)
+  }
+})
+
+it.each([
+  ['dpr0', 'iifname dpr0', H2],
+  ['the WireGuard ingress device', 'iifname "dprwg*"', H2],
+  ['alias addresses', 'ip daddr 240.0.0.0/4', ALIAS_OF_H1],
+])('a firewall that accepts the services only for %s gets them there, until it is removed', async (_, match, address) => {
+  await firewall('drop', `${match} tcp dport 80 accept; ${match} udp dport 5300 accept`)
+  onTestFinished(removeFirewall)
+  await answeredBy(H1, `h2 ${address}`)
+  await udpFlowAnsweredBy(`h2 ${address}`)
+
+  // A rule that only transparent delivery passes.
+  await removeFirewall()
+  await firewall('drop', `iifname eth0 ip daddr ${H2} meta l4proto { tcp, udp } accept`)
+  await answeredBy(H1, `h2 ${H2}`)
+  await udpFlowAnsweredBy(`h2 ${H2}`)
+})
+
+it('a rule that drops the service on the NIC is not bypassed', async () => {
+  await firewall('accept', 'iifname eth0 tcp dport 80 drop')
+  onTestFinished(removeFirewall)
+  const answers = new Set<string>()
+  const isEjected = async (): Promise<boolean> => {
+    for (const said of await Promise.all([1, 2, 3, 4].map(() => ask(open(H1))))) answers.add(said)
+    return (await lab.status('h1')).warnings.some((text) => text.includes('h2') && text.includes('tcp/80'))
+  }
+  await eventually('h1 has ejected h2', isEjected, Boolean)
+  expect([...answers]).toEqual([`h1 ${H1}`])
+})
+
+it('a stop resets the redirected connections, and leaves no filter', async () => {
+  const socket = await answeredBy(H1, `h2 ${H2}`)
+  const ended = once(socket, 'error')
+  expect((await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])).code).toBe(0)
+  expect(await ended).toMatchObject([{ code: 'ECONNRESET' }])
+  expect((await lab.exec('h2', ['tc', 'qdisc', 'show'])).stdout).not.toContain('clsact')
+  expect(await ask(open(H2))).toBe(`h2 ${H2}`)
+})
