@@ -84,6 +84,9 @@ int dpr_from_tun(struct __sk_buff *skb)
 	struct ethhdr ethernet __attribute__((aligned(8))) = {};
 	__u32 came = CAME_BY_WORKER;
 
+	/* A fallback or a probe enters here, and is delivered already. */
+	if (skb->mark & JUDGED_MARK)
+		return TC_ACT_OK;
 	if (!d || bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) != 0)
 		return TC_ACT_UNSPEC;
 	if (is_same_mac(ethernet.h_source, ethernet.h_dest))

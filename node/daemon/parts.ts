@@ -139,7 +139,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     new DeliveryWatch({
       delivery,
       subject: () => ({ config: reloader.config, accepted: control.picture.plan.publishedAddresses }),
-      setFaults: () => undefined,
+      setFaults: (faults) => health.setFaults('delivery', faults),
       observeUdp: (port, isIpv6, isAnswered) => control.observeLocalUdp(port, isIpv6, isAnswered),
       note: (event) => book.note(event),
       log,

@@ -40,7 +40,7 @@ export interface DeliveryWatchOptions {
   /** Reports whether the server replied to a sampled UDP flow that was not tunnelled. */
   observeUdp: (port: number, isIpv6: boolean, isAnswered: boolean) => void
   note: (event: RecordedEvent) => void
-  log: Pick<Logger, 'info' | 'warn'>
+  log: Pick<Logger, 'debug' | 'info' | 'warn'>
 }
 
 interface Watched {
@@ -196,6 +196,7 @@ export class DeliveryWatch {
     this.#isProbing = true
     try {
       const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
+      log.debug({ event: 'delivery', service: serviceName(watched.route.service), choice }, 'delivery variants were probed')
       if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
     } catch (error) {
       log.warn({ event: 'delivery', error }, 'delivery variants could not be probed')

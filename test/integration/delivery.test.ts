@@ -80,12 +80,10 @@ function open(host: string, localPort = nextPort++): Socket {
   return socket
 }
 
-/** Opens connections to an address until one gets this answer. @param prepare is called first, with the client's port */
-async function answeredBy(address: string, answer: string, prepare?: (port: number) => Promise<void>): Promise<Socket> {
+/** Opens connections to an address until one gets this answer. */
+async function answeredBy(address: string, answer: string): Promise<Socket> {
   const attempt = async () => {
-    const port = nextPort++
-    await prepare?.(port)
-    const socket = open(address, port)
+    const socket = open(address)
     return { socket, said: await ask(socket) }
   }
   return (await eventually(`an answer "${answer}"`, attempt, ({ said }) => said === answer)).socket
@@ -140,14 +138,12 @@ it('flows that are open during an upgrade stay at the alias address, and new one
 
 it('one client port towards both nodes: both connections work, also without a daemon and with the next one', async () => {
   const sharing = async (first: string, second: string): Promise<Socket[]> => {
-    let earlier = await answeredBy(first, `h2 ${H2}`)
-    for (;;) {
+    const attempt = async () => {
+      const earlier = await answeredBy(first, `h2 ${H2}`)
       const later = open(second, earlier.localPort)
-      if ((await ask(later)) === `h2 ${H2}`) return [earlier, later]
-      // The ring alternates, so the next pair starts elsewhere in it.
-      await ask(open(second))
-      earlier = await answeredBy(first, `h2 ${H2}`)
+      return { pair: [earlier, later], said: await ask(later) }
     }
+    return (await eventually('a pair on h2', attempt, ({ said }) => said === `h2 ${H2}`)).pair
   }
   const sockets = [...(await sharing(H1, H2)), ...(await sharing(H2, H1))]
   const allWork = async (): Promise<void> => {
