@@ -32,18 +32,34 @@
 
 /* ── the hook of traffic control ────────────────────────────────────────────────────────────────────────────────── */
 
+/*
+ * Not a tc verdict: the packet needs `deliver`, and the low bits say how it came. The entry points call that when the rules have
+ * returned, since the stack frames of a call chain share 512 bytes.
+ */
+#define TO_DELIVERY 0x100
+
 /* Hands a packet that ends here to the host's stack. @param flags of its destination address */
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
 {
 	enum target target = flags & ADDRESS_INNER ? TARGET_ALIAS : flags & ADDRESS_HAS_INNER ? TARGET_OWN : TARGET_VIP;
-	int verdict = is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
-					 packet->tcp_flags) ?
-			      to_stack(skb) :
-			      deliver(skb, came);
 
-	if (verdict == TC_ACT_SHOT)
-		return drop(lane);
+	if (!is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
+				packet->tcp_flags))
+		return TO_DELIVERY | came;
 	count(lane, COUNT_HERE);
+	return to_stack(skb);
+}
+
+inline_always int finish(struct __sk_buff *skb, int verdict)
+{
+	struct lane *lane;
+
+	if (verdict < TO_DELIVERY)
+		return verdict;
+	verdict = deliver(skb, verdict & CAME_TUNNELLED);
+	lane = own_lane();
+	if (lane)
+		count(lane, verdict == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return verdict;
 }
 
@@ -186,8 +202,7 @@ inline_always int is_placed(const struct image *image, const struct packet *pack
 	       image->tables[(number - 1) & (TABLES - 1)].stateless;
 }
 
-SEC("tc")
-int dpr_tc(struct __sk_buff *skb)
+__attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 {
 	const struct image *image = image_in_force();
 	void *data = (void *)(long)skb->data;
@@ -247,6 +262,12 @@ int dpr_tc(struct __sk_buff *skb)
 		return send_ipip(skb, bytes, packet.key.published, image, member, lane);
 	}
 	return TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int dpr_tc(struct __sk_buff *skb)
+{
+	return finish(skb, decide_ipv4(skb));
 }
 
 /* ── where packets leave ─────────────────────────────────────────────────────────────────────────────────────────────── */
@@ -379,8 +400,7 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	return send_in(&outer, skb, home, lane);
 }
 
-SEC("tc")
-int dpr_tc_ipv6(struct __sk_buff *skb)
+__attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 {
 	const struct image *image = image_in_force();
 	void *data = (void *)(long)skb->data;
@@ -433,6 +453,12 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, image,
 				 &image->members[packet.destination & (MEMBERS - 1)], lane);
 	return TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int dpr_tc_ipv6(struct __sk_buff *skb)
+{
+	return finish(skb, decide_ipv6(skb));
 }
 
 /* ── the hook of native drivers ─────────────────────────────────────────────────────────────────────────────────── */
