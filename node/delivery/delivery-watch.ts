@@ -196,7 +196,10 @@ export class DeliveryWatch {
     this.#isProbing = true
     try {
       const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
-      log.debug({ event: 'delivery', service: serviceName(watched.route.service), choice }, 'delivery variants were probed')
+      log.debug(
+        { event: 'delivery', service: serviceName(watched.route.service), choice },
+        'delivery variants were probed',
+      )
       if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
     } catch (error) {
       log.warn({ event: 'delivery', error }, 'delivery variants could not be probed')

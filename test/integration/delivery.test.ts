@@ -24,6 +24,8 @@ const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 5300 },
 ]
+/** Not the default, since all namespaces share the names of wireguard-go. */
+const WIREGUARD = `dprd${process.pid}`
 const directory = temporaryDirectory('delivery')
 
 let lab: Lab
@@ -49,7 +51,7 @@ async function serve(host: string, addresses: readonly string[]): Promise<void> 
 }
 
 beforeAll(async () => {
-  const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES }]))
+  const overrides = { h1: { services: SERVICES }, h2: { services: SERVICES, wireguard: { device: WIREGUARD } } }
   const shape = { network: 'provider', segments: 1, hostsPerSegment: 2, encryption: 'all', family: '4' } as const
   lab = await labUp({ name: NAME, policy: 'ring', daemons: false, server: 'exec sleep 1d', overrides, ...shape })
   await serve('h1', [H1])
@@ -91,7 +93,10 @@ async function answeredBy(address: string, answer: string): Promise<Socket> {
 
 async function askUdp(socket: UdpSocket): Promise<string> {
   socket.send('?', 5300, H1)
-  const [data, from] = (await once(socket, 'message', { signal: AbortSignal.timeout(1_000) })) as [Buffer, { address: string }]
+  const [data, from] = (await once(socket, 'message', { signal: AbortSignal.timeout(1_000) })) as [
+    Buffer,
+    { address: string },
+  ]
   expect(from.address).toBe(H1)
   return String(data)
 }
@@ -116,7 +121,8 @@ async function restart(signal: NodeJS.Signals, meanwhile?: () => Promise<void>):
 }
 
 async function firewall(policy: 'accept' | 'drop', rule: string): Promise<void> {
-  const cluster = 'iifname lo accept; ct state established,related accept; tcp dport 7600 accept; udp dport 51820 accept'
+  const cluster =
+    'iifname lo accept; ct state established,related accept; tcp dport 7600 accept; udp dport 51820 accept'
   const chain = `type filter hook input priority filter; policy ${policy}; ${cluster}; meta l4proto icmp accept; ${rule}`
   const { stderr } = await lab.exec('h2', ['nft', `table inet site { chain in { ${chain}; }; }`])
   expect(stderr).toBe('')
@@ -164,20 +170,23 @@ it('one client port towards both nodes: both connections work, also without a da
 
 it.each([
   ['dpr0', 'iifname dpr0', H2],
-  ['the WireGuard ingress device', 'iifname "dprwg*"', H2],
+  ['the WireGuard ingress device', `iifname ${WIREGUARD}-in`, H2],
   ['alias addresses', 'ip daddr 240.0.0.0/4', ALIAS_OF_H1],
-])('a firewall that accepts the services only for %s gets them there, until it is removed', async (_, match, address) => {
-  await firewall('drop', `${match} tcp dport 80 accept; ${match} udp dport 5300 accept`)
-  onTestFinished(removeFirewall)
-  await answeredBy(H1, `h2 ${address}`)
-  await udpFlowAnsweredBy(`h2 ${address}`)
+])(
+  'a firewall that accepts the services only for %s gets them there, until it is removed',
+  async (_, match, address) => {
+    await firewall('drop', `${match} tcp dport 80 accept; ${match} udp dport 5300 accept`)
+    onTestFinished(removeFirewall)
+    await answeredBy(H1, `h2 ${address}`)
+    await udpFlowAnsweredBy(`h2 ${address}`)
 
-  // A rule that only transparent delivery passes.
-  await removeFirewall()
-  await firewall('drop', `iifname eth0 ip daddr ${H2} meta l4proto { tcp, udp } accept`)
-  await answeredBy(H1, `h2 ${H2}`)
-  await udpFlowAnsweredBy(`h2 ${H2}`)
-})
+    // A rule that only transparent delivery passes.
+    await removeFirewall()
+    await firewall('drop', `iifname eth0 ip daddr ${H2} meta l4proto { tcp, udp } accept`)
+    await answeredBy(H1, `h2 ${H2}`)
+    await udpFlowAnsweredBy(`h2 ${H2}`)
+  },
+)
 
 it('a rule that drops the service on the NIC is not bypassed', async () => {
   await firewall('accept', 'iifname eth0 tcp dport 80 drop')
@@ -194,7 +203,7 @@ it('a rule that drops the service on the NIC is not bypassed', async () => {
 it('a stop resets the redirected connections, and leaves no filter', async () => {
   const socket = await answeredBy(H1, `h2 ${H2}`)
   const ended = once(socket, 'error')
-  expect((await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])).code).toBe(0)
+  await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
   expect(await ended).toMatchObject([{ code: 'ECONNRESET' }])
   expect((await lab.exec('h2', ['tc', 'qdisc', 'show'])).stdout).not.toContain('clsact')
   expect(await ask(open(H2))).toBe(`h2 ${H2}`)

@@ -8,7 +8,9 @@ import * as layout from '../../../datapath/delivery/layout.ts'
 const STRUCTURES = ['TRANSLATION', 'NAT_BUCKET', 'LINK', 'ROUTE', 'FAMILY', 'PROBE', 'DELIVERY'] as const
 
 function check(values: readonly (readonly unknown[])[]): void {
-  const lines = values.map(([expression, value]) => `_Static_assert((${String(expression)}) == ${String(value)}, "${String(expression)}");`)
+  const lines = values.map(
+    ([expression, value]) => `_Static_assert((${String(expression)}) == ${String(value)}, "${String(expression)}");`,
+  )
   const system = `/usr/include/${arch() === 'arm64' ? 'aarch64' : 'x86_64'}-linux-gnu`
   const headers = ['-I', join(import.meta.dirname, '../../../datapath/kernel'), '-idirafter', system]
   const input = `#include "translations.h"\n${lines.join('\n')}\n`

@@ -74,7 +74,8 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   const datagram = (destination: string, fields = {}) => udpPacket({ destination, payload: pattern(64), ...fields })
   const answer = (source: string, fields = {}) =>
     udpPacket({ source, destination: CLIENT, sourcePort: 53, destinationPort: 40_000, payload: pattern(64), ...fields })
-  const clientPortOf = (packet: Uint8Array | undefined): number => Buffer.from(packet!).readUInt16BE(family === 4 ? 20 : 40)
+  const clientPortOf = (packet: Uint8Array | undefined): number =>
+    Buffer.from(packet!).readUInt16BE(family === 4 ? 20 : 40)
 
   it('a redirected connection gets the own address, and its replies the alias address', () => {
     expect(redirected(request(ALIAS))).toEqual(request(OWN))
@@ -177,7 +178,8 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     redirected(request(ALIAS))
     departs(reply(OWN))
     for (let port = 1; port <= 32_768; port++) {
-      if (redirected(request(ALIAS, { source: '10.9.0.10', sourcePort: port })) === undefined) expect.fail(`dropped ${port}`)
+      if (redirected(request(ALIAS, { source: '10.9.0.10', sourcePort: port })) === undefined)
+        expect.fail(`dropped ${port}`)
     }
     expect(departs(reply(OWN))).toEqual(reply(ALIAS))
   })

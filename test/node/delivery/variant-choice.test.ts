@@ -70,14 +70,29 @@ it.each<Row>([
     choice: chosen(DEVICE),
   },
   { what: 'a closed firewall', host: [DROPPED, DROPPED, DROPPED], choice: { is: 'failed', isReached: false } },
-  { what: 'a stopped server', host: [NO_LISTENER, NO_LISTENER, NO_LISTENER], choice: { is: 'failed', isReached: true } },
+  {
+    what: 'a stopped server',
+    host: [NO_LISTENER, NO_LISTENER, NO_LISTENER],
+    choice: { is: 'failed', isReached: true },
+  },
   { what: 'UDP needs no reply', protocol: 'udp', host: [DROPPED, NO_LISTENER, DROPPED], choice: chosen(DEVICE) },
-])('$what', async ({ protocol = 'tcp' as const, host, unnamed = DROPPED, served, failsReversePath = false, choice }) => {
-  const question = { protocol, client: CLIENT, served: served && SERVED, fallbacks: [DEVICE, ALIAS], failsReversePath }
-  const found = await chooseVariant(question, {
-    probe: (client, variants) =>
-      Promise.resolve(client === SERVED ? [served!] : variants.map((one) => host[[TRANSPARENT, DEVICE, ALIAS].indexOf(one)]!)),
-    probeUnnamed: () => Promise.resolve(unnamed),
-  })
-  expect(found).toEqual(choice)
-})
+])(
+  '$what',
+  async ({ protocol = 'tcp' as const, host, unnamed = DROPPED, served, failsReversePath = false, choice }) => {
+    const question = {
+      protocol,
+      client: CLIENT,
+      served: served && SERVED,
+      fallbacks: [DEVICE, ALIAS],
+      failsReversePath,
+    }
+    const found = await chooseVariant(question, {
+      probe: (client, variants) =>
+        Promise.resolve(
+          client === SERVED ? [served!] : variants.map((one) => host[[TRANSPARENT, DEVICE, ALIAS].indexOf(one)]!),
+        ),
+      probeUnnamed: () => Promise.resolve(unnamed),
+    })
+    expect(found).toEqual(choice)
+  },
+)
