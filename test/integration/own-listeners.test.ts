@@ -1,10 +1,11 @@
 /**
- * Hosts whose own addresses are what clients are told, with servers that listen on some addresses only, or not at all; h3 has a
- * health check besides. Messages about that name the addresses that clients know.
+ * Node-IP mode with servers that listen on some addresses only, or not at all; h3 also has a health check. Messages name
+ * the addresses that clients know, never alias addresses.
  */
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
+import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { EventJson } from '../../node/api/control-api.ts'
@@ -15,12 +16,13 @@ const NAME = `ownl${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
 type Host = (typeof HOSTS)[number]
 const INNER = /\b250\.\d|\ba001:/u
+const CHECK_INTERVAL_MS = 4_000
 let lab: Lab
 
 beforeAll(async () => {
   const tcp = { protocol: 'tcp', port: 80 }
   // Checks are so seldom that a look at who listens comes first.
-  const check = { type: 'http', intervalMs: 4_000 }
+  const check = { type: 'http', intervalMs: CHECK_INTERVAL_MS }
   lab = await labUp({
     name: NAME,
     segments: 3,
@@ -54,23 +56,41 @@ async function events(host: Host): Promise<EventJson[]> {
   return JSON.parse(stdout) as EventJson[]
 }
 
-it.each([
-  ['h2', 'h1 h3', '10.1.0.1, 10.3.0.1'],
-  ['h3', 'h1 h2', '10.1.0.1, 10.2.0.1'],
-] as const)(
-  '%s, whose server has its own address alone, serves who dials it, and nobody else',
-  async (host, others, at) => {
-    const { address } = lab.host(host)
-    writeFileSync(fileOf(host), address)
-    for (const one of lab.hosts.filter(({ name }) => name !== host)) await answers(one.address, others)
-    await answers(address, 'h1 h2 h3')
-    const told = () => warnings(host)
-    const found = await eventually('a warning', told, (text) =>
-      text.includes(`tcp/80 at ${at} gets no new clients here`),
+/** Lets h2 and h3 listen on the given addresses only, and waits until they do. */
+async function listenOn(addressesOf: (host: Host) => string[]): Promise<void> {
+  for (const host of ['h2', 'h3'] as const) {
+    const addresses = addressesOf(host)
+    writeFileSync(fileOf(host), addresses.join('\n'))
+    const sockets = async (): Promise<string> => (await lab.exec(host, ['ss', '-Hltn', 'sport = :80'])).stdout
+    await eventually(`sockets of ${host}`, sockets, (text) => addresses.every((one) => text.includes(`${one}:80`)))
+  }
+}
+
+it('a server on the own address serves redirected clients, with and without a health check', async () => {
+  await listenOn((host) => [lab.host(host).address])
+  // Long enough for `fall` failed checks.
+  const uptimeMs = async (): Promise<number> => (await lab.status('h3')).uptimeMs
+  const judgedMs = (await uptimeMs()) + 3.5 * CHECK_INTERVAL_MS
+  await eventually('several checks', uptimeMs, (nowMs) => nowMs > judgedMs)
+  for (const host of HOSTS) expect(await warnings(host)).not.toContain('tcp/80')
+  expect(new Set((await lab.status('h3')).checks.map(({ health }) => health))).toEqual(new Set(['healthy']))
+  await answers(lab.host('h1').address, 'h1 h2 h3')
+})
+
+it('a server on alias addresses only serves redirected clients, and its own clients are redirected', async () => {
+  await listenOn(() => lab.hosts.map(({ address }) => innerAddressOf(address)))
+  for (const host of ['h2', 'h3'] as const) {
+    const warning = `tcp/80 at ${lab.host(host).address} gets no new clients here`
+    await eventually(
+      'a warning',
+      () => warnings(host),
+      (text) => text.includes(warning),
     )
-    expect(found).toContain('its server refuses connections that other nodes redirect. Let it listen on all')
-  },
-)
+  }
+  await answers(lab.host('h1').address, 'h1 h2 h3')
+  await answers(lab.host('h2').address, 'h1 h3')
+  await answers(lab.host('h3').address, 'h1 h2')
+})
 
 it('a service without a server is not said to be served again, whoever finds out what is wrong with it', async () => {
   const since = (await events('h3')).at(-1)!.seq

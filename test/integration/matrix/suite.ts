@@ -18,7 +18,7 @@ import { clientAddress } from './clients.ts'
 import { MODES, type Mode } from './modes.ts'
 import { nginxCommand, UDP_SERVER } from './servers.ts'
 import { PEER_PORT, SET_UPS, type SetUp } from './set-ups.ts'
-import { BACKEND, ENTRY, startProcess } from './site.ts'
+import { BACKEND, ENTRY, shell, siteAddresses, startProcess } from './site.ts'
 
 export function describeMatrix(mode: Mode, datapath: EngineName): void {
   const isNodeIp = 'network' in MODES[mode]
@@ -62,6 +62,10 @@ async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
 async function startServers(lab: Lab, setUps: readonly SetUp[]): Promise<void> {
   startProcess(lab, 'client', [...UDP_SERVER, 'peer', `0.0.0.0/${PEER_PORT}`, `::/${PEER_PORT}`])
   for (const host of [ENTRY, BACKEND]) {
+    // Servers can bind to a VIP only after the daemon has added it.
+    const isBindable = (listing: string): boolean =>
+      siteAddresses(lab, host).every((one) => listing.includes(` ${one}/`))
+    await eventually(`addresses of ${host}`, () => shell(lab, host, 'ip -brief address'), isBindable)
     const sites = setUps.flatMap(({ nginx, port }) => nginx?.(lab, host, port) ?? [])
     const sockets = setUps.flatMap(({ udp, port }) => udp?.(lab, host).map((address) => `${address}/${port}`) ?? [])
     startProcess(lab, host, nginxCommand(lab.paths(host).work, 'nginx', sites))
