@@ -77,13 +77,11 @@ export class Diagnosis {
 
   /**
    * Never rejects.
-   * @param counts of the failed flows; in node-IP mode they may already tell
+   * @param counts of the failed flows; in node-IP mode they include refusals
    * @param flow one of the failed flows
    */
   async stageOf(id: string, counts: Counts, flow: FlowTuple | undefined): Promise<EjectionStage> {
-    const failed = counts.started - counts.completed
-    if (counts.refused > failed / 2) return 'refused'
-    if (counts.replied - counts.completed > failed / 2) return 'reply-lost'
+    if (counts.refused > counts.retransmitted / 2) return 'refused'
     if (flow === undefined) return 'unknown'
     const { membership } = this.#options
     try {

@@ -15,8 +15,6 @@ import { poolKey, type Restrictions } from './restricted-views.ts'
 
 /** Number of retransmitted flows remembered per service, so that one persistent client counts once. */
 const RETRANSMITTED_MAX = 32
-/** A retransmitted flow is preferred for the diagnosis up to this age: it is known to be real. */
-const RETRANSMITTED_FRESH_MS = 2_000
 
 export interface Ejection extends Omit<EjectionJson, 'forMs'> {
   readonly sinceMs: number
@@ -40,7 +38,7 @@ interface Pool {
   readonly detector: OutlierDetector
   readonly ejected: Map<string, { ejection: Ejection; isAnnounced: boolean }>
   /** Flows for the diagnosis, by node id. */
-  readonly samples: Map<string, { flow: FlowTuple; keepUntilMs: number }>
+  readonly samples: Map<string, Record<'started' | 'retransmitted', FlowTuple | undefined>>
   readonly retransmitted: FlowTuple[]
 }
 
@@ -74,7 +72,7 @@ export class Ejector {
       const pool = this.#poolOf(picture, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
       if (id === undefined || pool === undefined) continue
       pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
-      keepSample(pool, id, row, nowMs)
+      keepSample(pool, id, row)
       isUrgent ||= row.started > 0 && pool.detector.isOnTrial(id)
     }
     return isUrgent
@@ -146,7 +144,7 @@ export class Ejector {
   /** The event waits for the stage; the ejection itself does not. */
   async #diagnose(pool: Pool, id: string, counts: Counts): Promise<void> {
     const entry = pool.ejected.get(id)!
-    const stage: EjectionStage = await this.#diagnosis.stageOf(id, counts, pool.samples.get(id)?.flow)
+    const stage: EjectionStage = await this.#diagnosis.stageOf(id, counts, sampleOf(pool, id, counts))
     if (pool.ejected.get(id) !== entry) return
     if (entry.isAnnounced && (stage === 'unknown' || stage === entry.ejection.stage)) return
     entry.ejection = { ...entry.ejection, stage }
@@ -193,11 +191,17 @@ function withoutRepeats({ retransmitted }: Pool, row: HandshakeCounts): Counts {
   return row
 }
 
-function keepSample({ samples }: Pool, id: string, row: HandshakeCounts, nowMs: number): void {
-  const { lastStarted, lastRetransmitted } = row
-  if (lastRetransmitted !== undefined && row.retransmitted > 0) {
-    samples.set(id, { flow: lastRetransmitted, keepUntilMs: nowMs + RETRANSMITTED_FRESH_MS })
-  } else if (lastStarted !== undefined && nowMs >= (samples.get(id)?.keepUntilMs ?? 0)) {
-    samples.set(id, { flow: lastStarted, keepUntilMs: nowMs })
-  }
+function keepSample({ samples }: Pool, id: string, { lastStarted, lastRetransmitted }: HandshakeCounts): void {
+  const known = samples.get(id)
+  samples.set(id, { started: lastStarted ?? known?.started, retransmitted: lastRetransmitted ?? known?.retransmitted })
+}
+
+/**
+ * Picks the flow for a diagnosis. The latest flow is best, because a half-open socket may last only a second. During a SYN
+ * flood it is probably forged, while a retransmitted one is real.
+ */
+function sampleOf({ samples }: Pool, id: string, { started, retransmitted }: Counts): FlowTuple | undefined {
+  const sample = samples.get(id)
+  const isFlooded = retransmitted > 0 && retransmitted < started / 10
+  return isFlooded ? sample?.retransmitted : sample?.started
 }

@@ -42,7 +42,7 @@ it.each<[string, Backend, Partial<Counts>, string]>([
   ['it has a half-open socket', { createdMs: 0, socketPort: 50_000 }, {}, 'reply-lost'],
   ['its socket list is older than the flow', { createdMs: 2_000 }, {}, 'unknown'],
   ['it does not know the topic', { isOld: true }, {}, 'unknown'],
-  ['the entry node relayed SYN-ACKs', {}, { replied: 10 }, 'reply-lost'],
+  ['only forged SYNs were answered', { createdMs: 0 }, { replied: 9, retransmitted: 1 }, 'no-reply'],
   ['the entry node saw refusals', {}, { refused: 10 }, 'refused'],
 ])('%s', async (_name, backend, counts, stage) => {
   const [entry, other] = [node('h1', {}), node('h2', backend)]
