@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { eventually } from '../patience.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { countNames, GETS } from './nginx.ts'
 
 const NODE_IPS = ['10.1.0.1', '[2001:db8:0:1::1]']
@@ -76,8 +76,14 @@ describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
     for (const [i, source] of sources.entries()) {
       await sh('h2', `ip address add ${source} dev eth0 ${i === 0 ? '' : 'nodad preferred_lft 0'}`)
       const urls = Array.from({ length: 6 }, () => `http://${NODE_IPS[i]}/`)
-      const ask = async () => (await lab.exec('h2', [...GETS, '--interface', source, '--fail-early', ...urls])).stdout
-      await eventually(`answers to ${source}`, ask, (answers) => answers === 'h1\n'.repeat(urls.length))
+      const retransmitted = () => sh('h2', 'nstat -asz TcpExtTCPSynRetrans')
+      // Moving a retransmitted SYN, or ejecting h2, would also get these connections answered.
+      await untilPasses(async () => {
+        expect(await backends(NODE_IPS[i]!)).toBe('h1,h2')
+        const before = await retransmitted()
+        const { stdout } = await lab.exec('h2', [...GETS, '--interface', source, '--fail-early', ...urls])
+        expect([stdout, await retransmitted()]).toEqual(['h1\n'.repeat(urls.length), before])
+      })
     }
   })
 
