@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { namespaceFile } from '../../lab/processes.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
-import { eventually } from '../patience.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { agreed, dprJson } from './hosts.ts'
@@ -161,11 +161,14 @@ it('one client port towards both nodes: both connections work, also without a da
   await allWork()
 
   // The socket list must name each flow as the other nodes know it, or the next daemon would forget it.
-  const { flows } = await dprJson<{ flows: { client: string; published: string }[] }>(lab, 'h2', 'flows')
-  const listed = flows.map((flow) => JSON.stringify(flow))
-  for (const { localPort, remoteAddress } of sockets) {
-    expect(listed.filter((text) => text.includes(`${localPort}`) && text.includes(`"${remoteAddress}`))).toHaveLength(1)
-  }
+  await untilPasses(async () => {
+    const { flows } = await dprJson<{ flows: object[] }>(lab, 'h2', 'flows')
+    const listed = flows.map((flow) => JSON.stringify(flow))
+    for (const { localPort, remoteAddress } of sockets) {
+      const named = listed.filter((text) => text.includes(`${localPort}`) && text.includes(`"${remoteAddress}`))
+      expect(named, listed.join()).toHaveLength(1)
+    }
+  })
 })
 
 it.each([
