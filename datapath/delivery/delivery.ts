@@ -33,8 +33,9 @@ const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'd
 /** Share of the host's memory that the translation table may take: 24 MiB of 4 GiB. */
 const MEMORY_SHARE = 1 / 160
 const BUCKETS_MIN = 1_024
-/** Entries of the maps `aliases` (twice the number of published addresses) and `datagrams`. */
-const ALIASES_MAX = 2_048
+/** IPv6 node IPs that a node can meet between two boots; flows of further ones keep their alias address. */
+const ALIASES_MAX = 16_384
+/** Fragmented datagrams that are in transit at one time. */
 const DATAGRAMS_MAX = 2_048
 /** Time without a call of `tick` after which the TUN device counts as gone. */
 const DEVICE_LEASE_MS = 700

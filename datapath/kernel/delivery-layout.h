@@ -138,7 +138,8 @@ struct {
 
 /* IPv6 alias addresses by number. */
 struct {
-	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__uint(max_entries, 1);
 	__type(key, __be32);
 	__type(value, struct in6_addr);

@@ -182,8 +182,36 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 	return entry;
 }
 
-SEC("tc")
-int dpr_depart(struct __sk_buff *skb)
+/* Whether a glance at the headers shows that `depart` would do nothing: tunnels, other ports, TCP data from a VIP. */
+inline_always int leaves_as_is(const struct __sk_buff *skb, const struct delivery *d)
+{
+	void *network = (void *)(long)skb->data + ETH_HLEN, *end = (void *)(long)skb->data_end;
+	const struct tcphdr *tcp;
+	int may_translate;
+	__u8 protocol;
+
+	if (skb->protocol == bpf_htons(ETH_P_IP)) {
+		const struct tcp_packet *packet = network;
+		if ((void *)(packet + 1) > end || !is_plain(&packet->ip) || is_fragment(&packet->ip))
+			return 0;
+		protocol = packet->ip.protocol;
+		may_translate = packet->ip.saddr == d->families[0].own_number;
+		tcp = &packet->tcp;
+	} else {
+		const struct tcp_packet_ipv6 *packet = network;
+		if ((void *)(packet + 1) > end)
+			return 0;
+		protocol = packet->ip.nexthdr;
+		may_translate = d->families[1].own_number != 0;
+		tcp = &packet->tcp;
+	}
+	if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
+		return protocol == IPPROTO_IPIP || protocol == IPPROTO_IPV6;
+	return service_number(d, protocol, tcp->source) == 0 ||
+	       (protocol == IPPROTO_TCP && !may_translate && !(tcp_flags(tcp) & (SYN | RST)));
+}
+
+__attribute__((noinline)) int depart(struct __sk_buff *skb)
 {
 	struct delivery *d = delivery_state();
 	const struct translation *entry;
@@ -192,8 +220,7 @@ int dpr_depart(struct __sk_buff *skb)
 	const struct headers *h;
 	__u64 key;
 
-	/* The eBPF datapath marks the replies that it relays. */
-	if (!d || !d->is_active || (skb->mark & JUDGED_MARK) || !(h = parse_frame(skb)))
+	if (!d || !(h = parse_frame(skb)))
 		return TC_ACT_UNSPEC;
 	family = &d->families[h->is_ipv6 & 1];
 	if (h->fragment == LATER_FRAGMENT) {
@@ -221,6 +248,15 @@ int dpr_depart(struct __sk_buff *skb)
 				    ((h->tcp_flags & SYN) && clamp_mss(skb, family->mss) != 0)))
 		return TC_ACT_SHOT;
 	return TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int dpr_depart(struct __sk_buff *skb)
+{
+	const struct delivery *d = delivery_state();
+
+	/* The eBPF datapath marks the replies that it relays. */
+	return !d || !d->is_active || (skb->mark & JUDGED_MARK) || leaves_as_is(skb, d) ? TC_ACT_UNSPEC : depart(skb);
 }
 
 SEC("sk_lookup")

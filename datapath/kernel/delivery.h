@@ -180,8 +180,9 @@ __attribute__((noinline)) int open_translation(struct __sk_buff *skb)
 	flags = protocol_bit(h) | (is_own(family, h, DESTINATION) ? 0 : NAT_ALIAS);
 	if ((flags & NAT_ALIAS) && is_served_at_alias(skb, family, h))
 		return UNTRANSLATED;
-	if ((flags & NAT_ALIAS) && h->is_ipv6 && !bpf_map_lookup_elem(&aliases, &h->numbers[DESTINATION]))
-		bpf_map_update_elem(&aliases, &h->numbers[DESTINATION], &h->addresses[DESTINATION], BPF_ANY);
+	if ((flags & NAT_ALIAS) && h->is_ipv6 && !bpf_map_lookup_elem(&aliases, &h->numbers[DESTINATION]) &&
+	    bpf_map_update_elem(&aliases, &h->numbers[DESTINATION], &h->addresses[DESTINATION], BPF_ANY) != 0)
+		return UNTRANSLATED;
 	hash = nat_hash(d, key) + h->numbers[DESTINATION];
 	for (int i = 0; i <= PORT_TRIES; i++) {
 		__be16 port = i == 0 ? h->ports[SOURCE] : bpf_htons(PORT_MIN + (hash >> 8) % (65536 - PORT_MIN));

@@ -173,7 +173,9 @@ export class DeliveryWatch {
     watched.sampledMs = undefined
     if (sample.isAnswered) watched.answered++
     if (isUdp && !route.isTunnelled) this.#options.observeUdp(service.port, route.isIpv6, sample.isAnswered)
-    if (isGood && !isInFallback) watched.served = sample.client
+    if (isGood && (sample.isFixed || !isInFallback)) {
+      for (const sibling of this.#of(service, route.isIpv6)) sibling.served = sample.client
+    }
     if (isGood) this.#setUnreachable(watched)
     if (!wantsProbe) return
     // Behind two uplinks the reverse-path filter drops only some clients: the fallback stays for as long as those need it.

@@ -21,7 +21,7 @@ export function failsReversePath(delivery: Delivery, route: Route, sample: Sampl
   return routeTo(u32(sample.client, 0))?.ifindex !== link.ifindex
 }
 
-/** @param served address of a client that transparent delivery has served on this route */
+/** @param served address of a client that transparent delivery has served */
 export function probeRoute(
   { delivery, prober }: RouteProbeParts,
   route: Route,

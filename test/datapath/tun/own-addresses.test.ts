@@ -208,7 +208,8 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   })
 
   it('a server is told what the tunnel home carries, if its packets are larger and may not be cut', () => {
-    const [told, ...more] = host.send(tcpPacket({ ...reply, source: THEIRS, payload: pattern(1_460) }))
+    expect(host.send(tcpPacket({ ...reply, source: THEIRS, payload: pattern(1_460) }))).toEqual([])
+    const [told, ...more] = host.kept
     expect(more).toEqual([])
     expect(mtuOf(told!)).toBe(1_480)
     const destinationBytes = family === 4 ? 4 : 16
