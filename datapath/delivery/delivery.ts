@@ -128,9 +128,14 @@ export class Delivery {
     return this.#links
   }
 
-  /** Whether the outcome of first packets can be observed: at egress and at the socket lookup. */
+  /** Whether it can be observed that first packets pass the firewall. */
   get canObserve(): boolean {
-    return this.#hasEgress && this.#observer >= 0 && !this.#isClosed
+    return this.#plan !== undefined && this.#observer >= 0 && !this.#isClosed
+  }
+
+  /** Whether replies can be observed as well, which is all that shows of a server in a container. */
+  get seesReplies(): boolean {
+    return this.#hasEgress
   }
 
   /** Whether new redirected flows of a family may get the own address. */

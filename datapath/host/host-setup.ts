@@ -19,6 +19,7 @@
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, removeDeliveryFilters } from '../delivery/filters.ts'
 import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
+import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
 import {
   addLoopbackAddresses,
@@ -274,6 +275,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const addresses = await prepareInterfaces(context, plan, links)
     await setTables(context, plan, [...judged])
     await letKernelGiveWay(false)
+    if (steering) await addAliasGuard(context, plan.interfaces)
     if (steering) delivery?.suspendIfDetached(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)

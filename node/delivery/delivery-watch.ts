@@ -126,8 +126,8 @@ export class DeliveryWatch {
   tick(nowMs: number): void {
     const { delivery, subject } = this.#options
     delivery.tick(nowMs)
-    if (!delivery.canObserve) return
     this.configure(subject().accepted)
+    if (!delivery.canObserve) return
     for (const watched of this.#watched) {
       this.#readSample(watched, nowMs)
       const { unreachable, probedMs } = watched
@@ -172,7 +172,9 @@ export class DeliveryWatch {
     route.dropSample()
     watched.sampledMs = undefined
     if (sample.isAnswered) watched.answered++
-    if (isUdp && !route.isTunnelled) this.#options.observeUdp(service.port, route.isIpv6, sample.isAnswered)
+    if (isUdp && !route.isTunnelled && this.#options.delivery.seesReplies) {
+      this.#options.observeUdp(service.port, route.isIpv6, sample.isAnswered)
+    }
     if (isGood && (sample.isFixed || !isInFallback)) {
       for (const sibling of this.#of(service, route.isIpv6)) sibling.served = sample.client
     }
@@ -214,7 +216,8 @@ export class DeliveryWatch {
   #follow(watched: Watched, sample: Sample, choice: VariantChoice): void {
     const { route } = watched
     const isDropped = choice.is === 'blocked' || (choice.is === 'failed' && !choice.isReached)
-    this.#setUnreachable(watched, isDropped && route.service.protocol === 'udp' ? sample : undefined)
+    const isUnreachable = isDropped && route.service.protocol === 'udp' && this.#options.delivery.seesReplies
+    this.#setUnreachable(watched, isUnreachable ? sample : undefined)
     if (choice.is === 'failed') return
     const variant = choice.is === 'blocked' ? TRANSPARENT : choice.variant
     const before = route.variant
