@@ -79,14 +79,14 @@ it('a server on the own address serves redirected clients, with and without a he
 
 it('a server on alias addresses only serves redirected clients, and its own clients are redirected', async () => {
   await listenOn(() => lab.hosts.map(({ address }) => innerAddressOf(address)))
-  for (const host of ['h2', 'h3'] as const) {
-    const warning = `tcp/80 at ${lab.host(host).address} gets no new clients here`
-    await eventually(
-      'a warning',
-      () => warnings(host),
-      (text) => text.includes(warning),
-    )
-  }
+  await eventually(
+    'a warning',
+    () => warnings('h2'),
+    (text) => text.includes('tcp/80 at 10.2.0.1 gets no new clients'),
+  )
+  const checks = async (): Promise<string> =>
+    (await lab.status('h3')).checks.map(({ address, health }) => `${address} ${health}`).join(', ')
+  await eventually('checks of h3', checks, (text) => text === '10.3.0.1 refused, 10.1.0.1 healthy')
   await answers(lab.host('h1').address, 'h1 h2 h3')
   await answers(lab.host('h2').address, 'h1 h3')
   await answers(lab.host('h3').address, 'h1 h2')

@@ -1,10 +1,9 @@
 /** The servers of the matrix. Each answers with its host's name and the client address that it sees. */
-import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { existsSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
-import { isInstalled } from '../../../lab/command.ts'
+import { isInstalled, runOk } from '../../../lab/command.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { endpoint, shell, siteAddresses, startProcess } from './site.ts'
 
@@ -49,11 +48,11 @@ export function canRunCaddy(): boolean {
 }
 
 /** The installed Caddy, or else conda-forge's, which is fetched once. */
-function caddy(): string {
+async function caddy(): Promise<string> {
   if (isInstalled('caddy')) return 'caddy'
   if (!existsSync(CACHED_CADDY)) {
-    execFileSync('micromamba', ['create', '-qy', '-p', CADDY_PREFIX, '-c', 'conda-forge', 'caddy'], {
-      stdio: 'inherit',
+    await runOk(['micromamba', 'create', '-qy', '-p', CADDY_PREFIX, '-c', 'conda-forge', 'caddy'], {
+      timeoutMs: 500_000,
     })
   }
   return CACHED_CADDY
@@ -71,6 +70,6 @@ export async function startCaddy(lab: Lab, host: string, port: number): Promise<
   const site = `:${port} {\ntls ${work}/cert.pem ${work}/key.pem\nrespond "${host} {remote_host}"\n}`
   writeFileSync(join(work, 'Caddyfile'), `${options}\n${site}\n`)
   const home = ['HOME', 'XDG_DATA_HOME', 'XDG_CONFIG_HOME'].map((name) => `${name}=${work}`)
-  const command = ['env', ...home, caddy(), 'run', '--config', join(work, 'Caddyfile')]
+  const command = ['env', ...home, await caddy(), 'run', '--config', join(work, 'Caddyfile')]
   startProcess(lab, host, ['sh', '-c', `exec "$@" 2>>${work}/caddy.log`, 'caddy', ...command])
 }

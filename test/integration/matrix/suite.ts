@@ -54,6 +54,10 @@ export function describeMatrix(mode: Mode, datapath: EngineName): void {
 
 async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   await untilEligible(lab, setUp)
+  // A path MTU that an earlier row has learned would hide the loss of a first large datagram.
+  await Promise.all(
+    ['client', BACKEND].map((node) => shell(lab, node, 'ip route flush cache; ip -6 route flush cache')),
+  )
   const [direct, redirected] = await Promise.all([answersAt(lab, BACKEND, setUp), answersAt(lab, ENTRY, setUp)])
   const expected = publishedBy(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
   expect({ direct, redirected }).toEqual({ direct: expected, redirected: expected })
