@@ -49,7 +49,8 @@ int dpr_arrive(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	d->outbound_at = entry->seen = d->now;
 	if (h->fragment == FIRST_FRAGMENT) {
-		struct datagram datagram = { .is_outbound = 1 };
+		struct datagram datagram = {};
+		datagram.is_outbound = 1;
 		note_datagram(d, h, &datagram);
 	}
 	return to_stack(skb);

@@ -1,5 +1,6 @@
 /** The delivery maps as TypeScript reads them, against the C definitions: a C compiler checks the assertions. */
 import { execFileSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
 import { arch } from 'node:os'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
@@ -32,4 +33,9 @@ it('has the constants, sizes and offsets of the C headers', () => {
   ]
   expect(() => check(values)).not.toThrow()
   expect(() => check([...values, ['sizeof(struct route)', 1]])).toThrow(/struct route/)
+})
+
+it.each(['delivery.bpf.o', 'dpr.bpf.o'])('%s has no anonymous constants, for which Linux 5.10 rejects its BTF', (name) => {
+  const object = readFileSync(join(import.meta.dirname, '../../../datapath/kernel', name))
+  expect(object.includes('.rodata')).toBe(false)
 })
