@@ -1,6 +1,7 @@
 /**
  * The checks in one command, here and in CI. `npm test` has what takes minutes: types, lint, format, unused code, unit tests
- * and one real cluster; `npm run test:all` adds the rest. A check that is no test runner counts as one.
+ * and one real cluster. `npm run test:all` adds the rest, and `npm run test:ci` the rest without the slowest files. A check that
+ * is no test runner counts as one.
  *
  * The last line sums up what was counted. With `--tally FILE` one run goes on where another ended: what FILE names is not
  * repeated, and counts.
@@ -76,6 +77,9 @@ const SLOW: readonly Check[] = [
   { name: 'large uploads to a cluster', projects: ['cluster'], onHosts: true, long: true },
   { name: 'kernel tests', projects: ['kernel', 'kernel-tun', 'fault'], onHosts: true },
 ]
+/** What CI leaves to `npm run test:all`: it boots one stock kernel of three, and skips these files. */
+const CI_KERNEL = 'bookworm'
+const NOT_IN_CI = ['test/updates/**', 'test/lab/package/*.kernel.test.ts', 'test/integration/matrix-*.test.ts']
 /** Of the files that take longest. */
 const LISTED = 20
 /** Characters of why a test failed. */
@@ -129,10 +133,11 @@ function failuresOf({ name, assertionResults }: FileReport): string[] {
   })
 }
 
-function runProjects(projects: readonly string[], isOnHosts: boolean, long: boolean | undefined, tally: Tally): void {
+function runProjects(check: Extract<Check, { projects: unknown }>, excluded: readonly string[], tally: Tally): void {
+  const { projects, onHosts: isOnHosts = false, long } = check
   if (isOnHosts) process.env['KERNEL_WORKERS'] = SIDE_BY_SIDE
   const filter = long === undefined ? [] : ['--tags-filter', long ? 'long' : '!long']
-  const outcomes = [runFiles(projects, filter)]
+  const outcomes = [runFiles(projects, [...filter, ...excluded.flatMap((glob) => ['--exclude', glob])])]
   for (let left = isOnHosts ? REPETITIONS : 0; left > 0; left--) {
     const last = outcomes.at(-1)!
     const failed = last.files.filter(({ status }) => status === 'failed')
@@ -189,14 +194,15 @@ async function main(): Promise<number> {
     values.tally !== undefined && existsSync(values.tally)
       ? (JSON.parse(readFileSync(values.tally, 'utf8')) as Tally)
       : { passed: 0, failed: 0, skipped: 0, checks: [], files: [], processor: [], repeated: [] }
-  for (const check of positionals.includes('all') ? [...QUICK, ...SLOW] : QUICK) {
+  const isCi = positionals.includes('ci')
+  if (isCi) process.env['STOCK_KERNELS'] = CI_KERNEL
+  for (const check of isCi || positionals.includes('all') ? [...QUICK, ...SLOW] : QUICK) {
     if (tally.checks.some(({ name }) => name === check.name)) continue
     console.log(`\n── ${check.name}`)
     const startedMs = performance.now()
     if ('projects' in check) {
-      const isOnHosts = check.onHosts === true
-      if (isOnHosts) process.env['DPR_LAB_INSTALLED'] ??= await installed()
-      runProjects(check.projects, isOnHosts, check.long, tally)
+      if (check.onHosts === true) process.env['DPR_LAB_INSTALLED'] ??= await installed()
+      runProjects(check, isCi ? NOT_IN_CI : [], tally)
     } else if (run(check.command)) tally.passed++
     else tally.failed++
     tally.checks.push({ name: check.name, ms: performance.now() - startedMs })
