@@ -286,7 +286,9 @@ inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u3
 	if (!link || link->ifindex == 0 || link->ifindex == skb->ifindex)
 		return TC_ACT_OK;
 	/* With another MAC it would be a packet for another host. */
-	if (bpf_skb_store_bytes(skb, 0, link->mac, ETH_ALEN, 0) != 0)
+	__be16 type = skb->protocol;
+	if (bpf_skb_store_bytes(skb, 0, link->mac, ETH_ALEN, 0) != 0 ||
+	    bpf_skb_store_bytes(skb, offsetof(struct ethhdr, h_proto), &type, sizeof(type), 0) != 0)
 		return TC_ACT_SHOT;
 	return bpf_redirect(link->ifindex, BPF_F_INGRESS);
 }
