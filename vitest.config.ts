@@ -19,6 +19,9 @@ const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/member
 /** A cluster for every change; `kernel` has the others. */
 const CLUSTER = 'test/integration/wire.test.ts'
 
+/** What `npm run test:ci` leaves to `npm run test:all`. */
+const NOT_IN_CI = ['test/updates/**', 'test/lab/package/*.kernel.test.ts', 'test/integration/matrix-*.test.ts']
+
 /** Marks what `npm test` leaves to `npm run test:all`. */
 const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
 
@@ -105,7 +108,7 @@ export default defineConfig({
           ...KERNEL,
           name: 'kernel',
           include: ['test/integration/**/*.test.ts', 'test/**/*.kernel.test.ts'],
-          exclude: [CLUSTER],
+          exclude: [CLUSTER, ...(process.env['TEST_TIER'] === 'ci' ? NOT_IN_CI : [])],
         },
       },
       {

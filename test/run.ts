@@ -77,9 +77,8 @@ const SLOW: readonly Check[] = [
   { name: 'large uploads to a cluster', projects: ['cluster'], onHosts: true, long: true },
   { name: 'kernel tests', projects: ['kernel', 'kernel-tun', 'fault'], onHosts: true },
 ]
-/** What CI leaves to `npm run test:all`: it boots one stock kernel of three, and skips these files. */
+/** CI boots one stock kernel of three. vitest.config.ts names the files that it skips. */
 const CI_KERNEL = 'bookworm'
-const NOT_IN_CI = ['test/updates/**', 'test/lab/package/*.kernel.test.ts', 'test/integration/matrix-*.test.ts']
 /** Of the files that take longest. */
 const LISTED = 20
 /** Characters of why a test failed. */
@@ -133,11 +132,11 @@ function failuresOf({ name, assertionResults }: FileReport): string[] {
   })
 }
 
-function runProjects(check: Extract<Check, { projects: unknown }>, excluded: readonly string[], tally: Tally): void {
+function runProjects(check: Extract<Check, { projects: unknown }>, tally: Tally): void {
   const { projects, onHosts: isOnHosts = false, long } = check
   if (isOnHosts) process.env['KERNEL_WORKERS'] = SIDE_BY_SIDE
   const filter = long === undefined ? [] : ['--tags-filter', long ? 'long' : '!long']
-  const outcomes = [runFiles(projects, [...filter, ...excluded.flatMap((glob) => ['--exclude', glob])])]
+  const outcomes = [runFiles(projects, filter)]
   for (let left = isOnHosts ? REPETITIONS : 0; left > 0; left--) {
     const last = outcomes.at(-1)!
     const failed = last.files.filter(({ status }) => status === 'failed')
@@ -195,14 +194,14 @@ async function main(): Promise<number> {
       ? (JSON.parse(readFileSync(values.tally, 'utf8')) as Tally)
       : { passed: 0, failed: 0, skipped: 0, checks: [], files: [], processor: [], repeated: [] }
   const isCi = positionals.includes('ci')
-  if (isCi) process.env['STOCK_KERNELS'] = CI_KERNEL
+  if (isCi) Object.assign(process.env, { STOCK_KERNELS: CI_KERNEL, TEST_TIER: 'ci' })
   for (const check of isCi || positionals.includes('all') ? [...QUICK, ...SLOW] : QUICK) {
     if (tally.checks.some(({ name }) => name === check.name)) continue
     console.log(`\n── ${check.name}`)
     const startedMs = performance.now()
     if ('projects' in check) {
       if (check.onHosts === true) process.env['DPR_LAB_INSTALLED'] ??= await installed()
-      runProjects(check, isCi ? NOT_IN_CI : [], tally)
+      runProjects(check, tally)
     } else if (run(check.command)) tally.passed++
     else tally.failed++
     tally.checks.push({ name: check.name, ms: performance.now() - startedMs })

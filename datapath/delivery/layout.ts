@@ -18,7 +18,6 @@ export const SEEN_ANSWERED = 2
 export const SEEN_REFUSED = 4
 
 export const DELIVERY_SERVICES = 128
-export const DELIVERY_LINKS = 64
 export const PROBE_PORTS = 16
 
 /** `enum entrance`, in its order. */

@@ -38,6 +38,7 @@ const UDP_HEADER_BYTES = 8
 /** Extension headers (RFC 8200, 4; RFC 4302) that may stand in front of what we look for, and how many of them. */
 const HOP_BY_HOP = 0
 const ROUTING = 43
+const FRAGMENT_HEADER_BYTES = 8
 export const FRAGMENT = 44
 const AUTHENTICATION = 51
 const DESTINATION_OPTIONS = 60
@@ -61,7 +62,7 @@ export class IpView {
   /** Type of service; of IPv6 the traffic class. */
   tos = 0
   id = 0
-  /** Whether the packet must not be fragmented; always so with IPv6. */
+  /** Whether the packet must not be fragmented; with IPv6, unless it is a fragment already. */
   dontFragment = false
   moreFragments = false
   /** Offset of this fragment, bytes. */
@@ -124,7 +125,6 @@ export class IpView {
     this.totalBytes = totalBytes
     this.tos = (u16(bytes, offset) >>> 4) & 0xff
     this.id = 0
-    this.dontFragment = true
     this.moreFragments = false
     this.fragmentOffset = 0
     this.ttl = bytes[offset + 7]!
@@ -146,6 +146,10 @@ export class IpView {
       protocol = bytes[at]!
       headerBytes += bytesHere
     }
+    // Routers never fragment IPv6, but a fragment can be split further without its sender noticing. A tunnel that refused it
+    // would lose a datagram that fits the direct path.
+    const isFragment = this.moreFragments || this.fragmentOffset > 0
+    this.dontFragment = !isFragment || headerBytes !== IPV6_HEADER_BYTES + FRAGMENT_HEADER_BYTES
     this.protocol = protocol
     this.headerBytes = headerBytes
     return this.#parseTransport(bytes)

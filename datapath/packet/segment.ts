@@ -89,7 +89,8 @@ export function fragmentPayloadBytes(view: IpView, mtu: number): number {
 
 /**
  * Writes the IP header of one fragment; its payload stays where it is. Options are repeated in every fragment, which
- * RFC 791 demands for those with the copied bit and allows receivers to ignore for the rest.
+ * RFC 791 demands for those with the copied bit and allows receivers to ignore for the rest. An IPv6 packet must be a fragment
+ * already, with no other extension header.
  * @returns bytes of header written
  */
 export function writeFragmentHeader(
@@ -105,6 +106,11 @@ export function writeFragmentHeader(
   const payloadBytes = Math.min(payloadBytesMax, whole - start)
   const more = start + payloadBytes < whole || view.moreFragments
   out.set(bytes.subarray(view.offset, view.offset + view.headerBytes), at)
+  if (view.isIpv6) {
+    put16(out, at + 4, view.headerBytes - IPV6_HEADER_BYTES + payloadBytes)
+    put16(out, at + IPV6_HEADER_BYTES + 2, (view.fragmentOffset + start) | Number(more))
+    return view.headerBytes
+  }
   put16(out, at + 2, view.headerBytes + payloadBytes)
   put16(out, at + 6, ((view.fragmentOffset + start) >>> 3) | (more ? 0x2000 : 0))
   setIpv4Checksum(out, at, view.headerBytes)

@@ -538,7 +538,7 @@ class RawPieces {
       at,
       innerBytes,
       packet.tos,
-      packet.dontFragment,
+      packet.dontFragment || packet.isIpv6,
       this.#outerId,
       routing.ownAddress,
       routing.address[member]!,

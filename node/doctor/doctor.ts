@@ -11,7 +11,6 @@ import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
-import { publishedOwn } from '../control/own-record.ts'
 import { judgeAnycast, readAnycast } from './anycast.ts'
 import { judgeClusterKey, judgeInterfaces, judgeReach, readConfiguration } from './configuration.ts'
 import { lookAtEncryption } from './encryption.ts'
@@ -25,7 +24,7 @@ import {
   judgeFilters,
   judgeMerging,
   judgeReversePaths,
-  readEarlyPrograms,
+  readHooks,
   readFilters,
   readReversePaths,
   type Listings,
@@ -101,7 +100,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
   let kinds: readonly LinkKind[] = []
   await check('filters', async () => {
     listings = await readFilters(subject)
-    return judgeFilters(listings, device, readEarlyPrograms(subject))
+    return judgeFilters(listings, device, readHooks(subject))
   })
   await check('reverse paths', async () => judgeReversePaths(await readReversePaths(subject)))
   await check('offloads', () => judgeMerging(attachments.map((own) => own.interface).filter(mergesPackets)))
@@ -132,8 +131,7 @@ async function examineServices(
       ...judgeReach(config),
     ])
   }
-  const publishedRanges = [...config.publishedRanges, ...publishedOwn(config).map(({ address }) => address)]
-  await check('IPv6', () => lookAtIpv6(subject.attachments, { ...config, publishedRanges }))
+  await check('IPv6', () => lookAtIpv6(subject.attachments, config))
   await check('gossip port', () => lookAtGossipPort(config))
   await check('encryption', () => lookAtEncryption(commands, config))
   await check('firewall', async () => {

@@ -15,17 +15,12 @@ import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { INNER_RANGE } from '../../datapath/packet/inner-address.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import { gatewaysOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
 import { egressHookProblem } from '../control/egress-hook.ts'
 import { withIpv6 } from '../control/host-facts.ts'
+import { servesIpv6 } from './client-addresses.ts'
 import { someOf } from '../warnings.ts'
-
-/** Whether a cluster may publish addresses of IPv6. */
-export function publishesIpv6({ publishedRanges }: Pick<Config, 'publishedRanges'>): boolean {
-  return publishedRanges.some(isIpv6Text)
-}
 
 /**
  * Whether this host can serve clients of IPv6, where some is published.
@@ -35,7 +30,7 @@ export async function lookAtIpv6(
   attachments: ExaminedHost['attachments'],
   config: Config,
 ): Promise<readonly Judgement[]> {
-  if (!publishesIpv6(config)) return []
+  if (!servesIpv6(config)) return []
   await checkIpv6()
   const { toClients } = readIpv6Routes(attachments.map(({ ifindex }) => ifindex))
   if (toClients) return [ok('this host has a route to clients')]
@@ -131,7 +126,7 @@ function firstPreference(listing: string): number {
 }
 
 /** Reads which interfaces have programs that see packets before any filter, and which lack an egress hook. */
-export function readEarlyPrograms({ attachments, config }: ExaminedHost): Hooks {
+export function readHooks({ attachments, config }: ExaminedHost): Hooks {
   return {
     early: new Set(attachments.filter(({ ifindex }) => hasEarlyProgram(ifindex)).map((own) => own.interface)),
     withoutEgress: attachments

@@ -35,7 +35,10 @@ it('has the constants, sizes and offsets of the C headers', () => {
   expect(() => check([...values, ['sizeof(struct route)', 1]])).toThrow(/struct route/)
 })
 
-it.each(['delivery.bpf.o', 'dpr.bpf.o'])('%s has no anonymous constants, for which Linux 5.10 rejects its BTF', (name) => {
-  const object = readFileSync(join(import.meta.dirname, '../../../datapath/kernel', name))
-  expect(object.includes('.rodata')).toBe(false)
-})
+it.each(['delivery.bpf.o', 'dpr.bpf.o'])(
+  '%s has no anonymous constants, for which Linux 5.10 rejects its BTF',
+  (name) => {
+    const object = readFileSync(join(import.meta.dirname, '../../../datapath/kernel', name))
+    expect(object.includes('.rodata')).toBe(false)
+  },
+)
