@@ -50,7 +50,9 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
   'ipip-inner-protocol': 'tunnelled, but not TCP or UDP to a service, an ICMP error about one, or a later fragment',
   'ipip-ecn': 'congestion was marked on the way, and the inner packet cannot carry the mark (RFC 6040)',
   'inner-outside': 'outside a tunnel, to or from the inner address of a host’s own published one: only members use it',
-  'inner-reply': 'a member’s reply from an inner address of this host, to a client that was not passed to that member',
+  'inner-reply':
+    'a reply from an alias address of this host to a client that was not redirected to the sender, or a backend ' +
+    'node’s refusal of a first SYN',
   'nat-source': 'to a service at a node address, from this host or a published address (`addressing: nat`)',
   'icmp-truncated': 'fewer bytes than an ICMP header',
   'destination-gone':
@@ -175,8 +177,8 @@ export const ENGINE_EVENT_MEANINGS: Meanings = {
   passedSize: 'left to the worker: too large for the tunnel, or allowed to be fragmented on their way (DF clear)',
   passedNews: 'left to the worker: it had to read news of other packets first, or to make room in the flow table',
   passedTunnel:
-    'left to the worker: tunnelled packets that are not simply unpacked, such as refused ones, path probes and ' +
-    'those with ECN marks',
+    'left to the worker: tunnelled packets that are not simply unpacked, such as refused ones, path probes, ' +
+    'those with ECN marks, and merged replies whose tunnel GSO type the kernel cannot clear',
   passedOdd: 'left to the worker: a TTL of 1, odd TCP flags, lengths that do not fit, senders that are no client',
   passedWatched: 'left to the worker: `dpr trace --follow` watches their flow',
   passedQuic: 'left to the worker: QUIC handshakes, and packets that may be of a QUIC client whose port has changed',
