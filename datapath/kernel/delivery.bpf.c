@@ -265,12 +265,18 @@ int dpr_observe(struct bpf_sk_lookup *lookup)
 {
 	struct delivery *d = delivery_state();
 	__u8 protocol = lookup->protocol, is_ipv6 = lookup->family != 2 /* AF_INET */;
-	__be16 port = bpf_htons(lookup->local_port);
+	__be16 port = bpf_htons(lookup->local_port), client_port = lookup->remote_port;
+	int is_probe_port = 0;
 	struct in6_addr client;
 	__be32 number;
 
 	asm volatile("" : "+r"(port));
-	if (!d || service_number(d, protocol, port) == 0)
+	if (!d)
+		return SK_PASS;
+	/* A DNAT rule may have changed a probe's port. */
+	if (d->probe.client != 0 && (__u16)(bpf_ntohs(client_port) - d->probe.first_port) < PROBE_PORTS)
+		is_probe_port = 1;
+	else if (service_number(d, protocol, port) == 0)
 		return SK_PASS;
 	number = lookup->remote_ip4;
 	if (is_ipv6) {
@@ -279,8 +285,10 @@ int dpr_observe(struct bpf_sk_lookup *lookup)
 			client.in6_u.u6_addr32[i] = *(volatile __u32 *)&lookup->remote_ip6[i];
 		number = ipv6_number(&client);
 	}
+	if (is_probe_port && number == d->probe.client)
+		port = d->probe.service_port;
 	/* A server must not see a UDP probe; a TCP probe ends before the server could accept it. */
-	return observe(d, nat_key(number, lookup->remote_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
+	return observe(d, nat_key(number, client_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
 		       SK_DROP :
 		       SK_PASS;
 }

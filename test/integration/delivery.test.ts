@@ -8,6 +8,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import { afterAll, afterEach, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { namespaceFile } from '../../lab/processes.ts'
+import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually, untilPasses } from '../patience.ts'
@@ -190,6 +191,32 @@ it.each([
     await udpFlowAnsweredBy(`h2 ${H2}`)
   },
 )
+
+it('a one-way UDP service behind a port redirect is not reported as refused, and its server sees no probe', async () => {
+  const chain = 'type nat hook prerouting priority dstnat; iifname eth0 udp dport 5300 redirect to :5301'
+  expect((await lab.exec('h2', ['nft', `table inet site { chain in { ${chain}; }; }`])).stderr).toBe('')
+  onTestFinished(removeFirewall)
+  const received: string[] = []
+  enter(namespaceFile(lab.namespace('h2')))
+  const server = createSocket('udp4').on('message', (data, { address }) => {
+    if (address === CLIENT_ADDRESS) received.push(String(data))
+  })
+  await once(server.bind(5301), 'listening')
+  onTestFinished(() => void server.close())
+  enter(namespaceFile(lab.namespace('client')))
+  await untilPasses(
+    () => {
+      for (const host of [H1, H2]) {
+        const socket = createSocket('udp4')
+        socket.send('log', 5300, host, () => socket.close())
+      }
+      expect(received.length).toBeGreaterThan(40)
+    },
+    { everyMs: 50 },
+  )
+  expect(new Set(received)).toEqual(new Set(['log']))
+  expect((await lab.status('h2')).warnings.join()).not.toContain('dropped before')
+})
 
 it('a rule that drops the service on the NIC is not bypassed', async () => {
   await firewall('accept', 'iifname eth0 tcp dport 80 drop')
