@@ -5,6 +5,7 @@
  *   request   | 1 protocol | 4 client address | 2 client port | 4 VIP or alias address | 2 service port |
  *   response  | 1 index into STAGES |
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { Engine } from '../../datapath/engine.ts'
 import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
@@ -17,7 +18,7 @@ import type { Counts } from './handshake-history.ts'
 /** The order is part of the wire format. */
 const STAGES: readonly EjectionStage[] = ['unknown', 'not-delivered', 'no-reply', 'reply-lost']
 const REQUEST_BYTES = 13
-const TIMEOUT_MS = 1_000
+const TIMEOUT_MS = 2_500
 /** Requests answered per second and in a burst, from all members together. */
 const REQUESTS_PER_SECOND = 20
 const REQUESTS_BURST = 100
@@ -99,8 +100,12 @@ export class Diagnosis {
     const { entry } = await this.#options.engine.traceFlow(flow)
     if (entry === undefined) return 'not-delivered'
     if (flow.protocol === 17) return 'no-reply'
-    const sockets = await this.#listSockets()
+    let sockets = await this.#listSockets()
     // A list that is older than the flow cannot have its socket.
+    if (sockets !== undefined && sockets.takenMs < entry.createdMs) {
+      await sleep(SOCKET_LIST_MS)
+      sockets = await this.#listSockets()
+    }
     if (sockets === undefined || sockets.takenMs < entry.createdMs) return 'unknown'
     const ports = ((flow.clientPort << 16) | flow.publishedPort) >>> 0
     const hasSocket = sockets.ports.some((one, i) => one === ports && sockets.client[i] === flow.clientAddress)

@@ -16,7 +16,7 @@ const FLOW: FlowTuple = {
 }
 
 interface Backend {
-  /** Creation time of the flow's entry; the socket list is taken at 1,000 ms. Absent: there is no entry. */
+  /** Creation time of the flow's entry; socket lists are taken at 1,000 and 2,000 ms. Absent: there is no entry. */
   createdMs?: number
   socketPort?: number
   isOld?: true
@@ -28,19 +28,21 @@ function node(name: string, { createdMs, socketPort }: Backend) {
     expect(flow).toEqual(FLOW)
     return { entry: createdMs === undefined ? undefined : { createdMs } } as FlowTrace
   }
+  let nowMs = 0
   const listSockets = async () => {
-    const list = new SocketList(new SocketScope([FLOW.publishedAddress], [80]), 1_000)
+    const list = new SocketList(new SocketScope([FLOW.publishedAddress], [80]), (nowMs += 1_000))
     if (socketPort !== undefined) list.add(FLOW.clientAddress, socketPort, FLOW.publishedAddress, 80, TCP_SYN_RECV)
     return list.finish()
   }
-  return { membership, diagnosis: new Diagnosis({ membership, engine: { traceFlow }, listSockets, now: () => 0 }) }
+  return { membership, diagnosis: new Diagnosis({ membership, engine: { traceFlow }, listSockets, now: () => nowMs }) }
 }
 
 it.each<[string, Backend, Partial<Counts>, string]>([
   ['the backend node has no entry', {}, {}, 'not-delivered'],
   ['it has only another client port’s socket', { createdMs: 0, socketPort: 50_001 }, {}, 'no-reply'],
   ['it has a half-open socket', { createdMs: 0, socketPort: 50_000 }, {}, 'reply-lost'],
-  ['its socket list is older than the flow', { createdMs: 2_000 }, {}, 'unknown'],
+  ['only its next socket list is newer than the flow', { createdMs: 1_500, socketPort: 50_000 }, {}, 'reply-lost'],
+  ['its next socket list is older than the flow, too', { createdMs: 2_500 }, {}, 'unknown'],
   ['it does not know the topic', { isOld: true }, {}, 'unknown'],
   ['only forged SYNs were answered', { createdMs: 0 }, { replied: 9, retransmitted: 1 }, 'no-reply'],
   ['the entry node saw refusals', {}, { refused: 10 }, 'refused'],
