@@ -91,14 +91,14 @@ function clearTunnel(sourcePort: number): Uint8Array {
 const isMarked = ({ ip }: Frame): boolean => Buffer.from(ip).includes(MARK)
 const protocol = ({ ip }: Frame): number => ip[9]!
 
-/** Frames that pass h2's interface while clients send a mark through h1. */
+/** Frames on their way to h2 while clients send a mark through h1. A capture on h2 would also show the decrypted packets. */
 async function seenAtH2(): Promise<Frame[]> {
   await eventually(
     'the host that answers',
     () => answerFrom(lab, p1),
     (host) => host === 'h2',
   )
-  const stop = await capture(lab, 'h2', join(directory, 'h2.pcap'), 'inbound and ip')
+  const stop = await capture(lab, 'router', join(directory, 'h2.pcap'), 'outbound and ip', 'lan-b')
   const argv = ['curl', '-sS', '-m', '10', '-o', '/dev/null', '-D', '-', '-H', `X-Mark: ${MARK}`, `http://${p1}/`]
   for (let i = 0; i < 5; i++) expect((await lab.exec('client', argv)).stdout).toMatch(/x-dpr-host: h2/iu)
   return await stop()

@@ -16,7 +16,7 @@ import { agreed, startNode, steers, writeConfig } from './hosts.ts'
 import { countNames, download, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { capture, type Frame } from './pcap.ts'
 import { undisturbed } from './undisturbed.ts'
-import { eventually } from '../patience.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const name = `nat${process.pid}`
@@ -325,13 +325,15 @@ describe('other configurations', () => {
     await steers(lab, 'h4', daemon)
     await agreed(lab, ['h1', ...DESTINATIONS])
     await served(['h2', 'h3'])
-    const [here, there] = [await lab.status('h1'), await lab.status('h4')]
-    expect(here.warnings).toContain(
-      'h4 lacks addressing: nat, which this node has; no connections are passed on between it and this node',
-    )
-    expect(there.warnings).toContain(
-      'h1, h2, h3 have addressing: nat, but this node has addressing: auto; no connections are passed on between them and this node',
-    )
+    await untilPasses(async () => {
+      const [here, there] = [await lab.status('h1'), await lab.status('h4')]
+      expect(here.warnings).toContain(
+        'h4 lacks addressing: nat, which this node has; no connections are passed on between it and this node',
+      )
+      expect(there.warnings).toContain(
+        'h1, h2, h3 have addressing: nat, but this node has addressing: auto; no connections are passed on between them and this node',
+      )
+    })
     expect(await sh('h1', 'dpr status')).toMatch(/path to h4 +closed \(it does not have addressing: nat\)/u)
     daemon.kill('SIGTERM')
     await daemon.ended

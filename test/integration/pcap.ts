@@ -17,11 +17,17 @@ export interface Frame {
 }
 
 /** Starts a capture on a node's interface; the returned function ends it and gives the frames. */
-export async function capture(lab: Lab, node: string, file: string, filter: string): Promise<() => Promise<Frame[]>> {
+export async function capture(
+  lab: Lab,
+  node: string,
+  file: string,
+  filter: string,
+  device = 'eth0',
+): Promise<() => Promise<Frame[]>> {
   const argv = [
     'tcpdump',
     '-i',
-    'eth0',
+    device,
     '-n',
     '-s',
     '0',
