@@ -46,6 +46,7 @@ const KERNEL = {
 /** These take minutes, and what begins last ends last. */
 const LONGEST = [
   'test/updates',
+  'rules.kernel',
   'fault/suite',
   'bad-input',
   'lifecycle',
