@@ -77,7 +77,8 @@ it('a port where nobody listens is refused, although marks are overwritten', asy
 it('a node whose firewall drops a service is ejected, and serves again when the firewall is opened', async () => {
   await rules('h3', closed(''))
   const warnings = async () => {
-    await answers()
+    // In parallel: one client that waits for each timeout is too little evidence.
+    await Promise.all(Array.from({ length: REQUESTS }, () => answerFrom(lab, lab.host('h1').published[0]!, 3)))
     return (await lab.status('h1')).warnings.filter((text) => text.includes('h3') && text.includes('tcp/80'))
   }
   await eventually('h1 has ejected h3', warnings, (found) => found.length > 0)
