@@ -43,9 +43,13 @@ export async function chooseVariant(question: VariantQuestion, probes: VariantPr
   if (isAccepted(protocol, transparent!)) return { is: 'chosen', variant: TRANSPARENT }
   if (served !== undefined && !failsReversePath) {
     const [before] = await probes.probe(served, [TRANSPARENT])
-    if (isAccepted(protocol, before!)) return { is: 'chosen', variant: TRANSPARENT }
+    const isBanned = before!.isReached && !transparent!.isReached
+    if (isAccepted(protocol, before!) || isBanned) return { is: 'chosen', variant: TRANSPARENT }
   }
-  const variant = fallbacks.find((_, i) => isAccepted(protocol, others[i]!))
+  // While the server is down, a variant that passes the firewall at least gets clients their refusal.
+  const variant =
+    fallbacks.find((_, i) => isAccepted(protocol, others[i]!)) ??
+    (transparent!.isReached ? undefined : fallbacks.find((_, i) => others[i]!.isReached))
   if (variant === undefined) return { is: 'failed', isReached: transparent!.isReached }
   if (transparent!.isReached || failsReversePath) return { is: 'chosen', variant }
   // If the firewall passes whatever it does not name, the fallback works only because the operator has not thought of it.

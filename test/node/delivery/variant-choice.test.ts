@@ -75,6 +75,17 @@ it.each<Row>([
     host: [NO_LISTENER, NO_LISTENER, NO_LISTENER],
     choice: { is: 'failed', isReached: true },
   },
+  {
+    what: 'a stopped server behind a firewall that accepts dpr0 only',
+    host: [DROPPED, NO_LISTENER, DROPPED],
+    choice: chosen(DEVICE),
+  },
+  {
+    what: 'a stopped server is no way around a ban',
+    host: [DROPPED, NO_LISTENER, DROPPED],
+    served: NO_LISTENER,
+    choice: chosen(TRANSPARENT),
+  },
   { what: 'UDP needs no reply', protocol: 'udp', host: [DROPPED, NO_LISTENER, DROPPED], choice: chosen(DEVICE) },
 ])(
   '$what',
