@@ -297,8 +297,13 @@ export class Peer {
     this.#onEvent({ type: 'stranger', address, reason })
   }
 
+  /** Whether a member has this address. One that left counts until it is forgotten, since it dials when it returns. */
   #isMembers(host: string): boolean {
-    return [...this.#addresses.values()].some((address) => hostOf(address) === host)
+    let isFound = false
+    this.core.eachMember(this.#clock.now(), ({ record, self }) => {
+      isFound ||= !self && endpointOf(record, this.#place)?.address === host
+    })
+    return isFound
   }
 
   #twin(address: string): void {

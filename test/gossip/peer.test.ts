@@ -260,6 +260,16 @@ test.each([
   expect(strangers()).toHaveLength(2)
 })
 
+test('a member that left and hedges its dial when it returns is not reported as a stranger', async () => {
+  const a = await start(0)
+  const b = await start(1)
+  clock.until('both see both', () => [a, b].every((host) => seesAll(host, [a, b])))
+  b.peer.leave()
+  clock.until('a knows', () => a.peer.core.members(clock.now()).some(({ status }) => status === 'left'))
+  a.peer.handlers.stranger(hostOf(b.address), INCOMPLETE_REASON)
+  expect(a.events.filter(({ type }) => type === 'stranger')).toEqual([])
+})
+
 test('garbage ends the connection and is reported', async () => {
   const a = await start(0)
   const closed: PeerConnection[] = []
