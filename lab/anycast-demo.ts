@@ -67,6 +67,8 @@ export async function runAnycastDemo(
     policy: 'ring',
     family: '4',
     datapath: options.datapath,
+    // The routes must outlast a restart, which takes several times as long when four daemons share one machine.
+    overrides: Object.fromEntries(HOSTS.map((host) => [host, { exits: { restartLeaseMs: READY_MS } }])),
     daemons: false,
     signal: options.signal,
     progress: (line) => say(`  ${line}`),
