@@ -342,12 +342,13 @@ enum counter {
 	COUNT_RETURNED, /* a member's reply, to its client */
 	COUNT_TUNNEL_BYTES, /* sent to members, with the outer headers */
 	PASS_QUIC, /* a handshake, whose connection id the worker learns, or what may bear one */
-	COUNTERS = 32,
+	COUNTERS = 31,
 };
 
 /* Of one processor, where no other one writes. */
 struct lane {
 	__u64 counters[COUNTERS];
+	__u64 clock; /* the last reading of the clock, with its jiffy in the high half */
 };
 
 #endif

@@ -202,7 +202,7 @@ export const KERNEL_COUNTERS = [
 export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 
 /** struct lane. */
-export const LANE = { counters: 0, bytes: 256 } as const
+export const LANE = { counters: 0, clock: 248, bytes: 256 } as const
 
 const TICK_MS = 2 ** TICK_SHIFT / 1e6
 /** Greatest distance of a time, a quarter of the way round: what is farther away, or never, is so far away. */

@@ -139,9 +139,19 @@ inline_always __u64 opaque(__u64 number, __u64 hash)
 	return number - hash;
 }
 
-inline_always __u32 now(void)
+/*
+ * The coarse clock advances once per jiffy, so each CPU reads it once per jiffy. The verifier inlines `bpf_jiffies64`, while the
+ * helper call costs a sixth of a known flow's packet on CPUs with return thunks.
+ */
+inline_always __u32 now(struct lane *lane)
 {
-	return (bpf_ktime_get_coarse_ns() >> TICK_SHIFT) + shared.slept;
+	__u64 jiffy = bpf_jiffies64() << 32, clock = lane->clock;
+
+	if ((clock ^ jiffy) >> 32) {
+		clock = jiffy | (__u32)(bpf_ktime_get_coarse_ns() >> TICK_SHIFT);
+		lane->clock = clock;
+	}
+	return (__u32)clock + shared.slept;
 }
 
 #endif

@@ -27,7 +27,7 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
 	struct bucket *bucket = opening_bucket(hash);
 	const struct member *member;
 	struct flow flow = {};
-	__u32 at = now();
+	__u32 at = now(lane);
 	int is_allowed;
 
 	if (bucket)

@@ -601,7 +601,7 @@ inline_always int decide(const struct image *image, struct lane *lane, const str
 		return pass(lane, PASS_PROTOCOL);
 	if (!bucket)
 		return pass(lane, PASS_ODD);
-	packet->now = now();
+	packet->now = now(lane);
 	packet->from_member = opaque(packet->from_member, hash);
 	find_flow(&packet->key, hash, bucket, is_syn || is_udp, packet->now, &flow);
 	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what))
