@@ -4,12 +4,14 @@
  * There are two kinds of failure. A *confirmed* failure is a retransmitted SYN or a refusal: a real client was waiting. A
  * *silent* failure is a flow that merely did not complete, which is also true of every forged SYN.
  */
-import { addCounts, HISTORY_MS, NO_COUNTS, type Counts, type HandshakeHistory } from './handshake-history.ts'
+import { addCounts, NO_COUNTS, type Counts, type HandshakeHistory } from './handshake-history.ts'
 
 /** Time allowed for a handshake before it counts as failed. */
 export const ROUND_TRIP_MS = 300
 /** Earliest report of a SYN's retransmission: the initial RTO of 1 s (RFC 6298), less one reporting interval. */
 export const RETRANSMIT_MS = 900
+/** Latest report of the first retransmission: older clients wait for 3 s. */
+const RETRANSMIT_MAX_MS = 3_500
 /** Fewest flows from which a completion rate is computed. */
 export const SAMPLE_MIN = 10
 /** Fewest confirmed failures for an ejection. */
@@ -42,19 +44,32 @@ export interface Reference extends Counts {
   readonly backends: number
 }
 
-/** Returns undefined if no flow has failed since the last completed one. */
-export function failureStreak(history: HandshakeHistory, nowMs: number): FailureStreak | undefined {
-  const sinceMs = history.first('started', Math.max(history.last('completed', nowMs), nowMs - HISTORY_MS))
+/** Returns undefined if no flow has failed since the last completed one. Flows up to `afterMs` are ignored. */
+export function failureStreak(history: HandshakeHistory, afterMs: number, nowMs: number): FailureStreak | undefined {
+  const sinceMs = history.first('started', Math.max(history.last('completed', nowMs), afterMs))
   const dueMs = nowMs - ROUND_TRIP_MS
   if (sinceMs > dueMs) return undefined
   const { started, retransmitted, replied, refused } = history.sum(sinceMs, dueMs)
-  const retransmittable = history.sum(sinceMs, dueMs - RETRANSMIT_MS).started
+  const retransmittable = retransmitted === 0 ? 0 : startedBeforeRetransmission(history, sinceMs, dueMs)
   return {
     sinceMs,
     dropped: Math.max(0, Math.min(retransmitted, retransmittable) - refused),
     refused: Math.min(refused, started),
     silent: Math.max(0, started - replied),
   }
+}
+
+/**
+ * Number of flows that may have retransmitted their SYN, by the timing. Every retransmission is counted, so on a quiet site
+ * those of one client would otherwise confirm the failures of earlier port scans.
+ */
+function startedBeforeRetransmission(history: HandshakeHistory, fromMs: number, toMs: number): number {
+  let flows = 0
+  for (let atMs = fromMs; atMs <= toMs - RETRANSMIT_MS; atMs = history.first('started', atMs)) {
+    const { retransmitted } = history.sum(atMs, Math.min(toMs, atMs + RETRANSMIT_MAX_MS))
+    flows += Math.min(history.sum(atMs, atMs).started, retransmitted)
+  }
+  return flows
 }
 
 export function confirmedFailures({ started, retransmitted, refused }: Counts): number {

@@ -1,4 +1,4 @@
-/** Handshake counts of one backend node over the last half minute, summed over any period. Pure. */
+/** Handshake counts of one backend node over the recent past, summed over any period. Pure. */
 
 /** The fields are those of `HandshakeCounts` in datapath/engine.ts. */
 export interface Counts {
@@ -11,8 +11,10 @@ export interface Counts {
 
 export const NO_COUNTS: Counts = { started: 0, completed: 0, retransmitted: 0, replied: 0, refused: 0 }
 
-/** How long counts are kept: long enough to collect a significant sample at one connection a second. */
+/** How long counts are kept at least: long enough to collect a significant sample at one connection a second. */
 export const HISTORY_MS = 30_000
+/** So many reports are kept however old they are, so that a sample also builds up at lower rates. */
+const ENTRIES_MIN = 200
 /** Reports that arrive within this time share one entry, so the number of workers does not affect memory. */
 const MERGE_MS = 50
 
@@ -31,13 +33,23 @@ export class HandshakeHistory {
   readonly #entries: { atMs: number; total: Counts }[] = []
   /** Running total before the oldest entry. */
   #base = NO_COUNTS
+  #completeAfterMs = -Infinity
+
+  /** Time of the newest report that has been dropped for its age. */
+  get completeAfterMs(): number {
+    return this.#completeAfterMs
+  }
 
   add(counts: Counts, nowMs: number): void {
     const last = this.#entries.at(-1)
     const total = addCounts(last?.total ?? this.#base, counts)
     if (last !== undefined && nowMs - last.atMs < MERGE_MS) last.total = total
     else this.#entries.push({ atMs: nowMs, total })
-    while (this.#entries[0]!.atMs < nowMs - HISTORY_MS) this.#base = this.#entries.shift()!.total
+    while (this.#entries.length > ENTRIES_MIN && this.#entries[0]!.atMs < nowMs - HISTORY_MS) {
+      const oldest = this.#entries.shift()!
+      this.#base = oldest.total
+      this.#completeAfterMs = oldest.atMs
+    }
   }
 
   /** Discards all counts. */

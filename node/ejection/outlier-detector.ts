@@ -32,6 +32,8 @@ const SUSPECT_SILENT = 5
 const SCAN_MS = 10_000
 /** First and longest backoff of each state; the time doubles after each failed trial. */
 const SUSPECT_BACKOFF_MS = [300, 2_000] as const
+/** A peer's backoff also lasts until so many flows have gone elsewhere: enough for an ejection after two failed trials. */
+const SUSPECT_BACKOFF_FLOWS = 7
 /** The first one outlasts the second retransmission of the SYNs that revealed the fault, so that they are moved. */
 const EJECTED_BACKOFF_MS = [3_000, 16_000] as const
 /** First and longest time for which a node cannot become suspect again after the others failed too. */
@@ -50,6 +52,8 @@ const EJECTION_EXPIRY_MS = 25_000
 const RELAPSE_MS = 60_000
 /** How long an ejection waits for a sign of life from the node. A dead node is left to the failure detector. */
 const LIVENESS_WAIT_MS = 5_000
+/** Oldest evidence against a peer. Against this node it is `HISTORY_MS`, so that rare failures do not move a quiet site's clients. */
+const PEER_EVIDENCE_MS = 3_600_000
 
 /** A cluster member that could serve the service. */
 export interface Candidate {
@@ -77,7 +81,7 @@ export type Change =
   | { type: 'restored'; id: string; reason: 'recovered' | 'expired' | 'restarted' | 'removed' }
 
 type Phase =
-  | { name: 'backoff'; untilMs: number }
+  | { name: 'backoff'; sinceMs: number; untilMs: number }
   | { name: 'trial'; sinceMs: number; share: number }
   | { name: 'waiting'; sinceMs: number; untilMs: number }
 
@@ -102,6 +106,8 @@ interface Backend {
 export class OutlierDetector {
   readonly #isUdp: boolean
   readonly #backends = new Map<string, Backend>()
+  /** All histories are complete after this time. Earlier failures could be compared with nothing. */
+  #comparableAfterMs = -Infinity
 
   /** @param protocol with UDP, this node's own flows are samples that serve only as a reference */
   constructor(protocol: 'tcp' | 'udp') {
@@ -113,6 +119,7 @@ export class OutlierDetector {
     const backend = this.#backends.get(id)
     if (backend === undefined) return
     backend.history.add(counts, nowMs)
+    this.#comparableAfterMs = Math.max(this.#comparableAfterMs, backend.history.completeAfterMs)
     if (counts.completed > 0 && backend.immunity !== undefined && !failsHalf(backend.history, nowMs)) {
       backend.immunity = undefined
     }
@@ -182,14 +189,20 @@ export class OutlierDetector {
     return [...this.#backends.values()].filter((one) => one !== backend && isServing(one)).map(({ history }) => history)
   }
 
+  #streak({ candidate, history }: Backend, nowMs: number): FailureStreak | undefined {
+    return failureStreak(history, Math.max(this.#comparableAfterMs, nowMs - evidenceMs(candidate)), nowMs)
+  }
+
   /** Ejects a serving or suspect node, or makes a serving one suspect. */
   #judgeServing(backend: Backend, nowMs: number): Change[] {
-    const { candidate, history } = backend
+    const { candidate, history, lastEjection } = backend
     if (!candidate.isAvailable || (this.#isUdp && candidate.isSelf)) return []
+    // The evidence of an expired ejection remains, and counts again with the next failed flow.
+    if (lastEjection !== undefined && history.last('started', nowMs - ROUND_TRIP_MS) < lastEjection.endedMs) return []
     if (isPartialOutlier(history, () => this.#others(backend), nowMs)) {
       return [this.#eject(backend, nowMs - PARTIAL_PERIOD_MS, nowMs)]
     }
-    const streak = failureStreak(history, nowMs)
+    const streak = this.#streak(backend, nowMs)
     const symptom = symptomOf(history, streak, nowMs)
     if (symptom === undefined) return []
     const others = this.#others(backend)
@@ -216,13 +229,14 @@ export class OutlierDetector {
   }
 
   #judgeSuspect(backend: Backend, exclusion: Exclusion, nowMs: number): void {
-    const streak = failureStreak(backend.history, nowMs)
+    const streak = this.#streak(backend, nowMs)
     const others = this.#others(backend)
     const isUnbroken = streak !== undefined && streak.sinceMs <= exclusion.sinceMs
     const isConfirmed = !isUnbroken || symptomOf(backend.history, streak, nowMs)?.isConfirmed === true
+    const isOverdue = nowMs - exclusion.sinceMs >= evidenceMs(backend.candidate) / 2
     if (!isUnbroken && !failsHalf(backend.history, nowMs)) {
       backend.exclusion = undefined
-    } else if (others.length === 0 || haveFailedToo(others, isConfirmed, exclusion.sinceMs, nowMs)) {
+    } else if (others.length === 0 || isOverdue || haveFailedToo(others, isConfirmed, exclusion.sinceMs, nowMs)) {
       backend.exclusion = undefined
       const attempt = (backend.immunity?.attempt ?? -1) + 1
       backend.immunity = { sinceMs: nowMs, attempt, coversConfirmed: isConfirmed }
@@ -260,7 +274,12 @@ export class OutlierDetector {
   #advanceTrial(backend: Backend, exclusion: Exclusion, nowMs: number): boolean {
     const { phase } = exclusion
     if (phase.name !== 'trial' && nowMs < phase.untilMs) return false
-    const lastSecond = referenceOf(this.#others(backend), nowMs - 1_000, nowMs)
+    const others = this.#others(backend)
+    if (phase.name === 'backoff' && exclusion.state === 'suspect' && !backend.candidate.isSelf) {
+      const diverted = others.reduce((sum, other) => sum + other.sum(phase.sinceMs, nowMs).started, 0)
+      if (diverted < SUSPECT_BACKOFF_FLOWS) return false
+    }
+    const lastSecond = referenceOf(others, nowMs - 1_000, nowMs)
     if (phase.name !== 'trial') {
       const share = Math.min(1, Math.max(TRIAL_SHARE_MIN, TRIAL_PER_SECOND / lastSecond.completed))
       exclusion.phase = { name: 'trial', sinceMs: nowMs, share }
@@ -280,6 +299,10 @@ function newBackend(candidate: Candidate): Backend {
   return { candidate, history, exclusion: undefined, immunity: undefined, lastEjection: undefined }
 }
 
+function evidenceMs({ isSelf }: Candidate): number {
+  return isSelf ? HISTORY_MS : PEER_EVIDENCE_MS
+}
+
 function isServing({ candidate, exclusion }: Backend): boolean {
   return candidate.isAvailable && exclusion === undefined
 }
@@ -292,7 +315,7 @@ function discardEvidence(backend: Backend): void {
 function restore(backend: Backend, { attempt }: Exclusion, reason: 'recovered' | 'expired', nowMs: number): Change {
   backend.exclusion = undefined
   backend.lastEjection = { endedMs: nowMs, attempt }
-  backend.history.clear()
+  if (reason === 'recovered') backend.history.clear()
   return { type: 'restored', id: backend.candidate.id, reason }
 }
 
@@ -301,7 +324,7 @@ function doubled([firstMs, longestMs]: readonly [number, number], attempt: numbe
 }
 
 function backoff(range: readonly [number, number], attempt: number, nowMs: number): Phase {
-  return { name: 'backoff', untilMs: nowMs + doubled(range, attempt) }
+  return { name: 'backoff', sinceMs: nowMs, untilMs: nowMs + doubled(range, attempt) }
 }
 
 /** Failures that are worth a comparison. */
@@ -346,14 +369,13 @@ function maySuspect(
   return !isImmune && !isFlood(reference)
 }
 
-/** Whether the flows that were moved away from a suspect fail in the same way elsewhere, or nothing came of moving them. */
+/** Whether the flows that were moved away from a suspect fail in the same way elsewhere. */
 function haveFailedToo(
   others: readonly HandshakeHistory[],
   isConfirmed: boolean,
   suspectSinceMs: number,
   nowMs: number,
 ): boolean {
-  if (nowMs - suspectSinceMs >= HISTORY_MS / 2) return true
   const sumUntil = (toMs: number): Counts =>
     others.reduce((sum, history) => addCounts(sum, history.sum(suspectSinceMs, toMs)), NO_COUNTS)
   const all = sumUntil(nowMs)

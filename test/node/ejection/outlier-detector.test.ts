@@ -35,7 +35,7 @@ describe.each(SETUPS)('$mode, placement $placement', ({ victim, ...setup }) => {
   })
 
   it.each([
-    { name: 'at 3 connections a second', rate: 3, kind: 'drop', withinMs: 15_000 },
+    { name: 'at 3 connections a second', rate: 3, kind: 'drop', withinMs: 20_000 },
     { name: 'during a SYN flood', rate: 100, kind: 'drop', forged: () => 10_000, withinMs: 3_000 },
     { name: 'that rejects', rate: 100, kind: 'reject', withinMs: 5_000 },
     { name: 'that drops 90 %', rate: 100, kind: 'drop', probability: 0.9, withinMs: 10_000 },
@@ -80,6 +80,28 @@ describe('with DSR', () => {
         .map(({ id }) => id)
         .toSorted(),
     ).toEqual(['h2', 'h3'])
+  })
+
+  it.each([0.5, 0.1, 0.02])(
+    'at %s connections a second, a broken node costs only a few clients',
+    { tags: 'long' },
+    (rate) => {
+      for (const placement of ['idle', 'spread', 'hash'] as const) {
+        const fault = (node: string) => (node === 'h2' ? 'drop' : undefined)
+        const outcome = simulate({ ...base, placement, rate, seconds: 60 / rate, fault }, 1)
+        expect(new Set(ejections(outcome).map(({ id }) => id)), placement).toEqual(new Set(['h2']))
+        expect(outcome.lost, placement).toBeLessThanOrEqual(6)
+      }
+    },
+  )
+
+  it('on a quiet site, scanners and clients that receive nothing eject nobody', { tags: 'long' }, () => {
+    for (const placement of ['idle', 'spread', 'local'] as const) {
+      for (const seed of SEEDS) {
+        const quiet = { ...base, placement, rate: 0.05, seconds: 4_000, deaf: 0.1, forged: () => 0.02 }
+        expect(ejections(simulate(quiet, seed)), placement).toEqual([])
+      }
+    }
   })
 
   it('a node that has died is left to the failure detector', () => {
