@@ -20,7 +20,13 @@ const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/member
 const CLUSTER = 'test/integration/wire.test.ts'
 
 /** What `npm run test:ci` leaves to `npm run test:all`. */
-const NOT_IN_CI = ['test/updates/**', 'test/lab/package/*.kernel.test.ts', 'test/integration/matrix-*.test.ts']
+const NOT_IN_CI = [
+  'test/updates/**',
+  'test/lab/package/*.kernel.test.ts',
+  'test/integration/matrix-*.test.ts',
+  'test/integration/{anycast-frr,bad-input,balance,certificates,names}.test.ts',
+  'test/datapath/kernel/rules-ipv6.kernel.test.ts',
+]
 
 /** Marks what `npm test` leaves to `npm run test:all`. */
 const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
