@@ -58,7 +58,7 @@ export function judgeRights({ missing, sysctlsWritable, engine }: Rights): reado
   }
   // Programs and maps that are at work are shown by the kernel to holders of CAP_SYS_ADMIN alone.
   if (engine !== 'tun' && lacking.length === 0 && missing.includes('CAP_SYS_ADMIN')) {
-    const without = 'redirected connections pause while the daemon restarts'
+    const without = 'redirected connections pause while the daemon restarts, and keep alias addresses in node-IP mode'
     found.push(warning(`CAP_SYS_ADMIN is missing: ${without}`, 'run it with CAP_SYS_ADMIN'))
   }
   if (missing.includes('CAP_SYS_NICE')) {
