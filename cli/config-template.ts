@@ -2,11 +2,15 @@
  * The configuration file that `dpr init` writes: every key an operator is likely to touch, each with a comment.
  */
 import { flowsFullAt } from '../node/health/own-load.ts'
+import { WEB_PORTS } from '../node/health/web-check.ts'
 import type { Config } from '../node/config/keys.ts'
 import { isStandIn, withoutStandIn } from '../node/config/stand-in.ts'
 
 /** Documentation ranges (RFC 5737), which exist on no network. A cluster that keeps one publishes nothing. */
 export const PLACEHOLDER_RANGES: readonly string[] = ['192.0.2.0/24', '198.51.100.0/24', '203.0.113.0/24']
+
+/** Twice the default, since a site's front page may be slower than a page made for health checks. */
+const WEB_TIMEOUT_MS = 2_000
 
 const PLACEHOLDER_NOTE = '\n# A PLACEHOLDER STANDS HERE (RFC 5737): put your own block in its place.'
 
@@ -54,8 +58,9 @@ publishedRanges: ${flow(config.publishedRanges)}
 # Addresses that clients are told and whose home is this node: it announces them while it runs.
 published: ${flow(config.published)}
 
-# What clients may reach on the published addresses. The same on every node. While a check finds no server, new clients go to
-# other hosts. check: { type: http, path: /healthz } asks a web server for a page as well.
+# What clients may reach on the published addresses. The same on every node. While a health check fails, new clients go to
+# other hosts. Type tcp only connects. Type web requests / and fails on a timeout or a 5xx status; add host: www.example.org
+# if the server needs a name, and path: /healthz for another page.
 services: ${flow(config.services.map(checked))}
 
 # Interfaces towards clients and peers. Without this, the interface of nodeAddress; its segment is then named by its
@@ -109,9 +114,10 @@ log:
 `
 }
 
-/** Adds a check to a service. Any TCP server can be asked whether it accepts; of UDP, silence proves nothing. */
+/** Adds a health check to a TCP service. With UDP, silence proves nothing. */
 function checked({ protocol, port }: Config['services'][number]): object {
-  return { protocol, port, ...(protocol === 'tcp' && { check: { type: 'tcp' } }) }
+  const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp' }
+  return { protocol, port, ...(protocol === 'tcp' && { check }) }
 }
 
 /** Formats a value as one line of YAML. JSON is YAML; the spaces are for people. */

@@ -141,10 +141,11 @@ function encryption({ scope, by, device, port, peers }: EncryptionJson, paint: P
   return `${scope}, by ${by === 'kernel' ? 'the kernel’s WireGuard' : by} (${device}, UDP port ${port}, ${count})`
 }
 
-/** Text like `10.1.0.101: healthy for 3 min` or `10.1.0.101: refused for 12 s (connection refused)` */
-function checkText({ address, health, tested, sinceMs, why }: CheckJson, paint: Paint): string {
+/** Text like `10.1.0.101: healthy for 3 min (status 200)` or `10.1.0.101: refused for 12 s (connection refused)` */
+function checkText({ address, health, tested, sinceMs, why, answer }: CheckJson, paint: Paint): string {
+  const detail = why ?? answer
   const found = tested ? `${health} for ${duration(sinceMs)}` : 'not checked yet'
-  const text = `${address}: ${found}${why === null ? '' : ` (${why})`}`
+  const text = `${address}: ${found}${detail === undefined ? '' : ` (${detail})`}`
   return health === 'healthy' ? text : paint('bad', text)
 }
 

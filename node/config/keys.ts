@@ -71,15 +71,15 @@ function key<Schema extends z.ZodType>(schema: Schema, notes: KeyNotes): Schema 
 
 /** Check of a service; rules.ts says which of the keys go with which type. */
 const check = a.section({
-  type: key(a.oneOf(['tcp', 'http', 'https']), {
+  type: key(a.oneOf(['tcp', 'web', 'http', 'https']), {
     is:
-      '`tcp`: the server accepts. `http`, `https`: it sends one of `statuses` and a complete answer, or its ' +
-      'first 64 KiB',
+      '`tcp`: the server accepts. `web`: a GET, with TLS on ports 443 and 8443, ends in no timeout and no 5xx status. ' +
+      '`http`, `https`: the server sends one of `statuses` and a complete answer, or its first 64 KiB',
   }),
-  path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`http`, `https`: path of the request' }),
+  path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: path of the request' }),
   host: key(a.hostName.optional(), {
-    otherwise: 'the address',
-    is: '`http`, `https`: Host header, and the name that the certificate must have',
+    otherwise: 'the address; `web` first tries `names.records` and the server’s certificate',
+    is: '`web`, `http`, `https`: Host header and TLS server name. With `https` the certificate must have it',
   }),
   statuses: key(
     a
@@ -91,7 +91,9 @@ const check = a.section({
   intervalMs: key(a.whole(100, 3_600_000).default(1_000), {
     is: 'milliseconds between checks, varied by up to a tenth',
   }),
-  timeoutMs: key(a.whole(10, 60_000).default(1_000), { is: 'milliseconds within which the answer must arrive' }),
+  timeoutMs: key(a.whole(10, 60_000).default(1_000), {
+    is: 'milliseconds within which the answer must arrive; `web` extends it for a slow server',
+  }),
   rise: key(a.whole(1, 100).default(2), { is: 'good results in a row that make an ill server well' }),
   fall: key(a.whole(1, 100).default(2), { is: 'bad results in a row that make it ill' }),
   insecure: key(a.flag.optional(), { otherwise: '`false`', is: '`https`: accept any certificate' }),

@@ -249,8 +249,8 @@ const servicesOnce: Rule = ({ services }) =>
 
 /** Keys of a check, with the types that have a use for them. A key that does nothing is a mistake about what is checked. */
 const CHECK_KEYS = [
-  { key: 'path', types: ['http', 'https'] },
-  { key: 'host', types: ['http', 'https'] },
+  { key: 'path', types: ['web', 'http', 'https'] },
+  { key: 'host', types: ['web', 'http', 'https'] },
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },
@@ -274,7 +274,7 @@ const checksFit: Rule = ({ services }) =>
     const problems = idle.map(({ key, types }) => ({
       path: at(key),
       because: `and a check of type ${type} has no use for it`,
-      remedy: `remove it, or use type ${types.join(' or ')}`,
+      remedy: `remove it, or use type ${types.join(', ').replace(/, (?=\w+$)/u, ' or ')}`,
     }))
     if (check.insecure !== true || check.ca === undefined) return problems
     const because = 'and insecure is true, so that no authority is asked'

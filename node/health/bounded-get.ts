@@ -25,6 +25,8 @@ export interface Get {
   /** Part of the body that is read; what follows is not, and the answer is complete all the same. */
   bytesMax: number
   signal: AbortSignal
+  /** Called when the status and the headers have arrived. */
+  onHead?: (head: IncomingMessage) => void
 }
 
 export interface HttpAnswer {
@@ -51,7 +53,7 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
     signal,
     ...(get.localAddress !== undefined && { localAddress: get.localAddress }),
   }
-  const name = host?.replace(/:\d+$/u, '').replace(/^\[(.+)\]$/u, '$1')
+  const name = host === undefined ? undefined : nameIn(host)
   const tls = {
     rejectUnauthorized: !get.insecure,
     ...(get.authority !== undefined && { ca: get.authority }),
@@ -71,6 +73,7 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
     }
     request.on('error', fail)
     request.on('response', (response: IncomingMessage) => {
+      get.onHead?.(response)
       const status = response.statusCode ?? 0
       const chunks: Buffer[] = []
       let bytes = 0
@@ -84,6 +87,11 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
     })
     request.end()
   })
+}
+
+/** The name or address in a Host header. */
+export function nameIn(host: string): string {
+  return host.replace(/:\d+$/u, '').replace(/^\[(.+)\]$/u, '$1')
 }
 
 /** The Host header of a server without a name. */

@@ -8,7 +8,7 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
-import type { CheckSpec } from './run-check.ts'
+import type { CheckSpec } from './check-basics.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface CheckedService extends OwnService {

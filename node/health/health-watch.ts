@@ -19,6 +19,7 @@ import { ListenerWatch } from './listener-watch.ts'
 import { hostHeader } from './bounded-get.ts'
 import { checkRunner, type RunCheck } from './run-check.ts'
 import { serviceName, type Health, type OwnService } from './service-groups.ts'
+import { schemeOf, WebCheck } from './web-check.ts'
 import { readAuthority } from '../config/authority.ts'
 import type { Config } from '../config/keys.ts'
 
@@ -50,6 +51,7 @@ export interface HealthWatchOptions {
 export class HealthWatch {
   readonly #checks: HealthChecks
   readonly #outside = new OutsideView()
+  readonly #stopped = new AbortController()
   readonly #control: HealthWatchOptions['control']
   readonly #log: HealthWatchOptions['log']
   readonly #note: HealthWatchOptions['note']
@@ -90,7 +92,7 @@ export class HealthWatch {
     })
     this.#checks = new HealthChecks({
       services: checkedServices(config),
-      run: this.#asClients(checkRunner(this.#outside)),
+      run: this.#asClients(checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal }))),
       seed: id,
       onChange: (change) => this.#say(change),
     })
@@ -144,7 +146,7 @@ export class HealthWatch {
   /** Runs checks where clients' connections are delivered, with the Host header that clients send. */
   #asClients(run: RunCheck): RunServiceCheck {
     return async (spec, address, service, signal) => {
-      const { type, host = hostHeader(this.#shownBy()(address), service.port, type) } = spec
+      const { host = hostHeader(this.#shownBy()(address), service.port, schemeOf(spec, service.port)) } = spec
       const [preferred, fallback] = this.#destinationsOf(service, address)
       const result = await run({ ...spec, host }, preferred, service.port, signal)
       if (result.outcome !== 'refused' || fallback === undefined || signal.aborted) return result
@@ -230,6 +232,7 @@ export class HealthWatch {
 
   async stop(): Promise<void> {
     this.#checks.stop()
+    this.#stopped.abort()
     await this.#listeners.close()
     await this.#outside.close()
   }
@@ -283,10 +286,11 @@ export class HealthWatch {
  * certificate.
  * @throws NodeError E_CONFIG_INVALID for a certificate that cannot be read
  */
-export function checkedServices({ services }: Pick<Config, 'services'>): CheckedService[] {
+export function checkedServices({ services, names }: Pick<Config, 'services' | 'names'>): CheckedService[] {
   return services.map(({ protocol, port, check }) => {
     if (check === undefined) return { protocol, port }
-    const { type, path = '/', host, statuses, insecure = false, ca, ...times } = check
+    const siteName = check.type === 'web' ? names?.records[0] : undefined
+    const { type, path = '/', host = siteName, statuses, insecure = false, ca, ...times } = check
     const authority = ca === undefined ? undefined : readAuthority(ca)
     return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...times } }
   })

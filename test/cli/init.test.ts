@@ -124,17 +124,18 @@ describe('dpr init', () => {
     })
   })
 
-  test('servers of TCP are checked', async () => {
-    await init(...ADDRESS, '--services', 'tcp/443,udp/443')
+  test('web ports get a web check, other TCP ports a connect check', async () => {
+    await init(...ADDRESS, '--services', 'tcp/443,udp/443,tcp/25')
     expect(readFileSync(config, 'utf8')).toContain(
-      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "tcp" } }, { protocol: "udp", port: 443 }]\n',
+      '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", timeoutMs: 2000 } }, ' +
+        '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp" } }]\n',
     )
   })
 
   test('a second time has nothing to do where an earlier version wrote no checks', async () => {
     const answers = [...ADDRESS, '--services', 'tcp/80,tcp/443']
     await init(...answers)
-    const before = readFileSync(config, 'utf8').replaceAll(', check: { type: "tcp" }', '')
+    const before = readFileSync(config, 'utf8').replaceAll(/, check: \{[^}]*\}/gu, '')
     expect(before).toContain('\nservices: [{ protocol: "tcp", port: 80 }, { protocol: "tcp", port: 443 }]\n')
     writeFileSync(config, before)
     for (const flags of [answers, ADDRESS]) {

@@ -58,16 +58,28 @@ async function caddy(): Promise<string> {
   return CACHED_CADDY
 }
 
-export async function startCaddy(lab: Lab, host: string, port: number): Promise<void> {
+/** Writes a self-signed certificate for `name` into the host's work directory. */
+export async function makeCertificate(lab: Lab, host: string, name: string): Promise<{ cert: string; key: string }> {
   const { work } = lab.paths(host)
-  const key = `-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ${work}/key.pem`
+  const [cert, key] = [`${work}/${name}.crt`, `${work}/${name}.key`]
+  const newKey = `-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ${key}`
   await shell(
     lab,
     host,
-    `openssl req -x509 ${key} -subj /CN=localhost -addext subjectAltName=DNS:localhost -out ${work}/cert.pem`,
+    `openssl req -x509 ${newKey} -subj /CN=${name} -addext subjectAltName=DNS:${name} -out ${cert}`,
   )
+  return { cert, key }
+}
+
+export async function startCaddy(lab: Lab, host: string, port: number): Promise<void> {
+  const { cert, key } = await makeCertificate(lab, host, 'localhost')
+  await startCaddySite(lab, host, `:${port} {\ntls ${cert} ${key}\nrespond "${host} {remote_host}"\n}`)
+}
+
+/** @param site a block of a Caddyfile */
+export async function startCaddySite(lab: Lab, host: string, site: string): Promise<void> {
+  const { work } = lab.paths(host)
   const options = `{\nadmin off\nauto_https off\nlog {\noutput file ${work}/caddy.log\n}\n}`
-  const site = `:${port} {\ntls ${work}/cert.pem ${work}/key.pem\nrespond "${host} {remote_host}"\n}`
   writeFileSync(join(work, 'Caddyfile'), `${options}\n${site}\n`)
   const home = ['HOME', 'XDG_DATA_HOME', 'XDG_CONFIG_HOME'].map((name) => `${name}=${work}`)
   const command = ['env', ...home, await caddy(), 'run', '--config', join(work, 'Caddyfile')]

@@ -518,7 +518,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'a check with a key that its type has no use for',
     'services: [{ protocol: tcp, port: 80, check: { type: tcp, path: / } }]',
     [
-      'c.yaml:4:65: services[0].check.path is "/", and a check of type tcp has no use for it; remove it, or use type http or https',
+      'c.yaml:4:65: services[0].check.path is "/", and a check of type tcp has no use for it; remove it, or use type web, http or https',
     ],
   ],
   [

@@ -11,7 +11,7 @@ import {
   type CheckState,
   type HealthChange,
 } from '../../../node/health/health-checks.ts'
-import type { CheckSpec } from '../../../node/health/run-check.ts'
+import type { CheckSpec } from '../../../node/health/check-basics.ts'
 
 const P1 = '10.1.0.101'
 const P2 = '10.1.0.102'

@@ -7,7 +7,9 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import type { KnockWay } from '../../../datapath/tun/outside-view.ts'
-import { checkRunner, type CheckSpec } from '../../../node/health/run-check.ts'
+import type { CheckSpec } from '../../../node/health/check-basics.ts'
+import { checkRunner } from '../../../node/health/run-check.ts'
+import { WebCheck } from '../../../node/health/web-check.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
 const HERE = '127.0.0.1'
@@ -15,12 +17,15 @@ const HERE = '127.0.0.1'
 const OUTSIDE = '127.0.0.2'
 /** Way of clients to the published address; undefined: there is none but the host's own. */
 let outside: KnockWay | undefined
-const runCheck = checkRunner({
-  use: async (published, connect) => {
-    expect(published).toBe(HERE)
-    return outside && (await connect(outside))
+const runCheck = checkRunner(
+  {
+    use: async (published, connect) => {
+      expect(published).toBe(HERE)
+      return outside && (await connect(outside))
+    },
   },
-})
+  new WebCheck({ signal: new AbortController().signal }),
+)
 /** Time limit of checks that end by it. */
 const TIMEOUT_MS = 300
 /** Time limit of all other checks: long enough for any server that says or does something. */
@@ -82,7 +87,7 @@ const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:it accept
 describe('a check', () => {
   it('of a port on which nobody listens is refused', async () => {
     const port = await freePort()
-    for (const type of ['tcp', 'http', 'https'] as const) {
+    for (const type of ['tcp', 'web', 'http', 'https'] as const) {
       expect(await check(port, { type })).toEqual({ outcome: 'refused', why: 'connection refused' })
     }
   })

@@ -1,0 +1,192 @@
+/**
+ * The health check of type `web`: it needs no knowledge of the site, so it fails only on a refusal, a timeout or a 5xx status.
+ * Any other answer passes, also one that is not HTTP. The reasons are in docs/design/placing.md.
+ */
+import type { IncomingMessage } from 'node:http'
+import { isIP } from 'node:net'
+import { checkServerIdentity, TLSSocket } from 'node:tls'
+import type { KnockWay } from '../../datapath/tun/outside-view.ts'
+import { boundedGet, hostHeader, nameIn } from './bounded-get.ts'
+import { connectCheck, connectVerdict, timedOut, type CheckSpec } from './check-basics.ts'
+import type { CheckResult } from './health-checks.ts'
+
+/** Ports that `dpr init` gives a web check. On others, a GET would disturb servers of other protocols. */
+export const WEB_PORTS: ReadonlyMap<number, Scheme> = new Map([
+  [80, 'http'],
+  [443, 'https'],
+  [8080, 'http'],
+  [8443, 'https'],
+])
+
+const REDIRECTS_MAX = 3
+/** A working server sends these 5xx statuses for a request that it does not support. */
+const UNSUPPORTED = [501, 505]
+const BODY_BYTES_MAX = 65_536
+/** The timeout is at least this multiple of the slowest of the last response times, and at most `PATIENCE_MS`. */
+const TIMEOUT_FACTOR = 4
+const RESPONSE_TIMES_KEPT = 5
+const PATIENCE_MS = 30_000
+/** After a response, the next request waits this multiple of the fastest recent response time, but at most `REST_MS_MAX`. */
+const REST_FACTOR = 20
+const REST_MS_MAX = 10_000
+/** Checks within this part of an interval share one request. It is below the shortest wait between two runs of one check. */
+const SHARED_PART = 0.8
+
+type Scheme = 'http' | 'https'
+
+interface Target {
+  readonly way: KnockWay
+  readonly port: number
+  responseTimesMs: number[]
+  running: Promise<CheckResult> | undefined
+  /** The last result, and the time until which it stands in for a new request. */
+  last: { result: CheckResult; untilMs: number } | undefined
+  /** Whether a request that has timed out is still open. */
+  hasStraggler: boolean
+}
+
+export function schemeOf({ type }: Pick<CheckSpec, 'type'>, port: number): Scheme {
+  return type === 'https' || (type === 'web' && WEB_PORTS.get(port) === 'https') ? 'https' : 'http'
+}
+
+export interface WebCheckOptions {
+  /** Ends all requests. */
+  signal: AbortSignal
+  now?: () => number
+  schemeOf?: typeof schemeOf
+}
+
+export class WebCheck {
+  readonly #options: Required<WebCheckOptions>
+  readonly #targets = new Map<string, Target>()
+  /** A name from the server's certificate. It selects the site's virtual host on every port. */
+  #certificateName: string | undefined
+
+  constructor(options: WebCheckOptions) {
+    this.#options = { now: () => performance.now(), schemeOf, ...options }
+  }
+
+  /** Never rejects. @param signal of this check; a request may be shared with other checks, and outlives it */
+  async run(spec: CheckSpec, way: KnockWay, port: number, signal: AbortSignal): Promise<CheckResult> {
+    const target = this.#target(spec, way, port)
+    const { last } = target
+    if (last === undefined || this.#options.now() >= last.untilMs) {
+      target.running ??= this.#request(spec, target).finally(() => (target.running = undefined))
+      return target.running
+    }
+    const connected = await connectCheck(spec, way, port, signal)
+    if (connected.outcome !== 'refused') return last.result
+    target.last = undefined
+    return connected
+  }
+
+  #target({ path }: CheckSpec, way: KnockWay, port: number): Target {
+    const key = `${way.address} ${port} ${path}`
+    const fresh = { way, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
+    const target = this.#targets.get(key) ?? fresh
+    this.#targets.set(key, target)
+    return target
+  }
+
+  async #request(spec: CheckSpec, target: Target): Promise<CheckResult> {
+    const { now } = this.#options
+    const startedMs = now()
+    const result = await this.#withinTimeout(spec, target)
+    const { responseTimesMs: times } = target
+    const restMs = result.outcome === 'passed' && times.length > 0 ? REST_FACTOR * Math.min(...times) : 0
+    const untilMs = startedMs + Math.max(SHARED_PART * spec.intervalMs, Math.min(restMs, REST_MS_MAX))
+    target.last = result.outcome === 'passed' || result.outcome === 'failed' ? { result, untilMs } : undefined
+    return result
+  }
+
+  /** One request at a time stays open after its timeout: if it is answered, the server is slow, and gets more time. */
+  async #withinTimeout(spec: CheckSpec, target: Target): Promise<CheckResult> {
+    const { responseTimesMs: times, hasStraggler } = target
+    const learnedMs = Math.min(PATIENCE_MS, Math.round(TIMEOUT_FACTOR * Math.max(0, ...times)))
+    const timeoutMs = Math.max(spec.timeoutMs, learnedMs)
+    const response = this.#follow(spec, target, hasStraggler ? timeoutMs : Math.max(timeoutMs, PATIENCE_MS))
+    const late = Promise.withResolvers<undefined>()
+    const timer = setTimeout(() => late.resolve(undefined), timeoutMs)
+    const result = await Promise.race([response, late.promise])
+    clearTimeout(timer)
+    if (result !== undefined) return result
+    if (!hasStraggler) {
+      target.hasStraggler = true
+      void response.finally(() => (target.hasStraggler = false))
+    }
+    return times.length === 0 ? timedOut(spec) : { outcome: 'failed', why: `no response in ${timeoutMs} ms` }
+  }
+
+  /** Requests the page, and follows redirects that stay on this port. @returns undefined after a timeout */
+  async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
+    const { now } = this.#options
+    const { way, port } = target
+    const scheme = this.#options.schemeOf(spec, port)
+    const given = spec.host ?? hostHeader(way.address, port, scheme)
+    const name = isIP(nameIn(given)) === 0 ? undefined : this.#certificateName
+    let page = { host: name === undefined ? given : hostHeader(name, port, scheme), path: spec.path }
+    const startedMs = now()
+    try {
+      for (let redirects = 0; ; redirects++) {
+        const head = await this.#head(target, scheme, page, timeoutMs)
+        if (head === undefined) return undefined
+        const next = redirects < REDIRECTS_MAX ? redirectOnSamePort(head, scheme, page, port) : undefined
+        if (next === undefined) {
+          target.responseTimesMs = [...target.responseTimesMs, now() - startedMs].slice(-RESPONSE_TIMES_KEPT)
+          return verdictOnStatus(head.statusCode ?? 0)
+        }
+        page = next
+      }
+    } catch (error) {
+      if (scheme === 'https' && name !== undefined) this.#certificateName = undefined
+      const needsName = scheme === 'https' && isIP(nameIn(page.host)) !== 0
+      const advice = needsName ? '; if the server needs a name for TLS, set `host`' : ''
+      return connectVerdict(error) ?? { outcome: 'passed', answer: `it accepts, but sends no HTTP response${advice}` }
+    }
+  }
+
+  /** Resolves with the response's head. The body is read afterwards, so that the server sees no aborted request. */
+  #head({ way, port }: Target, scheme: Scheme, page: Page, timeoutMs: number): Promise<IncomingMessage | undefined> {
+    const { signal } = this.#options
+    return new Promise((resolve, reject) => {
+      const onHead = (head: IncomingMessage): void => {
+        if (head.socket instanceof TLSSocket) this.#learnName(head.socket, nameIn(page.host))
+        resolve(head)
+      }
+      const limits = { timeoutMs, bytesMax: BODY_BYTES_MAX, signal }
+      boundedGet({ ...way, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
+        () => resolve(undefined),
+        reject,
+      )
+    })
+  }
+
+  #learnName(socket: TLSSocket, requested: string): void {
+    const certificate = socket.getPeerCertificate()
+    if (checkServerIdentity(requested, certificate) === undefined) return
+    const names = certificate.subjectaltname?.split(', ') ?? []
+    this.#certificateName = names.find((name) => /^DNS:[a-z\d][a-z\d.-]*$/iu.test(name))?.slice('DNS:'.length)
+  }
+}
+
+interface Page {
+  readonly host: string
+  readonly path: string
+}
+
+/** Whatever name the redirect has, the request goes to this node's server. */
+function redirectOnSamePort(head: IncomingMessage, scheme: Scheme, from: Page, port: number): Page | undefined {
+  const { statusCode = 0, headers } = head
+  if (statusCode < 300 || statusCode >= 400 || headers.location === undefined) return undefined
+  const url = URL.parse(headers.location, `${scheme}://${from.host}${from.path}`)
+  if (url === null || url.protocol !== `${scheme}:`) return undefined
+  const isSamePort = url.host === from.host || url.host === hostHeader(nameIn(url.hostname), port, scheme)
+  const to = { host: url.host, path: url.pathname + url.search }
+  return isSamePort && (to.host !== from.host || to.path !== from.path) ? to : undefined
+}
+
+function verdictOnStatus(status: number): CheckResult {
+  const text = `status ${status}`
+  const isFailure = status >= 500 && status < 600 && !UNSUPPORTED.includes(status)
+  return isFailure ? { outcome: 'failed', why: text } : { outcome: 'passed', answer: text }
+}
