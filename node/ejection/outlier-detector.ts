@@ -189,16 +189,18 @@ export class OutlierDetector {
     return [...this.#backends.values()].filter((one) => one !== backend && isServing(one)).map(({ history }) => history)
   }
 
-  #streak({ candidate, history }: Backend, nowMs: number): FailureStreak | undefined {
-    return failureStreak(history, Math.max(this.#comparableAfterMs, nowMs - evidenceMs(candidate)), nowMs)
+  #streak({ candidate, history, lastEjection }: Backend, nowMs: number): FailureStreak | undefined {
+    // The evidence of an expired ejection counts again only after a new confirmed failure.
+    const endedMs = lastEjection?.endedMs ?? -Infinity
+    const ignoredUntilMs = confirmedFailures(history.sum(endedMs, nowMs)) > 0 ? -Infinity : endedMs
+    const afterMs = Math.max(this.#comparableAfterMs, nowMs - evidenceMs(candidate), ignoredUntilMs)
+    return failureStreak(history, afterMs, nowMs)
   }
 
   /** Ejects a serving or suspect node, or makes a serving one suspect. */
   #judgeServing(backend: Backend, nowMs: number): Change[] {
-    const { candidate, history, lastEjection } = backend
+    const { candidate, history } = backend
     if (!candidate.isAvailable || (this.#isUdp && candidate.isSelf)) return []
-    // The evidence of an expired ejection remains, and counts again with the next failed flow.
-    if (lastEjection !== undefined && history.last('started', nowMs - ROUND_TRIP_MS) < lastEjection.endedMs) return []
     if (isPartialOutlier(history, () => this.#others(backend), nowMs)) {
       return [this.#eject(backend, nowMs - PARTIAL_PERIOD_MS, nowMs)]
     }

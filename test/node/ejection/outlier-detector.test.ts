@@ -95,6 +95,16 @@ describe('with DSR', () => {
     },
   )
 
+  it('on a quiet site, a distant client does not eject a repaired node again', { tags: 'long' }, () => {
+    const repairedMs = 1_500_000
+    const fault = (node: string, nowMs: number) => (node === 'h2' && nowMs < repairedMs ? 'drop' : undefined)
+    for (const seed of SEEDS) {
+      const all = ejections(simulate({ ...base, rate: 0.02, seconds: 2_500, roundTripMs: 700, fault }, seed))
+      expect(all.length).toBeGreaterThan(0)
+      expect(all.filter(({ atMs }) => atMs > repairedMs + 5_000)).toEqual([])
+    }
+  })
+
   it('on a quiet site, scanners and clients that receive nothing eject nobody', { tags: 'long' }, () => {
     for (const placement of ['idle', 'spread', 'local'] as const) {
       for (const seed of SEEDS) {
