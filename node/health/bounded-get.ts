@@ -72,6 +72,11 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
       reject(error)
     }
     request.on('error', fail)
+    request.on('upgrade', (head, socket) => {
+      get.onHead?.(head)
+      socket.destroy()
+      end({ status: head.statusCode ?? 0, body: Buffer.alloc(0), cut: true })
+    })
     request.on('response', (response: IncomingMessage) => {
       get.onHead?.(response)
       const status = response.statusCode ?? 0

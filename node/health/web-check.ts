@@ -117,7 +117,7 @@ export class WebCheck {
     return times.length === 0 ? timedOut(spec) : { outcome: 'failed', why: `no response in ${timeoutMs} ms` }
   }
 
-  /** Requests the page, and follows redirects that stay on this port. @returns undefined after a timeout */
+  /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
   async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
     const { now } = this.#options
     const { way, port } = target
@@ -130,7 +130,7 @@ export class WebCheck {
       for (let redirects = 0; ; redirects++) {
         const head = await this.#head(target, scheme, page, timeoutMs)
         if (head === undefined) return undefined
-        const next = redirects < REDIRECTS_MAX ? redirectOnSamePort(head, scheme, page, port) : undefined
+        const next = redirects < REDIRECTS_MAX ? redirectWithinSite(head, scheme, page, port) : undefined
         if (next === undefined) {
           target.responseTimesMs = [...target.responseTimesMs, now() - startedMs].slice(-RESPONSE_TIMES_KEPT)
           return verdictOnStatus(head.statusCode ?? 0)
@@ -138,8 +138,7 @@ export class WebCheck {
         page = next
       }
     } catch (error) {
-      if (scheme === 'https' && name !== undefined) this.#certificateName = undefined
-      const needsName = scheme === 'https' && isIP(nameIn(page.host)) !== 0
+      const needsName = scheme === 'https' && isIP(nameIn(given)) !== 0
       const advice = needsName ? '; if the server needs a name for TLS, set `host`' : ''
       return connectVerdict(error) ?? { outcome: 'passed', answer: `it accepts, but sends no HTTP response${advice}` }
     }
@@ -174,15 +173,20 @@ interface Page {
   readonly path: string
 }
 
-/** Whatever name the redirect has, the request goes to this node's server. */
-function redirectOnSamePort(head: IncomingMessage, scheme: Scheme, from: Page, port: number): Page | undefined {
+/** Returns undefined for another site, scheme or port, which this server may not serve. */
+function redirectWithinSite(head: IncomingMessage, scheme: Scheme, from: Page, port: number): Page | undefined {
   const { statusCode = 0, headers } = head
   if (statusCode < 300 || statusCode >= 400 || headers.location === undefined) return undefined
-  const url = URL.parse(headers.location, `${scheme}://${from.host}${from.path}`)
+  const url = URL.parse(Buffer.from(headers.location, 'latin1').toString(), `${scheme}://${from.host}${from.path}`)
   if (url === null || url.protocol !== `${scheme}:`) return undefined
   const isSamePort = url.host === from.host || url.host === hostHeader(nameIn(url.hostname), port, scheme)
+  const isSameSite = siteOf(url.host) === siteOf(from.host)
   const to = { host: url.host, path: url.pathname + url.search }
-  return isSamePort && (to.host !== from.host || to.path !== from.path) ? to : undefined
+  return isSamePort && isSameSite && (to.host !== from.host || to.path !== from.path) ? to : undefined
+}
+
+function siteOf(host: string): string {
+  return nameIn(host.toLowerCase()).replace(/^www\./u, '')
 }
 
 function verdictOnStatus(status: number): CheckResult {

@@ -81,12 +81,13 @@ it.each<[string, (socket: Socket) => void]>([
   ['speaks another protocol', (socket) => socket.end('SSH-2.0-OpenSSH_9.2\r\n')],
   ['closes without a response', (socket) => socket.once('data', () => socket.end())],
   ['resets', (socket) => socket.once('data', () => socket.resetAndDestroy())],
+  ['switches protocols', (socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n')],
   ['sends a head and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n')],
 ])('a server that %s passes', async (_, speak) => {
   expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed' })
 })
 
-it('follows redirects on its own port to the application, and no others', async () => {
+it('follows redirects within the site to the application, and no others', async () => {
   let location = '/app?a=1'
   const seen: string[] = []
   const port = await http(({ url, headers }, response) => {
@@ -94,13 +95,14 @@ it('follows redirects on its own port to the application, and no others', async 
     response.writeHead(url === '/' ? 302 : 502, { location }).end()
   })
   expect(await check(port)).toEqual({ outcome: 'failed', why: 'status 502' })
-  location = `http://${SITE}:${port}/app`
-  expect(await check(port)).toEqual({ outcome: 'failed', why: 'status 502' })
-  expect(seen.splice(0)).toEqual(['127.0.0.1/', '127.0.0.1/app?a=1', '127.0.0.1/', `${SITE}/app`])
-  for (location of [`https://${SITE}/`, `http://${SITE}:1/app`, 'http://[', '/']) {
-    expect(await check(port), location).toEqual({ outcome: 'passed', answer: 'status 302' })
+  location = `http://${SITE}:${port}/${Buffer.from('ü').toString('latin1')}`
+  expect(await check(port, { host: 'example' })).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(seen.splice(0)).toEqual(['127.0.0.1/', '127.0.0.1/app?a=1', 'example/', `${SITE}/%C3%BC`])
+  const others = [`https://${SITE}/`, `http://${SITE}:1/app`, `http://sso.example:${port}/app`, 'http://[', '/']
+  for (location of others) {
+    expect(await check(port, { host: SITE }), location).toEqual({ outcome: 'passed', answer: 'status 302' })
   }
-  expect(seen).toHaveLength(4)
+  expect(seen).toHaveLength(others.length)
 })
 
 it('gives up on endless redirects, and passes', async () => {
