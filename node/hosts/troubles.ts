@@ -65,8 +65,8 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
         ],
   refusing: ({ states }) => [`it refuses connections: ${detailsOf(states, 'refusing')}`, LOOK_AT_SERVER],
   'partly refusing': ({ states }) => [`it refuses some: ${detailsOf(states, 'partly refusing')}`, LOOK_AT_SERVER],
-  failing: ({ states }) => [`its server fails: ${detailsOf(states, 'failing')}`, LOOK_AT_SERVER],
-  'partly failing': ({ states }) => [`a server fails: ${detailsOf(states, 'partly failing')}`, LOOK_AT_SERVER],
+  failing: (host) => [`its server fails: ${failureOf(host, 'failing')}`, LOOK_AT_SERVER],
+  'partly failing': (host) => [`a server fails: ${failureOf(host, 'partly failing')}`, LOOK_AT_SERVER],
   'steering open': () => [
     'it balances nothing: all that arrives goes to its own servers',
     'there, `dpr doctor` says why',
@@ -91,6 +91,15 @@ const LOOK_AT_SERVER = 'look there at the server; `dpr status` says what its che
 
 function detailsOf(states: ToldHost['states'], word: StateWord): string {
   return states.find((state) => state.word === word)!.details
+}
+
+/** The details of a state, followed by the last results of the health checks that cause it. */
+function failureOf({ states, own }: ToldHost, word: StateWord): string {
+  const { details, services } = states.find((state) => state.word === word)!
+  const results = own?.services
+    .filter(({ service }) => services.includes(service))
+    .flatMap(({ answer }) => answer ?? [])
+  return results === undefined || results.length === 0 ? details : `${details} (${[...new Set(results)].join(', ')})`
 }
 
 function stateTroubles(host: ToldHost, by: string, asked: ToldHost | undefined): Trouble[] {

@@ -185,7 +185,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a firewall shuts a service',
-    said: /h2.*tcp\/80.*no answer/su,
+    said: /h2.*its server fails: tcp\/80.*no answer/su,
     async begin() {
       const rules = 'table inet site { chain in { type filter hook input priority 0; tcp dport 80 drop; }; }'
       await run('h2', ['nft', rules])
