@@ -23,7 +23,7 @@ export interface CheckSpec {
 /** Errors that are about this host's resources, not about the server. */
 const OWN_FAULTS = new Set(['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EPERM', 'EACCES', 'EAGAIN'])
 
-/** Passes if the server accepts. A server that hangs goes on accepting until its backlog is full. */
+/** Passes if the server accepts. A hung server still accepts until its backlog is full. */
 export function connectCheck(
   spec: CheckSpec,
   { address: host, localAddress }: KnockWay,

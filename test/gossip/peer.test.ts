@@ -260,7 +260,7 @@ test.each([
   expect(strangers()).toHaveLength(2)
 })
 
-test('a member that left and hedges its dial when it returns is not reported as a stranger', async () => {
+test('a member that left and hedges its dial when it returns is not reported as unauthenticated', async () => {
   const a = await start(0)
   const b = await start(1)
   clock.until('both see both', () => [a, b].every((host) => seesAll(host, [a, b])))
