@@ -1,7 +1,6 @@
 /**
  * The configuration file that `dpr init` writes: every key an operator is likely to touch, each with a comment.
  */
-import { flowsFullAt } from '../node/health/own-load.ts'
 import { WEB_PORTS } from '../node/health/web-check.ts'
 import type { Config } from '../node/config/keys.ts'
 import { isStandIn, withoutStandIn } from '../node/config/stand-in.ts'
@@ -89,9 +88,11 @@ policy:
 capacity: ${config.capacity}
 
 load:
-  source: ${load.source}
-  # Flows at which this host is full. With source cpu, psi, http or file, a value of that: see the reference.
-  fullAt: ${flowsFullAt(load)}
+  # requests: balance by waiting clients and response time; nothing needs tuning. flows: balance by open connections, for sites
+  # whose idle connections are the cost (then set fullAt). The reference has cpu, psi, http and file.
+  source: ${load.source}${load.fullAt === undefined ? '' : `\n  fullAt: ${load.fullAt}`}
+  # Admission control: refuse excess new connections while every node takes longer than this to respond.
+  # refuseAboveMs: 1000
 
 # Programs that are run when this node begins, and ceases, to announce an address: for clouds where ARP moves nothing.
 # hooks: { announce: /etc/dpr/move-address, release: /etc/dpr/drop-address }

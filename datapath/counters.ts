@@ -53,6 +53,7 @@ export const DROP_REASONS = [
   'change-failed',
   'inner-outside',
   'inner-reply',
+  'admission',
 ] as const
 export type DropReason = (typeof DROP_REASONS)[number]
 

@@ -157,6 +157,16 @@ export interface LoadReport {
   source: string
   /** Age of the sample when it was sent or, in a view, on the receiver's clock, ms. */
   ageMs: number
+  /** Present if the member measures requests. `load` is then its flow count, for members that do not. */
+  requests?: RequestFigures
+}
+
+/** See `RequestLoad` in policy/requests/request-load.ts. */
+export interface RequestFigures {
+  inFlight: number
+  rate: number
+  responseMs: number
+  precision: number
 }
 
 /** A member in this node's view. */

@@ -24,6 +24,7 @@ export const HOSTS_PER_SEGMENT_MAX = 26
 export const POLICY_NAMES: readonly PolicyName[] = ['above-average', 'ring', 'hash', 'router', 'local']
 /** Engines by name; `auto` is the bpf engine where it runs, else the tun engine. */
 export const DATAPATH_NAMES = ['auto', 'bpf', 'tun'] as const
+const LOAD_SOURCE_NAMES = ['flows', 'requests'] as const
 export const ADDRESSING_NAMES = ['auto', 'mac', 'ipip', 'nat'] as const
 export const ENCRYPTION_NAMES = ['none', 'cross-segment', 'all'] as const
 /** Address families of what is published. */
@@ -81,7 +82,8 @@ export interface LabSpec {
   /** Rate of every host's link in both directions, Mbit/s; undefined = as fast as the machine goes. */
   readonly linkMbit: number | undefined
   readonly policy: PolicyName
-  /** Flows at which a host is full. */
+  readonly loadSource: (typeof LOAD_SOURCE_NAMES)[number]
+  /** Flows at which a host is full, with load source `flows`. */
   readonly fullAt: number
   readonly datapath: (typeof DATAPATH_NAMES)[number]
   readonly addressing: (typeof ADDRESSING_NAMES)[number]
@@ -137,6 +139,7 @@ export function labSpec(options: LabSpecOptions = {}): LabSpec {
     mtu: options.mtu ?? 1500,
     linkMbit: options.linkMbit,
     policy: options.policy ?? 'above-average',
+    loadSource: options.loadSource ?? (process.env['DPR_LAB_LOAD'] as LabSpec['loadSource'] | undefined) ?? 'flows',
     fullAt: options.fullAt ?? 1_000,
     datapath: options.datapath ?? (process.env['DPR_LAB_DATAPATH'] as LabSpec['datapath'] | undefined) ?? 'auto',
     addressing: options.addressing ?? 'auto',
@@ -158,6 +161,7 @@ export function labSpec(options: LabSpecOptions = {}): LabSpec {
   checkRange('full-at', spec.fullAt, 1, 10_000_000)
   if (spec.linkMbit !== undefined) checkRange('link-mbit', spec.linkMbit, 1, 100_000)
   checkChoice('policy', spec.policy, POLICY_NAMES)
+  checkChoice('load-source', spec.loadSource, LOAD_SOURCE_NAMES)
   checkChoice('datapath', spec.datapath, DATAPATH_NAMES)
   checkChoice('addressing', spec.addressing, ADDRESSING_NAMES)
   checkChoice('encryption', spec.encryption, ENCRYPTION_NAMES)

@@ -20,10 +20,13 @@
  * 4. What nobody takes is self's part of the ring.
  *
  * A node that must not serve keeps nothing: localLimit 0 and the eligible peers by capacity, whatever their loads.
+ *
+ * With load source `requests` the datapath compares live counts instead: see requests/live-terms.ts.
  */
 import { whoServes, type Service } from './eligibility.ts'
 import { stableTables } from './fallback.ts'
 import { averageLoad, readView, totalCapacity, type Reading } from './readings.ts'
+import { candidates } from './requests/candidates.ts'
 import { weightedRing, type WeightedMember } from './weighted-ring.ts'
 import type { Policy, PolicySettings, PolicyView } from './types.ts'
 
@@ -49,6 +52,15 @@ const BAND = 0.25
 
 export const aboveAverage: Policy = (view, settings, seed) => {
   const service = whoServes(readView(view, settings))
+  if (view.isLive === true) {
+    const ring = weightedRing(
+      service.selfServes ? candidates(service) : byCapacity(service),
+      settings.ringSlotsMax,
+      seed,
+    )
+    // The limit only says whether this node is a candidate.
+    return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...stableTables(service, settings) }
+  }
   const average = averageLoad(service.inService)
   const needOf =
     view.localLimit === undefined

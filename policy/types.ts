@@ -45,6 +45,8 @@ export interface PolicyMember {
    * Maglev tables ignore it, because they must be the same on every node. Absent: 1.
    */
   share?: number
+  /** Whether the member is in another region. Only in views that are `isLive`. */
+  isDistant?: boolean
 }
 
 /** Everything a policy may look at. Exactly one member is self. */
@@ -55,6 +57,8 @@ export interface PolicyView {
    * and a policy can work it out.
    */
   localLimit?: number | undefined
+  /** Whether the datapath places flows by live counts (requests/live-terms.ts). The ring then lists the candidates. */
+  isLive?: true
 }
 
 export type PolicyName = 'above-average' | 'ring' | 'hash' | 'router' | 'local'

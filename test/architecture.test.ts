@@ -22,15 +22,17 @@ const MAY_IMPORT: Readonly<Record<Room, readonly Room[]>> = {
  * anywhere in the room. Each folder may import the room's own files (its face), and those may import the folders.
  */
 const FOLDERS: Readonly<Record<string, readonly string[]>> = {
+  'policy/requests': [],
   'gossip/members': [],
   'gossip/links': ['members'],
   'datapath/packet': [],
-  'datapath/rules': ['packet'],
+  'datapath/requests': [],
+  'datapath/rules': ['packet', 'requests'],
   'datapath/paths': ['packet', 'linux'],
   'datapath/linux': ['packet', 'rules'],
   'datapath/kernel': ['packet', 'rules', 'linux'],
-  'datapath/tun': ['packet', 'rules', 'paths', 'linux', 'kernel'],
-  'datapath/delivery': ['packet', 'rules', 'linux', 'kernel', 'tun'],
+  'datapath/tun': ['packet', 'rules', 'paths', 'linux', 'kernel', 'requests'],
+  'datapath/delivery': ['packet', 'rules', 'linux', 'kernel', 'tun', 'requests'],
   'datapath/host': ['packet', 'paths', 'linux', 'kernel', 'tun', 'delivery'],
   'node/config': [],
   'node/files': [],
@@ -41,11 +43,12 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/health': ['config'],
   'node/firewall': ['config'],
   'node/delivery': ['config', 'health'],
+  'node/requests': ['config', 'health'],
   'node/names': ['config', 'addresses'],
   'node/wireguard': ['config', 'files'],
   'node/members': ['config', 'files'],
   'node/api': ['config', 'files', 'members'],
-  'node/control': ['config', 'files', 'members', 'addresses', 'handoff', 'health', 'ejection'],
+  'node/control': ['config', 'files', 'members', 'addresses', 'handoff', 'health', 'ejection', 'requests'],
   'node/survey': ['config', 'api', 'control'],
   'node/daemon': [
     'config',
@@ -132,7 +135,7 @@ describe('folders', () => {
   })
 
   it('there are no others', () => {
-    const found = (['gossip', 'datapath', 'node', 'lab'] as const).flatMap((room) =>
+    const found = (['policy', 'gossip', 'datapath', 'node', 'lab'] as const).flatMap((room) =>
       readdirSync(join(ROOT, room), { withFileTypes: true })
         .filter((entry) => entry.isDirectory())
         .map(({ name }) => `${room}/${name}`)

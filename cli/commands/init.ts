@@ -60,7 +60,8 @@ export default class Init extends Command {
       given.publishNodeAddress !== true && given.published.length === 0 && flags['published-ranges'] === undefined
     const remote = elsewhere(given.gossip.seeds)
     const isAsked = flags['encryption'] !== undefined
-    const config: Config = isAsked ? given : { ...given, encryption: encryptionFor(given, remote) }
+    const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
+    const config: Config = { ...given, encryption, load: { ...given.load, source: 'requests' } }
     const text = renderConfig(config, hasPlaceholder)
     // The text is parsed as the daemon will parse it, before it is written.
     parseConfig(text, configFile)

@@ -14,6 +14,8 @@ import { routeTo } from '../linux/routes.ts'
 import type { NodePort } from '../linux/tc.ts'
 import { parseIpv4, parseMac } from '../packet/bytes.ts'
 import { ipNumber, isIpv6Text, parseIpv6 } from '../packet/ip-text.ts'
+import { METER } from '../requests/layout.ts'
+import { RequestMeter } from '../requests/request-meter.ts'
 import { attachedMaps, attachFilter, DELIVERY_MAPS, type DeliveryMap, hasFilter } from './filters.ts'
 import {
   DELIVERY,
@@ -47,6 +49,9 @@ const LINK_CREATE = 28
 const SK_LOOKUP = 36
 const LINK_ATTRIBUTES_BYTES = 16
 
+/** The request meter's map is new with every daemon. */
+type SharedMap = DeliveryMap | 'meter'
+
 export interface DeliveryLink extends InterfaceIdentity {
   mac: string
 }
@@ -63,11 +68,13 @@ export interface DeliveryLinks {
 
 export class Delivery {
   readonly table: TranslationTable
+  readonly meter: RequestMeter
   /** Whether the maps are an earlier daemon's. */
   readonly isContinued: boolean
   /** Whether the next daemon can find the maps again. Without that, translated connections would not survive a restart. */
   readonly isRecoverable: boolean
-  readonly #object: KernelObject<(typeof PROGRAMS)[number], DeliveryMap>
+  readonly #object: KernelObject<(typeof PROGRAMS)[number], SharedMap>
+  readonly #meterMemory: Mapping
   /** Descriptor of the link of `dpr_observe`; negative if the kernel refused it. */
   readonly #observer: number
   #links: DeliveryLinks = { own: [undefined, undefined], uplink: undefined, device: undefined, all: [] }
@@ -90,7 +97,7 @@ export class Delivery {
       this.#object = loadObject({
         path: 'delivery.bpf.o',
         programs: PROGRAMS,
-        maps: DELIVERY_MAPS,
+        maps: [...DELIVERY_MAPS, 'meter'],
         ...(kept === undefined
           ? { entries: { translations: buckets, aliases: ALIASES_MAX, datagrams: DATAGRAMS_MAX } }
           : { reused: Object.fromEntries(Object.values(kept).map(({ name, fd }) => [name, fd])) }),
@@ -100,6 +107,8 @@ export class Delivery {
     }
     const { maps, programs } = this.#object
     this.table = new TranslationTable(maps.delivery, maps.translations, buckets)
+    this.#meterMemory = new Mapping(maps.meter, METER.bytes)
+    this.meter = new RequestMeter(this.#meterMemory.words, randomBytes(4).readInt32LE())
     this.isContinued = kept !== undefined
     this.isRecoverable = programName(programId(programs.dpr_depart)) !== undefined
     this.#observer = observeLookups(programs.dpr_observe)
@@ -115,7 +124,7 @@ export class Delivery {
   }
 
   /** Descriptors of the maps, for the other programs that deliver packets. */
-  get maps(): Readonly<Record<DeliveryMap, number>> {
+  get maps(): Readonly<Record<SharedMap, number>> {
     return this.#object.maps
   }
 
@@ -136,6 +145,11 @@ export class Delivery {
   /** Whether replies can be observed as well, which is all that shows of a server in a container. */
   get seesReplies(): boolean {
     return this.#hasEgress
+  }
+
+  /** As `seesReplies`, but undefined until the filters are attached. */
+  get hasEgress(): boolean | undefined {
+    return this.#plan && this.#hasEgress
   }
 
   /** Whether new redirected flows of a family may get the own address. */
@@ -230,6 +244,8 @@ export class Delivery {
     this.#isClosed = true
     if (this.#observer >= 0) libc.close(this.#observer)
     this.table.close()
+    this.meter.close()
+    this.#meterMemory.close()
     this.#object.close()
   }
 

@@ -14,7 +14,7 @@
  *
  * Nothing else is verified: whatever is wrong with such a packet, the stack that holds the socket finds out.
  */
-#include "frame.h"
+#include "requests.h"
 
 /* Time is counted in units of 2^30 ns, 1.07 s, so that it fits 32 bits. */
 #define TIME_SHIFT 30
@@ -87,6 +87,8 @@ int dpr_bypass(struct __sk_buff *skb)
 		}
 	}
 	__sync_fetch_and_add(&passed, 1);
+	if (active_meter() && pull_headers(skb))
+		meter_request(skb);
 	return to_stack(skb);
 }
 

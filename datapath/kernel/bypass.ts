@@ -36,11 +36,16 @@ export class BypassProgram extends Classifier {
     this.#isWanted = isWanted
   }
 
-  /** Loads maps and program. @returns what the worker needs; nothing if the host refuses, which is logged */
-  open(): { bypass?: BypassMaps } {
+  /**
+   * Loads maps and program.
+   * @param meter descriptor of the request meter's map
+   * @returns what the worker needs; nothing if the host refuses, which is logged
+   */
+  open(meter?: number): { bypass?: BypassMaps } {
     if (!this.#isWanted) return {}
     try {
-      this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'] })
+      const reused = meter === undefined ? {} : { meter }
+      this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'], reused })
       const { flows, '.bss': counter } = this.#object.maps
       if (!new HashMap(flows).takesBatches()) {
         throw refused({ what: 'cannot change several entries of a BPF map at once', errno: errno() })

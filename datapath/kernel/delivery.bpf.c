@@ -32,6 +32,7 @@ int dpr_arrive(struct __sk_buff *skb)
 
 	if (skb->mark & JUDGED_MARK)
 		return TC_ACT_OK;
+	meter_redirected(skb);
 	if (!d || d->outbound_at == 0 || !may_be_own(skb, d, DESTINATION) || !(h = parse_frame(skb)) ||
 	    h->protocol != IPPROTO_UDP || !is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION))
 		return TC_ACT_UNSPEC;
@@ -257,7 +258,11 @@ int dpr_depart(struct __sk_buff *skb)
 	const struct delivery *d = delivery_state();
 
 	/* The eBPF datapath marks the replies that it relays. */
-	return !d || !d->is_active || (skb->mark & JUDGED_MARK) || leaves_as_is(skb, d) ? TC_ACT_UNSPEC : depart(skb);
+	if (!d || !d->is_active || (skb->mark & JUDGED_MARK))
+		return TC_ACT_UNSPEC;
+	if (active_meter() && !is_from_raw_socket(skb))
+		meter_response(skb);
+	return leaves_as_is(skb, d) ? TC_ACT_UNSPEC : depart(skb);
 }
 
 SEC("sk_lookup")

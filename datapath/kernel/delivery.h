@@ -6,6 +6,7 @@
 #ifndef DPR_DELIVERY_H
 #define DPR_DELIVERY_H
 
+#include "requests.h"
 #include "translations.h"
 
 /* How a packet came. */
@@ -380,6 +381,7 @@ __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 			return TC_ACT_SHOT;
 		if (route->sample == 0 && opens_flow(h->protocol, h->tcp_flags))
 			take_sample(skb, d, route, h, port < 0 ? h->ports[SOURCE] : port, came, is_fixed);
+		meter_request(skb);
 	}
 	if (h->fragment == FIRST_FRAGMENT) {
 		struct datagram datagram = { .alias = port >= 0 && !is_direct ? h->numbers[DESTINATION] : 0 };

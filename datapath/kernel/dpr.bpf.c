@@ -37,6 +37,8 @@
  * returned, since the stack frames of a call chain share 512 bytes.
  */
 #define TO_DELIVERY 0x100
+/* Likewise: the packet goes to the stack as it is, after `meter_request` has seen it. */
+#define TO_METER 0x80
 
 /* Hands a packet that ends here to the host's stack. @param flags of its destination address */
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
@@ -47,15 +49,20 @@ inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u1
 				packet->tcp_flags))
 		return TO_DELIVERY | came;
 	count(lane, COUNT_HERE);
-	return to_stack(skb);
+	to_stack(skb);
+	return (packet->payload > 0 || (packet->tcp_flags & (SYN | FIN | RST))) && active_meter() ? TO_METER : TC_ACT_OK;
 }
 
 inline_always int finish(struct __sk_buff *skb, int verdict)
 {
 	struct lane *lane;
 
-	if (verdict < TO_DELIVERY)
+	if (verdict < TO_METER)
 		return verdict;
+	if (verdict == TO_METER) {
+		meter_request(skb);
+		return TC_ACT_OK;
+	}
 	verdict = deliver(skb, verdict & CAME_TUNNELLED);
 	lane = own_lane();
 	if (lane)

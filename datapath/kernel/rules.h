@@ -9,6 +9,7 @@
 #include "handshakes.h"
 #include "image.h"
 #include "known.h"
+#include "live-choice.h"
 #include "openings.h"
 
 /*
@@ -39,14 +40,6 @@ inline_always int forwards(const struct image *image, const struct flow *flow)
 	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
 
 	return (member->flags & MEMBER_FORWARD) && is_member(member, flow);
-}
-
-/* Whether new flows go there by the programs: not to members that left the cluster since, nor by a way that the worker sees to. */
-inline_always int takes_new(const struct image *image, __u32 destination)
-{
-	const struct member *member = &image->members[destination & (MEMBERS - 1)];
-
-	return (member->flags & MEMBER_FORWARD) && member->mode != MODE_NONE;
 }
 
 inline_always int towards(const struct image *image, struct lane *lane, struct packet *packet, __u32 destination)
@@ -91,9 +84,6 @@ inline_always int is_fallback(const struct image *image, const struct table *tab
 	       ((image->members[index_of(image, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(image, table, HERE));
 }
 
-/* Result of `place`: the worker has to choose. */
-#define UNPLACED 0xfffe
-
 /*
  * The paper's decision, at the moment the request arrives; see destination-choice.ts. Where the worker has to decide again, it
  * counts, and takes the ring's slot.
@@ -103,6 +93,7 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 {
 	int is_crowded = packet->now - shared.crowded + CLOCK_LAG < CROWDED;
 	__u32 destination, *cursor;
+	int standing;
 
 	if ((__s32)(shared.lease - packet->now) < 0) {
 		count(lane, COUNT_LEASE_EXPIRED);
@@ -123,13 +114,17 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 	}
 	if (table->ring_slots == 0 || table->limit == NO_LIMIT)
 		return HERE;
-	if (table->limit != 0 && active_here(table, packet->now) < (__s32)table->limit)
+	standing = live_standing();
+	if (table->limit != 0 &&
+	    (standing == NOT_LIVE ? active_here(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
 	if (published->successor != HERE) {
 		if (takes_new(image, published->successor))
 			count(lane, COUNT_TO_SUCCESSOR);
 		return published->successor;
 	}
+	if (standing != NOT_LIVE)
+		return choose_live(number, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP);
 	cursor = &shared.cursors[number & (TABLES - 1)];
 	destination = slot_at(image, table->ring_at, table->ring_slots, __sync_fetch_and_add(cursor, 1));
 	if (destination == image->self)

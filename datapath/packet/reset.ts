@@ -6,6 +6,7 @@
  *   question   where nobody knows what the client awaits: an empty segment with any sequence. Outside the window, as
  *              nearly every sequence is, it changes nothing, and the client's answer says what it awaits (RFC 9293,
  *              3.10.7.4: "an acknowledgment should be sent in reply")
+ *   refusal    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1)
  */
 import { put16, put32 } from './bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
@@ -16,11 +17,13 @@ const TCP_BYTES = 20
 export const RESET_BYTES = IP_BYTES + TCP_BYTES
 export const IPV6_RESET_BYTES = IPV6_HEADER_BYTES + TCP_BYTES
 const TTL = 64
+const FLAGS = { reset: TCP_RST, question: TCP_ACK, refusal: TCP_RST | TCP_ACK } as const
+export type ResetKind = keyof typeof FLAGS
 
 /**
  * Writes a RST of IPv4, or a question.
  * @param ports of the flow: the client's in the upper half, the published one in the lower
- * @param isQuestion not a RST
+ * @param sequence for a refusal, the acknowledgement number
  */
 export function writeReset(
   bytes: Uint8Array,
@@ -29,7 +32,7 @@ export function writeReset(
   published: number,
   ports: number,
   sequence: number,
-  isQuestion = false,
+  kind: ResetKind = 'reset',
 ): void {
   bytes.fill(0, at, at + RESET_BYTES)
   bytes[at] = 0x45
@@ -41,24 +44,18 @@ export function writeReset(
   put32(bytes, at + 12, published)
   put32(bytes, at + 16, client)
   setIpv4Checksum(bytes, at, IP_BYTES)
-  writeSegment(bytes, at, IP_BYTES, ports, sequence, isQuestion)
+  writeSegment(bytes, at, IP_BYTES, ports, sequence, kind)
 }
 
 /** Writes a RST of IPv6, or a question, around the addresses, which are in their places. */
-export function writeIpv6Reset(
-  bytes: Uint8Array,
-  at: number,
-  ports: number,
-  sequence: number,
-  isQuestion: boolean,
-): void {
+export function writeIpv6Reset(bytes: Uint8Array, at: number, ports: number, sequence: number, kind: ResetKind): void {
   bytes.fill(0, at, at + 8)
   bytes[at] = 0x60
   put16(bytes, at + 4, TCP_BYTES)
   bytes[at + 6] = PROTOCOL_TCP
   bytes[at + 7] = TTL
   bytes.fill(0, at + IPV6_HEADER_BYTES, at + IPV6_RESET_BYTES)
-  writeSegment(bytes, at, IPV6_HEADER_BYTES, ports, sequence, isQuestion)
+  writeSegment(bytes, at, IPV6_HEADER_BYTES, ports, sequence, kind)
 }
 
 function writeSegment(
@@ -67,15 +64,15 @@ function writeSegment(
   ipBytes: number,
   ports: number,
   sequence: number,
-  isQuestion: boolean,
+  kind: ResetKind,
 ): void {
   const tcpAt = at + ipBytes
   put16(bytes, tcpAt, ports & 0xffff)
   put16(bytes, tcpAt + 2, ports >>> 16)
-  put32(bytes, tcpAt + 4, sequence)
+  put32(bytes, tcpAt + (kind === 'refusal' ? 8 : 4), sequence)
   bytes[tcpAt + 12] = (TCP_BYTES / 4) << 4
   // A segment without ACK would be dropped unseen.
-  bytes[tcpAt + 13] = isQuestion ? TCP_ACK : TCP_RST
+  bytes[tcpAt + 13] = FLAGS[kind]
   const sum = addWords(pseudoHeaderSum(bytes, at, PROTOCOL_TCP, TCP_BYTES), bytes, tcpAt, TCP_BYTES)
   put16(bytes, tcpAt + 16, ~fold(sum) & 0xffff)
 }

@@ -415,6 +415,7 @@ export class PathProber {
     const state = health?.state ?? 0
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
+    this.#shared.leastRttMicros[slot] = (health?.leastRttMs ?? 0) * 1_000
     if (this.#shared.state[slot] === state) return
     this.#shared.state[slot] = state
     this.#values[COUNTER.pathChanges]!++
@@ -435,6 +436,7 @@ export class PathProber {
       this.#shared.state[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
       this.#shared.rttMicros[slot] = 0
+      this.#shared.leastRttMicros[slot] = 0
     }
     this.#shared.tunnelMtu[index] = 0
     this.#shared.generation[index] = generation

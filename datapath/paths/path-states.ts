@@ -34,6 +34,8 @@ export interface PathFigures {
   lastAnswerMs: number
   /** Smoothed round trip, µs; 0: none yet. */
   rttMicros: number
+  /** Round trip without queueing and scheduling delays, µs; 0: none yet. */
+  leastRttMicros: number
 }
 
 export interface MemberPaths {
@@ -59,11 +61,12 @@ export interface SharedPaths {
   readonly state: Uint8Array
   readonly lastAnswerMs: Float64Array
   readonly rttMicros: Float64Array
+  readonly leastRttMicros: Float64Array
   readonly tunnelMtu: Int32Array
 }
 
 const VERSION_BYTES = 8
-const BYTES_PER_MEMBER = WAY_COUNT * (8 + 8 + 1) + 4 + 4
+const BYTES_PER_MEMBER = WAY_COUNT * (8 + 8 + 8 + 1) + 4 + 4
 
 export function sharedPathsBuffer(): SharedArrayBuffer {
   return new SharedArrayBuffer(VERSION_BYTES + MEMBERS_MAX * BYTES_PER_MEMBER)
@@ -80,6 +83,7 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
     version: new Uint32Array(buffer, 0, 1),
     lastAnswerMs: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
     rttMicros: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
+    leastRttMicros: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
     generation: new Uint32Array(buffer, next(4), MEMBERS_MAX),
     tunnelMtu: new Int32Array(buffer, next(4), MEMBERS_MAX),
     state: new Uint8Array(buffer, next(WAY_COUNT), WAY_COUNT * MEMBERS_MAX),
@@ -91,6 +95,7 @@ export function readPaths(shared: SharedPaths): EnginePaths {
     state: NAMES[shared.state[slot]!]!,
     lastAnswerMs: shared.lastAnswerMs[slot]!,
     rttMicros: shared.rttMicros[slot]!,
+    leastRttMicros: shared.leastRttMicros[slot]!,
   })
   return {
     version: Atomics.load(shared.version, 0),

@@ -61,6 +61,7 @@ import type { LocalBypass, KernelFlowTable, KernelNews } from './kernel-flow-tab
 import { LoopGuard } from './loop-guard.ts'
 import { NewFlowQueue } from './handed-flows.ts'
 import { DestinationChoice } from './destination-choice.ts'
+import type { LivePlacement } from '../requests/live-placement.ts'
 import { OwnAddresses, UNDECIDED } from './own-addresses.ts'
 import { Whereabouts } from './whereabouts.ts'
 
@@ -80,6 +81,8 @@ export interface CoreOptions {
   kernel?: KernelFlowTable
   /** Memory for handshake tracking. Default: that of `kernel`, otherwise private memory. */
   handshakes?: HandshakeMemory
+  /** Placement by live counts, for load source `requests`. */
+  live?: LivePlacement
   /** Counts of all workers, if there are others besides this core's. */
   host?: HostCounts
   /** This worker's part of the flows about which the host may ask, 0 to 1. */
@@ -141,7 +144,7 @@ export class RewritingCore {
       kernel,
     )
     const { flows } = active
-    const choice = new DestinationChoice(routing, active, values, key, packet)
+    const choice = new DestinationChoice(routing, active, values, key, packet, options.live)
     const dead = new DeadFlows(flows, routing, choice, values, packet, options.resetsPerSecond, kernel)
     const orphans = new Orphans(flows, routing, choice, values, packet)
     const handshakes = new Handshakes(
@@ -340,7 +343,8 @@ export class RewritingCore {
   /** Counts the packet by its verdict; one that waits is counted when it is decided again. */
   count(verdict: number): void {
     if (verdict === VERDICT_WAIT) return
-    this.#values[verdict === VERDICT_DROP ? this.packet.dropReason : COUNTER_OF_VERDICT[verdict]!]!++
+    const isDropped = verdict === VERDICT_DROP || (verdict === VERDICT_RESET && this.packet.why === REASON.admission)
+    this.#values[isDropped ? this.packet.dropReason : COUNTER_OF_VERDICT[verdict]!]!++
   }
 
   /**

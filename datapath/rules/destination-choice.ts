@@ -7,10 +7,21 @@
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import { type FlowTable, LOCAL } from './flow-table.ts'
-import { eventCounterOf, type Packet, REASON, VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC, VERDICT_NAT } from './packet.ts'
+import {
+  eventCounterOf,
+  type Packet,
+  REASON,
+  VERDICT_IPIP,
+  VERDICT_LOCAL,
+  VERDICT_MAC,
+  VERDICT_NAT,
+  VERDICT_RESET,
+} from './packet.ts'
 import { EXISTING_FORWARD, MODE_IPIP, MODE_MAC, MODE_NAT, MODE_SELF, type Routing } from './routing.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { sipHash4, type SipKey } from '../packet/siphash.ts'
+import { REFUSED } from '../requests/live-choice.ts'
+import type { LivePlacement } from '../requests/live-placement.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
 /** Number of recent openings that are remembered of flows without an entry, to count a flow once and not per packet. */
@@ -30,9 +41,18 @@ export class DestinationChoice {
   readonly #values: Float64Array
   readonly #key: SipKey
   readonly #packet: Packet
+  readonly #live: LivePlacement | undefined
   readonly #recent = new Int32Array(RECENT_OPENINGS)
 
-  constructor(routing: Routing, active: ActiveFlows, values: Float64Array, key: SipKey, packet: Packet) {
+  constructor(
+    routing: Routing,
+    active: ActiveFlows,
+    values: Float64Array,
+    key: SipKey,
+    packet: Packet,
+    live?: LivePlacement,
+  ) {
+    this.#live = live
     this.#routing = routing
     this.#active = active
     this.#flows = active.flows
@@ -58,14 +78,38 @@ export class DestinationChoice {
     }
     const { localLimit, ring } = table
     if (ring.length === 0) return packet.local(REASON['ring-empty'])
-    if (this.#active.countWithout(entry, localLimit) < localLimit) return packet.local(REASON['below-limit'])
+    const live = this.liveFor(table)
+    if (live === undefined) {
+      if (this.#active.countWithout(entry, localLimit) < localLimit) return packet.local(REASON['below-limit'])
+    } else if (localLimit > 0 && live.keeps(this.#routing.self)) {
+      return packet.local(REASON['at-average'])
+    }
     // The new announcer gets the packets of this flow once the routers have heard of it, and must know the flow then: it
     // does as the flow's destination, and would not if that were a third host. Flows that stay here it learns by the pull.
     const successor = this.#routing.successorOf(packet.destination)
     if (successor !== undefined) return this.towards(successor, REASON.former)
+    if (live !== undefined) return this.#chooseLive(live, table, tableIndex)
     const next = this.#routing.slotAhead(tableIndex, ring, 0)
     if (next === this.#routing.self) return packet.local(REASON['ring-self'])
     return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.towards(next, REASON.ring)
+  }
+
+  /** Placement by live counts, if it applies to a table. */
+  liveFor({ localLimit, stateless }: SnapshotTable): LivePlacement | undefined {
+    return this.#live?.isPlacing === true && localLimit !== Infinity && !stateless ? this.#live : undefined
+  }
+
+  #chooseLive(live: LivePlacement, { localLimit, ring }: SnapshotTable, tableIndex: number): number {
+    const packet = this.#packet
+    const { self, present } = this.#routing
+    const cursor = this.#routing.cursorOf(tableIndex, ring)
+    const member = live.choose(self, localLimit > 0, ring, cursor, packet.protocol !== PROTOCOL_UDP)
+    if (member === REFUSED) {
+      packet.drop(DROP.admission, REASON.admission)
+      return VERDICT_RESET
+    }
+    packet.member = member
+    return present[member] === 0 ? packet.local(REASON['ring-absent']) : this.towards(member, REASON['lowest-score'])
   }
 
   /** Member index of a destination. */
@@ -96,10 +140,13 @@ export class DestinationChoice {
 
   /** Takes the slot of the ring by which `choose` has placed a flow, if it was by the ring. */
   took(tableIndex: number): void {
-    const { why } = this.#packet
-    if (why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
+    const { why, member, source, ports, protocol } = this.#packet
+    const isLive = why === REASON['lowest-score']
+    if (isLive || why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
       this.#routing.moveOn(tableIndex)
     }
+    if (isLive && member !== this.#routing.self)
+      this.#live!.redirected(member, source, ports, protocol === PROTOCOL_UDP)
   }
 
   /** Counts the event for which the verdict on the packet stands. */

@@ -25,6 +25,7 @@ import { type FlowState, STATE_NAMES, HALF_OPEN } from './flow-states.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { UdpFlows } from './udp-flows.ts'
+import { METER_CANDIDATES } from '../requests/layout.ts'
 import { LOCAL } from './flow-table.ts'
 
 /** A client's 5-tuple. Addresses as unsigned numbers. */
@@ -87,6 +88,8 @@ export interface TracedTable {
   /** Members to which the hash of this client leads, and that of this flow in the stable table; undefined for an empty table. */
   slot: number | undefined
   stable: number | undefined
+  /** With placement by live counts: the highest score at which a flow stays, and the scores of this node and the next candidates. */
+  live?: { keepUpTo: number; scores: { member: number; score: number }[] }
 }
 
 export interface FlowTrace {
@@ -293,7 +296,15 @@ export class FlowTracer {
     const { ring, stateless, localLimit, fallback } = table
     const counts = new Map<number, number>()
     for (const member of ring) counts.set(member, (counts.get(member) ?? 0) + 1)
+    const live = choice.liveFor(table)
+    const next = Array.from({ length: Math.min(METER_CANDIDATES, ring.length) }, (_, i) =>
+      routing.slotAhead(tableIndex, ring, i),
+    )
+    const scored = [...new Set([routing.self, ...next])]
     return {
+      ...(live && {
+        live: { keepUpTo: live.keepUpTo, scores: scored.map((member) => ({ member, score: live.score(member) })) },
+      }),
       stateless,
       localLimit,
       activeFlows: active.count(localLimit),

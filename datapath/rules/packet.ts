@@ -72,6 +72,10 @@ const REASONS = {
   ring: undefined,
   'ring-self': undefined,
   'ring-absent': undefined,
+  /** New, by live counts: this node is not above the average; it is, and this candidate has the lowest score; all are too high. */
+  'at-average': undefined,
+  'lowest-score': undefined,
+  admission: undefined,
   /** New: this host announced the address before, and a router has not heard yet who does now. */
   former: 'toNewAnnouncer',
   /** By hash: the stateless table's slot (its member may be silent), or the stable table. */

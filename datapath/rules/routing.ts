@@ -153,7 +153,12 @@ export class Routing {
 
   /** The member in the slot of a ring, which must not be empty, that will be next after so many others; 0: in the next one. */
   slotAhead(tableIndex: number, ring: Uint16Array, ahead: number): number {
-    return ring[(this.cursors[tableIndex]! + Math.floor(this.#share * ring.length) + ahead) % ring.length]!
+    return ring[(this.cursorOf(tableIndex, ring) + ahead) % ring.length]!
+  }
+
+  /** This worker's next slot of a ring, before it is reduced to the ring's length. */
+  cursorOf(tableIndex: number, ring: Uint16Array): number {
+    return this.cursors[tableIndex]! + Math.floor(this.#share * ring.length)
   }
 
   /** Switches to a snapshot. The caller has checked that its version is newer. */

@@ -143,7 +143,7 @@ export class TcpFlows {
       else this.#followed(entry, nowMs)
       return verdict
     }
-    if (verdict === VERDICT_RESET) return this.#dead.decide(entry, nowMs)
+    if (verdict === VERDICT_RESET) return packet.why === REASON.admission ? verdict : this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, treatment, nowMs)
   }
 

@@ -3,7 +3,7 @@
  * or as packets through a raw socket. Frames leave in batches (sendmmsg), and super-packets stay whole wherever the way
  * allows it. A packet is counted when it is known whether it left.
  */
-import type { Packet, RewritingCore } from '../rules/core.ts'
+import { type Packet, REASON, type RewritingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { SendReset } from '../rules/dead-flows.ts'
 import * as libc from '../linux/libc.ts'
@@ -20,7 +20,7 @@ import {
 import type { FlowMirror } from '../kernel/flow-mirror.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../packet/bytes.ts'
-import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
+import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import {
   completeChecksum,
   IPV6_MTU_MIN,
@@ -239,13 +239,14 @@ export class Transmitter {
 
   /** Sends a client a RST, unasked, or a question. A value, since it is called for many flows in a row. */
   readonly reset: SendReset = (client, published, ports, sequence, isQuestion) => {
-    this.#raw.reset(client, published, ports, sequence, isQuestion)
+    this.#raw.reset(client, published, ports, sequence, isQuestion ? 'question' : 'reset')
   }
 
   /** Answers the packet with a RST. */
   answerReset(): void {
-    const { source, destination, ports, resetSequence } = this.#core.packet
-    this.#raw.reset(source, destination, ports, resetSequence)
+    const { source, destination, ports, resetSequence, sequence, why } = this.#core.packet
+    if (why === REASON.admission) this.#raw.reset(source, destination, ports, (sequence + 1) >>> 0, 'refusal')
+    else this.#raw.reset(source, destination, ports, resetSequence, 'reset')
   }
 
   /** Sends all packets that wait. The slots in which they were read are free then. */
@@ -512,7 +513,7 @@ class RawPieces {
   }
 
   /** Queues a RST, or a question, from a published address to a client, by the host's routes. Ports as in the flow table. */
-  reset(client: number, published: number, ports: number, sequence: number, isQuestion = false): void {
+  reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind): void {
     const { addresses, routing } = this.#core
     const from = routing.ownOf(published)?.own.address ?? published
     const at = this.#nextCut()
@@ -522,8 +523,8 @@ class RawPieces {
         addresses.write(from, this.#cuts, at + IPV6_SOURCE) &&
         addresses.write(client, this.#cuts, at + IPV6_DESTINATION)
       if (!isKnown) return
-      writeIpv6Reset(this.#cuts, at, ports, sequence, isQuestion)
-    } else writeReset(this.#cuts, at, client, from, ports, sequence, isQuestion)
+      writeIpv6Reset(this.#cuts, at, ports, sequence, kind)
+    } else writeReset(this.#cuts, at, client, from, ports, sequence, kind)
     const bytes = isIpv6 ? IPV6_RESET_BYTES : RESET_BYTES
     this.#toClient(this.#cuts, at, from).add(this.#cutMemory.address + at, bytes, 0, 0, 0)
   }

@@ -47,6 +47,8 @@ export interface TunEngineOptions {
   probeKeys?: readonly Uint8Array[]
   /** Maps of the bypass (kernel/bypass.ts), open as long as the engine is. Without them every packet comes by. */
   bypass?: BypassMaps | undefined
+  /** Descriptor of the request meter's map, open as long as the engine is. Without it there is no placement by live counts. */
+  meter?: number | undefined
   /** Maps of the programs in the kernel (kernel/programs.ts), open as long as the engine is; needs one worker. */
   kernel?: KernelMaps | undefined
   /** Threads that handle packets, 1 to `WORKERS_MAX`; 1 if it is not said. */
@@ -113,6 +115,7 @@ export class TunEngine implements Engine {
             ...options,
             probeKeys: options.probeKeys ?? [options.hashKey],
             bypass: options.bypass,
+            meter: options.meter,
             kernel: options.kernel,
             index,
             tapFd,

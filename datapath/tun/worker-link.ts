@@ -52,6 +52,8 @@ export interface WorkerSetup {
   paths: SharedArrayBuffer
   /** Descriptors of the bypass's maps, which the worker does not close; undefined: there is no bypass. */
   bypass: BypassMaps | undefined
+  /** Descriptor of the request meter's map, which the worker does not close either. */
+  meter: number | undefined
   /** Maps of the programs in the kernel, which the worker does not close; undefined: it decides about every packet. */
   kernel: KernelMaps | undefined
   /** eventfd that wakes the worker when a message waits. */

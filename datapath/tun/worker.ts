@@ -27,6 +27,9 @@ import { WorkerFlowTransfer } from './flow-transfer.ts'
 import { commonMemory } from './workers.ts'
 import { importFlows } from '../rules/handed-flows.ts'
 import type { FromWorker, HandoffAnswer, ToWorker, WorkerSetup } from './worker-link.ts'
+import { Mapping } from '../kernel/bpf-maps.ts'
+import { METER } from '../requests/layout.ts'
+import { LivePlacement } from '../requests/live-placement.ts'
 import * as libc from '../linux/libc.ts'
 
 /** Longest sleep without a packet while something can fall due: flows that expire, a lease that may be renewed. */
@@ -58,6 +61,7 @@ interface Opened {
   bypass: BypassFlows | undefined
   kernel: KernelChannel | undefined
   memory: KernelMemory | undefined
+  meter: Mapping | undefined
   wireguard: WireguardSocket
   transfer: WorkerFlowTransfer
   /** Tasks of the first worker; undefined in all others. */
@@ -118,6 +122,7 @@ function openAll(): Opened {
   const memory = setup.kernel && new KernelMemory(setup.kernel, sipKey(setup.hashKey), libc.boottimeMs())
   const kernelFlows = memory && new KernelFlows(memory, setup.flowTableEntries, libc.boottimeMs)
   const mirror = bypass ?? kernelFlows
+  const meter = setup.meter === undefined ? undefined : new Mapping(setup.meter, METER.bytes)
   const common = commonMemory(setup.common)
   const share = setup.index / setup.shared.length
   const nodeAddress = setup.links[0]!.address
@@ -133,6 +138,7 @@ function openAll(): Opened {
     asksShare: 1 / setup.shared.length,
     ...(setup.unprovenShare !== undefined && { unprovenShare: setup.unprovenShare }),
     ...(bypass && { bypass }),
+    ...(meter && { live: new LivePlacement(meter.words, libc.monotonicMs) }),
     ...(kernelFlows && { kernel: kernelFlows }),
   })
   routeAsFrom(rawFd, nodeAddress)
@@ -177,7 +183,21 @@ function openAll(): Opened {
   })
   const transfer = new WorkerFlowTransfer(core, values, libc.boottimeMs)
   const { links } = setup
-  return { core, links, ownAddresses, macOfInterface, loop, mirror, bypass, kernel, memory, transfer, lead, wireguard }
+  return {
+    core,
+    links,
+    ownAddresses,
+    macOfInterface,
+    loop,
+    mirror,
+    bypass,
+    kernel,
+    memory,
+    meter,
+    transfer,
+    lead,
+    wireguard,
+  }
 }
 
 function runUntilClosed(opened: Opened): void {
@@ -401,4 +421,5 @@ try {
   opened?.wireguard.close()
   for (const fd of descriptors) libc.close(fd)
   opened?.memory?.close()
+  opened?.meter?.close()
 }

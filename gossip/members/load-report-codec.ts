@@ -9,12 +9,15 @@
  *     age      varint    of the sample when sent, in units of 4 ms
  *     load     varint    in units of 0.0001
  *     kind     1 byte    bits 0…3: source (0 none, 1 flows, 2 cpu, 3 psi, 4 server; 15: in the tail); bit 7: tail follows
- *     tail     1 byte length, then: [1 byte length, UTF-8 text of the source, if 15], anything a later version adds
+ *     tail     1 byte length, then: [1 byte length, UTF-8 text of the source, if 15], [request-fields.ts, if 1], anything a later
+ *              version adds
  *
  * varint: 7 bits a byte, lowest first, bit 7 set on all but the last (LEB128). Kind and tail are relayed as they came.
  */
 import { VERSION_MAX } from '../checks.ts'
+import type { RequestFigures } from '../types.ts'
 import type { ReportBlock } from './messages.ts'
+import { decodeRequests, encodeRequests, REQUEST_BYTES } from './request-fields.ts'
 
 export const LOAD_UNIT = 0.0001
 const AGE_UNIT_MS = 4
@@ -27,6 +30,7 @@ const TAIL_MAX = 127
 const SOURCE_CHARS_MAX = 32
 /** Names with a code of their own; all others travel as text. Nobody says `server`, but its code stays taken. */
 const SOURCES = ['', 'flows', 'cpu', 'psi', 'server']
+const FLOWS = 1
 const SOURCE_IN_TAIL = 15
 const SOURCE_MASK = 0x0f
 const HAS_TAIL = 0x80
@@ -40,8 +44,9 @@ export function loadUnits(load: number): number {
 }
 
 /** Kind and tail that name this source. Longer names are cut. */
-export function sourceCode(source: string): { kind: number; tail: Uint8Array | undefined } {
+export function sourceCode(source: string, requests?: RequestFigures): { kind: number; tail: Uint8Array | undefined } {
   const code = SOURCES.indexOf(source)
+  if (code === FLOWS && requests !== undefined) return { kind: HAS_TAIL | code, tail: encodeRequests(requests) }
   if (code >= 0) return { kind: code, tail: undefined }
   let text = new TextEncoder().encode(source.slice(0, SOURCE_CHARS_MAX))
   if (text.length >= TAIL_MAX) text = text.subarray(0, TAIL_MAX - 1)
@@ -54,6 +59,10 @@ export function sourceName(kind: number, tail: Uint8Array = NO_TAIL): string {
   const text = new TextDecoder().decode(tail.subarray(1, 1 + (tail[0] ?? 0)))
   // Control characters would end up in logs and terminals.
   return text.replaceAll(/\p{Cc}/gu, '').slice(0, SOURCE_CHARS_MAX)
+}
+
+export function requestsOf(kind: number, tail: Uint8Array = NO_TAIL): RequestFigures | undefined {
+  return (kind & SOURCE_MASK) === FLOWS && tail.length >= REQUEST_BYTES ? decodeRequests(tail) : undefined
 }
 
 /** Most entries that are read or written at a time. */

@@ -26,7 +26,7 @@ export class OwnReport {
   }
 
   setLoad(report: LoadReport, nowMs: number): void {
-    const { kind, tail } = sourceCode(report.source)
+    const { kind, tail } = sourceCode(report.source, report.requests)
     const sampledAtMs = nowMs - Math.max(0, report.ageMs)
     this.#table.set(OWN, this.#table.version(OWN), loadUnits(report.load), kind, sampledAtMs)
     this.#table.setTail(OWN, tail)
@@ -243,7 +243,7 @@ export class ReportTable {
   #known!: Uint8Array
   /** Places of rows by their hashed keys: row + 1, 0 is empty. At most half full. */
   #index!: Int32Array
-  /** Tails of reports by row, for what is no number; few have any. */
+  /** Tails of reports by row. */
   readonly #tails = new Map<number, Uint8Array>()
   #length = 0
 

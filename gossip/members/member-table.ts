@@ -12,7 +12,7 @@ import { shortId, type DigestEntry, type ShortId } from './messages.ts'
 import { placesOf } from './overlay.ts'
 import type { DeadReason, Member, MemberRecord, MemberStatus } from '../types.ts'
 import { ReportTable } from './load-reports.ts'
-import { LOAD_UNIT, sourceName } from './load-report-codec.ts'
+import { LOAD_UNIT, requestsOf, sourceName } from './load-report-codec.ts'
 
 export interface MemberState {
   readonly id: string
@@ -234,6 +234,8 @@ export function toMember(state: MemberState, reports: ReportTable, nowMs: number
     reportVersion: reports.version(slot),
     statusSinceMs: state.statusSinceMs,
   }
+  const requests = requestsOf(reports.kind(slot), reports.tail(slot))
+  if (requests !== undefined) member.report.requests = requests
   if (deadReason !== undefined) member.deadReason = deadReason
   if (state.status === 'suspect') member.accusers = accusations.length
   return member

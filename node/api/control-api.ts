@@ -11,6 +11,8 @@ export interface PeerJson {
   /** Node address. */
   address: string
   load: number
+  /** Present if both this node and the member measure requests. */
+  requests?: NodeRequestsJson
   /** Whether the member takes nothing new, since it was told so or stops. */
   draining: boolean
   /** How long the member has drained, as seen from here, ms; null: for as long as it is known. Absent while it does not drain. */
@@ -223,6 +225,34 @@ export interface VerdictJson {
   to: string | null
 }
 
+/** A node's requests, over all its services; with load source `requests`. */
+export interface NodeRequestsJson {
+  /** Clients that wait for a response, and large transfers; smoothed. */
+  inFlight: number
+  /** Responses per second. */
+  perSecond: number
+  /** Recent mean time to the first response byte; null without responses. */
+  meanMs: number | null
+  /** Learned capacity, times the configured one, relative to the median node. */
+  capacity: number
+}
+
+export interface RequestsJson extends NodeRequestsJson {
+  /** Whether admission control limits new connections. */
+  refusing: boolean
+  services: ServiceRequestsJson[]
+}
+
+export interface ServiceRequestsJson {
+  service: string
+  inFlight: number
+  /** Responses since the daemon started or the services changed. */
+  responses: number
+  /** Time to the first response byte during the last 10 to 20 s; null without responses. */
+  p50Ms: number | null
+  p99Ms: number | null
+}
+
 /** `GET /v1/trace`: what would become of a packet of a flow now, and why. */
 export interface TraceJson {
   protocol: 'tcp' | 'udp'
@@ -253,6 +283,11 @@ export interface TraceJson {
   /** Verdict about the same packet if a member sent it here. */
   fromMember: VerdictJson
   table: {
+    /**
+     * With load source `requests`: a node's score is its requests in flight per unit of learned capacity, plus the cost of its
+     * distance. The first score is this node's, the others are the next candidates'. A new flow stays up to `keepUpTo`.
+     */
+    live?: { keepUpTo: number; scores: { name: string | null; score: number }[] }
     stateless: boolean
     activeFlows: number
     /** Active flows up to which a new one stays here; null: any number. */
@@ -405,6 +440,8 @@ export interface StatusJson {
   load: number
   /** Source by which the load is measured at the moment. */
   loadSource: string
+  /** Present while `loadSource` is `requests`. */
+  requests?: RequestsJson
   clusterLoad: number
   activeFlows: number
   localLimit: number | null
@@ -478,6 +515,8 @@ export interface HostJson {
   /** Published addresses that the member announces. */
   announces: string[]
   loadSource: string
+  /** Present while `loadSource` is `requests`. */
+  requests?: RequestsJson
   /** Flows that are served there. */
   activeFlows: number
   localLimit: number | null

@@ -67,6 +67,7 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
   'destination-dead':
     'of a flow whose host is proven to be gone, has restarted or was stopped: the client got a RST, unless the ' +
     'packet was one, or too many came (`resetsLimited`)',
+  admission: 'a SYN that admission control refused with a RST (`load.refuseAboveMs`)',
   overload:
     'a SYN, datagram or orphan of an unknown flow that came while there were too many, or while this host stood ' +
     'still; served when the client repeats it. Established flows go first',

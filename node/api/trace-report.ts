@@ -66,6 +66,12 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
       table === undefined
         ? null
         : {
+            ...(table.live && {
+              live: {
+                keepUpTo: table.live.keepUpTo,
+                scores: table.live.scores.map(({ member, score }) => ({ name: nameAt(member), score })),
+              },
+            }),
             stateless: table.stateless,
             activeFlows: table.activeFlows,
             localLimit: Number.isFinite(table.localLimit) ? table.localLimit : null,

@@ -11,10 +11,12 @@ import { usualWireguardDevice } from './wireguard-device.ts'
 export const CONFIG_FILE_DEFAULT = '/etc/dpr/config.yaml'
 
 export const POLICY_NAMES = ['above-average', 'ring', 'hash', 'router', 'local'] as const
-export const LOAD_SOURCES = ['flows', 'cpu', 'psi', 'http', 'file'] as const
+export const LOAD_SOURCES = ['flows', 'requests', 'cpu', 'psi', 'http', 'file'] as const
 
 /** Flows at which a host is full, when its operator does not say. */
 export const FLOWS_FULL_AT = 1_000
+/** Requests in flight that are displayed as load 1.0, unless the configuration says otherwise. */
+export const REQUESTS_FULL_AT = 100
 /** Bounds of what a member's record may say: addresses, services, interfaces, lease (member-record.ts of gossip). */
 const PUBLISHED_MAX = 256
 const SERVICES_MAX = 64
@@ -127,7 +129,7 @@ export const policySchema = a.section({
     reload: true,
   }),
   minLoad: key(a.real(0, 1).default(0.05), {
-    is: 'load below which nothing is redirected, however idle the others are',
+    is: 'load below which nothing is redirected, however idle the others are. Load source `requests` ignores it',
     reload: true,
   }),
   slowStartMs: key(a.whole(0, SLOW_START_MS_MAX).default(10_000), {
@@ -343,8 +345,10 @@ export const configSchema = a.section({
         reload: true,
       }),
       fullAt: key(a.positive(10_000_000).optional(), {
-        otherwise: `flows \`${FLOWS_FULL_AT}\`, cpu and psi \`1\``,
-        is: 'value of the source at which this host is full (load 1.0). Required for `http` and `file`',
+        otherwise: `flows \`${FLOWS_FULL_AT}\`, requests \`${REQUESTS_FULL_AT}\`, cpu and psi \`1\``,
+        is:
+          'value of the source at which this host is full (load 1.0). Required for `http` and `file`. With ' +
+          '`requests` it only scales the displayed load',
         reload: true,
       }),
       fullAtFlows: key(a.positive(10_000_000).optional(), {
@@ -352,6 +356,13 @@ export const configSchema = a.section({
         is:
           'with any other source: flows at which this host is full. They count until the first reading, and ' +
           'while the source fails',
+        reload: true,
+      }),
+      refuseAboveMs: key(a.whole(1, 4_000).optional(), {
+        otherwise: 'off',
+        is:
+          '`requests`: admission control. While the mean response time of every node is above this many ' +
+          'milliseconds, excess new TCP connections are refused with a RST',
         reload: true,
       }),
       url: key(a.url.optional(), {

@@ -284,12 +284,20 @@ const checksFit: Rule = ({ services }) =>
 const loadFits: Rule = ({ load }) => {
   if (load === undefined) return []
   const { source } = load
-  const needs = { flows: [], cpu: [], psi: [], http: ['url', 'fullAt'], file: ['path', 'fullAt'] } as const
+  const needs = {
+    flows: [],
+    requests: [],
+    cpu: [],
+    psi: [],
+    http: ['url', 'fullAt'],
+    file: ['path', 'fullAt'],
+  } as const
   const has = {
     url: ['http'],
     path: ['file'],
     key: ['http', 'file'],
-    fullAtFlows: ['cpu', 'psi', 'http', 'file'],
+    fullAtFlows: ['requests', 'cpu', 'psi', 'http', 'file'],
+    refuseAboveMs: ['requests'],
   } as const
   const missing = needs[source].filter((key) => load[key] === undefined)
   const idle = Object.entries(has).filter(

@@ -35,6 +35,8 @@ import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { Serving } from '../health/faults.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
+import type { MeterAccess } from '../requests/own-requests.ts'
+import { RequestBalancer } from '../requests/request-balancer.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { DeadHosts, type HostAsker } from './dead-hosts.ts'
 import type { HostAttachment, Left } from './host-facts.ts'
@@ -78,6 +80,8 @@ export interface ControlPlaneOptions {
   engine: Engine
   /** Measures this host's load. */
   load: OwnLoad
+  /** The request meter, for load source `requests`. Absent: the host has none. */
+  meter?: MeterAccess
   /** Leases of members that restart on purpose: noted here with each change of the membership. */
   leases: RestartLeases
   /** Whether the operator had told an earlier daemon of this host to take nothing new. */
@@ -133,6 +137,7 @@ export class ControlPlane {
   #isWishing = false
   /** Publishes snapshots to the engine, and has the one that it was given last. */
   readonly published: SnapshotPublisher
+  readonly requests: RequestBalancer
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, engine, load, leases, tell = () => undefined } = options
@@ -168,7 +173,8 @@ export class ControlPlane {
       if (this.#ejector.observe(counts, boottimeMs())) this.#wish()
     })
     const [seed] = hashesOf(membership.id)
-    this.published = new SnapshotPublisher(engine, load, seed, config.policy, options.before)
+    this.requests = new RequestBalancer(options.meter)
+    this.published = new SnapshotPublisher(engine, load, this.requests, seed, config.policy, options.before)
   }
 
   // ---- rounds
@@ -262,7 +268,8 @@ export class ControlPlane {
 
   #reportLoad({ activeFlows }: RoundFacts['engine'], nowMs: number): void {
     this.#load.tick(nowMs)
-    this.#membership.setLoad(this.#load.report(activeFlows, nowMs))
+    const requests = this.requests.measure(this.#record.config)
+    this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })
   }
 
   #facts(engine: RoundFacts['engine'], nowMs: number): RoundFacts {
@@ -287,6 +294,7 @@ export class ControlPlane {
       absent: this.#meetings.absent,
       existing: this.#hosts.existing,
       ejections: this.#ejector.state,
+      requests: this.requests.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,
       guessesUntilMs: this.#guessesUntilMs,
       inlet: this.#mesh?.inlet,

@@ -178,5 +178,5 @@ export function carriesIpv6({ mode, probed }: PathChoice): boolean {
   return mode !== 'ipip' || outerMtu === 0 || outerMtu >= IPV6_MTU_MIN + OUTER_HEADER_BYTES
 }
 
-const UNKNOWN: PathFigures = { state: 'unknown', lastAnswerMs: 0, rttMicros: 0 }
+const UNKNOWN: PathFigures = { state: 'unknown', lastAnswerMs: 0, rttMicros: 0, leastRttMicros: 0 }
 const NOTHING_YET: MemberPaths = { mac: UNKNOWN, ipip: UNKNOWN, nat: UNKNOWN, tunnelMtu: 0 }

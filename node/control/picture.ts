@@ -26,6 +26,7 @@ import type { Config } from '../config/keys.ts'
 import { isStandIn } from '../config/stand-in.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
 import { groupServices, serviceName, type Health, type ServiceGroups } from '../health/service-groups.ts'
+import type { RequestState } from '../requests/request-balancer.ts'
 import type { HostAttachment } from './host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
@@ -63,6 +64,8 @@ export interface RoundFacts {
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Backend nodes whose handshakes fail. `policyViews` does not reflect them; the snapshot publisher applies them. */
   readonly ejections: EjectionState
+  /** What the previous round has learned with load source `requests`; undefined with other sources. */
+  readonly requests?: RequestState | undefined
   /** Whether members from before this start may not have been heard of yet. */
   readonly isAwaiting: boolean
   /** End of the time in which members may send here what they only guess to be here, ms. */

@@ -47,7 +47,7 @@ export class ServiceTables {
 }
 
 /** Number of a member's inputs that change between two looks at one and the same membership. */
-const FIELDS = 8
+const FIELDS = 9
 
 /**
  * Last answer of a policy. A policy is asked ten times a second, and most of the time nothing has happened that it would answer
@@ -94,6 +94,7 @@ function readInputs({ members, localLimit }: PolicyView, settings: PolicySetting
     inputs[at++] = member.reachable ? 1 : 0
     inputs[at++] = member.served === undefined ? NaN : member.served ? 1 : 0
     inputs[at++] = member.share ?? 1
+    inputs[at++] = member.isDistant === undefined ? NaN : Number(member.isDistant)
   }
   return inputs
 }

@@ -11,6 +11,7 @@ import type { Config } from '../config/keys.ts'
 import { CONTROL_LEASE_MS, RING_SLOTS_MAX, MAGLEV_SLOTS, REPORT_FRESH_MS, REPORT_STALE_MS } from '../constants.ts'
 import { restrictViews, type Placement } from '../ejection/restricted-views.ts'
 import type { OwnLoad } from '../health/own-load.ts'
+import type { RequestBalancer } from '../requests/request-balancer.ts'
 import { ServiceTables } from './service-tables.ts'
 import type { ClusterPicture } from './picture.ts'
 import { buildSnapshot, sameRouting, withBefore, type SnapshotInputs } from './snapshot-builder.ts'
@@ -26,6 +27,7 @@ export interface Concluded {
 export class SnapshotPublisher {
   readonly #engine: Pick<Engine, 'publish' | 'renewLease'>
   readonly #load: Pick<OwnLoad, 'limit'>
+  readonly #requests: Pick<RequestBalancer, 'balance' | 'state'>
   /** Seed that keeps hosts from filling their rings alike. */
   readonly #seed: number
   readonly #tables = new ServiceTables()
@@ -39,6 +41,7 @@ export class SnapshotPublisher {
   constructor(
     engine: Pick<Engine, 'publish' | 'renewLease'>,
     load: OwnLoad,
+    requests: RequestBalancer,
     seed: number,
     policy: Config['policy'],
     before?: Snapshot,
@@ -46,6 +49,7 @@ export class SnapshotPublisher {
     this.#before = before
     this.#engine = engine
     this.#load = load
+    this.#requests = requests
     this.#seed = seed
     this.policy = policy
   }
@@ -93,16 +97,18 @@ export class SnapshotPublisher {
     return this.#last?.snapshot.version ?? this.#before?.version ?? 0
   }
 
-  /** Local limit of the first group of services; Infinity: everything stays. */
+  /** Local limit of the first group of services, in flows or in requests; Infinity: everything stays. */
   get localLimit(): number {
-    return this.#last?.snapshot.tables[0]?.localLimit ?? Infinity
+    const limit = this.#last?.snapshot.tables[0]?.localLimit ?? Infinity
+    return limit > 0 && limit < Infinity ? (this.#requests.state?.localLimit ?? limit) : limit
   }
 
   #tablesOf(picture: ClusterPicture, { services, policyViews }: Placement, version: number): readonly RoutingTable[] {
-    const settings = policySettings(this.policy)
-    const views = this.#limited(policyViews, picture, settings)
+    const settings = policySettings(this.policy, picture.config.load)
+    const views = this.#limited(this.#requests.balance(picture, policyViews, this.policy), picture, settings)
+    // A ring of candidates keeps its order, so that it causes no new snapshot.
     return this.#tables.get(picture.lasting, services, views, settings, (policyView) =>
-      policies[settings.name](policyView, settings, this.#seed ^ version),
+      policies[settings.name](policyView, settings, policyView.isLive ? this.#seed : this.#seed ^ version),
     )
   }
 
@@ -117,12 +123,12 @@ export class SnapshotPublisher {
   }
 }
 
-function policySettings(policy: Config['policy']): PolicySettings {
+function policySettings(policy: Config['policy'], { source }: Config['load']): PolicySettings {
   return {
     name: policy.name,
     tolerance: policy.tolerance,
     z: policy.z,
-    minLoad: policy.minLoad,
+    minLoad: source === 'requests' ? 0 : policy.minLoad,
     slowStartMs: policy.slowStartMs,
     ringSlotsMax: RING_SLOTS_MAX,
     maglevSlots: MAGLEV_SLOTS,

@@ -14,12 +14,14 @@ import { ejectedText } from '../ejection/ejection-text.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
 import { serviceName } from '../health/service-groups.ts'
 import { countStatuses } from '../members/member-events.ts'
+import type { ServiceFigures } from '../requests/service-times.ts'
 import type { HistorySample } from '../survey/history.ts'
 import { VERSION } from '../version.ts'
 import { differences } from './differences.ts'
 import { publishedOwn } from './own-record.ts'
 import { clearWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
 import { mayServe, type KnownMember, type ClusterPicture } from './picture.ts'
+import { clusterLoad, loadOf, loadSourceOf, nodeRequestsJson, requestsJson } from './request-status.ts'
 
 /** Facts that the daemon knows besides the picture. */
 export type HostStatus = Pick<
@@ -41,6 +43,8 @@ export type HostStatus = Pick<
   isReachLearned: boolean
   /** Whether somebody has set the policy of the whole cluster, so it is not the configuration's. */
   isPolicySet: boolean
+  /** This node's services, with load source `requests`. */
+  requests?: readonly ServiceFigures[]
 }
 
 /** Lists the members for `dpr peers`. */
@@ -54,13 +58,15 @@ function peerJson(known: KnownMember, services: readonly string[], picture: Clus
   const ejections = ejectionsJson(picture).filter(({ id }) => id === known.id)
   const { member, mode, ways, index, health, healthSinceMs, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
+  const requests = nodeRequestsJson(known, picture)
   return {
     name: record.name,
     id: record.id,
     status,
     ...(deadReason === undefined ? {} : { deadReason }),
     address: memberAddress(record),
-    load: round(report.load),
+    load: round(loadOf(known, picture)),
+    ...(requests && { requests }),
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
@@ -122,7 +128,8 @@ export function statusJson(
 ): StatusJson {
   const { number, config, engine, self, known, unsure, lastExchangeAgeMs, nowMs } = picture
   const { counters } = engine
-  const { record, report } = self.member
+  const { record } = self.member
+  const requests = requestsJson(picture, host.requests ?? [])
   const paths = pathsJson(picture)
   return {
     picture: number,
@@ -136,8 +143,9 @@ export function statusJson(
     homes: [...config.published, ...config.anycast, ...publishedOwn(config).map(({ address }) => address)],
     ...reachJson(config, host),
     addresses: picture.addresses.map((row) => addressJson(row, nowMs)),
-    load: round(report.load),
-    loadSource: report.source,
+    load: round(loadOf(self, picture)),
+    loadSource: loadSourceOf(picture),
+    ...(requests && { requests }),
     clusterLoad: round(clusterLoad(picture)),
     activeFlows: engine.activeFlows,
     localLimit: Number.isFinite(localLimit) ? localLimit : null,
@@ -219,19 +227,6 @@ function routesOut({ anycast = [] }: MemberRecord): string[] {
   return anycast.filter(({ announced }) => announced).map(({ address }) => address)
 }
 
-/** Mean load of the living members, weighted by capacity: what the policy calls the average. */
-function clusterLoad({ known }: ClusterPicture): number {
-  let weighted = 0
-  let capacity = 0
-  for (const { policy } of known) {
-    if (policy.draining || policy.health !== 'healthy') continue
-    if (policy.status !== 'alive' && policy.status !== 'suspect') continue
-    weighted += policy.load * policy.capacity
-    capacity += policy.capacity
-  }
-  return capacity === 0 ? 0 : weighted / capacity
-}
-
 function round(value: number): number {
   return Math.round(value * 10_000) / 10_000
 }
@@ -275,7 +270,7 @@ export function controlFigures(
   return {
     rounds: number,
     engine,
-    load: self.member.report.load,
+    load: loadOf(self, picture),
     clusterLoad: clusterLoad(picture),
     localLimit,
     unsure,
@@ -297,7 +292,7 @@ export function sample(picture: ClusterPicture): HistorySample {
   const { engine, self } = picture
   const { counters } = engine
   return {
-    load: self.member.report.load,
+    load: loadOf(self, picture),
     clusterLoad: clusterLoad(picture),
     activeFlows: engine.activeFlows,
     totals: {

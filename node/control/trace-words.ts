@@ -23,6 +23,7 @@ export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: strin
     facts.push(['from a member', verdictText(trace.fromMember, trace, paint)])
   }
   if (table !== null) {
+    if (table.live !== undefined) facts.push(['scores', scoresText(table.live)])
     const ring = ringText(table)
     if (ring !== undefined) facts.push(['ring', ring])
     facts.push(['flow table', `${trace.entries.used} of ${trace.entries.max} entries`])
@@ -89,7 +90,7 @@ export function fate({ verdict, to }: Pick<VerdictJson, 'verdict' | 'to'>): stri
 function reason({ reason: why, to }: VerdictJson, { published, table, protocol }: TraceJson): string {
   const limit = table?.localLimit ?? null
   const stays = limit === null ? 'any number stays' : `${limit} stay`
-  const active = `${flowsText(table?.activeFlows ?? 0, 'active ')}, ${stays}`
+  const active = table?.live ? ownScore(table) : `${flowsText(table?.activeFlows ?? 0, 'active ')}, ${stays}`
   switch (why) {
     case 'no-client':
       return 'no client has such an address'
@@ -117,6 +118,12 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
       return `${active}, but the ring’s next slot is this node’s`
     case 'ring-absent':
       return `${active}, but the ring’s next slot is of a member that has left`
+    case 'at-average':
+      return `this node is not above the cluster average: ${ownScore(table)}`
+    case 'lowest-score':
+      return `${ownScore(table)}; ${to ?? 'this node'} has the lowest score among the candidates`
+    case 'admission':
+      return 'admission control: every node is slower than load.refuseAboveMs, and no candidate has spare capacity'
     case 'former':
       return `${active}, and ${to ?? 'another member'} announces the address now`
     case 'slot':
@@ -150,6 +157,16 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     default:
       return why
   }
+}
+
+function ownScore(table: TraceJson['table']): string {
+  if (table?.localLimit === 0) return 'this node takes no new flows'
+  return `its score is ${table?.live?.scores[0]?.score.toFixed(1)}, and new flows stay up to ${table?.live?.keepUpTo.toFixed(1)}`
+}
+
+function scoresText({ scores }: NonNullable<NonNullable<TraceJson['table']>['live']>): string {
+  const list = scores.map(({ name, score }) => `${name ?? 'gone'} ${score.toFixed(1)}`).join(', ')
+  return `${list} (requests in flight ÷ learned capacity, plus distance)`
 }
 
 function ringText({

@@ -74,12 +74,12 @@ function chooseClassifier(
   log: Logger,
 ): ClassifierChoice {
   const { engine, hook, flowTableEntries, unprovenShare } = config.datapath
-  if (engine === 'tun') return withBypass(config, log)
+  if (engine === 'tun') return withBypass(config, delivery, log)
   const wish = wishForTun(config)
   if (wish !== undefined) {
     const reason = `${wish}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'the tun engine runs')
-    return { ...withBypass(config, log), reason }
+    return { ...withBypass(config, delivery, log), reason }
   }
   const programs = new Programs({
     flowTableEntries,
@@ -95,13 +95,13 @@ function chooseClassifier(
     if (engine === 'bpf' || !(error instanceof DatapathError)) throw error
     const { code, remedy } = error
     log.warn({ event: 'engine', code, reason: error.message, remedy }, 'the tun engine runs, for the bpf engine cannot')
-    return { ...withBypass(config, log), reason: sentenceOf(error) }
+    return { ...withBypass(config, delivery, log), reason: sentenceOf(error) }
   }
 }
 
-function withBypass({ datapath }: Config, log: Logger): ClassifierChoice {
+function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: Logger): ClassifierChoice {
   const classifier = new BypassProgram(datapath.bypass, log)
-  return { classifier, maps: classifier.open() }
+  return { classifier, maps: classifier.open(delivery?.maps.meter) }
 }
 
 /** Says which settings only the tun engine can fulfil; undefined: none, or an engine is named: `bpf` refuses or ignores them. */
@@ -121,7 +121,7 @@ export function createEngine(
   config: Config,
   attachments: readonly HostAttachment[],
   keys: ClusterKeys,
-  { classifier, maps }: EngineChoice,
+  { classifier, maps, delivery }: EngineChoice,
 ): TunEngine {
   // The hash key comes from the cluster key of the start, and is kept until the next: a change of keys must not move flows.
   const hashKey = new Uint8Array(hkdfSync('sha256', keys.secret, '', 'dpr flow hash', HASH_KEY_BYTES))
@@ -135,6 +135,7 @@ export function createEngine(
     hashKey,
     probeKeys: keys.probeKeys,
     ...maps,
+    meter: delivery?.maps.meter,
     workers: classifier instanceof Programs ? 1 : workersOf(config),
   })
 }

@@ -7,7 +7,7 @@ import { atSocket, type TranslationTable } from '../../datapath/delivery/transla
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { ClientAsker } from '../../datapath/linux/client-asker.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { boottimeMs, monotonicMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
 import type { TunEngine } from '../../datapath/tun/tun-engine.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
@@ -114,6 +114,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     membership,
     engine,
     load,
+    meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
     leases,
     drained: drainedSince !== undefined,
     indexFile,

@@ -109,7 +109,7 @@ export class Rounds {
       const silentMs = watch.check(heartbeatMs, boottimeMs())
       if (silentMs !== undefined) this.#die('engine-hung', engineHung(silentMs))
       void resources.tick(boottimeMs())
-      watchLoad(load, warnings, book, boottimeMs())
+      watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.look(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { picture } = control
       const addressOf = (number: number) => new MemberBook(picture).addressOf(number)

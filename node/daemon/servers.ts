@@ -110,6 +110,7 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       checks: health.status(),
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
+      requests: control.requests.services,
       warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...takeover.warnings],
     },
     startedMs,

@@ -33,8 +33,8 @@ type Load = Config['load']
 /** Reads a source. An error that it throws is a reading, too. */
 type Read = (nowMs: number, signal: AbortSignal) => LoadReading | undefined | Promise<LoadReading | undefined>
 
-/** Readers of all sources but flows, which the engine counts. */
-const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows'>, (load: Load) => Read>> = {
+/** Readers of all sources but flows and requests, which the datapath counts. */
+const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (load: Load) => Read>> = {
   cpu: cpuReader,
   psi: pressureReader,
   http: urlReader,
@@ -51,9 +51,9 @@ const NUMBER = /^[+-]?\d{1,20}(?:\.\d{1,20})?(?:[eE][+-]?\d{1,3})?$/u
 /** Shortest time between two looks: closer ones measure the clock's grain. */
 const LOOKS_APART_MS_MIN = 20
 
-/** @returns undefined where flows are the load */
+/** @returns undefined where flows or requests are the load */
 export function sourceReader(load: Load): ReadSource | undefined {
-  if (load.source === 'flows') return undefined
+  if (load.source === 'flows' || load.source === 'requests') return undefined
   const read = SOURCES[load.source](load)
   return async (nowMs, signal) => {
     try {

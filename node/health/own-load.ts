@@ -8,7 +8,7 @@
  */
 import { nextLimit } from '../../policy/limit-integrator.ts'
 import type { LoadReport } from '../../gossip/types.ts'
-import { type Config, FLOWS_FULL_AT } from '../config/keys.ts'
+import { type Config, FLOWS_FULL_AT, REQUESTS_FULL_AT } from '../config/keys.ts'
 import type { EventBook } from '../event-book.ts'
 import type { Warnings } from '../warnings.ts'
 import type { LoadReading, ReadSource } from './load-sources.ts'
@@ -28,8 +28,8 @@ export function flowsFullAt({ source, fullAt, fullAtFlows }: Load): number {
 }
 
 /** Value of another source at which this host is full; a share of time is full at 1. */
-export function valueFullAt({ fullAt }: Load): number {
-  return fullAt ?? 1
+export function valueFullAt({ source, fullAt }: Load): number {
+  return fullAt ?? (source === 'requests' ? REQUESTS_FULL_AT : 1)
 }
 
 export interface OwnLoadOptions {

@@ -48,7 +48,12 @@ export function found(
   nat: PathState = 'unknown',
   tunnelMtu = 1_400,
 ): EnginePaths {
-  const figures = (state: PathState) => ({ state, lastAnswerMs: state === 'unknown' ? 0 : 5_000, rttMicros: 0 })
+  const figures = (state: PathState) => ({
+    state,
+    lastAnswerMs: state === 'unknown' ? 0 : 5_000,
+    rttMicros: 0,
+    leastRttMicros: 0,
+  })
   return {
     version: 1,
     member: (_index, wanted) =>

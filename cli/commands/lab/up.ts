@@ -30,6 +30,9 @@ export default class LabUp extends Command {
     segments: Flags.integer({ summary: 'L2 segments', default: 2 }),
     'hosts-per-segment': Flags.integer({ summary: 'hosts on each segment', default: 2 }),
     policy: Flags.option({ options: POLICIES })({ summary: 'policy of the cluster' }),
+    'load-source': Flags.option({ options: ['flows', 'requests'] as const })({
+      summary: 'what the daemons balance; default: flows. dpr init writes requests',
+    }),
     'full-at': Flags.integer({ summary: 'flows at which a host is full' }),
     datapath: Flags.option({ options: DATAPATHS })({ summary: 'engine of the daemons' }),
     addressing: Flags.option({ options: ADDRESSING })({ summary: 'how packets reach other hosts' }),
@@ -66,6 +69,7 @@ export default class LabUp extends Command {
       segments: flags.segments,
       hostsPerSegment: flags['hosts-per-segment'],
       policy: flags.policy,
+      loadSource: flags['load-source'],
       fullAt: flags['full-at'],
       datapath: flags.datapath,
       addressing: flags.addressing,

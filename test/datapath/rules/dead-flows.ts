@@ -63,7 +63,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
 
   it('the question is an empty segment with ACK, which no stack drops unseen', () => {
     const bytes = new Uint8Array(RESET_BYTES)
-    writeReset(bytes, 0, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0x5555_5555, true)
+    writeReset(bytes, 0, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0x5555_5555, 'question')
     const view = new IpView()
     expect(view.parse(bytes, 0, RESET_BYTES)).toBe(0)
     expect(transportValid(bytes, 0, 20, PROTOCOL_TCP, 20)).toBe(true)

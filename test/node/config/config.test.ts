@@ -634,7 +634,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'an unknown source',
     'load: { source: ram }',
-    ['c.yaml:5:17: load.source is "ram"; use one of flows, cpu, psi, http, file'],
+    ['c.yaml:5:17: load.source is "ram"; use one of flows, requests, cpu, psi, http, file'],
   ],
   [
     'a source without what it needs',
@@ -896,6 +896,7 @@ test('a running daemon takes over what it can, and no other key', () => {
     'load.source',
     'load.fullAt',
     'load.fullAtFlows',
+    'load.refuseAboveMs',
     'load.url',
     'load.path',
     'load.key',

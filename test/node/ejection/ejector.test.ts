@@ -12,6 +12,7 @@ import { Ejector } from '../../../node/ejection/ejector.ts'
 import { NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
 import type { RecordedEvent } from '../../../node/event-book.ts'
 import { OwnLoad } from '../../../node/health/own-load.ts'
+import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
 import { statesText, toldHosts } from '../../../node/hosts/states.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, pictureOf } from '../pictures.ts'
@@ -47,7 +48,11 @@ class Cluster {
     ]
     const engine = { publish: () => undefined, renewLease: () => undefined }
     const load = new OwnLoad({ config: CONFIG, reader: () => undefined, nowMs: 0 })
-    this.#publisher = new SnapshotPublisher(engine, load, 1, { ...DEFAULTS.policy, name: policy, slowStartMs: 0 })
+    this.#publisher = new SnapshotPublisher(engine, load, new RequestBalancer(), 1, {
+      ...DEFAULTS.policy,
+      name: policy,
+      slowStartMs: 0,
+    })
     this.#round()
   }
 

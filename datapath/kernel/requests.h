@@ -1,0 +1,427 @@
+/*
+ * The request meter (docs/design/requests.md): a client waits from its request data until the server's response data. Handshakes,
+ * session tickets and control frames are neither. They are recognized by record types and sizes; nothing is decrypted.
+ *
+ *   meter_request      a packet that is handed to the host's stack
+ *   meter_response     a packet that leaves the host's stack
+ *   meter_redirected   a client's packet on the entry node: its acknowledgement number shows the first response
+ */
+#ifndef DPR_REQUESTS_H
+#define DPR_REQUESTS_H
+
+#include "request-table.h"
+
+#define TLS_CHANGE_CIPHER_SPEC 0x14
+#define TLS_HANDSHAKE 0x16
+#define TLS_DATA 0x17
+#define TLS_CLIENT_HELLO 1
+#define TLS_HEADER_BYTES 5
+#define TLS_CHANGE_BYTES 6
+/* Record header, tag, and the content type (1.3) or the explicit nonce (1.2). */
+#define TLS13_OVERHEAD 22
+#define TLS12_OVERHEAD 29
+/* ChangeCipherSpec and the longest Finished of TLS 1.3. */
+#define TLS_FINISHED_BYTES 80
+#define TICKET_BYTES_MAX 600
+/* A server that sends tickets at all sends the first one right after the client's Finished. */
+#define TICKET_DELAY 5000
+/* Handshakes without a pair of tickets after which a server is no longer expected to send them. */
+#define TICKET_MEMORY 64
+/* Two tickets and the HTTP/2 preface. */
+#define GREETING_BYTES_MAX 1400
+#define RECORDS_MAX 5
+
+/* Sizes of HTTP/2 control frames. WebSocket pings and pongs are no longer than a WINDOW_UPDATE. */
+#define SETTINGS_ACK_BYTES 9
+#define WINDOW_UPDATE_BYTES 13
+#define PING_BYTES 17
+#define SETTINGS_BYTES_MAX 80
+#define CONTROL_BYTES_MAX 128
+#define FRAME_SETTINGS 4
+#define FRAME_PING 6
+#define FRAME_WINDOW_UPDATE 8
+
+#define FULL_SEGMENT_BYTES 1000
+/* A QUIC packet up to this size carries only acknowledgements and flow control. */
+#define QUIC_CONTROL_BYTES 56
+/* Later responses are long polls, and are left out of the histogram: 10 s. */
+#define RESPONSE_TIME_MAX 9765625
+
+inline_always __s32 plaintext_of(const struct metered *flow, __u32 bytes)
+{
+	return bytes - (!(flow->flags & FLOW_ENCRYPTED) ? 0 : flow->flags & FLOW_TLS12 ? TLS12_OVERHEAD : TLS13_OVERHEAD);
+}
+
+inline_always int is_acknowledging(__s32 size)
+{
+	return size == SETTINGS_ACK_BYTES || size == WINDOW_UPDATE_BYTES;
+}
+
+inline_always int is_two_updates(__s32 size)
+{
+	return size == SETTINGS_ACK_BYTES + WINDOW_UPDATE_BYTES || size == 2 * WINDOW_UPDATE_BYTES;
+}
+
+/* Whether the payload begins with a long header of QUIC version 1 or 2. */
+inline_always int is_quic_handshake(struct __sk_buff *skb, const struct segment *s)
+{
+	__u8 head[8] = {};
+
+	if (bpf_skb_load_bytes(skb, s->at, head, 5) != 0 || !(head[0] & 0x80))
+		return 0;
+	return (head[1] == 0 && head[2] == 0 && head[3] == 0 && head[4] == 1) || (head[1] == 0x6b && head[2] == 0x33);
+}
+
+/* The wait is timed from the client's latest data, so that a slow client does not look like a slow server. */
+inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
+{
+	flow->flags = (flow->flags & ~FLOW_TIMED) | tick_meter(m);
+	flow->since = m->now;
+	flow->size = size;
+	flow->bytes = 0;
+	set_phase(m, flow, PHASE_WAITING);
+}
+
+inline_always int is_waiting(const struct metered *flow)
+{
+	return flow->phase >= PHASE_WAITING;
+}
+
+inline_always void note_client_data(struct meter *m, struct metered *flow, __s32 size)
+{
+	if (size == PING_BYTES && (flow->flags & FLOW_PINGED)) {
+		flow->flags &= ~FLOW_PINGED;
+		return;
+	}
+	if (is_acknowledging(size) || (flow->bytes >= 16384 && is_two_updates(size)))
+		return;
+	if (size <= WINDOW_UPDATE_BYTES && !is_waiting(flow))
+		return;
+	if (flow->phase == PHASE_IDLE)
+		flow->stage = STAGE_OPEN;
+	begin_wait(m, flow, size);
+}
+
+/* A client's segment before its Finished, or the first one of a flow that had no entry. @returns the size of its request data */
+inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+{
+	__u8 head[16] = {};
+	__u8 type, message;
+
+	if (flow->stage == STAGE_HELLO || bpf_skb_load_bytes(skb, s->at, head, 12) != 0)
+		return 0;
+	type = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES] : head[0];
+	message = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES + TLS_HEADER_BYTES] : head[TLS_HEADER_BYTES];
+	if (head[1] == 3 && (type == TLS_HANDSHAKE || type == TLS_DATA))
+		flow->flags |= FLOW_ENCRYPTED;
+	if ((flow->flags & FLOW_ENCRYPTED) && type == TLS_HANDSHAKE && message == TLS_CLIENT_HELLO) {
+		/* A server that accepts only when a worker is free queues its clients here. */
+		flow->stage = STAGE_HELLO;
+		begin_wait(m, flow, 0);
+		return 0;
+	}
+	if (flow->stage == STAGE_NEW) {
+		flow->stage = STAGE_OPEN;
+		return plaintext_of(flow, s->bytes);
+	}
+	flow->stage = STAGE_TICKETS;
+	tick_meter(m);
+	flow->since = m->now;
+	if (type != TLS_HANDSHAKE)
+		return plaintext_of(flow, s->bytes - TLS_FINISHED_BYTES);
+	flow->flags |= FLOW_TLS12;
+	return 0;
+}
+
+inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+{
+	struct service_times *service = &m->services[s->service & (METER_SERVICES - 1)];
+
+	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, s)) {
+		flow->flags |= FLOW_ENCRYPTED;
+		tick_meter(m);
+		flow->greeted = m->now;
+		if (flow->stage == STAGE_NEW)
+			set_phase(m, flow, PHASE_OPENING);
+		flow->stage = STAGE_TICKETS;
+		return;
+	}
+	if (flow->stage == STAGE_NEW) {
+		flow->stage = STAGE_OPEN;
+		flow->flags |= service->is_quic ? FLOW_ENCRYPTED : 0;
+	}
+	if (!(flow->flags & FLOW_ENCRYPTED) || s->bytes > QUIC_CONTROL_BYTES)
+		begin_wait(m, flow, 0);
+}
+
+__attribute__((noinline)) int meter_request(struct __sk_buff *skb)
+{
+	struct meter *m = active_meter();
+	struct meter_bucket *bucket;
+	struct metered *flow;
+	struct segment s;
+	__u32 hash, way;
+	__s32 size;
+
+	if (!m || !read_segment(skb, m, 1, &s) || (s.bytes == 0 && !(s.tcp_flags & (SYN | FIN | RST))))
+		return 0;
+	hash = meter_hash(m, s.who, s.is_udp);
+	bucket = meter_bucket_of(m, hash);
+	way = find_metered(bucket, hash);
+	if (s.tcp_flags & (FIN | RST)) {
+		if (way < METER_WAYS)
+			free_metered(m, bucket, way);
+		return 0;
+	}
+	if (way >= METER_WAYS || (s.tcp_flags & SYN) || (bucket->flows[way & (METER_WAYS - 1)].flags & FLOW_REDIRECTED))
+		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
+	if (way >= METER_WAYS)
+		return 0;
+	flow = &bucket->flows[forgotten(way, hash) & (METER_WAYS - 1)];
+	if (s.tcp_flags & SYN) {
+		set_phase(m, flow, PHASE_OPENING);
+	} else if (s.is_udp) {
+		note_client_datagram(skb, m, flow, &s);
+	} else if (flow->stage >= STAGE_TICKETS) {
+		note_client_data(m, flow, plaintext_of(flow, s.bytes));
+	} else if ((size = follow_handshake(skb, m, flow, &s)) > 0) {
+		note_client_data(m, flow, size);
+	}
+	return 0;
+}
+
+/* A server's PING frame either acknowledges the client's, or makes the client send one. Neither is a request. */
+inline_always void note_ping(struct meter *m, struct metered *flow)
+{
+	if (is_waiting(flow) && flow->size == PING_BYTES)
+		set_phase(m, flow, PHASE_IDLE);
+	else
+		flow->flags |= FLOW_PINGED;
+}
+
+/* Whether a server's TLS record of this length is a session ticket or a control frame. */
+__attribute__((noinline)) int is_control_record(__u32 hash, __u32 way, __u32 length)
+{
+	struct meter *m = active_meter();
+	struct service_times *service;
+	struct metered *flow;
+	__s32 size;
+
+	if (!m)
+		return 0;
+	flow = &meter_bucket_of(m, hash)->flows[way & (METER_WAYS - 1)];
+	service = &m->services[flow->service & (METER_SERVICES - 1)];
+	size = plaintext_of(flow, length);
+	if (flow->stage == STAGE_TICKETS) {
+		flow->stage = STAGE_SETTINGS;
+		if (!(flow->flags & FLOW_TLS12) && size <= TICKET_BYTES_MAX) {
+			flow->ticket = length;
+			if (service->sends_tickets > 0) {
+				service->sends_tickets--;
+				return 1;
+			}
+			tick_meter(m);
+			if (m->now - flow->since < TICKET_DELAY)
+				return 1;
+		}
+	} else if (length == flow->ticket && flow->stage == STAGE_SETTINGS) {
+		flow->ticket = 0;
+		service->sends_tickets = TICKET_MEMORY;
+		return 1;
+	}
+	if (flow->stage == STAGE_SETTINGS && size <= SETTINGS_BYTES_MAX) {
+		flow->stage = STAGE_OPEN;
+		return 1;
+	}
+	if (size == PING_BYTES)
+		note_ping(m, flow);
+	return size == PING_BYTES || is_acknowledging(size) || is_two_updates(size);
+}
+
+inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *flow, const struct segment *s, __u32 hash,
+				  __u32 way)
+{
+	__u32 at = s->at, end = s->at + s->bytes;
+
+	if (s->bytes > (flow->stage == STAGE_OPEN ? CONTROL_BYTES_MAX : GREETING_BYTES_MAX))
+		return 1;
+	for (int i = 0; i < RECORDS_MAX && at < end; i++) {
+		__u8 head[8] = {};
+		__u32 length;
+
+		if (bpf_skb_load_bytes(skb, at, head, TLS_HEADER_BYTES) != 0 || head[1] != 3)
+			return 1;
+		length = TLS_HEADER_BYTES + (head[3] << 8 | head[4]);
+		if (head[0] == TLS_DATA && !is_control_record(hash, way, length))
+			return 1;
+		at += length;
+	}
+	return 0;
+}
+
+inline_always int is_plain_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+{
+	__u8 frame[8] = {};
+
+	/* HTTP/2 without TLS: a 24-bit length, the type, flags, and the upper bytes of the stream number. */
+	if (s->bytes > CONTROL_BYTES_MAX || bpf_skb_load_bytes(skb, s->at, frame, 8) != 0 || frame[0] != 0 || frame[1] != 0)
+		return 1;
+	if (frame[3] == FRAME_PING)
+		note_ping(m, flow);
+	return frame[3] != FRAME_SETTINGS && frame[3] != FRAME_PING && frame[3] != FRAME_WINDOW_UPDATE;
+}
+
+inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, const struct metered *flow, const struct segment *s)
+{
+	if (!(flow->flags & FLOW_ENCRYPTED))
+		return 1;
+	if (s->bytes <= QUIC_CONTROL_BYTES)
+		return 0;
+	if (flow->stage == STAGE_OPEN)
+		return 1;
+	if (is_quic_handshake(skb, s)) {
+		m->services[s->service & (METER_SERVICES - 1)].is_quic = 1;
+		return 0;
+	}
+	/* HANDSHAKE_DONE, new connection ids, the session ticket and SETTINGS. */
+	tick_meter(m);
+	return is_waiting(flow) && m->now - flow->greeted >= TICKET_DELAY;
+}
+
+__attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 time)
+{
+	struct meter *m = active_meter();
+	struct service_times *service;
+	__u32 shift = 0;
+
+	if (!m)
+		return 0;
+	service = &m->services[number & (METER_SERVICES - 1)];
+	__sync_fetch_and_add(&service->responses, 1);
+	if ((__s32)(since - service->answered) > 0)
+		service->answered = since;
+	if (time > RESPONSE_TIME_MAX)
+		return 0;
+#pragma unroll
+	for (int step = 16; step > 0; step >>= 1)
+		if (time >> (shift + step) >= TIME_STEPS)
+			shift += step;
+	shift = shift * TIME_STEPS + (time >> shift);
+	asm volatile("" : "+r"(shift));
+	if (shift < TIME_BINS)
+		__sync_fetch_and_add(&service->bins[shift], 1);
+	return 0;
+}
+
+inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s,
+				    __u32 hash, __u32 way)
+{
+	if (flow->bytes < 1U << 31)
+		flow->bytes += s->bytes;
+	if (flow->stage == STAGE_HELLO) {
+		tick_meter(m);
+		flow->earlier += m->now - flow->since;
+		flow->since = m->now;
+		flow->stage = STAGE_FLIGHT;
+		set_phase(m, flow, PHASE_OPENING);
+	}
+	if (flow->stage < STAGE_TICKETS)
+		return;
+	if (s->is_udp ? !is_udp_response(skb, m, flow, s) :
+	    flow->flags & FLOW_ENCRYPTED ? !is_tls_response(skb, flow, s, hash, way) :
+					   !is_plain_response(skb, m, flow, s))
+		return;
+	/* The first of a pair of tickets may be taken for a response, until the second one shows that the server sends pairs. */
+	if (flow->ticket == 0 || flow->bytes > GREETING_BYTES_MAX)
+		flow->stage = STAGE_OPEN;
+	if (!is_waiting(flow))
+		return;
+	set_phase(m, flow, PHASE_IDLE);
+	count_response(flow->service, flow->since,
+		       flow->flags & FLOW_TIMED ? (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier : ~0U);
+	flow->earlier = 0;
+}
+
+__attribute__((noinline)) int meter_response(struct __sk_buff *skb)
+{
+	struct meter *m = active_meter();
+	struct meter_bucket *bucket;
+	struct metered *flow;
+	struct segment s;
+	__u32 hash, way;
+
+	if (!m || !read_segment(skb, m, 0, &s) || (s.bytes == 0 && !(s.tcp_flags & (FIN | RST))))
+		return 0;
+	hash = meter_hash(m, s.who, s.is_udp);
+	bucket = meter_bucket_of(m, hash);
+	way = find_metered(bucket, hash);
+	/* It may be a transfer whose entry was displaced. */
+	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES)
+		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
+	if (way >= METER_WAYS)
+		return 0;
+	way = forgotten(way, hash) & (METER_WAYS - 1);
+	flow = &bucket->flows[way];
+	if (flow->flags & FLOW_REDIRECTED)
+		return 0;
+	if (s.bytes > 0)
+		note_server_data(skb, m, flow, &s, hash, way);
+	if (s.tcp_flags & (FIN | RST))
+		free_metered(m, bucket, way);
+	return 0;
+}
+
+/* Whether a client's segment acknowledges the first response of its redirected flow. */
+inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+{
+	__s32 advance = s->acknowledged - flow->bytes;
+	__u8 type = 0;
+
+	tick_meter(m);
+	flow->bytes = s->acknowledged;
+	if (flow->stage == STAGE_NEW) {
+		flow->earlier = m->now - flow->since;
+		flow->stage = STAGE_HELLO;
+		advance = 0;
+	}
+	if (flow->stage == STAGE_HELLO) {
+		if (s->bytes > 0 && bpf_skb_load_bytes(skb, s->at, &type, 1) == 0)
+			flow->stage = type == TLS_HANDSHAKE ? STAGE_FLIGHT : STAGE_OPEN;
+		return advance > 0;
+	}
+	if (flow->stage == STAGE_OPEN)
+		return advance > 0;
+	if (flow->stage == STAGE_FLIGHT) {
+		flow->ticket |= advance > 0;
+		if (flow->ticket && s->bytes > 0) {
+			flow->stage = STAGE_TICKETS;
+			flow->since = m->now;
+		}
+		return 0;
+	}
+	/* What is acknowledged one round trip after Finished are session tickets and SETTINGS. */
+	return advance > GREETING_BYTES_MAX ||
+	       (advance > SETTINGS_BYTES_MAX && m->now - flow->since > flow->earlier + flow->earlier / 4 + 2 * TICKET_DELAY);
+}
+
+inline_always void meter_redirected(struct __sk_buff *skb)
+{
+	struct meter *m = active_meter();
+	struct meter_bucket *bucket;
+	struct metered *flow;
+	struct segment s;
+	__u32 hash, way;
+
+	if (!m || !m->has_redirected || !pull_headers(skb) || !read_segment(skb, m, 1, &s) || s.is_udp || (s.tcp_flags & SYN))
+		return;
+	hash = meter_hash(m, s.who, 0);
+	bucket = meter_bucket_of(m, hash);
+	way = find_metered(bucket, hash);
+	if (way >= METER_WAYS)
+		return;
+	flow = &bucket->flows[forgotten(way, hash) & (METER_WAYS - 1)];
+	if ((flow->flags & FLOW_REDIRECTED) && ((s.tcp_flags & (FIN | RST)) || is_answered(skb, m, flow, &s)))
+		free_metered(m, bucket, way);
+}
+
+#endif

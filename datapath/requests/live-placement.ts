@@ -1,0 +1,79 @@
+/** The worker's side of placement by live counts: the choice, and the meter's entries for the flows that it has redirected. */
+import {
+  FLOW_REDIRECTED,
+  FLOW_UDP,
+  METER,
+  METER_BUCKET,
+  METER_BUCKET_BITS,
+  METER_WAYS,
+  METERED,
+  METERED_BYTES,
+  meterTime,
+  PHASE_IDLE,
+  PHASE_OPENING,
+  PHASE_WAITING,
+} from './layout.ts'
+import { LiveChoice } from './live-choice.ts'
+
+export class LivePlacement extends LiveChoice {
+  readonly #words: Int32Array
+  readonly #view: DataView
+  readonly #monotonicMs: () => number
+
+  /** @param words the request meter's memory */
+  constructor(words: Int32Array, monotonicMs: () => number) {
+    super(words)
+    this.#words = words
+    this.#view = new DataView(words.buffer)
+    this.#monotonicMs = monotonicMs
+  }
+
+  /**
+   * Counts a redirected flow at its backend node, until `meter_redirected` in ../kernel/requests.h sees its first response.
+   * @param ports the client's in the upper half, the service's in the lower
+   */
+  redirected(member: number, client: number, ports: number, isUdp: boolean): void {
+    const view = this.#view
+    const hash = this.#hashOf(client, ports, isUdp)
+    const bucket = METER.buckets + (hash >>> (32 - METER_BUCKET_BITS)) * METER_BUCKET.bytes
+    const way = this.#wayFor(bucket, hash)
+    if (way < 0) return
+    const at = bucket + METER_BUCKET.flows + way * METERED_BYTES
+    const isCounted = this.#words[bucket / 4 + way] !== 0 && view.getUint8(at + METERED.phase) === PHASE_OPENING
+    if (isCounted) this.addLive(view.getUint16(at + METERED.member, true), -1)
+    this.#words.fill(0, at / 4, (at + METERED_BYTES) / 4)
+    view.setUint32(at + METERED.since, meterTime(this.#monotonicMs()), true)
+    view.setUint16(at + METERED.member, member, true)
+    view.setUint8(at + METERED.flags, FLOW_REDIRECTED | (isUdp ? FLOW_UDP : 0))
+    view.setUint8(at + METERED.phase, PHASE_OPENING)
+    this.#words[bucket / 4 + way] = hash
+    this.addLive(member, 1)
+    this.#words[METER.has_redirected / 4] = 1
+  }
+
+  /** The flow's old way, else a free one, else an idle one, else any that holds no waiting client; −1: none. */
+  #wayFor(bucket: number, hash: number): number {
+    let best = -1
+    let highest = 0
+    for (let way = 0; way < METER_WAYS; way++) {
+      const tag = this.#words[bucket / 4 + way]!
+      const phase = this.#view.getUint8(bucket + METER_BUCKET.flows + way * METERED_BYTES + METERED.phase)
+      const rank = tag === hash ? 4 : tag === 0 ? 3 : phase === PHASE_IDLE ? 2 : phase === PHASE_WAITING ? 0 : 1
+      if (rank <= highest) continue
+      best = way
+      highest = rank
+    }
+    return best
+  }
+
+  /** As `meter_hash` in ../kernel/request-table.h, which reads address and ports in network order. */
+  #hashOf(client: number, ports: number, isUdp: boolean): number {
+    let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)
+    hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)
+    return Math.imul((hash ^ (hash >>> 13)) + Number(isUdp), 0xc2b2ae35) | 1
+  }
+}
+
+function swap(word: number): number {
+  return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
+}

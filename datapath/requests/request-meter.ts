@@ -1,0 +1,222 @@
+/**
+ * The daemon's side of the request meter (../kernel/requests.h). `read` recounts the table of recently active flows, retires long
+ * polls and half-open flows, and takes the new response times. The table has a fixed size, so the cost does not grow with the
+ * number of connections.
+ */
+import {
+  FLOW_REDIRECTED,
+  FLOW_UDP,
+  LARGE_BYTES,
+  METER,
+  METER_BUCKET,
+  METER_BUCKET_BITS,
+  METER_MEMBERS,
+  METER_SERVICES,
+  METER_WAYS,
+  METERED,
+  METERED_BYTES,
+  meterMs,
+  meterTime,
+  PHASE_IDLE,
+  PHASE_OPENING,
+  PHASE_PARKED,
+  PHASE_WAITING,
+  SERVICE_TIMES,
+  TIME_BINS,
+  TIME_STEPS,
+} from './layout.ts'
+import { LiveChoice } from './live-choice.ts'
+import { Transfers } from './transfers.ts'
+
+export interface MeteredService {
+  protocol: 'tcp' | 'udp'
+  port: number
+}
+
+export interface ServiceReading {
+  waiting: number
+  transfers: number
+  /** Since the previous reading: responses, waits that were retired without one, and the times of the timed responses. */
+  responses: number
+  unanswered: number
+  times: [timeMs: number, count: number][]
+}
+
+export interface MeterReading {
+  /** In the order of `configure`. */
+  services: ServiceReading[]
+  /** Local connections whose clients have not sent a request yet. */
+  opening: number
+}
+
+/** The longest time for which a request counts as load. */
+export const WAIT_MS_MAX = 5_000
+/** Time for which a connection counts before its request. Browsers open connections that they may never use. */
+const OPENING_MS = 500
+/** Time for which a redirected flow counts if its client acknowledges no response. Later the backend node's report covers it. */
+const REDIRECTED_MS = 1_000
+const REDIRECTED_UDP_MS = 100
+/** Time after which the entry of an idle flow is removed. */
+const IDLE_MS = 12_000
+const BUCKETS = 2 ** METER_BUCKET_BITS
+const PORTS = 65_536
+
+export class RequestMeter {
+  readonly choice: LiveChoice
+  readonly #words: Int32Array
+  readonly #bytes: Uint8Array
+  readonly #view: DataView
+  readonly #transfers = new Transfers(BUCKETS * METER_WAYS)
+  readonly #counted = new Int32Array(METER_MEMBERS)
+  readonly #responses = new Int32Array(METER_SERVICES)
+  readonly #bins = new Int32Array(METER_SERVICES * TIME_BINS)
+  #services = 0
+  /** True after `close`: the memory must not be touched any more. */
+  isClosed = false
+
+  /** @param words the meter's memory. @param seed secret, so that clients cannot aim at one bucket */
+  constructor(words: Int32Array, seed: number) {
+    this.#words = words
+    this.#bytes = new Uint8Array(words.buffer)
+    this.#view = new DataView(words.buffer)
+    this.choice = new LiveChoice(words)
+    words[METER.seed / 4] = seed
+  }
+
+  /** Starts to measure these services, or stops if there are none. Requests in flight are forgotten. */
+  configure(services: readonly MeteredService[]): void {
+    const measured = services.slice(0, METER_SERVICES - 1)
+    this.#words[METER.is_on / 4] = 0
+    this.choice.setPlacing(false)
+    this.#bytes.fill(0, METER.terms, METER.bytes)
+    this.#responses.fill(0)
+    this.#bins.fill(0)
+    measured.forEach(({ protocol, port }, i) => {
+      this.#bytes[METER.ports + (protocol === 'udp' ? PORTS : 0) + (((port & 0xff) << 8) | (port >> 8))] = i + 1
+    })
+    this.#services = measured.length
+    this.#words[METER.is_on / 4] = Number(measured.length > 0)
+  }
+
+  /** Stops measuring: the programs may outlive the daemon. */
+  close(): void {
+    this.#words[METER.is_on / 4] = 0
+    this.isClosed = true
+  }
+
+  /** Sets this node's member index, under which its own requests are counted. */
+  setSelf(member: number): void {
+    this.#words[METER.self / 4] = member
+  }
+
+  /**
+   * @param patienceMs for each service: a waiting request is taken for a long poll when the server has answered one that came
+   *   this much later
+   */
+  read(monotonicMs: number, patienceMs: readonly number[]): MeterReading {
+    const now = meterTime(monotonicMs)
+    const services = Array.from({ length: this.#services }, (_, i) => this.#readTimes(i + 1, now))
+    const reading = { services, opening: 0 }
+    const before = this.#counted.map((_, member) => this.choice.live(member))
+    const words = this.#words
+    this.#counted.fill(0)
+    const self = words[METER.self / 4]
+    words[METER.has_redirected / 4] = Number(before.some((count, member) => count !== 0 && member !== self))
+    for (let bucket = 0; bucket < BUCKETS; bucket++) {
+      const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
+      for (let way = 0; way < METER_WAYS; way++) {
+        if (words[tags + way] === 0) continue
+        const at = tags * 4 + METER_BUCKET.flows + way * METERED_BYTES
+        const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, patienceMs, reading)
+        if (isKept) continue
+        words[tags + way] = 0
+        this.#bytes[at + METERED.phase] = PHASE_IDLE
+      }
+    }
+    before.forEach((count, member) => {
+      if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
+    })
+    return reading
+  }
+
+  /** Counts one entry, and retires it if it is too old. @returns whether it stays in the table */
+  #visit(
+    at: number,
+    slot: number,
+    now: number,
+    nowMs: number,
+    patienceMs: readonly number[],
+    reading: MeterReading,
+  ): boolean {
+    const bytes = this.#bytes
+    const since = this.#words[(at + METERED.since) / 4]!
+    const ageMs = meterMs((now - since) | 0)
+    const flags = bytes[at + METERED.flags]!
+    const member = this.#view.getUint16(at + METERED.member, true) & (METER_MEMBERS - 1)
+    if ((flags & FLOW_REDIRECTED) !== 0) {
+      if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
+      this.#counted[member]!++
+      return true
+    }
+    const number = bytes[at + METERED.service]!
+    const service = reading.services[number - 1]
+    if (service === undefined) return false
+    const phase = bytes[at + METERED.phase]
+    if (phase === PHASE_WAITING) {
+      const overtakenMs = meterMs((this.#words[timesAt(number) + SERVICE_TIMES.answered / 4]! - since) | 0)
+      if (ageMs > WAIT_MS_MAX || overtakenMs > patienceMs[number - 1]!) {
+        bytes[at + METERED.phase] = PHASE_PARKED
+        service.unanswered++
+      } else {
+        service.waiting++
+        this.#counted[member]!++
+      }
+      return true
+    }
+    if (phase === PHASE_OPENING && ageMs <= OPENING_MS) {
+      reading.opening++
+      this.#counted[member]!++
+      return true
+    }
+    if (phase === PHASE_OPENING) bytes[at + METERED.phase] = PHASE_IDLE
+    const sent = this.#words[(at + METERED.bytes) / 4]! >>> 0
+    if (sent < LARGE_BYTES) return ageMs <= IDLE_MS
+    const state = this.#transfers.observe(slot, since, sent, nowMs)
+    if (state === 'running') service.transfers++
+    // The kernel's counter stops at 2 GiB.
+    if (state === 'ended' || sent >= 2 ** 30)
+      this.#words[(at + METERED.bytes) / 4] = state === 'ended' ? 0 : LARGE_BYTES
+    return true
+  }
+
+  #readTimes(number: number, now: number): ServiceReading {
+    const words = this.#words
+    const at = timesAt(number)
+    const total = words[at + SERVICE_TIMES.responses / 4]!
+    const responses = (total - this.#responses[number]!) | 0
+    const times: ServiceReading['times'] = []
+    this.#responses[number] = total
+    // Times wrap around, so the one of a service that has long been idle is moved along.
+    const oldest = (now - meterTime(2 * WAIT_MS_MAX)) | 0
+    const sinceOldest = (words[at + SERVICE_TIMES.answered / 4]! - oldest) >>> 0
+    if (sinceOldest > meterTime(4 * WAIT_MS_MAX)) words[at + SERVICE_TIMES.answered / 4] = oldest
+    const bins = responses > 0 ? TIME_BINS : 0
+    for (let bin = 0; bin < bins; bin++) {
+      const count = words[at + SERVICE_TIMES.bins / 4 + bin]!
+      const added = (count - this.#bins[number * TIME_BINS + bin]!) | 0
+      this.#bins[number * TIME_BINS + bin] = count
+      if (added > 0) times.push([middleOf(bin), added])
+    }
+    return { waiting: 0, transfers: 0, responses, unanswered: 0, times }
+  }
+}
+
+function timesAt(number: number): number {
+  return (METER.services + number * SERVICE_TIMES.bytes) / 4
+}
+
+/** The middle of a histogram bin, in milliseconds; see `count_response` in ../kernel/requests.h. */
+function middleOf(bin: number): number {
+  const shift = Math.max(0, Math.floor(bin / TIME_STEPS) - 1)
+  return meterMs((bin - shift * TIME_STEPS + 0.5) * 2 ** shift)
+}

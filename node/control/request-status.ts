@@ -1,0 +1,68 @@
+/** Load as status, peers, metrics and history show it: by requests where this node balances by them, otherwise as reported. */
+import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
+import type { NodeRequestsJson, RequestsJson } from '../api/control-api.ts'
+import { valueFullAt } from '../health/own-load.ts'
+import type { ServiceFigures } from '../requests/service-times.ts'
+import type { ClusterPicture, KnownMember } from './picture.ts'
+
+/** A member's utilisation; 1.0 = full. */
+export function loadOf({ id, member }: KnownMember, { requests, config }: ClusterPicture): number {
+  const node = requests?.nodes.get(id)
+  return node === undefined ? member.report.load : node.load / node.capacity / valueFullAt(config.load)
+}
+
+export function loadSourceOf({ self, requests }: ClusterPicture): string {
+  return requests === undefined ? self.member.report.source : 'requests'
+}
+
+/** Mean load of the living members, weighted by capacity: what the policy calls the average. */
+export function clusterLoad({ known, requests, config }: ClusterPicture): number {
+  if (requests !== undefined) return requests.average / valueFullAt(config.load)
+  let weighted = 0
+  let capacity = 0
+  for (const { policy } of known) {
+    if (policy.draining || policy.health !== 'healthy') continue
+    if (policy.status !== 'alive' && policy.status !== 'suspect') continue
+    weighted += policy.load * policy.capacity
+    capacity += policy.capacity
+  }
+  return capacity === 0 ? 0 : weighted / capacity
+}
+
+/** Undefined unless both this node and the member measure requests. */
+export function nodeRequestsJson(
+  { id, member }: KnownMember,
+  { requests }: ClusterPicture,
+): NodeRequestsJson | undefined {
+  const node: LearnedNode | undefined = requests?.nodes.get(id)
+  const reported = member.report.requests
+  if (node === undefined || reported === undefined || member.status === 'dead' || member.status === 'left')
+    return undefined
+  return {
+    inFlight: round(reported.inFlight),
+    perSecond: round(reported.rate),
+    meanMs: reported.responseMs > 0 ? round(reported.responseMs) : null,
+    capacity: round(node.capacity),
+  }
+}
+
+export function requestsJson(picture: ClusterPicture, services: readonly ServiceFigures[]): RequestsJson | undefined {
+  const own = nodeRequestsJson(picture.self, picture)
+  return (
+    own && {
+      ...own,
+      refusing: picture.requests!.isRefusing,
+      services: services.map(({ service, inFlight, responses, p50Ms, p99Ms }) => ({
+        service,
+        inFlight: round(inFlight),
+        responses,
+        p50Ms: p50Ms === undefined ? null : round(p50Ms),
+        p99Ms: p99Ms === undefined ? null : round(p99Ms),
+      })),
+    }
+  )
+}
+
+function round(value: number): number {
+  return Math.round(value * 100) / 100
+}

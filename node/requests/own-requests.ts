@@ -1,0 +1,99 @@
+/** Measures this node's requests for load source `requests`, and says when that is not possible. */
+import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
+import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
+import type { Config } from '../config/keys.ts'
+import { serviceName } from '../health/service-groups.ts'
+import { type ServiceFigures, ServiceTimes } from './service-times.ts'
+
+export interface MeterAccess {
+  /** Undefined if the host cannot run the eBPF programs of transparent delivery, and with addressing `nat`. */
+  meter: RequestMeter | undefined
+  /** Whether all attachments have the egress filter; undefined until the filters are attached. */
+  seesReplies: () => boolean | undefined
+  monotonicMs: () => number
+}
+
+/** Rounds of the control plane may be closer together than it is useful to read the meter. */
+const READING_GAP_MS = 80
+/** Requests that time out before the first response, after which responses are assumed to leave unseen. */
+const UNANSWERED_MAX = 20
+
+export class OwnRequests {
+  /** What the live count lacks, or has too much: running transfers, less the usual number of half-open connections. */
+  uncounted = 0
+  readonly #access: MeterAccess
+  #key = ''
+  #services: ServiceTimes[] = []
+  #estimator = new RequestLoadEstimator()
+  #load: RequestLoad | undefined
+  #readMs = -Infinity
+  #opening = 0
+  #responses = 0
+  #unanswered = 0
+
+  constructor(access: MeterAccess) {
+    this.#access = access
+  }
+
+  /** Starts or stops measuring. Nothing changes while the source and the service ports stay the same. */
+  configure({ load, services }: Pick<Config, 'load' | 'services'>): void {
+    const measured = load.source === 'requests' ? services : []
+    const names = measured.map(serviceName)
+    if (names.join() === this.#key) return
+    this.#key = names.join()
+    this.#access.meter?.configure(measured)
+    this.#services = names.map((name) => new ServiceTimes(name))
+    this.#estimator = new RequestLoadEstimator()
+    this.#load = undefined
+    this.#responses = this.#unanswered = 0
+  }
+
+  /** Reads the meter if that is due. @returns this node's report; undefined while it counts flows */
+  measure(): RequestLoad | undefined {
+    const { meter, monotonicMs } = this.#access
+    if (meter === undefined || this.#services.length === 0) return undefined
+    const nowMs = monotonicMs()
+    if (nowMs - this.#readMs >= READING_GAP_MS) this.#read(meter, nowMs)
+    return this.problem === undefined ? this.#load : undefined
+  }
+
+  /** Why requests cannot be measured although the configuration asks for it. */
+  get problem(): string | undefined {
+    if (this.#services.length === 0) return undefined
+    if (this.#access.meter === undefined) return 'it needs eBPF, and does not work with addressing nat'
+    if (this.#access.seesReplies() === false) return 'an interface has no tc egress hook, so responses cannot be seen'
+    if (this.#responses === 0 && this.#unanswered >= UNANSWERED_MAX) return 'no response has been seen so far'
+    return undefined
+  }
+
+  get services(): ServiceFigures[] {
+    return this.#services.map(({ figures }) => figures)
+  }
+
+  #read(meter: RequestMeter, nowMs: number): void {
+    const elapsedMs = Number.isFinite(this.#readMs) ? nowMs - this.#readMs : 0
+    const patienceMs = this.#services.map((times) => times.patienceMs)
+    const { services, opening } = meter.read(nowMs, patienceMs)
+    const sample = { inFlight: 0, responses: 0, timed: 0, sumMs: 0, sumSquares: 0 }
+    let transfers = 0
+    services.forEach((reading, i) => {
+      this.#services[i]!.add(reading, elapsedMs)
+      transfers += reading.transfers
+      sample.inFlight += reading.waiting + reading.transfers
+      sample.responses += reading.responses
+      this.#unanswered += reading.unanswered
+      for (const [timeMs, count] of reading.times) {
+        // A long poll's response must not outweigh a hundred ordinary ones.
+        const limitedMs = Math.min(timeMs, patienceMs[i]!)
+        sample.timed += count
+        sample.sumMs += limitedMs * count
+        sample.sumSquares += limitedMs ** 2 * count
+      }
+    })
+    this.#readMs = nowMs
+    this.#responses += sample.responses
+    this.#opening = smooth(this.#opening, opening, elapsedMs)
+    this.uncounted = transfers - this.#opening
+    this.#load = this.#estimator.add(sample, elapsedMs)
+  }
+}

@@ -1,0 +1,139 @@
+/**
+ * Balancing with load source `requests` (docs/design/requests.md). In each round of the control plane it learns the nodes'
+ * capacities from their reports, and writes the terms by which the datapath places new connections.
+ */
+import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
+import { Admission } from '../../policy/requests/admission.ts'
+import { CapacityLearner, type LearnedNode, type ReportingNode } from '../../policy/requests/learned-capacity.ts'
+import { keepUpTo, ownTerms, peerTerms } from '../../policy/requests/live-terms.ts'
+import type { RequestLoad } from '../../policy/requests/request-load.ts'
+import type { PolicyView } from '../../policy/types.ts'
+import type { Config } from '../config/keys.ts'
+import { REPORT_STALE_MS } from '../constants.ts'
+import type { ClusterPicture, KnownMember } from '../control/picture.ts'
+import { type MeterAccess, OwnRequests } from './own-requests.ts'
+import type { ServiceFigures } from './service-times.ts'
+import { ShareHistory } from './share-history.ts'
+
+/** What the latest round has learned. */
+export interface RequestState {
+  /** By node id. */
+  readonly nodes: ReadonlyMap<string, LearnedNode>
+  /** Requests in flight per unit of capacity. */
+  readonly average: number
+  /** Requests in flight up to which a new connection stays on this node; undefined with other policies than `above-average`. */
+  readonly localLimit: number | undefined
+  /** Whether admission control limits new connections. */
+  readonly isRefusing: boolean
+}
+
+/** Round-trip time from which a peer is in another region. */
+const DISTANT_MS = 10
+/**
+ * Queueing time at which a node counts as full when deciding whether the healthy nodes can do without the failing ones
+ * (policy/eligibility.ts). Health checks begin to time out at about twice that.
+ */
+const FULL_QUEUE_MS = 1_000
+
+const NO_METER: MeterAccess = { meter: undefined, seesReplies: () => false, monotonicMs: () => 0 }
+
+export class RequestBalancer {
+  /** Undefined while this node counts flows. */
+  state: RequestState | undefined
+  readonly #meter: RequestMeter | undefined
+  readonly #own: OwnRequests
+  readonly #shares = new ShareHistory()
+  readonly #admission = new Admission()
+  #learner = new CapacityLearner()
+  #load: RequestLoad | undefined
+  #learnedMs = -Infinity
+
+  constructor(access = NO_METER) {
+    this.#meter = access.meter
+    this.#own = new OwnRequests(access)
+  }
+
+  /** @returns this node's report; undefined while it counts flows */
+  measure(config: Pick<Config, 'load' | 'services'>): RequestLoad | undefined {
+    if (this.#meter?.isClosed === true) return undefined
+    this.#own.configure(config)
+    return (this.#load = this.#own.measure())
+  }
+
+  get services(): ServiceFigures[] {
+    return this.#own.services
+  }
+
+  /** The warning for `dpr status` while flows are counted instead of requests. */
+  get warning(): string | undefined {
+    const { problem } = this.#own
+    return problem && `load source requests: ${problem}; flows are counted instead`
+  }
+
+  /**
+   * Writes the terms for a round. Call it before the round's snapshot is published, since every member of a ring needs terms.
+   * @returns the policy's views, adapted to placement by live counts
+   */
+  balance(picture: ClusterPicture, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
+    const { known, self, config, engine, nowMs } = picture
+    if (this.#meter?.isClosed === true) return views
+    this.#meter?.setSelf(self.index)
+    if (this.#meter === undefined || this.#load === undefined) {
+      this.#meter?.choice.setPlacing(false)
+      this.#learner = new CapacityLearner()
+      this.state = undefined
+      return views
+    }
+    const { choice } = this.#meter
+    const reporting = known.map((member, i) => this.#reportOf(member, views, i))
+    const cluster = this.#learner.learn(reporting, Math.min(REPORT_STALE_MS, nowMs - this.#learnedMs))
+    const own = cluster.nodes[known.indexOf(self)]!
+    const indices = known.map(({ index }) => index)
+    this.#learnedMs = nowMs
+    this.#shares.record(nowMs, indices, (member) => choice.live(member))
+    known.forEach((peer, i) => {
+      if (peer === self) return
+      const shareAtReport = this.#shares.at(peer.index, nowMs - peer.member.report.ageMs)
+      choice.setTerms(
+        peer.index,
+        peerTerms(cluster.nodes[i]!, own, cluster.average, { shareAtReport, rttMs: rttOf(peer) }),
+      )
+    })
+    choice.setTerms(self.index, ownTerms(own, this.#own.uncounted))
+    const isPlacing = policy.name === 'above-average'
+    const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
+    const refused = limitMs === undefined ? 0 : (engine.counters.drops['admission'] ?? 0)
+    const refuseAbove = this.#admission.limit(reporting, cluster, limitMs, refused, nowMs)
+    choice.setLimits(keepUpTo(cluster, policy), refuseAbove)
+    choice.setPlacing(isPlacing)
+    const nodes = new Map(known.map(({ id }, i) => [id, cluster.nodes[i]!]))
+    const localLimit = isPlacing ? Math.max(0, Math.floor(choice.keepUpTo * own.capacity - own.padding)) : undefined
+    this.state = { nodes, localLimit, average: cluster.average, isRefusing: Number.isFinite(refuseAbove) }
+    return views.map(({ members }) => ({
+      isLive: true,
+      members: members.map((member, i) => ({
+        ...member,
+        // In steps, so that the routing table is not computed again in every round.
+        load: Math.floor((10 * Math.max(0, cluster.nodes[i]!.responseMs - cluster.usualMs)) / FULL_QUEUE_MS) / 10,
+        myFlows: 0,
+        myFlowsAtReport: 0,
+        isDistant: rttOf(known[i]!) >= DISTANT_MS,
+      })),
+    }))
+  }
+
+  #reportOf({ member, policy }: KnownMember, views: readonly PolicyView[], place: number): ReportingNode {
+    const { report, status, self } = member
+    const serves = views.some(({ members }) => members[place]!.health === 'healthy' && members[place]!.share !== 0)
+    return {
+      inService: (status === 'alive' || status === 'suspect') && !policy.draining && serves,
+      capacity: policy.capacity,
+      flows: report.load * policy.capacityFlows,
+      requests: self ? this.#load : report.ageMs < REPORT_STALE_MS ? report.requests : undefined,
+    }
+  }
+}
+
+function rttOf({ path }: KnownMember): number {
+  return path?.probed === undefined || path.mode === undefined ? 0 : path.probed[path.mode].leastRttMicros / 1_000
+}

@@ -1,0 +1,85 @@
+/** One service's response times on this node: recent percentiles for people and for the meter, and totals for metrics. */
+import { build, type Histogram } from 'hdr-histogram-js'
+import { type ServiceReading, WAIT_MS_MAX } from '../../datapath/requests/request-meter.ts'
+import { smooth } from '../../policy/requests/request-load.ts'
+
+/** Upper limits of the buckets of the response time metric. */
+export const RESPONSE_BUCKETS_MS = [1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000] as const
+
+export interface ServiceFigures {
+  /** Such as `tcp/443`. */
+  service: string
+  /** Waiting clients and large transfers, smoothed. */
+  inFlight: number
+  /** Responses since the service was configured. */
+  responses: number
+  /** Time to the first response byte during the last 10 to 20 s; undefined without responses. */
+  p50Ms: number | undefined
+  p99Ms: number | undefined
+  /** Totals of the timed responses; `buckets` is cumulative, by RESPONSE_BUCKETS_MS. */
+  histogram: { buckets: number[]; count: number; sumMs: number }
+}
+
+const WINDOW_MS = 10_000
+/** A waiting request is taken for a long poll when it has been overtaken by this multiple of the 90th percentile. */
+const PATIENCE_FACTOR = 3
+const PATIENCE_MS_MIN = 500
+const PATIENCE_EVERY_MS = 500
+
+export class ServiceTimes {
+  /** See `RequestMeter.read`. */
+  patienceMs = PATIENCE_MS_MIN
+  readonly #service: string
+  /** Both get every value, and they are reset in turn. The first is the older one. */
+  readonly #recent = [histogram(), histogram()]
+  readonly #total = { buckets: RESPONSE_BUCKETS_MS.map(() => 0), count: 0, sumMs: 0 }
+  #inFlight = 0
+  #responses = 0
+  #windowMs = 0
+  #patienceAgeMs = 0
+
+  constructor(service: string) {
+    this.#service = service
+  }
+
+  add({ waiting, transfers, responses, times }: ServiceReading, elapsedMs: number): void {
+    this.#inFlight = smooth(this.#inFlight, waiting + transfers, elapsedMs)
+    this.#responses += responses
+    if ((this.#windowMs += elapsedMs) >= WINDOW_MS) {
+      this.#windowMs = 0
+      this.#recent[0]!.reset()
+      this.#recent.reverse()
+    }
+    const total = this.#total
+    for (const [timeMs, count] of times) {
+      for (const recent of this.#recent) recent.recordValueWithCount(Math.round(timeMs * 1_000), count)
+      for (const [i, limitMs] of RESPONSE_BUCKETS_MS.entries()) if (timeMs <= limitMs) total.buckets[i]! += count
+      total.count += count
+      total.sumMs += timeMs * count
+    }
+    if ((this.#patienceAgeMs += elapsedMs) < PATIENCE_EVERY_MS) return
+    this.#patienceAgeMs = 0
+    this.patienceMs = Math.min(WAIT_MS_MAX, Math.max(PATIENCE_MS_MIN, PATIENCE_FACTOR * (this.#percentileMs(90) ?? 0)))
+  }
+
+  get figures(): ServiceFigures {
+    return {
+      service: this.#service,
+      inFlight: this.#inFlight,
+      responses: this.#responses,
+      p50Ms: this.#percentileMs(50),
+      p99Ms: this.#percentileMs(99),
+      histogram: { ...this.#total, buckets: [...this.#total.buckets] },
+    }
+  }
+
+  #percentileMs(percentile: number): number | undefined {
+    const older = this.#recent[0]!
+    return older.totalCount === 0 ? undefined : older.getValueAtPercentile(percentile) / 1_000
+  }
+}
+
+/** In microseconds. */
+function histogram(): Histogram {
+  return build({ highestTrackableValue: 2 ** 25, numberOfSignificantValueDigits: 2, bitBucketSize: 32 })
+}

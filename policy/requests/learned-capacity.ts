@@ -1,0 +1,118 @@
+/**
+ * Learns each node's capacity from the response times that the nodes report, and computes the cluster average
+ * (docs/design/requests.md).
+ *
+ *     usual      the response time of a healthy node that does not queue
+ *     capacity   configured capacity × usual ÷ max(usual, the node's response time)
+ *     load       requests in flight; a node that is faster than usual counts as if each request took the usual time
+ *
+ * So a slow or queueing node gets less, and a node that fails fast gets no more than a healthy one.
+ */
+import type { RequestLoad } from './request-load.ts'
+
+export interface ReportingNode {
+  /** Whether the node counts for the cluster average. */
+  inService: boolean
+  /** Configured relative weight. */
+  capacity: number
+  /** Open flows; used only to estimate the load of nodes without `requests`. */
+  flows: number
+  /** Absent for a node that cannot measure requests, or whose report is stale. */
+  requests?: RequestLoad | undefined
+}
+
+export interface LearnedNode {
+  /** Requests in flight. */
+  load: number
+  /** The part of `load` that is added because the node responds faster than usual. */
+  padding: number
+  /** Relative capacity; the median node has 1. */
+  capacity: number
+  /** Expected response time; 0 if no node has reported one. */
+  responseMs: number
+}
+
+export interface LearnedCluster {
+  /** In the order of the input. */
+  nodes: LearnedNode[]
+  /** Requests in flight per unit of capacity. */
+  average: number
+  /** Response time of a healthy node that does not queue. */
+  usualMs: number
+}
+
+/** Precision at which a node's own response time and the cluster's median weigh the same. */
+const PRIOR_PRECISION = 8
+/** Precision that most nodes' response times need to change the usual one: ±20 %. */
+const PRECISE = 25
+/** Time constant with which the usual response time rises. */
+const USUAL_RISE_MS = 120_000
+/** A node that is this many times faster than usual is assumed to fail. */
+const FAILURE_RATIO = 5
+const CAPACITY_MIN = 1 / 64
+const CAPACITY_MAX = 64
+
+export class CapacityLearner {
+  #usualMs = 0
+
+  learn(reporting: readonly ReportingNode[], elapsedMs: number): LearnedCluster {
+    const measured = reporting.filter(({ inService, requests }) => inService && requests !== undefined)
+    const timed = measured.map(({ requests }) => requests!).filter(({ responseMs }) => responseMs > 0)
+    const medianMs = medianOf(timed.map(({ responseMs }) => responseMs))
+    const preciseMs = timed.filter(({ precision }) => precision >= PRECISE).map(({ responseMs }) => responseMs)
+    if (preciseMs.length * 2 > measured.length) this.#follow(preciseMs, elapsedMs)
+    const usualMs = this.#usualMs || medianMs
+    const flows = sum(measured, (node) => node.flows)
+    const inFlight = sum(measured, (node) => node.requests!.inFlight)
+    const requestsPerFlow = flows > inFlight ? inFlight / flows : 1
+    const nodes = reporting.map(({ capacity, flows: own, requests }): LearnedNode => {
+      const responseMs = expectedMs(requests, medianMs)
+      const padding = requests?.responseMs ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
+      return {
+        load: (requests?.inFlight ?? own * requestsPerFlow) + padding,
+        padding,
+        capacity: responseMs > usualMs ? (capacity * usualMs) / responseMs : capacity,
+        responseMs,
+      }
+    })
+    const serving = nodes.filter((_, i) => reporting[i]!.inService)
+    const unit = medians(serving.map(({ capacity }) => capacity))[1] || 1
+    for (const node of nodes) node.capacity = Math.min(CAPACITY_MAX, Math.max(CAPACITY_MIN, node.capacity / unit))
+    const capacity = sum(serving, (node) => node.capacity)
+    return { nodes, usualMs, average: capacity > 0 ? sum(serving, (node) => node.load) / capacity : 0 }
+  }
+
+  /**
+   * Updates the usual response time. It falls with the median, and rises only when even the fastest healthy node is slower. So
+   * neither a node that becomes fast nor a majority that queues changes it.
+   */
+  #follow(timesMs: readonly number[], elapsedMs: number): void {
+    const medianMs = medianOf(timesMs)
+    const usualMs = Math.min(this.#usualMs || Infinity, medianMs)
+    const fastestMs = Math.min(medianMs, ...timesMs.filter((timeMs) => timeMs * FAILURE_RATIO >= usualMs))
+    const rise = Math.max(0, fastestMs - usualMs) * Math.min(1, elapsedMs / USUAL_RISE_MS)
+    this.#usualMs = this.#usualMs === 0 ? fastestMs : usualMs + rise
+  }
+}
+
+/** A node's response time, moved towards the median as far as it is imprecise. An unused node so gets another chance. */
+function expectedMs(requests: RequestLoad | undefined, medianMs: number): number {
+  if (requests === undefined || requests.responseMs <= 0) return medianMs
+  if (medianMs <= 0) return requests.responseMs
+  return medianMs * (requests.responseMs / medianMs) ** (requests.precision / (requests.precision + PRIOR_PRECISION))
+}
+
+/** The median response time. Of two middle values it is the lower one, unless that looks like fast failures. */
+function medianOf(timesMs: readonly number[]): number {
+  const [lower, upper] = medians(timesMs)
+  return lower * FAILURE_RATIO < upper ? upper : lower
+}
+
+function medians(values: readonly number[]): [lower: number, upper: number] {
+  const sorted = Float64Array.from(values).sort()
+  return [sorted[(sorted.length - 1) >> 1] ?? 0, sorted[sorted.length >> 1] ?? 0]
+}
+
+function sum<Item>(items: readonly Item[], valueOf: (item: Item) => number): number {
+  return items.reduce((total, item) => total + valueOf(item), 0)
+}

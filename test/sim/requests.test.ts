@@ -1,0 +1,91 @@
+/** Placement with load source `requests` against a central least-connections balancer, in virtual time. */
+import { describe, expect, test } from 'vitest'
+import { type RequestSpec, type SimulatedHost, simulateRequests } from '../../lab/bench/balance/request-simulation.ts'
+
+interface Shape {
+  size?: number
+  workers?: number
+  meanMs?: number
+  utilisation?: number
+  /** The first `hosts` get this share of the arrivals on top of an even share of the rest. */
+  hot?: { hosts: number; share: number }
+  /** How every fourth host differs. */
+  odd?: Partial<SimulatedHost>
+}
+
+function specOf(shape: Shape): Omit<RequestSpec, 'balancer'> {
+  const { size = 4, workers = 8, meanMs = 75, utilisation = 0.8, hot = { hosts: 1, share: 0 }, odd } = shape
+  const hosts = Array.from({ length: size }, (_, i) => ({
+    workers,
+    slower: 1,
+    arrivals: (i < hot.hosts ? hot.share / hot.hosts : 0) + (1 - hot.share) / size,
+    ...(i % 4 === 3 && odd),
+  }))
+  const rate =
+    utilisation * hosts.reduce((sum, host) => sum + (host.workers * 1_000) / Math.max(1, host.slower) / meanMs, 0)
+  const measuredMs = Math.max(8_000, 3e7 / rate)
+  return { seed: 1, hosts, rate, serviceMs: (random) => (meanMs * (2 + 2 * random())) / 3, warmUpMs: 5_000, measuredMs }
+}
+
+function compared(shape: Shape) {
+  const spec = specOf(shape)
+  const dpr = simulateRequests({ ...spec, balancer: 'dpr' })
+  return { ...dpr, ratio: dpr.p99Ms / simulateRequests({ ...spec, balancer: 'leastconn' }).p99Ms }
+}
+
+const SKEWED = { hosts: 1, share: 0.47 }
+
+describe.each([
+  { workers: 8, meanMs: 75 },
+  { workers: 4, meanMs: 300 },
+  { workers: 32, meanMs: 10 },
+])('four hosts with $workers workers and requests of $meanMs ms', (servers) => {
+  test.each([
+    ['even arrivals', {}, 1.25],
+    ['60 % at one address', { hot: SKEWED }, 1.25],
+    ['all at one address', { hot: { hosts: 1, share: 1 } }, 1.25],
+    ['one host three times slower', { odd: { slower: 3 }, utilisation: 0.75 }, 1],
+    ['one host with a quarter of the workers', { odd: { workers: servers.workers / 4 }, utilisation: 0.75 }, 0.8],
+    ['one host with four times the workers', { odd: { workers: servers.workers * 4 } }, 1.25],
+  ])('%s', (_name, shape, most) => {
+    expect(compared({ ...servers, ...shape }).ratio).toBeLessThanOrEqual(most)
+  })
+
+  test('at most a quarter of even arrivals is redirected', () => {
+    expect(compared(servers).redirected).toBeLessThanOrEqual(0.25)
+  })
+
+  test('a host that fails fast gets little more than its own arrivals', () => {
+    expect(compared({ ...servers, odd: { slower: 0.01 } }).shares[3]).toBeLessThan(0.32)
+  })
+})
+
+describe('two of four hosts are 80 ms away', () => {
+  const farShare = (rate: number): number => {
+    const hosts = [0, 0, 80, 80].map((rttMs) => ({ workers: 8, slower: 1, arrivals: rttMs === 0 ? 1 : 0, rttMs }))
+    const { shares } = simulateRequests({ ...specOf({}), hosts, rate, balancer: 'dpr' })
+    return shares[2]! + shares[3]!
+  }
+
+  test('they get next to nothing while the near ones have spare capacity', () => {
+    expect(farShare(150)).toBeLessThan(0.01)
+  })
+
+  test('they get the overflow', () => {
+    // The near hosts answer 213 requests a second.
+    expect(farShare(300)).toBeGreaterThan(0.28)
+    expect(farShare(300)).toBeLessThan(0.35)
+  })
+})
+
+describe.each(process.env['TEST_TIER'] === 'ci' ? [100] : [100, 1_000])('%i hosts', (size) => {
+  test.each([
+    ['even arrivals', {}],
+    ['half of the arrivals at a tenth of the hosts', { hot: { hosts: size / 10, share: 0.5 } }],
+    ['a quarter of the hosts three times slower', { odd: { slower: 3 }, utilisation: 0.75 }],
+  ])('%s: within 1.4 × a central balancer, and without oscillation', (_name, shape) => {
+    const { ratio, spread } = compared({ size, ...shape })
+    expect(ratio).toBeLessThanOrEqual(1.4)
+    expect(Math.max(...spread) / Math.min(...spread)).toBeLessThan(1.6)
+  })
+})
