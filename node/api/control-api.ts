@@ -13,6 +13,8 @@ export interface PeerJson {
   load: number
   /** Present if both this node and the member measure requests. */
   requests?: NodeRequestsJson
+  /** Set if the member measures requests, even if this node does not. Its `load` above 1 then means no overload. */
+  measuresRequests?: true
   /** Whether the member takes nothing new, since it was told so or stops. */
   draining: boolean
   /** How long the member has drained, as seen from here, ms; null: for as long as it is known. Absent while it does not drain. */
@@ -444,6 +446,7 @@ export interface StatusJson {
   requests?: RequestsJson
   clusterLoad: number
   activeFlows: number
+  /** Active flows at which redirecting starts, or requests in flight while `requests` is present; null: all new flows stay. */
   localLimit: number | null
   snapshotVersion: number
   steering: 'on' | 'open'
@@ -495,7 +498,7 @@ export interface StatusJson {
   warnings: string[]
   /** How long each warning has held, ms. Absent from the answers of older daemons, as is `overloadedForMs`. */
   warningsForMs?: number[]
-  /** How long the load has been above 1, which is full, ms; null: it is not. */
+  /** How long the load has been above 1, or with `requests` admission control has been active, ms; null: it is not. */
   overloadedForMs?: number | null
 }
 
@@ -516,7 +519,7 @@ export interface HostJson {
   announces: string[]
   loadSource: string
   /** Present while `loadSource` is `requests`. */
-  requests?: RequestsJson
+  requests?: RequestsJson | undefined
   /** Flows that are served there. */
   activeFlows: number
   localLimit: number | null

@@ -19,6 +19,7 @@ import {
 } from './metric-values.ts'
 import type { NeighbourCounters } from '../../datapath/paths/neighbours.ts'
 import { type MemberCounts, countStatuses } from '../members/member-events.ts'
+import type { RequestMetrics } from '../control/request-status.ts'
 import type { ControlFigures } from '../control/status.ts'
 
 /** Facts that are looked at when somebody scrapes. */
@@ -74,6 +75,8 @@ export interface MetricRow {
   read: (source: MetricSource) => readonly Sample[]
   /** Meanings of the label's values, where there are many of them. */
   values?: Readonly<Record<string, string>>
+  /** Set for a gauge without labels that is absent, not 0, while it has no sample. */
+  isOptional?: true
 }
 
 type Limits = EngineState['limits']
@@ -113,6 +116,14 @@ function countedByName(
 
 function gauge(name: string, help: string, labels: string[], read: MetricRow['read']): MetricRow {
   return { name: `dpr_${name}`, type: 'gauge', help, labels, read }
+}
+
+/** A gauge that exists only while this node measures requests. The alert rules rely on its absence. */
+function requestGauge(name: string, help: string, read: (requests: RequestMetrics) => number): MetricRow {
+  return {
+    ...gauge(name, help, [], ({ control: { requests } }) => (requests ? [[read(requests)]] : [])),
+    isOptional: true,
+  }
 }
 
 /** One sample for each name that gossip counts. */
@@ -172,6 +183,30 @@ export const METRIC_GROUPS = {
       Object.entries({ ...s.warnings, ...s.control.warnings }).map(([about, texts]) => [texts.length, about]),
     ),
   ],
+  requests: [
+    gauge(
+      'requests_in_flight',
+      'Clients that wait for a response from this node, and running large transfers; smoothed.',
+      ['service'],
+      (s) => s.control.requests?.services.map(({ inFlight, service }) => [inFlight, service]) ?? [],
+    ),
+    counter(
+      'responses_total',
+      'Responses that this node’s servers have sent.',
+      ['service'],
+      (s) => s.control.requests?.services.map(({ responses, service }) => [responses, service]) ?? [],
+    ),
+    requestGauge(
+      'learned_capacity_ratio',
+      'Capacity of this node, learned from its response time and multiplied by `capacity`; the median node has 1.',
+      ({ capacity }) => capacity,
+    ),
+    requestGauge(
+      'admission_active',
+      '1 while admission control (`load.refuseAboveMs`) limits new connections.',
+      ({ isRefusing }) => Number(isRefusing),
+    ),
+  ],
   flows: [
     gauge(
       'backend_ejected',
@@ -198,16 +233,24 @@ export const METRIC_GROUPS = {
       ({ encryption }) => (encryption === null ? [] : [[encryption.by === null ? 0 : 1]]),
     ),
     counter('health_checks_total', 'Checks of servers here, by outcome.', ['outcome'], (s) => byName(s.health.results)),
-    gauge('load_ratio', 'Load of this node; 1 is full.', [], (s) => [[s.control.load]]),
+    gauge(
+      'load_ratio',
+      'Load of this node; 1 is full, but only a display scale with load source `requests`.',
+      [],
+      (s) => [[s.control.load]],
+    ),
     gauge(
       'cluster_load_ratio',
       'Mean load of the members that take new flows, weighted by capacity, as this node sees it.',
       [],
       (s) => [[s.control.clusterLoad]],
     ),
-    gauge('local_limit_flows', 'Number of active flows below which a new flow stays here; +Inf: all stay.', [], (s) => [
-      [s.control.localLimit],
-    ]),
+    gauge(
+      'local_limit_flows',
+      'Number of active flows below which a new flow stays here (requests in flight with load source `requests`); +Inf: all stay.',
+      [],
+      (s) => [[s.control.localLimit]],
+    ),
     gauge('active_flows', 'Flows that end here and count as active.', [], (s) => [[s.control.engine.activeFlows]]),
     gauge('active_flows_elsewhere', 'Active flows that this node passes on to other members.', [], (s) => [
       [s.control.engine.flowsByMember.reduce((sum, flows) => sum + flows, 0)],
@@ -444,6 +487,14 @@ export const METRIC_GROUPS = {
 } satisfies Record<string, readonly MetricRow[]>
 
 export const METRICS: readonly MetricRow[] = Object.values(METRIC_GROUPS).flat()
+
+/** A histogram whose buckets the request meter has counted already, so metrics.ts writes its text directly. */
+export const RESPONSE_TIME = {
+  name: 'dpr_response_time_seconds',
+  type: 'histogram',
+  labels: ['service'],
+  help: 'Time from the last byte of a request to the first byte of its response, without network time.',
+} as const
 
 /** Lateness of the control loop, by which a starved or stalled process shows; a histogram, so it is kept, not read. */
 export const LOOP_LATE = {

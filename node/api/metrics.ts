@@ -7,7 +7,14 @@ import { createServer, type ServerResponse } from 'node:http'
 import { Counter, Gauge, Histogram, Registry } from 'prom-client'
 import { readEndpoint } from '../../gossip/endpoint.ts'
 import { limitConnections, listening } from './tcp-server.ts'
-import { LOOP_LATE, METRICS, type MetricRow, type MetricSource, type ProcessFigures } from './metrics-table.ts'
+import {
+  LOOP_LATE,
+  METRICS,
+  RESPONSE_TIME,
+  type MetricRow,
+  type MetricSource,
+  type ProcessFigures,
+} from './metrics-table.ts'
 
 const MICROSECONDS = 1e-6
 /** Rounds that wait to be counted together: one by one, each would cost a cold path through the library. */
@@ -46,8 +53,8 @@ export class Metrics {
 
   async text(): Promise<string> {
     this.#countLate()
-    this.#current = this.#source()
-    return await this.#registry.metrics()
+    const current = (this.#current = this.#source())
+    return (await this.#registry.metrics()) + responseTimeText(current.control)
   }
 
   #countLate(): void {
@@ -66,6 +73,7 @@ export class Metrics {
         ...options,
         collect() {
           this.reset()
+          if (row.isOptional) this.remove({})
           for (const [labels, value] of samples()) this.set(labels, value)
         },
       })
@@ -81,6 +89,21 @@ export class Metrics {
       this.#registry.registerMetric(counter)
     }
   }
+}
+
+/** prom-client's histograms take only single observations, not bucket counts. Service names need no escaping. */
+function responseTimeText({ requests }: MetricSource['control']): string {
+  if (requests === undefined) return ''
+  const { name, type, help } = RESPONSE_TIME
+  const samples = requests.services.flatMap(({ service, histogram: { buckets, count, sumMs } }) => [
+    ...requests.bucketsMs.map(
+      (limitMs, i) => `${name}_bucket{service="${service}",le="${limitMs / 1_000}"} ${buckets[i]}`,
+    ),
+    `${name}_bucket{service="${service}",le="+Inf"} ${count}`,
+    `${name}_sum{service="${service}"} ${sumMs / 1_000}`,
+    `${name}_count{service="${service}"} ${count}`,
+  ])
+  return ['', `# HELP ${name} ${help}`, `# TYPE ${name} ${type}`, ...samples, ''].join('\n')
 }
 
 export function processFigures(): ProcessFigures {

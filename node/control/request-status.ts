@@ -1,8 +1,8 @@
 /** Load as status, peers, metrics and history show it: by requests where this node balances by them, otherwise as reported. */
 import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
-import type { NodeRequestsJson, RequestsJson } from '../api/control-api.ts'
+import type { NodeRequestsJson, RequestsJson, StatusJson } from '../api/control-api.ts'
 import { valueFullAt } from '../health/own-load.ts'
-import type { ServiceFigures } from '../requests/service-times.ts'
+import { RESPONSE_BUCKETS_MS, type ServiceFigures } from '../requests/service-times.ts'
 import type { ClusterPicture, KnownMember } from './picture.ts'
 
 /** A member's utilisation; 1.0 = full. */
@@ -61,6 +61,29 @@ export function requestsJson(picture: ClusterPicture, services: readonly Service
       })),
     }
   )
+}
+
+/** This node's requests, for metrics. */
+export interface RequestMetrics {
+  capacity: number
+  isRefusing: boolean
+  /** Upper limits of the buckets in each service's `histogram`. */
+  bucketsMs: readonly number[]
+  services: readonly ServiceFigures[]
+}
+
+/** Undefined while this node counts flows. */
+export function requestMetrics(
+  { self, requests }: ClusterPicture,
+  services: readonly ServiceFigures[],
+): RequestMetrics | undefined {
+  const node = requests?.nodes.get(self.id)
+  return node && { capacity: node.capacity, isRefusing: requests!.isRefusing, bucketsMs: RESPONSE_BUCKETS_MS, services }
+}
+
+/** Whether a node is overloaded. With `requests`, load 1.0 is only a display scale, so admission control decides. */
+export function isNodeOverloaded({ load, loadSource, requests }: StatusJson): boolean {
+  return loadSource === 'requests' ? requests?.refusing === true : load > 1
 }
 
 function round(value: number): number {

@@ -21,7 +21,15 @@ import { differences } from './differences.ts'
 import { publishedOwn } from './own-record.ts'
 import { clearWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
 import { mayServe, type KnownMember, type ClusterPicture } from './picture.ts'
-import { clusterLoad, loadOf, loadSourceOf, nodeRequestsJson, requestsJson } from './request-status.ts'
+import {
+  clusterLoad,
+  loadOf,
+  loadSourceOf,
+  nodeRequestsJson,
+  requestMetrics,
+  requestsJson,
+  type RequestMetrics,
+} from './request-status.ts'
 
 /** Facts that the daemon knows besides the picture. */
 export type HostStatus = Pick<
@@ -67,6 +75,7 @@ function peerJson(known: KnownMember, services: readonly string[], picture: Clus
     address: memberAddress(record),
     load: round(loadOf(known, picture)),
     ...(requests && { requests }),
+    ...(report.requests !== undefined && { measuresRequests: true as const }),
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
@@ -241,6 +250,7 @@ export interface ControlFigures {
   clusterLoad: number
   /** Number of active flows up to which a new one stays; Infinity: everything stays. */
   localLimit: number
+  requests?: RequestMetrics | undefined
   unsure: boolean
   /** Whether this node drains: it was told to take nothing new, or stops. */
   draining: boolean
@@ -262,7 +272,7 @@ export interface ControlFigures {
 export function controlFigures(
   picture: ClusterPicture,
   { localLimit }: EngineHas,
-  { encryption, isPolicySet }: Pick<HostStatus, 'encryption' | 'isPolicySet'>,
+  { encryption, isPolicySet, requests = [] }: Pick<HostStatus, 'encryption' | 'isPolicySet' | 'requests'>,
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
@@ -273,6 +283,7 @@ export function controlFigures(
     load: loadOf(self, picture),
     clusterLoad: clusterLoad(picture),
     localLimit,
+    requests: requestMetrics(picture, requests),
     unsure,
     draining: self.drains,
     published: addresses.length,

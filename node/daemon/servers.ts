@@ -10,6 +10,7 @@ import { questionRoutes, actionRoutes } from '../api/routes.ts'
 import type { StatusJson } from '../api/control-api.ts'
 import { MemberBook } from '../control/member-book.ts'
 import { pathsJson } from '../control/path-report.ts'
+import { isNodeOverloaded } from '../control/request-status.ts'
 import { controlFigures, peersJson, sample, statusJson } from '../control/status.ts'
 import { NodeError } from '../errors.ts'
 import type { EventBook } from '../event-book.ts'
@@ -85,7 +86,7 @@ const OVERLOADED = 'overloaded'
 
 function statusOf(sources: Sources): StatusJson {
   const status = untimedStatus(sources)
-  const isFull = status.load > 1
+  const isFull = isNodeOverloaded(status)
   const timed = isFull ? [OVERLOADED, ...status.warnings] : status.warnings
   const forMs = sources.warned.note(timed, boottimeMs())
   const overloadedForMs = isFull ? forMs.shift()! : null
@@ -184,7 +185,7 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
     control: controlFigures(
       control.now(),
       control.published,
-      { encryption: mesh?.status() ?? null, isPolicySet: cluster.policy.isSet },
+      { encryption: mesh?.status() ?? null, isPolicySet: cluster.policy.isSet, requests: control.requests.services },
       sockets.counters(),
       startedMs,
     ),

@@ -127,6 +127,7 @@ export function hostJson(
     unsure: status.unsure,
     announces: status.announces,
     loadSource: status.loadSource,
+    ...(status.requests && { requests: status.requests }),
     activeFlows: status.activeFlows,
     localLimit: status.localLimit,
     sent: peers

@@ -212,6 +212,18 @@ function list<Item extends z.ZodType>(item: Item, most: number) {
 
 const flowCounts = z.object({ local: count, redirected: count, received: count, dropped: count })
 
+const requests = z.object({
+  inFlight: count,
+  perSecond: count,
+  meanMs: age.nullable(),
+  capacity: count,
+  refusing: z.boolean(),
+  services: list(
+    z.object({ service: name, inFlight: count, responses: count, p50Ms: age.nullable(), p99Ms: age.nullable() }),
+    64,
+  ),
+})
+
 const host = z.object({
   version: name,
   uptimeMs: count,
@@ -222,6 +234,7 @@ const host = z.object({
   unsure: z.boolean(),
   announces: list(name, 1_024),
   loadSource: name,
+  requests: requests.optional(),
   activeFlows: count,
   localLimit: count.nullable(),
   sent: list(z.object({ to: name, flows: count }), 1_024),

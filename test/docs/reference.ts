@@ -10,7 +10,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { overrideFlags } from '../../cli/override-flags.ts'
-import { LOOP_LATE, METRIC_GROUPS, METRICS } from '../../node/api/metrics-table.ts'
+import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/api/metrics-table.ts'
 import { KEYS, type Key } from '../../node/config/keys.ts'
 import { ERROR_GROUPS } from '../../node/error-codes.ts'
 
@@ -20,6 +20,14 @@ const TABLE = /(?<=^<!-- table: (.+) -->\n)[^]*?(?=^<!-- end -->$)/gmu
 export const PAGES = ['cli.md', 'config.md', 'errors.md', 'metrics.md'].map((name) => join(DIRECTORY, name))
 
 const LOOP_ROW = { ...LOOP_LATE, type: 'histogram', labels: [] }
+const METRIC_TABLES: Record<
+  string,
+  readonly { name: string; type: string; labels: readonly string[]; help: string }[]
+> = {
+  ...METRIC_GROUPS,
+  node: [...METRIC_GROUPS.node, LOOP_ROW],
+  requests: [...METRIC_GROUPS.requests, RESPONSE_TIME],
+}
 
 /** Tables by the name in the comment. */
 export const TABLES: Readonly<Record<string, string>> = {
@@ -53,7 +61,7 @@ export const TABLES: Readonly<Record<string, string>> = {
       ]),
     ),
   ),
-  ...tablesOf('metrics', Object.entries({ ...METRIC_GROUPS, node: [...METRIC_GROUPS.node, LOOP_ROW] }), (metrics) =>
+  ...tablesOf('metrics', Object.entries(METRIC_TABLES), (metrics) =>
     table(
       ['name', 'type', 'labels', 'what it says'],
       metrics.map(({ name, type, labels, help }) => [

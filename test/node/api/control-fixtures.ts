@@ -1,5 +1,5 @@
 import { VERSION } from '../../../node/version.ts'
-import type { PathJson, PeerJson, StatusJson, WayJson } from '../../../node/api/control-api.ts'
+import type { PathJson, PeerJson, RequestsJson, StatusJson, WayJson } from '../../../node/api/control-api.ts'
 
 export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
   return {
@@ -20,6 +20,22 @@ export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
     eligible: true,
     flows: 12,
     reportAgeMs: 120,
+    ...changes,
+  }
+}
+
+export function requests(changes: Partial<RequestsJson> = {}): RequestsJson {
+  return {
+    inFlight: 12.4,
+    perSecond: 310,
+    meanMs: 40,
+    capacity: 0.5,
+    refusing: false,
+    services: [
+      { service: 'tcp/80', inFlight: 0.4, responses: 900, p50Ms: 0.25, p99Ms: 1_200 },
+      { service: 'tcp/443', inFlight: 12, responses: 250_000, p50Ms: 35, p99Ms: 90 },
+      { service: 'udp/53', inFlight: 0, responses: 0, p50Ms: null, p99Ms: null },
+    ],
     ...changes,
   }
 }

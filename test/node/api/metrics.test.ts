@@ -167,6 +167,28 @@ describe('the text', () => {
     expect(await metrics.text()).not.toContain('dpr_report_age_seconds{')
   })
 
+  test('has request figures only while requests are measured', async () => {
+    const histogram = { buckets: [2, 5], count: 6, sumMs: 1_500 }
+    const services = [{ service: 'tcp/80', inFlight: 1.5, responses: 9, p50Ms: 2, p99Ms: 9, histogram }]
+    const requests = { capacity: 0.5, isRefusing: true, bucketsMs: [1, 2.5], services }
+    const ofRequests = (text: string[]) =>
+      text.filter((line) => /^dpr_(requests|response|learned|admission)/u.test(line))
+    const text = await lines({ control: { ...source().control, requests } })
+    expect(text).toContain('# TYPE dpr_response_time_seconds histogram')
+    expect(ofRequests(text)).toEqual([
+      'dpr_requests_in_flight{service="tcp/80"} 1.5',
+      'dpr_responses_total{service="tcp/80"} 9',
+      'dpr_learned_capacity_ratio 0.5',
+      'dpr_admission_active 1',
+      'dpr_response_time_seconds_bucket{service="tcp/80",le="0.001"} 2',
+      'dpr_response_time_seconds_bucket{service="tcp/80",le="0.0025"} 5',
+      'dpr_response_time_seconds_bucket{service="tcp/80",le="+Inf"} 6',
+      'dpr_response_time_seconds_sum{service="tcp/80"} 1.5',
+      'dpr_response_time_seconds_count{service="tcp/80"} 6',
+    ])
+    expect(ofRequests(await lines())).toEqual([])
+  })
+
   test('two nodes in one process do not mix', async () => {
     const [one, two] = [new Metrics(() => source()), new Metrics(() => source({ name: 'h2' }))]
     expect(await two.text()).toContain('name="h2"')
