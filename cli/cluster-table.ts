@@ -2,15 +2,21 @@
 import type { ClusterJson, SilentJson } from '../node/api/control-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { headline } from '../node/hosts/headline.ts'
+import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
+import { toldHosts } from '../node/hosts/states.ts'
 import { troubles, troubleText } from '../node/hosts/troubles.ts'
 import type { Paint } from '../node/words.ts'
 import { hostTable } from './host-columns.ts'
-import { factTable, paragraph } from './tables.ts'
+import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
 
 const COLUMNS: readonly HostColumnName[] = [
   'host',
   'states',
   'load',
+  'requests',
+  'p50',
+  'p99',
+  'capacity',
   'flows',
   'sent',
   'announces',
@@ -24,6 +30,8 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   const facts: [string, string][] = [
     ['average load', `${cluster.clusterLoad.toFixed(2)}, policy ${cluster.policy}, as ${by} sees it`],
   ]
+  const mixed = mixedSourcesText(toldHosts(hosts), by)
+  if (mixed !== undefined) facts.push(['load sources', mixed])
   const summary = headline(hosts).map(({ text, tone }) => paint(tone, text))
   return [
     paragraph(summary.join('; '), width),
@@ -31,8 +39,25 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
     '',
     hostTable(COLUMNS, hosts, paint, width),
     '',
+    ...serviceTable(cluster, width),
     factTable(facts, width),
   ].join('\n')
+}
+
+/** One row per node and service. With a single service, the host table has the same figures. */
+function serviceTable({ hosts }: ClusterJson, width: number): string[] {
+  const figures = hosts.flatMap(({ name, own }) => (own?.requests?.services ?? []).map((one) => ({ name, ...one })))
+  const byService = Map.groupBy(figures, ({ service }) => service)
+  if (byService.size < 2) return []
+  const columns: TextColumn[] = [
+    { title: 'SERVICE' },
+    { title: 'HOST' },
+    ...SERVICE_COLUMNS.map(({ title }, i): TextColumn => ({ title: title.toUpperCase(), align: 'right', leave: -i })),
+  ]
+  const rows = [...byService.values()]
+    .flat()
+    .map((one) => [one.service, one.name, ...SERVICE_COLUMNS.map(({ text }) => text(one))])
+  return [textTable(columns, rows, width), '']
 }
 
 /** Lines about members that gave no answer, for the end of a list that they are missing from. */

@@ -1,7 +1,7 @@
 /**
  * Tables of hosts in a terminal: the columns that all tables of hosts share, and what becomes of them where there is little room.
  */
-import { HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/hosts/columns.ts'
+import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/hosts/columns.ts'
 import { toldHosts, type KnownHost } from '../node/hosts/states.ts'
 import type { Paint } from '../node/words.ts'
 import { textTable, type TextColumn } from './tables.ts'
@@ -14,6 +14,11 @@ const ROOM: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>
   states: { least: 10 },
   load: {},
   flows: {},
+  requests: { leave: 17 },
+  p99: { leave: 16 },
+  mean: { leave: 16 },
+  capacity: { leave: 15 },
+  p50: { leave: 14 },
   new: { leave: 13 },
   packets: { leave: 12 },
   sent: { least: 18, leave: 10 },
@@ -38,11 +43,12 @@ export function terminalColumn(name: HostColumnName): TextColumn {
 
 /** A row for each host, in the order in which they are given. */
 export function hostTable(
-  names: readonly HostColumnName[],
+  wanted: readonly HostColumnName[],
   hosts: readonly KnownHost[],
   paint: Paint,
   width: number,
 ): string {
+  const names = columnsFor(wanted, hosts)
   const columns = names.map((name): HostColumn => HOST_COLUMNS[name])
   const rows = toldHosts(hosts).map((host) =>
     columns.map(({ words, tone }) => {

@@ -13,6 +13,7 @@ import type {
 import { controlGet } from '../../node/api/control-client.ts'
 import { pathText } from '../../node/control/path-report.ts'
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
+import { requestFacts } from '../../node/hosts/requests.ts'
 import { serviceState } from '../../node/hosts/states.ts'
 import { VERSION } from '../../node/version.ts'
 import { duration, volume, type Paint } from '../../node/words.ts'
@@ -65,7 +66,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...(status.services ? [['services', servicesText(status.services, paint)] as [string, string]] : []),
     ...addressRows(status.addresses, paint),
     ['load', `${status.load.toFixed(2)} by ${status.loadSource} (cluster ${status.clusterLoad.toFixed(2)})`],
-    ['active flows', `${status.activeFlows} (kept here below ${status.localLimit ?? 'any number'})`],
+    ...activityRows(status, paint),
     ['new flows', `${counters.local} local, ${counters.redirected} redirected, ${counters.received} received`],
     ['packets', packetCounts(status)],
     ...status.checks.map((check): [string, string] => [`check ${check.service}`, checkText(check, paint)]),
@@ -75,6 +76,18 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...warningRows(status.warnings, paint),
   ]
   return factTable(facts, width)
+}
+
+/** The local limit is shown beside the figure that it limits: requests in flight or active flows. */
+function activityRows({ requests, activeFlows, localLimit }: StatusJson, paint: Paint): [string, string][] {
+  if (requests === undefined)
+    return [['active flows', `${activeFlows} (kept here below ${localLimit ?? 'any number'})`]]
+  const rows = requestFacts(requests, requests.services, localLimit)
+  if (requests.refusing) {
+    const text = 'refusing excess new connections: every node responds more slowly than load.refuseAboveMs'
+    rows.push(['admission control', paint('bad', text)])
+  }
+  return [...rows, ['active flows', String(activeFlows)]]
 }
 
 /** Tells the daemon's version. A daemon goes on with the one that it was started with, whatever is installed meanwhile. */

@@ -1,5 +1,5 @@
 /** The first page of `dpr top`: a row for each host, the busiest first, and below it what else there is to know. Pure. */
-import { HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../node/hosts/columns.ts'
+import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../node/hosts/columns.ts'
 import { storiesOf } from '../../node/hosts/stories.ts'
 import { isGone, statesText, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
@@ -14,6 +14,10 @@ const COLUMNS: readonly (HostColumnName | 'balance')[] = [
   'status',
   'load',
   'balance',
+  'requests',
+  'p50',
+  'p99',
+  'capacity',
   'flows',
   'sent',
   'new',
@@ -36,13 +40,14 @@ export function hostsSheet(state: TopState, picture: TopPicture, filter: string)
     sort,
     isReversed,
   )
-  const titled = COLUMNS.map((name): LineColumn => {
+  const shown = columnsFor(COLUMNS, picture.cluster.hosts)
+  const titled = shown.map((name): LineColumn => {
     const column = name === 'balance' ? BALANCE : terminalColumn(name)
     return name === sort ? { ...column, style: 'strong' } : column
   })
   const { head, rows, left } = table(
     titled,
-    hosts.map((host) => COLUMNS.map((name) => cell(name, host, picture))),
+    hosts.map((host) => shown.map((name) => cell(name, host, picture))),
     columns - MARK_WIDTH,
   )
   return {

@@ -1,5 +1,6 @@
 /** Works out what a key does: another state, and what shall be done besides. Pure. */
 import { SORT_KEYS } from '../../node/api/flow-request.ts'
+import { columnsFor } from '../../node/hosts/columns.ts'
 import { lettersOf } from './lines.ts'
 import { flowOfRow } from './pages.ts'
 import { viewOf } from './screen.ts'
@@ -71,7 +72,13 @@ function commanded(state: TopState, text: string): Pressed {
       return opened(state, { kind: 'warnings' })
     case 's':
       if (page.kind === 'flows') return sorted(state, { ...page, sort: next(SORT_KEYS, page.sort), isReversed: false })
-      return { state: { ...state, sort: next(SORTS, state.sort), isReversed: false } }
+      return {
+        state: {
+          ...state,
+          sort: next(columnsFor(SORTS, state.shown?.cluster.hosts ?? []), state.sort),
+          isReversed: false,
+        },
+      }
     case 'r':
       if (page.kind === 'flows') return sorted(state, { ...page, isReversed: !page.isReversed })
       return { state: { ...state, isReversed: !state.isReversed } }

@@ -1,6 +1,7 @@
 /** Contents of each page of `dpr top` but the first: one host, flows and one of them, all events, addresses, warnings. Pure. */
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
+import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
 import { serviceState, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
 import { shortCount, duration, goingOn } from '../../node/words.ts'
@@ -105,11 +106,12 @@ function hostFacts(host: ToldHost, { cluster }: TopPicture): Fact[] {
   ]
   // The states of a host that tells nothing say why.
   if (!own) return facts
-  const limit = own.localLimit === null ? '' : `; new ones stay there below ${own.localLimit}`
+  const limit = own.localLimit === null || own.requests ? '' : `; new ones stay there below ${own.localLimit}`
   const average = `the average is ${cluster.clusterLoad.toFixed(2)}`
   return [
     ...facts,
-    ['load', `${host.load.toFixed(2)} by ${own.loadSource}; ${average}`],
+    ['load', `${host.load.toFixed(2)} ${loadSourceText(host, own.loadSource)}; ${average}`],
+    ...hostRequestFacts(host),
     ['flows', `${shortCount(own.activeFlows)} served there${limit}`],
     ['sent on to', sentText(own.sent, SENT_MAX) || 'nobody'],
     [

@@ -1,6 +1,7 @@
 /** The whole screen of `dpr top`, line by line: what the cluster is, the page that lies on top, and what can be done. Pure. */
 import { clusterFigures } from '../../node/hosts/figures.ts'
 import { headline } from '../../node/hosts/headline.ts'
+import { meanCount } from '../../node/hosts/requests.ts'
 import { shortCount } from '../../node/words.ts'
 import { apart, cutLine, ELLIPSIS, flowing, lineWidth, textOf, wrapped, type ScreenLine, type Span } from './lines.ts'
 import { sheetOf, titleOf } from './pages.ts'
@@ -89,13 +90,14 @@ function sheetLines(sheet: Sheet, { top, height, at }: Pick<ScreenView, 'top' | 
 /** Tells how the cluster is, by whose word, and how much it does. */
 function titleLines(state: TopState, { cluster }: TopPicture): ScreenLine[] {
   const { hosts, by, at, clusterLoad } = cluster
-  const { flows, newPerSecond, packetsPerSecond } = clusterFigures(hosts)
+  const { flows, newPerSecond, packetsPerSecond, inFlight } = clusterFigures(hosts)
   const mark: Span =
     state.lost !== undefined
       ? { text: 'OLD, ', style: 'bad' }
       : { text: state.isPaused ? 'PAUSED, ' : '', style: 'doubtful' }
+  const requests = inFlight === undefined ? '' : `${meanCount(inFlight)} in flight; `
   const figures =
-    `average load ${clusterLoad.toFixed(2)}; ${shortCount(flows)} flows; ` +
+    `average load ${clusterLoad.toFixed(2)}; ${requests}${shortCount(flows)} flows; ` +
     `${shortCount(newPerSecond)} new/s, ${shortCount(packetsPerSecond)} packets/s; as ${by} sees it`
   const right = [mark, { text: timeText(at, at), style: 'quiet' as const }]
   const left = cutLine([{ text: figures }], state.columns - lineWidth(right) - 2)

@@ -53,7 +53,18 @@ export interface Opened {
   filter: string
 }
 
-export const SORTS = ['load', 'host', 'status', 'flows', 'sent', 'new', 'packets'] as const
+export const SORTS = [
+  'load',
+  'host',
+  'status',
+  'requests',
+  'p99',
+  'capacity',
+  'flows',
+  'sent',
+  'new',
+  'packets',
+] as const
 export type Sort = (typeof SORTS)[number]
 
 export interface TopState {

@@ -18,6 +18,7 @@ export const SHARED_MODULES = [
   'hosts/event-words.ts',
   'hosts/figures.ts',
   'hosts/headline.ts',
+  'hosts/requests.ts',
   'hosts/states.ts',
   'hosts/stories.ts',
   'hosts/troubles.ts',

@@ -5,7 +5,8 @@
 import type { RatesJson } from '../api/control-api.ts'
 import { shortCount, duration, type Tone } from '../words.ts'
 import { newPerSecond, sentFlows, sentText } from './figures.ts'
-import { isGone, isOverloaded, rankOf, statesText, type ToldHost } from './states.ts'
+import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'
+import { isAboveFull, isGone, measuresRequests, rankOf, type KnownHost, statesText, type ToldHost } from './states.ts'
 
 export interface HostColumn {
   /** Title of the column; terminals write it in capitals. */
@@ -48,9 +49,19 @@ export const HOST_COLUMNS = {
     isNumber: true,
     // Loads are sorted as they are shown: what looks the same keeps its place.
     value: (host) => (isGone(host) ? -1 : Math.round(host.load * 100)),
-    words: (host) => (isGone(host) ? NONE : host.load.toFixed(2)),
-    tone: (host) => (!isGone(host) && isOverloaded(host.load) ? 'doubtful' : undefined),
+    words: (host) =>
+      isGone(host) ? NONE : `${host.isRequestScale && !measuresRequests(host) ? '~' : ''}${host.load.toFixed(2)}`,
+    tone: (host) => (!isGone(host) && isAboveFull(host) ? 'doubtful' : undefined),
   },
+  requests: number('In flight', (host) => requestsOf(host)?.inFlight, meanCount),
+  mean: number('Mean time', (host) => requestsOf(host)?.meanMs ?? undefined, responseTime),
+  p50: number('p50', (host) => slowestMs(host, 'p50Ms'), responseTime),
+  p99: number('p99', (host) => slowestMs(host, 'p99Ms'), responseTime),
+  capacity: number(
+    'Capacity',
+    (host) => requestsOf(host)?.capacity,
+    (value) => value.toFixed(2),
+  ),
   flows: number('Flows', ({ own }) => own?.activeFlows),
   sent: {
     title: 'Sent on',
@@ -109,15 +120,22 @@ export const HOST_COLUMNS = {
 
 export type HostColumnName = keyof typeof HOST_COLUMNS
 
+const REQUEST_COLUMNS: ReadonlySet<string> = new Set<HostColumnName>(['requests', 'mean', 'p50', 'p99', 'capacity'])
+
+/** Leaves out the request columns unless a node has request figures. */
+export function columnsFor<Name extends string>(names: readonly Name[], hosts: readonly KnownHost[]): readonly Name[] {
+  return hasRequests(hosts) ? names : names.filter((name) => !REQUEST_COLUMNS.has(name))
+}
+
 /** @param read undefined: it is not known */
-function number(title: string, read: (host: ToldHost) => number | undefined): HostColumn {
+function number(title: string, read: (host: ToldHost) => number | undefined, format = shortCount): HostColumn {
   return {
     title,
     isNumber: true,
     value: (host) => read(host) ?? -1,
     words(host) {
       const value = read(host)
-      return value === undefined ? NONE : shortCount(value)
+      return value === undefined ? NONE : format(value)
     },
   }
 }

@@ -1,6 +1,7 @@
 /** Numbers of one host, and of all together, worked out in one way for all that show them. Pure, and run by browsers as well. */
 import type { ClusterHostJson, RatesJson } from '../api/control-api.ts'
 import { shortCount } from '../words.ts'
+import { hasRequests, requestsOf } from './requests.ts'
 import type { KnownHost } from './states.ts'
 
 /** Number of flows whose packets come by a host and that others serve. */
@@ -25,6 +26,8 @@ export interface ClusterFigures {
   sentOn: number
   newPerSecond: number
   packetsPerSecond: number
+  /** Requests in flight; undefined if no node measures them. */
+  inFlight: number | undefined
 }
 
 /** Sums of what the hosts say; of those that do not answer nothing is known. */
@@ -35,5 +38,6 @@ export function clusterFigures(hosts: readonly ClusterHostJson[]): ClusterFigure
     sentOn: sum(sentFlows),
     newPerSecond: sum(({ perSecond }) => (perSecond ? newPerSecond(perSecond) : 0)),
     packetsPerSecond: sum(({ perSecond }) => perSecond?.packets ?? 0),
+    inFlight: hasRequests(hosts) ? sum((host) => requestsOf(host)?.inFlight ?? 0) : undefined,
   }
 }

@@ -49,6 +49,9 @@ function serving(hosts: readonly ToldHost[]): Phrase {
 
 function namesOf(hosts: readonly ToldHost[]): string {
   if (hosts[0]!.states[0].word !== 'overloaded') return someOf(hosts.map(({ name }) => name))
+  if (hosts.every(({ own }) => own?.requests?.refusing)) {
+    return `${someOf(hosts.map(({ name }) => name))} (${hosts[0]!.states[0].details})`
+  }
   const busiest = hosts.toSorted((a, b) => b.load - a.load)
   return someOf(busiest.map(({ name, states: [{ details }] }) => `${name} (${details})`))
 }

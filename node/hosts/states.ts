@@ -74,7 +74,11 @@ export interface HostState extends StateMeaning {
 }
 
 /** A host with its states, the worst first. */
-export type ToldHost = KnownHost & { states: readonly [HostState, ...HostState[]] }
+export type ToldHost = KnownHost & {
+  states: readonly [HostState, ...HostState[]]
+  /** Whether `load` is in requests. The queried node's load source decides that for all hosts. */
+  isRequestScale: boolean
+}
 
 /** @param hosts all that there are: versions and ways are seen from the one that was asked */
 export function toldHosts(hosts: readonly KnownHost[]): ToldHost[] {
@@ -82,7 +86,9 @@ export function toldHosts(hosts: readonly KnownHost[]): ToldHost[] {
   const version = asked?.own?.version ?? ''
   // A daemon that starts has no way to anybody yet.
   const hasWays = asked?.restarting !== true
-  return hosts.map((host) => {
+  const isRequestScale = asked?.requests !== undefined
+  return hosts.map((known) => {
+    const host = { ...known, isRequestScale }
     const all = statesOf(host, version, hasWays).toSorted((a, b) => rankOf(a) - rankOf(b))
     const [first = stateOf('alive'), ...others] = all
     return { ...host, states: [first, ...others] }
@@ -108,6 +114,17 @@ export function isOverloaded(load: number): boolean {
   return Math.round(load * 100) > 100
 }
 
+type ScaledHost = Omit<ToldHost, 'states'>
+
+/** Whether the displayed load means overload. Load source `requests` has no value at which a node is full. */
+export function isAboveFull(host: ScaledHost): boolean {
+  return !host.isRequestScale && !measuresRequests(host) && isOverloaded(host.load)
+}
+
+export function measuresRequests(host: KnownHost): boolean {
+  return host.measuresRequests === true || host.own?.loadSource === 'requests'
+}
+
 /**
  * Hosts without dead namesakes: a host that was set up anew has another identity, and the old one is dead, but no
  * second host.
@@ -121,8 +138,8 @@ function stateOf(word: StateWord, details = '', services: readonly string[] = []
   return { word, ...HOST_STATES[word], details, services }
 }
 
-function statesOf(host: KnownHost, version: string, hasWays: boolean): HostState[] {
-  const { status, load, own, silent } = host
+function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostState[] {
+  const { status, own, silent } = host
   // Load and servers of a host that is away or on its way are not worth a word.
   if (status === 'dead') return [stateOf('dead', host.deadReason)]
   if (status === 'left') return [stateOf('left')]
@@ -140,7 +157,7 @@ function statesOf(host: KnownHost, version: string, hasWays: boolean): HostState
     states.push({ ...stateOf('ejected', details.join(', ')), serves: host.eligible })
   }
   // A host that is drained gets nothing more.
-  if (!host.draining && isOverloaded(load)) states.push(stateOf('overloaded', `load ${load.toFixed(2)}`))
+  if (!host.draining) states.push(...overload(host))
   if (own) {
     if (own.steering === 'open') states.push(stateOf('steering open'))
     if (own.unsure) states.push(stateOf('unsure'))
@@ -150,6 +167,19 @@ function statesOf(host: KnownHost, version: string, hasWays: boolean): HostState
   // A host that is cut off serves its own clients all the same.
   const hasClients = (host.ownAddresses?.length ?? 0) > 0
   return isCutOff ? [...states, { ...stateOf('cut off'), serves: hasClients }] : states
+}
+
+function overload(host: ScaledHost): HostState[] {
+  const { load, own } = host
+  if (own?.requests?.refusing === true) {
+    const explanation = 'every node responds more slowly than load.refuseAboveMs, so excess new connections are refused'
+    return [{ ...stateOf('overloaded', 'admission control'), explanation }]
+  }
+  if (isAboveFull(host)) return [stateOf('overloaded', `load ${load.toFixed(2)}`)]
+  // The displayed load is an estimate here, so only the node itself knows whether it is full.
+  if (!host.isRequestScale || measuresRequests(host) || typeof own?.overloadedForMs !== 'number') return []
+  const explanation = 'its load is above 1.00 by its own load source'
+  return [{ ...stateOf('overloaded', `by ${own.loadSource}`), explanation }]
 }
 
 function illness({ services }: KnownHost): HostState | undefined {

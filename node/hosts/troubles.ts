@@ -71,7 +71,13 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
     'it balances nothing: all that arrives goes to its own servers',
     'there, `dpr doctor` says why',
   ],
-  overloaded: () => ['it has more load than it can carry', 'add a host, or look there at what takes the processor'],
+  overloaded: ({ own }) =>
+    own?.requests?.refusing === true
+      ? [
+          'admission control is refusing excess new connections',
+          'add a node, find out why the servers are slow, or raise load.refuseAboveMs',
+        ]
+      : ['it has more load than it can carry', 'add a host, or look there at what takes the processor'],
   'cut off': (_host, by) => [
     `packets from ${by} do not get there, so it gets nothing new`,
     `on ${by}, \`dpr status\` says why`,

@@ -2,12 +2,24 @@
 import { h } from 'preact'
 import type { AddressJson, ClusterHostJson, ClusterJson, HappeningJson } from '../../api/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
+import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import { isGone, serviceState } from '../../hosts/states.ts'
 import { duration } from '../../words.ts'
 import type { Connection } from './connection.ts'
 import { Timeline } from './events.ts'
 import { FlowsOf } from './flows.ts'
-import { AddressLink, Badge, Copied, Facts, HostLink, withCommas, place, Table, type View } from './parts.ts'
+import {
+  AddressLink,
+  Badge,
+  Copied,
+  Facts,
+  HostLink,
+  withCommas,
+  place,
+  Table,
+  type ColumnOf,
+  type View,
+} from './parts.ts'
 
 /** Largest number of hosts that are named in one cell. */
 const NAMED_MAX = 12
@@ -132,6 +144,29 @@ interface ServicePageProps {
   connection: Connection
 }
 
+/** One service's requests in flight and response times, with a row for each node. */
+function ServiceRequests({ service, hosts }: { service: string; hosts: readonly ClusterHostJson[] }): View {
+  const figuresOf = ({ own }: ClusterHostJson) => own?.requests?.services.find((one) => one.service === service)
+  const columns = SERVICE_COLUMNS.map(({ title, value, text }): ColumnOf<ClusterHostJson> => ({
+    title,
+    isNumber: true,
+    key: (host) => value(figuresOf(host)),
+    cell: (host) => text(figuresOf(host)),
+  }))
+  return h(
+    'section',
+    { class: 'card wide' },
+    h('h2', null, 'Requests'),
+    h(Table<ClusterHostJson>, {
+      label: `requests of ${service}`,
+      rows: hosts,
+      id: ({ id }) => id,
+      empty: 'No node is running.',
+      columns: [{ title: 'Host', key: ({ name }) => name, cell: ({ name }) => h(HostLink, { name }) }, ...columns],
+    }),
+  )
+}
+
 export function ServicePage({ service, cluster, events, connection }: ServicePageProps): View {
   const rows = cluster.hosts.filter((host) => !isGone(host))
   const own = (host: ClusterHostJson) => host.own?.services.find((one) => one.service === service)
@@ -179,6 +214,7 @@ export function ServicePage({ service, cluster, events, connection }: ServicePag
         most: 30,
       }),
     ),
+    hasRequests(rows) && h(ServiceRequests, { service, hosts: rows }),
     h(
       'section',
       { class: 'card wide' },

@@ -2,7 +2,8 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ConsoleJson, HappeningJson, HistoryJson } from '../../api/control-api.ts'
-import { HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
+import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
+import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, toldHosts, type ToldHost } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount, duration } from '../../words.ts'
@@ -35,6 +36,10 @@ const COLUMNS: readonly HostColumnName[] = [
   'host',
   'status',
   'load',
+  'requests',
+  'p50',
+  'p99',
+  'capacity',
   'flows',
   'sent',
   'new',
@@ -45,7 +50,9 @@ const COLUMNS: readonly HostColumnName[] = [
 
 export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   const [text, setText] = useState('')
-  const rows = worstFirst(toldHosts(cluster.hosts)).filter((host) =>
+  const hosts = toldHosts(cluster.hosts)
+  const mixed = mixedSourcesText(hosts, cluster.by)
+  const rows = worstFirst(hosts).filter((host) =>
     matches(text, [host.name, host.address, ...host.segments, statesText(host)]),
   )
   return h(
@@ -54,12 +61,13 @@ export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
     h(Search, { text, onText: setText }),
     h(Table<ToldHost>, {
       label: 'hosts',
-      columns: COLUMNS.map((name) => columnOf(name, cluster)),
+      columns: columnsFor(COLUMNS, hosts).map((name) => columnOf(name, cluster)),
       rows,
       id: ({ id }) => id,
       empty: 'No host is like that.',
       file: 'hosts.csv',
     }),
+    mixed !== undefined && h('p', { class: 'quiet' }, `Load sources: ${mixed}.`),
   )
 }
 
@@ -83,7 +91,7 @@ function Load({ host, cluster }: { host: ToldHost; cluster: ClusterJson }): View
   return h(
     'span',
     { class: 'loaded' },
-    h(LoadBar, { load: host.load, average: cluster.clusterLoad, full: fullest(cluster) }),
+    h(LoadBar, { host, average: cluster.clusterLoad, full: fullest(cluster) }),
     HOST_COLUMNS.load.words(host),
   )
 }
@@ -130,6 +138,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
 
 function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View | string | unknown[]])[] {
   const { own, perSecond, states } = host
+  const source = own && (own.requests || host.isRequestScale) ? ` ${loadSourceText(host, own.loadSource)}` : ''
   const facts: (readonly [string, View | string | unknown[]])[] = [
     [
       'status',
@@ -144,16 +153,19 @@ function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View 
     ],
     ['node address', h(Copied, { text: host.address })],
     ['segments', host.segments.join(', ') || '–'],
-    ['load', h('span', null, h(Load, { host, cluster }), `, average ${cluster.clusterLoad.toFixed(2)}`)],
+    ['load', h('span', null, h(Load, { host, cluster }), `${source}, average ${cluster.clusterLoad.toFixed(2)}`)],
   ]
   // The host's states say why it tells nothing of itself.
   if (!own) return facts
   return [
     ...facts,
+    ...hostRequestFacts(host),
     ['announces', withCommas(own.announces.map((address) => h(AddressLink, { key: address, address }))) as unknown[]],
     [
       'flows',
-      `${shortCount(own.activeFlows)} here, by ${own.loadSource}; ${own.localLimit === null ? 'all stay' : `above ${own.localLimit}, new ones are sent on`}`,
+      own.requests
+        ? `${shortCount(own.activeFlows)} here`
+        : `${shortCount(own.activeFlows)} here, by ${own.loadSource}; ${own.localLimit === null ? 'all stay' : `above ${own.localLimit}, new ones are sent on`}`,
     ],
     [
       'sends',

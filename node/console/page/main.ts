@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
 import { clusterFigures } from '../../hosts/figures.ts'
 import { headline } from '../../hosts/headline.ts'
+import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
 import { troubles } from '../../hosts/troubles.ts'
 import { shortCount, duration } from '../../words.ts'
@@ -134,9 +135,10 @@ function Page({ page, words, seen, connection }: PageProps): View {
 type OverviewProps = Pick<PageProps['seen'], 'cluster' | 'events'> & Pick<PageProps, 'connection'>
 
 function Overview({ cluster, events, connection }: OverviewProps): View {
-  const { flows, sentOn, newPerSecond } = clusterFigures(cluster.hosts)
+  const { flows, sentOn, newPerSecond, inFlight } = clusterFigures(cluster.hosts)
   const figures = [
     [cluster.clusterLoad.toFixed(2), 'average load'],
+    ...(inFlight === undefined ? [] : [[meanCount(inFlight), 'requests in flight'] as const]),
     [shortCount(flows), 'flows'],
     [shortCount(sentOn), 'sent on'],
     [shortCount(newPerSecond), 'new each second'],

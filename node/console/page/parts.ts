@@ -2,7 +2,7 @@
 import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
-import { isGone, isOverloaded } from '../../hosts/states.ts'
+import { isAboveFull, isGone, type ToldHost } from '../../hosts/states.ts'
 import { duration, type Tone } from '../../words.ts'
 import { csvOf } from './csv.ts'
 
@@ -89,12 +89,13 @@ export function Badge({ tone, title, children }: BadgeProps): View {
 }
 
 /** Bar that shows how full a host is, and where the average lies. A full bar is 1.0, or the fullest host if that is more. */
-export function LoadBar({ load, average, full }: { load: number; average: number; full: number }): View {
+export function LoadBar({ host, average, full }: { host: ToldHost; average: number; full: number }): View {
+  const { load } = host
   const part = (value: number): string => `${Math.min(100, (100 * value) / full).toFixed(1)}%`
   const label = `load ${load.toFixed(2)}, average ${average.toFixed(2)}`
   return h(
     'span',
-    { class: isOverloaded(load) ? 'load high' : 'load', role: 'img', 'aria-label': label, title: label },
+    { class: isAboveFull(host) ? 'load high' : 'load', role: 'img', 'aria-label': label, title: label },
     h('span', { class: 'fill', style: { width: part(load) } }),
     h('span', { class: 'average', style: { left: part(average) } }),
   )

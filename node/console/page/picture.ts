@@ -2,6 +2,7 @@
 import { h } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
+import { meanCount, requestsOf } from '../../hosts/requests.ts'
 import { isGone, statesText, toldHosts, type ToldHost } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount } from '../../words.ts'
@@ -75,7 +76,9 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
   const [{ tone, word }] = host.states
   const flows = own ? `${shortCount(own.activeFlows)} ${own.activeFlows === 1 ? 'flow' : 'flows'}` : ''
   const sent = (own?.sent ?? []).map(({ to, flows: some }) => `${some} to ${to}`).join(', ')
-  const label = [`${name}: ${statesText(host)}`, `load ${load.toFixed(2)}`, flows, sent && `sends ${sent}`]
+  const figures = requestsOf(host)
+  const requests = figures && `${meanCount(figures.inFlight)} in flight`
+  const label = [`${name}: ${statesText(host)}`, `load ${load.toFixed(2)}`, requests, flows, sent && `sends ${sent}`]
     .filter(Boolean)
     .join(', ')
   const announced = own?.announces ?? []
@@ -88,9 +91,9 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
       title: label,
     },
     h('span', { class: 'name' }, name),
-    !isGone(host) && (!isCompact || tone === 'good') && h(LoadBar, { load, average, full }),
+    !isGone(host) && (!isCompact || tone === 'good') && h(LoadBar, { host, average, full }),
     isCompact && tone !== 'good' && h('span', { class: 'below' }, word),
-    !isCompact && h('span', { class: 'below' }, tone === 'good' ? flows : word),
+    !isCompact && h('span', { class: 'below' }, tone === 'good' ? (requests ?? flows) : word),
     !isCompact &&
       h(
         'span',

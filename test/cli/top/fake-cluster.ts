@@ -7,9 +7,10 @@ import type {
   HappeningJson,
   HistoryJson,
   LiveJson,
+  RequestsJson,
 } from '../../../node/api/control-api.ts'
 import { hostJson } from '../../../node/survey/answers.ts'
-import { peer, status } from '../../node/api/control-fixtures.ts'
+import { peer, requests, status } from '../../node/api/control-fixtures.ts'
 
 export const AT = new Date(2026, 10, 23, 3, 12, 7).getTime()
 
@@ -27,6 +28,24 @@ export function host(at: number, change: Partial<ClusterHostJson> = {}): Cluster
     },
     silent: null,
     perSecond: { local: at, redirected: 1, received: 2, packets: at * 100, dropped: 0 },
+    ...change,
+  }
+}
+
+/** A node with load source `requests`, as another such node sees it. */
+export function requestHost(
+  at: number,
+  figures: Partial<RequestsJson> = {},
+  change: Partial<ClusterHostJson> = {},
+): ClusterHostJson {
+  const base = host(at)
+  const own = requests(figures)
+  const { inFlight, perSecond, meanMs, capacity } = own
+  return {
+    ...base,
+    requests: { inFlight, perSecond, meanMs, capacity },
+    measuresRequests: true,
+    own: { ...base.own!, loadSource: 'requests', requests: own },
     ...change,
   }
 }

@@ -4,7 +4,7 @@ import { pressed, type Errand, type PressedKey } from '../../../cli/top/keys.ts'
 import { textOf } from '../../../cli/top/lines.ts'
 import { viewOf } from '../../../cli/top/screen.ts'
 import { beginning, pageOf, withLive, withTold, type TopState } from '../../../cli/top/state.ts'
-import { AT, flows, host, live, trace } from './fake-cluster.ts'
+import { AT, flows, host, live, requestHost, trace } from './fake-cluster.ts'
 
 const HOSTS = [host(1, { load: 0.2 }), host(2, { load: 0.9 }), host(3, { load: 0.4 })]
 const begun = withLive(beginning(100, 30), live(HOSTS))
@@ -116,4 +116,11 @@ test('while it is paused the picture stands still, and then is today’s', () =>
   expect(order(later)).toBe('h2 h3 h1')
   expect(shown(later)).toContain('PAUSED')
   expect(order(after('p', later).state)).toBe('h9')
+})
+
+test('the request columns are sort keys only if a node measures requests', () => {
+  expect(after('s s s').state.sort).toBe('flows')
+  const measuring = withLive(begun, live([requestHost(1, { inFlight: 2 }), requestHost(2, { inFlight: 9 }), host(3)]))
+  const { state } = after('s s s', measuring)
+  expect([state.sort, order(state)]).toEqual(['requests', 'h2 h1 h3'])
 })

@@ -1,0 +1,113 @@
+/** Request figures of load source `requests`, as the command line and the console show them. Pure, and run by browsers as well. */
+import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
+import { duration, shortCount, someOf } from '../words.ts'
+import { isGone, measuresRequests, type KnownHost, type ToldHost } from './states.ts'
+
+const NONE = '-'
+
+/** A node's figures from gossip, which match its displayed load; otherwise from its own response. */
+export function requestsOf(host: KnownHost): NodeRequestsJson | undefined {
+  return isGone(host) ? undefined : (host.requests ?? host.own?.requests)
+}
+
+export function hasRequests(hosts: readonly KnownHost[]): boolean {
+  return hosts.some((host) => requestsOf(host) !== undefined)
+}
+
+/** The highest percentile among a node's services. Percentiles of several services cannot be merged. */
+export function slowestMs({ own }: KnownHost, percentile: 'p50Ms' | 'p99Ms'): number | undefined {
+  const timesMs = (own?.requests?.services ?? []).flatMap((service) => service[percentile] ?? [])
+  return timesMs.length === 0 ? undefined : Math.max(...timesMs)
+}
+
+/** `0.25 ms`, `4.2 ms`, `120 ms`, `2.3 s` */
+export function responseTime(timeMs: number): string {
+  return timeMs < 9.95 ? `${timeMs.toFixed(timeMs < 0.995 ? 2 : 1)} ms` : duration(timeMs)
+}
+
+/** Formats a smoothed count, which is often below 1: `0.3`, `42`, `123k` */
+export function meanCount(value: number): string {
+  return value < 9.95 ? value.toFixed(1) : shortCount(value)
+}
+
+/** A numeric column of a table with one row per node and service. */
+export interface ServiceColumn {
+  title: string
+  /** Sort key; -1 without a figure. */
+  value: (service: ServiceRequestsJson | undefined) => number
+  text: (service: ServiceRequestsJson | undefined) => string
+}
+
+export const SERVICE_COLUMNS: readonly ServiceColumn[] = [
+  serviceColumn('In flight', 'inFlight', meanCount),
+  serviceColumn('p50', 'p50Ms', responseTime),
+  serviceColumn('p99', 'p99Ms', responseTime),
+  serviceColumn('Responses', 'responses', shortCount),
+]
+
+function serviceColumn(
+  title: string,
+  field: Exclude<keyof ServiceRequestsJson, 'service'>,
+  format: (value: number) => string,
+): ServiceColumn {
+  return {
+    title,
+    value: (service) => service?.[field] ?? -1,
+    text(service) {
+      const value = service?.[field] ?? null
+      return value === null ? NONE : format(value)
+    },
+  }
+}
+
+type Fact = [name: string, text: string]
+
+/**
+ * Rows about one node's requests, and one row for each of its services.
+ * @param localLimit requests in flight; null: every new connection stays
+ */
+export function requestFacts(
+  { inFlight, perSecond, meanMs, capacity }: NodeRequestsJson,
+  services: readonly ServiceRequestsJson[],
+  localLimit: number | null,
+): Fact[] {
+  const limit = localLimit === null ? 'all new connections stay' : `redirecting starts at ${localLimit}`
+  const mean = meanMs === null ? '' : `, mean ${responseTime(meanMs)}`
+  return [
+    ['requests', `${meanCount(inFlight)} in flight (${limit}); ${meanCount(perSecond)} responses/s${mean}`],
+    ...services.map((service): Fact => [`requests ${service.service}`, serviceText(service)]),
+    ['learned capacity', `${capacity.toFixed(2)} (the median node has 1.00)`],
+  ]
+}
+
+/** `requestFacts` of a cluster member; none unless it has responded with request figures. */
+export function hostRequestFacts(host: KnownHost): Fact[] {
+  const [figures, { own }] = [requestsOf(host), host]
+  return figures && own?.requests ? requestFacts(figures, own.requests.services, own.localLimit) : []
+}
+
+function serviceText({ inFlight, responses, p50Ms, p99Ms }: ServiceRequestsJson): string {
+  const times =
+    p50Ms === null || p99Ms === null ? 'no recent responses' : `p50 ${responseTime(p50Ms)}, p99 ${responseTime(p99Ms)}`
+  return `${meanCount(inFlight)} in flight; ${times}; ${shortCount(responses)} responses in total`
+}
+
+/** Names the source of a node's displayed load, which in a mixed cluster may differ from the source that the node uses. */
+export function loadSourceText(host: ToldHost, ownSource: string): string {
+  if (host.isRequestScale === measuresRequests(host)) return `by ${ownSource}`
+  return `${host.isRequestScale ? 'in estimated requests' : 'by flows'} (the node itself balances by ${ownSource})`
+}
+
+/** Lists the nodes by load source, if only some of them measure requests. */
+export function mixedSourcesText(hosts: readonly ToldHost[], by: string): string | undefined {
+  const living = hosts.filter((host) => !isGone(host))
+  if (!living.some(measuresRequests) || living.every(measuresRequests)) return undefined
+  const groups = Map.groupBy(living, (host) =>
+    measuresRequests(host) ? 'requests' : (host.own?.loadSource ?? 'other'),
+  )
+  const sources = [...groups].map(([source, some]) => `${source} on ${someOf(some.map(({ name }) => name))}`)
+  const scale = living[0]!.isRequestScale
+    ? `${by} estimates the load of nodes that do not measure requests (~)`
+    : `${by} counts flows for the nodes that measure requests`
+  return `${sources.join('; ')}. ${scale}`
+}
