@@ -66,7 +66,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
     'console',
   ],
   'node/console': ['config', 'files', 'api', 'survey', 'hosts'],
-  'node/doctor': ['config', 'files', 'members', 'names', 'wireguard', 'control', 'daemon', 'firewall'],
+  'node/doctor': ['config', 'files', 'members', 'names', 'wireguard', 'control', 'daemon', 'firewall', 'health'],
   'lab/charts': [],
   'lab/server': [],
   'lab/harness': [],

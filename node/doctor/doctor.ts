@@ -12,6 +12,7 @@ import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
 import { judgeAnycast, readAnycast } from './anycast.ts'
+import { judgeHealthChecks, judgeLoadSource } from './balancing.ts'
 import { judgeClusterKey, judgeInterfaces, judgeReach, readConfiguration } from './configuration.ts'
 import { lookAtEncryption } from './encryption.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
@@ -145,6 +146,9 @@ async function examineServices(
   await check('servers', async () =>
     judgeServers({ listeners: await readListeningProcesses(), config, tables, isTransparent }),
   )
+  const withoutEgress = subject.attachments.filter((own) => own.hasIngressQdisc === true).map((own) => own.interface)
+  await check('load source', () => judgeLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
+  await check('health checks', () => judgeHealthChecks(config))
   const { names } = config
   if (names !== undefined) await check('names', () => lookAtNames(names))
 }

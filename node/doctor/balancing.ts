@@ -1,0 +1,67 @@
+/**
+ * Checks the load source and the health check types. A suggestion has status `ok` and a remedy, so an update changes nothing for
+ * scripts that look for warnings. Pure.
+ */
+import type { Config } from '../config/keys.ts'
+import { serviceName } from '../health/service-groups.ts'
+import { WEB_PORTS } from '../health/web-check.ts'
+import { ok, warning, type Judgement } from './check.ts'
+
+export interface MeterSupport {
+  /** Whether the eBPF programs load. */
+  hasBpf: boolean
+  /** Interfaces without a tc egress hook, on which the request meter sees no responses. */
+  withoutEgress: readonly string[]
+}
+
+type LoadConfig = Pick<Config, 'load' | 'addressing' | 'policy'>
+
+export function judgeLoadSource(config: LoadConfig, support: MeterSupport): Judgement[] {
+  const { source, fullAt } = config.load
+  const obstacle = obstacleToRequests(config, support)
+  if (source === 'requests' && obstacle !== undefined) {
+    const found = `requests cannot be measured ${obstacle.reason}; flows are counted instead, without policy.minLoad`
+    return [warning(found, `${obstacle.remedy}, or set load.source: flows`)]
+  }
+  if (source !== 'flows' || obstacle !== undefined || config.policy.name !== 'above-average') return [ok(source)]
+  const rename = fullAt === undefined ? '' : ', and rename load.fullAt to load.fullAtFlows'
+  return [
+    suggestion(
+      'flows: idle connections count as load, and response times are ignored',
+      `consider load.source: requests${rename}. It ignores policy.minLoad and redirects at low load too, so first check ` +
+        'whether the site keeps sessions on one node',
+    ),
+  ]
+}
+
+function obstacleToRequests(
+  { addressing }: LoadConfig,
+  { hasBpf, withoutEgress }: MeterSupport,
+): { reason: string; remedy: string } | undefined {
+  if (addressing === 'nat') return { reason: 'with addressing nat', remedy: 'use another addressing' }
+  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix what the check "bpf engine" reports' }
+  if (withoutEgress.length === 0) return undefined
+  return {
+    reason: `without a tc egress hook on ${withoutEgress.join(', ')}`,
+    remedy: 'replace the ingress qdisc with clsact',
+  }
+}
+
+/** Suggests check type `web` for web ports on which a server that hangs or sends errors would stay in service. */
+export function judgeHealthChecks({ services }: Pick<Config, 'services'>): Judgement[] {
+  return services
+    .filter(
+      ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
+    )
+    .map((service) =>
+      suggestion(
+        `${serviceName(service)} has ${service.check ? 'a tcp check' : 'no check'}: a web server that hangs or ` +
+          'responds with status 5xx counts as healthy',
+        'consider check: { type: web } for this service',
+      ),
+    )
+}
+
+function suggestion(found: string, remedy: string): Judgement {
+  return { ...ok(found), remedy }
+}
