@@ -165,7 +165,8 @@ groups:
             docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprClusterFull
-        expr: avg by (job) (dpr_cluster_load_ratio) > 0.9
+        # Nodes with load source requests are left out: their load 1.0 is only a display scale.
+        expr: avg by (job) (dpr_cluster_load_ratio unless on (job, instance) dpr_learned_capacity_ratio) > 0.9
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -175,10 +176,23 @@ groups:
             There is no less busy host left to pass connections to. Add hosts to {{ $labels.job }}, or correct `load` in the
             configuration: docs/guide.md#what-load-is.
 
+      - alert: DprAdmissionRefusing
+        # The window is shorter than `for`, so a single burst does not alert.
+        expr: sum by (job) (rate(dpr_packets_dropped_total{reason="admission"}[2m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          runbook_url: '{{ $externalLabels.manual }}/guide.md#what-load-is'
+          summary: '{{ $labels.job }}: admission control refuses {{ $value | humanize }} connections per second'
+          description: >-
+            Every node responds more slowly than `load.refuseAboveMs`. `dpr top` on any node of {{ $labels.job }} shows the
+            response times. Add nodes, find out why the servers are slow, or raise the limit: docs/guide.md#what-load-is.
+
       - alert: DprLoadUneven
-        # With policy local each host keeps what reaches it.
+        # With policy local each host keeps what reaches it. With load source requests the thresholds have no meaning.
         expr: >-
-          ((dpr_load_ratio > 0.7) - on (job, instance) dpr_cluster_load_ratio > 0.3 unless on (job, instance) dpr_draining == 1)
+          ((dpr_load_ratio > 0.7) - on (job, instance) dpr_cluster_load_ratio > 0.3 unless on (job, instance) dpr_draining == 1
+          unless on (job, instance) dpr_learned_capacity_ratio)
           * on (job, instance) group_left (name) dpr_build_info{policy!="local"}
         for: 30m
         labels: { severity: warning }

@@ -287,6 +287,26 @@ const CASES: readonly Case[] = [
     fires: [],
   },
   {
+    is: 'with load source requests, high and uneven loads are only a display scale',
+    when: { 'all dpr_learned_capacity_ratio': 1, 'h1 dpr_load_ratio': 3, 'all dpr_cluster_load_ratio': 2 },
+    fires: [],
+  },
+  {
+    is: 'in a mixed cluster, a node that counts flows stays far busier than the average',
+    when: { 'h2 dpr_learned_capacity_ratio': 1, 'h1 dpr_load_ratio': 1, 'h2 dpr_load_ratio': 1 },
+    fires: [['DprLoadUneven', at('h1'), 'h1: its load is 50% of a full host above the average']],
+  },
+  {
+    is: 'admission control keeps refusing connections',
+    when: { 'all dpr_packets_dropped_total{reason="admission"}': '0+600x60' },
+    fires: [['DprAdmissionRefusing', cluster, 'web: admission control refuses 30 connections per second']],
+  },
+  {
+    is: 'admission control refuses one burst',
+    when: { 'h1 dpr_packets_dropped_total{reason="admission"}': '0+0x10 5000+0x40' },
+    fires: [],
+  },
+  {
     is: 'a living member does not report its load',
     when: { 'all dpr_report_age_seconds{of="oldest"}': 90 },
     fires: [['DprLoadsUnknown', cluster, 'web: a living member has not reported its load for 1m 30s']],

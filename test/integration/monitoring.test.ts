@@ -13,6 +13,8 @@ import { eventually, untilPasses } from '../patience.ts'
 const EXAMPLES = join(import.meta.dirname, '../../examples/monitoring')
 const LISTEN = '127.0.0.1:9090'
 const JOB = 'web'
+/** This node has load source `requests`; the other one counts flows. */
+const REQUESTS_HOST = 'h2'
 
 interface Target {
   expr: string
@@ -79,10 +81,10 @@ async function noAlert(): Promise<void> {
 }
 
 /** Query with its variables filled in, as Grafana does it; intervals are those of a short history. */
-const filledIn = (expr: string): string =>
+const filledIn = (expr: string, host: string): string =>
   expr
     .replaceAll('$cluster', JOB)
-    .replaceAll('$host', scraped('h1'))
+    .replaceAll('$host', scraped(host))
     .replaceAll('$__rate_interval', '10s')
     .replaceAll('$__range', '60s')
 
@@ -91,7 +93,14 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
     const services = [{ protocol: 'tcp', port: 80, check: { type: 'http', intervalMs: 1_000 } }]
     const hosts = ['h1', 'h2']
     const overrides = Object.fromEntries(
-      hosts.map((host, i) => [host, { services, metrics: { listen: `10.1.0.${i + 1}:9600` } }]),
+      hosts.map((host, i) => [
+        host,
+        {
+          services,
+          ...(host === REQUESTS_HOST && { load: { source: 'requests' } }),
+          metrics: { listen: `10.1.0.${i + 1}:9600` },
+        },
+      ]),
     )
     lab = await labUp({ name, segments: 1, hostsPerSegment: hosts.length, overrides })
     const directory = lab.paths('h1').work
@@ -115,9 +124,10 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
 
   it('nothing alerts while all is well', noAlert)
 
-  it.for(queries)('the dashboard has data: $title, $expr', async ({ expr, path }) => {
+  it.for(queries)('the dashboard has data: $title, $expr', async ({ title, expr, path }) => {
+    const host = title.endsWith('on ${host:text}') ? REQUESTS_HOST : 'h1'
     // A comparison at the end of a query hides values that are zero, or endless.
-    const query = filledIn(expr).replace(/ (?:> 0|< \+Inf)$/u, '')
+    const query = filledIn(expr, host).replace(/ (?:> 0|< \+Inf)$/u, '')
     const now = Date.now() / 1_000
     const range = path === 'query' ? {} : { start: `${now - 30}`, end: `${now}`, step: '1' }
     const look = async () => (await ask<{ result: Series[] }>(path, { query, ...range })).result
