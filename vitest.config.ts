@@ -24,7 +24,8 @@ const NOT_IN_CI = [
   'test/updates/**',
   'test/lab/package/*.kernel.test.ts',
   'test/integration/matrix-*.test.ts',
-  'test/integration/{anycast-frr,bad-input,balance,certificates,names}.test.ts',
+  'test/integration/{anycast,anycast-frr,bad-input,balance,certificates,console-faults,http3,idle,names}.test.ts',
+  'test/integration/{name-updates,providers}.test.ts',
   'test/datapath/kernel/rules-ipv6.kernel.test.ts',
 ]
 

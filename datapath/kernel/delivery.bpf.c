@@ -117,15 +117,6 @@ inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_
 	return 0;
 }
 
-/* Whether the worker sent the packet in the name of the own address: a relayed reply or a RST. */
-inline_always int is_from_raw_socket(struct __sk_buff *skb)
-{
-	struct bpf_sock *socket = skb->sk;
-
-	socket = socket ? bpf_sk_fullsock(socket) : NULL;
-	return socket && socket->protocol == IPPROTO_RAW;
-}
-
 /* An ICMP error of this host about a client's packet. */
 __attribute__((noinline)) int depart_error(struct __sk_buff *skb)
 {
@@ -260,8 +251,7 @@ int dpr_depart(struct __sk_buff *skb)
 	/* The eBPF datapath marks the replies that it relays. */
 	if (!d || !d->is_active || (skb->mark & JUDGED_MARK))
 		return TC_ACT_UNSPEC;
-	if (active_meter() && !is_from_raw_socket(skb))
-		meter_response(skb);
+	meter_response(skb);
 	return leaves_as_is(skb, d) ? TC_ACT_UNSPEC : depart(skb);
 }
 

@@ -44,13 +44,19 @@
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
 {
 	enum target target = flags & ADDRESS_INNER ? TARGET_ALIAS : flags & ADDRESS_HAS_INNER ? TARGET_OWN : TARGET_VIP;
+	struct meter *m;
 
 	if (!is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
 				packet->tcp_flags))
 		return TO_DELIVERY | came;
 	count(lane, COUNT_HERE);
 	to_stack(skb);
-	return (packet->payload > 0 || (packet->tcp_flags & (SYN | FIN | RST))) && active_meter() ? TO_METER : TC_ACT_OK;
+	if (packet->tcp_flags & (SYN | FIN | RST))
+		return TO_METER;
+	if (packet->payload == 0 || !(m = active_meter()) ||
+	    meter_open_flow(m, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP, packet->payload))
+		return TC_ACT_OK;
+	return TO_METER;
 }
 
 inline_always int finish(struct __sk_buff *skb, int verdict)

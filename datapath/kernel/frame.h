@@ -191,6 +191,15 @@ inline_always int copy_inner(const struct __sk_buff *skb, void *to, __u32 bytes)
  */
 #define JUDGED_MARK 0x2000
 
+/* Whether the worker sent the packet in the name of the own address: a relayed reply or a RST. */
+inline_always int is_from_raw_socket(struct __sk_buff *skb)
+{
+	struct bpf_sock *socket = skb->sk;
+
+	socket = socket ? bpf_sk_fullsock(socket) : NULL;
+	return socket && socket->protocol == IPPROTO_RAW;
+}
+
 /* The verdict by which the host's own stack gets a packet at once, past all other filters. */
 inline_always int to_stack(struct __sk_buff *skb)
 {

@@ -47,14 +47,15 @@ enum stage {
 #define FLOW_ENCRYPTED 0x04 /* TLS or QUIC */
 #define FLOW_TLS12 0x08
 #define FLOW_TIMED 0x10 /* `since` is precise */
-#define FLOW_PINGED 0x20 /* the server has sent an HTTP/2 PING */
+#define FLOW_PINGED 0x20 /* the server has sent an HTTP/2 PING, or what may be a QUIC path MTU probe */
+#define FLOW_RESUMED 0x40
 
 /* A recently active flow. An idle flow needs no entry: its next request creates one. */
 struct metered {
 	__u32 since; /* the client's latest request data */
 	__u32 bytes; /* sent by the server since then. Redirected: the client's latest acknowledgement number */
 	__u32 earlier; /* time that the client waited during the handshake. Redirected: the handshake's round trip */
-	__u32 greeted; /* QUIC: the client's latest handshake packet */
+	__u32 greeted; /* QUIC: the server's first packet after the handshake */
 	__u16 member; /* whose live count the flow is in */
 	__u16 size; /* of the latest request data, without the TLS overhead */
 	__u8 service;

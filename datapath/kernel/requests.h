@@ -25,7 +25,9 @@
 #define TICKET_BYTES_MAX 600
 /* A server that sends tickets at all sends the first one right after the client's Finished. */
 #define TICKET_DELAY 5000
-/* Handshakes without a pair of tickets after which a server is no longer expected to send them. */
+/* A server's handshake messages without a certificate. A resumed session gets only one ticket. */
+#define RESUMED_FLIGHT_BYTES_MAX 400
+/* Full handshakes without a pair of tickets after which a server is no longer expected to send them. */
 #define TICKET_MEMORY 64
 /* Two tickets and the HTTP/2 preface. */
 #define GREETING_BYTES_MAX 1400
@@ -37,6 +39,8 @@
 #define PING_BYTES 17
 #define SETTINGS_BYTES_MAX 80
 #define CONTROL_BYTES_MAX 128
+/* No larger segment or datagram of a client is taken for a control frame, even with the overhead of TLS. */
+#define CLIENT_CONTROL_BYTES_MAX 56
 #define FRAME_SETTINGS 4
 #define FRAME_PING 6
 #define FRAME_WINDOW_UPDATE 8
@@ -44,6 +48,9 @@
 #define FULL_SEGMENT_BYTES 1000
 /* A QUIC packet up to this size carries only acknowledgements and flow control. */
 #define QUIC_CONTROL_BYTES 56
+/* A single QUIC packet in this range of sizes is taken for a path MTU probe. */
+#define QUIC_FULL_BYTES 1200
+#define QUIC_FULL_BYTES_MAX 1472
 /* Later responses are long polls, and are left out of the histogram: 10 s. */
 #define RESPONSE_TIME_MAX 9765625
 
@@ -60,6 +67,11 @@ inline_always int is_acknowledging(__s32 size)
 inline_always int is_two_updates(__s32 size)
 {
 	return size == SETTINGS_ACK_BYTES + WINDOW_UPDATE_BYTES || size == 2 * WINDOW_UPDATE_BYTES;
+}
+
+inline_always int is_full_datagram(__u32 bytes)
+{
+	return bytes >= QUIC_FULL_BYTES && bytes <= QUIC_FULL_BYTES_MAX;
 }
 
 /* Whether the payload begins with a long header of QUIC version 1 or 2. */
@@ -99,6 +111,9 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 		return;
 	if (flow->phase == PHASE_IDLE)
 		flow->stage = STAGE_OPEN;
+	/* Responses of one length to two requests are no pair of tickets. */
+	if (flow->phase != PHASE_OPENING)
+		flow->ticket = 0;
 	begin_wait(m, flow, size);
 }
 
@@ -125,6 +140,7 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 		return plaintext_of(flow, s->bytes);
 	}
 	flow->stage = STAGE_TICKETS;
+	flow->flags |= flow->bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
 	tick_meter(m);
 	flow->since = m->now;
 	if (type != TLS_HANDSHAKE)
@@ -139,19 +155,37 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 
 	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, s)) {
 		flow->flags |= FLOW_ENCRYPTED;
-		tick_meter(m);
-		flow->greeted = m->now;
-		if (flow->stage == STAGE_NEW)
+		if (flow->stage == STAGE_NEW) {
 			set_phase(m, flow, PHASE_OPENING);
-		flow->stage = STAGE_TICKETS;
+			flow->stage = STAGE_TICKETS;
+		}
 		return;
 	}
 	if (flow->stage == STAGE_NEW) {
 		flow->stage = STAGE_OPEN;
 		flow->flags |= service->is_quic ? FLOW_ENCRYPTED : 0;
 	}
-	if (!(flow->flags & FLOW_ENCRYPTED) || s->bytes > QUIC_CONTROL_BYTES)
+	flow->flags &= ~FLOW_PINGED;
+	if (!(flow->flags & FLOW_ENCRYPTED) || (s->bytes > QUIC_CONTROL_BYTES && !is_full_datagram(s->bytes)))
 		begin_wait(m, flow, 0);
+}
+
+/*
+ * `meter_request` without the function call and the parsing, for data of an open flow that has an entry.
+ * @returns whether that was the case
+ */
+inline_always int meter_open_flow(struct meter *m, __u64 who, __u32 is_udp, __u32 bytes)
+{
+	__u32 hash = meter_hash(m, who, is_udp);
+	struct meter_bucket *bucket = meter_bucket_of(m, hash);
+	__u32 way = find_metered(bucket, hash);
+	struct metered *flow = &bucket->flows[way & (METER_WAYS - 1)];
+
+	if (way >= METER_WAYS || flow->stage != STAGE_OPEN || (flow->flags & FLOW_REDIRECTED) ||
+	    bytes <= CLIENT_CONTROL_BYTES_MAX || (is_udp && (flow->flags & FLOW_ENCRYPTED)))
+		return 0;
+	begin_wait(m, flow, 0);
+	return 1;
 }
 
 __attribute__((noinline)) int meter_request(struct __sk_buff *skb)
@@ -217,7 +251,7 @@ __attribute__((noinline)) int is_control_record(__u32 hash, __u32 way, __u32 len
 		if (!(flow->flags & FLOW_TLS12) && size <= TICKET_BYTES_MAX) {
 			flow->ticket = length;
 			if (service->sends_tickets > 0) {
-				service->sends_tickets--;
+				service->sends_tickets -= !(flow->flags & FLOW_RESUMED);
 				return 1;
 			}
 			tick_meter(m);
@@ -271,21 +305,31 @@ inline_always int is_plain_response(struct __sk_buff *skb, struct meter *m, stru
 	return frame[3] != FRAME_SETTINGS && frame[3] != FRAME_PING && frame[3] != FRAME_WINDOW_UPDATE;
 }
 
-inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, const struct metered *flow, const struct segment *s)
+inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
 {
 	if (!(flow->flags & FLOW_ENCRYPTED))
 		return 1;
 	if (s->bytes <= QUIC_CONTROL_BYTES)
 		return 0;
-	if (flow->stage == STAGE_OPEN)
-		return 1;
-	if (is_quic_handshake(skb, s)) {
-		m->services[s->service & (METER_SERVICES - 1)].is_quic = 1;
-		return 0;
+	if (flow->stage != STAGE_OPEN) {
+		if (is_quic_handshake(skb, s)) {
+			m->services[s->service & (METER_SERVICES - 1)].is_quic = 1;
+			return 0;
+		}
+		/* The first burst has HANDSHAKE_DONE, new connection ids, the session ticket and SETTINGS. */
+		tick_meter(m);
+		if (flow->stage == STAGE_TICKETS || !is_waiting(flow)) {
+			flow->stage = STAGE_SETTINGS;
+			flow->greeted = m->now;
+		}
+		if (m->now - flow->greeted < TICKET_DELAY)
+			return 0;
 	}
-	/* HANDSHAKE_DONE, new connection ids, the session ticket and SETTINGS. */
-	tick_meter(m);
-	return is_waiting(flow) && m->now - flow->greeted >= TICKET_DELAY;
+	if (!is_full_datagram(s->bytes) || (flow->flags & FLOW_PINGED))
+		return 1;
+	/* A probe is acknowledged before the next one is sent. */
+	flow->flags |= FLOW_PINGED;
+	return 0;
 }
 
 __attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 time)
@@ -342,7 +386,7 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	flow->earlier = 0;
 }
 
-__attribute__((noinline)) int meter_response(struct __sk_buff *skb)
+inline_always int meter_response(struct __sk_buff *skb)
 {
 	struct meter *m = active_meter();
 	struct meter_bucket *bucket;
@@ -356,7 +400,7 @@ __attribute__((noinline)) int meter_response(struct __sk_buff *skb)
 	bucket = meter_bucket_of(m, hash);
 	way = find_metered(bucket, hash);
 	/* It may be a transfer whose entry was displaced. */
-	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES)
+	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES && !is_from_raw_socket(skb))
 		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
 	if (way >= METER_WAYS)
 		return 0;

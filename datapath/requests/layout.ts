@@ -24,7 +24,7 @@ export const METERED = { since: 0, bytes: 4, member: 16, service: 20, phase: 21,
 export const METERED_BYTES = 28
 export const METER_BUCKET = { tags: 0, flows: 16, bytes: 128 } as const
 export const TERMS = { live: 0, base: 4, cost: 8, penalty: 12, bytes: 16 } as const
-export const SERVICE_TIMES = { responses: 0, answered: 4, bins: 16, bytes: 1_360 } as const
+export const SERVICE_TIMES = { responses: 0, answered: 4, sends_tickets: 12, bins: 16, bytes: 1_360 } as const
 export const METER = {
   is_on: 0,
   is_placing: 4,

@@ -58,6 +58,8 @@ const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
 /** Time after which the entry of an idle flow is removed. */
 const IDLE_MS = 12_000
+/** TLS handshakes in which a new server is assumed to send session tickets, as OpenSSL does. */
+const TICKETS_ASSUMED = 4
 const BUCKETS = 2 ** METER_BUCKET_BITS
 const PORTS = 65_536
 
@@ -93,6 +95,7 @@ export class RequestMeter {
     this.#bins.fill(0)
     measured.forEach(({ protocol, port }, i) => {
       this.#bytes[METER.ports + (protocol === 'udp' ? PORTS : 0) + (((port & 0xff) << 8) | (port >> 8))] = i + 1
+      this.#words[timesAt(i + 1) + SERVICE_TIMES.sends_tickets / 4] = TICKETS_ASSUMED
     })
     this.#services = measured.length
     this.#words[METER.is_on / 4] = Number(measured.length > 0)

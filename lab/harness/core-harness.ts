@@ -12,6 +12,7 @@ import { formatIpv4, parseIpv4, parseMac, u32 } from '../../datapath/packet/byte
 import { ipv6Number } from '../../datapath/packet/ipv6-number.ts'
 import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
+import type { LivePlacement } from '../../datapath/requests/live-placement.ts'
 import type { HandshakeMemory } from '../../datapath/rules/handshakes.ts'
 import type { KernelFlowTable, LocalBypass } from '../../datapath/rules/kernel-flow-table.ts'
 import * as core from '../../datapath/rules/core.ts'
@@ -72,6 +73,7 @@ export interface HarnessOptions {
   kernel?: KernelFlowTable
   host?: HostCounts
   handshakes?: HandshakeMemory
+  live?: LivePlacement
   /** Member that the first snapshot does not name. */
   without?: number
   /** Whether the core hears of the cluster only when `begin` is called. */
@@ -92,7 +94,17 @@ export class Harness {
   constructor(
     table: Partial<SnapshotTable> = {},
     flowTableEntries = 1_024,
-    { own = '10.1.0.1', bypass, kernel, host, handshakes, without, isLate = false, nowMs = 1_000 }: HarnessOptions = {},
+    {
+      own = '10.1.0.1',
+      bypass,
+      kernel,
+      host,
+      handshakes,
+      live,
+      without,
+      isLate = false,
+      nowMs = 1_000,
+    }: HarnessOptions = {},
   ) {
     this.nowMs = nowMs
     this.core = new core.RewritingCore({
@@ -104,6 +116,7 @@ export class Harness {
       ...(kernel && { kernel }),
       ...(host && { host }),
       ...(handshakes && { handshakes }),
+      ...(live && { live }),
     })
     this.snapshot = {
       version: 1,
@@ -161,6 +174,7 @@ export class Harness {
     }
     const name = NAMES[verdict]!
     if (this.core.packet.isRestored) return `${name}, restored`
+    if (this.core.packet.why === core.REASON.admission) return 'refused'
     if (name === 'reset') return `reset ${this.core.packet.resetSequence}`
     return ['mac', 'ipip', 'nat'].includes(name) ? `${name} ${'abc'[this.core.packet.member]}` : name
   }

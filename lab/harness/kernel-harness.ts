@@ -42,6 +42,8 @@ export interface KernelHarnessOptions extends HarnessOptions {
   link?: EngineLink
   /** Whether the interface offloads the segmentation of IP-in-IP packets. */
   offloadsTunnels?: boolean
+  /** Maps to share with the delivery programs, such as the request meter's. */
+  deliveryMaps?: Readonly<Record<string, number>>
 }
 
 export class KernelHarness extends Harness {
@@ -67,7 +69,10 @@ export class KernelHarness extends Harness {
     before?: KernelHarness | PredecessorMaps,
   ) {
     const isSame = before instanceof KernelHarness
-    const programs = isSame ? before.programs : new Programs({ flowTableEntries, hook, log: { warn: () => undefined } })
+    const { deliveryMaps } = options
+    const programs = isSame
+      ? before.programs
+      : new Programs({ flowTableEntries, hook, deliveryMaps, log: { warn: () => undefined } })
     const own = isSame ? before.memory.maps : programs.open().kernel
     const maps = isSame || before === undefined ? own : { ...own, predecessor: before }
     const clock = { nowMs: options.nowMs ?? 1_000 }

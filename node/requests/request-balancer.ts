@@ -5,7 +5,7 @@
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { Admission } from '../../policy/requests/admission.ts'
 import { CapacityLearner, type LearnedNode, type ReportingNode } from '../../policy/requests/learned-capacity.ts'
-import { keepUpTo, ownTerms, peerTerms } from '../../policy/requests/live-terms.ts'
+import { DISTANT_MS, liveTerms } from '../../policy/requests/live-terms.ts'
 import type { RequestLoad } from '../../policy/requests/request-load.ts'
 import type { PolicyView } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
@@ -27,8 +27,6 @@ export interface RequestState {
   readonly isRefusing: boolean
 }
 
-/** Round-trip time from which a peer is in another region. */
-const DISTANT_MS = 10
 /**
  * Queueing time at which a node counts as full when deciding whether the healthy nodes can do without the failing ones
  * (policy/eligibility.ts). Health checks begin to time out at about twice that.
@@ -91,20 +89,19 @@ export class RequestBalancer {
     const indices = known.map(({ index }) => index)
     this.#learnedMs = nowMs
     this.#shares.record(nowMs, indices, (member) => choice.live(member))
-    known.forEach((peer, i) => {
-      if (peer === self) return
-      const shareAtReport = this.#shares.at(peer.index, nowMs - peer.member.report.ageMs)
-      choice.setTerms(
-        peer.index,
-        peerTerms(cluster.nodes[i]!, own, cluster.average, { shareAtReport, rttMs: rttOf(peer) }),
-      )
-    })
-    choice.setTerms(self.index, ownTerms(own, this.#own.uncounted))
+    const facts = {
+      self: known.indexOf(self),
+      uncounted: this.#own.uncounted,
+      shareAtReport: (i: number) => this.#shares.at(indices[i]!, nowMs - known[i]!.member.report.ageMs),
+      rttMs: (i: number) => rttOf(known[i]!),
+    }
+    const { terms, keepUpTo } = liveTerms(cluster, facts, policy)
+    terms.forEach((one, i) => choice.setTerms(indices[i]!, one))
     const isPlacing = policy.name === 'above-average'
     const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
     const refused = limitMs === undefined ? 0 : (engine.counters.drops['admission'] ?? 0)
     const refuseAbove = this.#admission.limit(reporting, cluster, limitMs, refused, nowMs)
-    choice.setLimits(keepUpTo(cluster, policy), refuseAbove)
+    choice.setLimits(keepUpTo, refuseAbove)
     choice.setPlacing(isPlacing)
     const nodes = new Map(known.map(({ id }, i) => [id, cluster.nodes[i]!]))
     const localLimit = isPlacing ? Math.max(0, Math.floor(choice.keepUpTo * own.capacity - own.padding)) : undefined

@@ -22,7 +22,7 @@ export class Admission {
     refused: number,
     nowMs: number,
   ): number {
-    const serving = nodes.flatMap((node, i) => (reporting[i]!.inService ? { ...node, ...reporting[i]!.requests } : []))
+    const serving = nodes.flatMap((node, i) => (node.inService ? { ...node, ...reporting[i]!.requests } : []))
     const isOverloaded = limitMs !== undefined && serving.every(({ responseMs }) => responseMs > limitMs)
     if (isOverloaded || refused > this.#refused) this.#neededMs = nowMs
     this.#refused = refused

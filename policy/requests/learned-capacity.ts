@@ -22,6 +22,7 @@ export interface ReportingNode {
 }
 
 export interface LearnedNode {
+  inService: boolean
   /** Requests in flight. */
   load: number
   /** The part of `load` that is added because the node responds faster than usual. */
@@ -65,17 +66,18 @@ export class CapacityLearner {
     const flows = sum(measured, (node) => node.flows)
     const inFlight = sum(measured, (node) => node.requests!.inFlight)
     const requestsPerFlow = flows > inFlight ? inFlight / flows : 1
-    const nodes = reporting.map(({ capacity, flows: own, requests }): LearnedNode => {
+    const nodes = reporting.map(({ inService, capacity, flows: own, requests }): LearnedNode => {
       const responseMs = expectedMs(requests, medianMs)
       const padding = requests?.responseMs ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
       return {
+        inService,
         load: (requests?.inFlight ?? own * requestsPerFlow) + padding,
         padding,
         capacity: responseMs > usualMs ? (capacity * usualMs) / responseMs : capacity,
         responseMs,
       }
     })
-    const serving = nodes.filter((_, i) => reporting[i]!.inService)
+    const serving = nodes.filter(({ inService }) => inService)
     const unit = medians(serving.map(({ capacity }) => capacity))[1] || 1
     for (const node of nodes) node.capacity = Math.min(CAPACITY_MAX, Math.max(CAPACITY_MIN, node.capacity / unit))
     const capacity = sum(serving, (node) => node.capacity)

@@ -17,6 +17,20 @@ export interface NodeTerms {
   penalty: number
 }
 
+/** What this node knows besides the reports. Nodes are named by their place in the cluster's `nodes`. */
+export interface OwnFacts {
+  self: number
+  /** Transfers on this node, less the usual number of half-open connections in its live count. */
+  uncounted: number
+  /** This node's smoothed live count for a peer when the peer took its report. */
+  shareAtReport: (peer: number) => number
+  rttMs: (peer: number) => number
+}
+
+type Margin = Pick<PolicySettings, 'tolerance' | 'z'>
+
+/** Round-trip time from which a peer is in another region. */
+export const DISTANT_MS = 10
 /** Margin above the average for each unit of `z`, in standard deviations. */
 const DEVIATIONS = 0.8
 /**
@@ -24,42 +38,42 @@ const DEVIATIONS = 0.8
  * same gap; with all of it believed, ten entry nodes overload the emptiest peers in turn.
  */
 const SPARE_BELIEVED = 0.3
-/** Round-trip time up to which a peer counts as local. It covers the scheduling delay of the path probes. */
+/** Round-trip time that costs nothing. It covers the scheduling delay of the path probes. */
 const LOCAL_RTT_MS = 0.5
 /** Extra round trips of a redirected connection before its first response: the handshake and the request. */
 const ROUND_TRIPS = 2
 /** A peer with a round trip of at least this share of its response time gets only connections that would queue here. */
 const DISTANT_SHARE = 1 / 8
 
-/** The highest score at which this node keeps a connection: the cluster average, plus the tolerated noise. */
-export function keepUpTo(
-  { average }: LearnedCluster,
-  { tolerance, z }: Pick<PolicySettings, 'tolerance' | 'z'>,
-): number {
+export function liveTerms(
+  cluster: LearnedCluster,
+  facts: OwnFacts,
+  margin: Margin,
+): { terms: NodeTerms[]; keepUpTo: number } {
+  const { nodes, average } = cluster
+  const self = nodes[facts.self]!
+  const region = { load: 0, capacity: 0, lowestDistant: Infinity }
+  const terms = nodes.map((node, i): NodeTerms => {
+    const { load, capacity, inService } = node
+    const rttMs = node === self ? 0 : facts.rttMs(i)
+    const penalty = penaltyOf(node, self, rttMs)
+    if (inService && rttMs >= DISTANT_MS) {
+      region.lowestDistant = Math.min(region.lowestDistant, (load + 1) / capacity + penalty)
+    } else if (inService) {
+      region.load += load
+      region.capacity += capacity
+    }
+    if (node === self) return { base: self.padding + facts.uncounted, capacity, penalty }
+    const spare = Math.max(0, average * capacity - load)
+    return { base: load + (1 - SPARE_BELIEVED) * spare - facts.shareAtReport(i), capacity, penalty }
+  })
+  // An idle region lowers the cluster average. That is no reason to move connections around within this one.
+  const inRegion = region.capacity > 0 ? withMargin(region.load / region.capacity, margin) : 0
+  return { terms, keepUpTo: Math.max(withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }
+}
+
+function withMargin(average: number, { tolerance, z }: Margin): number {
   return average * (1 + tolerance) + 1 + z * DEVIATIONS * Math.sqrt(average)
-}
-
-/** @param uncounted transfers on this node, less the usual number of half-open connections in its live count */
-export function ownTerms({ padding, capacity }: LearnedNode, uncounted: number): NodeTerms {
-  return { base: padding + uncounted, capacity, penalty: 0 }
-}
-
-/** What this node knows about a peer besides its report. */
-export interface PeerFacts {
-  /** This node's smoothed live count for the peer when the peer took its report. */
-  shareAtReport: number
-  rttMs: number
-}
-
-export function peerTerms(
-  peer: LearnedNode,
-  self: LearnedNode,
-  average: number,
-  { shareAtReport, rttMs }: PeerFacts,
-): NodeTerms {
-  const spare = Math.max(0, average * peer.capacity - peer.load)
-  const base = peer.load + (1 - SPARE_BELIEVED) * spare - shareAtReport
-  return { base, capacity: peer.capacity, penalty: penaltyOf(peer, self, rttMs) }
 }
 
 /**

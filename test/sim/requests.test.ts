@@ -61,14 +61,18 @@ describe.each([
 })
 
 describe('two of four hosts are 80 ms away', () => {
-  const farShare = (rate: number): number => {
+  const run = (rate: number) => {
     const hosts = [0, 0, 80, 80].map((rttMs) => ({ workers: 8, slower: 1, arrivals: rttMs === 0 ? 1 : 0, rttMs }))
-    const { shares } = simulateRequests({ ...specOf({}), hosts, rate, balancer: 'dpr' })
-    return shares[2]! + shares[3]!
+    return simulateRequests({ ...specOf({}), hosts, rate, balancer: 'dpr' })
   }
+  const farShare = (rate: number): number =>
+    run(rate)
+      .shares.slice(2)
+      .reduce((sum, share) => sum + share)
 
   test('they get next to nothing while the near ones have spare capacity', () => {
     expect(farShare(150)).toBeLessThan(0.01)
+    expect(run(150).redirected).toBeLessThan(0.25)
   })
 
   test('they get the overflow', () => {

@@ -7,7 +7,7 @@ import { LiveChoice } from '../../../datapath/requests/live-choice.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
 import { CapacityLearner, type LearnedCluster } from '../../../policy/requests/learned-capacity.ts'
-import { keepUpTo, ownTerms, peerTerms } from '../../../policy/requests/live-terms.ts'
+import { liveTerms } from '../../../policy/requests/live-terms.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../../policy/requests/request-load.ts'
 import { exponential, indexByShare, type Random, randomStream, shuffle } from '../../simulate/random.ts'
 import { VirtualClock } from '../../simulate/virtual-clock.ts'
@@ -237,15 +237,16 @@ class RequestSimulation {
 
   #setTerms(host: Host, { ticks }: View, cluster: LearnedCluster): void {
     const { choice, shares, index } = host
-    const { nodes } = cluster
-    const self = nodes[index]!
-    nodes.forEach((node, peer) => {
-      const shareAtReport = shares[(ticks[peer]! % HISTORY) * nodes.length + peer]!
-      const facts = { shareAtReport, rttMs: rttMs(host, this.#hosts[peer]!) }
-      choice.setTerms(peer, peerTerms(node, self, cluster.average, facts))
-    })
-    choice.setTerms(index, ownTerms(self, 0))
-    choice.setLimits(keepUpTo(cluster, DEFAULTS.policy), Infinity)
+    const hosts = this.#hosts
+    const facts = {
+      self: index,
+      uncounted: 0,
+      shareAtReport: (peer: number) => shares[(ticks[peer]! % HISTORY) * hosts.length + peer]!,
+      rttMs: (peer: number) => rttMs(host, hosts[peer]!),
+    }
+    const { terms, keepUpTo } = liveTerms(cluster, facts, DEFAULTS.policy)
+    terms.forEach((one, member) => choice.setTerms(member, one))
+    choice.setLimits(keepUpTo, Infinity)
   }
 }
 

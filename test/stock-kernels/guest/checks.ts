@@ -146,7 +146,9 @@ async function exchange(
   kind?: AddressKind,
 ): Promise<void> {
   const before = await stage.lab.status(home)
+  const responses = async () => (await stage.lab.status(host)).requests!.services[0]!.responses
   const connection = await stage.connection(home, host, kind)
+  const responsesBefore = await responses()
   await connection.exchange(EXCHANGED_BYTES)
   connection.close()
   // Packets that the kernel counts show in the status a little later.
@@ -154,6 +156,7 @@ async function exchange(
     const { packets, drops } = await stage.lab.status(home)
     assert.ok(packets[mode] > before.packets[mode], `none of ${JSON.stringify(packets)} went by ${mode}`)
     assert.deepEqual(drops, before.drops)
+    assert.ok((await responses()) > responsesBefore, `the request meter of ${host} has seen no response`)
   })
 }
 

@@ -35,7 +35,13 @@ export class Stage {
   }
 
   static async build(): Promise<Stage> {
-    const options = { segments: 2, hostsPerSegment: 2, policy: 'router', family: 'both' } as const
+    const options = {
+      segments: 2,
+      hostsPerSegment: 2,
+      policy: 'router',
+      family: 'both',
+      loadSource: 'requests',
+    } as const
     const lab = await labUp({ name: 'vm', ...options, daemons: false, servers: false, progress: console.error })
     await connectByCards(lab)
     serve(lab)

@@ -1,0 +1,293 @@
+/** The request meter and placement by live counts, packet by packet, through the real eBPF programs. */
+import { execFileSync } from 'node:child_process'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { Delivery } from '../../../datapath/delivery/delivery.ts'
+import { Mapping } from '../../../datapath/kernel/bpf-maps.ts'
+import { monotonicMs } from '../../../datapath/linux/libc.ts'
+import { METER } from '../../../datapath/requests/layout.ts'
+import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
+import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
+import { B, C, Harness, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
+import { frameOf, KernelHarness } from '../../../lab/harness/kernel-harness.ts'
+import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
+import { type TcpFields, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
+
+const CLIENT = '10.9.0.9'
+const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: '10.1.0.1' }
+const SERVICES = [
+  { protocol: 'tcp', port: 80 },
+  { protocol: 'udp', port: 53 },
+] as const
+
+let delivery: Delivery
+let memory: Mapping
+let live: LivePlacement
+let startedMs: number
+
+beforeAll(() => {
+  enterOwnNetworkNamespace()
+  execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+  delivery = new Delivery([], 0)
+  delivery.setServices(SERVICES)
+  delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], publishedAddresses: [], clamps: [] })
+  memory = new Mapping(delivery.maps.meter, METER.bytes)
+  live = new LivePlacement(memory.words, monotonicMs)
+})
+beforeEach(() => {
+  delivery.meter.configure(SERVICES)
+  startedMs = monotonicMs()
+  read()
+})
+afterEach(() => KernelHarness.closeAll())
+afterAll(() => {
+  useFamily(4)
+  memory.close()
+  delivery.close()
+})
+
+/** The daemon's clock stands still unless a test moves it, so that nothing expires on a slow machine. */
+const read = (laterMs = 0, patienceMs = 60_000) => delivery.meter.read(startedMs + laterMs, [patienceMs, patienceMs])
+const run = (program: 'dpr_from_tun' | 'dpr_depart' | 'dpr_arrive', packet: Uint8Array) =>
+  void runBpfProgram(delivery.program(program), frameOf(packet))
+const BACK = { source: P1, destination: CLIENT, sourcePort: 80, destinationPort: 40_000 }
+const text = (bytes: number) => new Uint8Array(bytes).fill(0x41)
+const joined = (...parts: Uint8Array[]) => new Uint8Array(Buffer.concat(parts))
+const record = (type: number, bytes: number, first = 0x55) =>
+  joined(Uint8Array.of(type, 3, 3, bytes >> 8, bytes & 0xff), new Uint8Array(bytes).fill(first))
+const tls13 = (plaintext: number) => record(0x17, plaintext + 17)
+const tls12 = (plaintext: number) => record(0x17, plaintext + 24)
+const h2 = (type: number, bytes: number) => joined(Uint8Array.of(0, 0, bytes, type, 0, 0, 0, 0, 0), text(bytes))
+const CHANGE = record(0x14, 1)
+const FINISHED = joined(CHANGE, tls13(52))
+const quicLong = (bytes: number) => joined(Uint8Array.of(0xc0, 0, 0, 0, 1), text(bytes))
+
+/** A step: who sends what, and whether the client waits afterwards. Text is TCP flags. */
+type Step = readonly [from: 'client' | 'server', sent: Uint8Array | string, waiting: 0 | 1]
+
+const HELLO: Step[] = [
+  ['client', 'S', 0],
+  ['client', record(0x16, 500, 1), 1],
+  ['server', record(0x16, 1_200, 2), 0],
+]
+const OPEN_H2: Step[] = [
+  ...HELLO,
+  ['client', joined(FINISHED, tls13(120)), 1],
+  ['server', tls13(250), 1],
+  ['server', tls13(250), 1],
+  ['server', tls13(49), 1],
+  ['client', tls13(9), 1],
+  ['server', tls13(150), 0],
+]
+
+// prettier-ignore
+const TCP: [title: string, responses: number, steps: Step[]][] = [
+  ['two requests on one connection', 2, [
+    ['client', 'S', 0], ['client', text(80), 1], ['server', 'A', 1], ['server', text(5), 0], ['server', text(900), 0],
+    ['client', 'A', 0], ['client', text(80), 1], ['client', text(2), 1], ['server', text(200), 0]]],
+  ['a connection without an entry', 1, [['client', tls13(9), 0], ['client', tls13(60), 1], ['server', tls13(60), 0]]],
+  ['a client that gives up', 0, [['client', text(80), 1], ['client', 'FA', 0], ['server', text(200), 0]]],
+  ['a server that resets', 0, [['client', text(80), 1], ['server', 'R', 0]]],
+  ['a server that speaks first', 1, [['client', 'S', 0], ['server', text(40), 0], ['client', text(20), 1], ['server', text(8), 0]]],
+  ['a TLS connection without a request', 0, [...HELLO, ['client', FINISHED, 0], ['server', joined(tls13(250), tls13(250)), 0]]],
+  ['a request between the tickets', 0, [
+    ...HELLO, ['client', FINISHED, 0], ['server', tls13(250), 0], ['client', tls13(80), 1], ['server', tls13(250), 1]]],
+  ['a response in the segment of the tickets', 1, [
+    ...HELLO, ['client', FINISHED, 0], ['client', tls13(80), 1], ['server', joined(tls13(250), tls13(250), tls13(200)), 0]]],
+  ['two responses of the length of the only ticket', 2, [
+    ...HELLO, ['client', joined(FINISHED, tls13(80)), 1], ['server', tls13(250), 1], ['server', tls13(300), 0],
+    ['client', tls13(80), 1], ['server', tls13(250), 0]]],
+  ['TLS 1.2', 1, [
+    ...HELLO, ['client', joined(record(0x16, 37, 16), CHANGE, record(0x16, 40)), 0], ['client', tls12(80), 1],
+    ['server', joined(record(0x16, 200, 4), CHANGE, record(0x16, 40)), 1], ['server', tls12(40), 1], ['server', tls12(150), 0],
+    ['client', tls12(9), 0], ['client', tls12(13), 0]]],
+  ['HTTP/2 acknowledgements and window updates', 1, [...OPEN_H2, ['client', tls13(9), 0], ['client', tls13(13), 0]]],
+  ['an HTTP/2 PING of the client', 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(17), 0]]],
+  ['an HTTP/2 PING of the server', 1, [...OPEN_H2, ['server', tls13(17), 0], ['client', tls13(17), 0]]],
+  ['an HTTP/2 request of the size of a PING', 2, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(13), 1], ['server', tls13(30), 0]]],
+  ['HTTP/2 without TLS', 1, [['client', 'S', 0], ['client', text(90), 1], ['server', h2(4, 18), 1], ['server', h2(8, 4), 1], ['server', h2(1, 30), 0]]],
+  ['WebSocket pings', 1, [['client', text(200), 1], ['server', text(130), 0], ['server', text(6), 0], ['client', text(10), 0]]],
+]
+
+// prettier-ignore
+const UDP: [title: string, responses: number, steps: Step[]][] = [
+  ['datagrams', 2, [['client', text(2), 1], ['server', text(2), 0], ['server', text(90), 0], ['client', text(30), 1], ['server', text(90), 0]]],
+  ['QUIC handshakes and acknowledgements', 0, [
+    ['client', quicLong(1_200), 0], ['server', quicLong(1_200), 0], ['client', quicLong(100), 0], ['client', text(40), 0],
+    ['client', text(100), 1], ['server', quicLong(100), 1], ['server', text(40), 1], ['server', text(400), 1]]],
+]
+
+function send(from: Step[0], sent: Step[1], fields: TcpFields = {}): void {
+  const content = typeof sent === 'string' ? { flags: sent } : { flags: 'PA', payload: sent }
+  if (from === 'client') run('dpr_from_tun', tcpPacket({ ...content, ...fields }))
+  else run('dpr_depart', tcpPacket({ ...BACK, ...content, ...fields }))
+}
+
+function sendDatagram(from: Step[0], sent: Step[1]): void {
+  const payload = sent as Uint8Array
+  if (from === 'client') run('dpr_from_tun', udpPacket({ payload }))
+  else run('dpr_depart', udpPacket({ ...BACK, sourcePort: 53, payload }))
+}
+
+describe.each([4, 6] as const)('IPv%i', (family) => {
+  beforeEach(() => useFamily(family))
+
+  describe.each([
+    ['TCP', TCP, 0, send],
+    ['UDP', UDP, 1, sendDatagram],
+  ] as const)('%s', (_protocol, rows, service, sendOne) => {
+    it.each(rows)('%s', (_title, responses, steps) => {
+      let counted = 0
+      const waiting = steps.map(([from, sent]) => {
+        sendOne(from, sent)
+        const before = live.live(SELF)
+        const { services, opening } = read()
+        expect(before, 'the live count, before the daemon corrects it').toBe(services[service]!.waiting + opening)
+        counted += services[service]!.responses
+        return services[service]!.waiting
+      })
+      expect(waiting).toEqual(steps.map((step) => step[2]))
+      expect(counted).toBe(responses)
+    })
+  })
+
+  it('QUIC path MTU probes are neither requests nor responses', () => {
+    const waitingAfter = (from: Step[0], sent: Uint8Array) => {
+      sendDatagram(from, sent)
+      return read().services[1]!.waiting
+    }
+    for (const from of ['client', 'server'] as const) sendDatagram(from, quicLong(1_200))
+    sendDatagram('server', text(400))
+    const greeted = monotonicMs()
+    while (monotonicMs() < greeted + 20);
+    const steps = [
+      ['client', 1_350],
+      ['client', 100],
+      ['server', 1_350],
+      ['client', 40],
+      ['server', 1_400],
+      ['server', 1_400],
+    ] as const
+    expect(steps.map(([from, bytes]) => waitingAfter(from, text(bytes)))).toEqual([0, 1, 1, 1, 1, 0])
+  })
+
+  it('the response time lies between the times before and after the two packets', () => {
+    const before = monotonicMs()
+    send('client', text(80))
+    const asked = monotonicMs()
+    while (monotonicMs() < asked + 7);
+    send('server', text(80))
+    const [[timeMs, count]] = read().services[0]!.times as [[number, number]]
+    expect(count).toBe(1)
+    expect(timeMs).toBeGreaterThan(7 * 0.96)
+    expect(timeMs).toBeLessThan((monotonicMs() - before) * 1.04)
+  })
+
+  it('a request stops counting when a much later one is answered, or after 5 s; its response is still counted', () => {
+    send('client', text(80))
+    const asked = monotonicMs()
+    while (monotonicMs() < asked + 3);
+    send('client', text(80), { sourcePort: 40_001 })
+    send('client', text(80), { sourcePort: 40_002 })
+    expect(read(0, 2).services[0]).toMatchObject({ waiting: 3 })
+    send('server', text(80), { destinationPort: 40_001 })
+    expect(read(0, 2).services[0]).toMatchObject({ waiting: 1, unanswered: 1, responses: 1 })
+    expect(read(monotonicMs() - startedMs + 5_100).services[0]).toMatchObject({ waiting: 0, unanswered: 1 })
+    send('server', text(80))
+    expect([read().services[0]!.responses, live.live(SELF)]).toEqual([1, 0])
+  })
+
+  it('a large response counts while it makes progress', () => {
+    const sendKb = (kb: number) => Array.from({ length: kb }, () => send('server', text(1_000)))
+    const transfersAt = (ms: number) => read(ms).services[0]!.transfers
+    sendKb(100)
+    expect(transfersAt(0)).toBe(0)
+    sendKb(40)
+    expect([transfersAt(100), transfersAt(200)]).toEqual([1, 0])
+    sendKb(40)
+    expect([transfersAt(1_100), transfersAt(2_000), transfersAt(2_700)]).toEqual([1, 1, 0])
+  })
+
+  describe.each(['eBPF', 'TUN'])('placement in the %s datapath', (datapath) => {
+    function placing(bases: readonly number[], keepUpTo: number, refuseAbove = Infinity, localLimit = 1): Harness {
+      bases.forEach((base, member) => live.setTerms(member, { base, capacity: 1, penalty: 0 }))
+      live.setLimits(keepUpTo, refuseAbove)
+      live.setPlacing(true)
+      const options = { live, deliveryMaps: delivery.maps }
+      const harness = datapath === 'TUN' ? new Harness({}, 1_024, options) : new KernelHarness({}, 1_024, options)
+      harness.change({ tables: [tableOf({ localLimit })] })
+      return harness
+    }
+    function connect(harness: Harness, count: number): string[] {
+      return Array.from({ length: count }, (_, i) => {
+        const packet = tcpPacket({ sourcePort: 40_000 + i })
+        const verdict = harness.send(packet)
+        if (verdict === 'local' && datapath === 'TUN') run('dpr_from_tun', packet)
+        return verdict
+      })
+    }
+
+    it('keeps connections up to the average, then fills the lowest score', () => {
+      expect(connect(placing([0, 1.5, 0.2], 2), 6)).toEqual(['local', 'local', 'ipip c', 'ipip c', 'mac b', 'local'])
+      expect([SELF, B, C].map((member) => live.live(member))).toEqual([3, 1, 2])
+    })
+
+    it('weighs capacity and distance', () => {
+      const harness = placing([9, 0, 0], 0)
+      live.setTerms(B, { base: 0, capacity: 0.4, penalty: 0 })
+      live.setTerms(C, { base: 0, capacity: 1, penalty: 3.2 })
+      expect(connect(harness, 4)).toEqual(['mac b', 'ipip c', 'mac b', 'ipip c'])
+    })
+
+    it('a node that must not serve keeps nothing', () => {
+      expect(connect(placing([0, 5, 5.5], 9, Infinity, 0), 2)).toEqual(['mac b', 'ipip c'])
+    })
+
+    it('refuses a SYN when every candidate is above the admission limit, but no datagram', () => {
+      const harness = placing([2, 1, 2], 9, 2)
+      expect(connect(harness, 2)).toEqual(['mac b', 'refused'])
+      expect(harness.send(udpPacket({ payload: text(30) }))).toBe('local')
+      expect(harness.core.flows.entries).toBeLessThanOrEqual(2)
+    })
+
+    it.each<[string, TcpFields[]]>([
+      [
+        'acknowledges a response',
+        [{ acknowledgement: 7 }, { acknowledgement: 7, payload: text(80) }, { acknowledgement: 9 }],
+      ],
+      ['closes', [{ acknowledgement: 7 }, { acknowledgement: 7, flags: 'FA' }]],
+      [
+        'acknowledges more than the TLS handshake and tickets',
+        [
+          { acknowledgement: 7, payload: record(0x16, 500, 1) },
+          { acknowledgement: 3_000, payload: FINISHED },
+          { acknowledgement: 3_060 },
+          { acknowledgement: 6_000 },
+        ],
+      ],
+    ])('a redirected connection counts until its client %s', (_title, packets) => {
+      expect(connect(placing([9, 0, 9], 0), 1)).toEqual(['mac b'])
+      const counts = packets.map((fields) => {
+        run('dpr_arrive', tcpPacket({ flags: 'A', ...fields }))
+        return live.live(B)
+      })
+      expect(counts).toEqual(packets.map((_, i) => (i < packets.length - 1 ? 1 : 0)))
+    })
+
+    it('a redirected connection whose client stays silent counts for a second', () => {
+      connect(placing([9, 0, 9], 0), 1)
+      read()
+      expect(live.live(B)).toBe(1)
+      read(monotonicMs() - startedMs + 1_100)
+      expect(live.live(B)).toBe(0)
+    })
+  })
+})
+
+it('a flood of SYNs displaces no waiting client', () => {
+  useFamily(4)
+  send('client', text(80))
+  for (let port = 1; port < 40_000; port++) send('client', 'S', { sourcePort: port })
+  const before = live.live(SELF)
+  const { services, opening } = read()
+  expect([services[0]!.waiting, before]).toEqual([1, opening + 1])
+})

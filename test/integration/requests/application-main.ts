@@ -1,0 +1,37 @@
+/**
+ * The application behind the web servers. Usage: application-main.ts TCP_PORT [UDP_PORT]
+ *
+ *     /slow  answered after 200 ms, as is every datagram      /poll      never answered
+ *     /ws    a WebSocket that pings                           /download  endless, 400 kB/s
+ */
+import { createHash } from 'node:crypto'
+import { createSocket } from 'node:dgram'
+import { createServer } from 'node:http'
+
+const SLOW_MS = 200
+const [tcpPort, udpPort] = process.argv.slice(2).map(Number)
+
+createServer({ requestTimeout: 0 }, (request, response) => {
+  request.resume().on('end', () => {
+    if (request.url === '/slow') setTimeout(() => response.end('slow\n'), SLOW_MS)
+    else if (request.url === '/download') {
+      const timer = setInterval(() => response.write(Buffer.alloc(40_000)), 100)
+      response.on('close', () => clearInterval(timer))
+    } else if (request.url !== '/poll') response.end('fast\n')
+  })
+})
+  .on('upgrade', ({ headers }, socket) => {
+    const accept = createHash('sha1').update(`${headers['sec-websocket-key']}258EAFA5-E914-47DA-95CA-C5AB0DC85B11`)
+    socket.write('HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade\r\n')
+    socket.write(`Sec-WebSocket-Accept: ${accept.digest('base64')}\r\n\r\n`)
+    const timer = setInterval(() => socket.write(Uint8Array.of(0x89, 4, 1, 2, 3, 4)), 300)
+    socket.resume().on('error', () => clearInterval(timer))
+  })
+  .listen(tcpPort)
+
+if (udpPort !== undefined) {
+  const socket = createSocket('udp6', (datagram, { port, address }) => {
+    setTimeout(() => socket.send(datagram, port, address), SLOW_MS)
+  })
+  socket.bind(udpPort)
+}

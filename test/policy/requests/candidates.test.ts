@@ -1,0 +1,60 @@
+import { expect, it } from 'vitest'
+import { aboveAverage } from '../../../policy/above-average.ts'
+import type { PolicyMember, PolicySettings } from '../../../policy/types.ts'
+
+const SETTINGS: PolicySettings = {
+  name: 'above-average',
+  tolerance: 0,
+  z: 0,
+  minLoad: 0,
+  slowStartMs: 10_000,
+  ringSlotsMax: 1_024,
+  maglevSlots: 101,
+  reportFreshMs: 2_000,
+  reportStaleMs: 5_000,
+}
+
+/** The local limit, and each member's share of the ring. The first member is this node. */
+function tableOf(...changes: Partial<PolicyMember>[]): [number, number[]] {
+  const members = changes.map((change, index): PolicyMember => ({
+    index,
+    id: `n${index}`,
+    hash: [index, index + 1],
+    self: index === 0,
+    status: 'alive',
+    health: 'healthy',
+    draining: false,
+    reachable: true,
+    capacity: 1,
+    capacityFlows: 1_000,
+    load: 0,
+    reportAgeMs: 0,
+    myFlows: 0,
+    myFlowsAtReport: 0,
+    eligibleForMs: Infinity,
+    ...change,
+  }))
+  const { localLimit, ring } = aboveAverage({ members, isLive: true }, SETTINGS, 1)
+  return [
+    localLimit,
+    members.map(({ index }) => Math.round((100 * ring.filter((slot) => slot === index).length) / ring.length)),
+  ]
+}
+
+const FAR = { isDistant: true }
+
+it.each<[string, Partial<PolicyMember>[], [number, number[]]]>([
+  ['peers by capacity, whatever their load', [{}, { load: 0.9 }, { capacity: 3 }], [1, [0, 25, 75]]],
+  ['no unhealthy peer', [{}, {}, { health: 'failing' }, { health: 'refused' }], [1, [0, 100, 0, 0]]],
+  ['distant peers get a third at most', [{}, {}, FAR, FAR, FAR], [1, [0, 67, 11, 11, 11]]],
+  ['unless there are no others', [{}, FAR, FAR], [1, [0, 50, 50]]],
+  ['the only peer ramps up', [{}, { eligibleForMs: 2_500 }], [1, [80, 20]]],
+  ['a draining node is no candidate', [{ draining: true }, {}, {}], [0, [0, 50, 50]]],
+  [
+    'failing nodes stay candidates while the others queue',
+    [{ load: 1 }, { load: 1 }, { load: 1, health: 'failing' }],
+    [1, [0, 50, 50]],
+  ],
+])('%s', (_title, members, expected) => {
+  expect(tableOf(...members)).toEqual(expected)
+})
