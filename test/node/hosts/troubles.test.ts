@@ -128,7 +128,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
     [
       'doubtful h2, for 1.0 s: it runs the slower engine: this kernel is too old',
-      'doubtful h1: tcp/80 has no health check: if its server hangs, it goes on getting clients; add to the service in the configuration: check: { type: tcp }',
+      'doubtful h1: tcp/80 has no health check: if its server hangs, it goes on getting clients; add to the service in the configuration: check: { type: tcp }, or check: { type: web } for a web server',
     ],
   ],
   [
