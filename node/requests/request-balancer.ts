@@ -121,12 +121,13 @@ export class RequestBalancer {
 
   #reportOf({ member, policy }: KnownMember, views: readonly PolicyView[], place: number): ReportingNode {
     const { report, status, self } = member
+    const isFresh = report.ageMs < REPORT_STALE_MS
     const serves = views.some(({ members }) => members[place]!.health === 'healthy' && members[place]!.share !== 0)
     return {
       inService: (status === 'alive' || status === 'suspect') && !policy.draining && serves,
       capacity: policy.capacity,
-      flows: report.load * policy.capacityFlows,
-      requests: self ? this.#load : report.ageMs < REPORT_STALE_MS ? report.requests : undefined,
+      flows: isFresh && report.source === 'flows' ? report.load * policy.capacityFlows : undefined,
+      requests: self ? this.#load : isFresh ? report.requests : undefined,
     }
   }
 }

@@ -15,8 +15,8 @@ export interface ReportingNode {
   inService: boolean
   /** Configured relative weight. */
   capacity: number
-  /** Open flows; used only to estimate the load of nodes without `requests`. */
-  flows: number
+  /** Open flows; used only to estimate the load of nodes without `requests`. Undefined: assume the mean load. */
+  flows: number | undefined
   /** Absent for a node that cannot measure requests, or whose report is stale. */
   requests?: RequestLoad | undefined
 }
@@ -63,15 +63,16 @@ export class CapacityLearner {
     const preciseMs = timed.filter(({ precision }) => precision >= PRECISE).map(({ responseMs }) => responseMs)
     if (preciseMs.length * 2 > measured.length) this.#follow(preciseMs, elapsedMs)
     const usualMs = this.#usualMs || medianMs
-    const flows = sum(measured, (node) => node.flows)
+    const flows = sum(measured, (node) => node.flows ?? 0)
     const inFlight = sum(measured, (node) => node.requests!.inFlight)
     const requestsPerFlow = flows > inFlight ? inFlight / flows : 1
     const nodes = reporting.map(({ inService, capacity, flows: own, requests }): LearnedNode => {
       const responseMs = expectedMs(requests, medianMs)
       const padding = requests?.responseMs ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
+      const estimate = own === undefined ? inFlight / Math.max(1, measured.length) : own * requestsPerFlow
       return {
         inService,
-        load: (requests?.inFlight ?? own * requestsPerFlow) + padding,
+        load: (requests?.inFlight ?? estimate) + padding,
         padding,
         capacity: responseMs > usualMs ? (capacity * usualMs) / responseMs : capacity,
         responseMs,

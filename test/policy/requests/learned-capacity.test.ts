@@ -58,6 +58,11 @@ describe('learned capacity', () => {
     expect(cluster.average).toBeCloseTo(15)
   })
 
+  it('assumes the mean load of a node that reports neither requests nor flows', () => {
+    const cluster = learn([node(100), node(300), node(100, { requests: undefined, flows: undefined })])
+    expect(cluster.nodes[2]!.load).toBeCloseTo(20)
+  })
+
   it.each([0, 1e-3, 4e6])('stays finite for any figures: %d', (value) => {
     const odd = { inFlight: value, rate: value, responseMs: value, precision: value }
     for (const others of [[], [node(100)], [node(0, { inService: false })]]) {
