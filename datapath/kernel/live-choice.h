@@ -76,7 +76,7 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u64 who, __u32 is_ud
 		return HERE;
 	hash = meter_hash(m, who, is_udp);
 	way = add_metered(hash, best, 0, FLOW_REDIRECTED | (is_udp ? FLOW_UDP : 0));
-	if (way < METER_WAYS)
+	if (way < METER_WAYS && (is_udp || !m->is_flooded))
 		set_phase(m, &meter_bucket_of(m, hash)->flows[forgotten(way, hash) & (METER_WAYS - 1)], PHASE_OPENING);
 	if (!m->has_redirected)
 		m->has_redirected = 1;

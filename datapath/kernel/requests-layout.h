@@ -94,7 +94,8 @@ struct meter {
 	__s32 keep_up_to;
 	__s32 refuse_above;
 	__u32 has_redirected; /* the table may hold redirected flows */
-	__u32 unused[9];
+	__u32 is_flooded; /* a SYN alone does not count */
+	__u32 unused[8];
 	/* In a cache line of their own. */
 	__u32 jiffy;
 	__u32 now;

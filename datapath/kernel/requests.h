@@ -51,8 +51,9 @@
 /* A single QUIC packet in this range of sizes is taken for a path MTU probe. */
 #define QUIC_FULL_BYTES 1200
 #define QUIC_FULL_BYTES_MAX 1472
-/* Later responses are long polls, and are left out of the histogram: 10 s. */
+/* A long poll is left out of the histogram: it takes more than 10 s, or a request that came 3 s later was answered first. */
 #define RESPONSE_TIME_MAX 9765625
+#define OVERTAKEN_MAX 2929688
 
 inline_always __s32 plaintext_of(const struct metered *flow, __u32 bytes)
 {
@@ -213,7 +214,7 @@ __attribute__((noinline)) int meter_request(struct __sk_buff *skb)
 		return 0;
 	flow = &bucket->flows[forgotten(way, hash) & (METER_WAYS - 1)];
 	if (s.tcp_flags & SYN) {
-		set_phase(m, flow, PHASE_OPENING);
+		set_phase(m, flow, m->is_flooded ? PHASE_IDLE : PHASE_OPENING);
 	} else if (s.is_udp) {
 		note_client_datagram(skb, m, flow, &s);
 	} else if (flow->stage >= STAGE_TICKETS) {
@@ -344,7 +345,7 @@ __attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 ti
 	__sync_fetch_and_add(&service->responses, 1);
 	if ((__s32)(since - service->answered) > 0)
 		service->answered = since;
-	if (time > RESPONSE_TIME_MAX)
+	if (time > RESPONSE_TIME_MAX || service->answered - since > OVERTAKEN_MAX)
 		return 0;
 #pragma unroll
 	for (int step = 16; step > 0; step >>= 1)
@@ -426,6 +427,7 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 	if (flow->stage == STAGE_NEW) {
 		flow->earlier = m->now - flow->since;
 		flow->stage = STAGE_HELLO;
+		set_phase(m, flow, PHASE_OPENING);
 		advance = 0;
 	}
 	if (flow->stage == STAGE_HELLO) {

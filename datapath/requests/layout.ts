@@ -17,10 +17,11 @@ export const PHASE_IDLE = 0
 export const PHASE_OPENING = 1
 export const PHASE_WAITING = 2
 export const PHASE_PARKED = 3
+export const STAGE_NEW = 0
 export const FLOW_REDIRECTED = 0x01
 export const FLOW_UDP = 0x02
 
-export const METERED = { since: 0, bytes: 4, member: 16, service: 20, phase: 21, flags: 22 } as const
+export const METERED = { since: 0, bytes: 4, member: 16, service: 20, phase: 21, flags: 22, stage: 23 } as const
 export const METERED_BYTES = 28
 export const METER_BUCKET = { tags: 0, flows: 16, bytes: 128 } as const
 export const TERMS = { live: 0, base: 4, cost: 8, penalty: 12, bytes: 16 } as const
@@ -33,6 +34,7 @@ export const METER = {
   keep_up_to: 16,
   refuse_above: 20,
   has_redirected: 24,
+  is_flooded: 28,
   terms: 128,
   services: 16_512,
   buckets: 190_592,

@@ -45,10 +45,11 @@ export class LivePlacement extends LiveChoice {
     view.setUint32(at + METERED.since, meterTime(this.#monotonicMs()), true)
     view.setUint16(at + METERED.member, member, true)
     view.setUint8(at + METERED.flags, FLOW_REDIRECTED | (isUdp ? FLOW_UDP : 0))
-    view.setUint8(at + METERED.phase, PHASE_OPENING)
     this.#words[bucket / 4 + way] = hash
-    this.addLive(member, 1)
     this.#words[METER.has_redirected / 4] = 1
+    if (!isUdp && this.#words[METER.is_flooded / 4] !== 0) return
+    view.setUint8(at + METERED.phase, PHASE_OPENING)
+    this.addLive(member, 1)
   }
 
   /** The flow's old way, else a free one, else an idle one, else any that holds no waiting client; −1: none. */

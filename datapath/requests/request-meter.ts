@@ -22,6 +22,7 @@ import {
   PHASE_PARKED,
   PHASE_WAITING,
   SERVICE_TIMES,
+  STAGE_NEW,
   TIME_BINS,
   TIME_STEPS,
 } from './layout.ts'
@@ -56,6 +57,8 @@ const OPENING_MS = 500
 /** Time for which a redirected flow counts if its client acknowledges no response. Later the backend node's report covers it. */
 const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
+/** Half-open connections above which a SYN flood is assumed. It would drown the live counts. */
+const HALF_OPEN_MAX = 256
 /** Time after which the entry of an idle flow is removed. */
 const IDLE_MS = 12_000
 /** TLS handshakes in which a new server is assumed to send session tickets, as OpenSSL does. */
@@ -73,6 +76,9 @@ export class RequestMeter {
   readonly #responses = new Int32Array(METER_SERVICES)
   readonly #bins = new Int32Array(METER_SERVICES * TIME_BINS)
   #services = 0
+  /** Entries that the current pass has met. */
+  #halfOpen = 0
+  #redirected = 0
   /** True after `close`: the memory must not be touched any more. */
   isClosed = false
 
@@ -123,8 +129,8 @@ export class RequestMeter {
     const before = this.#counted.map((_, member) => this.choice.live(member))
     const words = this.#words
     this.#counted.fill(0)
-    const self = words[METER.self / 4]
-    words[METER.has_redirected / 4] = Number(before.some((count, member) => count !== 0 && member !== self))
+    this.#halfOpen = 0
+    this.#redirected = 0
     for (let bucket = 0; bucket < BUCKETS; bucket++) {
       const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
       for (let way = 0; way < METER_WAYS; way++) {
@@ -136,6 +142,8 @@ export class RequestMeter {
         this.#bytes[at + METERED.phase] = PHASE_IDLE
       }
     }
+    words[METER.has_redirected / 4] = Number(this.#redirected > 0)
+    words[METER.is_flooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
     before.forEach((count, member) => {
       if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
     })
@@ -156,15 +164,18 @@ export class RequestMeter {
     const ageMs = meterMs((now - since) | 0)
     const flags = bytes[at + METERED.flags]!
     const member = this.#view.getUint16(at + METERED.member, true) & (METER_MEMBERS - 1)
+    const phase = bytes[at + METERED.phase]
+    const isNew = (flags & FLOW_UDP) === 0 && bytes[at + METERED.stage] === STAGE_NEW
+    if (isNew && ageMs <= REDIRECTED_MS) this.#halfOpen++
     if ((flags & FLOW_REDIRECTED) !== 0) {
       if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
-      this.#counted[member]!++
+      if (phase === PHASE_OPENING) this.#counted[member]!++
+      this.#redirected++
       return true
     }
     const number = bytes[at + METERED.service]!
     const service = reading.services[number - 1]
     if (service === undefined) return false
-    const phase = bytes[at + METERED.phase]
     if (phase === PHASE_WAITING) {
       const overtakenMs = meterMs((this.#words[timesAt(number) + SERVICE_TIMES.answered / 4]! - since) | 0)
       if (ageMs > WAIT_MS_MAX || overtakenMs > patienceMs[number - 1]!) {

@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { Mapping } from '../../../datapath/kernel/bpf-maps.ts'
 import { monotonicMs } from '../../../datapath/linux/libc.ts'
-import { METER } from '../../../datapath/requests/layout.ts'
+import { METER, meterTime, SERVICE_TIMES } from '../../../datapath/requests/layout.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
@@ -273,6 +273,17 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(counts).toEqual(packets.map((_, i) => (i < packets.length - 1 ? 1 : 0)))
     })
 
+    it('during a SYN flood a connection counts only from its handshake on', () => {
+      for (let port = 1; port < 300; port++) send('client', 'S', { sourcePort: port })
+      read()
+      const before = live.live(SELF)
+      send('client', 'S', { sourcePort: 300 })
+      expect(connect(placing([9, 0, 9], 0), 1)).toEqual(['mac b'])
+      expect([live.live(SELF), live.live(B)]).toEqual([before, 0])
+      run('dpr_arrive', tcpPacket({ flags: 'A', acknowledgement: 7 }))
+      expect(live.live(B)).toBe(1)
+    })
+
     it('a redirected connection whose client stays silent counts for a second', () => {
       connect(placing([9, 0, 9], 0), 1)
       read()
@@ -281,6 +292,15 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(live.live(B)).toBe(0)
     })
   })
+})
+
+it('a long poll that later requests have overtaken by 3 s is not timed', () => {
+  useFamily(4)
+  send('client', text(80))
+  const answered = (METER.services + SERVICE_TIMES.bytes + SERVICE_TIMES.answered) / 4
+  memory.words[answered] = meterTime(monotonicMs() + 3_100)
+  send('server', text(80))
+  expect(read().services[0]).toMatchObject({ responses: 1, times: [] })
 })
 
 it('a flood of SYNs displaces no waiting client', () => {
