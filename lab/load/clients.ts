@@ -6,6 +6,7 @@ import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { LabError } from '../errors.ts'
 import type { Lab } from '../lab.ts'
+import type { PoissonPlan, PoissonSummary } from './poisson.ts'
 import type { LoadLine } from './report.ts'
 import { urlOf } from '../spec.ts'
 import { loadCommand } from '../programs.ts'
@@ -19,7 +20,7 @@ import {
   type SteadySecond,
   type SteadyStall,
 } from './steady.ts'
-import { untilTrue } from '../waiting.ts'
+import { unlessEnded, untilTrue } from '../waiting.ts'
 
 /** Characters of a generator's error output that are kept for the message. */
 const STDERR_CHARACTERS_MAX = 2_000
@@ -70,6 +71,35 @@ export function startLoad(lab: Lab, args: readonly string[], onLine: (line: Load
       for (const timer of timers) clearTimeout(timer)
     },
   }
+}
+
+/** Runs the Poisson load generator to its end. Rejects when the signal aborts, after the generator has exited. */
+export async function measurePoisson(lab: Lab, plan: PoissonPlan, signal: AbortSignal): Promise<PoissonSummary> {
+  const options = {
+    rate: plan.rate,
+    weights: plan.weights.join(','),
+    'work-ms': plan.workMs,
+    'requests-per-connection': plan.requestsPerConnection,
+    'warm-up-s': plan.warmUpMs / 1_000,
+    'duration-s': plan.durationMs / 1_000,
+    'timeout-ms': plan.timeoutMs,
+    seed: plan.seed,
+  }
+  const args = [
+    'poisson',
+    ...plan.urls.flatMap((url) => ['--url', url]),
+    ...Object.entries(options).map(([name, value]) => `--${name}=${value}`),
+  ]
+  let summary: PoissonSummary | undefined
+  const load = startLoad(lab, args, (line) => (summary = line as unknown as PoissonSummary))
+  try {
+    await unlessEnded(signal, load.done)
+  } finally {
+    await load.stop(0)
+  }
+  signal.throwIfAborted()
+  if (summary !== undefined) return summary
+  throw new LabError('E_LAB_LOAD', 'the load generator exited without a summary', 'run the command again')
 }
 
 export interface SteadyLoad {

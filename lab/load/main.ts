@@ -8,6 +8,8 @@
  *                  [--bytes 2000|specweb96] [--in-flight-max 256] [--weights 4,1] [--warm-up-s 0] [--duration-s 30]
  *                  [--timeout-ms 60000] [--seed 1]
  *   main.ts surge  --url U … --users 300 --work-ms 20 [--time-scale 1] [as get, without --rate, --bytes, --in-flight-max]
+ *   main.ts poisson --url U … --rate 200 --work-ms 75 [--requests-per-connection 1] [--weights 4,1] [--warm-up-s 0]
+ *                  [--duration-s 30] [--timeout-ms 5000] [--seed 1]
  *   main.ts flows  --url U … --connections 20 [--interval-ms 200] [--message-bytes 64] [--open-every-ms 0] …
  *   main.ts steady --url U … --echo 100 --idle 10 --receive 10 --upload 2 --download 2 [--interval-ms 200]
  *                  [--message-bytes 64] [--bulk-bytes 16384] [--open-per-s 500] [--replace] [--life-ms 0] …
@@ -21,6 +23,7 @@ import { LabError } from '../errors.ts'
 import { checkFlowsPlan, runFlows } from './flows.ts'
 import { checkLoadPlan, runLoad } from './load.ts'
 import { checkGetPlan, runGet } from './get.ts'
+import { checkPoissonPlan, type PoissonSummary, runPoisson } from './poisson.ts'
 import type { LoadLine } from './report.ts'
 import { checkSurgePlan, runSurge } from './surge.ts'
 import { type SteadyLine, checkSteadyPlan, runSteady } from './steady.ts'
@@ -42,6 +45,7 @@ const { values, positionals } = parseArgs({
     bytes: text('2000'),
     'in-flight-max': text('256'),
     weights: text(''),
+    'requests-per-connection': text('1'),
     users: text('100'),
     'time-scale': text('1'),
     'warm-up-s': text('0'),
@@ -74,7 +78,7 @@ for (const name of ['SIGTERM', 'SIGINT'] as const) {
   })
 }
 const signals = { stop: stop.signal, abort: abort.signal }
-const emit = (line: LoadLine | SteadyLine) => void process.stdout.write(`${JSON.stringify(line)}\n`)
+const emit = (line: LoadLine | SteadyLine | PoissonSummary) => void process.stdout.write(`${JSON.stringify(line)}\n`)
 // A reader that went away (a demo that was killed) ends the load instead of crashing it.
 process.stdout.on('error', () => process.exit(1))
 
@@ -121,6 +125,12 @@ async function main(mode: string): Promise<number> {
       await runSurge(checkSurgePlan(plan), signals, emit)
       return 0
     }
+    case 'poisson': {
+      const requestsPerConnection = Number(values['requests-per-connection'])
+      const plan = { ...work, ...common, rate: Number(values.rate), requestsPerConnection }
+      emit(await runPoisson(checkPoissonPlan(plan), signals))
+      return 0
+    }
     case 'flows': {
       const plan = {
         ...common,
@@ -164,7 +174,7 @@ async function main(mode: string): Promise<number> {
       throw new LabError(
         'E_LAB_LOAD',
         `"${mode}" is no mode`,
-        'say open, closed, get, surge, flows, steady, probe or wait',
+        'say open, closed, get, surge, poisson, flows, steady, probe or wait',
       )
   }
 }

@@ -3,7 +3,7 @@
  * are what DPR distributes. `requestOnce` is node:http's; `getOnce` does the same as cheaply as Node can, since load
  * generators share the machine with the cluster that they measure, and node:http takes more than twice the time.
  */
-import { request as httpRequest } from 'node:http'
+import { type Agent, request as httpRequest } from 'node:http'
 import { HOST_HEADER } from '../server/streams.ts'
 import { connect } from 'node:net'
 
@@ -14,12 +14,18 @@ export function addressOf({ hostname }: URL): string {
 
 export type Outcome = { ok: true; host: string } | { ok: false; kind: string; host: string | null }
 
-/** Sends a request; the promise always resolves. Aborting ends it with the kind `stopped`. */
-export function requestOnce(url: URL, timeoutMs: number, abort: AbortSignal): Promise<Outcome> {
+/**
+ * Sends a request; the promise always resolves. Aborting ends it with the kind `stopped`.
+ * @param agent a keep-alive agent, to reuse its connection instead of opening one
+ */
+export function requestOnce(url: URL, timeoutMs: number, abort: AbortSignal, agent?: Agent): Promise<Outcome> {
   return new Promise((resolve) => {
     let host: string | null = null
     let kind: string | undefined
-    const request = httpRequest(url, { agent: false, headers: { connection: 'close' } })
+    const request = httpRequest(
+      url,
+      agent === undefined ? { agent: false, headers: { connection: 'close' } } : { agent },
+    )
     const end = (why: string) => {
       kind ??= why
       request.destroy()

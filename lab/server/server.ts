@@ -6,6 +6,7 @@
  *   GET  /hold?ms=500      headers at once, the end of the body after 500 ms
  *   GET  /bytes?n=1&seed=2 n bytes of the stream that belongs to the seed
  *   GET  /work?ms=9&bytes=5 5 bytes, once a worker has been busy with it for 9 ms: see work.ts
+ *   POST /capacity?workers=8&speed=0.5 replaces the worker pool of /work; accepted requests finish in the old pool
  *   POST /sink             {"bytes": 3, "sha256": "…"} of the body
  *   POST /reset            resets all other connections, as SO_LINGER with 0 s does, and says how many
  *   GET  /echo, /stream, /collect: long-lived connections, see streams.ts
@@ -25,7 +26,7 @@ const BYTES_MAX = 2 ** 34
 const CHUNK_BYTES = 65_536
 
 export function labServer(host: string, capacity: Capacity = { workers: 1, speed: 1 }): Server {
-  const work = workService(capacity)
+  let work = workService(capacity)
   const sockets = new Set<Socket>()
   const server = createServer((request, response) => {
     response.setHeader(HOST_HEADER, host)
@@ -37,7 +38,12 @@ export function labServer(host: string, capacity: Capacity = { workers: 1, speed
     else if (route === 'GET /hold') hold(response, url, host)
     else if (route === 'GET /bytes') sendBytes(response, url)
     else if (route === 'GET /work') work(url, response)
-    else if (route === 'POST /sink') sink(request, response)
+    else if (route === 'POST /capacity') {
+      const wanted = capacityFrom(url)
+      if (wanted === undefined) return answer(response, 400, 'workers must be a positive integer, and speed positive\n')
+      work = workService(wanted)
+      answer(response, 200, `${JSON.stringify(wanted)}\n`)
+    } else if (route === 'POST /sink') sink(request, response)
     else if (route === 'POST /reset') answer(response, 200, `${resetAll(sockets, request.socket)}\n`)
     else answer(response, 404, 'no such thing here\n')
   })
@@ -52,6 +58,13 @@ export function labServer(host: string, capacity: Capacity = { workers: 1, speed
   server.keepAliveTimeout = 600_000
   server.requestTimeout = 0
   return server
+}
+
+function capacityFrom({ searchParams }: URL): Capacity | undefined {
+  const [workers, speed] = [Number(searchParams.get('workers')), Number(searchParams.get('speed'))]
+  return Number.isInteger(workers) && workers > 0 && Number.isFinite(speed) && speed > 0
+    ? { workers, speed }
+    : undefined
 }
 
 function resetAll(sockets: ReadonlySet<Socket>, but: Socket): number {

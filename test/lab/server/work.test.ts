@@ -171,6 +171,22 @@ describe('over real connections', () => {
     expect(performance.now() - startMs).toBeGreaterThan(395)
   })
 
+  test('POST /capacity replaces the worker pool, and refuses a wrong one', async () => {
+    const resized = labServer('h2', { workers: 1, speed: 0.000_1 })
+    await once(resized.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => void resized.close())
+    const status = async (method: string, path: string): Promise<number | undefined> => {
+      const url = `http://127.0.0.1:${(resized.address() as AddressInfo).port}${path}`
+      return (await answer(get(url, { method, agent: false }))).status
+    }
+    for (const query of ['', 'workers=0&speed=1', 'workers=1.5&speed=1', 'workers=1&speed=0']) {
+      expect(await status('POST', `/capacity?${query}`)).toBe(400)
+    }
+    expect(await status('POST', '/capacity?workers=1&speed=1000')).toBe(200)
+    // The old pool would take hours for this request.
+    expect(await status('GET', '/work?ms=1000')).toBe(200)
+  })
+
   test('who goes away while waiting is not served', async () => {
     const first = answer(send('/work?ms=3000'))
     // An answer shows that the server has seen what was sent before.
