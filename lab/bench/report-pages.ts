@@ -4,6 +4,7 @@
  */
 import { describeMachine } from './machine.ts'
 import {
+  type BarFigure,
   doubtsOf,
   type Figure,
   type Report,
@@ -84,7 +85,7 @@ ${text.map((paragraph) => `<p>${escaped(paragraph)}</p>\n`).join('')}${
 `
 }
 
-function htmlFigure({ file, caption }: Figure, svg: string): string {
+function htmlFigure({ file, caption }: Figure | BarFigure, svg: string): string {
   return `<figure id="${escaped(file)}">\n<div class="wide">${svg}</div>\n<figcaption>${escaped(caption)}</figcaption>\n</figure>\n`
 }
 
@@ -131,7 +132,7 @@ function markdownSection({ title, text, table, figures = [] }: Section): string[
   ]
 }
 
-function markdownFigure({ file, caption }: Figure): string[] {
+function markdownFigure({ file, caption }: Figure | BarFigure): string[] {
   return [`[![${plain(caption)}](figures/${file}.png)](figures/${file}.svg)`, `_${plain(caption)}_`]
 }
 

@@ -3,6 +3,7 @@
  * besides: who measured, on what, for how long, and how to do it again. report-pages.ts makes pages of both.
  */
 import { cpuTime, doubtsAfter, doubtsBefore, machineFacts, type MachineFacts, stealShare } from './machine.ts'
+import type { BarChart } from '../charts/bars.ts'
 import type { Panel } from '../charts/draw.ts'
 import { VERSION } from '../../node/version.ts'
 
@@ -12,6 +13,10 @@ export interface Figure {
   /** Caption that says what there is to see, in a sentence or two. */
   readonly caption: string
   readonly panels: readonly Panel[]
+}
+
+export interface BarFigure extends Omit<Figure, 'panels'> {
+  readonly bars: BarChart
 }
 
 export interface BenchTable {
@@ -25,7 +30,7 @@ export interface Section {
   /** Paragraphs of plain text. */
   readonly text: readonly string[]
   readonly table?: BenchTable
-  readonly figures?: readonly Figure[]
+  readonly figures?: readonly (Figure | BarFigure)[]
 }
 
 export interface Report {

@@ -11,6 +11,7 @@ import { mkdir, readdir, rm } from 'node:fs/promises'
 import { dirname, join, parse, resolve } from 'node:path'
 import { htmlOf, markdownOf } from './report-pages.ts'
 import { doubtsOf, type Report, type RunFacts, versionsOf } from './report.ts'
+import { drawBars } from '../charts/bars.ts'
 import { drawPanels } from '../charts/draw.ts'
 import { pngOf } from '../charts/png.ts'
 import { errnoOf, NodeError } from '../../node/errors.ts'
@@ -25,7 +26,12 @@ export async function writeReport(directory: string, report: Report, run: RunFac
   // Results go first, since they are what took the time: pages can be made again.
   writeFileAtomic(join(directory, 'results.json'), resultsOf(report, run), MODE)
   const figures = report.sections.flatMap((section) => section.figures ?? [])
-  const pictures = new Map(figures.map(({ file, panels }) => [file, drawPanels({ panels, id: file })]))
+  const pictures = new Map(
+    figures.map((figure) => {
+      const id = figure.file
+      return [id, 'bars' in figure ? drawBars(figure.bars, id) : drawPanels({ panels: figure.panels, id })]
+    }),
+  )
   for (const [file, svg] of pictures) {
     writeFileAtomic(join(figuresDirectory, `${file}.svg`), svg, MODE)
     writeFileAtomic(join(figuresDirectory, `${file}.png`), await pngOf(svg), MODE)

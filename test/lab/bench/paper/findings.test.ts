@@ -93,7 +93,7 @@ describe('the report', () => {
   const report = reportOf(points, ['tun', 'bpf'])
 
   it('draws figures 2 to 5, with all configurations and both engines', () => {
-    const figures = report.sections.flatMap((section) => section.figures ?? [])
+    const figures = report.sections.flatMap((section) => section.figures ?? []).filter((figure) => 'panels' in figure)
     expect(figures.map(({ file }) => file)).toEqual(['figure-2', 'figure-3', 'figure-4', 'figure-5'])
     const names = figures[0]!.panels.map((panel) => panel.lines.map(({ name }) => name))
     expect(names).toEqual([names[0], names[0]])
