@@ -11,7 +11,7 @@ import { NodeError } from '../../node/errors.ts'
 export const REPORTS = {
   paper: "Run the paper's experiments again, and draw its figures.",
   peers: 'Compare DPR with HAProxy, nginx, nftables and IPVS.',
-  balance: 'Compare how evenly policies spread load, and at what price.',
+  balance: 'Compare response times with HAProxy leastconn and DNS round robin.',
 } as const
 
 /** Bench that prints tables; several of them may run one after the other. */

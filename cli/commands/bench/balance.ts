@@ -1,4 +1,4 @@
-/** `dpr bench balance`: how evenly policies spread load, and at what price. */
+/** `dpr bench balance`: response times with DPR's default configuration, HAProxy leastconn and DNS round robin. */
 import { Command, Flags } from '@oclif/core'
 import { benchFlags, carryOut } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
@@ -6,8 +6,9 @@ import { REPORTS } from '../../../lab/bench/benches.ts'
 export default class BenchBalance extends Command {
   static override summary = REPORTS.balance
   static override description =
-    'Uneven arrivals, hosts that differ and requests that differ widely, on clusters of 5 to 1,000 simulated hosts and, ' +
-    'as a check, on real ones in network namespaces. Needs root for the latter.'
+    'Sends the same requests to DPR as dpr init configures it, to HAProxy (if installed) and to DNS round robin, on four ' +
+    'hosts in network namespaces: with even and skewed arrivals, a slow host, a small host and keep-alive connections. ' +
+    'Also simulates 4 to 1,000 hosts. Takes about five minutes. Needs root, except with --simulated.'
   static override examples = ['<%= config.bin %> bench balance', '<%= config.bin %> bench balance --quick --simulated']
   static override flags = {
     ...benchFlags('balance'),

@@ -2,7 +2,7 @@
  * A cluster whose members know each other by load reports that arrive as late as real gossip brings them, without any
  * gossip: gaps and ages are drawn from distributions that `node lab/bench/balance/gossip-delays-main.ts` has measured in
  * simulations of the whole protocol, without loss. Nobody ever dies. A thousand members cost a hundredth of what `dpr simulate`
- * needs, and balance comes out the same: the report has both.
+ * needs, and balance comes out the same, which a test checks.
  */
 import type { Member } from '../../../gossip/types.ts'
 import { recordOf } from '../../simulate/identities.ts'

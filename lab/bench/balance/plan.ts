@@ -1,149 +1,117 @@
-/**
- * Simulations of `dpr bench balance`. They have two kinds of hosts: those of short requests and few workers, near their limit,
- * where bad placing shows as waiting; and those of hundreds of connections at a time, where it shows in the balance alone.
- */
-import type { NewcomerArrivals } from './arrivals.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
-import type { Rival } from './placing.ts'
-import type { PolicyName } from '../../../policy/types.ts'
+/** Scenarios and targets of `dpr bench balance`. */
+import type { FlowSpec } from './flow-simulation.ts'
+import type { RequestSpec } from './request-simulation.ts'
+import { uniformServiceMs } from '../../load/poisson.ts'
+import type { Capacity } from '../../server/work.ts'
 
-type Model = Pick<BalanceSpec, 'host' | 'utilisation'>
+/** A normal host has 8 workers and requests of 50 to 100 ms, so it can serve 107 requests per second. */
+export const WORKERS = 8
+export const WORK_MS = 75
+export const SLOWDOWN = 3
+export const TIMEOUT_MS = 5_000
+export const NORMAL_HOST: Capacity = { workers: WORKERS, speed: 1 }
+const SLOW_HOST: Capacity = { workers: WORKERS, speed: 1 / SLOWDOWN }
 
-/** Hosts with requests of 95 ms on average, of which one of a hundred takes over 700. */
-export const REQUESTS: Model = {
-  host: { workers: 16, fullAt: 16, service: { shape: 1.5, leastMs: 35, mostMs: 3_500 } },
-  utilisation: 0.9,
-}
-/** Hosts with over 200 connections each, of 1.35 s on average, and room for all of them. */
-export const CONNECTION_MODEL: Model = {
-  host: { workers: 250, fullAt: 1_000, service: { shape: 1.5, leastMs: 500, mostMs: 50_000 } },
-  utilisation: 0.85,
-}
-
-/** A situation that every way of placing connections meets alike. */
-export interface Situation {
+/** A scenario on four real hosts. */
+export interface Scenario {
   readonly name: string
-  readonly arrivals: NewcomerArrivals
-  readonly capacities: readonly number[]
+  /** Requests per second: 70 to 80 % of the cluster's capacity. */
+  readonly rate: number
+  /** Relative share of the clients at each host's address. */
+  readonly weights: readonly number[]
+  /** Capacity of the first host. The other hosts are normal. */
+  readonly firstHost: Capacity
+  readonly requestsPerConnection: number
+  /** Target: the highest p99 of DPR ÷ p99 of HAProxy. */
+  readonly ratioMax: number
 }
 
-export const SITUATIONS: readonly Situation[] = [
-  { name: 'Balanced arrivals', arrivals: 'balanced', capacities: [1] },
-  { name: 'Round-robin DNS behind caching resolvers', arrivals: 'resolvers', capacities: [1] },
-  { name: 'The same, with hosts of capacity 1, 2 and 4', arrivals: 'resolvers', capacities: [1, 2, 4] },
-  { name: 'All connections arrive at one host', arrivals: 'one', capacities: [1] },
+const EVEN = { rate: 340, weights: [1, 1, 1, 1], firstHost: NORMAL_HOST, requestsPerConnection: 1, ratioMax: 1.25 }
+
+export const SCENARIOS: readonly Scenario[] = [
+  { ...EVEN, name: 'Even arrivals' },
+  { ...EVEN, name: '60 % at one address', weights: [9, 2, 2, 2] },
+  { ...EVEN, name: 'All at one address', weights: [1, 0, 0, 0] },
+  { ...EVEN, name: `One host ${SLOWDOWN} × slower`, rate: 270, firstHost: SLOW_HOST, ratioMax: 1 },
+  {
+    ...EVEN,
+    name: 'One host with a quarter of the workers',
+    rate: 260,
+    firstHost: { workers: WORKERS / 4, speed: 1 },
+    ratioMax: 0.8,
+  },
+  {
+    ...EVEN,
+    name: 'Keep-alive connections, one slow host',
+    rate: 250,
+    firstHost: SLOW_HOST,
+    requestsPerConnection: 5,
+    ratioMax: 0.3,
+  },
 ]
 
 export interface Extent {
-  readonly sizes: readonly number[]
-  /** Number of seeds with which each simulation is run; the median counts. */
-  readonly seeds: number
-  readonly tolerances: readonly number[]
-  readonly zs: readonly number[]
-  /** Sizes at which the drawn delays of reports are compared with those of the whole protocol. */
-  readonly checked: readonly number[]
-}
-
-export const FULL: Extent = {
-  sizes: [5, 20, 100, 1_000],
-  seeds: 5,
-  tolerances: [0, 0.02, 0.05, 0.1, 0.2, 0.4],
-  zs: [0, 1, 2],
-  checked: [5, 20, 100],
-}
-export const QUICK: Extent = { sizes: [5, 20], seeds: 1, tolerances: [0, 0.05, 0.2], zs: [0, 1], checked: [5] }
-
-/** Largest cluster that is simulated with several seeds: beyond, there are enough hosts for a mean. */
-const SEEDED_MEMBERS_MAX = 100
-/** Virtual time that is measured, ms: less for many hosts, which see as many connections in a second as few do in minutes. */
-const MEASURED_MS = 60_000
-const MEMBER_MS = 2_400_000
-const MEASURED_MS_MIN = 4_000
-
-const defaults: Pick<BalanceSpec, 'tolerance' | 'z' | 'gossip'> = {
-  tolerance: DEFAULTS.policy.tolerance,
-  z: DEFAULTS.policy.z,
-  gossip: 'drawn',
-}
-
-export function seedsFor({ seeds }: Extent, members: number, seed: number): number[] {
-  const count = members > SEEDED_MEMBERS_MAX ? 1 : seeds
-  return Array.from({ length: count }, (_, i) => seed + i)
-}
-
-/** Simulation of one way in one situation, with requests: each way meets each situation. */
-export function comparison(situation: Situation, members: number, way: PlacingWay): Omit<BalanceSpec, 'seed'> {
-  const { arrivals, capacities } = situation
-  const measuredMs = Math.max(MEASURED_MS_MIN, Math.min(MEASURED_MS, MEMBER_MS / members))
-  return {
-    ...defaults,
-    ...REQUESTS,
-    arrivals,
-    capacities,
-    members,
-    way,
-    warmUpMs: Math.min(10_000, measuredMs),
-    measuredMs,
-  }
-}
-
-/** Simulation of five hosts with over 200 connections each: what a policy redirects, and how even it keeps them. */
-export function settled(
-  arrivals: NewcomerArrivals,
-  way: PlacingWay,
-  tolerance = defaults.tolerance,
-  z = defaults.z,
-): Omit<BalanceSpec, 'seed'> {
-  // Long connections from the empty cluster's first seconds must have ended.
-  const times = { warmUpMs: 60_000, measuredMs: MEASURED_MS }
-  return { ...defaults, ...CONNECTION_MODEL, ...times, arrivals, capacities: [1], members: 5, way, tolerance, z }
-}
-
-/** Ways in which new connections find their host, in the order of the tables: ours, what others do, and round-robin DNS alone. */
-export const PLACING_WAYS = ['above-average', 'ring', 'hash', 'two-choices', 'least-loaded', 'local'] as const
-export type PlacingWay = Extract<PolicyName, 'above-average' | 'ring' | 'hash' | 'local'> | Rival
-
-/** A host of capacity 1, and how long connections hold its workers: bounded Pareto. */
-interface HostModel {
-  readonly workers: number
-  /** Connections at which the host is full, as its operator configures it (`load.fullAt`). */
-  readonly fullAt: number
-  readonly service: { readonly shape: number; readonly leastMs: number; readonly mostMs: number }
-}
-
-/** One simulation of hosts and clients. Times are milliseconds of virtual time. */
-export interface BalanceSpec {
-  readonly seed: number
-  readonly members: number
-  /** Capacities of the hosts, in turn: [1, 2, 4] for unequal ones. More capacity is more workers. */
-  readonly capacities: readonly number[]
-  readonly host: HostModel
-  /** Part of all workers that is busy on average, 0 to 1. */
-  readonly utilisation: number
-  readonly arrivals: NewcomerArrivals
-  readonly way: PlacingWay
-  /** Settings of `above-average`. */
-  readonly tolerance: number
-  readonly z: number
-  /** Time from the empty cluster to the measurement. */
+  /** Times of each scenario on real hosts. */
   readonly warmUpMs: number
   readonly measuredMs: number
-  /** Way in which hosts hear of each other's loads: delays drawn as they were measured, or the whole protocol. */
-  readonly gossip: 'drawn' | 'simulated'
+  /** Sizes of the simulated clusters. */
+  readonly sizes: readonly number[]
+  /** Number of seeds for each simulation of load source `flows`; the median counts. */
+  readonly seeds: number
 }
 
-export interface BalanceResult {
-  /** Number of connections that arrived while measured. */
-  readonly connections: number
-  /** Share of these connections that was redirected. */
-  readonly redirected: number
-  /** Largest ÷ mean of the hosts' active connections per capacity, and Jain's index of them, both averaged over time. */
-  readonly maxToMean: number
-  readonly fairness: number
-  /** Active connections per capacity, averaged over time. */
-  readonly active: number
-  /** Time from a connection's arrival to its end. */
-  readonly responseMs: { readonly mean: number; readonly p50: number; readonly p99: number }
-  /** Points of [ms since the warm-up, largest ÷ mean], each averaged since the point before. */
-  readonly series: readonly (readonly [number, number])[]
+export const FULL: Extent = { warmUpMs: 5_000, measuredMs: 20_000, sizes: [4, 20, 100, 1_000], seeds: 5 }
+export const QUICK: Extent = { warmUpMs: 2_000, measuredMs: 2_000, sizes: [4, 20], seeds: 1 }
+
+/** A scenario for simulated clusters of any size. */
+export interface SimulatedScenario {
+  readonly name: string
+  readonly utilisation: number
+  /** Share of the clients that arrive at the first tenth of the hosts (at least one), on top of an even share of the rest. */
+  readonly hotShare: number
+  /** Factor on the service time of every fourth host. */
+  readonly slowdown: number
+}
+
+export const SIMULATED_SCENARIOS: readonly SimulatedScenario[] = [
+  { name: 'Even arrivals', utilisation: 0.8, hotShare: 0, slowdown: 1 },
+  { name: 'Half of the arrivals at a tenth of the hosts', utilisation: 0.8, hotShare: 0.5, slowdown: 1 },
+  { name: `A quarter of the hosts ${SLOWDOWN} × slower`, utilisation: 0.75, hotShare: 0, slowdown: SLOWDOWN },
+]
+
+/** Target: the highest simulated p99 of DPR ÷ p99 of a central leastconn balancer. */
+export const SIMULATED_RATIO_MAX = 1.4
+
+/** Each simulation measures at least this many requests, and at least this much virtual time. */
+const SIMULATED_REQUESTS_MIN = 30_000
+const SIMULATED_MS_MIN = 8_000
+
+export interface RequestJob {
+  readonly scenario: SimulatedScenario
+  readonly size: number
+  readonly balancer: RequestSpec['balancer']
+  readonly seed: number
+}
+
+/** One simulation, as a message for a worker thread. */
+export type Job = RequestJob | FlowSpec
+
+export function requestSpecOf({ scenario, size, balancer, seed }: RequestJob): RequestSpec {
+  const { utilisation, hotShare, slowdown } = scenario
+  const hotHosts = Math.ceil(size / 10)
+  const hosts = Array.from({ length: size }, (_, index) => ({
+    workers: WORKERS,
+    slower: index % 4 === 3 ? slowdown : 1,
+    arrivals: (index < hotHosts ? hotShare / hotHosts : 0) + (1 - hotShare) / size,
+  }))
+  const rate = utilisation * hosts.reduce((sum, { slower }) => sum + (WORKERS * 1_000) / (WORK_MS * slower), 0)
+  return {
+    seed,
+    hosts,
+    rate,
+    serviceMs: (random) => uniformServiceMs(random, WORK_MS),
+    balancer,
+    warmUpMs: 5_000,
+    measuredMs: Math.max(SIMULATED_MS_MIN, (SIMULATED_REQUESTS_MIN * 1_000) / rate),
+  }
 }

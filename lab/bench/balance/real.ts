@@ -1,152 +1,173 @@
 /**
- * Some of the simulated situations on real hosts in network namespaces: daemons, packets, connections and gossip are real, and
- * servers have as many workers as the simulated ones. A check of the simulation, not a second set of figures.
+ * Runs the scenarios on four hosts in network namespaces. DPR, HAProxy and DNS round robin get the same clients at the same
+ * time, so other work on the machine affects all three alike. Each balancer has its own server process on every host.
  */
-import type { NewcomerArrivals } from './arrivals.ts'
-import { BalanceMeter } from './balance-meter.ts'
-import type { BalanceSpec } from './plan.ts'
-import { setPolicy, withLab } from '../labs.ts'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { INIT_SECTIONS, onEveryHost } from './init-config.ts'
+import { type Extent, NORMAL_HOST, type Scenario, SCENARIOS, TIMEOUT_MS, WORK_MS } from './plan.ts'
+import { withLab } from '../labs.ts'
+import { HAPROXY } from '../peers/proxies.ts'
 import type { BenchContext } from '../run-bench.ts'
+import { inNamespace, runOk } from '../../command.ts'
+import { LabError } from '../../errors.ts'
+import { labDirectory } from '../../files.ts'
 import type { Lab } from '../../lab.ts'
-import { SERVICE_PORT } from '../../spec.ts'
-import type { PolicyName } from '../../../policy/types.ts'
-import { startLoad } from '../../load/clients.ts'
-import type { WorkSummary } from '../../load/work.ts'
+import { measurePoisson } from '../../load/clients.ts'
+import { IDLE_MS, type PoissonSummary } from '../../load/poisson.ts'
+import { serverCommand } from '../../programs.ts'
+import { waitForAddresses } from '../../ready.ts'
+import { type LabHostPlan, SERVICE_PORT } from '../../spec.ts'
+import { DEFAULTS } from '../../../node/config/keys.ts'
 
-export const REAL_HOSTS = 5
-const WORKERS = 16
-/** Mean time that a GET holds a worker, ms: long enough for two cores to serve five hosts. */
-const WORK_MS = 400
-const UTILISATION = 0.85
-const GETS_PER_SECOND = (UTILISATION * WORKERS * REAL_HOSTS * 1_000) / WORK_MS
-const WARM_UP_S = 4
-const SAMPLE_MS = 200
-/** Time to build the lab and to remove it. */
-const LAB_SECONDS = 9
+/** Port of each balancer's servers. HAProxy listens on the same port in the client's namespace. */
+const PORTS = { dpr: SERVICE_PORT, dns: 8_081, haproxy: 8_082 } as const
+type Balancer = keyof typeof PORTS
+const HAPROXY_ADDRESS = `127.0.0.1:${PORTS.haproxy}`
+
+const READY_TIMEOUT_MS = 60_000
+const STDERR_CHARACTERS_MAX = 2_000
+/** Estimated time to build the lab, wait for slow start and remove the lab. */
+const LAB_SECONDS = 20
+
+const SHAPE = { segments: 1, hostsPerSegment: 4 }
+export const BALANCE_LAB = { ...SHAPE, capacity: NORMAL_HOST, overrides: onEveryHost(SHAPE, INIT_SECTIONS) }
 
 export interface RealRun {
-  readonly policy: PolicyName
-  readonly arrivals: Exclude<NewcomerArrivals, 'resolvers'>
+  readonly scenario: Scenario
+  readonly dpr: PoissonSummary
+  readonly dns: PoissonSummary
+  /** Undefined if HAProxy is not installed. */
+  readonly haproxy: PoissonSummary | undefined
+  /** Share of DPR's new connections that were redirected, including the warm-up. */
   readonly redirected: number
-  readonly maxToMean: number
-  readonly fairness: number
-  readonly p99Ms: number
-  readonly client: WorkSummary
+  /** Load source in use on each node. A node that cannot measure requests falls back to `flows`. */
+  readonly loadSources: readonly string[]
 }
 
-interface RealPlan {
-  readonly policies: readonly PolicyName[]
-  readonly arrivals: readonly RealRun['arrivals'][]
-  readonly seconds: number
+/** Keep-alive scenarios warm up longer, until the number of idle connections is steady. */
+function warmUpMsOf({ requestsPerConnection }: Scenario, { warmUpMs, measuredMs }: Extent): number {
+  return requestsPerConnection > 1 ? Math.max(warmUpMs, Math.min(IDLE_MS + 1_000, measuredMs)) : warmUpMs
 }
 
-export const FULL_REAL: RealPlan = {
-  policies: ['above-average', 'ring', 'hash'],
-  arrivals: ['balanced', 'one'],
-  seconds: 15,
-}
-export const QUICK_REAL: RealPlan = { policies: ['above-average'], arrivals: ['one'], seconds: 4 }
-
-export function realSeconds({ policies, arrivals, seconds }: RealPlan): number {
-  return LAB_SECONDS + policies.length * arrivals.length * (WARM_UP_S + seconds + 1)
+function scenarioSeconds(scenario: Scenario, extent: Extent): number {
+  return (warmUpMsOf(scenario, extent) + extent.measuredMs + TIMEOUT_MS) / 1_000
 }
 
-/** Simulation of such hosts; service times have a heavier tail there. */
-export const REAL_MODEL: Pick<BalanceSpec, 'host' | 'utilisation'> = {
-  host: { workers: WORKERS, fullAt: WORKERS, service: { shape: 1.5, leastMs: 150, mostMs: 12_000 } },
-  utilisation: UTILISATION,
+export function realSeconds(extent: Extent): number {
+  return SCENARIOS.reduce((sum, scenario) => sum + scenarioSeconds(scenario, extent), LAB_SECONDS)
 }
 
-export async function measureReal(plan: RealPlan, context: BenchContext): Promise<RealRun[]> {
+export async function measureReal(extent: Extent, context: BenchContext): Promise<RealRun[]> {
   const { lab: name, signal, progress } = context
   const say = (line: string): void => progress.say(line)
-  say(`a cluster of ${REAL_HOSTS} real hosts`)
-  const capacity = { workers: WORKERS }
-  const cluster = {
-    name,
-    segments: 1,
-    hostsPerSegment: REAL_HOSTS,
-    fullAt: WORKERS,
-    capacity,
-    signal,
-    progress: say,
-  }
-  return withLab(cluster, async (lab) => {
+  const hasHaproxy = HAPROXY.missing() === undefined
+  if (!hasHaproxy) say('HAProxy is not installed; measuring DPR and DNS round robin only')
+  const rivals: Balancer[] = hasHaproxy ? ['dns', 'haproxy'] : ['dns']
+  return withLab({ ...BALANCE_LAB, name, signal, progress: say }, async (lab) => {
+    const slowStartEndMs = performance.now() + DEFAULTS.policy.slowStartMs
+    await startRivals(lab, rivals, signal)
+    await sleep(Math.max(0, slowStartEndMs - performance.now() - extent.warmUpMs), undefined, { signal })
     progress.advance(LAB_SECONDS)
     const runs: RealRun[] = []
-    for (const policy of plan.policies) {
-      await setPolicy(lab, policy, signal)
-      for (const arrivals of plan.arrivals) {
-        progress.say(`real hosts: ${policy}, ${arrivals === 'one' ? 'all at one host' : 'balanced'}`)
-        runs.push(await measure(lab, policy, arrivals, plan.seconds, context))
-        progress.advance(WARM_UP_S + plan.seconds + 1)
-      }
+    for (const scenario of SCENARIOS) {
+      say(scenario.name)
+      runs.push(await measure(lab, scenario, ['dpr', ...rivals], extent, context))
+      progress.advance(scenarioSeconds(scenario, extent))
     }
     return runs
   })
 }
 
+/** Starts the rivals' servers and HAProxy. Removing the lab ends them. */
+async function startRivals(lab: Lab, rivals: readonly Balancer[], signal: AbortSignal): Promise<void> {
+  let stderr = ''
+  const start = (node: string, argv: readonly string[]): void => {
+    const keep = (text: unknown): void => void (stderr = (stderr + String(text)).slice(-STDERR_CHARACTERS_MAX))
+    lab.spawnService(node, argv).on('error', keep).stderr!.on('data', keep)
+  }
+  const waitFor = async (urls: readonly string[]): Promise<void> => {
+    const unresponsive = await waitForAddresses(lab.namespace('client'), urls, false, READY_TIMEOUT_MS, signal)
+    if (unresponsive.length === 0) return
+    throw new LabError(
+      'E_LAB_NOT_READY',
+      `no response from ${unresponsive.join(', ')}`,
+      `check the error output: ${stderr.trim()}`,
+    )
+  }
+
+  for (const rival of rivals) {
+    for (const { name } of lab.hosts) {
+      const settings = [`DPR_HOST=${name}`, `DPR_PORT=${PORTS[rival]}`, `DPR_WORKERS=${NORMAL_HOST.workers}`]
+      start(name, ['env', ...settings, ...serverCommand(undefined)])
+    }
+  }
+  await waitFor(rivals.flatMap((rival) => lab.hosts.map(({ address }) => `http://${address}:${PORTS[rival]}/`)))
+  if (!rivals.includes('haproxy')) return
+  const file = join(labDirectory(lab.name), 'haproxy.cfg')
+  const servers = lab.hosts.map(({ name, address }) => ({ name, address: `${address}:${PORTS.haproxy}` }))
+  // The backend is the last section of the configuration.
+  writeFileSync(file, `${HAPROXY.config(HAPROXY_ADDRESS, servers, `${file}.pid`, 1)}  balance leastconn\n`)
+  start('client', HAPROXY.argv(file))
+  await waitFor([`http://${HAPROXY_ADDRESS}/`])
+}
+
+function urlFor(balancer: Balancer, { address, published }: LabHostPlan): string {
+  if (balancer === 'haproxy') return `http://${HAPROXY_ADDRESS}/`
+  return `http://${balancer === 'dpr' ? published[0]! : address}:${PORTS[balancer]}/`
+}
+
 async function measure(
   lab: Lab,
-  policy: PolicyName,
-  arrivals: RealRun['arrivals'],
-  seconds: number,
+  scenario: Scenario,
+  balancers: readonly Balancer[],
+  extent: Extent,
   { seed, signal }: BenchContext,
 ): Promise<RealRun> {
-  const hosts = arrivals === 'one' ? lab.hosts.slice(0, 1) : lab.hosts
-  const urls = hosts.flatMap(({ published }) => ['--url', `http://${published[0]!}:${SERVICE_PORT}/`])
-  const work = ['--rate', String(GETS_PER_SECOND), '--work-ms', String(WORK_MS), '--work', 'exponential']
-  const times = ['--warm-up-s', String(WARM_UP_S), '--duration-s', String(seconds), '--seed', String(seed)]
-  let client: WorkSummary | undefined
-  const load = startLoad(lab, ['get', ...urls, ...work, ...times], (line) => {
-    if (line.type === 'work-summary') client = line
-  })
-  const meter = new BalanceMeter(lab.hosts.map(() => 1))
-  const startMs = performance.now()
-  const [fromMs, toMs] = [startMs + WARM_UP_S * 1_000, startMs + (WARM_UP_S + seconds) * 1_000]
-  let before: Flows | undefined
-  let after: Flows = { local: 0, redirected: 0, active: [] }
-  const over = new AbortController()
-  void load.done.finally(() => over.abort()).catch(() => undefined)
-  try {
-    while (!over.signal.aborted) {
-      signal.throwIfAborted()
-      const [flows] = await Promise.all([flowsOf(lab), new Promise((resolve) => setTimeout(resolve, SAMPLE_MS))])
-      const nowMs = performance.now()
-      if (nowMs < fromMs || nowMs > toMs) continue
-      before ??= flows
-      after = flows
-      meter.sample(flows.active, nowMs - fromMs)
-    }
-    await load.done
-  } finally {
-    await load.stop(0)
-  }
-  if (client === undefined || before === undefined) throw new Error(`${policy}: the clients ended without a summary`)
+  const { rate, weights, requestsPerConnection } = scenario
+  const times = { warmUpMs: warmUpMsOf(scenario, extent), durationMs: extent.measuredMs, timeoutMs: TIMEOUT_MS }
+  const plan = { rate, weights, requestsPerConnection, workMs: WORK_MS, seed, ...times }
+  await setFirstHost(lab, scenario, balancers)
+  const before = await clusterState(lab)
+  const results = new Map(
+    await Promise.all(
+      balancers.map(async (balancer) => {
+        const urls = lab.hosts.map((host) => urlFor(balancer, host))
+        return [balancer, await measurePoisson(lab, { ...plan, urls }, signal)] as const
+      }),
+    ),
+  )
+  const after = await clusterState(lab)
   const redirected = after.redirected - before.redirected
   return {
-    policy,
-    arrivals,
+    scenario,
+    dpr: results.get('dpr')!,
+    dns: results.get('dns')!,
+    haproxy: results.get('haproxy'),
     redirected: redirected / Math.max(1, redirected + after.local - before.local),
-    maxToMean: meter.maxToMean,
-    fairness: meter.fairness,
-    p99Ms: client.getMs.p99,
-    client,
+    loadSources: after.loadSources,
   }
 }
 
-interface Flows {
-  readonly local: number
-  readonly redirected: number
-  /** Active flows by host. */
-  readonly active: readonly number[]
+/** Sends a POST to each URL in its arguments. */
+const POST_SCRIPT =
+  "for (const url of process.argv.slice(1)) if (!(await fetch(url, { method: 'POST' })).ok) process.exit(1)"
+
+/** Resizes the first host's worker pools in place: a restart would fail health checks and trigger slow start. */
+async function setFirstHost(lab: Lab, { firstHost }: Scenario, balancers: readonly Balancer[]): Promise<void> {
+  const query = `workers=${firstHost.workers}&speed=${firstHost.speed}`
+  const urls = balancers.map((balancer) => `http://127.0.0.1:${PORTS[balancer]}/capacity?${query}`)
+  const { name, namespace } = lab.hosts[0]!
+  const argv = [process.execPath, '--input-type=module', '--eval', POST_SCRIPT, ...urls]
+  await runOk(inNamespace(namespace, argv), { env: lab.environment(name) })
 }
 
-async function flowsOf(lab: Lab): Promise<Flows> {
+async function clusterState(lab: Lab): Promise<{ local: number; redirected: number; loadSources: string[] }> {
   const statuses = await Promise.all(lab.hosts.map(({ name }) => lab.status(name)))
   return {
     local: statuses.reduce((sum, { counters }) => sum + counters.local, 0),
     redirected: statuses.reduce((sum, { counters }) => sum + counters.redirected, 0),
-    active: statuses.map(({ activeFlows }) => activeFlows),
+    loadSources: statuses.map(({ loadSource }) => loadSource),
   }
 }

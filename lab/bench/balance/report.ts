@@ -1,131 +1,172 @@
-/** Report of `dpr bench balance`, in tables and pictures. */
-import {
-  type BalanceResult,
-  CONNECTION_MODEL,
-  type Extent,
-  REQUESTS,
-  type Situation,
-  SITUATIONS,
-  type PlacingWay,
-  PLACING_WAYS,
-} from './plan.ts'
-import { REAL_HOSTS, type RealRun } from './real.ts'
-import type { Report, Section } from '../report.ts'
-import { median } from '../statistics.ts'
-import type { Axis, ChartLine, Panel } from '../../charts/draw.ts'
+/** Report of `dpr bench balance`: verdicts, tables and the chart. */
+import { type Extent, SIMULATED_RATIO_MAX, TIMEOUT_MS, WORK_MS, WORKERS } from './plan.ts'
+import type { RealRun } from './real.ts'
+import type { BarFigure, Report, Section } from '../report.ts'
+import { percent } from '../tables.ts'
+import { IDLE_MS, percentileText, type PoissonSummary, THINK_MS } from '../../load/poisson.ts'
 
-interface BalanceFindings {
+interface SimulatedRun {
+  readonly scenario: string
+  readonly size: number
+  readonly p99Ms: number
+  readonly leastconnP99Ms: number
+  readonly redirected: number
+}
+
+export interface Simulated {
+  readonly requests: readonly SimulatedRun[]
+  /** Load source `flows`: shares redirected with even arrivals, and busiest host ÷ mean with all arrivals at one host. */
+  readonly flows: { readonly redirected: number; readonly ringRedirected: number; readonly maxToMean: number }
+}
+
+interface BalanceResults {
   readonly extent: Extent
-  /** Answers by the keys of run.ts. */
-  readonly answers: ReadonlyMap<string, Measured>
+  readonly simulated: Simulated
+  /** Empty if only the simulations ran. */
   readonly real: readonly RealRun[]
 }
 
-const NAMES: Readonly<Record<PlacingWay, string>> = {
-  'above-average': 'above-average',
-  ring: 'ring',
-  hash: 'hash',
-  'two-choices': 'two random choices',
-  'least-loaded': 'least loaded',
-  local: 'round-robin DNS alone',
-}
-const REDIRECTED_MAX = 0.1
-const MAX_TO_MEAN_MAX = 1.15
-/** Largest 99th percentile that meets the target, ÷ that of the best way. */
-const P99_MAX = 1.1
+/** DPR misses a target, whatever the ratio, if more than this share of its requests fails. */
+const FAILED_SHARE_MAX = 0.01
+const FLOWS_REDIRECTED_MAX = 0.1
+const FLOWS_MAX_TO_MEAN_MAX = 1.15
+/** End of the chart's scale. Overloaded hosts take many times longer, and would flatten all other bars. */
+const CHART_MS_MAX = 1_000
 
-interface Verdict {
-  readonly what: string
-  readonly target: string
-  readonly measured: string
-  readonly met: boolean
-}
+const BALANCERS = [
+  ['dpr', 'DPR'],
+  ['haproxy', 'HAProxy leastconn'],
+  ['dns', 'DNS round robin'],
+] as const
 
-export function balanceReport({ extent, answers, real }: BalanceFindings): Report {
-  const answer = (key: string): Measured => answers.get(key)!
-  const verdicts = verdictsOf(extent, answer)
+export function balanceReport(results: BalanceResults): Report {
+  const { extent, simulated, real } = results
+  const flows = flowsSection(simulated)
   return {
-    title: 'How evenly policies spread connections, and at what price',
-    summary: verdicts.map(
-      ({ what, target, measured, met }) => `${what}: ${measured} (${target}): ${met ? 'met' : 'missed'}`,
-    ),
-    sections: [
-      {
-        title: 'Targets',
-        text: [
-          `Simulated hosts of the default configuration: the daemon’s policies, and load reports as old as gossip makes them. Rows ` +
-            `of 5 hosts have over 200 connections each (${CONNECTION_MODEL.host.workers} workers, full at ` +
-            `${CONNECTION_MODEL.host.fullAt}). Rows about response times have requests of a heavy tail on ` +
-            `${REQUESTS.host.workers} workers, busy for ${REQUESTS.utilisation * 100} % of the time.`,
-        ],
-        table: {
-          columns: ['', 'target', 'measured', 'verdict'],
-          rows: verdicts.map(({ what, target, measured, met }) => [what, target, measured, met ? 'met' : 'missed']),
-        },
-      },
-      ...SITUATIONS.map((situation) => comparisonOf(situation, extent, answer)),
-      priceOf(extent, answer),
-      curves(extent, answer),
-      checks(extent, answer, real),
+    title: 'Response times with DPR, HAProxy and DNS round robin',
+    summary: [
+      ...warningsOf(real),
+      ...real.map(realSummary),
+      ...[...Map.groupBy(simulated.requests, ({ scenario }) => scenario)].map(simulatedSummary),
+      ...flows.table.rows.map(
+        ([what, measured, target, verdict]) =>
+          `Simulated, load source flows. ${what}: ${measured} (${target}): ${verdict}`,
+      ),
     ],
-    raw: { extent, simulated: Object.fromEntries(answers), real },
+    sections: [
+      ...(real.length === 0 ? [] : [realSection(real, extent), detailSection(real)]),
+      simulatedSection(simulated),
+      flows,
+    ],
+    raw: results,
   }
 }
 
-type Answer = (key: string) => Measured
-
-function best(situation: Situation, members: number, answer: Answer): number {
-  return Math.min(...PLACING_WAYS.map((way) => answer(`${situation.name} ${members} ${way}`).p99Ms))
-}
-
-function verdictsOf({ sizes }: Extent, answer: Answer): Verdict[] {
-  const { redirected } = answer('settled balanced above-average')
-  const { maxToMean } = answer('settled one above-average')
+function warningsOf(real: readonly RealRun[]): string[] {
+  const fallback = real.flatMap(({ loadSources }) => loadSources).find((source) => source !== 'requests')
   return [
-    {
-      what: 'Redirected at 5 hosts, balanced arrivals',
-      target: `≤ ${percent(REDIRECTED_MAX)}; ring ${percent(answer('settled balanced ring').redirected)}`,
-      measured: percent(redirected),
-      met: redirected <= REDIRECTED_MAX,
-    },
-    {
-      what: 'Largest ÷ mean of active connections at 5 hosts, all arriving at one',
-      target: `≤ ${MAX_TO_MEAN_MAX}`,
-      measured: maxToMean.toFixed(2),
-      met: maxToMean <= MAX_TO_MEAN_MAX,
-    },
-    ...SITUATIONS.map((situation): Verdict => {
-      const ratios = sizes.map(
-        (members) => answer(`${situation.name} ${members} above-average`).p99Ms / best(situation, members, answer),
-      )
-      return {
-        what: `99th percentile of response times ÷ that of the best way. ${situation.name}`,
-        target: `≤ ${P99_MAX} at every size`,
-        measured: ratios.map((ratio) => ratio.toFixed(2)).join(', '),
-        met: ratios.every((ratio) => ratio <= P99_MAX),
-      }
-    }),
+    ...(real.some(({ haproxy }) => haproxy === undefined)
+      ? ['HAProxy is not installed (apt-get install haproxy), so its results and the ratios are missing.']
+      : []),
+    ...(fallback === undefined
+      ? []
+      : [`A node used load source ${fallback} instead of requests, so these are not the results of the defaults.`]),
   ]
 }
 
-function comparisonOf(situation: Situation, { sizes }: Extent, answer: Answer): Section {
+function verdictOf(isMet: boolean): string {
+  return isMet ? 'met' : 'missed'
+}
+
+function failedShare({ failed, requests }: PoissonSummary): number {
+  return requests === 0 ? 1 : failed / requests
+}
+
+function p99Text(result: PoissonSummary | undefined): string {
+  if (result === undefined) return '–'
+  const failed = result.failed === 0 ? '' : `, ${percent(failedShare(result))} failed`
+  return percentileText(result.p99Ms, result) + failed
+}
+
+function compare({ scenario, dpr, haproxy }: RealRun): { ratio: string; target: string; verdict: string } {
+  const target = `≤ ${scenario.ratioMax.toFixed(2)}`
+  if (haproxy === undefined) return { ratio: '–', target, verdict: 'not measured' }
+  const ratio = dpr.p99Ms / haproxy.p99Ms
+  const isMet = ratio <= scenario.ratioMax && failedShare(dpr) <= FAILED_SHARE_MAX
+  return { ratio: ratio.toFixed(2), target, verdict: verdictOf(isMet) }
+}
+
+function realSummary(run: RealRun): string {
+  const { ratio, target, verdict } = compare(run)
+  const times = balancersIn(run).map(([key, name]) => `${name} ${p99Text(run[key])}`)
+  const comparison = run.haproxy === undefined ? '' : `. DPR ÷ HAProxy ${ratio} (${target}): ${verdict}`
+  return `${run.scenario.name}, p99: ${times.join('; ')}${comparison}`
+}
+
+function balancersIn(run: RealRun): (typeof BALANCERS)[number][] {
+  return BALANCERS.filter(([key]) => run[key] !== undefined)
+}
+
+function realSection(real: readonly RealRun[], { measuredMs }: Extent): Section {
   return {
-    title: situation.name,
-    text: [],
+    title: 'Four real hosts: p99 response time',
+    text: [
+      'DPR runs in floating-VIP mode without encryption, with the sections services, policy, capacity and load as dpr init ' +
+        'writes them. HAProxy runs in TCP mode with balance leastconn and equal weights, in the client’s network namespace. ' +
+        'With DNS round robin, each host serves the clients that arrive at its address.',
+      `All balancers get the same Poisson arrivals at the same time, for ${measuredMs / 1_000} s after a warm-up, and each has ` +
+        `its own servers. A server has ${WORKERS} workers, which wait for ${WORK_MS} ms ± 33 % per request instead of ` +
+        `computing. Health checks need no worker. Keep-alive clients pause for ${THINK_MS} ms on average after each response, ` +
+        `and close ${IDLE_MS / 1_000} s after the last one. Other clients send one request per connection.`,
+      `Clients give up after ${TIMEOUT_MS / 1_000} s, and every failed request counts as that long in the percentiles. ` +
+        `DPR also misses a target if more than ${FAILED_SHARE_MAX * 100} % of its requests fail.`,
+    ],
     table: {
-      columns: ['hosts', '', 'redirected', 'largest ÷ mean', 'Jain’s index', 'p50, ms', 'p99, ms', 'p99 ÷ best'],
-      rows: sizes.flatMap((members) =>
-        PLACING_WAYS.map((way) => {
-          const { redirected, maxToMean, fairness, p50Ms, p99Ms } = answer(`${situation.name} ${members} ${way}`)
+      columns: ['scenario', ...BALANCERS.map(([, name]) => name), 'DPR ÷ HAProxy', 'target', 'verdict'],
+      rows: real.map((run) => {
+        const { ratio, target, verdict } = compare(run)
+        return [run.scenario.name, ...BALANCERS.map(([key]) => p99Text(run[key])), ratio, target, verdict]
+      }),
+    },
+    figures: [chartOf(real)],
+  }
+}
+
+function chartOf(real: readonly RealRun[]): BarFigure {
+  const balancers = balancersIn(real[0]!)
+  return {
+    file: 'balance',
+    caption: `p99 response time by scenario. Bars with an arrowhead are cut off at ${CHART_MS_MAX / 1_000} s.`,
+    bars: {
+      title: 'p99 response time (shorter is better)',
+      detail: `Four hosts with ${WORKERS} workers, requests of ${WORK_MS} ms on average, DPR’s default configuration. Bars are cut off at ${CHART_MS_MAX / 1_000} s.`,
+      series: balancers.map(([, name]) => name),
+      max: CHART_MS_MAX,
+      groups: real.map((run) => ({
+        name: run.scenario.name,
+        bars: balancers.map(([key]) => ({ value: run[key]!.p99Ms, label: p99Text(run[key]) })),
+      })),
+    },
+  }
+}
+
+function detailSection(real: readonly RealRun[]): Section {
+  return {
+    title: 'Four real hosts: details',
+    text: ['The share of redirected connections includes the warm-up.'],
+    table: {
+      columns: ['scenario', 'balancer', 'requests', 'p50', 'p99', 'failed', 'redirected'],
+      rows: real.flatMap((run) =>
+        balancersIn(run).map(([key, name]) => {
+          const result = run[key]!
           return [
-            String(members),
-            NAMES[way],
-            percent(redirected),
-            maxToMean.toFixed(2),
-            fairness.toFixed(3),
-            p50Ms.toFixed(0),
-            p99Ms.toFixed(0),
-            (p99Ms / best(situation, members, answer)).toFixed(2),
+            run.scenario.name,
+            name,
+            String(result.requests),
+            percentileText(result.p50Ms, result),
+            percentileText(result.p99Ms, result),
+            `${result.failed} (${percent(failedShare(result))})`,
+            key === 'dpr' ? percent(run.redirected) : '–',
           ]
         }),
       ),
@@ -133,168 +174,60 @@ function comparisonOf(situation: Situation, { sizes }: Extent, answer: Answer): 
   }
 }
 
-/** Section on the price of balance. Round-robin DNS alone is left out: its response times have another scale. */
-function priceOf({ sizes }: Extent, answer: Answer): Section {
-  const drawn = PLACING_WAYS.filter((way) => way !== 'local')
-  const panel = (
-    situation: Situation,
-    title: string,
-    y: Axis,
-    of: (way: PlacingWay, members: number) => number,
-  ): Panel => ({
-    title: `${situation.name}: ${title}`,
-    x: { name: 'hosts', log: true },
-    y,
-    lines: drawn.map((way): ChartLine => ({
-      name: NAMES[way],
-      points: sizes.map((members) => [members, of(way, members)]),
-      symbols: true,
-    })),
-  })
-  return {
-    title: 'The price of balance',
-    text: [],
-    figures: [
-      {
-        file: 'price',
-        caption: 'Response times by the size of the cluster, and the share of connections that took a hop for them.',
-        panels: SITUATIONS.slice(0, 2).flatMap((situation) => [
-          panel(
-            situation,
-            '99th percentile',
-            { name: 'p99 ÷ that of the best', min: 0.9 },
-            (way, members) => answer(`${situation.name} ${members} ${way}`).p99Ms / best(situation, members, answer),
-          ),
-          panel(
-            situation,
-            'redirected',
-            { name: 'share of connections, %' },
-            (way, members) => answer(`${situation.name} ${members} ${way}`).redirected * 100,
-          ),
-        ]),
-      },
-      {
-        file: 'balance-over-time',
-        caption: 'Five hosts with over 200 connections each; all connections arrive at one of them.',
-        panels: [
-          {
-            title: 'Largest ÷ mean of active connections',
-            x: { name: 'time, s' },
-            y: { name: 'ratio', min: 1 },
-            lines: drawn.map((way): ChartLine => ({
-              name: NAMES[way],
-              points: answer(`settled one ${way}`).series.map(([ms, value]) => [ms / 1_000, value]),
-            })),
-          },
-        ],
-      },
-    ],
-  }
+function ratioOf({ p99Ms, leastconnP99Ms }: SimulatedRun): number {
+  return p99Ms / leastconnP99Ms
 }
 
-function curves({ tolerances, zs }: Extent, answer: Answer): Section {
-  const lines = (arrivals: 'balanced' | 'one', of: (measured: Measured) => number): ChartLine[] =>
-    zs.map((z) => ({
-      name: `z = ${z}`,
-      points: tolerances.map((tolerance) => [tolerance, of(answer(`curve ${arrivals} ${tolerance} ${z}`))]),
-      symbols: true,
-    }))
-  const x = { name: 'tolerance' }
-  return {
-    title: 'What tolerance and z change',
-    text: [
-      'Five hosts with over 200 connections each. Less tolerance redirects more where arrivals are balanced, and keeps hosts ' +
-        'nearer to the mean where they are not.',
-    ],
-    figures: [
-      {
-        file: 'tolerance',
-        caption: 'The default is a tolerance of 0.05 and z = 1.',
-        panels: [
-          {
-            title: 'Balanced arrivals: redirected',
-            x,
-            y: { name: 'share of connections, %' },
-            lines: lines('balanced', ({ redirected }) => redirected * 100),
-          },
-          {
-            title: 'All at one host: largest ÷ mean',
-            x,
-            y: { name: 'ratio of active connections', min: 1 },
-            lines: lines('one', ({ maxToMean }) => maxToMean),
-          },
-        ],
-      },
-    ],
-  }
+function simulatedSummary([scenario, runs]: [string, SimulatedRun[]]): string {
+  const ratios = runs.map((run) => `${ratioOf(run).toFixed(2)} at ${run.size} hosts`).join(', ')
+  const verdict = verdictOf(runs.every((run) => ratioOf(run) <= SIMULATED_RATIO_MAX))
+  return `Simulated. ${scenario}, p99 ÷ central leastconn: ${ratios} (≤ ${SIMULATED_RATIO_MAX}): ${verdict}`
 }
 
-function checks({ checked }: Extent, answer: Answer, real: readonly RealRun[]): Section {
-  const cells = ({
-    redirected,
-    maxToMean,
-    fairness,
-  }: Pick<Measured, 'redirected' | 'maxToMean' | 'fairness'>): string[] => [
-    percent(redirected),
-    maxToMean.toFixed(2),
-    fairness.toFixed(3),
-  ]
+function simulatedSection({ requests }: Simulated): Section {
   return {
-    title: 'How far to believe the simulation',
+    title: 'Simulated clusters',
     text: [
-      'Reports of loads reach others after delays that were drawn as simulations of the whole protocol had them. Beside them stand ' +
-        'runs with the whole protocol, and runs on real hosts: network namespaces, real daemons, real connections, servers of ' +
-        'as many workers. There GETs come at a constant rate with exponential times instead of at random with a heavier tail.',
+      'The simulation runs the daemon’s placement code for load source requests, with load reports as old as gossip makes ' +
+        'them. The reference is a central leastconn balancer with exact counts. Hosts have the same workers and service ' +
+        'times as the real ones, at 75 to 80 % utilisation, and each connection carries one request.',
     ],
     table: {
-      columns: [
-        '',
-        'redirected',
-        'largest ÷ mean',
-        'Jain’s index',
-        'simulated: redirected',
-        'largest ÷ mean',
-        'Jain’s index',
-      ],
-      rows: [
-        ...checked.map((members) => [
-          `${members} hosts, whole protocol, above-average behind caching resolvers`,
-          ...cells(answer(`simulated ${members}`)),
-          ...cells(answer(`drawn ${members}`)),
-        ]),
-        ...real.map((run) => [
-          `${REAL_HOSTS} real hosts, ${run.policy}, ${run.arrivals === 'one' ? 'all at one host' : 'balanced'}`,
-          ...cells(run),
-          ...cells(answer(`real ${run.arrivals} ${run.policy}`)),
-        ]),
-      ],
+      columns: ['scenario', 'hosts', 'DPR p99', 'leastconn p99', 'redirected', 'DPR ÷ leastconn', 'target', 'verdict'],
+      rows: requests.map((run) => [
+        run.scenario,
+        String(run.size),
+        `${run.p99Ms.toFixed(0)} ms`,
+        `${run.leastconnP99Ms.toFixed(0)} ms`,
+        percent(run.redirected),
+        ratioOf(run).toFixed(2),
+        `≤ ${SIMULATED_RATIO_MAX}`,
+        verdictOf(ratioOf(run) <= SIMULATED_RATIO_MAX),
+      ]),
     },
   }
 }
 
-function percent(share: number): string {
-  return `${(share * 100).toFixed(1)} %`
-}
-
-export interface Measured {
-  readonly redirected: number
-  readonly maxToMean: number
-  readonly fairness: number
-  readonly p50Ms: number
-  readonly p99Ms: number
-  /** Series of the first seed. */
-  readonly series: BalanceResult['series']
-}
-
-/** Median of the results of several seeds. */
-export function medianOf(results: readonly BalanceResult[]): Measured {
-  const of = (pick: (result: BalanceResult) => number): number => median(results.map(pick))
+function flowsSection({ flows: { redirected, ringRedirected, maxToMean } }: Simulated) {
   return {
-    redirected: of(({ redirected }) => redirected),
-    maxToMean: of(({ maxToMean }) => maxToMean),
-    fairness: of(({ fairness }) => fairness),
-    p50Ms: of(({ responseMs }) => responseMs.p50),
-    p99Ms: of(({ responseMs }) => responseMs.p99),
-    series: results[0]!.series,
-  }
+    title: 'Load source flows',
+    text: ['Five simulated hosts with over 200 connections each, balanced by connection count.'],
+    table: {
+      columns: ['figure', 'measured', 'target', 'verdict'],
+      rows: [
+        [
+          `Redirected with even arrivals (policy ring: ${percent(ringRedirected)})`,
+          percent(redirected),
+          `≤ ${percent(FLOWS_REDIRECTED_MAX)}`,
+          verdictOf(redirected <= FLOWS_REDIRECTED_MAX),
+        ],
+        [
+          'Busiest host ÷ mean with all arrivals at one host',
+          maxToMean.toFixed(2),
+          `≤ ${FLOWS_MAX_TO_MEAN_MAX}`,
+          verdictOf(maxToMean <= FLOWS_MAX_TO_MEAN_MAX),
+        ],
+      ],
+    },
+  } satisfies Section
 }
