@@ -3,6 +3,7 @@
  * is not checked. Pure, from what was observed; the caller owns the terminal.
  */
 import type { PeerJson } from '../node/api/control-api.ts'
+import { percentileText, type PoissonSummary } from './load/poisson.ts'
 import type { FlowsReport, LoadFailure, LoadSecond } from './load/report.ts'
 import { CLIENT_ADDRESS, publishedBy, segmentName, type LabHostPlan } from './spec.ts'
 
@@ -11,8 +12,19 @@ const SHARE_MIN = 0.05
 /** Smallest share of the offered load that must be answered after detection; what was lost with the victim is missing. */
 const ANSWERED_SHARE_MIN = 0.8
 
+/** Highest share of the requests that the slow host may serve with DPR, ÷ its share without DPR. */
+const SLOW_SHARE_RATIO_MAX = 0.8
+
+/** The first step: the same requests without and with DPR, while one host is slow. */
+export interface SlowHostFacts {
+  readonly host: string
+  readonly without: PoissonSummary
+  readonly balanced: PoissonSummary
+}
+
 /** Everything the demo saw. Points in time are milliseconds since the epoch. */
 export interface DemoFacts {
+  readonly slowHost: SlowHostFacts
   /** The host whose published address gets all the load, and the host that dies. */
   readonly entrance: string
   readonly victim: string
@@ -93,6 +105,26 @@ function sum(counts: Readonly<Record<string, number>>): number {
   return Object.values(counts).reduce((total, count) => total + count, 0)
 }
 
+function servedShare(host: string, { byHost, requests }: PoissonSummary): number {
+  return (byHost[host] ?? 0) / Math.max(1, requests)
+}
+
+/** One result of the first step. */
+export function slowHostLine(label: string, host: string, result: PoissonSummary): string {
+  const [p50, p99] = [result.p50Ms, result.p99Ms].map((ms) => percentileText(ms, result).padStart(10))
+  const share = (100 * servedShare(host, result)).toFixed(0)
+  return `  ${label.padEnd(27)} p50 ${p50}   p99 ${p99}   ${result.failed} failed   ${host} served ${share} %`
+}
+
+/** The claim counts requests. Response times depend on the machine, so they are shown but not claimed. */
+function slowHostClaim({ host, without, balanced }: SlowHostFacts): DemoClaim {
+  const isRelieved = servedShare(host, balanced) < SLOW_SHARE_RATIO_MAX * servedShare(host, without)
+  return {
+    claim: `DPR moved requests away from the slow host ${host}, and none failed (${balanced.failed})`,
+    held: isRelieved && balanced.requests > 0 && balanced.failed === 0,
+  }
+}
+
 /** Every claim of the demo, in the order of the story. */
 export function demoClaims(facts: DemoFacts): DemoClaim[] {
   const { entrance, victim, before, after } = facts
@@ -103,6 +135,7 @@ export function demoClaims(facts: DemoFacts): DemoClaim[] {
   const answeredPerSecond = facts.afterSeconds === 0 ? 0 : sum(after) / facts.afterSeconds
   const lostElsewhere = sum(lostConnections(facts.flows)) - (lostConnections(facts.flows)[victim] ?? 0)
   return [
+    slowHostClaim(facts.slowHost),
     {
       claim: `every host served a share of ${entrance}'s load${idle.length === 0 ? '' : ` (not: ${idle.join(', ')})`}`,
       held: idle.length === 0 && facts.redirected > 0,
@@ -233,8 +266,12 @@ export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[
   const seconds = (ms: number) => `${(ms / 1_000).toFixed(1)} s`
   const lost = sum(lostConnections(facts.flows))
   const onVictim = facts.flows.byHost[victim] ?? 0
+  const { host: slow, without, balanced } = facts.slowHost
   return [
-    `Every request went to ${entrance}. Answered:`,
+    `With ${slow} slow, p99 was ${percentileText(without.p99Ms, without)} without DPR and ` +
+      `${percentileText(balanced.p99Ms, balanced)} with DPR.`,
+    '',
+    `Then every request went to ${entrance}. Answered:`,
     ...facts.hosts.map((host) => `  ${host}  ${String(facts.total[host] ?? 0).padStart(5)}   ${how(facts, host)}`),
     `${entrance} redirected ${facts.redirected} new connections; answered through mac: ${answersByMode(facts, 'mac')}, ` +
       `through ipip: ${answersByMode(facts, 'ipip')}. Replies went ` +

@@ -1,19 +1,23 @@
 /**
- * The demo: a newcomer watches a cluster balance itself and lose a host. One published address gets all requests; its
- * home redirects what is above the average; a host that serves but does not announce that address loses its network;
- * the site goes on. Everything shown is measured here, and every claim is checked.
+ * The demo, in three steps. One host is slow: response times without DPR and with its default configuration. One VIP gets all
+ * requests: the VIP owner redirects what is above the average. A backend node loses its network: the site stays up.
+ * Everything shown is measured here, and every claim is checked.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { PeerJson } from '../node/api/control-api.ts'
+import { INIT_SECTIONS, onEveryHost, reconfigure } from './bench/balance/init-config.ts'
+import { SLOWDOWN, WORK_MS, WORKERS } from './bench/balance/plan.ts'
 import {
   demoClaims,
   diagram,
   frameBlock,
   frameLine,
+  slowHostLine,
   summary,
   type DemoClaim,
   type DemoFacts,
   type Frame,
+  type SlowHostFacts,
 } from './demo-report.ts'
 import { LabError } from './errors.ts'
 import type { Lab } from './lab.ts'
@@ -21,10 +25,15 @@ import { add, type FlowsReport, type LoadFailure, type LoadLine, type LoadSecond
 import { checkName, hasIpv6, publishedBy, urlOf, type LabSpecOptions } from './spec.ts'
 import { labProcesses, leftovers } from './teardown.ts'
 import { labUp } from './up.ts'
-import { startLoad, type LoadProcess } from './load/clients.ts'
+import { measurePoisson, startLoad, type LoadProcess } from './load/clients.ts'
 
 const ENTRANCE = 'h1'
 const VICTIM = 'h2'
+const SLOW_HOST = 'h4'
+/** Requests per second in the first step: the slow host gets 50 and can serve 36, and the cluster can serve 356. */
+const SLOW_HOST_RATE = 200
+const SLOW_HOST_WARM_UP_MS = 2_000
+const SLOW_HOST_MEASURED_MS = 3_000
 /** Flows at which a host is full. Little's law: 100 requests/s × 0.5 s ≈ 50 active flows, one full host or a quarter of four. */
 const FULL_AT = 50
 const RATE = 100
@@ -32,8 +41,8 @@ const HOLD_MS = 500
 /** Timeout of a request, beyond SYN retransmissions after 1 and 3 s: an attempt begun during the detection may still succeed. */
 const REQUEST_TIMEOUT_MS = 5_000
 const CONNECTIONS = 20
-/** Seconds of the two acts: slow start takes 10 s of the first; requests lost at the cut fail within the second. */
-const BALANCE_S = 20
+/** Seconds of the second and third step. Slow start ends during the first; requests lost at the cut fail within the third. */
+const BALANCE_S = 10
 const AFTER_S = 15
 const DETECTION_TIMEOUT_MS = 10_000
 const TAKEOVER_TIMEOUT_MS = 15_000
@@ -63,11 +72,12 @@ export async function runDemo(options: DemoOptions): Promise<DemoClaim[]> {
   const say = (line: string) => options.write(`${line}\n`)
   say('DPR: four servers that are their own load balancer. No balancer in front, no leader.')
   const { isRented = false } = options
+  const shape = { segments: 2, hostsPerSegment: 2 }
   const lab = await labUp({
     name: options.name,
-    segments: 2,
-    hostsPerSegment: 2,
-    fullAt: FULL_AT,
+    ...shape,
+    capacity: { workers: WORKERS, speeds: { [SLOW_HOST]: 1 / SLOWDOWN } },
+    overrides: onEveryHost(shape, { ...INIT_SECTIONS, policy: { name: 'local' } }),
     datapath: options.datapath,
     family: hasIpv6() ? 'both' : '4',
     network: isRented ? 'provider' : 'own',
@@ -125,6 +135,12 @@ class Story {
   async tell(): Promise<DemoFacts> {
     const entrance = this.#lab.host(ENTRANCE)
     const urls = publishedBy(entrance).map(urlOf)
+    const slowHost = await this.#compareOnSlowHost()
+
+    // `/hold` sends its headers at once, so that a failed request names its host. Such responses are no load for `requests`.
+    await reconfigure(this.#lab, { load: { source: 'flows', fullAt: FULL_AT } })
+    this.#say('')
+    this.#say('Next: streamed responses, balanced by open connections (load.source: flows), all sent to one address.')
     this.#say('')
     for (const line of diagram(this.#lab.hosts, ENTRANCE)) this.#say(line)
     this.#say('')
@@ -150,6 +166,7 @@ class Story {
     await this.end()
     this.#options.signal.throwIfAborted()
     return {
+      slowHost,
       entrance: ENTRANCE,
       victim: VICTIM,
       hosts: this.#lab.hosts.map((host) => host.name),
@@ -167,6 +184,31 @@ class Story {
       flows: this.#flows ?? noFlows(),
       takeoverMs,
     }
+  }
+
+  /** Sends the same requests twice: with policy `local`, which the lab starts with, and with the default configuration. */
+  async #compareOnSlowHost(): Promise<SlowHostFacts> {
+    const plan = {
+      urls: this.#lab.hosts.map((host) => urlOf(publishedBy(host)[0]!)),
+      weights: [],
+      rate: SLOW_HOST_RATE,
+      workMs: WORK_MS,
+      requestsPerConnection: 1,
+      warmUpMs: SLOW_HOST_WARM_UP_MS,
+      durationMs: SLOW_HOST_MEASURED_MS,
+      timeoutMs: REQUEST_TIMEOUT_MS,
+      seed: 1,
+    }
+    this.#say('')
+    this.#say(
+      `${SLOW_HOST} is ${SLOWDOWN} times slower than the others. ${plan.rate} requests/s arrive evenly at all four hosts.`,
+    )
+    const without = await measurePoisson(this.#lab, plan, this.#options.signal)
+    this.#say(slowHostLine('without DPR (policy local)', SLOW_HOST, without))
+    await reconfigure(this.#lab, INIT_SECTIONS)
+    const balanced = await measurePoisson(this.#lab, plan, this.#options.signal)
+    this.#say(slowHostLine('with DPR (defaults)', SLOW_HOST, balanced))
+    return { host: SLOW_HOST, without, balanced }
   }
 
   /** Ends the load generators, patiently at the end of the story and at once when it is cut short; idempotent. */

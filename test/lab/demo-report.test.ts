@@ -7,11 +7,13 @@ import {
   diagram,
   frameBlock,
   frameLine,
+  slowHostLine,
   summary,
   type DemoFacts,
 } from '../../lab/demo-report.ts'
 import type { LoadFailure } from '../../lab/load/report.ts'
 import { labHosts, labSpec } from '../../lab/spec.ts'
+import { summaryOf } from './load/summaries.ts'
 
 const CUT = 100_000
 const DETECTED = CUT + 1_800
@@ -30,8 +32,15 @@ const flows: DemoFacts['flows'] = {
   stallMsMax: 30,
 }
 
+const slowHost: DemoFacts['slowHost'] = {
+  host: 'h4',
+  without: summaryOf({ p99Ms: 2_100, byHost: { h4: 250 } }),
+  balanced: summaryOf({ p99Ms: 290, byHost: { h4: 80 } }),
+}
+
 /** Facts of a run as it should be. */
 const good: DemoFacts = {
+  slowHost,
   entrance: 'h1',
   victim: 'h2',
   hosts: ['h1', 'h2', 'h3', 'h4'],
@@ -59,6 +68,10 @@ describe('claims', () => {
     expect(demoClaims(good).filter(({ held }) => !held)).toEqual([])
     expect(detectedByAll(good)).toBe(DETECTED)
   })
+  test('do not depend on response times', () => {
+    const balanced = { ...slowHost.balanced, p99Ms: 4_000 }
+    expect(demoClaims({ ...good, slowHost: { ...slowHost, balanced } })).toEqual(demoClaims(good))
+  })
   test('on rented servers, where all is passed on through tunnels', () => {
     const rented = { ...good, isRented: true, takeoverMs: undefined }
     const heldOf = (facts: DemoFacts) => demoClaims(facts).find(({ claim }) => claim.includes('tunnels'))?.held
@@ -67,6 +80,12 @@ describe('claims', () => {
   })
 
   const rows: [string, Partial<DemoFacts>, RegExp][] = [
+    ['a slow host that kept its share', { slowHost: { ...slowHost, balanced: slowHost.without } }, /slow host h4/],
+    [
+      'a failure beside the slow host',
+      { slowHost: { ...slowHost, balanced: summaryOf({ failed: 1 }) } },
+      /slow.*\(1\)/,
+    ],
     ['a host that served nothing', { before: { h1: 1_000, h2: 450, h3: 450 } }, /every host served.*not: h4/],
     ['a home that redirected nothing', { redirected: 0 }, /every host served/],
     ['no tunnel was used', { modes: { h1: 'self', h2: 'mac', h3: 'mac', h4: 'mac' } }, /by mac .* by ipip/],
@@ -110,6 +129,13 @@ describe('what is printed', () => {
     expect(frameBlock(frame)).toHaveLength(frameBlock({ ...frame, flows }).length)
     expect(frameLine(frame)).not.toContain('\n')
     expect(frameBlock({ ...frame, flows }).join('\n')).toContain('15 exchanging bytes, 5 lost')
+  })
+
+  test('the slow host step shows p99 without and with DPR', () => {
+    expect(slowHostLine('with DPR', 'h4', slowHost.balanced)).toMatch(
+      /p50 +80 ms +p99 +290 ms +0 failed +h4 served 8 %/,
+    )
+    expect(summary(good, [])[0]).toBe('With h4 slow, p99 was 2,100 ms without DPR and 290 ms with DPR.')
   })
 
   test('the summary names counts, detection and what failed', () => {
