@@ -4,7 +4,6 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { INIT_SECTIONS, onEveryHost } from './init-config.ts'
 import { type Extent, NORMAL_HOST, type Scenario, SCENARIOS, TIMEOUT_MS, WORK_MS } from './plan.ts'
 import { withLab } from '../labs.ts'
@@ -28,8 +27,8 @@ const HAPROXY_ADDRESS = `127.0.0.1:${PORTS.haproxy}`
 
 const READY_TIMEOUT_MS = 60_000
 const STDERR_CHARACTERS_MAX = 2_000
-/** Estimated time to build the lab, wait for slow start and remove the lab. */
-const LAB_SECONDS = 20
+/** Estimated time to build, warm up and remove the lab. */
+const LAB_SECONDS = 25
 
 const SHAPE = { segments: 1, hostsPerSegment: 4 }
 export const BALANCE_LAB = { ...SHAPE, capacity: NORMAL_HOST, overrides: onEveryHost(SHAPE, INIT_SECTIONS) }
@@ -66,9 +65,11 @@ export async function measureReal(extent: Extent, context: BenchContext): Promis
   if (!hasHaproxy) say('HAProxy is not installed; measuring DPR and DNS round robin only')
   const rivals: Balancer[] = hasHaproxy ? ['dns', 'haproxy'] : ['dns']
   return withLab({ ...BALANCE_LAB, name, signal, progress: say }, async (lab) => {
-    const slowStartEndMs = performance.now() + DEFAULTS.policy.slowStartMs
     await startRivals(lab, rivals, signal)
-    await sleep(Math.max(0, slowStartEndMs - performance.now() - extent.warmUpMs), undefined, { signal })
+    say('warming up')
+    // A discarded run: slow start ends meanwhile, and the JIT compiler optimizes the servers.
+    const warmUp = { ...extent, warmUpMs: 0, measuredMs: DEFAULTS.policy.slowStartMs }
+    await measure(lab, SCENARIOS[0]!, ['dpr', ...rivals], warmUp, context)
     progress.advance(LAB_SECONDS)
     const runs: RealRun[] = []
     for (const scenario of SCENARIOS) {
