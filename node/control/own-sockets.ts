@@ -31,7 +31,7 @@ export class OwnSockets {
   }
 
   /** Gives the engine the list. Call it every second, one call at a time; a host without flows is looked at less often. */
-  async correct(): Promise<void> {
+  async correct(areFlowsLoad = true): Promise<void> {
     const { sockets, engine } = this.#options
     const scope = this.#options.scope()
     if (scope === undefined) return
@@ -40,7 +40,7 @@ export class OwnSockets {
     if (!(await this.#quiet.shouldLook(activeFlows === 0))) return
     const begunMs = boottimeMs()
     const found = await sockets.list(scope, activeFlows)
-    this.#quiet.looked(found.established, boottimeMs() - begunMs)
+    this.#quiet.looked(found.established, boottimeMs() - begunMs, areFlowsLoad)
     engine.reconcileLocal(found)
   }
 

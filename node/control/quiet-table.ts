@@ -17,6 +17,8 @@ const LOOKS_AFTER = 3
 /** Duration of a look, ms, for which one of the next calls, one a second, is left out: looks fill a fifth of the time at most. */
 const DEAR_MS = 200
 const DEAR_ROUNDS_MAX = 10
+/** Sockets for which one call is left out while flows are not the load. Listing them then takes about 0.3 % of a core. */
+const SOCKETS_PER_ROUND = 4_000
 
 export class QuietTable {
   readonly #countSockets: () => Promise<string>
@@ -43,9 +45,10 @@ export class QuietTable {
     return true
   }
 
-  /** Takes what a look has found, and how long it took. */
-  looked(established: number, tookMs: number): void {
-    this.#restRounds = Math.min(DEAR_ROUNDS_MAX, Math.floor(tookMs / DEAR_MS))
+  /** Takes what a look has found, and how long it took. @param areFlowsLoad whether placement depends on the flow count */
+  looked(established: number, tookMs: number, areFlowsLoad = true): void {
+    const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
+    this.#restRounds = Math.max(idleRounds, Math.min(DEAR_ROUNDS_MAX, Math.floor(tookMs / DEAR_MS)))
     this.#looksLeft = established > 0 ? LOOKS_AFTER : Math.max(0, this.#looksLeft - 1)
     this.#rounds = 0
   }

@@ -125,7 +125,7 @@ export class Rounds {
       isReconciling = true
       control.followRoutes()
       sockets
-        .correct()
+        .correct(picture.requests === undefined)
         .catch((error: unknown) => log.warn({ event: 'socket-table', error }, 'the count of local flows drifts'))
         .finally(() => (isReconciling = false))
     }

@@ -71,3 +71,14 @@ describe('the socket table', () => {
     expect(await table.shouldLook(true)).toBe(true)
   })
 })
+
+test.each([
+  [true, 1],
+  [false, 26],
+])('100,000 sockets, flows are the load: %s; they are listed every %i s', async (areFlowsLoad, seconds) => {
+  const table = new QuietTable()
+  table.looked(100_000, 60, areFlowsLoad)
+  let calls = 1
+  while (!(await table.shouldLook(false))) calls++
+  expect(calls).toBe(seconds)
+})
