@@ -24,7 +24,7 @@ const CONFIRM_MS = 500
 const OUTSTANDING = 4
 /** Weight of a new round trip in the smoothed one (RFC 6298, 2.3). */
 const RTT_WEIGHT = 1 / 8
-/** Weight of a longer round trip, up to eight times as long, in the least one. */
+/** Weight of a longer round trip, up to twice as long, in the least one. */
 const LEAST_RTT_WEIGHT = 1 / 32
 
 export class PathHealth {
@@ -91,7 +91,7 @@ export class PathHealth {
     const rttMs = nowMs - this.#sentMs[sequence % OUTSTANDING]!
     this.rttMs = this.rttMs === 0 ? rttMs : this.rttMs + RTT_WEIGHT * (rttMs - this.rttMs)
     const leastMs = this.leastRttMs || rttMs
-    this.leastRttMs = Math.min(rttMs, leastMs + LEAST_RTT_WEIGHT * (Math.min(rttMs, 8 * leastMs) - leastMs))
+    this.leastRttMs = Math.min(rttMs, leastMs + LEAST_RTT_WEIGHT * (Math.min(rttMs, 2 * leastMs) - leastMs))
     this.lastAnswerMs = nowMs
     this.#answered = sequence
     this.#isWaiting = false

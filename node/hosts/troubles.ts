@@ -235,7 +235,8 @@ function uncheckedTroubles({ name, own }: ToldHost): Trouble[] {
       who: [name],
       what: `${service} has no health check: if its server hangs, it goes on getting clients`,
       forMs: null,
-      remedy: 'add to the service in the configuration: `check: { type: tcp }`, or `check: { type: web }` for a web server',
+      remedy:
+        'add to the service in the configuration: `check: { type: tcp }`, or `check: { type: web }` for a web server',
       about: 'host',
     }))
 }

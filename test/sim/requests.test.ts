@@ -60,6 +60,14 @@ describe.each([
   })
 })
 
+test.each([100, 300])('servers that pause for %i ms now and then do not upset the learned capacities', (forMs) => {
+  const spec = { ...specOf({}), pauses: { everyMs: 20_000, forMs } }
+  const [dpr, central] = (['dpr', 'leastconn'] as const).map(
+    (balancer) => simulateRequests({ ...spec, balancer }).p99Ms,
+  )
+  expect(dpr! / central!).toBeLessThanOrEqual(1.25)
+})
+
 describe('two of four hosts are 80 ms away', () => {
   const run = (rate: number) => {
     const hosts = [0, 0, 80, 80].map((rttMs) => ({ workers: 8, slower: 1, arrivals: rttMs === 0 ? 1 : 0, rttMs }))

@@ -8,7 +8,8 @@ const DATAPATHS = ['auto', 'bpf', 'tun'] as const satisfies readonly LabSpec['da
 export default class LabDemo extends Command {
   static override summary = 'Watch a cluster balance itself and lose a host, in about a minute.'
   static override description =
-    'Starts four hosts on two segments in network namespaces, sends HTTP requests to one published address, shows who ' +
+    'Starts four hosts on two segments in network namespaces, and compares the response times with one slow host, without ' +
+    'and with DPR. Then it sends HTTP requests to one published address, shows who ' +
     'serves them, cuts one host off and shows that the site goes on. Removes everything at the end. The exit code is 0 if ' +
     'everything it claims was true, else 1. Needs root.'
   static override examples = [

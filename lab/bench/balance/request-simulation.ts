@@ -31,6 +31,8 @@ export interface RequestSpec {
   readonly serviceMs: (random: Random) => number
   /** `leastconn` is a central balancer with exact counts; `none` is DNS round robin. */
   readonly balancer: 'dpr' | 'leastconn' | 'none'
+  /** Each host's server stands still this often, as for a garbage collection. */
+  readonly pauses?: { readonly everyMs: number; readonly forMs: number }
   readonly warmUpMs: number
   readonly measuredMs: number
 }
@@ -169,7 +171,7 @@ class RequestSimulation {
     const request = host.queue.shift()!
     const { entry, arrivedMs } = request
     host.running++
-    this.#clock.at(this.#clock.now() + request.workMs * host.slower, () => {
+    this.#clock.at(this.#afterPause(host, this.#clock.now() + request.workMs * host.slower), () => {
       const timeMs = this.#clock.now() - arrivedMs
       const { times } = host
       host.running--
@@ -184,6 +186,12 @@ class RequestSimulation {
       }
       this.#work(host)
     })
+  }
+
+  #afterPause({ index }: Host, atMs: number): number {
+    const { pauses, hosts } = this.#spec
+    if (pauses === undefined) return atMs
+    return atMs + Math.max(0, pauses.forMs - ((atMs + (index * pauses.everyMs) / hosts.length) % pauses.everyMs))
   }
 
   #record({ arrivedMs }: Request, distanceMs: number): boolean {

@@ -1,0 +1,16 @@
+import { expect, it } from 'vitest'
+import { PathHealth } from '../../../datapath/paths/path-health.ts'
+
+function leastAfter(roundTripsMs: readonly number[]): number {
+  const health = new PathHealth(0)
+  roundTripsMs.forEach((rttMs, i) => health.answered(health.sent(i * 1_000, 1_000), i * 1_000 + rttMs))
+  return health.leastRttMs
+}
+
+const times = (count: number, rttMs: number) => Array.from({ length: count }, () => rttMs)
+
+it('the least round trip falls at once, ignores a busy half minute, and follows a longer route', () => {
+  expect(leastAfter([30, 0.25])).toBeCloseTo(0.25)
+  expect(leastAfter([0.25, ...times(30, 20)])).toBeLessThan(0.7)
+  expect(leastAfter([0.25, ...times(400, 80)])).toBeGreaterThan(79)
+})
