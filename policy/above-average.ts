@@ -54,7 +54,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
   const service = whoServes(readView(view, settings))
   if (view.isLive === true) {
     const ring = weightedRing(
-      service.selfServes ? candidates(service) : byCapacity(service),
+      service.selfServes ? candidates(service, view.isRefusing === true) : byCapacity(service),
       settings.ringSlotsMax,
       seed,
     )

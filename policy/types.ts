@@ -59,6 +59,8 @@ export interface PolicyView {
   localLimit?: number | undefined
   /** Whether the datapath places flows by live counts (requests/live-terms.ts). The ring then lists the candidates. */
   isLive?: true
+  /** Whether admission control is active. */
+  isRefusing?: true
 }
 
 export type PolicyName = 'above-average' | 'ring' | 'hash' | 'router' | 'local'

@@ -18,7 +18,7 @@ struct segment {
 	__u64 who; /* client number, client port and service port, in this order in memory */
 	__u32 at; /* offset of the payload */
 	__u32 bytes; /* of payload */
-	__u32 acknowledged;
+	__u32 sequence; /* in the server's bytes: a client's acknowledgement number, or the server's sequence number */
 	__u8 tcp_flags;
 	__u8 is_udp;
 	__u8 service;
@@ -77,12 +77,12 @@ inline_always int read_segment(const struct __sk_buff *skb, const struct meter *
 	if (s->service == 0)
 		return 0;
 	s->tcp_flags = 0;
-	s->acknowledged = 0;
+	s->sequence = 0;
 	if (!s->is_udp) {
 		if (protocol != IPPROTO_TCP || (void *)(tcp + 1) > end)
 			return 0;
 		s->tcp_flags = tcp_flags(tcp);
-		s->acknowledged = bpf_ntohl(tcp->ack_seq);
+		s->sequence = bpf_ntohl(from_client ? tcp->ack_seq : tcp->seq);
 		header = (((const __u8 *)tcp)[12] >> 4) * 4;
 	}
 	/* BIG TCP leaves the length field 0. */

@@ -55,7 +55,10 @@ struct metered {
 	__u32 since; /* the client's latest request data */
 	__u32 bytes; /* sent by the server since then. Redirected: the client's latest acknowledgement number */
 	__u32 earlier; /* time that the client waited during the handshake. Redirected: the handshake's round trip */
-	__u32 greeted; /* QUIC: the server's first packet after the handshake */
+	union {
+		__u32 sent; /* TCP: the end of the server's data, as a sequence number */
+		__u32 greeted; /* QUIC: the server's first packet after the handshake */
+	};
 	__u16 member; /* whose live count the flow is in */
 	__u16 size; /* of the latest request data, without the TLS overhead */
 	__u8 service;

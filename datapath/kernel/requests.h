@@ -12,6 +12,7 @@
 #include "request-table.h"
 
 #define TLS_CHANGE_CIPHER_SPEC 0x14
+#define TLS_ALERT 0x15
 #define TLS_HANDSHAKE 0x16
 #define TLS_DATA 0x17
 #define TLS_CLIENT_HELLO 1
@@ -41,6 +42,8 @@
 #define CONTROL_BYTES_MAX 128
 /* No larger segment or datagram of a client is taken for a control frame, even with the overhead of TLS. */
 #define CLIENT_CONTROL_BYTES_MAX 56
+/* A client acknowledges SETTINGS within a round trip. */
+#define ACKNOWLEDGEMENT_DELAY 300000
 #define FRAME_SETTINGS 4
 #define FRAME_PING 6
 #define FRAME_WINDOW_UPDATE 8
@@ -106,8 +109,14 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 		flow->flags &= ~FLOW_PINGED;
 		return;
 	}
-	if (is_acknowledging(size) || (flow->bytes >= 16384 && is_two_updates(size)))
+	if (flow->bytes >= 16384 && is_two_updates(size))
 		return;
+	if (is_acknowledging(size) && is_waiting(flow) && (flow->flags & FLOW_ENCRYPTED)) {
+		/* Later it may be the end of a slow client's request. */
+		tick_meter(m);
+		if (m->now - flow->since < ACKNOWLEDGEMENT_DELAY)
+			return;
+	}
 	if (size <= WINDOW_UPDATE_BYTES && !is_waiting(flow))
 		return;
 	if (flow->phase == PHASE_IDLE)
@@ -124,10 +133,14 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	__u8 head[16] = {};
 	__u8 type, message;
 
+	if (flow->stage == STAGE_HELLO)
+		begin_wait(m, flow, 0);
 	if (flow->stage == STAGE_HELLO || bpf_skb_load_bytes(skb, s->at, head, 12) != 0)
 		return 0;
 	type = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES] : head[0];
 	message = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES + TLS_HEADER_BYTES] : head[TLS_HEADER_BYTES];
+	if (head[1] == 3 && type == TLS_ALERT)
+		return 0;
 	if (head[1] == 3 && (type == TLS_HANDSHAKE || type == TLS_DATA))
 		flow->flags |= FLOW_ENCRYPTED;
 	if ((flow->flags & FLOW_ENCRYPTED) && type == TLS_HANDSHAKE && message == TLS_CLIENT_HELLO) {
@@ -358,9 +371,23 @@ __attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 ti
 	return 0;
 }
 
+inline_always void end_wait(struct meter *m, struct metered *flow)
+{
+	set_phase(m, flow, PHASE_IDLE);
+	count_response(flow->service, flow->since,
+		       flow->flags & FLOW_TIMED ? (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier : ~0U);
+	flow->earlier = 0;
+}
+
 inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s,
 				    __u32 hash, __u32 way)
 {
+	if (!s->is_udp) {
+		/* A retransmission is no response. The kernel repeats the last session ticket if its ACK is delayed. */
+		if (flow->sent != 0 && flow->sent - (s->sequence + s->bytes) < 1U << 24)
+			return;
+		flow->sent = s->sequence + s->bytes;
+	}
 	if (flow->bytes < 1U << 31)
 		flow->bytes += s->bytes;
 	if (flow->stage == STAGE_HELLO) {
@@ -379,12 +406,8 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	/* The first of a pair of tickets may be taken for a response, until the second one shows that the server sends pairs. */
 	if (flow->ticket == 0 || flow->bytes > GREETING_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
-	if (!is_waiting(flow))
-		return;
-	set_phase(m, flow, PHASE_IDLE);
-	count_response(flow->service, flow->since,
-		       flow->flags & FLOW_TIMED ? (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier : ~0U);
-	flow->earlier = 0;
+	if (is_waiting(flow))
+		end_wait(m, flow);
 }
 
 inline_always int meter_response(struct __sk_buff *skb)
@@ -411,19 +434,23 @@ inline_always int meter_response(struct __sk_buff *skb)
 		return 0;
 	if (s.bytes > 0)
 		note_server_data(skb, m, flow, &s, hash, way);
-	if (s.tcp_flags & (FIN | RST))
-		free_metered(m, bucket, way);
+	if (!(s.tcp_flags & (FIN | RST)))
+		return 0;
+	/* A server that closes instead of responding fails fast, and must not look idle. */
+	if (is_counted(flow->phase))
+		end_wait(m, flow);
+	free_metered(m, bucket, way);
 	return 0;
 }
 
 /* Whether a client's segment acknowledges the first response of its redirected flow. */
 inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
 {
-	__s32 advance = s->acknowledged - flow->bytes;
+	__s32 advance = s->sequence - flow->bytes;
 	__u8 type = 0;
 
 	tick_meter(m);
-	flow->bytes = s->acknowledged;
+	flow->bytes = s->sequence;
 	if (flow->stage == STAGE_NEW) {
 		flow->earlier = m->now - flow->since;
 		flow->stage = STAGE_HELLO;

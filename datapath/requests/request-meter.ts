@@ -57,7 +57,7 @@ const OPENING_MS = 500
 /** Time for which a redirected flow counts if its client acknowledges no response. Later the backend node's report covers it. */
 const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
-/** Half-open connections above which a SYN flood is assumed. It would drown the live counts. */
+/** Local half-open connections above which a SYN flood is assumed. It would drown the live counts. */
 const HALF_OPEN_MAX = 256
 /** Time after which the entry of an idle flow is removed. */
 const IDLE_MS = 12_000
@@ -165,7 +165,7 @@ export class RequestMeter {
     const flags = bytes[at + METERED.flags]!
     const member = this.#view.getUint16(at + METERED.member, true) & (METER_MEMBERS - 1)
     const phase = bytes[at + METERED.phase]
-    const isNew = (flags & FLOW_UDP) === 0 && bytes[at + METERED.stage] === STAGE_NEW
+    const isNew = (flags & (FLOW_UDP | FLOW_REDIRECTED)) === 0 && bytes[at + METERED.stage] === STAGE_NEW
     if (isNew && ageMs <= REDIRECTED_MS) this.#halfOpen++
     if ((flags & FLOW_REDIRECTED) !== 0) {
       if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false

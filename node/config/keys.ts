@@ -361,7 +361,7 @@ export const configSchema = a.section({
       refuseAboveMs: key(a.whole(1, 4_000).optional(), {
         otherwise: 'off',
         is:
-          '`requests`: admission control. While the mean response time of every node is above this many ' +
+          '`requests` with policy `above-average`: admission control. While the mean response time of every node is above this many ' +
           'milliseconds, excess new TCP connections are refused with a RST',
         reload: true,
       }),

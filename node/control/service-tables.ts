@@ -80,10 +80,11 @@ export class TableCache {
   }
 }
 
-function readInputs({ members, localLimit }: PolicyView, settings: PolicySettings): Float64Array {
-  const inputs = new Float64Array(members.length * FIELDS + 1)
+function readInputs({ members, localLimit, isRefusing }: PolicyView, settings: PolicySettings): Float64Array {
+  const inputs = new Float64Array(members.length * FIELDS + 2)
   let at = 0
   inputs[at++] = localLimit ?? NaN
+  inputs[at++] = Number(isRefusing === true)
   for (const member of members) {
     const { reportAgeMs, eligibleForMs } = member
     inputs[at++] = member.load

@@ -108,6 +108,7 @@ export class RequestBalancer {
     this.state = { nodes, localLimit, average: cluster.average, isRefusing: Number.isFinite(refuseAbove) }
     return views.map(({ members }) => ({
       isLive: true,
+      ...(Number.isFinite(refuseAbove) && { isRefusing: true as const }),
       members: members.map((member, i) => ({
         ...member,
         // In steps, so that the routing table is not computed again in every round.
@@ -122,7 +123,12 @@ export class RequestBalancer {
   #reportOf({ member, policy }: KnownMember, views: readonly PolicyView[], place: number): ReportingNode {
     const { report, status, self } = member
     const isFresh = report.ageMs < REPORT_STALE_MS
-    const serves = views.some(({ members }) => members[place]!.health === 'healthy' && members[place]!.share !== 0)
+    // A node that fails its checks because it queues still serves (panic mode); one that fails fast must not lower the average.
+    const isQueueing = (report.requests?.responseMs ?? 0) >= FULL_QUEUE_MS / 2
+    const serves = views.some(({ members }) => {
+      const { health, share } = members[place]!
+      return share !== 0 && (health === 'healthy' || (health === 'failing' && isQueueing))
+    })
     return {
       inService: (status === 'alive' || status === 'suspect') && !policy.draining && serves,
       capacity: policy.capacity,

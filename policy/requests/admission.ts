@@ -6,10 +6,16 @@ import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
 
 /** Admission control keeps the response time at its limit, so it stays on until it has refused nobody for this long. */
 const CALM_MS = 2_000
+/** Time constant with which the highest response rate is forgotten: a lull says nothing about capacity. */
+const PEAK_MS = 10_000
+/** A response time with less precision is too old to start admission control. */
+const PRECISION_MIN = 8
 
 export class Admission {
   #neededMs = -Infinity
   #refused = 0
+  #peakRate = 0
+  #atMs = -Infinity
 
   /**
    * @param refused connections that this node has refused so far
@@ -23,18 +29,21 @@ export class Admission {
     nowMs: number,
   ): number {
     const serving = nodes.flatMap((node, i) => (node.inService ? { ...node, ...reporting[i]!.requests } : []))
-    const isOverloaded = limitMs !== undefined && serving.every(({ responseMs }) => responseMs > limitMs)
-    if (isOverloaded || refused > this.#refused) this.#neededMs = nowMs
-    this.#refused = refused
-    if (limitMs === undefined || nowMs - this.#neededMs > CALM_MS) return Infinity
-    let requests = 0
-    let capacity = 0
-    for (const { load, rate, responseMs, capacity: own } of serving) {
-      if (rate === undefined) continue
+    let [rate, outside, capacity] = [0, 0, 0]
+    for (const node of serving) {
+      if (node.rate === undefined) continue
+      rate += node.rate
       // Transfers and slow clients are in the load without being in the server's queue.
-      requests += (rate * limitMs) / 1_000 + Math.max(0, load - (rate * responseMs) / 1_000)
-      capacity += own
+      outside += Math.max(0, node.load - (node.rate * node.responseMs) / 1_000)
+      capacity += node.capacity
     }
-    return capacity > 0 ? requests / capacity + 1 : Infinity
+    this.#peakRate = Math.max(rate, this.#peakRate * Math.exp((this.#atMs - nowMs) / PEAK_MS))
+    this.#atMs = nowMs
+    const isPast = ({ responseMs, precision = Infinity }: (typeof serving)[number]): boolean =>
+      responseMs > (limitMs ?? Infinity) && precision >= PRECISION_MIN
+    if ((capacity > 0 && serving.every(isPast)) || refused > this.#refused) this.#neededMs = nowMs
+    this.#refused = refused
+    if (limitMs === undefined || capacity === 0 || nowMs - this.#neededMs > CALM_MS) return Infinity
+    return ((this.#peakRate * limitMs) / 1_000 + outside) / capacity + 1
   }
 }

@@ -5,8 +5,10 @@ import type { WeightedMember } from '../weighted-ring.ts'
 /** Distant peers get at most one slot for two of the near ones, so that every choice has a near candidate. */
 const DISTANT_PER_NEAR = 0.5
 
-export function candidates({ self, eligible }: Service): WeightedMember[] {
+export function candidates({ self, eligible }: Service, isRefusing: boolean): WeightedMember[] {
   const peers = eligible.filter((reading) => reading !== self)
+  // With an empty ring the datapath would keep every connection without looking at the limit.
+  if (peers.length === 0 && isRefusing) return [{ index: self.member.index, weight: 1 }]
   const weights = peers.map(({ member, capacity, ramp }) => ({ index: member.index, weight: capacity * ramp }))
   const totalOf = (isDistant: boolean): number =>
     weights.reduce(

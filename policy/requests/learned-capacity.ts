@@ -29,6 +29,8 @@ export interface LearnedNode {
   padding: number
   /** Relative capacity; the median node has 1. */
   capacity: number
+  /** The same without what was learned. */
+  configured: number
   /** Expected response time; 0 if no node has reported one. */
   responseMs: number
 }
@@ -44,17 +46,18 @@ export interface LearnedCluster {
 
 /** Precision at which a node's own response time and the cluster's median weigh the same. */
 const PRIOR_PRECISION = 8
-/** Precision that most nodes' response times need to change the usual one: ±20 %. */
+/** Precision that most nodes' response times need to change the long-term one: ±20 %. */
 const PRECISE = 25
-/** Time constant with which the usual response time rises. */
-const USUAL_RISE_MS = 120_000
+/** Time constants of the long-term response time. */
+const RISE_MS = 120_000
+const FALL_MS = 30_000
 /** A node that is this many times faster than usual is assumed to fail. */
 const FAILURE_RATIO = 5
 const CAPACITY_MIN = 1 / 64
 const CAPACITY_MAX = 64
 
 export class CapacityLearner {
-  #usualMs = 0
+  #longTermMs = 0
 
   learn(reporting: readonly ReportingNode[], elapsedMs: number): LearnedCluster {
     const measured = reporting.filter(({ inService, requests }) => inService && requests !== undefined)
@@ -62,18 +65,23 @@ export class CapacityLearner {
     const medianMs = medianOf(timed.map(({ responseMs }) => responseMs))
     const preciseMs = timed.filter(({ precision }) => precision >= PRECISE).map(({ responseMs }) => responseMs)
     if (preciseMs.length * 2 > measured.length) this.#follow(preciseMs, elapsedMs)
-    const usualMs = this.#usualMs || medianMs
+    const longTermMs = this.#longTermMs || medianMs
+    const timesMs = timed.map((requests) => expectedMs(requests, medianMs))
+    const usualMs = Math.min(medianMs, Math.max(longTermMs, fastestOf(timesMs, medianMs, longTermMs)))
+    const configuredUnit =
+      medians(reporting.filter(({ inService }) => inService).map(({ capacity }) => capacity))[1] || 1
     const flows = sum(measured, (node) => node.flows ?? 0)
     const inFlight = sum(measured, (node) => node.requests!.inFlight)
     const requestsPerFlow = flows > inFlight ? inFlight / flows : 1
     const nodes = reporting.map(({ inService, capacity, flows: own, requests }): LearnedNode => {
       const responseMs = expectedMs(requests, medianMs)
-      const padding = requests?.responseMs ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
+      const padding = requests ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
       const estimate = own === undefined ? inFlight / Math.max(1, measured.length) : own * requestsPerFlow
       return {
         inService,
         load: (requests?.inFlight ?? estimate) + padding,
         padding,
+        configured: capacity / configuredUnit,
         capacity: responseMs > usualMs ? (capacity * usualMs) / responseMs : capacity,
         responseMs,
       }
@@ -86,16 +94,22 @@ export class CapacityLearner {
   }
 
   /**
-   * Updates the usual response time. It falls with the median, and rises only when even the fastest healthy node is slower. So
-   * neither a node that becomes fast nor a majority that queues changes it.
+   * Updates the long-term response time. It falls with the median, and rises only when even the fastest healthy node is slower.
+   * So neither a node that becomes fast nor a majority that queues changes it.
    */
   #follow(timesMs: readonly number[], elapsedMs: number): void {
     const medianMs = medianOf(timesMs)
-    const usualMs = Math.min(this.#usualMs || Infinity, medianMs)
-    const fastestMs = Math.min(medianMs, ...timesMs.filter((timeMs) => timeMs * FAILURE_RATIO >= usualMs))
-    const rise = Math.max(0, fastestMs - usualMs) * Math.min(1, elapsedMs / USUAL_RISE_MS)
-    this.#usualMs = this.#usualMs === 0 ? fastestMs : usualMs + rise
+    const beforeMs = this.#longTermMs
+    const fastestMs = fastestOf(timesMs, medianMs, beforeMs || medianMs)
+    if (beforeMs === 0) this.#longTermMs = fastestMs
+    else if (medianMs < beforeMs) this.#longTermMs += (medianMs - beforeMs) * Math.min(1, elapsedMs / FALL_MS)
+    else if (fastestMs > beforeMs) this.#longTermMs += (fastestMs - beforeMs) * Math.min(1, elapsedMs / RISE_MS)
   }
+}
+
+/** The response time of the fastest node that is not assumed to fail. */
+function fastestOf(timesMs: readonly number[], medianMs: number, longTermMs: number): number {
+  return Math.min(medianMs, ...timesMs.filter((timeMs) => timeMs * FAILURE_RATIO >= longTermMs))
 }
 
 /** A node's response time, moved towards the median as far as it is imprecise. An unused node so gets another chance. */

@@ -38,6 +38,8 @@ const DEVIATIONS = 0.8
  * same gap; with all of it believed, ten entry nodes overload the emptiest peers in turn.
  */
 const SPARE_BELIEVED = 0.3
+/** A node without any request in flight keeps a connection, however small it is, unless it is this much slower than the others. */
+const IDLE_SLOWNESS = 1.5
 /** Round-trip time that costs nothing. It covers the scheduling delay of the path probes. */
 const LOCAL_RTT_MS = 0.5
 /** Extra round trips of a redirected connection before its first response: the handshake and the request. */
@@ -69,7 +71,8 @@ export function liveTerms(
   })
   // An idle region lowers the cluster average. That is no reason to move connections around within this one.
   const inRegion = region.capacity > 0 ? withMargin(region.load / region.capacity, margin) : 0
-  return { terms, keepUpTo: Math.max(withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }
+  const whileIdle = IDLE_SLOWNESS / self.configured
+  return { terms, keepUpTo: Math.max(whileIdle, withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }
 }
 
 function withMargin(average: number, { tolerance, z }: Margin): number {

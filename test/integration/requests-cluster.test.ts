@@ -73,6 +73,18 @@ it('admission control refuses new connections of both families while every node 
   }
   const { drops, ejections } = await lab.status('h1')
   expect([drops['admission']! > 0, drops['destination-dead'], ejections]).toEqual([true, 0, []])
+  const drainOthers = (command: string) =>
+    Promise.all(['h2', 'h3'].map((host) => lab.exec(host, ['dpr', 'node', command])))
+  const refused = async () => (await lab.status('h1')).drops['admission']!
+  await drainOthers('drain')
+  await eventually(
+    'h1 alone',
+    () => lab.peers('h1'),
+    (peers) => peers.filter(({ draining }) => draining).length === 2,
+  )
+  const before = await refused()
+  await eventually('refusals of the only node that serves', refused, (count) => count > before + 200)
+  await drainOthers('undrain')
   await setLoad('h1', { source: 'requests' })
   await eventually('its end', isRefusing, (is) => !is)
 })

@@ -23,6 +23,7 @@ let delivery: Delivery
 let memory: Mapping
 let live: LivePlacement
 let startedMs: number
+let sequence = 0
 
 beforeAll(() => {
   enterOwnNetworkNamespace()
@@ -86,7 +87,9 @@ const TCP: [title: string, responses: number, steps: Step[]][] = [
     ['client', 'A', 0], ['client', text(80), 1], ['client', text(2), 1], ['server', text(200), 0]]],
   ['a connection without an entry', 1, [['client', tls13(9), 0], ['client', tls13(60), 1], ['server', tls13(60), 0]]],
   ['a client that gives up', 0, [['client', text(80), 1], ['client', 'FA', 0], ['server', text(200), 0]]],
-  ['a server that resets', 0, [['client', text(80), 1], ['server', 'R', 0]]],
+  ['a server that closes before the request', 1, [['client', 'S', 0], ['server', 'FA', 0]]],
+  ['a TLS alert after the server has closed', 0, [['client', record(0x15, 26), 0], ['server', 'R', 0]]],
+  ['a server that resets', 1, [['client', text(80), 1], ['server', 'R', 0]]],
   ['a server that speaks first', 1, [['client', 'S', 0], ['server', text(40), 0], ['client', text(20), 1], ['server', text(8), 0]]],
   ['a TLS connection without a request', 0, [...HELLO, ['client', FINISHED, 0], ['server', joined(tls13(250), tls13(250)), 0]]],
   ['a request between the tickets', 0, [
@@ -119,7 +122,7 @@ const UDP: [title: string, responses: number, steps: Step[]][] = [
 function send(from: Step[0], sent: Step[1], fields: TcpFields = {}): void {
   const content = typeof sent === 'string' ? { flags: sent } : { flags: 'PA', payload: sent }
   if (from === 'client') run('dpr_from_tun', tcpPacket({ ...content, ...fields }))
-  else run('dpr_depart', tcpPacket({ ...BACK, ...content, ...fields }))
+  else run('dpr_depart', tcpPacket({ ...BACK, sequence: (sequence += 10_000), ...content, ...fields }))
 }
 
 function sendDatagram(from: Step[0], sent: Step[1]): void {
@@ -180,6 +183,32 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(count).toBe(1)
     expect(timeMs).toBeGreaterThan(7 * 0.96)
     expect(timeMs).toBeLessThan((monotonicMs() - before) * 1.04)
+  })
+
+  it.each<[string, Uint8Array, Uint8Array]>([
+    ['a request that ends with 13 bytes', text(80), text(13)],
+    ['the same in TLS', tls13(80), tls13(13)],
+    ['a ClientHello in two parts', record(0x16, 500, 1), text(500)],
+  ])('the pause of a slow client does not count: %s', (_title, first, last) => {
+    send('client', first)
+    const pausedMs = monotonicMs()
+    while (monotonicMs() < pausedMs + 330);
+    const lastMs = monotonicMs()
+    send('client', last)
+    if (first[0] === 0x16) {
+      send('server', record(0x16, 1_200, 2))
+      send('client', joined(FINISHED, tls13(80)))
+    }
+    send('server', tls13(1_400))
+    expect(read().services[0]!.times[0]![0]).toBeLessThan((monotonicMs() - lastMs) * 1.04 + 10)
+  })
+
+  it('a retransmission of the server is no response', () => {
+    send('client', text(80))
+    send('server', text(80), { sequence: 500 })
+    send('client', text(80))
+    send('server', text(80), { sequence: 500 })
+    expect(read().services[0]).toMatchObject({ waiting: 1, responses: 1 })
   })
 
   it('a request stops counting when a much later one is answered, or after 5 s; its response is still counted', () => {

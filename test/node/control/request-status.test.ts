@@ -15,7 +15,9 @@ test('a node that counts flows knows which peers measure requests', () => {
 
 test('request metrics exist only while this node measures requests', () => {
   expect(requestMetrics(picture, [])).toBeUndefined()
-  const nodes = new Map([[picture.self.id, { inService: true, load: 3, padding: 0, capacity: 0.5, responseMs: 20 }]])
+  const nodes = new Map([
+    [picture.self.id, { inService: true, load: 3, padding: 0, configured: 1, capacity: 0.5, responseMs: 20 }],
+  ])
   const measuring = { ...picture, requests: { nodes, average: 3, localLimit: 4, isRefusing: true } }
   expect(requestMetrics(measuring, [])).toMatchObject({ capacity: 0.5, isRefusing: true })
 })

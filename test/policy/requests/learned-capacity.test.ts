@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { Admission } from '../../../policy/requests/admission.ts'
 import { CapacityLearner, type ReportingNode } from '../../../policy/requests/learned-capacity.ts'
+import { liveTerms } from '../../../policy/requests/live-terms.ts'
 import { RequestLoadEstimator } from '../../../policy/requests/request-load.ts'
 
 /** A node that answers 100 requests a second. */
@@ -36,6 +37,34 @@ describe('learned capacity', () => {
     learn([node(100), node(100), node(100)], learner)
     for (let i = 0; i < 6_000; i++) learn([node(100), node(100), node(50)], learner)
     expect(learn([node(100), node(100), node(50)], learner).nodes[2]).toMatchObject({ load: 10, capacity: 1 })
+  })
+
+  it.each([0.5, 10])('also one that fails in %d ms soon after a run of cheap requests', (failureMs) => {
+    const learner = new CapacityLearner()
+    const run = (ticks: number, times: number[]) =>
+      Array.from({ length: ticks }, () =>
+        learn(
+          times.map((timeMs) => node(timeMs)),
+          learner,
+        ),
+      ).at(-1)!
+    if (failureMs > 1) run(10, [100, 100, 100])
+    run(40, [10, 10, 10])
+    run(50, [100, 100, 100])
+    expect(run(50, [100, 100, failureMs]).nodes[2]!.load).toBeGreaterThan(8.5)
+  })
+
+  it('an idle node keeps a connection if it is small, but not if it is slow', () => {
+    const keeps = (own: ReportingNode): boolean => {
+      const idle = [own, node(100), node(100)].map((one) => ({
+        ...one,
+        requests: { ...one.requests!, inFlight: 0, rate: 0 },
+      }))
+      const facts = { self: 0, uncounted: 0, shareAtReport: () => 0, rttMs: () => 0 }
+      const { terms, keepUpTo } = liveTerms(learn(idle), facts, { tolerance: 0.05, z: 1 })
+      return 1 / terms[0]!.capacity <= keepUpTo
+    }
+    expect([node(100, { capacity: 0.25 }), node(120), node(300)].map(keeps)).toEqual([true, true, false])
   })
 
   it('the only node that does not queue stays the reference', () => {
@@ -93,6 +122,21 @@ describe('admission control', () => {
     expect(limitOf(admission, [450, 450], 7, 5_000)).toBeCloseTo(51)
     expect(limitOf(admission, [450, 450], 7, 6_900)).toBeCloseTo(51)
     expect(limitOf(admission, [450, 450], 7, 7_100)).toBe(Infinity)
+  })
+
+  it('does not start without nodes in service, or by old response times', () => {
+    for (const nodes of [[node(900, { inService: false })], [node(900, {}, 1)]]) {
+      const admission = new Admission()
+      expect(admission.limit(nodes, learn(nodes), 500, 0, 0)).toBe(Infinity)
+      expect(limitOf(admission, [100], 0, 100)).toBe(Infinity)
+    }
+  })
+
+  it('a lull does not lower the limit at once', () => {
+    const admission = new Admission()
+    limitOf(admission, [900], 0, 0)
+    const lull = [node(900, { requests: { inFlight: 0, rate: 10, responseMs: 900, precision: 50 } })]
+    expect(admission.limit(lull, learn(lull), 500, 0, 3_000)).toBeGreaterThan(35)
   })
 
   it('is off without a limit', () => {
