@@ -44,17 +44,14 @@ __attribute__((noinline)) int live_standing(void)
 	return score_of(m, image_in_force()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
-/*
- * Chooses among this node and the next slots of a table's ring, and counts the flow at the winner. Refusals are left to the worker.
- * @param who see `struct segment`
- */
-__attribute__((noinline)) __u32 choose_live(__u32 number, __u64 who, __u32 is_udp)
+/* Chooses among this node and the next slots of a table's ring. Refusals are left to the worker. */
+__attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 {
 	const struct image *image = image_in_force();
 	const struct table *table = &image->tables[number & (TABLES - 1)];
 	__u32 *cursor = &shared.cursors[number & (TABLES - 1)];
 	struct meter *m = active_meter();
-	__u32 best = image->self, hash, way;
+	__u32 best = image->self;
 	__s64 lowest;
 
 	if (!m || table->ring_slots == 0)
@@ -72,15 +69,27 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u64 who, __u32 is_ud
 	if ((!is_udp && lowest > m->refuse_above) || (best != image->self && !takes_new(image, best)))
 		return UNPLACED;
 	__sync_fetch_and_add(cursor, 1);
-	if (best == image->self)
-		return HERE;
+	return best == image->self ? HERE : best;
+}
+
+/*
+ * Counts a flow at the member that `choose_live` chose. It is a call of its own because a call chain has 512 bytes of stack.
+ * @param who see `struct segment`
+ */
+__attribute__((noinline)) int count_redirected(__u32 member, __u64 who, __u32 is_udp)
+{
+	struct meter *m = active_meter();
+	__u32 hash, way;
+
+	if (!m)
+		return 0;
 	hash = meter_hash(m, who, is_udp);
-	way = add_metered(hash, best, 0, FLOW_REDIRECTED | (is_udp ? FLOW_UDP : 0));
+	way = add_metered(hash, member, 0, FLOW_REDIRECTED | (is_udp ? FLOW_UDP : 0));
 	if (way < METER_WAYS && (is_udp || !m->is_flooded))
 		set_phase(m, &meter_bucket_of(m, hash)->flows[forgotten(way, hash) & (METER_WAYS - 1)], PHASE_OPENING);
 	if (!m->has_redirected)
 		m->has_redirected = 1;
-	return best;
+	return 0;
 }
 
 #endif

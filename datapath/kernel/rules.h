@@ -123,8 +123,12 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 			count(lane, COUNT_TO_SUCCESSOR);
 		return published->successor;
 	}
-	if (standing != NOT_LIVE)
-		return choose_live(number, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP);
+	if (standing != NOT_LIVE) {
+		destination = choose_live(number, packet->key.protocol == IPPROTO_UDP);
+		if (destination < UNPLACED)
+			count_redirected(destination, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP);
+		return destination;
+	}
 	cursor = &shared.cursors[number & (TABLES - 1)];
 	destination = slot_at(image, table->ring_at, table->ring_slots, __sync_fetch_and_add(cursor, 1));
 	if (destination == image->self)
