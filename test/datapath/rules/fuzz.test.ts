@@ -16,6 +16,8 @@ const ELSEWHERE = new Set([
   'vnet-header',
   'device-queue-full',
   'change-failed',
+  // It needs the request meter, which the fuzzer lacks: see ../requests/meter.kernel.test.ts.
+  'admission',
 ])
 
 describe('fuzzing', () => {
