@@ -153,6 +153,8 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 		flow->stage = STAGE_OPEN;
 		return plaintext_of(flow, s->bytes);
 	}
+	/* The daemon has retired the flow if its handshake was slow, but the tickets are still to come. */
+	set_phase(m, flow, PHASE_OPENING);
 	flow->stage = STAGE_TICKETS;
 	flow->flags |= flow->bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
 	tick_meter(m);

@@ -203,6 +203,14 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(read().services[0]!.times[0]![0]).toBeLessThan((monotonicMs() - lastMs) * 1.04 + 10)
   })
 
+  it('a ticket after a slow handshake is no response', () => {
+    for (const [from, sent] of HELLO) send(from, sent)
+    read(monotonicMs() - startedMs + 600)
+    send('client', joined(FINISHED, tls13(80)))
+    send('server', tls13(250))
+    expect(read().services[0]).toMatchObject({ waiting: 1, responses: 0 })
+  })
+
   it('a retransmission of the server is no response', () => {
     send('client', text(80))
     send('server', text(80), { sequence: 500 })
