@@ -1,5 +1,5 @@
 /**
- * Name servers as Debian 13 has them, set up as the manual says (docs/names.md): its commands and its configuration, as they stand
+ * Name servers as Debian 13 has them, set up as the manual says (docs/dns-failover.md): its commands and its configuration, as they stand
  * there, with a directory of the test in the place of the system's.
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
@@ -13,7 +13,7 @@ import { eventually } from '../patience.ts'
 const HERE = import.meta.dirname
 const ROOT = join(homedir(), '.cache/dpr/debian/name-servers-trixie')
 const PACKAGES = 'bind9,knot,pdns-server,pdns-backend-sqlite3'
-const PAGE = readFileSync(join(HERE, '../../docs/names.md'), 'utf8')
+const PAGE = readFileSync(join(HERE, '../../docs/dns-failover.md'), 'utf8')
 const ZONE = `$ORIGIN example.org.
 $TTL 3600
 @ SOA ns1 hostmaster 1 3600 900 604800 300
@@ -42,7 +42,7 @@ function sectionOf(kind: Kind): { commands: string; config: string } {
   const [section = ''] = new RegExp(`^\\*\\*${kind}[^]*?(?=^\\*\\*|^## )`, 'mu').exec(PAGE) ?? []
   const [, commands, config] = /^```sh\n([^]*?)^```$[^]*?^```\n([^]*?)^```$/mu.exec(section) ?? []
   if (commands === undefined || config === undefined)
-    throw new Error(`docs/names.md does not say how to set up ${kind}`)
+    throw new Error(`docs/dns-failover.md does not say how to set up ${kind}`)
   return { commands, config }
 }
 
