@@ -1,5 +1,5 @@
-# The configuration of a host. While expel.yaml changes the key, it accepts the old one and the next.
-- name: Look for keys besides the one in use
+# Writes a node's configuration. While expel.yaml rotates the cluster key, the node accepts the old and the new key.
+- name: Find additional cluster keys
   ansible.builtin.find: { paths: /etc/dpr, patterns: [cluster.key.old, cluster.key.next] }
   register: other_keys
 

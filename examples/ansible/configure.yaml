@@ -1,9 +1,9 @@
-# Where no more than `allow` and the keys can have changed, so that all hosts may follow at once.
-- name: Write what has changed
+# Applies changes to the allow-list and the cluster keys. These need no restart, so all nodes can reload at once.
+- name: Update the configuration file
   ansible.builtin.include_tasks: configuration.yaml
 
-- name: Put it in force
+- name: Reload the configuration
   ansible.builtin.command: dpr node reload --json
   register: reload
   changed_when: (reload.stdout | from_json).changed != []
-  failed_when: reload.rc not in [0, 54] # 54: something else waits for a restart
+  failed_when: reload.rc not in [0, 54] # 54: other changed keys need a restart

@@ -1,4 +1,4 @@
-# One line for each host. Others find the cluster by the first three.
+# One line per node, with its node IP and VIPs. The first three nodes are the gossip seeds.
 dpr:
   hosts:
     h1: { ansible_host: 10.1.0.1, published: [10.1.0.101] }

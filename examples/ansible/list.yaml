@@ -1,16 +1,16 @@
-# The ids of all hosts of the inventory, from each host itself: members may lie about each other.
-- name: Ask each host who it is
+# Builds the allow-list. Each node reports its own id, because a compromised node could report false ids for its peers.
+- name: Read each node's id
   ansible.builtin.command: dpr peers --json
   register: peers
   changed_when: false
 
-- name: List them
+- name: Collect the ids
   ansible.builtin.set_fact:
     allow: >-
       {{ groups.dpr | map('extract', hostvars, ['peers', 'stdout']) | map('from_json') | map('selectattr', 'self')
       | map('first') | map(attribute='id') | sort }}
 
-- name: Keep the list beside the inventory, for the next time
+- name: Save the allow-list next to the inventory
   ansible.builtin.copy:
     content: "{{ {'allow': allow} | to_nice_yaml }}"
     dest: '{{ inventory_dir }}/group_vars/dpr/allow.yaml'

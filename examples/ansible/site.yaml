@@ -1,4 +1,4 @@
-- name: Give every host the package, the cluster's key and its configuration
+- name: Install the package, the cluster key and the configuration
   hosts: dpr
   become: true
   gather_facts: false
@@ -10,58 +10,58 @@
     - name: Copy the package
       ansible.builtin.copy: { src: '{{ package }}', dest: /var/cache/dpr.deb, mode: '0644' }
 
-    - name: Install it, and leave a daemon that runs alone
+    - name: Install the package without restarting the daemon
       ansible.builtin.apt: { deb: /var/cache/dpr.deb, policy_rc_d: 101 }
 
-    - name: Look who has the cluster's key
+    - name: Find a node that has the cluster key
       ansible.builtin.stat: { path: /etc/dpr/cluster.key }
       delegate_to: '{{ item }}'
       loop: '{{ first }}'
       run_once: true
       register: keys
 
-    - name: Make one if nobody has
+    - name: Generate the cluster key if none exists
       ansible.builtin.command: { cmd: dpr init --key-only, creates: /etc/dpr/cluster.key }
       delegate_to: '{{ key_holder }}'
       run_once: true
 
-    - name: Read it
+    - name: Read the cluster key
       ansible.builtin.slurp: { src: /etc/dpr/cluster.key }
       delegate_to: '{{ key_holder }}'
       run_once: true
       register: key
       no_log: true
 
-    - name: Make the directory
+    - name: Create /etc/dpr
       ansible.builtin.file: { path: /etc/dpr, state: directory, mode: '0755' }
 
-    - name: Give it to all
+    - name: Copy the cluster key to all nodes
       ansible.builtin.copy: { content: '{{ key.content | b64decode }}', dest: /etc/dpr/cluster.key, mode: '0600' }
       no_log: true
 
     - name: Write the configuration
       ansible.builtin.include_tasks: configuration.yaml
 
-    - name: Start what does not run
+    - name: Enable and start the systemd units
       ansible.builtin.systemd: { name: '{{ item }}', state: started, enabled: true }
       loop: [dpr, dpr-shutdown]
 
-    - name: Let new hosts in, if only those on a list may
+    - name: Add new nodes to the allow-list, if there is one
       ansible.builtin.include_tasks: '{{ item }}'
       loop: [list.yaml, configure.yaml]
       when: allow is defined
 
-    - name: Ask which version is installed
+    - name: Read the installed version
       ansible.builtin.command: dpr version
       register: installed
       changed_when: false
 
-    - name: Ask which one runs
+    - name: Read the running version
       ansible.builtin.command: dpr status --json
       register: status
       changed_when: false
 
-- name: Put the new in force, one host after the other
+- name: Apply the changes, one node at a time
   hosts: dpr
   become: true
   gather_facts: false
@@ -71,13 +71,13 @@
       ansible.builtin.command: dpr node reload --json
       register: reload
       changed_when: (reload.stdout | from_json).changed != []
-      failed_when: reload.rc not in [0, 54] # 54: something waits for a restart
+      failed_when: reload.rc not in [0, 54] # 54: some changed keys need a restart
 
-    - name: Restart the daemon where it takes that
+    - name: Restart the daemon if the configuration or version requires it
       ansible.builtin.systemd: { name: dpr, state: restarted }
       when: reload.rc == 54 or (status.stdout | from_json).version != installed.stdout.split()[1]
 
-    - name: Wait until it sees all other hosts again
+    - name: Wait until the node sees all its peers as alive
       ansible.builtin.command: dpr peers --json
       register: peers
       changed_when: false

@@ -1,26 +1,26 @@
-# Rules for Prometheus about clusters of DPR. Each cluster is a job of its own, with nothing but DPR in it.
+# Prometheus alert rules for DPR. Use one scrape job per cluster, and put only DPR targets in that job.
 #
-# Daemons that restart in turn alert nobody, nor does a host that is drained, or stopped for less than five minutes.
+# No alert fires for a rolling restart, a drained node, or a node that is stopped for less than five minutes.
 #
-#   critical   clients are turned away, or soon may be
-#   warning    the cluster copes, and somebody should look today
-#   info       worth knowing
+#   critical   client connections are failing or are about to fail
+#   warning    the cluster is still serving; investigate today
+#   info       no immediate action is needed
 groups:
   - name: dpr
     rules:
-      # -- published addresses
+      # -- VIPs
 
       - alert: DprAddressUnannounced
-        # One host that is cut off may believe so; all of them do not.
+        # Uses the minimum, because a single partitioned node may wrongly report a VIP as unannounced.
         expr: min by (job) (dpr_published_addresses{role="unannounced"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#events'
-          summary: '{{ $labels.job }}: published addresses that nobody announces: {{ $value }}'
+          summary: '{{ $labels.job }}: VIPs without an owner: {{ $value }}'
           description: >-
-            Clients of these addresses reach no host. `dpr status` on any host of {{ $labels.job }} names them, and
-            `dpr events --cluster` says why nobody has taken them over: docs/troubleshooting.md#events.
+            These VIPs are unreachable. Run `dpr status` on any node of {{ $labels.job }} to list them, and
+            `dpr events --cluster` to see why failover did not happen. See docs/troubleshooting.md#events.
 
       - alert: DprAddressAnnouncedTwice
         expr: >-
@@ -30,10 +30,10 @@ groups:
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-peers'
-          summary: '{{ $labels.job }}: two hosts announce one published address'
+          summary: '{{ $labels.job }}: two nodes announce the same VIP (split brain)'
           description: >-
-            The cluster is split, and each side goes on by itself. `dpr peers` shows on every host which members it takes
-            for dead: docs/troubleshooting.md#reading-dpr-peers. Mend the network between the two sides.
+            The cluster is partitioned. Run `dpr peers` on each node to see which peers it considers dead, and repair
+            the network between the two sides. See docs/troubleshooting.md#reading-dpr-peers.
 
       - alert: DprAddressConflict
         expr: >-
@@ -43,25 +43,25 @@ groups:
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.name }}: another machine claims an address that this host announces'
+          summary: '{{ $labels.name }}: ARP conflict: another host claims a VIP of this node'
           description: >-
-            Some clients reach that machine instead. `dpr status` on {{ $labels.name }} names the address and the MAC of the
-            other one.
+            Some clients reach the conflicting host. Run `dpr status` on {{ $labels.name }} to see the VIP and the
+            conflicting MAC address. See docs/troubleshooting.md#reading-dpr-status.
 
-      # -- hosts and members
+      # -- nodes
 
       - alert: DprDaemonSilent
-        # Also when all of them are silent.
+        # Also fires when all daemons in the cluster are down.
         expr: up == 0 and on (job) present_over_time(dpr_build_info[1d])
         for: 5m
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#log-events'
-          summary: '{{ $labels.instance }}: the daemon does not answer Prometheus'
+          summary: '{{ $labels.instance }}: Prometheus cannot scrape the daemon'
           description: >-
-            It has ended, hangs or cannot be reached. On {{ $labels.instance }}, `systemctl status dpr` and `journalctl -u
-            dpr` say which: docs/troubleshooting.md#log-events. If it was stopped on purpose, silence this or take it out of
-            the targets.
+            The daemon has exited, is hung or is unreachable. Check `systemctl status dpr` and `journalctl -u dpr` on
+            {{ $labels.instance }}. If the node was stopped on purpose, silence this alert or remove the scrape target.
+            See docs/troubleshooting.md#log-events.
 
       - alert: DprMemberDead
         expr: max by (job) (dpr_members{status="dead"}) > 0
@@ -69,13 +69,14 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-peers'
-          summary: '{{ $labels.job }}: dead members: {{ $value }}'
+          summary: '{{ $labels.job }}: dead nodes: {{ $value }}'
           description: >-
-            The others have taken over their addresses. `dpr peers` on any host of {{ $labels.job }} names them:
-            docs/troubleshooting.md#reading-dpr-peers. If one will not come back, `dpr peers forget` ends this.
+            Run `dpr peers` on any node of {{ $labels.job }} to list the dead nodes. Their floating VIPs fail over, but
+            their node IPs do not. Remove a retired node with `dpr peers forget`. See
+            docs/troubleshooting.md#reading-dpr-peers.
 
       - alert: DprHostCutOff
-        # Of two halves, both.
+        # Fires on nodes that see at most half of the cluster, so on both sides of an even split.
         expr: >-
           (2 * dpr_members{status="alive"} <= on (job) group_left () count by (job) (dpr_build_info))
           * on (job, instance) group_left (name) dpr_build_info
@@ -83,10 +84,10 @@ groups:
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-peers'
-          summary: '{{ $labels.name }}: it is cut off from other members that live'
+          summary: '{{ $labels.name }}: partitioned from running peers'
           description: >-
-            Gossip between {{ $labels.name }} and the others does not pass: a firewall, the network or another cluster key.
-            `dpr doctor` and `dpr peers` on {{ $labels.name }} say more: docs/troubleshooting.md#reading-dpr-peers.
+            Gossip between {{ $labels.name }} and its peers is failing. Check firewalls, the network and the cluster key
+            with `dpr doctor` and `dpr peers` on {{ $labels.name }}. See docs/troubleshooting.md#reading-dpr-peers.
 
       - alert: DprBackendEjected
         # One alert for each backend node and service, however many entry nodes have ejected it. An ejection expires while no
@@ -98,8 +99,8 @@ groups:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#a-node-is-ejected'
           summary: '{{ $labels.backend }}: ejected for {{ $labels.service }} ({{ $labels.family }}): {{ $labels.stage }}'
           description: >-
-            Connections to {{ $labels.backend }} fail, so other nodes serve them. `dpr status --cluster` says what to check:
-            docs/troubleshooting.md#a-node-is-ejected.
+            Connections to {{ $labels.backend }} are failing, so other nodes serve its traffic. Run
+            `dpr status --cluster` to see what to check. See docs/troubleshooting.md#a-node-is-ejected.
 
       - alert: DprRestartsAgain
         expr: changes(dpr_start_time_seconds[1h]) * on (job, instance) group_left (name) dpr_build_info > 3
@@ -107,13 +108,13 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#log-events'
-          summary: '{{ $labels.name }}: the daemon starts again and again'
+          summary: '{{ $labels.name }}: the daemon restarts repeatedly'
           description: >-
-            `journalctl -u dpr` on {{ $labels.name }} has a line of level `fatal` before each end:
+            Run `journalctl -u dpr` on {{ $labels.name }}, and look for a `fatal` log entry before each exit. See
             docs/troubleshooting.md#log-events.
 
       - alert: DprHostStarved
-        # Once may be a restart, its own or another one's.
+        # The threshold ignores single events, which any node's restart can cause.
         expr: >-
           increase(dpr_gossip_events_total{event=~"stalls|refutations"}[5m])
           * on (job, instance) group_left (name) dpr_build_info > 3
@@ -121,11 +122,11 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#events'
-          summary: '{{ $labels.name }}: the daemon stands still again and again, or others think so'
+          summary: '{{ $labels.name }}: the daemon stalls or is suspected repeatedly'
           description: >-
-            The host has too little processor time for it, is suspended, or loses packets. `dpr events` on
-            {{ $labels.name }} has `unsure` for each time: docs/troubleshooting.md#events. Look at its load, and at its
-            hypervisor.
+            The host is short of CPU, is being suspended or is losing packets. Check its load and its hypervisor.
+            `dpr events` on {{ $labels.name }} shows an `unsure` event for each stall. See
+            docs/troubleshooting.md#events.
 
       - alert: DprSteeringOpen
         expr: (dpr_steering == 0) + on (job, instance) group_left (name) dpr_build_info
@@ -133,10 +134,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.name }}: connections are not balanced, since they do not pass the engine'
+          summary: '{{ $labels.name }}: traffic bypasses the datapath and is not balanced'
           description: >-
-            The host serves all that reaches it by itself: its daemon does not get to the end of its start, or of its stop.
-            `dpr status` and `journalctl -u dpr` on {{ $labels.name }} say why: docs/troubleshooting.md#reading-dpr-status.
+            The daemon is stuck in startup or shutdown, so the node serves all its connections locally. Check
+            `dpr status` and `journalctl -u dpr` on {{ $labels.name }}. See docs/troubleshooting.md#reading-dpr-status.
 
       # -- servers and load
 
@@ -146,10 +147,10 @@ groups:
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.job }}: no host has a healthy server for {{ $labels.service }}'
+          summary: '{{ $labels.job }}: no node has a healthy server for {{ $labels.service }}'
           description: >-
-            `dpr status` on any host of {{ $labels.job }} says what the check found: docs/troubleshooting.md#reading-dpr-status.
-            If the servers are well, the check is wrong.
+            Run `dpr status` on any node of {{ $labels.job }} to see the health check result. If the servers are
+            working, correct the health check. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprServerIll
         expr: >-
@@ -159,10 +160,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.name }}: the server for {{ $labels.service }} is ill'
+          summary: '{{ $labels.name }}: the server for {{ $labels.service }} is unhealthy'
           description: >-
-            Other hosts serve its new connections. `dpr status` on {{ $labels.name }} says what the check found:
-            docs/troubleshooting.md#reading-dpr-status.
+            New connections are redirected to healthy nodes. Run `dpr status` on {{ $labels.name }} to see the health
+            check result. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprClusterFull
         # Nodes with load source requests are left out: their load 1.0 is only a display scale.
@@ -171,10 +172,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/guide.md#what-load-is'
-          summary: '{{ $labels.job }}: the hosts are {{ $value | humanizePercentage }} full on average'
+          summary: '{{ $labels.job }}: average load is {{ $value | humanizePercentage }} of capacity'
           description: >-
-            There is no less busy host left to pass connections to. Add hosts to {{ $labels.job }}, or correct `load` in the
-            configuration: docs/guide.md#what-load-is.
+            The cluster has little spare capacity. Add nodes to {{ $labels.job }}, or correct `load.fullAt` in the
+            configuration. See docs/guide.md#what-load-is.
 
       - alert: DprAdmissionRefusing
         # The window is shorter than `for`, so a single burst does not alert.
@@ -185,11 +186,11 @@ groups:
           runbook_url: '{{ $externalLabels.manual }}/guide.md#what-load-is'
           summary: '{{ $labels.job }}: admission control refuses {{ $value | humanize }} connections per second'
           description: >-
-            Every node responds more slowly than `load.refuseAboveMs`. `dpr top` on any node of {{ $labels.job }} shows the
-            response times. Add nodes, find out why the servers are slow, or raise the limit: docs/guide.md#what-load-is.
+            Every node's response time is above `load.refuseAboveMs`. Run `dpr top` on any node of {{ $labels.job }} to
+            see the response times. Add nodes, fix the slow servers, or raise the limit. See docs/guide.md#what-load-is.
 
       - alert: DprLoadUneven
-        # With policy local each host keeps what reaches it. With load source requests the thresholds have no meaning.
+        # Skips policy local, which does not balance, and load source requests, whose load is only a display scale.
         expr: >-
           ((dpr_load_ratio > 0.7) - on (job, instance) dpr_cluster_load_ratio > 0.3 unless on (job, instance) dpr_draining == 1
           unless on (job, instance) dpr_learned_capacity_ratio)
@@ -198,10 +199,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-peers'
-          summary: '{{ $labels.name }}: its load is {{ $value | humanizePercentage }} of a full host above the average'
+          summary: '{{ $labels.name }}: load exceeds the cluster average by {{ $value | humanizePercentage }} of capacity'
           description: >-
-            It finds nobody to pass connections to, or old ones are many and last long. `dpr peers` on {{ $labels.name }}
-            shows who gets new flows, and why others do not: docs/troubleshooting.md#reading-dpr-peers.
+            The node has no eligible peer to redirect to, or has many long-lived connections. Run `dpr peers` on
+            {{ $labels.name }} to see which peers get new flows. See docs/troubleshooting.md#reading-dpr-peers.
 
       - alert: DprLoadsUnknown
         expr: min by (job) (dpr_report_age_seconds{of="oldest"}) > 5
@@ -209,15 +210,15 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-peers'
-          summary: '{{ $labels.job }}: a living member has not reported its load for {{ $value | humanizeDuration }}'
+          summary: '{{ $labels.job }}: a live node has not reported its load for {{ $value | humanizeDuration }}'
           description: >-
-            It gets connections by its capacity alone. `dpr peers` on any host of {{ $labels.job }} shows who it is, under
-            REPORT: docs/troubleshooting.md#reading-dpr-peers.
+            Without load reports, the node gets connections by its configured capacity alone. Run `dpr peers` on any
+            node of {{ $labels.job }}, and check the REPORT column. See docs/troubleshooting.md#reading-dpr-peers.
 
       # -- packets
 
       - alert: DprPathClosed
-        # Where one host is the reason, all others have a closed way as well: those with most of them are named.
+        # One faulty node causes a failed path on every peer, so only the nodes with the most failed paths alert.
         expr: >-
           ((dpr_path_peers{way="closed"} > 0) == on (job) group_left () max by (job) (dpr_path_peers{way="closed"}))
           * on (job, instance) group_left (name) dpr_build_info
@@ -225,10 +226,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.name }}: living members that packets do not reach from here: {{ $value }}'
+          summary: '{{ $labels.name }}: live peers without a working forwarding path: {{ $value }}'
           description: >-
-            They get no new connections from there. `dpr status` on {{ $labels.name }} says who, and which way was tried:
-            docs/troubleshooting.md#reading-dpr-status. What has to pass: docs/network.md.
+            {{ $labels.name }} redirects no new connections to these peers. Run `dpr status` on that node to see the
+            failed paths, and check the ports in docs/network.md. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprPacketsLost
         expr: >-
@@ -240,10 +241,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/guide.md#floods'
-          summary: '{{ $labels.name }}: {{ $value | humanizePercentage }} of the packets are lost'
+          summary: '{{ $labels.name }}: {{ $value | humanizePercentage }} of packets are dropped'
           description: >-
-            The host cannot keep up, or there is a flood: docs/guide.md#floods. `dpr status` on {{ $labels.name }} counts them
-            by reason: docs/reference/metrics.md#drop-reasons.
+            The node is overloaded or under a flood. `dpr status` on {{ $labels.name }} counts the drops by reason
+            (docs/reference/metrics.md#drop-reasons). See docs/guide.md#floods.
 
       - alert: DprFlowTableFull
         expr: >-
@@ -255,8 +256,9 @@ groups:
           runbook_url: '{{ $externalLabels.manual }}/guide.md#floods'
           summary: '{{ $labels.name }}: the flow table is {{ $value | humanizePercentage }} full ({{ $labels.of }})'
           description: >-
-            When it is full, new connections are no longer balanced. Either there is a flood, docs/guide.md#floods, or
-            `datapath.flowTableEntries` is too small. `dpr status` on {{ $labels.name }} shows what gave way, under event.
+            When the table is full, new connections are placed without regard to load. Either there is a flood, or
+            `datapath.flowTableEntries` is too small. Check the eviction counters in `dpr status` on {{ $labels.name }}.
+            See docs/guide.md#floods.
 
       # -- configuration
 
@@ -266,10 +268,10 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.name }}: warnings about this host: {{ $value }}'
+          summary: '{{ $labels.name }}: node warnings: {{ $value }}'
           description: >-
-            Such as a full disk, an interface that is down, or a hook that fails. `dpr status` on {{ $labels.name }} says what
-            to do: docs/troubleshooting.md#reading-dpr-status.
+            Typical causes are a full disk, a down interface or a failing hook. Run `dpr status` on {{ $labels.name }}
+            to see the warnings and their fixes. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprClusterWarns
         expr: max by (job) (dpr_warnings{about="cluster"}) > 0
@@ -277,31 +279,31 @@ groups:
         labels: { severity: warning }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.job }}: warnings about the cluster: {{ $value }}'
+          summary: '{{ $labels.job }}: cluster warnings: {{ $value }}'
           description: >-
-            Such as an address that is refused or published twice. `dpr status` on any host of {{ $labels.job }} has them:
-            docs/troubleshooting.md#reading-dpr-status.
+            A typical cause is a VIP that is rejected or configured on two nodes. Run `dpr status` on any node of
+            {{ $labels.job }} to see the warnings. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprMembersDiffer
-        # An update of all hosts is over by then.
+        # The delay of six hours allows a rolling upgrade to finish.
         expr: max by (job) (dpr_warnings{about="differences"}) > 0
         for: 6h
         labels: { severity: info }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
-          summary: '{{ $labels.job }}: members have different versions, services or settings'
+          summary: '{{ $labels.job }}: nodes have different versions, services or settings'
           description: >-
-            `dpr status` on any host of {{ $labels.job }} names them, with both values:
+            Run `dpr status` on any node of {{ $labels.job }} to see the differences. See
             docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprStranger
-        # A scan of ports, or a member that was too busy to greet, does not go on.
+        # The threshold ignores one-off failures, such as a port scan or a busy peer's handshake timeout.
         expr: increase(dpr_strangers_total[1h]) * on (job, instance) group_left (name) dpr_build_info > 10
         for: 1m
         labels: { severity: info }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#events'
-          summary: '{{ $labels.name }}: somebody knocks again and again without the cluster key'
+          summary: '{{ $labels.name }}: repeated gossip connections without a valid cluster key'
           description: >-
-            A host with another key, or one that has no business there. `dpr events` on {{ $labels.name }} has the addresses,
-            as `stranger`: docs/troubleshooting.md#events.
+            A misconfigured node or an unauthorized host keeps connecting. `dpr events` on {{ $labels.name }} shows its
+            address in `stranger` events. See docs/troubleshooting.md#events.

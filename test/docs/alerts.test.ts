@@ -1,6 +1,7 @@
 /**
- * The alert rules of examples/monitoring, judged by promtool: each fires in its case, where no other does, and none in a cluster
- * that is well, restarts host by host, or has one host drained. A case says what differs from three healthy hosts.
+ * Tests the alert rules in examples/monitoring with promtool. Each rule must fire in its own case and in no other. No
+ * rule may fire in a healthy cluster, during a rolling restart or for a drained node. Each case lists its differences
+ * from three healthy nodes.
  */
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -24,14 +25,14 @@ const rules = (parse(text) as { groups: [{ rules: Rule[] }] }).groups[0].rules
 
 const MANUAL = 'https://manual.example'
 
-/** Usual length of a case, minutes; there is one sample a minute. */
+/** Default length of a case in minutes, with one sample per minute. */
 const MINUTES = 40
 const HOSTS = ['h1', 'h2', 'h3'] as const
 type Host = (typeof HOSTS)[number]
 
-/** Values of a metric: one that stays, or several as promtool writes them. */
+/** A metric's values: a constant, or a series in promtool notation. */
 type Values = number | string
-/** Values that differ from a healthy cluster's, by host, or `all`, and metric. */
+/** Values that differ from a healthy cluster, keyed by node (or `all`) and metric. */
 type Changes = Readonly<Record<`${Host | 'all'} ${string}`, Values>>
 
 const HEALTHY: Readonly<Record<string, Values>> = {
@@ -65,7 +66,7 @@ const HEALTHY: Readonly<Record<string, Values>> = {
   'dpr_gossip_events_total{event="stalls"}': 0,
 }
 
-/** Values of a host whose daemon has ended after some minutes: nothing of it is scraped any more. */
+/** Values for a node whose daemon exits after `minutes`. Its series then become stale. */
 const ended = (host: Host, minutes: number): Changes =>
   Object.fromEntries(
     Object.entries(HEALTHY).map(([metric, value]) => [
@@ -75,11 +76,11 @@ const ended = (host: Host, minutes: number): Changes =>
   )
 const before = (value: Values): string => (typeof value === 'number' ? `${value}+0` : value.split('x')[0]!)
 
-/** Values that somebody sees while a host is away for some minutes. */
+/** A series that has the value `meanwhile` while a node is down, and `there` otherwise. */
 const away = (from: number, minutes: number, there: number, meanwhile: number): string =>
   `${there}+0x${from - 1} ${meanwhile}+0x${minutes - 1} ${there}+0x${MINUTES}`
 
-/** Values while hosts restart in turn, ten minutes apart; each is gone for a minute, and its counters begin anew. */
+/** A rolling restart, one node every ten minutes. Each node is down for a minute, and its counters reset. */
 const ROLLING: Changes = {
   ...Object.fromEntries(
     HOSTS.flatMap((host, i) => {
@@ -113,10 +114,10 @@ interface Case {
 }
 
 const CASES: readonly Case[] = [
-  { is: 'all is well', when: {}, fires: [] },
-  { is: 'the hosts restart in turn', when: ROLLING, fires: [] },
+  { is: 'healthy cluster', when: {}, fires: [] },
+  { is: 'rolling restart', when: ROLLING, fires: [] },
   {
-    is: 'a host is drained: old connections stay, its server is stopped, and the others have more to do',
+    is: 'a drained node keeps old connections, its server is stopped, and its peers are busier',
     when: {
       'h2 dpr_draining': 1,
       'h2 dpr_warnings{about="drain"}': 1,
@@ -143,7 +144,7 @@ const CASES: readonly Case[] = [
     ],
   },
   {
-    is: 'everything is just below its limit, or soon over',
+    is: 'every value is just below its threshold, or exceeds it only briefly',
     when: {
       'h1 up': `1+0x${MINUTES - 4} 0+0x4`,
       'h1 dpr_load_ratio': 0.79,
@@ -163,36 +164,36 @@ const CASES: readonly Case[] = [
     fires: [],
   },
   {
-    is: 'one host is cut off, and takes an address for unannounced that others announce',
+    is: 'one partitioned node wrongly reports a VIP as unannounced',
     when: { 'h3 dpr_published_addresses{role="unannounced"}': 2 },
     fires: [],
   },
   {
-    is: 'nobody announces an address',
+    is: 'a VIP has no owner',
     when: {
       'all dpr_published_addresses{role="unannounced"}': 1,
       'h3 dpr_published_addresses{role="announced"}': 0,
     },
-    fires: [['DprAddressUnannounced', cluster, 'web: published addresses that nobody announces: 1']],
+    fires: [['DprAddressUnannounced', cluster, 'web: VIPs without an owner: 1']],
   },
   {
-    is: 'two hosts announce one address',
+    is: 'two nodes announce the same VIP',
     when: { 'h2 dpr_published_addresses{role="announced"}': 2 },
-    fires: [['DprAddressAnnouncedTwice', cluster, 'web: two hosts announce one published address']],
+    fires: [['DprAddressAnnouncedTwice', cluster, 'web: two nodes announce the same VIP (split brain)']],
   },
   {
-    is: 'a machine that is no member claims an address',
+    is: 'a host outside the cluster claims a VIP',
     when: { 'h2 dpr_engine_events_total{event="arpConflicts"}': '0+6x60' },
     fires: [
       [
         'DprAddressConflict',
         at('h2', { event: 'arpConflicts' }),
-        'h2: another machine claims an address that this host announces',
+        'h2: ARP conflict: another host claims a VIP of this node',
       ],
     ],
   },
   {
-    is: 'a host dies',
+    is: 'a node fails',
     when: {
       'all dpr_members{status="alive"}': 2,
       'all dpr_members{status="dead"}': 1,
@@ -200,21 +201,21 @@ const CASES: readonly Case[] = [
       ...ended('h3', 10),
     },
     fires: [
-      ['DprDaemonSilent', { job: 'web', instance: 'h3:9600' }, 'h3:9600: the daemon does not answer Prometheus'],
-      ['DprMemberDead', cluster, 'web: dead members: 1'],
+      ['DprDaemonSilent', { job: 'web', instance: 'h3:9600' }, 'h3:9600: Prometheus cannot scrape the daemon'],
+      ['DprMemberDead', cluster, 'web: dead nodes: 1'],
     ],
   },
   {
-    is: 'all daemons have ended',
+    is: 'all daemons have exited',
     when: { ...ended('h1', 10), ...ended('h2', 10), ...ended('h3', 10) },
     fires: HOSTS.map((host) => [
       'DprDaemonSilent',
       { job: 'web', instance: `${host}:9600` },
-      `${host}:9600: the daemon does not answer Prometheus`,
+      `${host}:9600: Prometheus cannot scrape the daemon`,
     ]),
   },
   {
-    is: 'gossip of one host does not pass',
+    is: 'gossip to one node is blocked',
     when: {
       'all dpr_members{status="alive"}': 2,
       'all dpr_members{status="dead"}': 1,
@@ -222,63 +223,59 @@ const CASES: readonly Case[] = [
       'h3 dpr_members{status="dead"}': 2,
     },
     fires: [
-      ['DprMemberDead', cluster, 'web: dead members: 2'],
-      ['DprHostCutOff', at('h3', { status: 'alive' }), 'h3: it is cut off from other members that live'],
+      ['DprMemberDead', cluster, 'web: dead nodes: 2'],
+      ['DprHostCutOff', at('h3', { status: 'alive' }), 'h3: partitioned from running peers'],
     ],
   },
   {
-    is: 'a daemon ends again and again',
+    is: 'a daemon restarts repeatedly',
     when: { 'h1 dpr_start_time_seconds': '1000+60x60' },
-    fires: [['DprRestartsAgain', at('h1'), 'h1: the daemon starts again and again']],
+    fires: [['DprRestartsAgain', at('h1'), 'h1: the daemon restarts repeatedly']],
   },
   {
-    is: 'a host starves its daemon',
+    is: 'a daemon is short of CPU',
     when: { 'h1 dpr_gossip_events_total{event="stalls"}': '0+1x60' },
+    fires: [['DprHostStarved', at('h1', { event: 'stalls' }), 'h1: the daemon stalls or is suspected repeatedly']],
+  },
+  {
+    is: 'traffic bypasses the datapath',
+    when: { 'h2 dpr_steering': 0 },
+    fires: [['DprSteeringOpen', at('h2'), 'h2: traffic bypasses the datapath and is not balanced']],
+  },
+  {
+    is: 'a server is unhealthy',
+    when: { 'h2 dpr_service_health{health="healthy",service="tcp/80"}': 0 },
     fires: [
-      [
-        'DprHostStarved',
-        at('h1', { event: 'stalls' }),
-        'h1: the daemon stands still again and again, or others think so',
-      ],
+      ['DprServerIll', at('h2', { health: 'healthy', service: 'tcp/80' }), 'h2: the server for tcp/80 is unhealthy'],
     ],
   },
   {
-    is: 'packets do not pass the engine',
-    when: { 'h2 dpr_steering': 0 },
-    fires: [['DprSteeringOpen', at('h2'), 'h2: connections are not balanced, since they do not pass the engine']],
-  },
-  {
-    is: 'a server is ill',
-    when: { 'h2 dpr_service_health{health="healthy",service="tcp/80"}': 0 },
-    fires: [['DprServerIll', at('h2', { health: 'healthy', service: 'tcp/80' }), 'h2: the server for tcp/80 is ill']],
-  },
-  {
-    is: 'all servers are ill',
+    is: 'all servers are unhealthy',
     when: { 'all dpr_service_health{health="healthy",service="tcp/80"}': 0 },
     fires: [
-      ['DprServiceDown', { job: 'web', service: 'tcp/80' }, 'web: no host has a healthy server for tcp/80'],
+      ['DprServiceDown', { job: 'web', service: 'tcp/80' }, 'web: no node has a healthy server for tcp/80'],
       ...HOSTS.map(
         (host) =>
           [
             'DprServerIll',
             at(host, { health: 'healthy', service: 'tcp/80' }),
-            `${host}: the server for tcp/80 is ill`,
+            `${host}: the server for tcp/80 is unhealthy`,
           ] as const,
       ),
     ],
   },
   {
-    is: 'all hosts are full',
+    is: 'all nodes are full',
     when: { 'all dpr_load_ratio': 0.95, 'all dpr_cluster_load_ratio': 0.95 },
-    fires: [['DprClusterFull', cluster, 'web: the hosts are 95% full on average']],
+    fires: [['DprClusterFull', cluster, 'web: average load is 95% of capacity']],
   },
   {
-    is: 'a host stays far busier than the average',
+    is: 'a node stays far busier than the average',
     when: { 'h1 dpr_load_ratio': 1, 'all dpr_cluster_load_ratio': 0.5 },
-    fires: [['DprLoadUneven', at('h1'), 'h1: its load is 50% of a full host above the average']],
+    fires: [['DprLoadUneven', at('h1'), 'h1: load exceeds the cluster average by 50% of capacity']],
   },
   {
-    is: 'a host stays far busier than the average, as its policy wants',
+    is: 'with policy local, a node stays far busier than the average',
     when: {
       'h1 dpr_load_ratio': 1,
       'h1 dpr_build_info{policy="above-average"}': '_',
@@ -294,7 +291,7 @@ const CASES: readonly Case[] = [
   {
     is: 'in a mixed cluster, a node that counts flows stays far busier than the average',
     when: { 'h2 dpr_learned_capacity_ratio': 1, 'h1 dpr_load_ratio': 1, 'h2 dpr_load_ratio': 1 },
-    fires: [['DprLoadUneven', at('h1'), 'h1: its load is 50% of a full host above the average']],
+    fires: [['DprLoadUneven', at('h1'), 'h1: load exceeds the cluster average by 50% of capacity']],
   },
   {
     is: 'admission control keeps refusing connections',
@@ -307,21 +304,19 @@ const CASES: readonly Case[] = [
     fires: [],
   },
   {
-    is: 'a living member does not report its load',
+    is: 'a live node does not report its load',
     when: { 'all dpr_report_age_seconds{of="oldest"}': 90 },
-    fires: [['DprLoadsUnknown', cluster, 'web: a living member has not reported its load for 1m 30s']],
+    fires: [['DprLoadsUnknown', cluster, 'web: a live node has not reported its load for 1m 30s']],
   },
   {
-    is: 'packets reach one host from nowhere',
+    is: 'all paths to one node have failed',
     when: { 'all dpr_path_peers{way="closed"}': 1, 'h2 dpr_path_peers{way="closed"}': 2 },
-    fires: [
-      ['DprPathClosed', at('h2', { way: 'closed' }), 'h2: living members that packets do not reach from here: 2'],
-    ],
+    fires: [['DprPathClosed', at('h2', { way: 'closed' }), 'h2: live peers without a working forwarding path: 2']],
   },
   {
-    is: 'a host cannot keep up',
+    is: 'a node drops packets under overload',
     when: { 'h2 dpr_packets_dropped_total{reason="overload"}': '0+3000x60' },
-    fires: [['DprPacketsLost', at('h2'), 'h2: 5% of the packets are lost']],
+    fires: [['DprPacketsLost', at('h2'), 'h2: 5% of packets are dropped']],
   },
   {
     is: 'the flow table is nearly full',
@@ -331,27 +326,27 @@ const CASES: readonly Case[] = [
   {
     is: 'a disk is full',
     when: { 'h2 dpr_warnings{about="host"}': 1 },
-    fires: [['DprHostWarns', at('h2', { about: 'host' }), 'h2: warnings about this host: 1']],
+    fires: [['DprHostWarns', at('h2', { about: 'host' }), 'h2: node warnings: 1']],
   },
   {
-    is: 'an address is published twice',
+    is: 'a VIP is configured on two nodes',
     when: { 'all dpr_warnings{about="cluster"}': 1 },
-    fires: [['DprClusterWarns', cluster, 'web: warnings about the cluster: 1']],
+    fires: [['DprClusterWarns', cluster, 'web: cluster warnings: 1']],
   },
   {
-    is: 'one host was left out of an update',
+    is: 'one node missed an upgrade',
     when: { 'all dpr_warnings{about="differences"}': 1 },
     minutes: 7 * 60,
-    fires: [['DprMembersDiffer', cluster, 'web: members have different versions, services or settings']],
+    fires: [['DprMembersDiffer', cluster, 'web: nodes have different versions, services or settings']],
   },
   {
-    is: 'somebody knocks without the key',
+    is: 'a host keeps connecting without the cluster key',
     when: { 'h1 dpr_strangers_total': '0+1x60' },
-    fires: [['DprStranger', at('h1'), 'h1: somebody knocks again and again without the cluster key']],
+    fires: [['DprStranger', at('h1'), 'h1: repeated gossip connections without a valid cluster key']],
   },
 ]
 
-/** Series of a host's metric like `dpr_members{status="dead"}`, as Prometheus stores it. */
+/** Returns the Prometheus series name for a node's metric, such as `dpr_members{status="dead"}`. */
 function seriesOf(host: Host, metric: string): string {
   const [name, labels] = metric.replace('}', '').split('{')
   const own = [`job="web"`, `instance="${host}:9600"`, ...(name === 'dpr_build_info' ? [`name="${host}"`] : [])]
@@ -360,7 +355,7 @@ function seriesOf(host: Host, metric: string): string {
 
 function valuesOf(value: Values, minutes: number): string {
   if (typeof value === 'number') return `${value}+0x${minutes}`
-  // A counter that grows does so to the end of a longer case, too.
+  // Extends a growing counter to the end of a longer case.
   return value.replace(/^(\d+\+\d+)x60$/u, `$1x${minutes}`)
 }
 
@@ -370,7 +365,7 @@ function unitTest({ is, when, fires, minutes = MINUTES }: Case): unknown {
       const [who, ...metric] = key.split(' ')
       return who === host || who === 'all' ? [[metric.join(' '), value, who] as const] : []
     })
-    // Values of one host count more than those of all.
+    // Per-node values override the values for `all`.
     const sorted = changed.toSorted((a, b) => Number(b[2] === 'all') - Number(a[2] === 'all'))
     const all = { ...HEALTHY, ...Object.fromEntries(sorted.map(([metric, value]) => [metric, value])) }
     return Object.entries(all).map(([metric, value]) => ({
@@ -411,11 +406,11 @@ function unitTest({ is, when, fires, minutes = MINUTES }: Case): unknown {
   }
 }
 
-/** Time limit for a promtool that hangs: it computes for some two seconds, which take minutes on a busy machine. */
+/** Timeout for a hung promtool. It needs about two seconds of CPU time, which can take minutes on a busy machine. */
 const PROMTOOL_MS = 500_000
 
 test.skipIf(!isInstalled('promtool'))(
-  'promtool: in each case exactly what should fire does',
+  'promtool: each case fires exactly the expected alerts',
   { tags: 'long' },
   async () => {
     const directory = mkdtempSync(join(tmpdir(), 'dpr-alerts-'))
@@ -423,7 +418,7 @@ test.skipIf(!isInstalled('promtool'))(
     const [short, long] = ['1m', '10m'].map((interval) => {
       const cases = CASES.filter(({ minutes = MINUTES }) => minutes > MINUTES === (interval === '10m'))
       const file = join(directory, `${interval}.yaml`)
-      // The file is JSON, all of which YAML has.
+      // JSON is valid YAML.
       const tests = { rule_files: [RULES], evaluation_interval: interval, tests: cases.map(unitTest) }
       writeFileSync(file, JSON.stringify(tests))
       return file
@@ -434,7 +429,7 @@ test.skipIf(!isInstalled('promtool'))(
   },
 )
 
-test('every alert names the section of the manual that says what to do', () => {
+test('every alert links to an existing section of the manual', () => {
   for (const { alert, annotations } of rules) {
     const [, page, section] = /^\{\{ \$externalLabels\.manual \}\}\/([\w-]+\.md)#([\w-]+)$/u.exec(
       annotations.runbook_url,
@@ -456,7 +451,7 @@ test('every alert has a case in which it fires', () => {
   expect(rules.map(({ alert }) => alert).filter((alert) => !fired.has(alert))).toEqual([])
 })
 
-test('metrics and commands that the rules name are there', () => {
+test('all metrics and commands named in the rules exist', () => {
   const metrics = new Set(METRICS.map(({ name }) => name))
   expect([...text.matchAll(/\bdpr_\w+/gu)].map(([name]) => name).filter((name) => !metrics.has(name))).toEqual([])
   const commands = [...text.matchAll(/`dpr ([a-z]+(?: [a-z]+)?)/gu)].map(([, words]) => words!.replace(' ', ':'))

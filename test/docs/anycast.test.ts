@@ -1,4 +1,4 @@
-/** Configurations of routing daemons in the manual, which are those that labs run. */
+/** Checks that the BIRD and FRR configurations in the manual match those that the lab runs. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
@@ -15,11 +15,11 @@ const HOST = {
 it.each([
   ['BIRD', birdConfig(HOST)],
   ['FRR', frrConfig(HOST, 10)],
-])('%s in labs announces addresses as the manual says', (_, config) => {
+])("the lab's %s configuration matches the manual", (_, config) => {
   const page = readFileSync(join(import.meta.dirname, '../../docs/anycast.md'), 'utf8')
   expect(page).toContain(`\n\`\`\`\n${config}\`\`\`\n`)
 })
 
-it('an older FRR gets all but the lines that it does not know', () => {
+it('the configuration for FRR 8 omits only `redistribute local`', () => {
   expect(frrConfig(HOST, 8)).toBe(frrConfig(HOST, 10).replaceAll(/^ *redistribute local .*\n/gmu, ''))
 })

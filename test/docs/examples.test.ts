@@ -1,4 +1,7 @@
-/** Examples, which people copy: their configurations are right, for every host of the inventory, and the commands exist. */
+/**
+ * Checks that the example configurations are valid for every node in the inventory, and that the commands they use
+ * exist.
+ */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -17,8 +20,8 @@ const seeds = Object.values(hosts).map((host) => `${host.ansible_host}:7600`)
 const ID = '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1'
 
 /**
- * Configuration that Ansible makes of the template, as long as it holds nothing but names, the list of those that may join, and
- * no other keys.
+ * Renders the Ansible template. Supports only plain variables, the allow-list condition and an empty list of additional
+ * keys.
  */
 function configOf(name: string, allow?: string[]): string {
   const { ansible_host: node_address, published } = hosts[name]!
@@ -39,7 +42,7 @@ function configOf(name: string, allow?: string[]): string {
   })
 }
 
-test.each(Object.keys(hosts))('ansible: the configuration of %s', (name) => {
+test.each(Object.keys(hosts))('ansible: the configuration for %s is valid', (name) => {
   const config = parseConfig(configOf(name), 'config.yaml.j2')
   expect(config).toMatchObject({ name, nodeAddress: hosts[name]!.ansible_host, published: hosts[name]!.published })
   expect(config.gossip).toMatchObject({ seeds, otherClusterKeyFiles: [] })
@@ -47,7 +50,7 @@ test.each(Object.keys(hosts))('ansible: the configuration of %s', (name) => {
   expect(parseConfig(configOf(name, [ID]), 'config.yaml.j2').gossip.allow).toEqual([ID])
 })
 
-test('ansible: commands of the playbooks are there', () => {
+test('ansible: all commands used by the playbooks exist', () => {
   const playbooks = ['site', 'expel', 'list', 'configure', 'configuration'].map((name) =>
     textOf(`ansible/${name}.yaml`),
   )
@@ -56,7 +59,7 @@ test('ansible: commands of the playbooks are there', () => {
   expect(named.filter((words) => !(words.replaceAll(' ', ':') in COMMANDS) && words !== 'version')).toEqual([])
 })
 
-test('podman: the configuration, and the port that the container publishes', () => {
+test('podman: the configured service matches the published container port', () => {
   const { services } = parseConfig(textOf('podman/config.yaml'), 'config.yaml')
   const [, port] = /^PublishPort=(\d+):/mu.exec(textOf('podman/web.container'))!
   expect(services.map((service) => service.port)).toEqual([Number(port)])

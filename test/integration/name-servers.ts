@@ -1,6 +1,6 @@
 /**
- * Name servers as Debian 13 has them, set up as the manual says (docs/dns-failover.md): its commands and its configuration, as they stand
- * there, with a directory of the test in the place of the system's.
+ * Starts Debian 13's DNS servers with the commands and configuration from docs/dns-failover.md. System paths are
+ * replaced by a test directory.
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'

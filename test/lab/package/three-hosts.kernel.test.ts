@@ -1,6 +1,6 @@
 /**
- * The README's "Three hosts", line by line as it stands there, on three fresh Debian 12 at a provider: each has one address, nobody
- * else can have it, and nothing passes but TCP, UDP and ICMP.
+ * Runs the README's quick start on three fresh Debian 12 hosts in an emulated provider network. Each host has one
+ * address, and only TCP, UDP and ICMP pass. A plain HTTP server on ports 80 and 443 replaces Caddy.
  *
  *     client 192.0.2.10 ── provider ─┬─ 203.0.113.7: web-7
  *                                    ├─ 203.0.113.8: web-8
@@ -19,14 +19,14 @@ import { packVersions } from './packages.ts'
 const [FIRST, ...OTHERS] = [7, 8, 9] as const
 const HOSTS = [FIRST, ...OTHERS]
 const README = readFileSync(join(import.meta.dirname, '../../../README.md'), 'utf8')
-const SECTION = /^## Three hosts\n([^]*?)^###/mu.exec(README)![1]!
-/** Commands of the section: text that is indented by four, one script for each block. */
+const SECTION = /^## Quick start\n([^]*?)^## /mu.exec(README)![1]!
+/** The section's indented code blocks, one script each. The fenced block that sets up Caddy is skipped. */
 const [INSTALL, INIT_FIRST, INIT_OTHERS, START] = SECTION.split(/\n{2,}/u)
   .filter((part) => part.startsWith('    '))
   .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string, string, string]
-/** Server that says who answers whom. */
-const SERVER = `require('node:http').createServer((request, response) =>
-  response.end(process.argv[1] + ' ' + request.socket.remoteAddress)).listen(80, '0.0.0.0', () => console.log('up'))`
+/** Responds with its own name and the client's address. */
+const SERVER = `for (const port of [80, 443]) require('node:http').createServer((request, response) =>
+  response.end(process.argv[1] + ' ' + request.socket.remoteAddress)).listen(port, '0.0.0.0', () => console.log('up'))`
 
 const prefix = `three${process.pid}`
 const files = mkdtempSync(join(tmpdir(), 'dpr-three-'))
@@ -78,9 +78,10 @@ async function typed(host: number, lines: string): Promise<string> {
   return hosts.get(host)!.runAside(`cd /mnt; ${lines}`)
 }
 
-it('the lines as they stand make a cluster that shares what arrives at one address', async () => {
+it('the quick start creates a cluster that balances the connections to one node IP', async () => {
   for (const host of HOSTS) await typed(host, INSTALL.replace('apt install', 'apt-get install -y'))
-  expect(await typed(FIRST, INIT_FIRST)).toContain(`clients are told 203.0.113.${FIRST}`)
+  expect(await typed(FIRST, INIT_FIRST)).toContain(`203.0.113.${FIRST}`)
+  expect(await typed(FIRST, 'cat /etc/dpr/config.yaml')).toMatch(/^publishNodeAddress: true$/mu)
   await typed(FIRST, 'cp /etc/dpr/cluster.key /mnt/cluster.key')
   for (const host of OTHERS) await typed(host, INIT_OTHERS)
   for (const host of HOSTS)
