@@ -1,16 +1,16 @@
 /**
- * Active flows, that is, flows whose connections go on: the one definition for everything that counts them, from local
- * limits and policies to `dpr status`, `dpr flows`, metrics and a drain. `isActive` applies it to one flow:
+ * Defines and counts active flows. Local limits, policies, `dpr status`, `dpr flows`, metrics and drains all use this
+ * definition, which `isActive` implements:
  *
- *   TCP            from the end of its handshake to the first FIN or RST; where it ends here, while the kernel has its socket
- *   UDP            for a second after its first packet, since somebody is being answered then; a conversation until its client
- *                  has paused for ten seconds. A question that was answered is nobody's load, however long its entry lasts
- *   served elsewhere   only while its packets come by here: its address sends its clients here, or a packet has come just now. A
- *                  flow that comes by another host from now on is counted there, and its end is not seen here. At an anycast
- *                  address this shows when the other host asks whose flow it is
+ *   TCP          active from the end of the handshake to the first FIN or RST. A local flow also needs a socket.
+ *   UDP          active for 1 s after the first packet, while the server answers. A longer session is active until
+ *                the client has been idle for 10 s. An answered request is not load, even if its entry remains.
+ *   redirected   active only while this node is the entry node: it receives the VIP's traffic, or has just seen a
+ *                packet of the flow. After a VIP moves, the new entry node counts the flow and sees its end. For an
+ *                anycast VIP, this node learns of the move from the new entry node's flow lookup.
  *
- * `ActiveFlows` counts them by where they end, from the flow table's changes of state, so that no packet costs anything. Only
- * after an address has moved is the table gone through, in slices.
+ * `ActiveFlows` counts flows per backend node from flow table state changes, so there is no per-packet cost. The table
+ * is scanned, incrementally, only after a VIP has moved.
  */
 import {
   ENDED,
@@ -43,68 +43,71 @@ import { MEMBERS_MAX, type SharedCounters } from '../counters.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 
 /**
- * Time without a packet after which a flow of an address that has moved comes by another host, or is over, ms. The programs
- * in the kernel tell of its packets once a second.
+ * After a VIP has moved, a flow without packets for this long has ended or uses another entry node. The eBPF datapath
+ * reports the packets of such a flow once per second.
  */
 const PASSING_MS = 1_300
 /**
- * Pause between two reviews of the table for the sake of flows that are served elsewhere: while any of them counts, or may
- * soon; and later, when they lie there for hours. A million entries take 15 ms.
+ * Interval between flow table scans that recount redirected flows. The short interval applies while such flows are
+ * active or may soon be, the long one while their entries are idle. Scanning a million entries takes 15 ms.
  */
 const REVIEW_EVERY_MS = 500
 const REVIEW_SELDOM_MS = 10_000
-/** Time after an address has moved in which routers may send its clients here. */
+/** How long routers may still send a VIP's traffic to this node after the VIP has moved. */
 const MOVING_MS = 30_000
-/** Entries looked at in one slice: packets wait meanwhile, some 0.25 ms. */
+/** Entries scanned per step. One step blocks packet processing for about 0.25 ms. */
 const REVIEW_SLICE = 16_384
-/** Most strayed entries in one slice, since the kernel must hear of them one by one: 1 ms. */
+/** Maximum entries marked `STRAYED` per step. Each needs its own eBPF map update, 1 ms in total. */
 const STRAYS_OF_SLICE = 512
 
-/** Half-open flows here above which only established ones bypass us: a flood must not displace them. */
+/**
+ * Above this many local half-open flows, only established flows enter the bypass map, so a SYN flood cannot evict them.
+ */
 const BYPASS_YOUNG_MAX = 1_024
 
-/** 1 for the states in which a flow is active, by state. */
+/** Indexed by flow state: 1 if a flow in that state is active. */
 const IS_ACTIVE = new Uint8Array(STATE_COUNT)
 for (const state of [OPENED, ESTABLISHED, UDP_YOUNG, UDP_CONFIRMED]) IS_ACTIVE[state] = 1
 
-/** Share of the limit up to which half-open flows count towards it: a SYN flood must not look like load. */
+/**
+ * Half-open flows count toward the local limit only up to this fraction of it, so a SYN flood does not look like load.
+ */
 const YOUNG_SHARE = 0.1
 
-/** Cells of `HostLoad`. */
+/** Indices into the `HostLoad` array. */
 const ACTIVE_CELL = 0
 const YOUNG_CELL = 1
 export const HOST_LOAD_CELLS = 2
 
-/** Counts that the workers of an engine share. A worker that is alone has its own. */
+/** Counters shared by all datapath workers. A single worker keeps them in private memory. */
 export interface HostCounts {
   load: HostLoad
   unanswered: UnansweredSyns
 }
 
 export class ActiveFlows implements FlowListener {
-  /** The table that is counted. */
   readonly flows: FlowTable
-  /** Comparison of the table's local TCP flows with the kernel's sockets. */
+  /** Reconciles local TCP flow entries with the kernel's sockets. */
   readonly local: LocalFlows
-  /** Flows that have ended here without a word of their clients, which other hosts pass on. */
+  /** Local flows that closed without a client FIN or RST. Their entry nodes must be notified. */
   readonly ended = new ToldFlowQueue(ENDED_WORDS)
-  /** Flows that had strayed: the host that had their packets meanwhile hears of it when it is asked whose they are. */
+  /** Strayed flows whose packets arrive here again. A flow lookup notifies the interim entry node. */
   readonly back = new ToldFlowQueue(TUPLE_WORDS)
   readonly unanswered: UnansweredSyns
   readonly #routing: Routing
   readonly #flowsByMember: Uint32Array
-  /** Change of each member's count that came though no flow began or ended. */
+  /** Per node: net change in the flow count caused by VIP moves and handoffs, not by flows opening or closing. */
   readonly #movedByMember: Int32Array
-  /** 1 for each entry that is in its member's count. */
+  /** Per entry: 1 if the flow is included in its backend node's count. */
   readonly #isCounted: Uint8Array
-  /** Whether the flows that change are handed over between hosts. */
+  /** True while a flow handoff is changing the table. */
   isHandingOver = false
-  /** Whether some active flows end elsewhere whose clients are not sent here any more. */
+  /** True if redirected flows remain for a VIP whose traffic now goes to another entry node. */
   #arePassing = false
-  /** Whether some of these flows count. */
+  /** True if any redirected flow of a moved VIP is still counted as active. */
   #doPassingCount = false
   #movedMs = -Infinity
-  /** Place in the table that the review has reached, −1 between two reviews, and the number of entries that it has met. */
+  /** Scan position (−1 between scans), and the number of used entries visited so far. */
   #cursor = -1
   #met = 0
   #reviewMs = -Infinity
@@ -112,9 +115,11 @@ export class ActiveFlows implements FlowListener {
   readonly #kernel: KernelFlowTable | undefined
   readonly #load: HostLoad
   readonly #addresses: Ipv6Addresses
-  /** Whether flows were seen of a member that no snapshot had named yet: a daemon before this one sent them there. */
+  /**
+   * True if the table has flows for a node that no snapshot has listed yet. The previous daemon redirected those flows.
+   */
   #hasEarly = false
-  /** Established TCP flows of this table alone that end here, as the kernel's sockets correct the count. */
+  /** Established local TCP flows in this worker's table, corrected by the kernel's socket list. */
   #localEstablished = 0
 
   constructor(
@@ -156,7 +161,7 @@ export class ActiveFlows implements FlowListener {
       }
       if (to === OPENED) this.unanswered.acknowledged(destination)
       if (from === STRAYED && IS_ACTIVE[to] === 1) this.back.add(this.flows, entry)
-      // A packet of the flow has come by, or the flow is handed over because packets will.
+      // Either a packet of the flow has arrived, or the flow was handed off because its packets will arrive here.
       this.#countElsewhere(entry, IS_ACTIVE[to]!, this.isHandingOver || from === STRAYED)
     } else if (from >= UDP_YOUNG || to >= UDP_YOUNG) {
       this.#load.addActive(active)
@@ -167,7 +172,7 @@ export class ActiveFlows implements FlowListener {
     }
   }
 
-  /** Whether the flow's connection goes on, and its packets come by here. */
+  /** True if the connection is open and its packets arrive at this node. */
   isActive(entry: number, nowMs: number): boolean {
     const { state, destination, published } = this.flows
     if (IS_ACTIVE[state[entry]!] === 0) return false
@@ -175,14 +180,17 @@ export class ActiveFlows implements FlowListener {
     return this.flows.seenAtMs(entry) >= nowMs - PASSING_MS
   }
 
-  /** Notes a flow that has ended unseen for the host that passes on its client's packets, unless all of them come here first. */
+  /** Queues a close notification for the flow's entry node, unless this node is the only entry node for the VIP. */
   #endedUnseen(entry: number): void {
     const published = this.flows.published[entry]!
     if (this.#routing.sentHereUntilMs(published) === Infinity && !this.#routing.isAnycast(published)) return
     this.ended.add(this.flows, entry)
   }
 
-  /** Counts a flow at its member elsewhere, or no longer. @param isMoved whether no packet has made the difference */
+  /**
+   * Adds a redirected flow to its backend node's count, or removes it.
+   * @param isMoved true if the cause is a VIP move or a handoff rather than a packet
+   */
   #countElsewhere(entry: number, isActive: number, isMoved: boolean): void {
     if (isActive === 1 && this.#routing.sentHereUntilMs(this.flows.published[entry]!) !== Infinity) {
       this.#arePassing = true
@@ -196,7 +204,7 @@ export class ActiveFlows implements FlowListener {
     if (isMoved) this.#movedByMember[destination]! += change
   }
 
-  /** Begins to go through the table at once, since addresses have moved. */
+  /** Starts a flow table scan immediately because a VIP has moved. */
   clientsMoved(nowMs: number): void {
     this.#movedMs = nowMs
     this.#beginReview()
@@ -209,7 +217,7 @@ export class ActiveFlows implements FlowListener {
     this.#arePassing = false
   }
 
-  /** Counts flows anew whose packets may come by other hosts by now, a slice of them. */
+  /** Runs one step of the scan that recounts flows whose entry node may have changed. */
   review(nowMs: number): void {
     if (this.#cursor < 0) {
       const isSeldom = !this.#doPassingCount && nowMs - this.#movedMs >= MOVING_MS
@@ -230,7 +238,7 @@ export class ActiveFlows implements FlowListener {
       const isActive = this.isActive(entry, nowMs)
       this.#countElsewhere(entry, isActive ? 1 : 0, true)
       if (isActive || state[entry]! >= UDP_YOUNG || !this.#routing.isAnycast(this.flows.published[entry]!)) continue
-      // The flow's packets may go on coming by other hosts when this host's route is out again.
+      // ECMP may keep sending the flow to another entry node even after this node advertises its route again.
       this.flows.stray(entry, nowMs)
       strays++
     }
@@ -241,10 +249,11 @@ export class ActiveFlows implements FlowListener {
   }
 
   /**
-   * Lets a local TCP flow bypass us from its SYN on, but for its handshake's last ACK. Without that ACK the flow has to come
-   * by again after a second: either the ACK was lost on the way to us, or there is no such flow. A FIN or RST ends the
-   * bypass in the kernel; a later packet, which shows that it was not the end, begins the bypass anew, and so does a socket
-   * that says so.
+   * Keeps the bypass map in sync with a local TCP flow.
+   *
+   * From the SYN on, all packets except the handshake's final ACK bypass user space. If that ACK has not arrived after
+   * one second, it was lost or the SYN was spoofed, and the bypass is revoked. The eBPF program ends the bypass on a
+   * FIN or RST. The bypass is restored if a later packet or the socket list shows that the connection is still open.
    */
   #guideBypass(bypass: LocalBypass, entry: number, from: number, to: number): void {
     const known = bypass.has(entry)
@@ -257,7 +266,7 @@ export class ActiveFlows implements FlowListener {
     }
   }
 
-  /** The entry of a flow, or −1. A flow that is being opened in the kernel gets an entry. */
+  /** Returns the flow's entry, or −1. Creates an entry if the eBPF datapath tracks the flow as half-open. */
   find(hash: number, client: number, published: number, ports: number, protocol: number, nowMs: number): number {
     const flows = this.flows
     const entry = flows.find(hash, client, published, ports, protocol)
@@ -277,12 +286,12 @@ export class ActiveFlows implements FlowListener {
     return made
   }
 
-  /** Number of flows that end on the whole host, as a limit counts them. */
+  /** Number of local flows across all workers, for comparison with the local limit. */
   count(localLimit: number): number {
     return this.#load.count(localLimit)
   }
 
-  /** As `count`, but without an entry that a SYN is about to replace; −1: there is none. */
+  /** Like `count`, but excludes the entry that a SYN is about to replace (−1 for none). */
   countWithout(entry: number, localLimit: number): number {
     const isYoung = entry >= 0 && this.flows.destination[entry] === LOCAL && this.flows.state[entry] === YOUNG
     return this.#load.count(localLimit, isYoung ? 1 : 0)
@@ -294,7 +303,7 @@ export class ActiveFlows implements FlowListener {
   }
 
   reconcileStep(nowMs: number): void {
-    // Flows that the list holds or lacks are counted already, but not those of which it cannot know.
+    // The count already reflects the socket list. Only the number of flows that the list cannot see may change.
     const established = this.#localEstablished - this.local.unseen
     this.local.step(nowMs)
     this.#setEstablished(established + this.local.unseen)
@@ -306,7 +315,10 @@ export class ActiveFlows implements FlowListener {
     this.#localEstablished = now
   }
 
-  /** Corrects the counts before a snapshot is loaded: an index that gets another holder keeps only that one's earlier flows. */
+  /**
+   * Corrects the counts before a snapshot is loaded. A reassigned node index keeps only the flows of its new
+   * generation.
+   */
   forgetReplaced(members: Snapshot['members']): void {
     const isReplaced = (index: number): boolean =>
       members[index] !== undefined && this.#routing.generation[index] !== members[index].generation
@@ -328,16 +340,16 @@ export class ActiveFlows implements FlowListener {
 }
 
 /**
- * Number of flows that end on this host, with which a local limit is compared. An engine's workers count together, each adds
- * what its own table changes, so the figure is the host's, whichever worker asks, and asking costs one read.
+ * Node-wide number of local flows, which is compared with the local limit. Each worker adds the changes in its own flow
+ * table to shared counters, so reading the total is a single load.
  *
- * Two workers that ask in the same instant may both take the last place: with N workers a host can exceed its limit by N − 1
- * flows. Nothing is reserved, since the limit itself is an estimate of load.
+ * Two workers may take the last free slot simultaneously, so N workers can exceed the limit by N − 1 flows. There is no
+ * reservation, because the limit is itself only an estimate of load.
  */
 export class HostLoad {
   readonly #cells: Int32Array
 
-  /** @param cells of zeros, `HOST_LOAD_CELLS` of them; in shared memory if there are several workers */
+  /** @param cells `HOST_LOAD_CELLS` zeroed counters, in shared memory if there are several workers */
   constructor(cells: Int32Array = new Int32Array(HOST_LOAD_CELLS)) {
     this.#cells = cells
   }
@@ -347,7 +359,7 @@ export class HostLoad {
     if (change !== 0) Atomics.add(this.#cells, ACTIVE_CELL, change)
   }
 
-  /** Adds to the count of half-open TCP flows, in which each stays for a second. */
+  /** Adds to the count of half-open TCP flows. Each such flow is counted for one second. */
   addYoung(change: number): void {
     if (change !== 0) Atomics.add(this.#cells, YOUNG_CELL, change)
   }
@@ -361,8 +373,8 @@ export class HostLoad {
   }
 
   /**
-   * Number of active flows and of young half-open ones, the latter capped relative to the limit.
-   * @param leftOut young ones that shall not count
+   * Active flows plus recent half-open flows. The half-open part is capped at a fraction of the limit.
+   * @param leftOut number of half-open flows to exclude
    */
   count(localLimit: number, leftOut = 0): number {
     const youngMax = Number.isFinite(localLimit) ? Math.ceil(localLimit * YOUNG_SHARE) : Infinity
@@ -371,15 +383,17 @@ export class HostLoad {
 }
 
 /**
- * SYNs that were sent to a member without an ACK that followed: a hint that packets do not get there. Counted for TCP flows
- * with entries only; the prober looks into it (path-prober.ts).
+ * Counts redirected SYNs that no client ACK has followed, which suggests a broken path to the backend node. Only TCP
+ * flows with an entry are counted. path-prober.ts uses the counts to trigger probes.
  */
 export class UnansweredSyns {
-  /** SYNs since an ACK followed, and the time of the first of them, by member index. */
+  /** Per node index: SYNs since the last completed handshake, and the time of the first such SYN. */
   readonly count: Uint32Array
   readonly sinceMs: Float64Array
 
-  /** Takes arrays of `MEMBERS_MAX`; workers that share them may lose a count to each other, which a hint survives. */
+  /**
+   * Takes arrays of length `MEMBERS_MAX`. Workers that share them may lose increments, which is acceptable for a hint.
+   */
   constructor(
     count: Uint32Array = new Uint32Array(MEMBERS_MAX),
     sinceMs: Float64Array = new Float64Array(MEMBERS_MAX),

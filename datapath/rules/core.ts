@@ -1,18 +1,18 @@
 /**
- * The rewriting core: (packet, whether a member sent it, now) → verdict. No I/O, no clock, no allocation per packet; the
- * same class runs in the engine's worker, in the tests and in the fuzzer. Bestavros et al. 1998, section 3, "Stateful
- * Approach".
+ * The forwarding core: maps (packet, whether a peer sent it, time) to a verdict. It does no I/O, reads no clock and
+ * allocates nothing per packet, so the same class runs in the TUN worker, the tests and the fuzzer. See Bestavros et
+ * al. 1998, section 3, "Stateful Approach".
  *
- *   malformed ───────────────▶ drop, counted by reason
- *   IPIP to us ──────────────▶ strip if a member sent it for a published address, then as sent by one (decapsulation.ts)
- *   own or inner address ────▶ own-addresses.ts
- *   nat, to our node address ▶ with the published address put back, then as sent by a member
- *   sent by a member ────────▶ local, never redirected again
- *   fragment but the first ──▶ where the first one went (fragments.ts)
- *   came back, forwarded ────▶ drop (loop-guard.ts)
- *   TCP, UDP, ICMP ──────────▶ tcp-flows.ts, udp-flows.ts, icmp-errors.ts
+ *   malformed ─────────────────▶ drop, counted by reason
+ *   IPIP to this node ─────────▶ decapsulate if from a peer and for a VIP, then as from a peer (decapsulation.ts)
+ *   node IP or alias address ──▶ own-addresses.ts
+ *   NAT mode, to the node IP ──▶ restore the VIP, then as from a peer
+ *   from a peer ───────────────▶ deliver locally, never redirect again
+ *   non-first fragment ────────▶ follow the first fragment (fragments.ts)
+ *   forwarding loop ───────────▶ drop (loop-guard.ts)
+ *   TCP, UDP, ICMP ────────────▶ tcp-flows.ts, udp-flows.ts, icmp-errors.ts
  *
- * What was decided, and why, lies in `packet`, valid until the next one.
+ * The details of a verdict and its reason are stored in `packet` and stay valid until the next packet.
  */
 import { ActiveFlows, type HostCounts, HostLoad, UnansweredSyns } from './active-flows.ts'
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
@@ -70,26 +70,28 @@ export * from './packet.ts'
 export interface CoreOptions {
   flowTableEntries: number
   key: SipKey
-  /** Addresses of this host at which IPIP ends. */
+  /** This node's IPIP tunnel endpoint addresses. */
   ownAddresses: readonly number[]
   shared: SharedCounters
   /** See `UNPROVEN_SHARE` in flow-table.ts. */
   unprovenShare?: number
-  /** Bypass that is told of the TCP flows that end here, whose packets need not all come by. */
+  /** Fast path for local TCP flows: their packets can skip user space. */
   bypass?: LocalBypass
-  /** The kernel's flow table, if the kernel sees to most packets of TCP flows by itself; instead of a bypass. */
+  /** The eBPF datapath's flow table, which handles most TCP packets in the kernel. Mutually exclusive with `bypass`. */
   kernel?: KernelFlowTable
   /** Memory for handshake tracking. Default: that of `kernel`, otherwise private memory. */
   handshakes?: HandshakeMemory
-  /** Placement by live counts, for load source `requests`. */
+  /** Backend selection by live request counts, for load source `requests`. */
   live?: LivePlacement
-  /** Counts of all workers, if there are others besides this core's. */
+  /** Counters shared between workers. Omit if there is only one worker. */
   host?: HostCounts
-  /** This worker's part of the flows about which the host may ask, 0 to 1. */
+  /** This worker's share of the node's flow lookup rate, 0 to 1. */
   asksShare?: number
-  /** Where in each ring this worker begins, 0 to 1: workers in step would all send to the same member. */
+  /**
+   * This worker's starting offset in each ring, 0 to 1. Without offsets, all workers would pick the same backend node.
+   */
   share?: number
-  /** RSTs of this worker for flows whose destination is gone, a second. */
+  /** This worker's rate limit for TCP RSTs sent on behalf of dead backend nodes. */
   resetsPerSecond?: number
 }
 
@@ -99,12 +101,12 @@ export class RewritingCore {
   readonly flows: FlowTable
   readonly routing: Routing
   readonly watch: FlowWatch
-  /** Flows whose destination is gone. */
+  /** Resets flows whose backend node is dead. */
   readonly dead: DeadFlows
   readonly orphans: Orphans
   readonly handshakes: Handshakes
   readonly newFlows = new NewFlowQueue()
-  /** Choice of the packets that are left out when the device's queue overflows. */
+  /** Chooses which packets to drop when the TUN device queue overflows. */
   readonly shedding = new Shedding()
 
   readonly #values: Float64Array
@@ -189,12 +191,12 @@ export class RewritingCore {
     this.#tracer = new FlowTracer({ ...parts, tcp: this.#tcp, udp: this.#udp, bypass: bypass ?? kernel })
   }
 
-  /** Flows that have ended here, for the hosts that pass them on. */
+  /** Local flows that have closed, to be reported to their entry nodes. */
   get ended(): ToldFlowQueue {
     return this.#active.ended
   }
 
-  /** Flows of anycast addresses whose packets come by here again. */
+  /** Anycast flows whose packets arrive at this node again. */
   get back(): ToldFlowQueue {
     return this.#active.back
   }
@@ -203,7 +205,7 @@ export class RewritingCore {
     return this.#active.unanswered
   }
 
-  /** Whether the control plane is alive; set by the engine before each batch. */
+  /** True while the control plane renews its lease. Set by the datapath before each batch. */
   set leaseFresh(fresh: boolean) {
     this.#choice.leaseFresh = fresh
   }
@@ -224,47 +226,47 @@ export class RewritingCore {
     this.#values[COUNTER.snapshotVersion] = snapshot.version
   }
 
-  /** Sets the node addresses of this host: IPIP ends there, and packets that `nat` redirects arrive there. */
+  /** Sets the node IPs, which receive IPIP packets and packets redirected in NAT mode. */
   setOwnAddresses(addresses: readonly number[]): void {
     this.#decapsulation.setOwn(addresses)
   }
 
   /**
-   * Corrects the TCP flows that end here by the kernel's sockets, which are the truth about them; the flow table bridges the
-   * time between. Sets the count of established ones at once; entries follow by `reconcileStep`.
+   * Reconciles local TCP flows with the kernel's socket list, which is authoritative. Updates the established count
+   * immediately. `reconcileStep` then corrects the entries.
    */
   reconcileLocal(sockets: LocalSockets): void {
     this.#active.reconcile(sockets)
   }
 
-  /** Whether `reconcileStep` has anything to do. */
+  /** True if `reconcileStep` has work left. */
   get reconciling(): boolean {
     return this.#active.local.pending
   }
 
-  /** Does a slice of the work that a list of sockets makes. */
+  /** Runs one bounded step of socket reconciliation. */
   reconcileStep(nowMs: number): void {
     this.#active.reconcileStep(nowMs)
   }
 
-  /** The verdict of `decide` on a packet of this flow, and why. Call it between packets. */
+  /** Predicts the verdict and reason that `decide` would give a packet of this flow. Call between packets. */
   trace(flow: FlowTuple, nowMs: number): FlowTrace {
     return this.#tracer.trace(flow, nowMs)
   }
 
-  /** A page of flow entries; see flow-query.ts. Call it between packets. */
+  /** Returns one page of flow entries (see flow-query.ts). Call between packets. */
   exportFlows(query: FlowQuery, nowMs: number): FlowPage {
     const { flows, addresses, routing } = this
     const isActive = (entry: number) => this.#active.isActive(entry, nowMs)
     return exportFlows({ table: flows, addresses, self: routing.self, isActive }, query)
   }
 
-  /** Notes when the last packets of some flows came, of which only the kernel knows; see kernel-flow-table.ts. */
+  /** Copies a batch of last-seen times from the eBPF flow map into the flow table. See kernel-flow-table.ts. */
   noteSeen(isFirst: boolean, nowMs: number): boolean {
     return this.#kernel?.noteSeen(this.flows, isFirst, nowMs) ?? false
   }
 
-  /** Makes a change by which hosts hand flows over to each other: in the table it neither begins a connection nor ends one. */
+  /** Runs a table change as part of a flow handoff, so that it does not count as connections opening or closing. */
   handOver<Result>(change: () => Result): Result {
     this.#active.isHandingOver = true
     try {
@@ -274,13 +276,13 @@ export class RewritingCore {
     }
   }
 
-  /** The entry of a TCP flow, or −1; see active-flows.ts. */
+  /** Returns the entry of a TCP flow, or −1. See active-flows.ts. */
   find(client: number, published: number, ports: number, nowMs: number): number {
     const hash = this.flows.hashOf(client, published, ports, PROTOCOL_TCP)
     return this.#active.find(hash, client, published, ports, PROTOCOL_TCP, nowMs)
   }
 
-  /** Sequence that the client of a TCP flow sends next, as far as anybody on this host has seen it; 0: not known. */
+  /** The client's next TCP sequence number, as seen by user space or the eBPF programs. 0 if unknown. */
   nextSequenceOf(entry: number): number {
     const { flows } = this
     const kernel = this.#kernel
@@ -295,18 +297,18 @@ export class RewritingCore {
     return this.#active.count(localLimit)
   }
 
-  /** Has the flow table follow a packet about which the kernel has decided by itself. */
+  /** Updates the flow table for a packet that the eBPF datapath has already handled. */
   follow(news: KernelNews, nowMs: number): void {
     if (news.protocol === PROTOCOL_UDP) this.#udp.follow(news, nowMs)
     else this.#tcp.follow(news, nowMs)
   }
 
-  /** Notes that the kernel places new flows by the stable tables, since the flow table is full. */
+  /** Records that the flow table is full and the eBPF datapath is placing new flows by Maglev hash. */
   noteFull(nowMs: number): void {
     this.#tcp.noteFull(nowMs)
   }
 
-  /** Does the housekeeping between batches: expiry and the figures that are not counted packet by packet. */
+  /** Housekeeping between batches: expires entries and updates the gauges. */
   tick(nowMs: number): void {
     this.flows.expire(nowMs)
     this.#active.review(nowMs)
@@ -326,7 +328,7 @@ export class RewritingCore {
     this.#values[COUNTER.lateFlowsMissed] = this.newFlows.missed
   }
 
-  /** Decides about one packet and counts it. See `verdictOn`. */
+  /** Returns the verdict for one packet and counts it. See `verdictOn`. */
   decide(
     bytes: Uint8Array,
     offset: number,
@@ -340,7 +342,7 @@ export class RewritingCore {
     return verdict
   }
 
-  /** Counts the packet by its verdict; one that waits is counted when it is decided again. */
+  /** Counts the packet under its verdict. A queued fragment is counted later, when it gets its final verdict. */
   count(verdict: number): void {
     if (verdict === VERDICT_WAIT) return
     const isDropped = verdict === VERDICT_DROP || (verdict === VERDICT_RESET && this.packet.why === REASON.admission)
@@ -348,11 +350,12 @@ export class RewritingCore {
   }
 
   /**
-   * Decides about one packet. The caller counts it: by the verdict if that came to pass, else by what stopped it.
-   * @param offset where its IP header starts in `bytes`
-   * @param available bytes from there on
-   * @param fromMember whether the frame's source MAC is a member's
-   * @param checksumKnown whether somebody has verified, or will complete, its transport checksum
+   * Returns the verdict for one packet. The caller counts the packet, under the verdict or under the error that
+   * prevented carrying it out.
+   * @param offset offset of the IP header in `bytes`
+   * @param available number of bytes from `offset` on
+   * @param fromMember true if the frame's source MAC belongs to a peer
+   * @param checksumKnown true if the L4 checksum is already verified or is offloaded
    */
   verdictOn(
     bytes: Uint8Array,
@@ -391,14 +394,14 @@ export class RewritingCore {
       this.#values[COUNTER.packetsDecapsulated]!++
       sentByMember = true
     } else if (!packet.isOfClient) {
-      // Neighbours answer questions that were asked in the name of a published address (RFC 4861).
+      // Neighbor advertisements that answer solicitations sent from a VIP must reach the local stack (RFC 4861).
       if (packet.protocol === PROTOCOL_ICMPV6) return packet.local(REASON['no-flow'])
       return packet.drop(DROP['ip-source'], REASON['no-client'])
     }
     if (this.routing.hasInner) {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
-      // A client that is a host of the cluster is served where it arrives: sent to itself, it would hear its own address.
+      // Serve clients that are cluster nodes locally. If redirected to itself, a node would see its own source address.
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||
@@ -443,13 +446,14 @@ export class RewritingCore {
   }
 
   /**
-   * The verdict on a packet to a node address of this host, by `nat`; one that was not redirected goes to the stack as it
-   * came.
+   * NAT mode: returns the verdict for a packet addressed to the node IP. A packet that was not redirected goes to the
+   * local stack unchanged.
    */
   #atNodeAddress(bytes: Uint8Array, fromMember: boolean, checksumKnown: boolean, nowMs: number): number {
     const { packet, routing } = this
     if (packet.protocol === PROTOCOL_PROBE) {
-      // As by `mac`: the way is no way if redirected packets from that MAC would not be taken for a member's.
+      // As in MAC forwarding, the probe must fail if redirected packets from this MAC would not be accepted as a
+      // peer's.
       return this.#probe(routing.isMemberAddress(packet.source, nowMs) && (fromMember || routing.hasRoutedMember))
     }
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
@@ -464,7 +468,7 @@ export class RewritingCore {
       }
     }
     if (packet.moreFragments) {
-      // Fragments of one datagram share the address that is on the wire.
+      // Fragments are matched by their on-wire destination address.
       packet.destination = nodeAddress
       this.#fragments.first(verdict, nowMs)
       packet.isFirstFragment = true
@@ -473,12 +477,14 @@ export class RewritingCore {
   }
 }
 
-/** Whether the packet may open a flow. Other TCP packets follow their entry, even if their source has become a node's. */
+/**
+ * True if the packet can open a flow. Other TCP packets follow their entry even if the client has since become a node.
+ */
 function isPlaced({ protocol, flags }: Packet): boolean {
   return protocol === PROTOCOL_UDP || (protocol === PROTOCOL_TCP && (flags & (TCP_SYN | TCP_ACK)) === TCP_SYN)
 }
 
-/** Counter of each verdict's packets; a dropped one is counted under its reason. */
+/** Maps each verdict to its packet counter. Dropped packets are counted under their drop reason instead. */
 const COUNTER_OF_VERDICT = new Int32Array(VERDICT_REPLY + 1)
 COUNTER_OF_VERDICT[VERDICT_LOCAL] = COUNTER.packetsLocal
 COUNTER_OF_VERDICT[VERDICT_MAC] = COUNTER.packetsMac

@@ -1,17 +1,19 @@
 /**
- * Flows whose destination is gone for good: its host restarted, has been stopped, or is proven to be silent (the control plane
- * decides that and says `reset`, `stopped`, or another generation). Their clients are told by a RST, since nobody else ever will.
+ * Resets flows whose backend node has rebooted, has stopped or is confirmed down. The control plane signals this in the
+ * snapshot with `reset`, `stopped` or a new generation. The entry node sends the client a TCP RST, because the backend
+ * node cannot.
  *
- *   unasked    the table is gone through in slices; each entry whose client has acknowledged something gets a RST with
- *              that sequence. Twice more a little later: a client that only listens has no other way to hear of it.
- *              Of a flow that was handed over and has been idle since, that sequence is not known; its client is asked
- *   asked      a packet of such a flow is answered with a RST that bears its acknowledgement. RFC 9293, 3.10.7.4
- *   silently   half-open entries and UDP flows are removed: their next packet is placed anew
+ *   proactive   An incremental table scan sends a RST with the client's last ACK number as its sequence number. The
+ *               scan is repeated twice, because a receive-only client has no other way to detect the failure. If the
+ *               ACK number is unknown (a flow idle since a handoff), a probe segment elicits an ACK from the client.
+ *   reactive    A packet of such a flow is answered with a RST that carries its ACK number (RFC 9293, 3.10.7.4).
+ *   silent      Half-open and UDP entries are removed, so their next packet is balanced as a new flow.
  *
- * A host that is stopped tells its clients itself, if its kernel can, and most have finished before. So after a FIN nobody is
- * told of that unasked.
+ * A node that stops cleanly resets its own connections if its kernel supports that, and most have closed by then. Its
+ * flows therefore get no proactive RST once the client has sent a FIN.
  *
- * A RST is never answered, a SYN opens the flow anew (tcp-flows.ts), and past the lease nothing is reset.
+ * A RST is never answered, and a SYN opens a new flow (tcp-flows.ts). No RSTs are sent while the control plane's lease
+ * is expired.
  */
 import { COUNTER, DROP, MEMBERS_MAX } from '../counters.ts'
 import { ENDED, FIN, FREE, type FlowTable, HALF_OPEN, LOCAL, RST } from './flow-table.ts'
@@ -21,21 +23,24 @@ import { type Packet, VERDICT_RESET } from './packet.ts'
 import type { KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 
-/** RSTs of all workers together, a second: 100,000 flows of one member are told within ten seconds, and no router is flooded. */
+/** RST rate limit across all workers. It resets 100,000 flows within ten seconds without flooding a router. */
 export const RESETS_PER_SECOND = 10_000
-/** RSTs that may leave at once, as a share of those of a second. */
+/** RST burst size, as a fraction of the per-second rate. */
 const BURST_SHARE = 0.05
-/** Entries looked at in one slice: packets wait meanwhile, some 20 µs. */
+/** Entries scanned per step. One step blocks packet processing for about 20 µs. */
 const SLICE_ENTRIES = 4_096
-/** Pause between two slices. */
+/** Interval between scan steps. */
 const SLICE_EVERY_MS = 1
-/** Times at which the table is gone through, after the news. An entry that was reset is kept for ten seconds. */
+/** Start times of the table scans, relative to the backend node's failure. A reset entry is kept for ten seconds. */
 const PASSES_AT_MS = [0, 1_000, 3_000] as const
 
-/** Sequences of a flow's questions, farther apart than any window (RFC 7323, 2.3: 1 GiB), so that at most one is in it. */
+/**
+ * Sequence numbers of a flow's probe segments. They are more than a maximum TCP window apart (1 GiB, RFC 7323, 2.3), so
+ * at most one is in the client's window.
+ */
 const QUESTION_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
 
-/** Sends a client a RST, or a question. Ports as in the flow table. */
+/** Sends the client a RST, or a probe segment that elicits an ACK. `ports` is packed as in the flow table. */
 export type SendReset = (
   client: number,
   published: number,
@@ -55,11 +60,14 @@ export class DeadFlows {
   readonly #burst: number
   #tokens: number
   #refilledMs = -Infinity
-  /** Generations of each member whose flows are known to be reset: the present one, and the one before which all are; 0: none. */
+  /**
+   * Per node: the generation whose flows are being reset (`#present`), and the generation below which all flows are
+   * being reset (`#former`). 0 means none.
+   */
   readonly #present = new Uint32Array(MEMBERS_MAX)
   readonly #former = new Uint32Array(MEMBERS_MAX)
   #sinceMs = 0
-  /** Place in PASSES_AT_MS of the pass that is due, or under way. */
+  /** Index in `PASSES_AT_MS` of the current or next scan. */
   #pass: number = PASSES_AT_MS.length
   #cursor = 0
   #slicedMs = -Infinity
@@ -84,7 +92,7 @@ export class DeadFlows {
     this.#tokens = this.#burst
   }
 
-  /** Begins to go through the table if the snapshot that was loaded gives somebody up who was not given up before. */
+  /** Starts a table scan if the new snapshot declares another backend node dead. */
   update(nowMs: number): void {
     const { present, stopped, existing, generation, firstGeneration } = this.#routing
     for (let member = 0; member < MEMBERS_MAX; member++) {
@@ -103,14 +111,14 @@ export class DeadFlows {
     }
   }
 
-  /** Time until `step` has something to do, ms; Infinity: it has nothing to do. */
+  /** Milliseconds until `step` has work, or Infinity if no scan is pending. */
   waitMs(nowMs: number): number {
     const dueMs = PASSES_AT_MS[this.#pass]
     if (dueMs === undefined || !this.#choice.leaseFresh) return Infinity
     return Math.max(0, this.#sinceMs + dueMs - nowMs, this.#slicedMs + SLICE_EVERY_MS - nowMs)
   }
 
-  /** Goes through a slice of the table. */
+  /** Scans one batch of flow entries. */
   step(nowMs: number, send: SendReset): void {
     if (this.waitMs(nowMs) > 0) return
     this.#slicedMs = nowMs
@@ -130,7 +138,7 @@ export class DeadFlows {
     this.#pass++
   }
 
-  /** Answers the packet, which is no SYN and whose entry's destination is gone: `reset`, or `drop` where no RST may be sent. */
+  /** Handles a non-SYN packet whose backend node is dead. Returns `reset`, or `drop` if no RST may be sent. */
   decide(entry: number, nowMs: number): number {
     const flows = this.#flows
     const packet = this.#packet
@@ -154,18 +162,21 @@ export class DeadFlows {
     return destination !== LOCAL && this.#routing.isGone(destination, this.#flows.generation[entry]!)
   }
 
-  /** Gives up the flow of an entry, and tells its client. @returns false if the rate is used up; the entry is as it was then */
+  /**
+   * Aborts a flow and notifies its client.
+   * @returns false if the RST rate limit is reached, in which case the entry is unchanged
+   */
   #giveUp(entry: number, nowMs: number, send: SendReset): boolean {
     const flows = this.#flows
     const isTcp = flows.protocol[entry] === PROTOCOL_TCP
     const sequence = this.#lastAck(entry)
-    // With an acknowledgement the client's handshake is over, whatever was seen of it here.
+    // A known ACK number proves that the handshake completed, even if the entry is still half-open.
     if (!isTcp || (sequence === 0 && flows.state[entry]! <= HALF_OPEN)) {
       flows.remove(entry)
       this.#values[COUNTER.flowsGivenUp]!++
       return true
     }
-    // The client has reset the flow itself.
+    // The client has already sent a RST.
     if (sequence === 0 && flows.state[entry] === RST) return true
     if (this.#isOver(entry)) {
       flows.lastAck[entry] = 0
@@ -180,20 +191,23 @@ export class DeadFlows {
       this.#asked(entry, nowMs)
       return true
     }
-    // The kernel is told the entry anew, and must not forget what it knew better.
+    // The state change rewrites the eBPF map entry, so preserve the newer ACK number that was read from it.
     flows.lastAck[entry] = sequence
     this.#ended(entry, nowMs)
     return true
   }
 
-  /** Whether an entry's client had said goodbye when the host was stopped. Later that is the state of clients that were asked. */
+  /**
+   * True if the client had sent a FIN before the backend node stopped. Only valid in the first scan, because probed
+   * flows are also put into the FIN state.
+   */
   #isOver(entry: number): boolean {
     const { state, destination } = this.#flows
     const isEnding = state[entry] === FIN || state[entry] === ENDED
     return isEnding && this.#pass === 0 && this.#routing.stopped[destination[entry]!] === 1
   }
 
-  /** The last acknowledgement of a flow's client: the kernel has seen more of a flow that it forwards. */
+  /** Returns the client's last ACK number. The eBPF map has the newer value for flows forwarded in the kernel. */
   #lastAck(entry: number): number {
     const { client, published, ports, lastAck, protocol } = this.#flows
     if (this.#kernel?.has(entry) !== true || protocol[entry] !== PROTOCOL_TCP) return lastAck[entry]!
@@ -204,8 +218,8 @@ export class DeadFlows {
   }
 
   /**
-   * Notes that a client was asked. There may be no such client any more, or its answer meets another announcer, and its port
-   * be another connection's soon: from now on the entry is kept for two minutes, unless packets show that the flow lives.
+   * Records that a probe segment was sent. The client may be gone, or its ACK may reach another VIP owner, and its port
+   * may soon be reused. The entry therefore expires in two minutes unless more packets arrive.
    */
   #asked(entry: number, nowMs: number): void {
     this.#values[COUNTER.clientsAsked]!++
@@ -219,7 +233,7 @@ export class DeadFlows {
     this.#flows.setState(entry, RST, nowMs)
   }
 
-  /** Takes a token. @returns whether there was one left */
+  /** Takes a token from the RST rate limiter. Returns false if none is left. */
   #take(nowMs: number): boolean {
     const refill = (Math.max(0, nowMs - this.#refilledMs) / 1_000) * this.#perSecond
     this.#tokens = Math.min(this.#burst, this.#tokens + refill)

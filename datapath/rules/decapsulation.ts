@@ -1,17 +1,17 @@
 /**
- * The receiving end of redirection: what a member did to a packet so that it would get here is undone.
+ * The backend node's side of redirection: undoes the encapsulation or NAT that the entry node applied.
  *
- *   ipip   the outer header is taken off (RFC 2003, RFC 6040). Only a member's, and only from what a member would send,
- *          otherwise any stranger could inject packets behind a firewall
- *   nat    the published address is put back where a packet names a node address of this host, so that its sockets see what
- *          the client sent, and the reply leaves with the right source by itself:
+ *   ipip   Strips the outer header (RFC 2003, RFC 6040). Only packets that come from a peer and carry service traffic
+ *          are accepted. Otherwise an attacker could inject packets behind the firewall.
+ *   nat    Restores the VIP in packets addressed to the node IP. Sockets then see the address that the client used,
+ *          and replies leave with the correct source address:
  *
- *     to a node address ─┬─ TCP, UDP to the port of a service ─▶ the published address, as sent by a member
- *                        ├─ ICMP error that quotes such a flow ▶ the same; the member sends it in its own name
- *                        └─ anything else ─────────────────────▶ the local stack, as it came
+ *     to the node IP ─┬─ TCP or UDP to a service port ───▶ restore the VIP, treat as from a peer
+ *                     ├─ ICMP error quoting such a flow ─▶ the same; the source address is the peer's
+ *                     └─ anything else ──────────────────▶ local stack, unchanged
  *
- *     Nothing in such a packet proves that a member sent it: across a router even the MAC is the router's. What a stranger
- *     gains is to choose this host for a connection to a service that is public anyway; no other port becomes reachable.
+ * In NAT mode nothing proves that a peer sent the packet: behind a router, even the source MAC is the router's. An
+ * attacker can only choose which node serves a connection to an already public service. No other port is exposed.
  */
 import { DROP } from '../counters.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
@@ -26,7 +26,7 @@ export class Decapsulation {
   readonly #packet: Packet
   #own: ReadonlySet<number>
 
-  /** @param own node addresses of this host */
+  /** @param own this node's IP addresses */
   constructor(routing: Routing, icmp: IcmpErrors, packet: Packet, own: readonly number[]) {
     this.#routing = routing
     this.#icmp = icmp
@@ -38,20 +38,20 @@ export class Decapsulation {
     this.#own = new Set(own)
   }
 
-  /** Whether the packet is of a tunnel that ends here. */
+  /** True if the packet is an IPIP or 6in4 packet addressed to this node. */
   endsHere(): boolean {
     const { protocol, destination, isIpv6 } = this.#packet
     return (protocol === PROTOCOL_IPIP || protocol === PROTOCOL_IPV6) && !isIpv6 && this.#own.has(destination)
   }
 
   /**
-   * Takes the outer header off, or says why not.
-   * @returns 0, and then the packet is the inner one; or a drop reason
+   * Strips the outer header. On success, `packet` describes the inner packet.
+   * @returns 0 on success, otherwise a drop reason
    */
   strip(bytes: Uint8Array, nowMs: number): number {
     const packet = this.#packet
     if (!this.#routing.isMemberAddress(packet.source, nowMs)) return DROP['ipip-stranger']
-    // A packet that came through WireGuard has proved its source.
+    // WireGuard has already authenticated the source of a decrypted packet.
     if (!packet.isDecrypted && !this.#routing.maySendClear(packet.source, nowMs)) return DROP['ipip-clear']
     if (packet.moreFragments || packet.fragmentOffset > 0) return DROP['ipip-fragment']
     const outerBytes = packet.headerBytes
@@ -67,13 +67,13 @@ export class Decapsulation {
     return 0
   }
 
-  /** The drop reason of an inner packet that no member would send; 0 if one might. */
+  /** Validates the inner packet. Returns 0 if a peer could legitimately send it, otherwise a drop reason. */
   #refusal(bytes: Uint8Array, nowMs: number): number {
     const packet = this.#packet
     const routing = this.#routing
-    // The packet is a reply, to be sent on: own-addresses.ts asks more.
+    // A reply to be relayed to the client. own-addresses.ts validates it further.
     if (routing.ownOf(packet.source) !== undefined) return 0
-    // A probe is of the two engines only: neither source nor destination is a client's.
+    // Path probes travel between two datapaths, so the client and VIP checks do not apply.
     if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
     if (routing.orphansOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
     if (!packet.isOfClient || this.isFromHost(nowMs)) return DROP['ipip-inner-source']
@@ -85,7 +85,7 @@ export class Decapsulation {
     return carried ? 0 : DROP['ipip-inner-protocol']
   }
 
-  /** Whether the packet speaks for a host of the cluster: no other host takes it for a client's. */
+  /** True if the source address is a VIP or node IP. Other nodes do not accept such a source as a client. */
   isFromHost(nowMs: number): boolean {
     const { source } = this.#packet
     return (
@@ -93,7 +93,7 @@ export class Decapsulation {
     )
   }
 
-  /** Whether the packet names a node address of ours, and such packets may be redirected ones, by `nat`. */
+  /** True if NAT mode is on and the packet is addressed to the node IP, so it may have been redirected. */
   namesNode(): boolean {
     const { protocol, destination, isIpv6 } = this.#packet
     return (
@@ -106,23 +106,26 @@ export class Decapsulation {
   }
 
   /**
-   * Whether a member would have sent the packet, which names a node address and is no later fragment, on behalf of a client.
-   * @param fromMember whether the frame's source MAC is a member's
+   * True if a packet to the node IP looks like client traffic that a peer redirected. Not for non-first fragments.
+   * @param fromMember true if the frame's source MAC belongs to a peer
    */
   isRedirected(bytes: Uint8Array, fromMember: boolean, nowMs: number): boolean {
     const packet = this.#packet
     const routing = this.#routing
-    // A member's MAC is proof where every member shares a segment with us, and what comes without it is somebody's own.
+    // If all peers share an L2 segment with this node, redirected packets always have a peer's source MAC.
     if (!fromMember && !routing.hasRoutedMember) return false
     if (packet.protocol === PROTOCOL_ICMP) {
       return routing.isMemberAddress(packet.source, nowMs) && this.#icmp.quotesService(bytes, routing.restores!)
     }
-    // A host talks to its own server at a published address, so what members send in their own name is no client's.
+    // Nodes reach their own server through the VIP, so a packet with a peer's source address is not client traffic.
     if (routing.isNoClient(packet.source, nowMs)) return false
     return routing.tableOf(packet.protocol, packet.destinationPort, routing.restores!) !== NO_TABLE
   }
 
-  /** Whether a redirected packet that is no ICMP error has a source that no member would redirect. */
+  /**
+   * True if a redirected non-ICMP packet has this node's IP or a VIP as its source. No peer would redirect such a
+   * packet.
+   */
   isOwnSource(): boolean {
     const { protocol, source } = this.#packet
     return protocol !== PROTOCOL_ICMP && (this.#own.has(source) || this.#routing.orphansOf(source) !== undefined)

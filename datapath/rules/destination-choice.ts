@@ -1,8 +1,8 @@
 /**
- * Choice of the destinations of flows: the paper's decision for a new one ("the next entry of a ring"), the stable tables
- * that need no entry, and the way to a destination once it is chosen. Bestavros et al. 1998, section 3.
+ * Backend selection: the next ring slot for a new flow, the Maglev table for flows without an entry, and the forwarding
+ * mode for the chosen node. See Bestavros et al. 1998, section 3.
  *
- * Methods that choose change nothing, so that `dpr trace` can ask them; `count` and `took` follow when the choice came to pass.
+ * The selection methods have no side effects, so `dpr trace` can call them. `count` and `took` commit a choice.
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -24,15 +24,15 @@ import { REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
-/** Number of recent openings that are remembered of flows without an entry, to count a flow once and not per packet. */
+/** Size of the cache of recent flows without an entry. It lets each such flow be counted once instead of per packet. */
 const RECENT_OPENINGS = 4_096
-/** Time after a handshake was displaced in which new flows are placed by the stable table, ms. */
+/** How long new flows are placed by Maglev hash after a half-open entry was evicted early. */
 const CROWDED_MS = 1_000
-/** Number of ring slots that are searched for an alternative backend node: bounds the work per packet. */
+/** Maximum ring slots searched for an alternative backend node. Limits the work per packet. */
 const ALTERNATIVE_SLOTS_MAX = 64
 
 export class DestinationChoice {
-  /** Whether the control plane is alive. */
+  /** True while the control plane renews its lease. */
   leaseFresh = true
 
   readonly #routing: Routing
@@ -62,9 +62,9 @@ export class DestinationChoice {
   }
 
   /**
-   * The verdict on the first packet of a new flow: the paper's decision, at the moment the request arrives. While a flood
-   * displaces handshakes the stable table decides instead, which finds them again.
-   * @param entry of an earlier flow, which this one replaces; −1: none
+   * Selects the backend node for a new flow and returns the verdict for its first packet. While a SYN flood evicts
+   * half-open entries, the Maglev table is used instead of the ring, so handshakes complete without an entry.
+   * @param entry the entry of an earlier flow that this one replaces, or −1
    */
   choose(table: SnapshotTable, tableIndex: number, entry: number, nowMs: number): number {
     const packet = this.#packet
@@ -84,8 +84,8 @@ export class DestinationChoice {
     } else if (localLimit > 0 && live.keeps(this.#routing.self)) {
       return packet.local(REASON['at-average'])
     }
-    // The new announcer gets the packets of this flow once the routers have heard of it, and must know the flow then: it
-    // does as the flow's destination, and would not if that were a third host. Flows that stay here it learns by the pull.
+    // Redirect to the new VIP owner, which receives this flow once the routers update. It knows the flow only if it is
+    // the backend node itself. It learns of flows served here through flow sync.
     const successor = this.#routing.successorOf(packet.destination)
     if (successor !== undefined) return this.towards(successor, REASON.former)
     if (live !== undefined) return this.#chooseLive(live, table, tableIndex)
@@ -94,7 +94,7 @@ export class DestinationChoice {
     return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.towards(next, REASON.ring)
   }
 
-  /** Placement by live counts, if it applies to a table. */
+  /** Returns the selector that uses live request counts, if it applies to this service table. */
   liveFor({ localLimit, stateless }: SnapshotTable): LivePlacement | undefined {
     return this.#live?.isPlacing === true && localLimit !== Infinity && !stateless ? this.#live : undefined
   }
@@ -112,19 +112,19 @@ export class DestinationChoice {
     return present[member] === 0 ? packet.local(REASON['ring-absent']) : this.towards(member, REASON['lowest-score'])
   }
 
-  /** Member index of a destination. */
+  /** Converts a destination (`LOCAL` or a node index) to a node index. */
   indexOf(destination: number): number {
     return destination === LOCAL ? this.#routing.self : destination
   }
 
-  /** Whether a destination is alive but has no working server for the table's services, or is ejected. */
+  /** True if a node is up but is ejected or has no working server for the table's services. */
   isRefusing({ refusing }: SnapshotTable, destination: number): boolean {
     return refusing !== undefined && refusing.includes(this.indexOf(destination))
   }
 
   /**
-   * The destination for the packet's flow instead of one that has failed: this node if it can serve, otherwise another member
-   * of the ring. If there is none, the flow stays where it is, or is served locally if that destination is refusing.
+   * Selects a replacement for a failed backend node: this node if it can serve, otherwise another node in the ring.
+   * Without a candidate, the flow keeps its backend node, or is served locally if that node refuses connections.
    */
   alternativeTo(table: SnapshotTable, failed: number): number {
     const { self, eligible, existing } = this.#routing
@@ -138,7 +138,7 @@ export class DestinationChoice {
     return this.isRefusing(table, failed) ? LOCAL : failed
   }
 
-  /** Takes the slot of the ring by which `choose` has placed a flow, if it was by the ring. */
+  /** Advances the ring cursor if `choose` placed the flow by the ring. */
   took(tableIndex: number): void {
     const { why, member, source, ports, protocol } = this.#packet
     const isLive = why === REASON['lowest-score']
@@ -149,18 +149,20 @@ export class DestinationChoice {
       this.#live!.redirected(member, source, ports, protocol === PROTOCOL_UDP)
   }
 
-  /** Counts the event for which the verdict on the packet stands. */
+  /** Increments the event counter that belongs to the current verdict's reason. */
   count(): void {
     const event = eventCounterOf(this.#packet.why)
     if (event >= 0) this.#values[event]!++
   }
 
-  /** The member at slot hash(client address, port) of the ring, which must not be empty: the paper's stateless variant. */
+  /**
+   * Stateless selection: returns the node in ring slot hash(client address, client port). The ring must not be empty.
+   */
   bySlot(ring: Uint16Array, client: number, clientPort: number): number {
     return ring[(sipHash4(this.#key, client, clientPort, 0, 0) >>> 0) % ring.length]!
   }
 
-  /** The verdict on the packet by its client's slot. */
+  /** Returns the verdict for the ring slot that the client's address and port hash to. */
   slotTowards(ring: Uint16Array): number {
     const packet = this.#packet
     const destination = this.bySlot(ring, packet.source, packet.sourcePort)
@@ -171,16 +173,16 @@ export class DestinationChoice {
     return packet.hold(REASON['slot-held'])
   }
 
-  /** The destination that the stable Maglev table gives the packet's flow. */
+  /** Returns the Maglev table's backend node for the current packet's flow. */
   stableSlot(table: SnapshotTable): number {
     const { source, destination, ports, protocol } = this.#packet
     return this.stableSlotOf(table, source, destination, ports, protocol)
   }
 
   /**
-   * The destination that the stable Maglev table, the same on all hosts, gives a flow, which is so found again without an
-   * entry. Routers hash anew when a host comes or goes: if they spread an address, its flows of UDP are looked for where
-   * they were until then. With policy hash, the ring is the stable table.
+   * Looks up a flow in the Maglev table. All nodes have the same table, so it locates flows that have no entry. Routers
+   * rehash ECMP when a node joins or leaves, so UDP flows to an anycast VIP use the table from before the change
+   * (`settled`). With policy `hash`, the ring takes the place of the Maglev table.
    */
   stableSlotOf(
     { fallback, settled, stateless, ring }: SnapshotTable,
@@ -197,8 +199,8 @@ export class DestinationChoice {
   }
 
   /**
-   * Counts a flow that gets no entry; again only if its opening was forgotten.
-   * @param hash of the flow table
+   * Counts a flow that gets no entry. The flow is counted again only if it has dropped out of the recent-flow cache.
+   * @param hash the flow table hash
    */
   countOnce(mark: number, hash: number, local: boolean): void {
     const slot = (hash >>> 0) % RECENT_OPENINGS
@@ -207,7 +209,7 @@ export class DestinationChoice {
     this.#values[local ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
   }
 
-  /** Whether the member that an entry names is still the one for which it was made. */
+  /** True if the entry's node index still refers to the same node generation as when the entry was created. */
   holdsGeneration(entry: number): boolean {
     const destination = this.#flows.destination[entry]!
     return (
@@ -217,8 +219,8 @@ export class DestinationChoice {
   }
 
   /**
-   * The verdict that takes the packet to a member's host on a common segment by `mac`, whichever way its daemon is
-   * reached: no probe finds a way to a dead one.
+   * Forwards the packet by MAC rewriting to a node on the same L2 segment, regardless of the node's forwarding mode.
+   * Path probes cannot find a path to a host whose daemon is dead.
    */
   byLink(member: number, why: number): number {
     const packet = this.#packet
@@ -228,7 +230,7 @@ export class DestinationChoice {
     return packet.ttl > 1 ? VERDICT_MAC : packet.drop(DROP['ip-ttl'], why)
   }
 
-  /** The verdict that takes the packet to a member's host in a tunnel, whatever else leads there. */
+  /** Forwards the packet to a node through a tunnel, regardless of the node's forwarding mode. */
   byTunnel(member: number, why: number): number {
     const packet = this.#packet
     packet.why = why
@@ -236,7 +238,7 @@ export class DestinationChoice {
     return packet.ttl > 1 ? VERDICT_IPIP : packet.drop(DROP['ip-ttl'], why)
   }
 
-  /** The verdict that takes the packet to a destination. */
+  /** Returns the verdict that delivers the packet locally or forwards it to the given node. */
   towards(destination: number, why: number): number {
     const packet = this.#packet
     packet.why = why
@@ -244,9 +246,9 @@ export class DestinationChoice {
     const mode = this.#routing.mode[destination]
     packet.member = destination
     if (mode === MODE_MAC || mode === MODE_IPIP || mode === MODE_NAT) {
-      // Forwarding needs a hop (RFC 2003, 3.1): without hops a packet could circle for ever.
+      // Forwarding decrements the TTL (RFC 2003, 3.1), so that packets cannot loop forever.
       if (packet.ttl <= 1) return packet.drop(DROP['ip-ttl'], why)
-      // An inner address is on no wire.
+      // Alias addresses may appear only inside tunnels.
       if (this.#routing.hasInner && this.#routing.isInner(packet.destination)) return VERDICT_IPIP
       return mode === MODE_MAC ? VERDICT_MAC : mode === MODE_IPIP ? VERDICT_IPIP : VERDICT_NAT
     }

@@ -1,42 +1,42 @@
 /**
- * Connections that end without a word of their client: the server resets them, or dies, or the kernel gives up a client that
- * has vanished. The host that passes on the client's packets sees nothing of that, and would count them for hours. So the
- * host that served them says so:
+ * Close notifications for connections that end without a client FIN or RST: the server resets them or crashes, or the
+ * kernel times out the client. With DSR the entry node does not see this and would count the flows for hours, so the
+ * backend node notifies it:
  *
- *   destination   local-flows.ts misses a socket ─▶ `ToldFlowQueue` ─▶ node/handoff/end-teller.ts ─▶ the address's announcer
- *   rewriter      node/handoff/ ─▶ `endFlows`: the entry is over, as after a client's FIN
+ *   backend node   local-flows.ts finds no socket ─▶ `ToldFlowQueue` ─▶ node/handoff/end-teller.ts ─▶ VIP owner
+ *   entry node     node/handoff/ ─▶ `endFlows` closes the entry, as a client FIN would
  *
- * A member can end only flows that were sent to itself, and a flow that goes on all the same loses nothing: its packets take
- * the same way, and the next one with data counts it again.
+ * A peer can close only flows that were redirected to it. A wrong notification is harmless: the flow keeps its backend
+ * node, and its next data packet makes it active again.
  */
 import { ENDED, ESTABLISHED, FIN, type FlowTable, OPENED, STRAYED } from './flow-table.ts'
 import type { MemberNumber } from './handed-flows.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 
 /**
- * Many TCP flows as one flat array, four words each: client, published address, ports (client's in the upper half), and the
- * initial sequence of the client, which tells a connection from the next one of the same port; 0: not known.
+ * TCP flows packed into a flat array, four words each: client address, VIP, ports (client port in the upper half) and
+ * the client's initial sequence number (0 if unknown). The last word distinguishes connections that reuse a port.
  */
 export type EndedFlows = Uint32Array<ArrayBuffer>
 export const ENDED_WORDS = 4
 
-/** Most flows that wait in a queue, for a server that dies at once with as many. 1 MiB. */
+/** Queue limit (1 MiB), sized for a server that crashes with this many open connections. */
 const WAITING_MAX = 65_536
 const WAITING_MIN = 64
 
-/** Queue of flows of which other hosts are to be told. Flows that find no room are found by asking. */
+/** Queue of flows to report to peers. If it overflows, peers detect the dropped flows by querying this node. */
 export class ToldFlowQueue {
   readonly #words: number
   #flows: Uint32Array<ArrayBuffer>
   #count = 0
 
-  /** @param words of each flow: `TUPLE_WORDS` or `ENDED_WORDS` */
+  /** @param words words per flow: `TUPLE_WORDS` or `ENDED_WORDS` */
   constructor(words: number) {
     this.#words = words
     this.#flows = new Uint32Array(WAITING_MIN * words)
   }
 
-  /** Adds the flow of an entry, whose fields are read at once. */
+  /** Copies the entry's flow key into the queue. */
   add({ client, published, ports, initialSequence }: FlowTable, entry: number): void {
     if (this.#count === WAITING_MAX) return
     const at = this.#count++ * this.#words
@@ -61,10 +61,10 @@ export class ToldFlowQueue {
 }
 
 /**
- * Ends the entries of flows that a member had, and has no more. Call it between packets.
- * @param sinceMs when the member was asked: flows that have shown a sign of life since are not meant. Infinity: it said so
- *   by itself
- * @returns the number of flows of which that was news
+ * Closes the entries of flows that have ended on the given backend node. Call between packets.
+ * @param sinceMs time of the query to that node. Flows seen since then are skipped. Infinity for an unsolicited
+ * notification.
+ * @returns the number of entries closed
  */
 export function endFlows(
   table: FlowTable,
@@ -89,7 +89,7 @@ export function endFlows(
   return count
 }
 
-/** The entry of exactly this connection, or −1. */
+/** Returns the entry that matches the 5-tuple and the initial sequence number, or −1. */
 function entryOf(table: FlowTable, ended: EndedFlows, i: number): number {
   const at = i * ENDED_WORDS
   const [client, published, ports, initial] = [ended[at]!, ended[at + 1]!, ended[at + 2]!, ended[at + 3]!]

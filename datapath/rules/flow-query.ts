@@ -1,12 +1,12 @@
 /**
- * Questions to an engine about its flow entries, and the answers. A table may hold a million entries, and packets wait
- * while it is looked at: an answer is a page, made within a bounded amount of work, and says where the next one begins.
+ * Paginated flow table queries. The table may hold a million entries and a scan blocks packet processing, so each
+ * response is one page, built with limited work, plus a cursor for the next page.
  *
  *   { filter, from: 0, limit } ──▶ page, next ──▶ { filter, from: next, limit } ──▶ … ──▶ page, next: -1
  *
- * Every entry that is there from the first page to the last, and matches, is in exactly one page; one that comes or goes
- * meanwhile is in one or in none. Nobody keeps anything between two pages. Columns instead of objects, because their
- * memory moves from thread to thread as it is. (`BPF_MAP_LOOKUP_BATCH` walks a map in the same way.)
+ * A matching entry that exists throughout the query appears in exactly one page. An entry added or removed meanwhile
+ * appears in at most one. No state is kept between pages, as with `BPF_MAP_LOOKUP_BATCH`. Pages use typed-array columns
+ * instead of objects so that they can be transferred between threads without copying.
  */
 import type { Engine, FlowEntry } from '../engine.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
@@ -15,70 +15,73 @@ import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { ID_WORDS } from './quic-ids.ts'
 
-/** Conditions that flow entries must meet; absent ones are not looked at. */
+/** Filter for flow entries. Omitted fields match everything. */
 export interface FlowFilter {
   protocol?: 6 | 17
-  /** Block of client addresses, without host bits. */
+  /** IPv4 client prefix, with the host bits cleared. */
   client?: { base: number; prefixLength: number }
-  /** IPv6 clients, 16 bytes. A flow that was handed over has no address until its client speaks: only a whole one finds it. */
+  /** IPv6 client prefix, 16 bytes. A handed-off flow matches only a /128 until its next packet reveals the address. */
   clientIpv6?: { base: Uint8Array; prefixLength: number }
   clientPort?: number
   published?: number
   publishedPort?: number
-  /** A member, as the snapshot numbers it; self's index for flows that end here, whatever the generation. */
+  /** Backend node, as numbered in the snapshot. This node's index matches local flows and ignores the generation. */
   destination?: { index: number; generation: number }
   states?: readonly FlowState[]
-  /** Only flows whose connections go on; see active-flows.ts. */
+  /** Matches only active flows. See active-flows.ts. */
   active?: true
 }
 
 export interface FlowQuery {
   filter: FlowFilter
-  /** Where the page begins: 0, or `next` of the page before. */
+  /** Cursor: 0, or `next` from the previous page. */
   from: number
-  /** Most entries of the page; the engine may give fewer. 0: only count. */
+  /** Maximum entries in the page. The datapath may return fewer. 0 returns only the counts. */
   limit: number
 }
 
-/** Page of flow entries: columns of equal length, one place for each entry. */
+/** A page of flow entries, stored as parallel arrays with one element per entry. */
 export interface FlowPage {
-  /** Entries of this stretch of the table that match; as many as the columns hold, unless only counted. */
+  /** Matching entries in the scanned range. Equals the array length, except in a count-only query. */
   matched: number
-  /** Matching entries that are active, and the active ones that end here. */
+  /** Number of matching active flows, and how many of them are local. */
   active: number
   activeHere: number
-  /** Where the next page begins; -1 after the last. */
+  /** Cursor for the next page, or -1 after the last page. */
   next: number
   protocol: Uint8Array<ArrayBuffer>
   client: Uint32Array<ArrayBuffer>
-  /** Addresses of IPv6 clients, 16 bytes each, zeros for those that are not known; absent: there is none. */
+  /** IPv6 client addresses, 16 bytes each, zeros if unknown. Omitted if the page has no IPv6 flows. */
   ipv6?: Uint8Array<ArrayBuffer>
   published: Uint32Array<ArrayBuffer>
-  /** Client port in the upper half, published port in the lower. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
-  /** States, as places in FLOW_STATES. */
+  /** Indices into `FLOW_STATES`. */
   state: Uint8Array<ArrayBuffer>
-  /** Member index; self's for a flow that ends here. */
+  /** Index of the backend node. Local flows have this node's index. */
   destination: Uint16Array<ArrayBuffer>
-  /** Generation of the member for which the entry was made: another may hold the index by now. 0 for a flow that ends here. */
+  /** The backend node's generation when the entry was created, because node indices are reused. 0 for local flows. */
   generation: Uint32Array<ArrayBuffer>
-  /** CLOCK_BOOTTIME, ms: the last sign of life that the engine has seen (`Engine.noteSeen`), and when the entry was made. */
+  /** Last-seen time (see `Engine.noteSeen`) and creation time, in CLOCK_BOOTTIME ms. */
   seenMs: Float64Array<ArrayBuffer>
   createdMs: Float64Array<ArrayBuffer>
-  /** 1 for a flow whose connection goes on, and whose packets come by here. */
+  /** 1 if the connection is open and its packets arrive at this node. */
   isActive: Uint8Array<ArrayBuffer>
-  /** Connection ids of QUIC, as they are handed over: ID_WORDS for each flow, zeros if it has none; absent: no flow has one. */
+  /**
+   * QUIC connection IDs in handoff format: `ID_WORDS` per flow, zeros for a flow without one. Omitted if no flow has
+   * one.
+   */
   ids?: Uint32Array<ArrayBuffer>
 }
 
-/** The memory of a page, for moving it to another thread. */
+/** Returns the page's buffers, as a transfer list for `postMessage`. */
 export function transferOfPage(page: FlowPage): ArrayBuffer[] {
   return Object.values(page).flatMap((column: number | ArrayBufferView<ArrayBuffer>) =>
     typeof column === 'number' ? [] : [column.buffer],
   )
 }
 
-/** An entry of a page in the form in which flows are handed over. */
+/** Converts one row of a page to a `FlowEntry`. */
 export function flowAt(page: FlowPage, i: number): FlowEntry {
   const ports = page.ports[i]!
   return {
@@ -92,12 +95,12 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
   }
 }
 
-/** Limit of a page that is more than any engine gives at once. */
+/** A page limit larger than any datapath's maximum page size. */
 const AS_MANY_AS_FIT = 1_048_576
 
 /**
- * All pages of a query, one after another; whoever stops asking ends it.
- * @param limit how many entries the next page may have
+ * Yields all pages of a query. The caller may stop early, and no cleanup is needed.
+ * @param limit returns the maximum number of entries for the next page
  */
 export async function* pagesOf(
   engine: Pick<Engine, 'exportFlows'>,
@@ -116,32 +119,32 @@ export function flowsOf(page: FlowPage): FlowEntry[] {
 }
 
 /**
- * Most entries that are looked at, and taken, for one page: packets wait meanwhile. Some 0.2 ms; a table of a million
- * entries is 64 pages.
+ * Maximum entries scanned and returned per page. One page blocks packet processing for about 0.2 ms, and a table with a
+ * million entries takes 64 pages.
  */
 export const PAGE_WORK = 16_384
 export const QUERY_FLOWS_MAX = 2_048
 
-/** Place in FLOW_STATES of each state's name, by state of the table. */
+/** Maps each internal flow state to its index in `FLOW_STATES`. */
 const NAME_INDEX = Uint8Array.from({ length: flow.STATE_COUNT }, (_, state) =>
   state === flow.FREE ? 0 : FLOW_STATES.indexOf(STATE_NAMES[state]!),
 )
-/** Numbers of the entries of a page while it is gathered. */
+/** Scratch buffer for the entry indices of the page being built. */
 const gathered = new Int32Array(QUERY_FLOWS_MAX)
 
-/** Source of the IPv6 addresses behind clients' numbers. */
+/** Resolves 32-bit client numbers to IPv6 addresses. */
 type Addresses = Pick<Ipv6Addresses, 'write'>
 const IPV6_BYTES = 16
 
 export interface QueriedFlows {
   table: flow.FlowTable
   addresses: Addresses
-  /** Member index of this host. */
+  /** This node's index. */
   self: number
   isActive: (entry: number) => boolean
 }
 
-/** The next page of a query, within a bounded amount of work; it may be empty and yet not the last. */
+/** Builds the next page of a query with limited work. An empty page is not necessarily the last. */
 export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
   const { table, addresses, self, isActive } = queried
   const most = Math.min(query.limit, QUERY_FLOWS_MAX)
@@ -171,7 +174,7 @@ export function exportFlows(queried: QueriedFlows, query: FlowQuery): FlowPage {
   return page
 }
 
-/** The next entry in use, or `end`. A loop of its own, since most places of a table are free. */
+/** Returns the next used entry, or `end`. This is a separate tight loop because most entries are free. */
 function nextInUse(state: Uint8Array, from: number, end: number): number {
   let entry = from
   while (entry < end && state[entry] === flow.FREE) entry++
@@ -224,7 +227,7 @@ function pageOf(
   return page
 }
 
-/** Returns a test of whether an entry in use is one that a filter asks for. */
+/** Returns a predicate that tests a used entry against the filter. */
 function matcher(
   table: flow.FlowTable,
   addresses: Addresses,
@@ -232,7 +235,7 @@ function matcher(
   filter: FlowFilter,
 ): (entry: number) => boolean {
   const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, destination } = filter
-  // In 32 bits a shift by 32 is one by 0, hence the multiplication.
+  // Uses exponentiation because a 32-bit shift by 32 is the same as a shift by 0.
   const mask = client === undefined ? 0 : -(2 ** (32 - client.prefixLength)) >>> 0
   const state = Uint8Array.from({ length: flow.STATE_COUNT }, (_, code) =>
     states === undefined || (code !== flow.FREE && states.includes(STATE_NAMES[code]!)) ? 1 : 0,

@@ -1,5 +1,5 @@
 /**
- * The states of flows, and how long each lasts without a packet. A rewriter sees the client's side only.
+ * Flow states and their idle timeouts. With DSR, the entry node sees only the client's packets.
  *
  * TCP        SYN                     ACK, data             a packet ≥ 2 s later
  *   (none) ───────▶ young ──1 s──▶ half-open ───────▶ opened ────────────▶ established ──FIN──▶ fin ──┐
@@ -7,44 +7,44 @@
  *                                                   FIN │ │ later data       │  └──RST──▶ rst    │    │
  *                                                       ▼ │                  └────────────────────┼────┘
  *                                                     ended ──────────a packet ≥ 2 s later────────┘
- *   established ──its packets come by another host──▶ strayed ──a packet──▶ established
+ *   established ──ECMP moves it to another entry node──▶ strayed ──a packet──▶ established
  * UDP     first packet                    a packet ≥ 2 s after the first
- *   (none) ───────▶ young ──1 s──▶ unconfirmed ───────▶ confirmed ──10 s silent──▶ idle
- *                                                            ▲────────packet────────┘
+ *   (none) ───────▶ young ──1 s──▶ unconfirmed ───────▶ confirmed ──idle for 10 s──▶ idle
+ *                                                            ▲─────────packet─────────┘
  *
- * How little was seen of a flow decides whether it gives way when there is no room: see flow-table.ts.
+ * The state also determines the eviction order when the table is full. See flow-table.ts.
  */
 
 export const FREE = 0
-/** Half-open for less than a second: the flow counts as active, so that a burst does not overrun the local limit. */
+/** Half-open for less than a second. Counts toward the local limit, so that a burst of SYNs cannot overshoot it. */
 export const YOUNG = 1
 export const HALF_OPEN = 2
-/** Opened by a SYN and what may be its ACK: load like an established flow, but both packets may be forged. */
+/** A SYN and an ACK were seen. The flow counts as load, but both packets could be spoofed. */
 export const OPENED = 3
-/** Opened, and the client was still there two seconds later, or the kernel has shown the socket. */
+/** The client was still sending two seconds after the handshake, or the kernel's socket list has the connection. */
 export const ESTABLISHED = 4
 /**
- * Flow of an anycast address that is served elsewhere: routers send its packets to another host by now, which has asked
- * whose it is. It keeps its destination, for the packets may come back at any time.
+ * A redirected anycast flow that ECMP has moved to another entry node, as shown by that node's flow lookup. The entry
+ * keeps its backend node because the packets may return at any time.
  */
 export const STRAYED = 5
 export const FIN = 6
-/** FIN of a flow that was merely opened: a short connection, mostly. */
+/** FIN received in the `OPENED` state, which usually means a short connection. */
 export const ENDED = 7
 export const RST = 8
-/** Opened less than a second ago: somebody is being answered now. */
+/** UDP flow less than a second old. Counts as active because the server is probably answering it. */
 export const UDP_YOUNG = 9
-/** One packet, or several at once: a question, or a flood. */
+/** UDP flow with a single packet or burst: a one-off request, or flood traffic. */
 export const UDP_UNCONFIRMED = 10
-/** A conversation in which the client has lately said something. */
+/** UDP session with recent client traffic. */
 export const UDP_CONFIRMED = 11
-/** A conversation that pauses: it keeps its destination, but is nobody's load. */
+/** Idle UDP session. It keeps its backend node but does not count as load. */
 export const UDP_IDLE = 12
 export const STATE_COUNT = 13
 
 /**
- * Idle timeouts by state, ms. Established is above the two hours after which TCP keep-alive probes start. A confirmed UDP
- * flow keeps its place for the five minutes that RFC 4787, REQ-5, recommends, one packet for Linux' own 30 s.
+ * Idle timeout per state, in ms. The established timeout exceeds the two-hour TCP keepalive time. An idle UDP session
+ * lasts five minutes (RFC 4787, REQ-5), and a single-packet UDP flow 30 s, as in Linux.
  */
 export const FLOW_TIMEOUT_MS: Readonly<Record<number, number>> = Object.freeze({
   [YOUNG]: 1_000,
@@ -61,25 +61,25 @@ export const FLOW_TIMEOUT_MS: Readonly<Record<number, number>> = Object.freeze({
   [UDP_IDLE]: 300_000,
 })
 
-/** Time after the first packet of a UDP flow from which on another one confirms the flow, ms. */
+/** A UDP packet confirms its flow if it arrives at least this long after the first packet. */
 export const UDP_CONFIRMED_AFTER_MS = 2_000
 
-/** State that follows when the time of another is over; flows in all other states end. */
+/** State transitions on timeout. Flows in all other states are removed on timeout. */
 export const NEXT_STATE: Readonly<Record<number, number>> = Object.freeze({
   [YOUNG]: HALF_OPEN,
   [UDP_YOUNG]: UDP_UNCONFIRMED,
   [UDP_CONFIRMED]: UDP_IDLE,
 })
 
-/** Time after a TCP flow was opened, or ended, from which on a packet establishes it, ms. */
+/** A TCP flow in `OPENED` or `ENDED` counts as established if a packet arrives at least this much later. */
 export const ESTABLISHED_AFTER_MS = 2_000
 
-/** Whether anybody can bring about a state with one packet from a forged address. */
+/** True for states that a single spoofed packet can create. */
 export function isUnproven(state: number): boolean {
   return state <= HALF_OPEN || state === UDP_YOUNG || state === UDP_UNCONFIRMED
 }
 
-/** Names of states under which flows are listed and handed over. */
+/** State names used in flow listings and flow handoff. */
 export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
 export type FlowState = (typeof FLOW_STATES)[number]
 
@@ -97,7 +97,7 @@ export const STATE_NAMES: Readonly<Record<number, FlowState>> = {
   [UDP_CONFIRMED]: 'confirmed',
   [UDP_IDLE]: 'confirmed',
 }
-/** State with which a flow that is handed over begins, by its name. */
+/** Maps a state name to the initial state of a handed-off flow. */
 export const STATE_CODES: Readonly<Record<FlowState, number>> = {
   'half-open': HALF_OPEN,
   established: ESTABLISHED,

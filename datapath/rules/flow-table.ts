@@ -1,13 +1,13 @@
 /**
- * The flow table: which destination serves a client's 5-tuple. Open addressing in typed arrays with a fixed bound, so
- * a flood costs no memory, and nothing is allocated per packet.
+ * The flow table, which maps a 5-tuple to its backend node. It is a fixed-size open-addressing hash table in typed
+ * arrays, so a flood cannot increase memory use and nothing is allocated per packet.
  *
  *   index (power of two ≥ 2 × capacity)      entries (parallel typed arrays)      one queue per state
  *   [ 0 | 7 | 0 | 3 | … ] entry number + 1 → client, published, ports, state … ← oldest ⇄ … ⇄ newest
  *
- * Expiry is O(1): all entries of a state share one timeout, so each state is a queue ordered by the time of queueing.
- * A packet moves its entry to the tail only after a sixteenth of the timeout, which keeps the common packet cheap;
- * an entry is therefore never dropped early.
+ * Expiry is O(1): all entries in a state have the same timeout, so each state has a FIFO queue. To keep the common case
+ * cheap, a packet requeues its entry only after 1/16 of the timeout. Expiry also checks the last-seen time, so an entry
+ * never expires early.
  */
 import {
   ENDED,
@@ -32,36 +32,36 @@ import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../packe
 export * from './flow-states.ts'
 
 /**
- * Largest share of the table that half-open and unconfirmed entries take together. A larger one keeps handshakes for longer
- * in a flood, a smaller one leaves more to flows that have lasted.
+ * Maximum fraction of the table for half-open TCP and unconfirmed UDP entries. A larger value keeps handshakes longer
+ * during a flood. A smaller value leaves more space for established flows.
  */
 export const UNPROVEN_SHARE = 0.25
 /**
- * Silence since its handshake after which a flow gives way when there is no room at all. A client that lives has said
- * something by then, mostly; one who sent both packets blindly has not.
+ * When the table is full, a flow that has been idle this long since its handshake may be evicted. A real client has
+ * usually sent data by then, whereas an attacker who spoofed the SYN and the ACK has not.
  */
 export const OPENED_SPARED_MS = 60_000
 /**
- * Age below which an entry that gave way may have been a handshake on its way: SYNs are repeated after 1 and 3 s (RFC 6298).
- * From then on new flows are placed where they are found again without an entry.
+ * Evicting an entry younger than this may break a handshake in progress: SYNs are retransmitted after 1 and 3 s (RFC
+ * 6298). After such an eviction, new flows are placed by Maglev hash, which needs no entry.
  */
 export const EARLY_EVICTION_MS = 3_000
-/** Entries looked at per call of `expire`: bounds the pause in the packet loop. */
+/** Maximum entries examined per `expire` call. Limits the pause in the packet loop. */
 const EXPIRE_BUDGET = 2_048
-/** Unit of the times at which entries were made, ms: 32 bits of them last for 13 years. */
+/** Resolution of entry creation times. A 32-bit value wraps after 13 years. */
 export const CREATED_UNIT_MS = 100
 const NONE = -1
-/** Purpose of the table's key among those made from the same secret (ASCII "flow"). */
+/** Label for deriving the table's hash key from the shared secret (ASCII "flow"). */
 const KEY_PURPOSE = 0x776f6c66
 
-/** Destination of a flow that ends on this host. */
+/** Destination value for local flows. */
 export const LOCAL = 0xffff
 
-/** Listener that is told of every change on which the counts of active flows depend. */
+/** Receives every flow table change that affects the active flow counts. */
 export interface FlowListener {
   /**
-   * Called when an entry has moved between states; `FREE` on either side means created or removed. Its fields can still be
-   * read. The same state twice: a flow of UDP is settled (`QuicIds.isSettled`).
+   * Called after an entry changes state. `FREE` as `from` or `to` means creation or removal, and the entry's fields are
+   * still readable. If `from` equals `to`, a UDP flow has become settled (`QuicIds.isSettled`).
    */
   moved(entry: number, from: number, to: number): void
 }
@@ -70,32 +70,32 @@ export class FlowTable {
   readonly capacity: number
   readonly client: Uint32Array
   readonly published: Uint32Array
-  /** Client port in the upper half, published port in the lower. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   readonly ports: Uint32Array
   readonly protocol: Uint8Array
   readonly state: Uint8Array
   readonly destination: Uint16Array
   readonly generation: Uint32Array
   /**
-   * TCP: initial sequence number of the client, tells a retransmitted SYN from a reused port. UDP: when the first packet
-   * came, ms, modulo 2^32.
+   * TCP: the client's initial sequence number, which distinguishes a retransmitted SYN from port reuse. UDP: arrival
+   * time of the first packet, in ms modulo 2^32.
    */
   readonly initialSequence: Uint32Array
-  /** Sequence that the client sends next, as far as seen: tells its FIN or RST from a blind one. */
+  /** The client's next expected sequence number. Used to detect blind FIN and RST attacks. */
   readonly nextSequence: Uint32Array
-  /** Last acknowledgement of the client, its next byte, in TCP flows that end elsewhere; 0: not seen yet. */
+  /** The client's last ACK number, for redirected TCP flows. 0 if not yet seen. */
   readonly lastAck: Uint32Array
-  /** The connections of QUIC that flows of UDP carry. */
+  /** QUIC connection IDs of UDP flows. */
   readonly ids: QuicIds
   entries = 0
-  /** Entries that gave way to newer ones: half-open and unconfirmed ones, ended ones, and silent ones. */
+  /** Eviction counters: half-open or unconfirmed entries, closed entries, and entries idle since the handshake. */
   evicted = 0
   endedEvicted = 0
   openedEvicted = 0
-  /** When an unproven entry last gave way that was younger than `EARLY_EVICTION_MS`. */
+  /** Last time a half-open or unconfirmed entry younger than `EARLY_EVICTION_MS` was evicted. */
   crowdedMs = -Infinity
 
-  /** Most half-open and unconfirmed entries. */
+  /** Maximum number of half-open and unconfirmed entries. */
   readonly unprovenMax: number
   readonly #created: Uint32Array
   readonly #hash: Int32Array
@@ -113,12 +113,12 @@ export class FlowTable {
   #free = 0
 
   /**
-   * @param capacity most entries, 16 to 2^24
-   * @param unprovenShare most unproven entries, as a share of the table
+   * @param capacity maximum number of entries, 16 to 2^24
+   * @param unprovenShare maximum fraction of the table for half-open and unconfirmed entries
    */
   constructor(capacity: number, key: SipKey, listener: FlowListener, unprovenShare = UNPROVEN_SHARE) {
     if (!Number.isInteger(capacity) || capacity < 16 || capacity > 2 ** 24) {
-      throw new RangeError(`flow table capacity ${capacity} is not within 16 to ${2 ** 24}`)
+      throw new RangeError(`flow table capacity must be between 16 and ${2 ** 24}, got ${capacity}`)
     }
     this.capacity = capacity
     this.client = new Uint32Array(capacity)
@@ -135,13 +135,13 @@ export class FlowTable {
     this.#hash = new Int32Array(capacity)
     this.#touchedMs = new Float64Array(capacity)
     this.#queuedMs = new Float64Array(capacity)
-    // Free entries are chained through #next as "number of the next free entry, relative": 0 means the neighbour, so
-    // that entries nobody has used yet are untouched, unbacked zero pages.
+    // The free list is stored in `#next` as relative offsets, where 0 means the adjacent entry. Unused entries thus
+    // need no initialization and stay on unallocated zero pages.
     this.#next = new Int32Array(capacity)
     this.#previous = new Int32Array(capacity)
     const slots = 2 ** Math.ceil(Math.log2(capacity * 2))
-    // Hashes would touch the index's pages one by one, for hours on a quiet host: memory that seems to leak. So it has all at
-    // once.
+    // Pre-fault the index. Otherwise an idle node would touch its pages gradually for hours, which looks like a memory
+    // leak.
     this.#index = new Int32Array(slots).fill(0)
     this.#mask = slots - 1
     this.#key = halfSipKey(key, KEY_PURPOSE)
@@ -150,7 +150,7 @@ export class FlowTable {
     this.unprovenMax = Math.max(1, Math.floor(capacity * unprovenShare))
   }
 
-  /** Whether there is no room for another flow, and no entry that must give way. */
+  /** True if the table has no free entry and no entry that can be evicted. */
   isFull(nowMs: number): boolean {
     return this.#free >= this.capacity && this.unproven === 0 && this.#dispensable(nowMs) === NONE
   }
@@ -159,41 +159,41 @@ export class FlowTable {
     return this.#count[state]!
   }
 
-  /** Half-open and unconfirmed entries. */
+  /** Number of half-open and unconfirmed entries. */
   get unproven(): number {
     const count = this.#count
     return count[YOUNG]! + count[HALF_OPEN]! + count[UDP_YOUNG]! + count[UDP_UNCONFIRMED]!
   }
 
   /**
-   * Time of the flow's last sign of life, as far as this table was told: a packet that came by, or its socket in the
-   * kernel's list. The kernel knows better about flows that it sees to (kernel-flow-table.ts).
+   * Last time user space saw a packet of the flow or found its socket. For flows handled by the eBPF datapath, the eBPF
+   * map has a newer value (kernel-flow-table.ts).
    */
   seenAtMs(entry: number): number {
     return this.#touchedMs[entry]!
   }
 
-  /** Sets the time of the last sign of life of a flow of which somebody else has seen packets. */
+  /** Sets the last-seen time of a flow whose packets were handled outside this table. */
   setSeen(entry: number, seenMs: number): void {
     this.#touchedMs[entry] = seenMs
   }
 
-  /** When the entry was made, to a tenth of a second. */
+  /** Creation time of the entry, with 100 ms resolution. */
   createdAtMs(entry: number): number {
     return this.#created[entry]! * CREATED_UNIT_MS
   }
 
-  /** When an entry came into its state, or a later time at which it was seen. */
+  /** Time at which the entry entered its current state or was last requeued. */
   queuedAtMs(entry: number): number {
     return this.#queuedMs[entry]!
   }
 
-  /** Hash of a flow for `find` and `insert` of this table; it says nothing to other hosts. */
+  /** Computes the flow hash for `find` and `insert`. The value is meaningful only on this node. */
   hashOf(client: number, published: number, ports: number, protocol: number): number {
     return halfSipHash4(this.#key, client, published, ports, protocol)
   }
 
-  /** The entry of a flow, or −1. */
+  /** Returns the flow's entry, or −1. */
   find(hash: number, client: number, published: number, ports: number, protocol: number): number {
     const index = this.#index
     const mask = this.#mask
@@ -213,8 +213,8 @@ export class FlowTable {
   }
 
   /**
-   * Adds a flow that is not in the table.
-   * @returns its entry, or −1 when the table is full
+   * Adds a flow. The flow must not already be in the table.
+   * @returns the new entry, or −1 if the table is full
    */
   insert(
     hash: number,
@@ -267,7 +267,7 @@ export class FlowTable {
     this.#listener.moved(entry, state, FREE)
   }
 
-  /** Moves an entry to a state, which also counts as a sign of life. */
+  /** Changes an entry's state and refreshes its last-seen time. */
   setState(entry: number, state: number, nowMs: number): void {
     const from = this.state[entry]!
     this.#touchedMs[entry] = nowMs
@@ -278,18 +278,18 @@ export class FlowTable {
     if (from !== state) this.#listener.moved(entry, from, state)
   }
 
-  /** Learns from a packet of a flow of UDP, whose payload lies from `at` up to `end`. */
+  /** Extracts the QUIC connection ID, if any, from the UDP payload between `at` and `end`. */
   read(entry: number, bytes: Uint8Array, at: number, end: number): void {
     const state = this.state[entry]!
     if (this.ids.learn(entry, bytes, at, end)) this.#listener.moved(entry, state, state)
   }
 
-  /** Notes that packets of a flow come by another host, which is no sign of life here. */
+  /** Marks a flow as moved to another entry node, without refreshing its last-seen time. */
   stray(entry: number, nowMs: number): void {
     this.#grow(entry, this.state[entry]!, STRAYED, nowMs)
   }
 
-  /** Notes that a packet of the flow was seen. */
+  /** Refreshes the entry's last-seen time. */
   touch(entry: number, nowMs: number): void {
     this.#touchedMs[entry] = nowMs
     const state = this.state[entry]!
@@ -299,7 +299,7 @@ export class FlowTable {
     }
   }
 
-  /** Removes entries that are too old, within a budget. Call it at least every few milliseconds under load. */
+  /** Expires timed-out entries, up to `EXPIRE_BUDGET` per call. Under load, call it every few milliseconds. */
   expire(nowMs: number): void {
     let budget = EXPIRE_BUDGET
     for (let state = YOUNG; state < STATE_COUNT; state++) {
@@ -320,7 +320,7 @@ export class FlowTable {
     }
   }
 
-  /** Entries in use, lowest number first. */
+  /** Yields the used entries in index order. */
   *used(): Generator<number> {
     let left = this.entries
     for (let entry = 0; left > 0 && entry < this.capacity; entry++) {
@@ -330,7 +330,7 @@ export class FlowTable {
     }
   }
 
-  /** Moves an entry that is no longer young, or that pauses, to its next state. It keeps the time of its last packet. */
+  /** Changes an entry's state without refreshing its last-seen time. */
   #grow(entry: number, from: number, to: number, nowMs: number): void {
     this.#dequeue(entry, from)
     this.state[entry] = to
@@ -339,8 +339,8 @@ export class FlowTable {
   }
 
   /**
-   * Removes an entry when all are taken: of flows that are over first, then of those silent since the handshake, then
-   * unproven ones.
+   * Evicts one entry from a full table. Closed flows go first, then flows idle since the handshake, then half-open and
+   * unconfirmed flows.
    */
   #makeRoom(nowMs: number): void {
     const entry = this.#dispensable(nowMs)
@@ -356,7 +356,7 @@ export class FlowTable {
   #dispensable(nowMs: number): number {
     const over = this.#olderHead(RST, ENDED)
     if (over !== NONE) return over
-    // A strayed flow can go: the host that gets its next packet asks whose it is.
+    // Evicting a strayed flow is safe: its next packet triggers a flow lookup.
     const strayed = this.#head[STRAYED]!
     if (strayed !== NONE) return strayed
     const opened = this.#head[OPENED]!
@@ -372,7 +372,7 @@ export class FlowTable {
     this.remove(oldest)
   }
 
-  /** The head of one of two queues, whichever was queued first, or NONE. */
+  /** Returns the older of the heads of two state queues, or `NONE`. */
   #olderHead(a: number, b: number): number {
     const headA = this.#head[a]!
     const headB = this.#head[b]!
@@ -401,7 +401,7 @@ export class FlowTable {
     this.#count[state] = this.#count[state]! - 1
   }
 
-  /** Removes an entry from the index; later entries of the same run move back (Knuth 6.4, algorithm R). */
+  /** Removes an entry from the hash index by backward-shift deletion (Knuth 6.4, algorithm R). */
   #unindex(entry: number): void {
     const index = this.#index
     const mask = this.#mask
@@ -411,7 +411,7 @@ export class FlowTable {
       const other = index[slot]! - 1
       if (other < 0) break
       const ideal = this.#hash[other]! & mask
-      // May `other` sit at the hole? Only if its ideal slot is not cyclically within (hole, slot].
+      // `other` may move into the hole only if its ideal slot is not cyclically within (hole, slot].
       if (((slot - ideal) & mask) >= ((slot - hole) & mask)) {
         index[hole] = other + 1
         hole = slot

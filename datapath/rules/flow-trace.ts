@@ -1,7 +1,7 @@
 /**
- * An engine's answers to `dpr trace`: the verdict that a packet of one flow would meet, and why (`FlowTracer`), and the packets
- * of that flow as they come, with what became of them (`FlowWatch`). The answers are plain data that survives a structured
- * clone. Members are indices of the snapshot in force.
+ * Datapath support for `dpr trace`. `FlowTracer` predicts the verdict and reason for a packet of a flow. `FlowWatch`
+ * records the flow's real packets and their verdicts. Results are plain data that supports structured cloning. Nodes
+ * are identified by their index in the current snapshot.
  */
 import {
   type Packet,
@@ -28,7 +28,7 @@ import type { UdpFlows } from './udp-flows.ts'
 import { METER_CANDIDATES } from '../requests/layout.ts'
 import { LOCAL } from './flow-table.ts'
 
-/** A client's 5-tuple. Addresses as unsigned numbers. */
+/** A flow's 5-tuple. Addresses are unsigned 32-bit numbers. */
 export interface FlowTuple {
   protocol: 6 | 17
   clientAddress: number
@@ -50,50 +50,53 @@ export function isSameFlow(a: FlowTuple, b: FlowTuple): boolean {
 export interface TracedVerdict {
   verdict: VerdictName
   reason: TraceReason
-  /** Member to which the packet goes, or would go. */
+  /** Index of the node that the packet is, or would be, forwarded to. */
   member?: number
 }
 
 export interface TracedEntry {
   state: FlowState
-  /** Member index; self's for a flow that ends here. */
+  /** Index of the backend node. Local flows have this node's index. */
   destination: number
   generation: number
-  /** Times of the last sign of life, and at which the entry was made, CLOCK_BOOTTIME, ms. */
+  /** Last-seen time and creation time of the entry, in CLOCK_BOOTTIME ms. */
   seenMs: number
   createdMs: number
-  /** Whether most packets of the flow go past the engine. */
+  /** True if most packets of the flow bypass user space. */
   bypasses: boolean
 }
 
-/** A member as the engine sees it. */
+/** The datapath's view of a node. */
 export interface TracedMember {
   index: number
   generation: number
   eligible: boolean
   existing: 'forward' | 'hold' | 'reset'
-  /** Largest packet on the link towards the member, bytes. */
+  /** MTU of the link to the node, in bytes. */
   mtu: number
 }
 
 export interface TracedTable {
   stateless: boolean
-  /** Active flows up to which new ones stay here; Infinity: all do. */
+  /** New flows are served locally below this number of active flows. Infinity disables redirecting. */
   localLimit: number
   activeFlows: number
-  /** Number of slots in the ring, how many each member has, and the members of the next few. */
+  /** Ring size, slots per node, and the nodes in the next few slots. */
   ringSlots: number
   shares: { member: number; slots: number }[]
   nextSlots: number[]
-  /** Members to which the hash of this client leads, and that of this flow in the stable table; undefined for an empty table. */
+  /** The nodes that this flow hashes to in the ring and in the Maglev table. Undefined if the table is empty. */
   slot: number | undefined
   stable: number | undefined
-  /** With placement by live counts: the highest score at which a flow stays, and the scores of this node and the next candidates. */
+  /**
+   * With live request counts: the highest score at which flows stay local, and the scores of this node and the
+   * candidates.
+   */
   live?: { keepUpTo: number; scores: { member: number; score: number }[] }
 }
 
 export interface FlowTrace {
-  /** Time of the answer, CLOCK_BOOTTIME, ms. */
+  /** Time of the trace, in CLOCK_BOOTTIME ms. */
   atMs: number
   snapshotVersion: number
   self: number
@@ -101,32 +104,32 @@ export interface FlowTrace {
   isPublished: boolean
   isAnnounced: boolean
   isService: boolean
-  /** Table of the service; undefined if no packet of this flow would be placed. */
+  /** The service's table. Undefined if this flow is not load balanced. */
   table: TracedTable | undefined
   entry: TracedEntry | undefined
-  /** Verdicts on a packet from the middle, such as an ACK, and with UDP on any packet: from a client, and from a member. */
+  /** Verdicts for a mid-stream TCP packet or any UDP packet, when sent by a client and when sent by a peer. */
   packet: TracedVerdict
   packetFromMember: TracedVerdict
-  /** Verdicts on a SYN of TCP: that of a new connection; and the one that made this entry, once more, while it is half-open. */
+  /** Verdicts for the SYN of a new connection and, if the entry is half-open, for a retransmitted SYN. */
   opening: TracedVerdict | undefined
   repeated: TracedVerdict | undefined
   flowEntries: number
   flowCapacity: number
-  /** Members that are named above. */
+  /** The nodes that the other fields refer to. */
   members: TracedMember[]
 }
 
-/** A packet of a flow that is followed. */
+/** One observed packet of the traced flow. */
 export interface PacketSighting {
-  /** Time at which the packet met its verdict, CLOCK_BOOTTIME, ms. */
+  /** Time of the verdict, in CLOCK_BOOTTIME ms. */
   atMs: number
   verdict: VerdictName
   member: number | undefined
-  /** Reason for which the packet was dropped. */
+  /** Drop reason, if the packet was dropped. */
   reason: string | undefined
   /** TCP flags. */
   flags: number
-  /** Length of the IP packet; of a super-packet, all of it. */
+  /** IP packet length. For a GSO packet, the total length before segmentation. */
   bytes: number
   fromMember: boolean
   tunnelled: boolean
@@ -134,18 +137,18 @@ export interface PacketSighting {
 
 export interface Sightings {
   sightings: PacketSighting[]
-  /** Packets for which there was no room. */
+  /** Number of packets not recorded because the buffer was full. */
   missed: number
 }
 
-/** Number of next slots of the ring that are shown. */
+/** Number of upcoming ring slots to report. */
 const NEXT_SLOTS = 8
-/** Any hop count with which a packet may enter a tunnel. */
+/** TTL of the simulated packet. Any value that allows forwarding will do. */
 const TTL = 64
-/** No member index: the verdict names nobody. */
+/** Node index for verdicts that do not refer to a node. */
 const NOBODY = -1
 const SIGHTINGS_MAX = 256
-/** Reasons of a parser that has given up: the packet's fields are still those of the one before. */
+/** Drop reasons for parse failures, after which `packet` still holds the previous packet's fields. */
 const UNPARSED: ReadonlySet<number> = new Set(
   (['ip-truncated', 'not-ipv4', 'ip-header-length', 'ip-total-length', 'ip-checksum'] as const).map(
     (reason) => DROP[reason],
@@ -163,22 +166,21 @@ export interface TracerParts {
   kernel: Pick<KernelFlowTable, 'seenAtMs'> | undefined
 }
 
-/** One question: the flow, and what the tables say about it. */
+/** A trace request with the results of its table lookups. */
 interface Case {
   flow: FlowTuple
   tableIndex: number
-  /** Entry of the flow; -1: none. */
+  /** The flow's entry, or -1. */
   entry: number
   hash: number
-  /** Treatment of orphans of this address. */
+  /** The VIP's flow miss policy. */
   treatment: number
   nowMs: number
 }
 
 /**
- * Asks the rules what they would say to a packet of a flow (`judge` in tcp-flows.ts, `foresee` in udp-flows.ts), and changes
- * nothing. Fragments, packets that come back (loop-guard.ts) and strangers that are left out in a flood (shedding.ts) are
- * not foreseen.
+ * Evaluates the forwarding rules for a simulated packet without side effects (`judge` in tcp-flows.ts, `foresee` in
+ * udp-flows.ts). Fragments, loop detection (loop-guard.ts) and load shedding (shedding.ts) are not simulated.
  */
 export class FlowTracer {
   readonly #parts: TracerParts
@@ -238,13 +240,13 @@ export class FlowTracer {
     const sequence = entry < 0 ? 0 : flows.initialSequence[entry]!
     const isHalfOpen = entry >= 0 && flows.state[entry]! <= HALF_OPEN
     return {
-      // The sequence may be any but that of the SYN before.
+      // Any sequence number other than that of the previous SYN simulates a new connection.
       opening: this.#ask(asked, TCP_SYN, ~sequence >>> 0, false),
       repeated: isHalfOpen ? this.#ask(asked, TCP_SYN, sequence, false) : undefined,
     }
   }
 
-  /** The verdict that a packet of the flow would meet. @param flags and the sequence number: TCP's; UDP has none */
+  /** Returns the verdict for a simulated packet of the flow. `flags` and `sequence` apply only to TCP. */
   #ask(
     { flow, tableIndex, entry, hash, treatment, nowMs }: Case,
     flags: number,
@@ -344,11 +346,11 @@ export class FlowTracer {
 }
 
 /**
- * Packets of one flow, with what became of them, for whoever looks on (`dpr trace --follow`). While nobody does, a packet
- * costs one comparison. Their number is bounded: packets that are not fetched in time are counted, not kept.
+ * Records the packets of one flow and their verdicts for `dpr trace --follow`. When inactive, it costs one comparison
+ * per packet. The buffer is limited, and packets that overflow it are only counted.
  */
 export class FlowWatch {
-  /** Whether somebody looks on. */
+  /** True while `dpr trace --follow` is running. */
   on = false
   #flow: FlowTuple | undefined
   #untilMs = 0
@@ -356,17 +358,17 @@ export class FlowWatch {
   #seen: PacketSighting[] = []
   readonly #kernel: Pick<KernelFlowTable, 'watch'> | undefined
 
-  /** @param kernel keeps most packets to itself, unless it is told to show them */
+  /** @param kernel the eBPF datapath, which must be told to punt the traced flow's packets to user space */
   constructor(kernel?: Pick<KernelFlowTable, 'watch'>) {
     this.#kernel = kernel
   }
 
-  /** Goes on, or begins, to look for packets of a flow; returns those that were seen since the last call. */
+  /** Starts or extends the trace of a flow. Returns the packets recorded since the last call. */
   follow(flow: FlowTuple, untilMs: number): Sightings {
     if (this.#flow === undefined || !isSameFlow(this.#flow, flow)) this.#clear(flow)
     this.#untilMs = untilMs
     this.on = true
-    // The kernel is told each time, for a new connection may have begun.
+    // Mark the flow in the eBPF map on every call, because a new connection may have replaced the entry.
     this.#show(flow, true)
     const { sightings, missed } = { sightings: this.#seen, missed: this.#missed }
     this.#seen = []
@@ -374,14 +376,14 @@ export class FlowWatch {
     return { sightings, missed }
   }
 
-  /** Ends the look at a flow when its time is over. Call it now and then: whoever asked may have gone. */
+  /** Stops the trace after its deadline. Call periodically, because the client may have disconnected. */
   expire(nowMs: number): void {
     if (!this.on || nowMs < this.#untilMs) return
     this.on = false
     this.#clear(undefined)
   }
 
-  /** Notes a packet that has met its verdict. Allocates, but only for packets of the flow that is looked for. */
+  /** Records a packet and its verdict. Allocates only for packets of the traced flow. */
   see(packet: Packet, verdict: number, fromMember: boolean, nowMs: number): void {
     const { member, dropReason, stripped } = packet
     const flow = this.#flow
@@ -424,7 +426,7 @@ export class FlowWatch {
   }
 }
 
-/** Ports of a flow as in the flow table. */
+/** Packs the ports in flow table format. */
 function portsOfTuple({ clientPort, publishedPort }: FlowTuple): number {
   return ((clientPort << 16) | publishedPort) >>> 0
 }

@@ -1,14 +1,14 @@
 /**
- * Later fragments carry no ports, so they follow the first one (RFC 791, 3.2): (source, destination, id, protocol) →
- * where it went, remembered for two seconds in a bounded, direct-mapped table. A collision evicts.
+ * IP fragment tracking. Non-first fragments carry no ports, so they follow the first fragment (RFC 791, 3.2). A
+ * fixed-size direct-mapped table maps (source, destination, ID, protocol) to the first fragment's destination for two
+ * seconds. A collision evicts the older entry.
  *
- *   first fragment ──▶ decided by its ports, remembered, and what waits for it is released
- *   later fragment ─▶ first known? ──▶ after it; dropped, if the first was dropped or would be overwritten
- *                  └▶ from a member? ▶ local, as everything of a member
- *                  └▶ otherwise ─────▶ waits (`EarlyFragments`)
+ *   first fragment ─▶ route by ports, record the result, release queued fragments
+ *   later fragment ─▶ first seen? ──▶ follow it; drop if the first was dropped or if they overlap
+ *                  └▶ from a peer? ─▶ deliver locally, like all packets from peers
+ *                  └▶ otherwise ────▶ queue (`EarlyFragments`)
  *
- * Reassembly is the destination's business: nobody here knows a datagram's end, or holds its bytes for longer than it
- * takes to learn where they belong.
+ * Only the backend node reassembles datagrams. Fragments are buffered here only until their destination is known.
  */
 import { COUNTER, DROP } from '../counters.ts'
 import { LOCAL } from './flow-table.ts'
@@ -28,22 +28,22 @@ import type { DestinationChoice } from './destination-choice.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 
-/** First fragments that are remembered, a power of two, and for how long. */
+/** Size (a power of two) and entry lifetime of the first-fragment table. */
 const SLOTS = 1_024
 const LIFETIME_MS = 2_000
-/** Destinations of first fragments that went nowhere; above every member index and LOCAL. */
+/** Pseudo-destinations for first fragments that were not delivered. Greater than `LOCAL` and all node indices. */
 const DROPPED = 0x1_0000
 const HELD = 0x1_0001
-/** Destination of first fragments that went to the local stack with the published address put back (decapsulation.ts). */
+/** Pseudo-destination for first fragments delivered locally after restoring the VIP (decapsulation.ts). */
 const RESTORED = 0x1_0002
-/** Destination of first fragments that went to a client in a member's reply: this plus the member's index. */
+/** Pseudo-destination for first fragments of relayed replies. The backend node's index is added to it. */
 const REPLIED = 0x2_0000
 
-/** Most later fragments that wait: packets, and their bytes. */
+/** Limits for queued out-of-order fragments. */
 export const EARLY_PACKETS_MAX = 1_024
 export const EARLY_BYTES_MAX = 2 * 1024 * 1024
 export const EARLY_LIFETIME_MS = 2_000
-/** Number of counters of waiting fragments, by hash of their datagram: they say at once that there are none. A power of two. */
+/** Number of hash buckets (a power of two) that count queued fragments. An empty bucket avoids a queue search. */
 const BUCKETS = 4_096
 
 export class Fragments {
@@ -52,7 +52,7 @@ export class Fragments {
   readonly #idProtocol = new Uint32Array(SLOTS)
   readonly #where = new Int32Array(SLOTS)
   readonly #generation = new Uint32Array(SLOTS)
-  /** Where the first fragment's payload ends, bytes. */
+  /** Offset at which the first fragment's payload ends, in bytes. */
   readonly #firstEnd = new Uint16Array(SLOTS)
   readonly #untilMs = new Float64Array(SLOTS)
   readonly #key: SipKey
@@ -69,7 +69,7 @@ export class Fragments {
     this.#packet = packet
   }
 
-  /** Remembers where the first fragment goes. A newer datagram with the same id replaces the older. */
+  /** Records the destination of a first fragment. A newer datagram with the same ID replaces the older one. */
   first(verdict: number, nowMs: number): void {
     const packet = this.#packet
     const { member } = packet
@@ -90,7 +90,7 @@ export class Fragments {
     this.#where[slot] = where
   }
 
-  /** The verdict on the later fragment. */
+  /** Returns the verdict for a non-first fragment. */
   later(sentByMember: boolean, nowMs: number): number {
     const packet = this.#packet
     const slot = this.#slot()
@@ -105,7 +105,7 @@ export class Fragments {
       packet.why = REASON.fragment
       return VERDICT_WAIT
     }
-    // The header by which the first fragment was decided must not be replaced behind our back (RFC 1858, 3).
+    // An overlapping fragment could overwrite the L4 header that determined the verdict (RFC 1858, 3).
     if (packet.fragmentOffset < this.#firstEnd[slot]!) return packet.drop(DROP['fragment-overlap'])
     const where = this.#where[slot]!
     if (where === DROPPED) return packet.drop(DROP['fragment-refused'])
@@ -118,7 +118,9 @@ export class Fragments {
     return held ? this.#choice.towards(where, REASON.fragment) : packet.drop(DROP['destination-gone'])
   }
 
-  /** The verdict on a later fragment of a reply, which has to come from the member that sent the first one. */
+  /**
+   * Returns the verdict for a non-first fragment of a reply. It must come from the peer that sent the first fragment.
+   */
   #laterReply(member: number): number {
     const packet = this.#packet
     if (this.#routing.address[member] !== packet.sender) return packet.drop(DROP['inner-reply'])
@@ -133,7 +135,7 @@ export class Fragments {
   }
 }
 
-/** The datagram to which a fragment belongs (RFC 791, 3.2). */
+/** Identifies the datagram that a fragment belongs to (RFC 791, 3.2). */
 export interface Datagram {
   source: number
   destination: number
@@ -142,20 +144,20 @@ export interface Datagram {
 }
 
 /**
- * Fragments that came before the first one of their datagram wait here, since only that one says where they belong. A
- * ring of packets over a ring of bytes, in order of arrival:
+ * Queues fragments that arrive before the first fragment of their datagram, which determines their destination.
+ * Descriptors and data are stored in two ring buffers, in arrival order:
  *
  *   packets   [ … | taken | waiting | waiting | taken | waiting | … ]      at most `packetsMax`
  *                   ▲ oldest                            ▲ newest
- *   bytes     [ … frame … | frame | … ]                                    at most the memory given
+ *   bytes     [ … frame … | frame | … ]                                    at most `bytesMax`
  *
- * When either is full the oldest gives way, and after two seconds all do: a flood shortens the time that others may
- * wait and does no more. Bytes are copied in and copied out; nothing is allocated per packet.
+ * Fragments expire after two seconds, and the oldest is evicted when either ring is full. A flood therefore only
+ * shortens the time that other fragments can wait. Data is copied, and nothing is allocated per packet.
  */
 export class EarlyFragments {
-  /** Packets that wait. */
+  /** Number of queued fragments. */
   waiting = 0
-  /** Packets that waited in vain, or found no room; the owner resets it. */
+  /** Number of fragments that expired or did not fit. The caller resets this counter. */
   dropped = 0
 
   readonly #memory: Uint8Array
@@ -169,10 +171,10 @@ export class EarlyFragments {
   readonly #bytes: Int32Array
   readonly #sinceMs: Float64Array
   readonly #buckets = new Uint16Array(BUCKETS)
-  /** Oldest packet, and how many there are from it on, taken ones among them. */
+  /** Index of the oldest descriptor, and the number of descriptors in the ring, including released ones. */
   #oldest = 0
   #count = 0
-  /** Where the next frame's bytes go. */
+  /** Write offset in the data ring. */
   #write = 0
 
   constructor(bytesMax = EARLY_BYTES_MAX, packetsMax = EARLY_PACKETS_MAX, lifetimeMs = EARLY_LIFETIME_MS) {
@@ -188,7 +190,7 @@ export class EarlyFragments {
     this.#sinceMs = new Float64Array(packetsMax)
   }
 
-  /** Keeps a copy of `length` bytes of a frame, from `from` on, whose packet is the one in the view. */
+  /** Queues a copy of `length` bytes of `frame`, starting at `from`. `view` must describe the frame's IP packet. */
   keep(view: IpView, frame: Uint8Array, from: number, length: number, nowMs: number): void {
     if (length > this.#memory.length) {
       this.dropped++
@@ -212,8 +214,8 @@ export class EarlyFragments {
   }
 
   /**
-   * Takes the oldest fragment of a datagram out and copies it to `into`, at `at`.
-   * @returns its length, 0 when none waits
+   * Dequeues the oldest fragment of a datagram and copies it to `into` at offset `at`.
+   * @returns the fragment's length, or 0 if none is queued
    */
   take(datagram: Datagram, into: Uint8Array, at: number): number {
     if (this.#buckets[bucketOf(datagram.source, datagram.destination, idProtocolOf(datagram))] === 0) return 0
@@ -236,7 +238,7 @@ export class EarlyFragments {
     return 0
   }
 
-  /** Drops fragments that have waited too long. */
+  /** Drops expired fragments. */
   expire(nowMs: number): void {
     while (this.#count > 0) {
       const packet = this.#oldest
@@ -245,7 +247,7 @@ export class EarlyFragments {
     }
   }
 
-  /** Where `length` bytes fit behind the newest frame; −1 when the oldest must go first. */
+  /** Returns the offset at which `length` bytes fit, or −1 if the oldest fragment must be evicted first. */
   #room(length: number): number {
     if (this.#count === 0) return 0
     if (this.#count === this.#packetsMax) return -1
@@ -275,12 +277,12 @@ export class EarlyFragments {
   }
 }
 
-/** Id and protocol as one number. An id of IPv6 has all of its bits, and is the same for no two protocols (RFC 8200, 4.5). */
+/** Packs ID and protocol into one number. The 32-bit IPv6 ID is unique without the protocol (RFC 8200, 4.5). */
 function idProtocolOf({ destination, id, protocol }: Datagram): number {
   return isIpv6Number(destination) ? id : ((id << 16) | protocol) >>> 0
 }
 
-/** Hash of a datagram; unkeyed, since a collision costs a look at the ring and no more. */
+/** Hashes a datagram. The hash needs no key, because a collision only costs one search of the ring. */
 function bucketOf(source: number, destination: number, idProtocol: number): number {
   return (Math.imul(source ^ Math.imul(destination, 0x85eb_ca6b) ^ idProtocol, 0x9e37_79b1) >>> 16) & (BUCKETS - 1)
 }

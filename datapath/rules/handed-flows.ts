@@ -1,14 +1,14 @@
 /**
- * Flows that move between hosts: node/handoff/ pulls, asks and answers, and the engine says what it lacks and takes what is
- * found. This file has the engine's seam for that, the forms in which flows travel, and what the flow table makes of them:
+ * The datapath's side of flow handoff. node/handoff/ exchanges flows with peers, and the datapath reports flow misses
+ * and imports the results. This file defines that interface, the transfer formats and the rules for merging flows into
+ * the flow table. Flows come from three sources:
  *
- *   the destination says "it ends here"    a socket in its kernel: the truth
- *   a rewriter says "it ends there"        its flow table: right, unless the flow has ended or moved since
- *   this host's own kernel                 as the destination, about itself
+ *   a backend node's sockets        authoritative
+ *   an entry node's flow table      correct unless the flow has ended or moved since
+ *   this node's own sockets         authoritative
  *
- * An entry that a SYN has made here since the pull began is younger than any of these words and stays. When two members say
- * of one connection that it ends on them, neither gets it: the entry goes, and with the next packet all are asked
- * (node/handoff/orphan-search.ts).
+ * An entry created by a SYN after the flow sync began is newer than all of these and is kept. If two peers both claim a
+ * connection, the entry is removed, and the next packet triggers a flow lookup (node/handoff/orphan-search.ts).
  */
 import * as flow from './flow-table.ts'
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -18,61 +18,62 @@ import type { FlowEntry } from '../engine.ts'
 import type { EndedFlows } from './ended-flows.ts'
 import { ID_WORDS } from './quic-ids.ts'
 
-/** Answer that the flow is established and ends here. */
+/** Flow lookup result: the flow is established on this node. */
 export const FLOW_IS_HERE = 1
-/** Answer that the flow ended here, is closing, or was never proven: this host may be meant, if nobody else has the flow. */
+/**
+ * Flow lookup result: the flow is closed, closing or unconfirmed on this node. Used only if no other node has the flow.
+ */
 export const FLOW_WAS_HERE = 2
-/** Answer for an anycast address: the flow is being opened here, and so younger than any that was elsewhere. */
+/** Flow lookup result for an anycast VIP: the flow is half-open on this node, so it is newer than any other node's. */
 export const FLOW_OPENS_HERE = 3
 
-/** Most flows that wait in `NewFlowQueue`. */
+/** Capacity of `NewFlowQueue`. */
 const NEW_FLOWS_MAX = 1_024
 
 export interface FlowTransfer {
-  /** Puts flows of others into the table, in slices; packets that were kept for them are decided again. */
+  /** Imports flows from peers in batches, then reprocesses the packets that were held for them. */
   take(flows: HandedFlows): Promise<Taken>
-  /** Forgets redirected flows. @returns how many were forgotten */
+  /** Removes redirected flows from the table and returns how many were removed. */
   forget(stale: StaleFlows): Promise<number>
   /**
-   * Says of each flow whether it ends here: FLOW_IS_HERE, FLOW_WAS_HERE, FLOW_OPENS_HERE, or 0: nothing is known of it here.
-   * @param asker member that asks for the flows, and so does not have them; entries of anycast addresses that say it has are
-   *   forgotten
+   * Answers a flow lookup with `FLOW_IS_HERE`, `FLOW_WAS_HERE`, `FLOW_OPENS_HERE` or 0 (unknown) for each flow.
+   * @param asker the requesting peer. It does not have these flows, so anycast entries that point to it are removed.
    */
   endHere(flows: FlowTuples, asker?: MemberNumber): Promise<Uint8Array<ArrayBuffer>>
   /**
-   * Returns the sequences that the clients of these flows send next, as far as this host has seen: only a host that gets a
-   * connection's packets can know.
-   * @param where flows that end here; or those that do not, orphans among them
-   * @returns a sequence for each; 0: not known, or not such a flow
+   * Returns each client's next sequence number as seen by this node. Only a node that receives the connection's packets
+   * can know this number.
+   * @param where `here` for local flows, `elsewhere` for redirected flows and flow misses
+   * @returns one number per flow; 0 if it is unknown or the flow does not match `where`
    */
   nextSequences(flows: FlowTuples, where: FlowsPlace): Promise<FlowSequences>
-  /** Notes that no member has these orphans: their packets go local. */
+  /** Records that no peer has these flows, so that their packets are delivered locally. */
   deny(flows: FlowTuples): void
-  /** Watches for new flows of these published addresses that end here, and tells of them from the time of the answer on. */
+  /** Subscribes to new local flows of these VIPs. Reporting starts when the promise resolves. */
   watch(addresses: readonly number[]): Promise<void>
   /**
-   * Notes that flows that were sent to this member are over there.
-   * @param sinceMs when the member was asked, CLOCK_BOOTTIME ms; Infinity: it said so by itself
-   * @returns the number of flows of which that was news
+   * Closes the entries of flows that have ended on the given backend node.
+   * @param sinceMs time of the query to that node, in CLOCK_BOOTTIME ms; Infinity for an unsolicited notification
+   * @returns the number of entries closed
    */
   end(flows: EndedFlows, member: MemberNumber, sinceMs: number): Promise<number>
   /**
-   * Calls back with orphans that the members are to be asked about (answered by `take` or `deny`), with flows that are
-   * watched for as they begin, and with those that have ended here unseen by the hosts that pass them on (`EndedFlows`); and
-   * with the time, CLOCK_BOOTTIME ms: entries that are made here later know better than any answer.
+   * Registers a listener for flow misses that need a lookup (answer with `take` or `deny`), new flows of watched VIPs,
+   * and local flows that closed without their entry node noticing (`EndedFlows`). The listener also gets the current
+   * CLOCK_BOOTTIME in ms. Entries created after that time take precedence over lookup results.
    */
   onFlows(listener: FlowsListener): void
 }
 
 export type FlowsPlace = 'here' | 'elsewhere'
-/** Sequences of clients, one for each of some flows. */
+/** One client sequence number per flow. */
 export type FlowSequences = Uint32Array<ArrayBuffer>
 export type FlowsKind = 'orphans' | 'new' | 'ended'
 export type FlowsListener = (kind: FlowsKind, flows: FlowTuples, nowMs: number) => void
 
 /**
- * Many TCP flows as one flat array, three words each: client, published address, ports (client's in the upper half, as in
- * the flow table). It moves between threads as it is.
+ * TCP flows packed into a flat array, three words each: client address, VIP and ports (client port in the upper half).
+ * The array can be transferred between threads without copying.
  */
 export type FlowTuples = Uint32Array<ArrayBuffer>
 export const TUPLE_WORDS = 3
@@ -81,7 +82,7 @@ export function tupleCount(flows: FlowTuples): number {
   return Math.floor(flows.length / TUPLE_WORDS)
 }
 
-/** Returns the flows at these places. @param words of each flow */
+/** Returns the flows at the given indices. `words` is the number of words per flow. */
 export function tuplesAt(flows: FlowTuples, places: readonly number[], words = TUPLE_WORDS): FlowTuples {
   const picked = new Uint32Array(places.length * words)
   for (const [to, from] of places.entries()) {
@@ -102,44 +103,46 @@ export function portsOf(flows: FlowTuples, index: number): number {
   return flows[index * TUPLE_WORDS + 2]!
 }
 
-/** Flows that other members hand over. Columns, which move between threads as they are. */
+/** Flows received from peers, as parallel arrays that can be transferred between threads without copying. */
 export interface HandedFlows {
-  /** Source of the news: the flows' destination, the rewriter that sent them there, or the outcome of asking all members. */
+  /**
+   * Source of the flows: their backend node (`destination`), their entry node (`rewriter`) or a flow lookup (`all`).
+   */
   word: 'destination' | 'rewriter' | 'all'
-  /** When the pull began, CLOCK_BOOTTIME ms: entries made later know better. */
+  /** Start time of the flow sync, in CLOCK_BOOTTIME ms. Entries created later take precedence. */
   sinceMs: number
-  /** Protocols. All columns have one place for each flow. */
+  /** IP protocol numbers. Each array has one element per flow. */
   protocol: Uint8Array<ArrayBuffer>
   client: Uint32Array<ArrayBuffer>
   published: Uint32Array<ArrayBuffer>
-  /** Client port in the upper half, published port in the lower. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
-  /** States, as places in FLOW_STATES. */
+  /** Indices into `FLOW_STATES`. */
   state: Uint8Array<ArrayBuffer>
-  /** Member index, and the generation for which it is meant. Self's index: the flow ends here. */
+  /** Index and generation of the backend node. This node's index means a local flow. */
   destination: Uint16Array<ArrayBuffer>
   generation: Uint32Array<ArrayBuffer>
-  /** Connection ids of QUIC, as in `FlowPage`. */
+  /** QUIC connection IDs, as in `FlowPage`. */
   ids?: Uint32Array<ArrayBuffer>
 }
 
 export interface Taken {
-  /** Flows that are in the table as they were handed over. */
+  /** Number of flows imported or already present. */
   taken: number
-  /** Flows that the table knows better, or cannot have: no room, no such member, no service. */
+  /** Number of flows rejected because the existing entry wins, the table is full, or the node or service is unknown. */
   refused: number
 }
 
-/** A member as flow entries know it. */
+/** Identifies a node in flow entries. */
 export interface MemberNumber {
   index: number
   generation: number
 }
 
-/** Redirected TCP flows of an address from when it was announced here before; their destinations will be asked. */
+/** Selects redirected TCP flows left from this node's last ownership of a VIP. Flow sync will fetch them again. */
 export interface StaleFlows {
   published: number
-  /** Members that are asked. */
+  /** The backend nodes that flow sync will query. */
   destinations: readonly MemberNumber[]
 }
 
@@ -157,13 +160,13 @@ export function handedFlows(count: number, word: HandedFlows['word'], sinceMs: n
   }
 }
 
-/** Returns a part of all columns, copied. */
+/** Returns a copy of the flows from `from` up to `to`. */
 export function sliceHanded(flows: HandedFlows, from: number, to: number): HandedFlows {
   const ids = flows.ids?.slice(from * ID_WORDS, to * ID_WORDS)
   return { ...pickHanded(flows, (column) => column.slice(from, to)), ...(ids && { ids }) }
 }
 
-/** Returns the flows at these places, from all columns. */
+/** Returns a copy of the flows at the given indices. */
 export function handedAt(flows: HandedFlows, places: readonly number[]): HandedFlows {
   const picked = pickHanded(flows, (column) => {
     const picked = column.slice(0, places.length)
@@ -196,10 +199,10 @@ export function transferOfHanded(flows: HandedFlows): ArrayBuffer[] {
   )
 }
 
-/** The table's states by places in FLOW_STATES. */
+/** Maps indices in `FLOW_STATES` to internal flow states. */
 const CODES: readonly number[] = FLOW_STATES.map((state: FlowState) => STATE_CODES[state])
 
-/** Puts flows, those of the places `from` up to `to`, into the table where they say something new. Call it between packets. */
+/** Merges the flows from index `from` up to `to` into the flow table. Call between packets. */
 export function takeHanded(
   table: flow.FlowTable,
   routing: Routing,
@@ -219,7 +222,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
   const ports = flows.ports[i]!
   const protocol = flows.protocol[i]!
   const state = CODES[flows.state[i]!]
-  // All fields may have come over a network.
+  // The fields may come from the network, so validate all of them.
   if (state === undefined || state >= flow.UDP_YOUNG !== (protocol === PROTOCOL_UDP)) return false
   if (protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP) return false
   if (!mayBeClientOf(client, published) || routing.orphansOf(published) === undefined) return false
@@ -229,7 +232,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
   const generation = destination === flow.LOCAL ? 0 : flows.generation[i]!
   if (destination !== flow.LOCAL) {
     if (routing.present[destination] !== 1 || routing.generation[destination] !== generation) return false
-    // Where slots decide, an entry would only be in their way.
+    // Stateless services route by hash, and an entry would override the hash.
     if (routing.isStateless(routing.tables[tableIndex]!, published)) return false
   }
   const hash = table.hashOf(client, published, ports, protocol)
@@ -259,8 +262,9 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
 }
 
 /**
- * Whether the table's entry of UDP is to be believed. It was made by a packet that says nothing of what was before: a
- * conversation that somebody else has goes on there, unless it has lasted here, or its client has shaken hands here.
+ * True if the existing UDP entry takes precedence over the handed-off flow. Any mid-session packet can create a UDP
+ * entry, so a peer's confirmed session wins, unless the session is confirmed here or its QUIC handshake took place
+ * here.
  */
 function isRightConversation(
   table: flow.FlowTable,
@@ -275,18 +279,18 @@ function isRightConversation(
   return !isOpenThere && !flow.isUnproven(table.state[entry]!)
 }
 
-/** Confirms an entry: the destination's socket is the third packet that an opened flow waits for. */
+/** Confirms an existing entry. A socket on the backend node proves that the flow is established. */
 function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: number): void {
   const known = table.state[entry]!
   if (state === flow.ESTABLISHED && (known <= flow.OPENED || known === flow.FIN || known === flow.ENDED)) {
     table.setState(entry, state, nowMs)
   } else if (known === flow.OPENED || known === flow.ESTABLISHED || known >= flow.UDP_YOUNG) {
-    // Only packets say that flows in other states are younger than a takeover (orphans.ts, isStale).
+    // In other states, only a real packet may refresh the entry after a failover (see `isStale` in orphans.ts).
     table.touch(entry, nowMs)
   }
 }
 
-/** Whether the table's entry is to be believed rather than what was handed over. */
+/** True if the existing TCP entry takes precedence over the handed-off flow. */
 function isBetter(
   table: flow.FlowTable,
   routing: Routing,
@@ -295,30 +299,30 @@ function isBetter(
   handed: number,
 ): boolean {
   const state = table.state[entry]!
-  // A flow that is over makes room for one that lives, and for no leftover of something else.
+  // Only an established flow may replace a closed entry.
   if (state === flow.FIN || state === flow.ENDED || state === flow.RST) return handed !== flow.ESTABLISHED
   const destination = table.destination[entry]!
   if (isGone(table, routing, entry)) return false
   if (word === 'rewriter') return true
   const isOpenedHere = table.initialSequence[entry] !== 0
-  // A half-open socket may be left over from a SYN that its client repeated, and that went elsewhere then; one that is
-  // closing, from an earlier connection from the same port.
+  // A peer's half-open socket may be left from a SYN whose retransmission went elsewhere. Its closing socket may be
+  // left from an earlier connection on the same port.
   const isOpen = state === flow.OPENED || state === flow.ESTABLISHED
   const isOurs = isOpenedHere && table.seenAtMs(entry) >= routing.oursSince(table.published[entry]!)
   if (handed !== flow.ESTABLISHED && (isOpen || isOurs)) return true
-  // A socket of this host's own kernel, or a handshake that ended here.
+  // This node has the socket, or completed the handshake itself.
   if (destination === flow.LOCAL && !flow.isUnproven(state)) return true
   return isOpenedHere && table.createdAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
 }
 
-/** Whether the host to which an entry sends its flow is gone. */
+/** True if the entry's backend node has left the cluster or has a new generation. */
 function isGone(table: flow.FlowTable, routing: Routing, entry: number): boolean {
   const destination = table.destination[entry]!
   if (destination === flow.LOCAL) return false
   return routing.present[destination] !== 1 || routing.generation[destination] !== table.generation[entry]
 }
 
-/** Whether an entry says that the connection is open on another host, which lives. */
+/** True if the entry is an open connection on another node that is still in the cluster. */
 function isOpenElsewhere(table: flow.FlowTable, routing: Routing, entry: number): boolean {
   const state = table.state[entry]!
   if (state !== flow.OPENED && state !== flow.ESTABLISHED) return false
@@ -326,13 +330,13 @@ function isOpenElsewhere(table: flow.FlowTable, routing: Routing, entry: number)
 }
 
 /**
- * Adds or replaces entries; those for members that the snapshot does not hold, and in a state that their protocol does not
- * have, are refused. Returns how many went in.
+ * Adds or replaces entries, and returns how many were imported. Skips flows whose backend node is not in the snapshot
+ * or whose state is invalid for their protocol.
  */
 export function importFlows(table: flow.FlowTable, routing: Routing, flows: FlowEntry[], nowMs: number): number {
   let taken = 0
   for (const item of flows) {
-    // Flows that are handed over may have come over a network, and types are not checked there.
+    // The flows may come from the network, so their TypeScript types are not guaranteed.
     if (!Object.hasOwn(STATE_CODES, item.state)) continue
     const state = STATE_CODES[item.state]
     if (state >= flow.UDP_YOUNG !== (item.protocol === 17)) continue
@@ -364,18 +368,18 @@ export function importFlows(table: flow.FlowTable, routing: Routing, flows: Flow
 }
 
 /**
- * New flows that end here, of addresses that another member has just begun to announce: that member is told of them as they
- * appear, since a flow's next packet may reach it at any moment. Bounded; flows that find no room are found by asking
- * (orphans.ts).
+ * Queues new local flows of VIPs that a peer has just taken over. The new VIP owner is notified immediately, because it
+ * may receive a flow's next packet at any moment. If the queue overflows, the new owner finds the remaining flows by
+ * flow lookup (orphans.ts).
  */
 export class NewFlowQueue {
-  /** Flows for which there was no room. */
+  /** Number of flows dropped because the queue was full. */
   missed = 0
   readonly #flows = new Uint32Array(NEW_FLOWS_MAX * TUPLE_WORDS)
   #count = 0
   #addresses: ReadonlySet<number> = new Set()
 
-  /** Sets the published addresses whose new flows are noted from now on; none: nothing is noted. */
+  /** Sets the VIPs whose new flows are queued. An empty list disables and clears the queue. */
   watch(addresses: readonly number[]): void {
     this.#addresses = new Set(addresses)
     if (addresses.length === 0) this.#count = 0
@@ -385,7 +389,7 @@ export class NewFlowQueue {
     return this.#addresses.size > 0
   }
 
-  /** Notes a flow that has begun here, if its address is watched. */
+  /** Queues a new local flow if its VIP is watched. */
   add(client: number, published: number, ports: number): void {
     if (!this.#addresses.has(published)) return
     if (this.#count === NEW_FLOWS_MAX) {

@@ -1,18 +1,18 @@
 /**
- * Handshake counters per backend node, service and address family. The rows lie in an open-addressing table that the eBPF
- * programs write as well (`count_handshake` in ../kernel/handshakes.h). `take` resets the counters and frees idle rows, so the
- * table only needs room for the rows of one report interval.
+ * Handshake counters per backend node, service and address family. The rows are stored in an open-addressing table that
+ * the eBPF programs also write (`count_handshake` in ../kernel/handshakes.h). `take` resets the counters and frees idle
+ * rows, so the table only has to hold the rows of one report interval.
  */
 import type { HandshakeCounts } from '../engine.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import type { FlowTuple } from './flow-trace.ts'
 
-/** Counters of a row. The first two have a sample flow. */
+/** Counter indices within a row. The first two counters also store a sample flow. */
 export const [STARTED, RETRANSMITTED, COMPLETED, REPLIED, REFUSED] = [0, 1, 2, 3, 4] as const
 const EVENTS = ['started', 'retransmitted', 'completed', 'replied', 'refused'] as const
 
-/** Layout of the rows: `struct handshake_row` in ../kernel/layout.h, which a test compares with these numbers. */
+/** Row layout. A test checks these constants against `struct handshake_row` in ../kernel/layout.h. */
 export const ROW_LAYOUT = {
   ROW_BITS: 12,
   ROW_USED: 0x400,
@@ -29,7 +29,7 @@ export const ROW_LAYOUT = {
 } as const
 const { ROW_BITS, ROW_USED, ROW_UDP, ROW_IPV6, ROW_PORT_SHIFT, ROW_COUNTS, PROBES } = ROW_LAYOUT
 
-/** Offsets in a row, in words. The key comes first. A sample is client address, published address and client port. */
+/** Word offsets within a row, after the key. A sample consists of client address, VIP and client port. */
 const COUNTS_AT = 1
 const SAMPLES_AT = COUNTS_AT + ROW_COUNTS
 const SAMPLE_WORDS = 3
@@ -44,7 +44,7 @@ export class HandshakeCounters {
     this.#words = words
   }
 
-  /** Counts an event, unless the table has no room for its row. @param ports as in the flow table */
+  /** Counts an event, unless the table is too full for its row. `ports` is packed as in the flow table. */
   add(member: number, event: number, client: number, published: number, ports: number, isUdp: boolean): void {
     const words = this.#words
     const kind = (isUdp ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
@@ -68,7 +68,7 @@ export class HandshakeCounters {
   /** Returns the rows that changed since the last call. */
   take(): HandshakeCounts[] {
     const words = this.#words
-    // A key has two rows if an earlier row of its probe sequence was freed.
+    // A key can occupy two rows if an earlier row in its probe sequence was freed.
     const taken = new Map<number, HandshakeCounts>()
     for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) {
       const key = words[row]!

@@ -24,7 +24,7 @@ import {
   STARTED,
 } from './handshake-counters.ts'
 
-/** Layout of the records: `struct handshake` in ../kernel/layout.h, which a test compares with these numbers. */
+/** Record layout. A test checks these constants against `struct handshake` in ../kernel/layout.h. */
 export const RECORD_LAYOUT = {
   HANDSHAKE_BUCKET_BITS: 13,
   HANDSHAKE_WAYS: 8,
@@ -65,13 +65,16 @@ const AGE_MAX = 0xffff
 const NONE = -1
 
 export interface HandshakeMemory {
-  /** At least `HANDSHAKES_BYTES`, zeroed at first. */
+  /** At least `HANDSHAKES_BYTES` long and initially zeroed. */
   words: Int32Array
   /** Keyed 32-bit hash of a flow. All users of `words` must use the same one. */
   hashOf(client: number, published: number, ports: number, protocol: number): number
 }
 
-/** Call `select` first: the other operations apply to the selected handshake. Members are indices, self's for local flows. */
+/**
+ * Call `select` first: the other methods apply to the selected handshake. `member` arguments are node indices, and
+ * local flows use this node's index.
+ */
 export class Handshakes {
   readonly #memory: HandshakeMemory
   readonly #words: Int32Array
@@ -80,7 +83,7 @@ export class Handshakes {
   #bucket = 0
   #tag = 0
   #now = 0
-  /** Index of the record's state word, or NONE, and the state as `select` read it. */
+  /** Index of the record's state word (or `NONE`), and the state that `select` read. */
   #at = NONE
   #state = 0
 
@@ -90,7 +93,10 @@ export class Handshakes {
     this.#counters = new HandshakeCounters(memory.words.subarray(RECORDS_WORDS))
   }
 
-  /** @param ports as in the flow table. @param initial sequence number of the SYN; 0 for UDP */
+  /**
+   * @param ports packed as in the flow table
+   * @param initial sequence number of the SYN; 0 for UDP
+   */
   select(client: number, published: number, ports: number, protocol: number, initial: number, nowMs: number): this {
     const words = this.#words
     const hash = this.#memory.hashOf(client, published, ports, protocol)
@@ -110,7 +116,7 @@ export class Handshakes {
     return this
   }
 
-  /** Notes that the flow is placed on a member. */
+  /** Records that the flow was assigned to a backend node. */
   start(member: number): void {
     if (this.#at === NONE) {
       const at = this.#oldest()
@@ -123,7 +129,9 @@ export class Handshakes {
     this.#count(member, STARTED)
   }
 
-  /** Counts a SYN if it is a retransmission. @returns whether the client has retransmitted, and no reply was relayed */
+  /**
+   * Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed.
+   */
   repeat(): boolean {
     if (this.#at === NONE) return false
     if (
@@ -135,7 +143,7 @@ export class Handshakes {
     return (this.#state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) === HANDSHAKE_REPEATED
   }
 
-  /** @returns whether the flow now belongs to the member; false if a reply was relayed first */
+  /** Reassigns the handshake to another backend node. Returns false if a reply was relayed first. */
   move(member: number): boolean {
     if (this.#at === NONE || (this.#state & HANDSHAKE_REPLIED) !== 0) return false
     if (!this.#swap(this.#stamped(HANDSHAKE_USED | HANDSHAKE_MOVED | member))) return false
@@ -143,16 +151,16 @@ export class Handshakes {
     return true
   }
 
-  /** Notes the final ACK of a TCP handshake, or a reply of a UDP flow. */
+  /** Records the final ACK of a TCP handshake, or the first reply of a UDP flow. */
   complete(): void {
     const state = this.#state
     if (this.#at !== NONE && this.#swap(0)) this.#count(state, COMPLETED)
   }
 
   /**
-   * Notes a member's reply to a half-open TCP flow or a new UDP flow. The refusal of a first SYN is not relayed, so that the
-   * retransmission can be served elsewhere. The refusal of a retransmission is.
-   * @returns whether to relay the reply
+   * Records a backend node's reply to a half-open TCP flow or a new UDP flow. A refusal of the first SYN is not
+   * relayed, so that another node can serve the retransmission. A refusal of a retransmitted SYN is relayed.
+   * @returns true if the reply should be relayed to the client
    */
   answer(member: number, isRefusal: boolean): boolean {
     const state = this.#state
@@ -180,7 +188,10 @@ export class Handshakes {
     this.#counters.add(member & HANDSHAKE_MEMBER, event, client, published, ports, protocol === PROTOCOL_UDP)
   }
 
-  /** Units since the last counted SYN, plus 1: another writer's clock may be one unit ahead. A free record is the oldest. */
+  /**
+   * Time units since the last counted SYN, plus 1 in case another writer's clock is ahead. Free records have maximum
+   * age.
+   */
   #ageOf(state: number): number {
     return state === 0 ? AGE_MAX : (this.#now + 1 - (state >>> HANDSHAKE_TIME_SHIFT)) & AGE_MAX
   }

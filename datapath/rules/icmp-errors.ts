@@ -1,6 +1,6 @@
 /**
- * ICMP (RFC 792, RFC 4443): an error follows the flow that it quotes, also one that found no room in the table; everything
- * else of ICMP is answered here.
+ * ICMP and ICMPv6 handling (RFC 792, RFC 4443). An ICMP error is forwarded to the backend node of the flow that it
+ * quotes, even if that flow has no entry because the table was full. All other ICMP is delivered locally.
  */
 import { DROP } from '../counters.ts'
 import type { FlowTable } from './flow-table.ts'
@@ -47,7 +47,7 @@ export class IcmpErrors {
     this.#whereabouts = whereabouts
   }
 
-  /** The verdict on the ICMP packet, whose destination is a published address. */
+  /** Returns the verdict for an ICMP packet addressed to a VIP. */
   decide(bytes: Uint8Array, sentByMember: boolean, nowMs: number): number {
     const packet = this.#packet
     const published = packet.destination
@@ -61,21 +61,24 @@ export class IcmpErrors {
     return this.#orphans.quoted(this.#flows.hashOf(client, published, ports, protocol), client, ports, nowMs)
   }
 
-  /** Where the flow goes about which a server's host tells the client an error; UNKNOWN: it does not. See whereabouts.ts. */
+  /**
+   * For an ICMP error from a backend node to a client, returns the quoted flow's destination or `UNKNOWN`
+   * (whereabouts.ts).
+   */
   repliedBy(bytes: Uint8Array, published: number, nowMs: number): number {
     const quote = this.#quote
     if (!this.#reads(bytes, published, true) || quote.client !== this.#packet.destination) return UNKNOWN
     return this.#whereabouts.of(quote.protocol, quote.client, published, quote.ports, nowMs)
   }
 
-  /** Whether the packet, an ICMP error, says "destination unreachable" for another reason than the packet's size. */
+  /** True if the ICMP error is "destination unreachable", other than "fragmentation needed". */
   isRefusal(bytes: Uint8Array): boolean {
     const { offset, headerBytes, isIpv6 } = this.#packet
     const at = offset + headerBytes
     return isIpv6 ? bytes[at] === UNREACHABLE_IPV6 : bytes[at] === UNREACHABLE && bytes[at + 1] !== FRAGMENTATION_NEEDED
   }
 
-  /** Whether the packet is an error about a flow of a service of ours, at this published address. */
+  /** True if the packet is an ICMP error that quotes a flow of a configured service on this VIP. */
   quotesService(bytes: Uint8Array, published: number): boolean {
     const quote = this.#quote
     return (
@@ -84,7 +87,11 @@ export class IcmpErrors {
     )
   }
 
-  /** Reads the packet's quote, if it has one. @param published as the quote names it. @param isReply see `IcmpQuote` */
+  /**
+   * Parses the packet quoted in an ICMP error. Returns false if there is none.
+   * @param published the service address as it appears in the quoted packet
+   * @param isReply see `IcmpQuote`
+   */
   #reads(bytes: Uint8Array, published: number, isReply = false): boolean {
     const quote = this.#quote
     const { protocol, isIpv6 } = this.#packet

@@ -1,32 +1,33 @@
 /**
- * IPv6 addresses behind their numbers (packet/ipv6-number.ts): the published ones, and those of clients that this worker has
- * met, for whoever is to be told something or shown. A client's address stays known while a flow has its number, and some
- * time longer: the address that was given up first makes room first. There is more room than there are flows, so some is
- * always left.
+ * Maps the 32-bit numbers that represent IPv6 addresses (packet/ipv6-number.ts) back to full addresses, for sending
+ * packets and listing flows. Covers the VIPs and the clients that this worker has seen.
+ *
+ * A client address is kept while a flow refers to it. After that it is evicted in FIFO order. The table is larger than
+ * the flow table, so an evictable slot always exists.
  */
 import { put32, u32 } from '../packet/bytes.ts'
 import { ipv6Number } from '../packet/ipv6-number.ts'
 import type { SnapshotAddress } from '../snapshot.ts'
 
-/** Least number of clients without a flow that are remembered. */
+/** Minimum number of cached client addresses that have no flow. */
 const SPARE = 4_096
 const NONE = -1
 const WORDS = 4
 
 export class Ipv6Addresses {
   readonly #size: number
-  /** Published addresses by number, with the own addresses for which inner ones stand. */
+  /** Maps numbers to IPv6 VIPs, alias addresses and the node IPs behind them. */
   #published: ReadonlyMap<number, Uint8Array> = new Map()
   #inner: ReadonlySet<number> = new Set()
-  /** Addresses of clients; made with the first client that needs it. */
+  /** Client addresses. Allocated when the first IPv6 client appears. */
   #clients: ClientPlaces | undefined
 
-  /** @param flowsMax entries of the flow table */
+  /** @param flowsMax flow table capacity */
   constructor(flowsMax: number) {
     this.#size = flowsMax + SPARE
   }
 
-  /** Sets the published addresses from now on; those of IPv4 are their own numbers. */
+  /** Replaces the set of service addresses. IPv4 addresses need no mapping and are skipped. */
   publish(addresses: readonly Pick<SnapshotAddress, 'address' | 'ipv6' | 'own' | 'home'>[]): void {
     const all = [...addresses, ...addresses.flatMap(({ own }) => own ?? [])]
     this.#published = new Map(all.flatMap(({ address, ipv6 }) => (ipv6 === undefined ? [] : [[address, ipv6]])))
@@ -34,14 +35,14 @@ export class Ipv6Addresses {
     this.#inner = new Set(inner.map(({ address }) => address))
   }
 
-  /** The number of the address there, if it is an inner one; else 0. */
+  /** Returns the number of the address at offset `at` if it is an alias address, otherwise 0. */
   innerAt(bytes: Uint8Array, at: number): number {
     if (this.#inner.size === 0) return 0
     const number = this.publishedAt(bytes, at)
     return this.#inner.has(number) ? number : 0
   }
 
-  /** The number of the address there, if it is a published one; else 0. */
+  /** Returns the number of the address at offset `at` if it is a service address, otherwise 0. */
   publishedAt(bytes: Uint8Array, at: number): number {
     if (this.#published.size === 0) return 0
     const number = ipv6Number(bytes, at)
@@ -51,18 +52,18 @@ export class Ipv6Addresses {
     return number
   }
 
-  /** Remembers a client that has come. The first of several with one number is remembered, as long as it has flows. */
+  /** Caches a client's address. If two addresses hash to the same number, the first is kept while it has flows. */
   meet(client: number, bytes: Uint8Array, at: number): void {
     this.#clients ??= new ClientPlaces(this.#size)
     this.#clients.meet(client, bytes, at)
   }
 
-  /** Notes that a flow of this client begins, or ends. */
+  /** Increments or decrements the client's reference count when a flow begins or ends. */
   use(client: number, isBeginning: boolean): void {
     this.#clients?.use(client, isBeginning)
   }
 
-  /** Writes the address behind a number. @returns false if it is not known: a flow that was handed over, say */
+  /** Writes the IPv6 address for a number. Returns false if it is unknown, as it may be for a handed-off flow. */
   write(address: number, bytes: Uint8Array, at: number): boolean {
     const published = this.#published.get(address)
     if (published === undefined) return this.#clients?.write(address, bytes, at) === true
@@ -72,22 +73,22 @@ export class Ipv6Addresses {
 }
 
 /**
- * Places of clients: chains by the number's lower bits, and a queue of those that no flow uses, the first given up at its
- * head.
+ * Client address cache: a chained hash table keyed by the number's low bits, plus a FIFO eviction queue of the slots
+ * that no flow references.
  */
 class ClientPlaces {
   readonly #size: number
   readonly #words: Uint32Array
   readonly #number: Uint32Array
   readonly #uses: Uint32Array
-  /** Places plus 1, so that memory which nobody has used yet says "none". */
+  /** Chain heads, stored as slot + 1 so that zeroed memory means an empty chain. */
   readonly #heads: Int32Array
   readonly #nextInChain: Int32Array
   readonly #next: Int32Array
   readonly #previous: Int32Array
   #first = NONE
   #last = NONE
-  /** Places from here on were never used. */
+  /** First slot that has never been used. */
   #fresh = 0
 
   constructor(size: number) {
@@ -106,7 +107,7 @@ class ClientPlaces {
     const place = known === NONE ? this.#add(number) : known
     const words = this.#words
     const from = place * WORDS
-    // Only the number is known of clients whose flows were handed over. No client's first word is 0.
+    // A handed-off flow has a number but no address yet. A valid client address never starts with a zero word.
     if (this.#uses[place]! > 0 && words[from] !== 0) return
     for (let i = 0; i < WORDS; i++) words[from + i] = u32(bytes, at + 4 * i)
   }
@@ -135,7 +136,7 @@ class ClientPlaces {
     return place
   }
 
-  /** Gives a number a place that no flow uses, and returns it. */
+  /** Assigns an unreferenced slot to a number and returns the slot. */
   #add(number: number): number {
     let place = this.#first
     if (this.#fresh < this.#size) place = this.#fresh++

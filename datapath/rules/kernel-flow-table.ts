@@ -1,46 +1,48 @@
 /**
- * Seams by which the core and the programs in the kernel tell each other of flows, so that the core runs without a kernel in
- * tests. With the tun engine the kernel spares the core packets of flows that end here (`LocalBypass`). With the bpf engine
- * the kernel sees to most flows by itself (`KernelFlowTable`): the core has their table, but not their packets.
+ * Interfaces between the forwarding core and the eBPF programs, which let the core run without a kernel in tests. In
+ * the TUN datapath, packets of local flows bypass user space (`LocalBypass`). In the eBPF datapath, the kernel handles
+ * most flows itself (`KernelFlowTable`): the core tracks those flows but does not see their packets.
  */
 import type { FlowTable } from './flow-table.ts'
 import type { HandshakeMemory } from './handshakes.ts'
 
-/** Hands packets of flows that end here to the local stack without us. */
+/** Delivers packets of local flows directly to the network stack, bypassing user space. */
 export interface LocalBypass {
   has(entry: number): boolean
   admit(flows: FlowTable, entry: number): void
   revoke(flows: FlowTable, entry: number): void
-  /** The sequence of the last packet that went past us; 0: none has. Costs a system call. */
+  /** Sequence number of the last bypassed packet, or 0 if there was none. Costs a system call. */
   sequenceOf(flows: FlowTable, entry: number): number
 }
 
-/** A packet that changed something, and about which the kernel has decided. One object, filled again for each packet. */
+/**
+ * An event from the eBPF datapath: a packet it has handled changed a flow's state. The object is reused for each event.
+ */
 export interface KernelNews {
   /**
-   * Kind of packet: a SYN that opens a flow in the place of a known one; the end of a handshake, or the second packet over
-   * UDP; or a packet of a known flow.
+   * `syn`: a SYN replaced a known flow. `opened`: a TCP handshake completed, or a UDP flow got its second packet.
+   * `packet`: any other packet of a known flow.
    */
   kind: 'syn' | 'opened' | 'packet'
   protocol: number
-  /** Time for which a flow of UDP that is new here has been there, ms. */
+  /** Age of a newly reported UDP flow. */
   ageMs: number
   client: number
   published: number
-  /** Ports as in the flow table. */
+  /** Packed as in the flow table. */
   ports: number
   flags: number
   sequence: number
   acknowledgement: number
   payloadBytes: number
-  /** Sequence of the SYN; 0: not known. */
+  /** Sequence number of the SYN, or 0 if unknown. */
   initialSequence: number
-  /** Destination as in the flow table. */
+  /** Backend node index or `LOCAL`, as in the flow table. */
   destination: number
   generation: number
 }
 
-/** A flow whose SYN, or first packet over UDP, was the last that the kernel saw of it. */
+/** A half-open flow in the eBPF datapath: only a SYN or a single UDP packet has been seen. */
 export interface KernelOpening {
   initialSequence: number
   destination: number
@@ -50,29 +52,29 @@ export interface KernelOpening {
 export interface KernelFlowTable {
   /** Handshake records and counters, which the core shares with the eBPF programs. */
   readonly handshakes: HandshakeMemory
-  /** Whether the kernel sees to the flow of this entry: then it alone knows how far its client is. */
+  /** True if the eBPF datapath handles this flow. Only the eBPF map then has current sequence numbers. */
   has(entry: number): boolean
-  /** Tells the kernel that the entry changed its state; FREE on either side means made or removed. */
+  /** Propagates a state change to the eBPF map. `FREE` as `from` or `to` means creation or removal. */
   moved(flows: FlowTable, entry: number, from: number, to: number): void
-  /** The flow's handshake, if the kernel has one under way. */
+  /** Looks up the flow in the eBPF datapath's half-open table. */
   opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined
-  /** Last acknowledgement of a flow's client; 0: not known. */
+  /** The client's last ACK number, or 0 if unknown. */
   acknowledged(client: number, published: number, ports: number): number
-  /** Sequence that a flow's client would send next; 0: not known. */
+  /** The client's next sequence number, or 0 if unknown. */
   next(client: number, published: number, ports: number): number
   /**
-   * Time at which the flow of an entry last gave a sign of life, whoever saw it, CLOCK_BOOTTIME, ms. The table hears of most
-   * flows every nine minutes. Costs a system call.
+   * Last time the flow was seen in the kernel or in user space, in CLOCK_BOOTTIME ms. The flow table alone is not
+   * enough, because most flows are reported only every nine minutes. Costs a system call.
    */
   seenAtMs(flows: FlowTable, entry: number): number
   /**
-   * Gives the table the time of the last sign of life of some more flows.
-   * @param isFirst begins anew
-   * @returns whether there may be more
+   * Copies the next batch of last-seen times from the eBPF map into the flow table.
+   * @param isFirst true to restart from the beginning of the map
+   * @returns true if more batches may follow
    */
   noteSeen(flows: FlowTable, isFirst: boolean, nowMs: number): boolean
-  /** Has the packets of a flow come by all the same, or ends that. */
+  /** Starts or stops punting all packets of a flow to user space. */
   watch(client: number, published: number, ports: number, protocol: number, isWatched: boolean): void
-  /** Has the kernel forget a flow for which there is no room in the table: it shall not see to that flow either. */
+  /** Deletes a flow from the eBPF map because the flow table has no space for it. */
   forget(client: number, published: number, ports: number, protocol: number): void
 }

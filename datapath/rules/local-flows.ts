@@ -1,15 +1,15 @@
 /**
- * Comparison of the flow table's local entries with the kernel's sockets, the truth about flows that end here: an
- * established entry whose socket is gone is removed, a socket whose entry was lost gets one again. Pure, and done in slices
- * between batches of packets.
+ * Reconciles local flow entries with the kernel's socket list, which is authoritative. An established entry without a
+ * socket is removed, and a socket without an entry gets one. The work does no I/O and runs in steps between packet
+ * batches.
  *
- *   list ──▶ each socket:  no entry ─▶ insert          each entry:  established, local, in the list's scope, no socket
- *            entry says closed, kernel established            twice in a row, and older than both lists ─▶ remove
- *              for longer than the grace ─▶ established
+ *   each socket   no entry ─────────────────────────────────────────────────────────────▶ insert
+ *                 established, but its entry has been closed for the grace period ──────▶ mark established
+ *   each entry    established, local, in scope, older than two lists, missing from both ▶ remove
  *
- * A list is old when it comes: a flow that was accepted after the kernel had passed its place is not in it. Hence the
- * grace, and the second list. An entry that names another host is left alone: what is here then is a leftover of an
- * earlier connection from the same port, and following it would cut the later one.
+ * A list is already stale when it arrives, because it can miss connections accepted during the dump. That is why the
+ * grace period and the second list are needed. An entry that points to another node is never changed: the local socket
+ * is then left from an earlier connection on the same port, and following it would break the new connection.
  */
 import { STATE_CODES } from './flow-states.ts'
 import { ENDED, ESTABLISHED, FIN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
@@ -17,75 +17,77 @@ import * as sockets from './local-sockets.ts'
 import { SOCKET_STATE_NAMES } from './local-sockets.ts'
 
 const PROTOCOL_TCP = 6
-/** Time for which an entry must have been established when a list began, for the list to speak against it. */
+/**
+ * A socket list can override an entry's state only if the entry had been in that state this long when the dump began.
+ */
 export const GRACE_MS = 1_000
 /**
- * Time for which an entry must have been established for others to be told that its connection is over, by the first list
- * that misses it: if that is wrong, for once, the connection's next data say so.
+ * Minimum age of an established entry before a single list without its socket triggers a close notification. A wrong
+ * notification is corrected by the connection's next data packet.
  */
 const TOLD_GRACE_MS = 100
 /**
- * Work per slice, in entries looked at; a socket, whose entry must be found first in memory that no cache holds, counts
- * for 64. Some 0.1 ms, for which packets wait.
+ * Work budget per step, in entries scanned. A socket counts as 64 entries because its lookup misses the CPU cache. One
+ * step blocks packet processing for about 0.1 ms.
  */
 const SLICE_WORK = 16_384
 const SOCKET_WORK = 64
 
-/** State of a flow, by the state of its socket. */
+/** Maps socket states to flow states. */
 const FLOW_STATE: Readonly<Record<number, number>> = Object.fromEntries(
   Object.entries(SOCKET_STATE_NAMES).map(([state, name]) => [state, STATE_CODES[name]]),
 )
 
 export class LocalFlows {
-  /** Entries removed because their sockets were gone; sockets whose entries had to be made or revived. */
+  /** Entries removed because their socket was gone, and entries created or reopened because a socket existed. */
   removed = 0
   restored = 0
-  /** Sockets here, in all lists, whose flows go to another host. */
+  /** Local sockets whose flow entry points to another node, summed over all lists. */
   elsewhere = 0
   /**
-   * Established local flows of services of which the kernel has never shown a socket: their servers live behind a
-   * translation that connection tracking does not know, by a BPF program say, and only the table knows of them.
+   * Established local flows of services that have never had a visible socket. Such servers are behind NAT that bypasses
+   * conntrack, for example in an eBPF program, so only the flow table knows their flows.
    */
   unseen = 0
 
   readonly #flows: FlowTable
-  /** Mark of each entry: twice the number of the list in which it was last looked for, plus 1 if it was missed there. */
+  /** Per entry: 2 × the number of the last list checked, plus 1 if that list had no socket for the entry. */
   readonly #marks: Uint32Array
-  /** 1 for each port of a service of which a socket was in a list. */
+  /** Per service port: 1 if any list has had a socket on that port. */
   readonly #seenPorts = new Uint8Array(65_536)
   #round = 0
   #list: sockets.LocalSockets | undefined
-  /** The newest list that came while another was being worked through. */
+  /** The latest list that arrived while another was being processed. */
   #waiting: sockets.LocalSockets | undefined
   #addresses: ReadonlySet<number> = new Set()
   #ports: ReadonlySet<number> = new Set()
   #nextSocket = 0
   #nextEntry = 0
   #unseen = 0
-  /** Times at which the list began, and the one before. */
+  /** Start times of the current and the previous socket dump. */
   #takenMs = -Infinity
   #previousMs = -Infinity
 
   readonly #ended: (entry: number) => void
 
-  /** @param ended told once of each entry whose socket is gone, though its client has said nothing of an end */
+  /** @param ended called once for each entry whose socket disappeared without a client FIN or RST */
   constructor(flows: FlowTable, ended: (entry: number) => void = () => undefined) {
     this.#flows = flows
     this.#ended = ended
     this.#marks = new Uint32Array(flows.capacity)
   }
 
-  /** Whether there is work left. */
+  /** True while a list is being processed. */
   get pending(): boolean {
     return this.#list !== undefined
   }
 
-  /** Whether the kernel shows no socket of a service here, nor conntrack one behind a translation of addresses. */
+  /** True if neither the socket list nor conntrack has ever shown a connection on this service port. */
   isHidden(port: number): boolean {
     return this.#round > 0 && this.#list === undefined && this.#seenPorts[port] === 0
   }
 
-  /** Takes a list over; the work is done by `step`. */
+  /** Takes ownership of a socket list, which `step` then processes. */
   begin(list: sockets.LocalSockets): void {
     if (this.#list !== undefined) {
       this.#waiting = list
@@ -103,7 +105,7 @@ export class LocalFlows {
     this.#unseen = 0
   }
 
-  /** Does a bounded piece of the work. */
+  /** Processes a limited part of the current list. */
   step(nowMs: number): void {
     const list = this.#list
     if (list === undefined) return
@@ -143,13 +145,13 @@ export class LocalFlows {
     this.#marks[entry] = this.#round * 2
   }
 
-  /** Corrects a local entry by its socket: the kernel's word beats what the packets looked like. */
+  /** Corrects a local entry from its socket. The socket state overrides the state inferred from packets. */
   #compare(entry: number, state: number, nowMs: number): void {
     const flows = this.#flows
     const entryState = flows.state[entry]!
     const isEnding = state !== sockets.TCP_ESTABLISHED
     if (entryState === OPENED && FLOW_STATE[state] === ESTABLISHED) {
-      flows.setState(entry, ESTABLISHED, nowMs) // no forgery: there is a socket
+      flows.setState(entry, ESTABLISHED, nowMs) // the socket proves that the flow is not spoofed
     } else if (entryState === ENDED && isEnding) {
       flows.setState(entry, FIN, nowMs)
     } else if (entryState === ESTABLISHED || entryState === OPENED || (entryState === FIN && isEnding)) {
@@ -160,7 +162,7 @@ export class LocalFlows {
     }
   }
 
-  /** Looks through the table, once all sockets have been visited. */
+  /** Scans the flow table for entries without a socket. Runs after all sockets have been visited. */
   #sweep(budget: number): void {
     const { state, destination, capacity } = this.#flows
     const end = Math.min(capacity, this.#nextEntry + Math.max(0, budget))
@@ -183,7 +185,7 @@ export class LocalFlows {
       this.#unseen++
       return
     }
-    // The mark may be of a flow that had this entry before; the time of the state tells, as it is younger then.
+    // The mark may be left from an earlier flow in this entry. The timestamp checks below rule that out.
     const missedBefore = mark === this.#round * 2 - 1
     const oldEnoughMs = flows.queuedAtMs(entry) + TOLD_GRACE_MS
     const isTold = missedBefore && oldEnoughMs <= this.#previousMs

@@ -1,12 +1,11 @@
 /**
- * The TCP sockets of this host that belong to services on published addresses, as the kernel lists them: the truth about
- * flows that end here. A server in a container has its sockets there, and connection tracking says which they are: they
- * count as if they were the host's. A list is a few typed arrays, without an object per socket, so that it is made quickly
- * and moves to the engine's thread without being copied.
+ * Lists of this host's TCP sockets for load-balanced services: the authoritative record of local flows. Connections to
+ * servers in containers are found through conntrack and listed like host sockets. A list consists of a few typed
+ * arrays, so it is fast to build and can be transferred to the packet thread without copying.
  */
 import type { FlowState } from './flow-states.ts'
 
-/** States of a socket, fixed by the kernel's ABI (include/net/tcp_states.h). */
+/** TCP socket states, fixed by the kernel ABI (include/net/tcp_states.h). */
 export const TCP_ESTABLISHED = 1
 export const TCP_SYN_RECV = 3
 export const TCP_FIN_WAIT1 = 4
@@ -14,10 +13,12 @@ export const TCP_FIN_WAIT2 = 5
 export const TCP_CLOSE_WAIT = 8
 export const TCP_LAST_ACK = 9
 export const TCP_CLOSING = 11
-/** A handshake that has no socket of its own yet; shown as SYN_RECV. */
+/** A request socket (handshake in progress). Listed as SYN_RECV. */
 export const TCP_NEW_SYN_RECV = 12
 
-/** State of a flow by that of its socket, seen from the client's side: a server that has closed still hears the client. */
+/**
+ * Maps socket states to flow states. A flow stays established until the client closes, even if the server has closed.
+ */
 export const SOCKET_STATE_NAMES: Readonly<Record<number, FlowState>> = {
   [TCP_SYN_RECV]: 'half-open',
   [TCP_ESTABLISHED]: 'established',
@@ -28,7 +29,9 @@ export const SOCKET_STATE_NAMES: Readonly<Record<number, FlowState>> = {
   [TCP_CLOSING]: 'fin',
 }
 
-/** States of sockets that are listed. Left out: listeners, our own connects, and TIME_WAIT, which dominates after churn. */
+/**
+ * Socket states to list. Excludes listeners, outgoing connects and TIME_WAIT, which dominates under connection churn.
+ */
 const LISTED = [
   TCP_ESTABLISHED,
   TCP_SYN_RECV,
@@ -40,37 +43,40 @@ const LISTED = [
 ] as const
 export const LISTED_STATES: number = LISTED.reduce((mask, state) => mask | (1 << state), 0)
 
-/** Most sockets in a list: as many as the flow table has entries by default. 13 MiB. */
+/** Maximum sockets per list (13 MiB). Equals the default flow table size. */
 export const SOCKETS_MAX = 2 ** 20
 const SOCKETS_MIN = 256
 const BYTES_PER_SOCKET = 13
 
-/** Translations of transparent delivery: a redirected connection's socket shows the own address instead of its alias address. */
+/**
+ * NAT state of transparent delivery, where a redirected connection's socket shows the node IP instead of the alias
+ * address.
+ */
 export interface SocketTranslations {
-  /** Own addresses at which sockets may be translated. Read once for each list. */
+  /** Node IPs whose sockets may be translated. Read once per list. */
   readonly addresses: readonly number[]
   /**
-   * Destination address and client port on the wire of a socket at such an address, valid until the next call.
-   * @param ports as in the flow table
+   * Returns the on-wire destination address and client port of a translated socket. Valid until the next call.
+   * @param ports packed as in the flow table
    * @returns undefined if the connection is not translated
    */
   onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined
 }
 
 /**
- * Scope of a list, which speaks for TCP services on published addresses. Sockets of clients that came to this host's own
- * address show that one, and belong to flows of its inner address.
+ * The service addresses and TCP ports that a socket list covers. In node-IP mode, sockets of direct clients show the
+ * node IP, but their flows are keyed by its alias address.
  */
 export class SocketScope {
-  /** Published addresses, as flows name them. IPv4 as unsigned numbers. */
+  /** Service addresses as used in flow keys. IPv4 addresses are unsigned numbers. */
   readonly addresses: Uint32Array
   readonly servicePorts: Uint16Array
-  /** This host's own address → the inner one that stands for it. */
+  /** Maps this node's IPs to their alias addresses. */
   readonly own: ReadonlyMap<number, number>
-  /** All addresses that sockets may show. */
+  /** All local addresses that a matching socket can have. */
   readonly shown: Uint32Array
   readonly translations: SocketTranslations | undefined
-  /** Addresses at which sockets may be translated. */
+  /** Local addresses whose sockets may be translated. */
   readonly translated: readonly number[]
   readonly #shown: ReadonlySet<number>
   readonly #onWire: ReadonlySet<number>
@@ -93,17 +99,17 @@ export class SocketScope {
     this.#ports = new Set(this.servicePorts)
   }
 
-  /** Whether a service is in the scope. @param address as a socket shows it */
+  /** True if a socket's local address and port are in scope. */
   has(address: number, port: number): boolean {
     return this.#ports.has(port) && this.#shown.has(address)
   }
 
-  /** The published address of flows with this destination on the wire; undefined: they are outside the scope. */
+  /** Maps an on-wire destination to the service address used in flow keys. Undefined if it is out of scope. */
   publishedAt(destination: number): number | undefined {
     return this.#onWire.has(destination) ? (this.own.get(destination) ?? destination) : undefined
   }
 
-  /** The same scope, with the sockets of translated connections. */
+  /** Returns this scope extended with the sockets of translated connections. */
   with(translations: SocketTranslations | undefined): SocketScope {
     return translations === undefined
       ? this
@@ -111,29 +117,29 @@ export class SocketScope {
   }
 }
 
-/** A list of sockets; it survives a transfer. Whoever hands it to an engine must not use it any more. */
+/** A transferable socket list. It must not be used after it has been passed to the datapath. */
 export interface LocalSockets {
-  /** Time at which the list was begun, CLOCK_BOOTTIME ms: sockets that came later may be missing. */
+  /** Start time of the dump, in CLOCK_BOOTTIME ms. Sockets created later may be missing. */
   takenMs: number
-  /** False if the list had to end at `SOCKETS_MAX`: then it says which sockets there are, and not which there are not. */
+  /** False if the list was truncated at `SOCKETS_MAX`. A socket missing from a truncated list may still exist. */
   complete: boolean
-  /** Addresses and ports for which the list speaks; see `SocketScope`. */
+  /** The addresses and ports that the list covers. See `SocketScope`. */
   addresses: Uint32Array
   servicePorts: Uint16Array
-  /** Service ports of which the whole list has a socket, in a part of a list. */
+  /** Set in a partial list: the service ports that have a socket in the full list. */
   shownPorts?: Uint16Array
-  /** Sockets in the state ESTABLISHED. */
+  /** Number of sockets in the ESTABLISHED state. */
   established: number
-  /** Clients. This array and the next three have one element per socket. */
+  /** Client addresses. This array and the next three have one element per socket. */
   client: Uint32Array<ArrayBuffer>
   published: Uint32Array<ArrayBuffer>
-  /** Client port in the upper half, published port in the lower: as in the flow table. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: Uint32Array<ArrayBuffer>
-  /** States as the kernel says them. */
+  /** Kernel TCP states. */
   state: Uint8Array<ArrayBuffer>
 }
 
-/** Collects sockets; everything outside the scope and every state that is not listed is left out. */
+/** Builds a socket list. Ignores sockets that are out of scope or not in `LISTED_STATES`. */
 export class SocketList {
   readonly scope: SocketScope
   readonly #takenMs: number
@@ -141,7 +147,7 @@ export class SocketList {
   #count = 0
   #complete = true
 
-  /** @param expected how many there will be, roughly */
+  /** @param expected estimated number of sockets */
   constructor(scope: SocketScope, takenMs: number, expected = 0) {
     this.scope = scope
     this.#takenMs = takenMs
@@ -152,7 +158,7 @@ export class SocketList {
     return this.#count
   }
 
-  /** Adds a socket. @param address that it shows on this side. @param state as the kernel says it */
+  /** Adds a socket, given its local `address` and kernel TCP `state`. */
   add(client: number, clientPort: number, address: number, publishedPort: number, state: number): void {
     const shown = state === TCP_NEW_SYN_RECV ? TCP_SYN_RECV : state
     if (shown > 31 || ((LISTED_STATES >>> shown) & 1) === 0 || !this.scope.has(address, publishedPort)) return
@@ -172,13 +178,13 @@ export class SocketList {
     this.#arrays.state[at] = shown
   }
 
-  /** Forgets all sockets but the first `count`: what follows is collected anew. */
+  /** Truncates the list to `count` sockets, so that the rest can be collected again. */
   cutTo(count: number): void {
     this.#count = Math.min(this.#count, count)
     this.#complete ||= count < SOCKETS_MAX
   }
 
-  /** Returns the list. Nothing may be added afterwards. */
+  /** Returns the finished list. No sockets may be added afterward. */
   finish(): LocalSockets {
     const { client, published, ports, state } = this.#arrays
     const count = this.#count
@@ -197,7 +203,7 @@ export class SocketList {
     }
   }
 
-  /** Makes room for more sockets. @returns false at the bound */
+  /** Doubles the capacity. Returns false at `SOCKETS_MAX`. */
   #grow(): boolean {
     const old = this.#arrays
     const size = Math.min(SOCKETS_MAX, old.state.length * 2)
@@ -211,12 +217,12 @@ export class SocketList {
   }
 }
 
-/** The memory of a list, for moving it to another thread. */
+/** Returns the list's buffer, as a transfer list for `postMessage`. */
 export function transferOf(sockets: LocalSockets): ArrayBuffer[] {
   return [sockets.client.buffer]
 }
 
-/** Arrays with room for `size` sockets, all in one buffer. */
+/** Allocates the arrays for `size` sockets in a single buffer. */
 export function socketArrays(size: number): Pick<LocalSockets, 'client' | 'published' | 'ports' | 'state'> {
   const buffer = new ArrayBuffer(size * BYTES_PER_SOCKET)
   return {

@@ -1,35 +1,33 @@
 /**
- * Guard against packets that come back. A packet that a member sent is never sent on, but that takes a receiver who knows
- * the sender for a member. Three hosts of which each knows only the next would pass a packet round. (Tunnels cannot make
- * such a circle: a host that does not know the sender drops what it sends.) Two things end that:
+ * Forwarding loop protection. A packet from a peer is never forwarded again, but that requires the receiver to
+ * recognize the sender as a peer. Three nodes that each know only the next one would forward a packet in a loop.
+ * (Tunnels cannot loop, because tunneled packets from unknown senders are dropped.) Two mechanisms break such loops:
  *
- *   client ──▶ a ──mac──▶ b ──mac──▶ c ──mac──▶ a: the same packet, from another MAC, a moment later: dropped
- *      TTL 64      4          3          2         a has forgotten it in a flood:  ──▶ b, TTL 1: dropped
+ *   client ──▶ a ──mac──▶ b ──mac──▶ c ──mac──▶ a: same packet from another MAC shortly afterward: dropped
+ *      TTL 64      4          3          2         if a flood has evicted it from a's cache: ──▶ b, TTL 1: dropped
  *
- * - A memory of packets that were forwarded a moment ago. They are known by what no sender repeats within a moment over
- *   two routers, and what stays when segments are merged on their way (GRO): ends, sequence numbers and id, not lengths.
- *   A flood overwrites the memory, so it makes circles rare and proves nothing.
- * - The TTL, which proves it: forwarding takes a hop, as of any router (RFC 1812, 5.3.1), and leaves no more than
- *   `FORWARDS_MAX`, since the destination is one hop away. However views differ and whatever else is sent, a packet is
- *   forwarded by `mac` at most FORWARDS_MAX times in all.
+ * - A cache of recently forwarded packets, keyed by addresses, ports, sequence numbers and IP ID. A sender does not
+ *   repeat these through two routers within a short time, and unlike lengths they survive GRO. A flood can overwrite
+ *   the cache, so it is only best effort.
+ * - The TTL, which gives a hard guarantee. Forwarding decrements it (RFC 1812, 5.3.1) and caps it at `FORWARDS_MAX`,
+ *   since the backend node is one hop away. A packet is therefore MAC-forwarded at most `FORWARDS_MAX` times.
  */
 import { u16 } from '../packet/bytes.ts'
 import { setTtl } from '../packet/checksum.ts'
 import { type IpView, PROTOCOL_UDP } from '../packet/ip-view.ts'
 
 /**
- * Time within which a packet comes back: above any lap through a few hosts, below the shortest retransmission timeout (RFC
- * 6298 in Linux' reading: 200 ms).
+ * Loop detection window. It is longer than a loop through a few nodes, but not longer than the minimum TCP
+ * retransmission timeout (RFC 6298; 200 ms in Linux).
  */
 const LAP_MS = 200
-/** Hops that a forwarded packet keeps at most. One is enough; the others are for views that are a moment apart. */
-export const FORWARDS_MAX = 4
 /**
- * Number of packets that are remembered, a power of two. Few, so that they stay in the processor's nearest cache; a packet
- * is forgotten when others take its slot.
+ * Maximum TTL of a MAC-forwarded packet. One hop is enough, and the rest allows for briefly inconsistent cluster state.
  */
+export const FORWARDS_MAX = 4
+/** Cache size, a power of two. It is small so that it stays in the L1 CPU cache. Collisions overwrite older packets. */
 const SLOTS = 1_024
-/** Words of a slot, which shares its cache line with no more than three others. */
+/** Words per slot. Four slots fit in one cache line. */
 const WORDS = 4
 const FLOW = 0
 const PART = 1
@@ -40,9 +38,9 @@ export class LoopGuard {
   readonly #slots = new Int32Array(SLOTS * WORDS)
 
   /**
-   * Remembers the packet in the view, which is about to be forwarded by `mac`.
-   * @param sender the frame's source MAC, its lower 32 bits
-   * @returns whether this host forwarded it a moment ago, when somebody else had sent it
+   * Records a packet that is about to be MAC-forwarded, and checks for a loop.
+   * @param sender lower 32 bits of the frame's source MAC
+   * @returns true if this node has just forwarded the same packet from a different source MAC
    */
   returned(bytes: Uint8Array, view: IpView, sender: number, nowMs: number): boolean {
     let flow = Math.imul(view.source ^ (view.protocol << 24), 0x9e37_79b1)
@@ -50,7 +48,7 @@ export class LoopGuard {
     flow = Math.imul(flow ^ ((view.sourcePort << 16) | view.destinationPort), 0xc2b2_ae35)
     flow = Math.imul(flow ^ view.acknowledgement ^ (flow >>> 15), 0x27d4_eb2f)
     let part = view.sequence ^ (view.id << 16) ^ view.fragmentOffset
-    // UDP has no sequence numbers and, from many senders, no ids: length and checksum tell datagrams apart.
+    // UDP has no sequence numbers and often no IP ID, so use length and checksum to distinguish datagrams.
     if (view.protocol === PROTOCOL_UDP && view.udpBytes > 0) {
       part ^= (view.udpBytes << 16) ^ u16(bytes, view.offset + view.headerBytes + 6)
     }
@@ -69,7 +67,7 @@ export class LoopGuard {
   }
 }
 
-/** Takes the hop of the packet in the view, whose TTL is above 1, before it is forwarded by `mac`. */
+/** Decrements the TTL and caps it at `FORWARDS_MAX` before MAC forwarding. The TTL must be greater than 1. */
 export function spendHop(bytes: Uint8Array, { offset, ttl }: IpView): void {
   setTtl(bytes, offset, Math.min(ttl - 1, FORWARDS_MAX))
 }

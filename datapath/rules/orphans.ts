@@ -1,18 +1,19 @@
 /**
- * Orphans: packets from the middle of TCP connections that match no entry. Somebody may hold their socket, and a RST from the
- * wrong host would kill the connection; so they go local only when nobody else has it. The way of such a packet:
+ * Flow miss handling: mid-stream TCP packets that match no flow entry. Another node may have the socket, and a RST from
+ * the wrong node would kill the connection. Such a packet is therefore delivered locally only if no peer has the flow.
  *
- *   1  tcp-flows.ts finds no entry and asks `Orphans.judge`, which goes by what the snapshot says for the address
- *      (node/handoff/orphan-treatment.ts):
- *        its flows are being pulled ───────────▶ held, the latest two of each flow kept (`HeldPackets`)
- *        its previous announcer's host lives ──▶ there, by `mac`: only its daemon is dead, and its kernel may have the socket
- *        settled ──────────────────────────────▶ held, and looked for
- *   2  `AskedOrphans` gathers the connections that are looked for; ../tun/flow-transfer.ts names them to the daemon
- *   3  node/handoff/orphan-search.ts asks all members who has the socket
- *   4  whoever has it gets an entry here (handed-flows.ts, `takeHanded`); if all have said no, `AskedOrphans.deny` notes that
- *   5  ../tun/packet-loop.ts decides held packets again (`replay`): now they go there, or local
+ *   1  tcp-flows.ts finds no entry and calls `Orphans.judge`, which applies the VIP's flow miss policy from the
+ *      snapshot (node/handoff/orphan-treatment.ts):
+ *        flow sync in progress ────────────▶ hold, and buffer the last two packets per flow (`HeldPackets`)
+ *        previous VIP owner's host is up ──▶ MAC-forward to it: its daemon is dead, but it may have the socket
+ *        steady state ─────────────────────▶ hold, and start a flow lookup
+ *   2  `AskedOrphans` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
+ *   3  node/handoff/orphan-search.ts asks all peers whether they have the socket.
+ *   4  A positive response creates an entry (`takeHanded` in handed-flows.ts). Otherwise `AskedOrphans.deny` caches
+ *      the negative result.
+ *   5  `replay` in ../tun/packet-loop.ts reprocesses the held packets, which are now forwarded or delivered locally.
  *
- * Stateless tables know no orphans: there the slot decides.
+ * Stateless services route by hash and have no flow misses.
  */
 import { COUNTER } from '../counters.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
@@ -23,50 +24,50 @@ import type { DestinationChoice } from './destination-choice.ts'
 import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handed-flows.ts'
 
 /**
- * Flows about which all members together may ask one of them, each second: that takes some 5 % of a core, 0.3 µs each. Every
- * question goes to all, so a host's part of the rate shrinks with the cluster; and so does what the host loses when routers
- * hash anew.
+ * Cluster-wide flow lookup rate limit. At 0.3 µs per flow, answering takes about 5 % of a core. Every lookup goes to
+ * all peers, so each node's share shrinks as the cluster grows, as does the number of flows it gets from an ECMP
+ * rehash.
  */
 const ASKED_PER_SECOND_MAX = 200_000
 const ASKS_PER_SECOND_MIN = 1_000
-/** Flows about which a host may ask at once, as a share of those of a second. */
+/** Flow lookup burst size, as a fraction of the per-second rate. */
 const ASKS_AT_ONCE = 0.25
 
-/** Flows about which a host may ask each second. */
+/** Returns one node's flow lookup rate limit. */
 export function asksPerSecond(members: number): number {
   return Math.max(ASKS_PER_SECOND_MIN, ASKED_PER_SECOND_MAX / Math.max(1, members))
 }
 
-/** Time for which "nobody has it" is believed, ms. */
+/** How long a negative lookup result is cached. */
 export const ABSENT_MS = 10_000
-/** Time without an answer after which a flow counts as absent, ms: the bound of every hold. */
+/** Flow lookup timeout. After it, the flow is treated as not found and its packets are no longer held. */
 export const ASKING_MS = 3_000
-/** Size of the table of flows that are asked about, in sets and in places of each: powers of two. */
+/** Dimensions of the set-associative lookup table. Both are powers of two. */
 const SETS = 8_192
 const WAYS = 4
-/** Most flows that are told upward at once. */
+/** Maximum lookups per batch sent to the main thread. */
 const QUEUE_MAX = 4_096
 
-/** States of a flow in that table. */
+/** States of a lookup table entry. */
 const FREE = 0
 const WANTED = 1
 const ASKED = 2
 const ABSENT = 3
 
-/** Treatment of an orphan that waits until somebody has answered. */
+/** Lookup status: pending, so the packet is held. */
 export const ORPHAN_WAITS = 0
-/** Treatment of an orphan that nobody has. */
+/** Lookup status: no peer has the flow. */
 export const ORPHAN_ABSENT = 1
-/** Treatment of an orphan about which nobody has answered in time. */
+/** Lookup status: timed out. */
 export const ORPHAN_UNANSWERED = 2
-/** Treatment of an orphan that is not asked about, since too many others are. */
+/** Lookup status: not started because of the rate limit. */
 export const ORPHAN_UNASKED = 3
 
-/** Most flows whose packets are kept: 16 MiB in all. */
+/** Maximum flows with buffered packets. The buffers take 16 MiB in total. */
 export const HELD_FLOWS_MAX = 4_096
 export const HELD_PACKET_BYTES = 2_048
 export const PER_FLOW = 2
-/** Number of chains of these flows by hash, a power of two. */
+/** Number of hash buckets for flows with buffered packets, a power of two. */
 const BUCKETS = 8_192
 const NONE = -1
 
@@ -87,7 +88,7 @@ export class Orphans {
     this.#packet = packet
   }
 
-  /** The verdict on the orphan; changes nothing. @param treatment what the snapshot says for its address */
+  /** Returns the verdict for a flow miss, without side effects. `treatment` is the VIP's flow miss policy. */
   judge(hash: number, treatment: number, nowMs: number): number {
     const packet = this.#packet
     if (treatment === ORPHANS_HOLD) return packet.hold(REASON['orphan-held'])
@@ -107,13 +108,13 @@ export class Orphans {
     }
   }
 
-  /** Learns from an orphan that has met the verdict of `judge`. */
+  /** Applies the side effects of a `judge` verdict: starts a flow lookup and marks the packet for buffering. */
   learn(hash: number, treatment: number, nowMs: number): void {
     const packet = this.#packet
     const { why, source, destination, ports, sequence } = packet
     if (why === REASON['orphan-absent'] || why === REASON['orphan-unanswered']) this.#values[COUNTER.orphansLocal]!++
     if (why !== REASON['orphan-held'] && why !== REASON['orphan-local']) {
-      // To send an orphan to the previous announcer's host is a guess: whoever lives and has the socket says so.
+      // Forwarding to the previous VIP owner is only a guess, so also ask the live peers.
       const isPatient = why === REASON['orphan-previous'] || this.#isPatient(treatment)
       this.asked.treat(hash, source, destination, ports, nowMs, isPatient, sequence)
     }
@@ -121,15 +122,15 @@ export class Orphans {
     this.#keep(hash, source, ports)
   }
 
-  /** Ends the question about a packet's flow, which the packet has opened: what was asked was about an earlier one. */
+  /** Cancels the lookup for a flow that the packet has just opened. The lookup was for an earlier connection. */
   begun(hash: number): void {
     const { source, destination, ports } = this.#packet
     this.asked.answered(hash, source, destination, ports)
   }
 
   /**
-   * The verdict on an ICMP error that quotes a flow of an anycast address which nobody here knows: routers send the error to
-   * any host, so the flow is looked for as for its own packets. If nobody has the flow, the error is nobody's.
+   * Returns the verdict for an ICMP error that quotes an unknown anycast flow. ECMP may send the error to any node, so
+   * it triggers a flow lookup like the flow's own packets. If no peer has the flow, the error is delivered locally.
    */
   quoted(hash: number, client: number, ports: number, nowMs: number): number {
     const packet = this.#packet
@@ -151,9 +152,9 @@ export class Orphans {
   }
 
   /**
-   * Whether an entry says nothing about packets that come now: its flow was over when this host took over the address, and
-   * its client may have used the port again meanwhile, through whoever announced the address then; or it was half-open, and
-   * its client may have repeated its SYN there. So may the client of a half-open socket whose SYN was not seen here.
+   * True if an entry may belong to an earlier connection. That applies to flows that were closed or half-open when this
+   * node took over the VIP: the client may have reused the port or retransmitted its SYN through the previous VIP
+   * owner. It also applies to a local half-open socket whose SYN this node did not see.
    */
   isStale(entry: number): boolean {
     const { destination, initialSequence } = this.#flows
@@ -164,18 +165,22 @@ export class Orphans {
     return this.#flows.seenAtMs(entry) < this.#routing.oursSince(this.#flows.published[entry]!)
   }
 
-  /** Whether silence says nothing about a flow: somebody may have it who cannot be asked, or nobody here asks. */
+  /**
+   * True if lookups must not time out, because an unreachable peer may have the flow or the control plane is stalled.
+   */
   #isPatient(treatment: number): boolean {
     return treatment >= ORPHANS_WAIT || !this.#choice.leaseFresh
   }
 
-  /** The member to whose host orphans go, or −1; only a common segment leads past its daemon. */
+  /**
+   * Returns the previous VIP owner to forward flow misses to, or −1. Without its daemon it is reachable only over L2.
+   */
   #previousOf(treatment: number): number {
     const member = treatment - ORPHANS_PREVIOUS
     return member >= 0 && this.#routing.present[member] === 1 && this.#routing.ifindex[member] !== 0 ? member : -1
   }
 
-  /** Whether packets of a flow that were kept may be decided again. */
+  /** True if a flow's buffered packets can be reprocessed. */
   mayGo(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry >= 0 && !this.isStale(entry)) return true
@@ -187,16 +192,16 @@ export class Orphans {
 }
 
 /**
- * Orphans about which the other members are asked: whoever holds the socket says so, and then there is an entry. Until
- * then the flow's packets wait; only if nobody has it, or nobody answers in time, do they go local.
+ * Tracks flow lookups. A peer that has the socket responds, which creates a flow entry. Until then the flow's packets
+ * are held. They are delivered locally only after a negative result or a timeout.
  *
- *   (unknown) ──first packet, within the rate──▶ wanted ──told upward──▶ asked ──"nobody"──▶ absent ──10 s──▶ (unknown)
- *                                                   └── no answer for 3 s, nobody to wait for ───▲
- *                                                       (else asked again)
+ *   (unknown) ──first packet, within rate limit──▶ wanted ──sent──▶ asked ──not found──▶ absent ──10 s──▶ (unknown)
+ *                                                     └── 3 s timeout, all peers reachable ──▲
+ *                                                         (otherwise retry)
  *
- * A set-associative table of fixed size: a scan with forged ACKs displaces other flows, which are asked about again when
- * their clients repeat the packet. Beyond the rate packets are held, not answered: a RST could hit a connection that lives
- * elsewhere, and a flood of ACKs deserves no answer.
+ * The table is set-associative and has a fixed size. An ACK scan can evict other lookups, which restart when their
+ * clients retransmit. Packets above the rate limit are held rather than reset, because a RST could kill a live
+ * connection on another node and an ACK flood should get no response.
  */
 export class AskedOrphans {
   readonly #client = new Uint32Array(SETS * WAYS)
@@ -204,11 +209,13 @@ export class AskedOrphans {
   readonly #ports = new Uint32Array(SETS * WAYS)
   readonly #state = new Uint8Array(SETS * WAYS)
   readonly #sinceMs = new Float64Array(SETS * WAYS)
-  /** Sequence of the packet for which a flow was asked about; 0: not known. */
+  /** Sequence number of the packet that triggered the lookup, or 0 if unknown. */
   readonly #sequence = new Uint32Array(SETS * WAYS)
-  /** 1 for a flow that was asked about while no answer could settle it: it is asked about once more before it is given up. */
+  /**
+   * 1 if the lookup started while its result could not be conclusive. Such a lookup is retried before it may time out.
+   */
   readonly #isOpen = new Uint8Array(SETS * WAYS)
-  /** Places of the table that are to be told upward. */
+  /** Table slots whose lookups have not yet been sent to the main thread. */
   readonly #queue = new Int32Array(QUEUE_MAX)
   #queued = 0
   #perMs = 0
@@ -220,23 +227,23 @@ export class AskedOrphans {
     this.setRate(perSecond)
   }
 
-  /** Sets the rate of questions. @param perSecond flows that may be asked about; a worker's part of the host's */
+  /** Sets the lookup rate limit. `perSecond` is this worker's share of the node's limit. */
   setRate(perSecond: number): void {
     this.#perMs = perSecond / 1_000
     this.#tokensMax = Math.max(1, perSecond * ASKS_AT_ONCE)
     this.#tokens = Math.min(this.#tokens, this.#tokensMax)
   }
 
-  /** Flows that wait to be told upward. */
+  /** Number of lookups not yet sent to the main thread. */
   get wanted(): number {
     return this.#queued
   }
 
   /**
-   * Returns the treatment of an orphan that has come; a new one is asked about.
-   * @param hash of the flow table
-   * @param isPatient whether silence says nothing, since somebody may have the flow who cannot be asked now
-   * @param sequence of the packet; 0: not known
+   * Returns the lookup status for a flow miss, and starts a lookup if needed.
+   * @param hash the flow table hash
+   * @param isPatient true if the lookup must not time out, because an unreachable peer may have the flow
+   * @param sequence the packet's sequence number, or 0 if unknown
    */
   treat(
     hash: number,
@@ -269,7 +276,7 @@ export class AskedOrphans {
     return ORPHAN_WAITS
   }
 
-  /** Returns what `treat` would, and changes nothing. */
+  /** Like `treat`, but without side effects. */
   foresee(hash: number, client: number, published: number, ports: number, nowMs: number, isPatient: boolean): number {
     const at = this.#find(hash, client, published, ports)
     if (at >= 0) {
@@ -284,9 +291,8 @@ export class AskedOrphans {
   }
 
   /**
-   * Whether a packet that waits would be treated otherwise by now: its flow is no longer asked about, or may be from now on,
-   * or once more. So a client that repeats its packets ever more seldom waits no longer than what was in its way, and three
-   * seconds.
+   * True if a held packet should be reprocessed because its lookup has finished, can now start or is due for a retry. A
+   * client in exponential backoff thus waits at most three seconds longer than the outage itself.
    */
   mayDecide(
     hash: number,
@@ -302,14 +308,14 @@ export class AskedOrphans {
     return (this.foresee(hash, client, published, ports, nowMs, isPatient) === ORPHAN_WAITS) !== isKnown
   }
 
-  /** Takes out the flows that are to be asked about, if there are any. */
+  /** Dequeues the flows to look up. Returns undefined if there are none. */
   drain(): FlowTuples | undefined {
     if (this.#queued === 0) return undefined
     const flows = new Uint32Array(this.#queued * TUPLE_WORDS)
     let count = 0
     for (let i = 0; i < this.#queued; i++) {
       const at = this.#queue[i]!
-      // The flow was displaced since, and its successor stands in the queue as well; or it was taken over meanwhile.
+      // The lookup was resolved meanwhile, or was evicted by another lookup that is also in the queue.
       if (this.#state[at] !== WANTED) continue
       this.#state[at] = ASKED
       flows[count * TUPLE_WORDS] = this.#client[at]!
@@ -321,7 +327,7 @@ export class AskedOrphans {
     return count === 0 ? undefined : flows.slice(0, count * TUPLE_WORDS)
   }
 
-  /** Notes that nobody has these flows. */
+  /** Caches a negative lookup result for these flows. */
   deny(flows: FlowTuples, hashOf: (client: number, published: number, ports: number) => number, nowMs: number): void {
     for (let i = 0; i < tupleCount(flows); i++) {
       const [client, published, ports] = [clientOf(flows, i), publishedOf(flows, i), portsOf(flows, i)]
@@ -332,13 +338,13 @@ export class AskedOrphans {
     }
   }
 
-  /** The sequence of the packet for which a flow is asked about; 0: not known. */
+  /** Returns the sequence number of the packet that triggered a flow's lookup, or 0 if unknown. */
   sequenceOf(hash: number, client: number, published: number, ports: number): number {
     const at = this.#find(hash, client, published, ports)
     return at < 0 ? 0 : this.#sequence[at]!
   }
 
-  /** Ends the question about a flow that has got an entry. */
+  /** Ends the lookup for a flow that now has an entry. */
   answered(hash: number, client: number, published: number, ports: number): void {
     const at = this.#find(hash, client, published, ports)
     if (at >= 0) this.#state[at] = FREE
@@ -353,7 +359,7 @@ export class AskedOrphans {
     return -1
   }
 
-  /** A free place, or that of the flow that has been in it for the longest. */
+  /** Returns a free slot in the set, or else the oldest one. */
   #room(hash: number): number {
     const from = (hash & (SETS - 1)) * WAYS
     let oldest = from
@@ -364,7 +370,7 @@ export class AskedOrphans {
     return oldest
   }
 
-  /** Whether a flow whose packets wait may be asked about once more: by now somebody else may have it. */
+  /** True if a pending lookup is due for a retry. A peer may have the flow by now. */
   #isDueAgain(at: number, nowMs: number): boolean {
     const isOld = this.#state[at] === ASKED && nowMs - this.#sinceMs[at]! >= ASKING_MS
     return isOld && this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1
@@ -380,48 +386,48 @@ export class AskedOrphans {
   }
 }
 
-/** Test of a flow whose packets are kept, by the table's hash, client, published address and ports. */
+/** Predicate for a flow with buffered packets. Takes the flow table hash and the flow key. */
 export type HeldFlow = (hash: number, client: number, published: number, ports: number) => boolean
 
 /**
- * The latest packets of orphan flows that are held while their destination is being found out, to be decided again when
- * it is known: a client that is answered at once need not wait for its next retransmission, which may be seconds away.
+ * Buffers the latest packets of each flow during a flow lookup or flow sync, and replays them afterward. The client
+ * then does not have to wait for its next retransmission, which may be seconds away.
  *
- *   flows    [ … | flow | flow | flow | … ]      a ring in order of arrival; the oldest gives way
+ *   flows    [ … | flow | flow | flow | … ]      ring in arrival order; the oldest flow is evicted
  *                     │
- *   packets    [ older | newer ]                 two fixed buffers each; a third packet replaces the older
+ *   packets    [ older | newer ]                 two fixed buffers per flow; a third packet replaces the older one
  *
- * A buffer holds a frame of an ordinary link. A super-packet is held without being kept: what its client repeats is one
- * segment. Bytes are copied in and out; nothing is allocated per packet.
+ * A buffer fits one standard Ethernet frame. GRO packets are dropped instead of buffered, and the client retransmits a
+ * single segment. Data is copied, and nothing is allocated per packet.
  */
 export class HeldPackets {
-  /** Packets that are kept. */
+  /** Number of buffered packets. */
   waiting = 0
-  /** Packets that gave way to others, or waited too long; the owner resets it. */
+  /** Number of packets evicted or expired. The caller resets this counter. */
   forgotten = 0
-  /** Flows that `release` has looked at so far. */
+  /** Total number of flows that `release` has examined. */
   looks = 0
 
   readonly #flowsMax: number
   readonly #packetBytes: number
-  /** Buffers of the packets; made when first needed, which is never in most lives of a daemon. */
+  /** Packet buffers. Allocated on first use, because most daemons never need them. */
   #memory = new Uint8Array(0)
   readonly #hash: Int32Array
   readonly #client: Uint32Array
   readonly #published: Uint32Array
   readonly #ports: Uint32Array
   readonly #sinceMs: Float64Array
-  /** Bytes in each buffer, 0 if none. */
+  /** Length of the packet in each buffer, or 0 if it is empty. */
   readonly #bytes: Uint16Array
-  /** Buffer of each flow that holds the newer packet. */
+  /** Per flow: which of its two buffers holds the newer packet. */
   readonly #newer: Uint8Array
   readonly #inUse: Uint8Array
   readonly #nextInChain: Int32Array
   readonly #chains = new Int32Array(BUCKETS).fill(NONE)
-  /** Oldest place of the ring in use, and how many there are from it on, given up ones among them. */
+  /** Index of the oldest ring slot, and the number of slots in the ring, including released ones. */
   #oldest = 0
   #count = 0
-  /** Where `release` goes on, as an offset from the oldest; it begins anew after the last. */
+  /** Scan position of `release`, relative to the oldest slot. Wraps around at the end. */
   #looked = 0
 
   constructor(flowsMax = HELD_FLOWS_MAX, packetBytes = HELD_PACKET_BYTES) {
@@ -443,8 +449,8 @@ export class HeldPackets {
   }
 
   /**
-   * Keeps a copy of `length` bytes of a frame, from `from` on.
-   * @returns false if it is too long
+   * Buffers a copy of `length` bytes of `frame`, starting at `from`.
+   * @returns false if the frame is too long
    */
   keep(
     hash: number,
@@ -470,12 +476,12 @@ export class HeldPackets {
   }
 
   /**
-   * Looks for the next flow that need not wait any longer, and takes its packets out, the older one first. They are to be
-   * decided after that: a packet that is held once more is kept anew.
-   * @param mayGo whether a flow need not wait
-   * @param copy told each of its packets, valid during the call
-   * @param looksMax flows looked at, at most
-   * @returns packets that were taken out; 0 if none was found
+   * Finds the next flow that is ready and dequeues its packets, oldest first. Reprocess the packets only after this
+   * call returns, because a packet that is held again is buffered again.
+   * @param mayGo returns true if a flow is ready
+   * @param copy called with each packet; the bytes are valid only during the call
+   * @param looksMax maximum number of flows to examine
+   * @returns the number of packets dequeued, or 0 if no flow was ready
    */
   release(mayGo: HeldFlow, copy: (bytes: Uint8Array, index: number) => void, looksMax: number): number {
     const last = this.looks + looksMax
@@ -497,7 +503,7 @@ export class HeldPackets {
     return 0
   }
 
-  /** Gives up flows that have waited since before a time. */
+  /** Discards flows that were buffered before `beforeMs`. */
   expire(beforeMs: number): void {
     while (this.#count > 0) {
       const flow = this.#oldest
@@ -531,7 +537,7 @@ export class HeldPackets {
       this.#count--
       if (this.#looked > 0) this.#looked--
     }
-    // The ring begins anew whenever it is empty: few flows ever wait at once, and the rest of the ring stays without memory.
+    // Restart an empty ring at slot 0. Few flows are buffered at a time, so most of the memory is never paged in.
     if (this.#count === 0) this.#oldest = 0
     const flow = (this.#oldest + this.#count) % this.#flowsMax
     this.#count++

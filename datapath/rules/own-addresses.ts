@@ -1,11 +1,11 @@
 /**
- * Rules for a host's own address that is published, see docs/design/own-addresses.md. The cluster knows such an address by its
- * inner address, and so do all other rules in this folder.
+ * Forwarding rules for node-IP mode. See docs/design/own-addresses.md. Within the cluster, and in all other rules in
+ * this folder, a node IP is represented by its alias address.
  *
- *   at its home, from the wire     to the own address ───▶ as if it were to the inner one; what stays is left as it came
- *   at its home, from a tunnel     from the inner one ───▶ to the client, if its flow was given to the member that sends it
- *   elsewhere, on its way out      from the inner one ───▶ home, in a tunnel
- *   anywhere, from the wire        to, or from, inner ───▶ dropped
+ *   entry node, from the network   to the node IP ─────▶ treat as to the alias; local packets stay unmodified
+ *   entry node, from a tunnel      from the alias ─────▶ relay to the client if the sender is the flow's backend node
+ *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node
+ *   any node, from the network     to or from an alias ▶ drop
  */
 import { DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
@@ -18,7 +18,7 @@ import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_RST } f
 import { EXISTING_RESET, type OwnInnerAddress, type Routing } from './routing.ts'
 import type { Whereabouts } from './whereabouts.ts'
 
-/** No verdict: the other rules decide. */
+/** No verdict: continue with the other rules. */
 export const UNDECIDED = 0
 
 export class OwnAddresses {
@@ -52,8 +52,9 @@ export class OwnAddresses {
   }
 
   /**
-   * The verdict on a packet that has an own or inner address; a packet to an own one is shown as one to its inner address.
-   * @param fromMember whether the frame's source MAC is a member's
+   * Returns the verdict for a packet that has a node IP or alias address. For a packet to the node IP, sets
+   * `packet.destination` to the alias address.
+   * @param fromMember true if the frame's source MAC belongs to a peer
    */
   decide(bytes: Uint8Array, fromMember: boolean, nowMs: number): number {
     const packet = this.#packet
@@ -64,7 +65,7 @@ export class OwnAddresses {
     }
     const own = routing.ownAt(packet.destination)
     if (routing.isInner(packet.source)) {
-      // Nothing leaves this host for an address that it has itself: a stranger has sent it.
+      // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.orphansOf(packet.destination) === undefined
       return isLeaving ? this.#sendHome(routing.homeOf(packet.source)) : packet.drop(DROP['inner-outside'])
     }
@@ -77,20 +78,21 @@ export class OwnAddresses {
   }
 
   /**
-   * The verdict on a reply from an inner address, which goes to the home of that.
-   * @param home undefined: it is this host, and whoever speaks from such an address to the outside is mistaken
+   * Returns the verdict for an outgoing reply from an alias address, which is tunneled to the entry node.
+   * @param home the node that owns the alias address. Undefined for this node's own alias, which must never be sent
+   * out.
    */
   #sendHome(home: number | undefined): number {
     const { present, existing } = this.#routing
     if (home === undefined) return this.#packet.drop(DROP['inner-outside'])
-    // A silent host may still pass on what it gets: to hold a reply would help nobody.
+    // An unresponsive entry node may still relay packets, so forward the reply instead of holding it.
     if (present[home] !== 1 || existing[home] === EXISTING_RESET) return this.#packet.drop(DROP['destination-gone'])
     return this.#choice.byTunnel(home, REASON['no-flow'])
   }
 
   /**
-   * The verdict on a member's reply. Later fragments say nothing of their flow, so they follow the first one, and wait for
-   * it: if it were enough that a member sends them, it could say to any client what it likes.
+   * Returns the verdict for a reply that a backend node has tunneled to this node. Non-first fragments carry no ports,
+   * so they must wait for the first fragment. Otherwise any peer could send arbitrary data to any client.
    */
   #reply(own: OwnInnerAddress, bytes: Uint8Array, nowMs: number): number {
     const packet = this.#packet
@@ -106,7 +108,7 @@ export class OwnAddresses {
     return verdict
   }
 
-  /** Whether this host has given the flow to the member that replies. */
+  /** True if this node redirected the flow to the peer that sent the reply. */
   #isGiven(bytes: Uint8Array, inner: number, nowMs: number): boolean {
     const packet = this.#packet
     const { protocol, destination, destinationPort, sourcePort } = packet
@@ -120,7 +122,7 @@ export class OwnAddresses {
     return true
   }
 
-  /** Notes the reply in the handshake record of the flow that `#isGiven` has found. @returns whether to relay the reply */
+  /** Updates the handshake record of the flow that `#isGiven` found. Returns true if the reply should be relayed. */
   #answer(bytes: Uint8Array, nowMs: number): boolean {
     const flows = this.#flows
     const { entry } = this.#whereabouts

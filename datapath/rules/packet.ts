@@ -1,11 +1,11 @@
 /**
- * One packet on its way through the rules: what it says, how it came, and what was decided about it, with the reason. One
- * object, filled again for every packet; valid until the next.
+ * The packet being processed: its parsed headers, how it arrived, its verdict and the reason. A single object is reused
+ * for every packet.
  *
- *   why was it dropped?   `dropReason`, under which it is counted (counters.ts), and `why`, the rule that decided
- *   where?                search for the reason's name behind `DROP`: `DROP['ip-ttl']`, `DROP.loop`
+ * For a dropped packet, `dropReason` is the drop counter (counters.ts) and `why` is the rule that decided. To find the
+ * code that drops it, search for the reason's name after `DROP`, as in `DROP['ip-ttl']` or `DROP.loop`.
  *
- * `struct packet` in datapath/kernel/ is the same for the programs in the kernel.
+ * The eBPF equivalent is `struct packet` in datapath/kernel/.
  */
 import { COUNTER, type CounterName } from '../counters.ts'
 import { IPV6_DESTINATION, IPV6_SOURCE, IpView, isNoClient } from '../packet/ip-view.ts'
@@ -13,97 +13,100 @@ import { ipv6Number, isNoIpv6Client } from '../packet/ipv6-number.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { OwnInnerAddress } from './routing.ts'
 
-/** Verdicts on a packet. */
+/** Packet verdicts. */
 export const VERDICT_LOCAL = 1
 export const VERDICT_MAC = 2
 export const VERDICT_IPIP = 3
 export const VERDICT_DROP = 4
-/** Dropped silently, because the client will retransmit and a RST would kill its connection. */
+/** Not delivered and not answered: the client will retransmit, whereas a RST would kill its connection. */
 export const VERDICT_HOLD = 5
-/** A fragment that came before the first of its datagram: to be kept, and decided again when that one has come. */
+/** An out-of-order fragment, queued until the first fragment of its datagram arrives. */
 export const VERDICT_WAIT = 6
-/** A probe of the path, from a member's engine to this one; `stripped` says what it travelled in. */
+/** A path probe from a peer's datapath. `stripped` shows whether it arrived through a tunnel. */
 export const VERDICT_PROBE = 7
-/** Sent to a member's node address, which takes the destination's place. */
+/** Forward with DNAT to the backend node's IP. */
 export const VERDICT_NAT = 8
-/** Not forwarded: its destination's host is gone for good, and the client is told by a RST. */
+/** Answer the client with a RST because the backend node is dead. */
 export const VERDICT_RESET = 9
-/** A member's reply, which only this host may send: to the client, from the own address `packet.own`. */
+/** Relay a backend node's reply to the client, with the node IP in `packet.own` as the source. */
 export const VERDICT_REPLY = 10
 
 const VERDICT_NAMES = ['', 'local', 'mac', 'ipip', 'drop', 'hold', 'wait', 'probe', 'nat', 'reset', 'nat'] as const
 export type VerdictName = Exclude<(typeof VERDICT_NAMES)[number], ''>
 
-/** Name of a verdict, for people. */
+/** Returns a verdict's display name. */
 export function verdictName(verdict: number): VerdictName {
   return VERDICT_NAMES[verdict] as VerdictName
 }
 
 /**
- * The rules by name: why a packet meets its verdict, as `dpr trace` says it, and the event that is counted then, besides
- * the verdict itself.
+ * Verdict reasons as reported by `dpr trace`. Each maps to the event counter, if any, that is incremented in addition
+ * to the verdict's counter.
  */
 const REASONS = {
-  /** The packet is broken, a stranger's, or too much: `dropReason` says it. */
+  /** The packet is malformed, unauthorized or shed under overload. `dropReason` has the details. */
   refused: undefined,
-  /** The packet is no matter of a flow: ICMP that is no error of one, a probe, a protocol that is no service's. */
+  /** The packet belongs to no flow: ICMP that quotes no flow, a path probe or another IP protocol. */
   'no-flow': undefined,
-  /** A later fragment goes after the first one. */
+  /** A non-first fragment follows the first fragment. */
   fragment: undefined,
-  /** The source is an address that no client has. */
+  /** The source is not a valid client address. */
   'no-client': undefined,
-  /** The destination is no published address, or the port none of a service. */
+  /** The destination is not a VIP, or the port is not a service port. */
   'not-published': undefined,
   'no-service': undefined,
-  /** Where the flow went before; its destination is silent, is proven to be gone, has left the view. */
+  /** The flow has an entry. Variants: its backend node is unresponsive (`held`), dead (`reset`) or removed (`gone`). */
   entry: undefined,
-  /** Where the flow went before, from another port or address: the packet names its QUIC connection. */
+  /** The QUIC connection ID matches a known flow from another client port or address. */
   'connection-id': 'flowsFollowed',
   'entry-held': undefined,
   'entry-reset': undefined,
   'entry-gone': undefined,
-  /** As `entry-reset`, but the control plane is silent, and its proof may be refuted by now. Told as `entry-held`. */
+  /** Like `entry-reset`, but the control plane is stalled, so the node may be up again. Reported as `entry-held`. */
   'entry-unproven': undefined,
-  /** New: the control plane is silent; there is nobody to send to; fewer active flows than the limit. */
+  /** New flow served locally: the control plane is stalled, the ring is empty, or the node is below its local limit. */
   'lease-expired': 'leaseExpired',
   'ring-empty': undefined,
   'below-limit': undefined,
-  /** New: the ring's next slot, which may name this host or somebody who has gone. */
+  /** New flow assigned to the next ring slot, which may hold this node (`self`) or a removed node (`absent`). */
   ring: undefined,
   'ring-self': undefined,
   'ring-absent': undefined,
-  /** New, by live counts: this node is not above the average; it is, and this candidate has the lowest score; all are too high. */
+  /**
+   * New flow placed by live request counts. `at-average`: served locally because this node is not above the average.
+   * `lowest-score`: sent to the best candidate. `admission`: rejected because all scores are too high.
+   */
   'at-average': undefined,
   'lowest-score': undefined,
   admission: undefined,
-  /** New: this host announced the address before, and a router has not heard yet who does now. */
+  /** New flow sent to the new VIP owner because a router still sends the VIP's traffic to this node. */
   former: 'toNewAnnouncer',
-  /** By hash: the stateless table's slot (its member may be silent), or the stable table. */
+  /** Placed by hash in a stateless ring or the Maglev table. `slot-held`: the selected node is unresponsive. */
   slot: undefined,
   'slot-held': undefined,
-  /** The slot's member is refusing, so another backend node serves the flow. Reported as `slot`. */
+  /** The node selected by hash refuses connections, so another backend node serves the flow. Reported as `slot`. */
   'slot-refusing': undefined,
   'table-full': 'tablePressure',
   'after-table-full': 'tablePressure',
   crowded: 'tablePressure',
   takeover: undefined,
-  /** From the middle of a connection that nobody here knows. */
+  /** Flow miss: a mid-stream packet without a flow entry. */
   'orphan-local': 'orphansLocal',
   'orphan-held': 'orphansHeld',
   'orphan-previous': 'orphansPrevious',
   'orphan-guessed': 'orphansGuessed',
   'orphan-asked': 'orphansAsked',
   'orphan-absent': 'orphansAbsent',
-  /** As `orphan-asked` and `orphan-absent`, which is how they are told: too many are asked about; nobody has answered. */
+  /** The flow lookup was rate limited (reported as `orphan-asked`) or timed out (reported as `orphan-absent`). */
   'orphan-unasked': 'orphansUnasked',
   'orphan-unanswered': 'orphansUnanswered',
-  /** A member sent the packet; a member sent what we send elsewhere. */
+  /** `from-member`: a peer sent the packet. `loop`: a peer sent a packet that this node would forward again. */
   'from-member': undefined,
   loop: undefined,
 } as const satisfies Record<string, CounterName | undefined>
 type Reason = keyof typeof REASONS
 
-/** Names under which reasons are told that people need not tell apart. */
+/** Internal reasons that are reported under another name, because operators do not need the distinction. */
 const TOLD_AS = {
   'entry-unproven': 'entry-held',
   'slot-refusing': 'slot',
@@ -113,7 +116,7 @@ const TOLD_AS = {
 export type TraceReason = Exclude<Reason, keyof typeof TOLD_AS | 'refused' | 'no-flow' | 'fragment' | 'connection-id'>
 
 const REASON_NAMES = Object.keys(REASONS) as Reason[]
-/** Code of each reason. */
+/** Maps reason names to numeric codes. */
 export const REASON: Readonly<Record<Reason, number>> = Object.freeze(
   Object.fromEntries(REASON_NAMES.map((name, code) => [name, code])) as Record<Reason, number>,
 )
@@ -122,12 +125,12 @@ const EVENTS = Int32Array.from(REASON_NAMES, (name) => {
   return event === undefined ? -1 : COUNTER[event]
 })
 
-/** Index of the counter that a reason adds to besides the verdict's; −1: none. */
+/** Returns the index of a reason's event counter, or −1 if it has none. */
 export function eventCounterOf(why: number): number {
   return EVENTS[why]!
 }
 
-/** Name of a reason, for people; for packets of flows. */
+/** Returns a reason's display name. Only valid for packets that belong to a flow. */
 export function reasonName(why: number): TraceReason {
   const name = REASON_NAMES[why]!
   return Object.hasOwn(TOLD_AS, name) ? TOLD_AS[name as keyof typeof TOLD_AS] : (name as TraceReason)
@@ -136,30 +139,34 @@ export function reasonName(why: number): TraceReason {
 export class Packet extends IpView {
   readonly #addresses: Ipv6Addresses
 
-  /** Lower 32 bits of the frame's source MAC; set by the engine before each packet. */
+  /** Lower 32 bits of the frame's source MAC. Set by the datapath before each packet. */
   sourceMac = 0
-  /** Whether the frame came from WireGuard; set by the engine before each packet. */
+  /** True if the frame arrived through WireGuard. Set by the datapath before each packet. */
   isDecrypted = false
-  /** Bytes of outer header that were in front of the packet; 0 if it came bare. */
+  /** Length of the stripped outer header, or 0 if the packet was not encapsulated. */
   stripped = 0
 
-  /** Code of the rule that decided. */
+  /** The verdict's `REASON` code. */
   why = 0
-  /** Member index of the verdicts `mac`, `ipip`, `nat` and `reply`, and of what is held or reset because of a member. */
+  /**
+   * Index of the backend node, for the verdicts `mac`, `ipip`, `nat` and `reply` and for holds and resets caused by it.
+   */
   member = 0
-  /** Counter index of the verdict `drop`. */
+  /** Index of the drop counter, for the verdict `drop`. */
   dropReason = 0
-  /** Sequence of the RST to the client, with the verdict `reset`. */
+  /** Sequence number of the RST to send, for the verdict `reset`. */
   resetSequence = 0
-  /** Outer source of the header that was taken off. */
+  /** Source address of the stripped outer header. */
   sender = 0
-  /** Own address of one end on the wire: the destination, which the fields show as its inner one; or the source of a reply. */
+  /**
+   * Node-IP mode: the node IP that is the on-wire destination (`destination` holds its alias) or the source of a reply.
+   */
   own: OwnInnerAddress | undefined
-  /** Whether the packet, with the verdict `local`, names a node address, where `routing.restores` is to be put back. */
+  /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */
   isRestored = false
-  /** Whether the packet was the first fragment of its datagram: the fragments that wait for it can be decided then. */
+  /** True if the packet is a first fragment, so that queued fragments of its datagram can now be processed. */
   isFirstFragment = false
-  /** Whether the packet, with the verdict `hold`, is worth keeping until its flow is found; and the keys of that flow. */
+  /** For the verdict `hold`: whether to buffer the packet until its flow is found, and the key of that flow. */
   isKept = false
   keptHash = 0
   keptClient = 0
@@ -170,7 +177,10 @@ export class Packet extends IpView {
     this.#addresses = addresses
   }
 
-  /** Reads the packet, with the numbers of IPv6 addresses; to no published address they stay 0, as does that of no client. */
+  /**
+   * Parses the packet and maps IPv6 addresses to 32-bit numbers. Both numbers stay 0 if the destination is not a VIP.
+   * The source stays 0 if it is not a valid client address.
+   */
   override parse(bytes: Uint8Array, offset: number, available: number): number {
     const reason = super.parse(bytes, offset, available)
     if (reason !== 0 || !this.isIpv6) return reason
@@ -189,17 +199,17 @@ export class Packet extends IpView {
     return 0
   }
 
-  /** Whether the packet's source is an address that clients have. */
+  /** True if the source is a valid client address. */
   get isOfClient(): boolean {
     return this.isIpv6 ? this.source !== 0 || this.destination === 0 : !isNoClient(this.source)
   }
 
-  /** Whether a member has sent the packet from the inner address of this host's own one. */
+  /** True if the packet is a reply that a peer has tunneled from this node's alias address. */
   get isReply(): boolean {
     return this.own !== undefined && this.stripped > 0
   }
 
-  /** Forgets how the last packet came and was decided. Call it before the next one is decided. */
+  /** Resets the per-packet state. Call before processing each packet. */
   begin(): void {
     this.stripped = 0
     this.own = undefined
@@ -208,7 +218,7 @@ export class Packet extends IpView {
     this.isKept = false
   }
 
-  /** Client port in the upper half, published port in the lower: as in the flow table. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits, as in the flow table. */
   get ports(): number {
     return ((this.sourcePort << 16) | this.destinationPort) >>> 0
   }

@@ -1,15 +1,15 @@
 /**
- * Connection ids of QUIC (RFC 8999; RFC 9000, 5.1 and 17; RFC 9369): by them a conversation is found again whose client has
- * got another port or address on its way. Only the client's packets come by here, and they name the id that the server has
- * chosen:
+ * QUIC connection ID tracking (RFC 8999; RFC 9000, 5.1 and 17; RFC 9369). It keeps a session on its backend node when
+ * the client's port or address changes, as in NAT rebinding. The entry node sees only client packets, which carry the
+ * ID that the server chose:
  *
- *   long header    | 1 form, type | 4 version | 1 length | id | …      the handshake; says how long the id is
- *   short header   | 1 form | id | …                                   all that follows; does not
+ *   long header    | 1 form, type | 4 version | 1 length | id | …      handshake packets; includes the ID length
+ *   short header   | 1 form | id | …                                   all later packets; no ID length
  *
- * So the lengths in use are learned from handshakes, by published address and port. Each flow has one id, the latest; with
- * the flow it is forgotten, so forged packets can displace no more of them than they do flows. An id that several flows name
- * belongs to the one that had it first, until that one pauses. It is kept as a keyed hash of 64 bits, which nobody can aim
- * at.
+ * ID lengths are therefore learned from handshakes, per VIP and port. Each flow stores only its latest ID, which is
+ * removed with the flow, so spoofed packets cannot evict more IDs than flows. If several flows use an ID, it maps to
+ * the first until that flow becomes idle. IDs are stored as keyed 64-bit hashes, so an attacker cannot craft
+ * collisions.
  */
 import { isUnproven, UDP_IDLE } from './flow-states.ts'
 import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../packet/siphash.ts'
@@ -19,40 +19,40 @@ import { u32 } from '../packet/bytes.ts'
 const LONG = 0x80
 const VERSION_1 = 1
 const VERSION_2 = 0x6b33_43cf
-/** Longest id of both versions; longer ones are of others, and not for us to judge (RFC 9000, 17.2). */
+/** Maximum ID length in QUIC v1 and v2 (RFC 9000, 17.2). Longer IDs belong to other versions and are ignored. */
 const ID_BYTES_MAX = 20
-/** Offset of the id in a long header, and in a short one. */
+/** Offset of the connection ID in long and short headers. */
 const LONG_ID_AT = 6
 const SHORT_ID_AT = 1
-/** Types of long headers, as version 1 numbers them. */
+/** Long header packet types, as numbered in QUIC v1. */
 const INITIAL = 0
 const HANDSHAKE = 2
 const RETRY = 3
-/** Packets of one datagram that are looked at: an Initial, a 0-RTT and a Handshake packet are three. */
+/** Maximum coalesced packets parsed per datagram. Initial, 0-RTT and Handshake make three. */
 const COALESCED_MAX = 4
 
-/** Different lengths that are tried for a packet with a short header: servers of one kind use one. */
+/** Number of ID lengths tried for a short header. Servers with the same implementation all use one length. */
 export const LENGTHS_TRIED = 3
-/** Groups of published addresses and ports that share what is known of lengths; to share costs a look, and misleads nobody. */
+/** Number of hash buckets for ID length statistics per VIP and port. A collision only costs an extra lookup. */
 const SERVICES = 256
 const LENGTHS = ID_BYTES_MAX + 1
-/** Weight of a flow that has lasted, against 1 for others: no number of forged ones outweighs it. */
+/** Weight of a confirmed flow in the ID length statistics. Other flows weigh 1, so spoofed flows cannot outweigh it. */
 const PROVEN_WEIGHT = 2 ** 24
 
-/** Purposes of these keys among those made from the same secret (ASCII "quic", "QUIC"). */
+/** Labels for deriving the two hash keys from the shared secret (ASCII "quic" and "QUIC"). */
 const KEY_PURPOSES = [0x6369_7571, 0x4349_5551] as const
 const NONE = -1
 
-/** State of a flow's id: none is known. */
+/** ID state: the flow has no known connection ID. */
 const NO_ID = 0
-/** State of an id that is the client's own choice, until the server has answered. */
+/** ID state: chosen by the client and used until the server responds. */
 const OPENING = 1
-/** State of an id that was taken from a short header, with the length that most others have. */
+/** ID state: read from a short header, assuming the most common length. */
 const GUESSED = 2
-/** State of an id that is the server's choice. */
+/** ID state: chosen by the server. */
 const SHOWN = 3
 
-/** Columns of the flow table that the ids need. */
+/** The flow table columns that ID tracking needs. */
 interface Flows {
   readonly capacity: number
   readonly published: Uint32Array
@@ -62,27 +62,27 @@ interface Flows {
   readonly generation: Uint32Array
 }
 
-/** Words of an id that is handed over: its hash, which all members make with one key, in two words; and its length, 0: none. */
+/** Words per ID in a flow handoff: two for the hash, whose key is cluster-wide, and one for the length (0 if no ID). */
 export const ID_WORDS = 3
 
 export class QuicIds {
   readonly #flows: Flows
   readonly #keys: readonly [HalfSipKey, HalfSipKey]
-  /** 1 for each entry whose packets may go past this table. */
+  /** Per entry: 1 if the flow's packets no longer need inspection. See `isSettled`. */
   readonly #settled: Uint8Array
-  // Columns by entry, made with the first id, which many hosts never see: the id's hash, what is known of it, and its length.
+  // Per entry: the ID's hash, state and length. Allocated on the first ID, because many nodes never see QUIC.
   #low = new Int32Array(0)
   #high = new Int32Array(0)
   #known = new Uint8Array(0)
   #bytes = new Uint8Array(0)
-  /** 1 for each entry to which its id leads; and the next entry in its chain. */
+  /** Per entry: 1 if the ID index points to this entry, and the next entry in the hash chain. */
   #isHolder = new Uint8Array(0)
   #next = new Int32Array(0)
-  /** First entry of each chain by hash, plus 1; 0: none. */
+  /** Hash chain heads, stored as entry + 1. 0 means an empty chain. */
   #chains = new Int32Array(0)
-  /** Weights of the lengths of ids, by service and length. */
+  /** ID length statistics: one weight per service and length. */
   #weights = new Float64Array(0)
-  /** Hash of the id that was read last. */
+  /** Hash of the most recently parsed ID. */
   #readLow = 0
   #readHigh = 0
 
@@ -93,29 +93,29 @@ export class QuicIds {
   }
 
   /**
-   * Whether nothing more is to be learned from the packets of a flow, so that somebody else may see to it, as the programs
-   * in the kernel do. A flow that is no QUIC is settled at once, a QUIC connection when its id leads to it.
+   * True if the flow's packets no longer need inspection, so the eBPF datapath can take over the flow. A non-QUIC flow
+   * is settled immediately, and a QUIC flow once its connection ID is indexed.
    */
   isSettled(entry: number): boolean {
     return this.#settled[entry] === 1
   }
 
-  /** Whether the client has answered the server: nobody else could go on with the connection. */
+  /** True if the client uses a server-chosen ID, so that no other server could continue the connection. */
   isOpen(entry: number): boolean {
     return this.#known.length > 0 && this.#known[entry] === SHOWN
   }
 
-  /** Starts with an entry that has been made, of which no id is known. */
+  /** Initializes a new flow entry, which has no ID yet. */
   begin(entry: number, protocol: number): void {
     this.#settled[entry] = protocol === PROTOCOL_UDP ? 0 : 1
   }
 
-  /** Notes that a flow has lasted, which gives more weight to the length of its id. */
+  /** Increases the weight of a flow's ID length when the flow is confirmed. */
   prove(entry: number): void {
     if (this.#known.length > 0 && this.#known[entry] === SHOWN) this.#weigh(entry, PROVEN_WEIGHT - 1)
   }
 
-  /** Forgets the id of an entry that ends. The entry's state is still what it was. */
+  /** Removes the ID of an entry that is being deleted. Call before the entry's state changes. */
   forget(entry: number): void {
     if (this.#known.length === 0 || this.#known[entry] === NO_ID) return
     this.#release(entry)
@@ -123,8 +123,8 @@ export class QuicIds {
   }
 
   /**
-   * Learns from a packet of a flow, whose payload lies from `at` up to `end`.
-   * @returns whether it has settled the flow
+   * Learns the flow's connection ID from the UDP payload between `at` and `end`.
+   * @returns true if this packet settled the flow
    */
   learn(entry: number, bytes: Uint8Array, at: number, end: number): boolean {
     if (isLong(bytes, at, end)) {
@@ -132,7 +132,7 @@ export class QuicIds {
       this.#name(entry, bytes, at + LONG_ID_AT, bytes[at + LONG_ID_AT - 1]!, known)
     } else if (this.#known.length > 0 && at < end && bytes[at]! < LONG) {
       const known = this.#known[entry]!
-      // The handshake of a young flow is still to come: the packets have overtaken each other. Later it has gone another way.
+      // In a new flow, this packet has overtaken the handshake. In an older flow, the handshake took another path.
       if (known === OPENING && isUnproven(this.#flows.state[entry]!)) return false
       const isShown = known === SHOWN || this.#inherits(entry, bytes, at, end)
       const length = isShown ? this.#bytes[entry]! : this.#likeliest(entry)
@@ -145,7 +145,7 @@ export class QuicIds {
     return true
   }
 
-  /** The flow whose id is in a packet that belongs to no known flow, or −1. @param ports as in the flow table */
+  /** Finds a flow by the connection ID in a packet, or returns −1. `ports` is packed as in the flow table. */
   find(bytes: Uint8Array, at: number, end: number, published: number, ports: number): number {
     if (this.#known.length === 0 || at >= end) return NONE
     if (isLong(bytes, at, end)) {
@@ -161,7 +161,7 @@ export class QuicIds {
       length = this.#nextLength(service, weight, length)
       if (length === 0) break
       weight = this.#weights[service + length]!
-      // A short id may be the beginning of a long one.
+      // Prefer the longest match, because a short ID may be a prefix of a longer one.
       if (length < foundBytes || at + SHORT_ID_AT + length > end) continue
       const entry = this.#lookUp(bytes, at + SHORT_ID_AT, length, published, ports)
       if (entry === NONE) continue
@@ -172,8 +172,8 @@ export class QuicIds {
   }
 
   /**
-   * The flow whose connection a packet of another one names, though that flow leads elsewhere, or −1: the other one was
-   * placed when nobody here knew the connection yet. The flow that has shaken hands is right.
+   * Detects a flow that was placed before its QUIC connection was known. Returns the flow that completed the handshake
+   * for the packet's connection ID if it has a different backend node than `entry`, otherwise −1.
    */
   findBetter(entry: number, bytes: Uint8Array, at: number, end: number): number {
     if (this.#known.length === 0 || this.#known[entry] === SHOWN) return NONE
@@ -182,12 +182,12 @@ export class QuicIds {
     return holder === NONE || this.#known[holder] !== SHOWN || this.#goSameWay(holder, entry) ? NONE : holder
   }
 
-  /** Whether connections with this service are known. */
+  /** True if any QUIC connections are known for this service. */
   isSpokenAt(published: number, ports: number): boolean {
     return this.#known.length > 0 && this.#nextLength(serviceOf(published, ports), Infinity, 0) > 0
   }
 
-  /** Writes what is known of the id of a flow, ID_WORDS from `at` on, for whoever gets the flow. @returns whether there is one */
+  /** Serializes a flow's ID for handoff as `ID_WORDS` words at offset `at`. Returns false if the flow has no ID. */
   write(entry: number, words: Uint32Array, at: number): boolean {
     if (this.#known.length === 0 || this.#known[entry] !== SHOWN || this.#bytes[entry] === 0) return false
     words[at] = this.#low[entry]!
@@ -196,7 +196,7 @@ export class QuicIds {
     return true
   }
 
-  /** Takes over the id of a flow that was handed over. */
+  /** Imports the ID of a handed-off flow. */
   take(entry: number, words: Uint32Array, at: number): void {
     const bytes = words[at + 2]!
     if (bytes === 0 || bytes > ID_BYTES_MAX) return
@@ -205,7 +205,7 @@ export class QuicIds {
     this.#keep(entry, bytes, SHOWN)
   }
 
-  /** Whether a flow's client has come from another flow, which knows the id, and so its length. Then the flow gets that id. */
+  /** If the connection has migrated from another flow, copies that flow's ID and ID length and returns true. */
   #inherits(entry: number, bytes: Uint8Array, at: number, end: number): boolean {
     const { published, ports } = this.#flows
     const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
@@ -221,7 +221,8 @@ export class QuicIds {
     if (this.#known.length === 0 || this.#known[entry] === NO_ID) return true
     if (this.#known[entry] === OPENING) return false
     if (this.#isHolder[entry] === 1 || this.#bytes[entry] === 0) return true
-    // Else the id would be forgotten with the flow that has it.
+    // Keep inspecting while the ID maps to an older flow of this connection. Otherwise the ID would expire with that
+    // flow.
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
     return holder !== NONE && !this.#goSameWay(holder, entry)
   }
@@ -232,13 +233,13 @@ export class QuicIds {
     this.#keep(entry, length, known)
   }
 
-  /** Gives a flow the id that was read last. */
+  /** Assigns the most recently parsed ID to a flow. */
   #keep(entry: number, length: number, known: number): void {
     if (this.#known.length === 0) this.#makeRoom()
     const before = this.#known[entry]!
     const isSame = before !== NO_ID && this.#low[entry] === this.#readLow && this.#high[entry] === this.#readHigh
     if (!isSame || before !== known) {
-      // A late packet of the handshake's beginning says nothing new.
+      // Ignore a delayed packet from the start of the handshake.
       if (known === OPENING && before > OPENING) return
       if (before !== NO_ID) this.#release(entry)
       this.#low[entry] = this.#readLow
@@ -251,8 +252,8 @@ export class QuicIds {
   }
 
   /**
-   * Makes an id lead to an entry. One that another flow has stays there while that goes on, or leads elsewhere; a guess
-   * gives way.
+   * Indexes an entry by its ID. An ID that already maps to another flow is reassigned only if that flow is idle and has
+   * the same backend node, or if a server-chosen ID replaces a guess.
    */
   #hold(entry: number): void {
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
@@ -301,7 +302,7 @@ export class QuicIds {
     return entry
   }
 
-  /** Hashes all bytes of an id: ids of one server may begin alike. */
+  /** Hashes the whole ID, because IDs from one server may share a prefix. */
   #hash(bytes: Uint8Array, at: number, length: number, published: number, ports: number): void {
     const end = at + length
     const [first, second] = this.#keys
@@ -322,7 +323,7 @@ export class QuicIds {
     )
   }
 
-  // -- lengths --------------------------------------------------------------------------------------------------------
+  // -- ID length statistics -------------------------------------------------------------------------------------------
 
   #weightOf(entry: number): number {
     return isUnproven(this.#flows.state[entry]!) ? 1 : PROVEN_WEIGHT
@@ -338,7 +339,9 @@ export class QuicIds {
     return this.#nextLength(serviceOf(published[entry]!, ports[entry]!), Infinity, 0)
   }
 
-  /** The weightiest length after one of this weight, of equals the shortest first; 0: there is none. */
+  /**
+   * Iterates over ID lengths by descending weight, then by ascending length. Returns the next length, or 0 at the end.
+   */
   #nextLength(service: number, weight: number, length: number): number {
     let next = 0
     let best = 0
@@ -365,12 +368,12 @@ export class QuicIds {
   }
 }
 
-/** Where the weights of a service begin. */
+/** Returns the offset of a service's length weights. */
 function serviceOf(published: number, ports: number): number {
   return (Math.imul(published ^ Math.imul(ports & 0xffff, 0x85eb_ca6b), 0x9e37_79b1) >>> 24) * LENGTHS
 }
 
-/** Four bytes of an id; behind its end zeros. */
+/** Reads up to four bytes of an ID, padded with zeros. */
 function wordAt(bytes: Uint8Array, at: number, end: number): number {
   if (at + 4 <= end) return u32(bytes, at)
   let word = 0
@@ -378,7 +381,7 @@ function wordAt(bytes: Uint8Array, at: number, end: number): number {
   return word
 }
 
-/** Whether a payload begins with a long header of a version that is known here, and with a whole id. */
+/** True if the payload starts with a QUIC v1 or v2 long header that contains a complete ID. */
 function isLong(bytes: Uint8Array, at: number, end: number): boolean {
   if (at + LONG_ID_AT > end || bytes[at]! < LONG) return false
   const version = u32(bytes, at + 1)
@@ -387,7 +390,7 @@ function isLong(bytes: Uint8Array, at: number, end: number): boolean {
   return length <= ID_BYTES_MAX && at + LONG_ID_AT + length <= end
 }
 
-/** Whether one packet of a datagram is of the type Handshake. All packets of a datagram name one id (RFC 9000, 12.2). */
+/** True if the datagram contains a Handshake packet. All packets in a datagram have the same ID (RFC 9000, 12.2). */
 function isOfHandshake(bytes: Uint8Array, from: number, end: number): boolean {
   let at = from
   for (let i = 0; i < COALESCED_MAX && isLong(bytes, at, end); i++) {
@@ -395,7 +398,7 @@ function isOfHandshake(bytes: Uint8Array, from: number, end: number): boolean {
     const type = u32(bytes, at + 1) === VERSION_2 ? (number + 3) & 3 : number
     if (type === HANDSHAKE) return true
     if (type === RETRY) return false
-    // Behind the server's id come the client's own id, a token, and how much follows.
+    // Skip the destination ID, the source ID, the token and the length-prefixed payload.
     at += LONG_ID_AT + bytes[at + LONG_ID_AT - 1]!
     at += 1 + (bytes[at] ?? 0)
     if (type === INITIAL) at = afterNumber(bytes, at) + numberAt(bytes, at)
@@ -404,7 +407,7 @@ function isOfHandshake(bytes: Uint8Array, from: number, end: number): boolean {
   return false
 }
 
-/** Offset behind an integer of variable length (RFC 9000, 16), whose first two bits say how many bytes there are. */
+/** Returns the offset after a variable-length integer, whose first two bits encode its size (RFC 9000, 16). */
 function afterNumber(bytes: Uint8Array, at: number): number {
   return at + (1 << ((bytes[at] ?? 0) >>> 6))
 }

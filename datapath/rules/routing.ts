@@ -1,6 +1,6 @@
 /**
- * The snapshot in force, unpacked into flat arrays so that the packet loop looks things up without touching objects.
- * Replaced as a whole by `load`; ring cursors survive, as the design asks of an engine.
+ * The current snapshot, unpacked into flat arrays for fast lookups in the packet loop. `load` replaces everything
+ * except the ring cursors, which a datapath must preserve across snapshots.
  */
 import { MEMBERS_MAX } from '../counters.ts'
 import { put16, put32 } from '../packet/bytes.ts'
@@ -12,7 +12,7 @@ import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable } 
 export const MODE_SELF = 0
 export const MODE_MAC = 1
 export const MODE_IPIP = 2
-/** Mode of an index that nobody holds. */
+/** Forwarding mode of an unused node index. */
 export const MODE_NONE = 3
 export const MODE_NAT = 4
 export const EXISTING_FORWARD = 0
@@ -22,28 +22,28 @@ export const ORPHANS_LOCAL = 0
 export const ORPHANS_HOLD = 1
 export const ORPHANS_ASK = 2
 export const ORPHANS_WAIT = 3
-/** Treatment by which orphans go to the host of the previous announcer: this plus that member's index. */
+/** Flow miss policy: forward to the previous VIP owner. That node's index is added to this value. */
 export const ORPHANS_PREVIOUS = 4
 export const NO_TABLE = -1
 const PORTS = 65_536
 
 /**
- * Time after a member went for which its IPIP is accepted, and its frames are not redirected: a partition must not cut flows
- * that are already forwarded.
+ * Grace period after a peer leaves. Its IPIP packets are still accepted and its frames are still not redirected, so
+ * that a partition does not break flows that are already being forwarded.
  */
 const FORMER_MEMBER_MS = 60_000
 
-/** Time for which clients are still sent to a node that doubts itself, and announces nothing for a moment, ms. */
+/** How long a VIP's traffic still arrives after this node suspends its announcements because its state may be stale. */
 const DOUBT_MS = 3_000
 
-/** Smallest MTU (RFC 791: every host accepts 576 bytes); less is a mistake and must not reach the arithmetic of cutting. */
+/** Minimum MTU (RFC 791: every host accepts 576 bytes). Smaller values are invalid and would break segmentation. */
 const MTU_MIN = 576
 
 const MODES = { self: MODE_SELF, mac: MODE_MAC, ipip: MODE_IPIP, nat: MODE_NAT } as const
 const ORPHANS = { local: ORPHANS_LOCAL, hold: ORPHANS_HOLD, ask: ORPHANS_ASK, wait: ORPHANS_WAIT } as const
 const EXISTING = { forward: EXISTING_FORWARD, hold: EXISTING_HOLD, reset: EXISTING_RESET } as const
 
-/** A MAC of 6 bytes as one exact number: a Map key without a string. */
+/** Packs a 6-byte MAC into a number, for use as a Map key without allocating a string. */
 export function macKey(bytes: Uint8Array, at: number): number {
   return (
     ((bytes[at]! << 8) | bytes[at + 1]!) * 0x1_0000_0000 +
@@ -51,7 +51,7 @@ export function macKey(bytes: Uint8Array, at: number): number {
   )
 }
 
-/** An inner address, and the own one of this host for which it stands. */
+/** An alias address of this node, with the node IP that it represents. */
 export type OwnInnerAddress = SnapshotAddress & Required<Pick<SnapshotAddress, 'own'>>
 
 function isOwnAddress(address: SnapshotAddress): address is OwnInnerAddress {
@@ -61,9 +61,9 @@ function isOwnAddress(address: SnapshotAddress): address is OwnInnerAddress {
 export class Routing {
   version = 0
   self = 0
-  /** 1 for each index that a member holds. All arrays up to `mac` are by member index. */
+  /** 1 if the node index is in use. All arrays from here to `mac` are indexed by node index. */
   readonly present = new Uint8Array(MEMBERS_MAX)
-  /** 1 for a member that has stopped, of which only the generations count. */
+  /** 1 if the node has stopped. Only its generation fields are valid. */
   readonly stopped = new Uint8Array(MEMBERS_MAX)
   readonly eligible = new Uint8Array(MEMBERS_MAX)
   readonly existing = new Uint8Array(MEMBERS_MAX)
@@ -73,95 +73,94 @@ export class Routing {
   readonly address = new Uint32Array(MEMBERS_MAX)
   readonly ifindex = new Int32Array(MEMBERS_MAX)
   readonly mtu = new Int32Array(MEMBERS_MAX)
-  /** Largest packet of a tunnel to the member, bytes; the way may be known to carry less. */
+  /** Maximum size of a tunneled packet to the node, in bytes. The discovered path MTU may be lower. */
   readonly tunnelMtu = new Int32Array(MEMBERS_MAX)
-  /** 1 if tunnels to the member pass through WireGuard. */
+  /** 1 if tunnels to the node use WireGuard. */
   readonly encrypted = new Uint8Array(MEMBERS_MAX)
-  /** MACs, 6 bytes per member. */
+  /** MAC addresses, 6 bytes per node. */
   readonly mac = new Uint8Array(MEMBERS_MAX * 6)
   tables: readonly SnapshotTable[] = []
-  /** Published address that is put back where packets name a node address; undefined: none is, or it is not accepted. */
+  /**
+   * NAT mode: the VIP to restore in packets addressed to the node IP. Undefined if there is none or it is not accepted.
+   */
   restores: number | undefined
-  /** End of the time in which members may send here what they only guess to be here, ms; −Infinity: nobody guesses. */
+  /** Until this time, peers may forward flow misses to this node on a guess. −Infinity if no peer does. */
   guessesUntilMs = -Infinity
-  /** Whether some member is on no segment with us, so that its packets come with a router's MAC. */
+  /** True if a peer shares no L2 segment with this node, so that its packets arrive with a router's MAC. */
   hasRoutedMember = false
-  /** Next slot of each table's ring. */
+  /** Next ring slot for each service table. */
   cursors: Uint32Array = new Uint32Array(0)
 
-  /** Table of each port, or NO_TABLE. */
+  /** Maps each port to its service table, or to `NO_TABLE`. */
   readonly #tableOfTcp = new Int16Array(PORTS).fill(NO_TABLE)
   readonly #tableOfUdp = new Int16Array(PORTS).fill(NO_TABLE)
-  /** Tables of services whose flows of IPv6 have another one, by port, and protocol above it. */
+  /** Service tables that are specific to IPv6, keyed by protocol × 65,536 + port. */
   #ipv6Tables: ReadonlyMap<number, number> = new Map()
   readonly #share: number
   #published = new Map<number, number>()
-  /** Times since which published addresses are announced here, or about to be, ms. */
+  /** Per VIP: the time at which this node became the owner or started taking it over. */
   #oursSince: ReadonlyMap<number, number> = new Map()
-  /** End of the time in which clients of a published address are sent to this host, ms; see `sentHereUntilMs`. */
+  /** Per VIP: the time until which its traffic arrives at this node. See `sentHereUntilMs`. */
   #sentHereUntilMs: ReadonlyMap<number, number> = new Map()
-  /**
-   * Whether the latest snapshot sends clients of some published address here that were sent elsewhere, or the other way
-   * round.
-   */
+  /** True if the latest snapshot moved a VIP's traffic to or from this node. */
   haveClientsMoved = false
   #announced = new Set<number>()
-  /** Own addresses of this host, by inner address, and by own one. */
+  /** This node's IPs, keyed by alias address and by node IP. */
   #ownByInner: ReadonlyMap<number, OwnInnerAddress> = new Map()
   #ownByOwn: ReadonlyMap<number, OwnInnerAddress> = new Map()
-  /** Inner address of another host → its member. */
+  /** Maps each peer's alias address to the peer's index. */
   #homes: ReadonlyMap<number, number> = new Map()
-  /** Own addresses of other hosts that have inner ones. */
+  /** Node IPs of peers that have an alias address. */
   #ownOfOthers = new OwnAddressesOf([])
-  /** `SnapshotMember.sourceAddresses` of all members. */
+  /** `SnapshotMember.sourceAddresses` of all nodes. */
   sourceAddresses: ReadonlySet<number> = new Set()
-  /** Whether an inner address is published: only then the methods about such addresses have anything to say. */
+  /** True if any alias address exists (node-IP mode). Otherwise the alias address methods can be skipped. */
   hasInner = false
   #anycast: ReadonlySet<number> = new Set()
-  /** Published address that this host does not announce any more → member that does. */
+  /** Maps each VIP that this node no longer owns to its new owner. */
   #successors = new Map<number, number>()
-  /** End of the time in which frames from a MAC count as a member's. */
+  /** Per MAC: the time until which its frames count as coming from a peer. */
   #macs = new Map<number, number>()
   #memberAddresses = new Map<number, number>()
-  /** Like `#memberAddresses`, without those whose members were met elsewhere. */
+  /** Like `#memberAddresses`, but without addresses whose peer was actually reached at a different address. */
   #provenAddresses = new Map<number, number>()
-  /** End of the time in which an address may send tunnels in clear. */
+  /** Per address: the time until which its unencrypted tunnel packets are accepted. */
   #clearAddresses = new Map<number, number>()
-  /** MAC of the inlet, as `macKey` gives it; −1: there is none. */
+  /** MAC of the WireGuard ingress device in `macKey` format, or −1 if there is no such device. */
   #inlet = -1
 
-  /** @param share where in each ring the cursor begins, 0 to 1 */
+  /** @param share the cursor's starting offset in each ring, 0 to 1 */
   constructor(share = 0) {
     this.#share = share
   }
 
-  /** Address by which members know this host: tunnels bear it. 0 until a snapshot is in force, and until then nothing is sent. */
+  /** This node's IP, used as the tunnel source address. 0 before the first snapshot, when nothing is sent yet. */
   get ownAddress(): number {
     return this.address[this.self]!
   }
 
-  /** Shares the cursors with somebody else who places flows as well. */
+  /** Moves the ring cursors into shared memory, so that the eBPF datapath advances the same cursors. */
   shareCursors(cursors: Uint32Array): void {
     cursors.set(this.cursors.subarray(0, cursors.length))
     this.cursors = cursors
   }
 
-  /** Moves a table's ring on, whose next slot is taken. */
+  /** Advances a table's ring cursor by one slot. */
   moveOn(tableIndex: number): void {
     this.cursors[tableIndex]!++
   }
 
-  /** The member in the slot of a ring, which must not be empty, that will be next after so many others; 0: in the next one. */
+  /** Returns the node `ahead` slots after the ring cursor (0 is the next slot). The ring must not be empty. */
   slotAhead(tableIndex: number, ring: Uint16Array, ahead: number): number {
     return ring[(this.cursorOf(tableIndex, ring) + ahead) % ring.length]!
   }
 
-  /** This worker's next slot of a ring, before it is reduced to the ring's length. */
+  /** Returns this worker's ring cursor, not yet reduced modulo the ring length. */
   cursorOf(tableIndex: number, ring: Uint16Array): number {
     return this.cursors[tableIndex]! + Math.floor(this.#share * ring.length)
   }
 
-  /** Switches to a snapshot. The caller has checked that its version is newer. */
+  /** Loads a snapshot. The caller must check that its version is newer. */
   load(snapshot: Snapshot, nowMs: number): void {
     this.version = snapshot.version
     this.self = snapshot.self
@@ -272,14 +271,14 @@ export class Routing {
     for (const { address, role, isAnycast, isRouted } of addresses) {
       const before = this.#sentHereUntilMs.get(address) ?? -Infinity
       if (this.#oursSince.has(address) || isRouted === true) until.set(address, Infinity)
-      // A route is not withdrawn out of doubt.
+      // Anycast routes are not withdrawn when the cluster state is stale, so they need no grace period.
       else if (role !== 'former' && isAnycast !== true && before > nowMs)
         until.set(address, Math.min(before, nowMs + DOUBT_MS))
     }
     return until
   }
 
-  /** Whether flows that a member got under this generation are to be reset: nothing is left of them there. */
+  /** True if flows redirected to this generation of the node must be reset because their sockets no longer exist. */
   isGone(member: number, generation: number): boolean {
     if (this.present[member] === 0 && this.stopped[member] === 0) return false
     const now = this.generation[member]!
@@ -287,7 +286,7 @@ export class Routing {
     return generation < now && generation >= this.firstGeneration[member]!
   }
 
-  /** The table of a service at a published address, or NO_TABLE. */
+  /** Returns the service table for a protocol, port and VIP, or `NO_TABLE`. */
   tableOf(protocol: number, port: number, published: number): number {
     if (this.#ipv6Tables.size > 0 && isIpv6Number(published)) {
       const table = this.#ipv6Tables.get(protocol * PORTS + port)
@@ -297,26 +296,25 @@ export class Routing {
     return protocol === PROTOCOL_UDP ? this.#tableOfUdp[port]! : NO_TABLE
   }
 
-  /** How orphans of a published address are treated; undefined for an address that is none. */
+  /** Returns a VIP's flow miss policy, or undefined if the address is not a VIP. */
   orphansOf(address: number): number | undefined {
     return this.#published.get(address)
   }
 
-  /** Time since which a published address is announced here, or its orphans are held to that end, ms; −Infinity: it is not. */
+  /** Returns the time at which this node became the VIP's owner or started taking it over, or −Infinity. */
   oursSince(address: number): number {
     return this.#oursSince.get(address) ?? -Infinity
   }
 
   /**
-   * End of the time in which clients of a published address are sent to this host, ms. Infinity: the host announces the
-   * address, is about to, or has its route out; −Infinity: clients are sent elsewhere, and those that come here have been
-   * led by old ARP tables.
+   * Returns the time until which a VIP's traffic is directed to this node. Infinity if this node owns the VIP, is
+   * taking it over or advertises its route. −Infinity if traffic arrives here only because of stale ARP caches.
    */
   sentHereUntilMs(address: number): number {
     return this.#sentHereUntilMs.get(address) ?? -Infinity
   }
 
-  /** Whether routers spread a published address over several hosts. */
+  /** True if routers spread the VIP over several nodes (ECMP). */
   isAnycast(address: number): boolean {
     return this.#anycast.has(address)
   }
@@ -326,8 +324,8 @@ export class Routing {
   }
 
   /**
-   * The member that took over an address that this host announced before, if it may serve new flows; else undefined. Some
-   * router has not heard of it yet, and its packets still arrive here.
+   * Returns the node that took over a VIP from this node, if it may serve new flows. Needed while a router with a stale
+   * ARP cache still sends the VIP's traffic here.
    */
   successorOf(address: number): number | undefined {
     const successor = this.#successors.get(address)
@@ -339,37 +337,39 @@ export class Routing {
     return this.#announced
   }
 
-  /** The inner address that stands for this own one of the host. */
+  /** Looks up one of this node's address pairs by node IP. */
   ownAt(address: number): OwnInnerAddress | undefined {
     return this.#ownByOwn.get(address)
   }
 
-  /** The own address of this host for which this inner one stands. */
+  /** Looks up one of this node's address pairs by alias address. */
   ownOf(inner: number): OwnInnerAddress | undefined {
     return this.#ownByInner.get(inner)
   }
 
-  /** Node-IP mode: whether replies from this published address pass through this node. */
+  /** Node-IP mode: true if replies from this service address are relayed through this node. */
   isRelayed(published: number): boolean {
     return this.hasInner && this.#ownByInner.has(published)
   }
 
-  /** Whether redirected flows get no entries. In node-IP mode they always do: only an entry authorizes a reply. */
+  /**
+   * True if redirected flows get no entries. In node-IP mode they always do, because only an entry authorizes a reply.
+   */
   isStateless(table: SnapshotTable, published: number): boolean {
     return table.stateless && !this.isRelayed(published)
   }
 
-  /** Whether an address is a further source address of a node, such as a secondary or temporary one. */
+  /** True if the address is an additional source address of a node, such as a secondary or temporary address. */
   isSourceOfNode(address: number): boolean {
     return this.sourceAddresses.has(address)
   }
 
-  /** The member at whose host an inner address is at home, if that is another one. */
+  /** Returns the index of the peer that owns an alias address. Undefined for this node's own aliases. */
   homeOf(inner: number): number | undefined {
     return this.#homes.get(inner)
   }
 
-  /** Whether another host of the cluster is known by this address to its clients. */
+  /** True if the address is a peer's client-facing node IP. */
   isOwnOfOther(address: number): boolean {
     return this.#ownOfOthers.has(address)
   }
@@ -378,13 +378,13 @@ export class Routing {
     return this.#ownByInner.has(address) || this.#homes.has(address)
   }
 
-  /** Whether frames from this MAC are a member's, or one's that left less than a minute ago and may not know it. */
+  /** True if the MAC belongs to a peer, or to a peer that left less than a minute ago and may still be forwarding. */
   isMemberMac(bytes: Uint8Array, at: number, nowMs: number): boolean {
     const until = this.#macs.get(macKey(bytes, at))
     return until !== undefined && until > nowMs
   }
 
-  /** The MACs of which `isMemberMac` is true now, 6 bytes each. */
+  /** Yields the 6-byte MACs for which `isMemberMac` is true. */
   *memberMacs(nowMs: number): Generator<Uint8Array> {
     for (const [key, untilMs] of this.#macs) {
       if (untilMs <= nowMs) continue
@@ -395,26 +395,29 @@ export class Routing {
     }
   }
 
-  /** The addresses of which `isMemberAddress` is true now. */
+  /** Yields the addresses for which `isMemberAddress` is true. */
   *memberAddresses(nowMs: number): Generator<number> {
     for (const [address, untilMs] of this.#memberAddresses) if (untilMs > nowMs) yield address
   }
 
-  /** Whether an address, of IPIP say, is a member's, or one's that left less than a minute ago. */
+  /** True if the address, such as an IPIP source, belongs to a peer or to a peer that left less than a minute ago. */
   isMemberAddress(address: number, nowMs: number): boolean {
     const until = this.#memberAddresses.get(address)
     return until !== undefined && until > nowMs
   }
 
-  /** Whether no client has this address, since it is a member's. One that a member only says to have may be a client's. */
+  /**
+   * True if the address is a verified peer address and so cannot be a client's. A merely claimed address does not
+   * count.
+   */
   isNoClient(address: number, nowMs: number): boolean {
     const until = this.#provenAddresses.get(address)
     return until !== undefined && until > nowMs
   }
 
   /**
-   * Whether an address may send tunnels in clear: a member's that does not encrypt, or did not until a minute ago. Its
-   * kernel may go on as before until its daemon has started anew.
+   * True if unencrypted tunnel packets are accepted from this address: the peer does not encrypt, or enabled encryption
+   * less than a minute ago. Its eBPF programs may keep sending cleartext until its daemon has restarted.
    */
   maySendClear(address: number, nowMs: number): boolean {
     const until = this.#clearAddresses.get(address)
@@ -422,15 +425,17 @@ export class Routing {
   }
 
   /**
-   * Whether a frame is for the inlet, where only WireGuard delivers. Steering takes frames from an interface only if they
-   * bear its own MAC, so nobody else can send one.
+   * True if the frame is addressed to the WireGuard ingress device. This cannot be spoofed, because the steering
+   * filters accept frames from an interface only if they are addressed to that interface's MAC.
    */
   isForInlet(bytes: Uint8Array, at: number): boolean {
     return this.#inlet !== -1 && macKey(bytes, at) === this.#inlet
   }
 }
 
-/** Returns the entries that were a member's until now, or are in their last minute. */
+/**
+ * Copies a map of expiry times for a new snapshot. Current peers get the grace period, and expired keys are dropped.
+ */
 function former(until: ReadonlyMap<number, number>, nowMs: number): Map<number, number> {
   const left = new Map<number, number>()
   for (const [key, untilMs] of until) {

@@ -1,44 +1,43 @@
 /**
- * Shedding: packets that are left out when more come than can be handled. All share one queue, so without a choice the
- * packets of established flows are lost in the same proportion as a flood's. Refusing a stranger costs a seventh of
- * serving him, so strangers are refused.
+ * Load shedding for when packets arrive faster than the worker can process them. All packets share one queue, so
+ * without shedding, established flows would lose packets at the same rate as a flood. Dropping a new flow costs a
+ * seventh as much as admitting it, so new flows are dropped first.
  *
- *   known flow ──────────────────────────────────▶ always handled
- *   SYN, datagram, orphan of an unknown flow ─┬──▶ a share of them, so large that the queue just holds
- *                                             └──▶ the others: dropped, and remembered; handled if they come again
+ *   known flow ────────────────────────────▶ always processed
+ *   SYN, new UDP flow or flow miss ──┬─────▶ a fraction is admitted, sized so that the queue does not overflow
+ *                                    └─────▶ the rest are dropped and remembered; their retransmissions are admitted
  *
- * A client repeats a SYN after a second (RFC 6298, 2.1), a datagram or a segment too; a flood from forged addresses
- * hardly does. So a new connection waits for a second and then comes in. Pure: the worker says what the device lost.
+ * Real clients retransmit after a second (RFC 6298, 2.1), whereas spoofed floods rarely do. A new connection is
+ * therefore delayed by about one second. This class does no I/O: the worker reports the device's drop count.
  *
- * Strangers that waited while this host stood still (SIGSTOP, suspend) are left out, too. Their senders have asked elsewhere
- * since: a SYN that another announcer has answered would begin a second handshake, whose host resets the connection that
- * lives.
+ * Packets of unknown flows that were queued while this node was stalled (SIGSTOP, suspend) are dropped too. Another VIP
+ * owner may have answered the client's retransmitted SYN, and a second handshake would reset that live connection.
  */
 export const SHEDDING_WINDOW_MS = 100
-/** Largest factor for the share when packets are lost: it falls by half or more. */
+/** On packet loss, the admitted fraction is multiplied by this factor or less. */
 const SMALLER = 0.5
 /**
- * Factors for the share when none are lost: it rises quickly to a quarter of the share at which packets were lost, for a
- * host that had no time for a moment, and slowly from there: in a flood each way up ends in a loss that hits known flows,
- * too. Three times as quick, their transfers could take a minute longer.
+ * Growth factors for the admitted fraction while no packets are lost. It grows quickly up to a quarter of the fraction
+ * at which loss began, to recover from a brief stall. Then it grows slowly, because during a flood every increase ends
+ * in losses that also hit established flows. Growing three times as fast could delay their transfers by a minute.
  */
 const LARGER_AT_FIRST = 2
 const LARGER = 1.05
 const SAFE = 0.25
 const SHARE_MIN = 1 / 256
 /**
- * Remembered strangers, a power of two, 2 MiB that nothing touches in good times. At 100,000 a second, five of six SYNs
- * are still known when they are repeated after a second.
+ * Size of the table of dropped packets, a power of two. Its 2 MiB are untouched under normal load. At 100,000 drops per
+ * second, five of six SYNs are still in the table when they are retransmitted a second later.
  */
 const REMEMBERED = 524_288
 
 export class Shedding {
-  /** Share of strangers that are handled at once; 1: all. */
+  /** Fraction of new flows that are admitted on the first attempt. 1 admits all. */
   share = 1
-  /** Whether the packets that are read have waited for longer than a client waits. */
+  /** True while the packets being read have been queued for longer than a client's retransmission timeout. */
   isLate = false
 
-  /** The share at which packets began to be lost. */
+  /** The admitted fraction at which packet loss began. */
   #tooMuch = 1
   #isLosing = false
   readonly #marks = new Int32Array(REMEMBERED)
@@ -50,15 +49,15 @@ export class Shedding {
   }
 
   /**
-   * Adapts the share. Call it once a window, while packets come.
-   * @param handled packets that were read since the last time
-   * @param lost packets that found the queue full
+   * Adjusts the admitted fraction. Call once per window while packets arrive.
+   * @param handled packets read since the last call
+   * @param lost packets dropped because the queue was full
    */
   adapt(handled: number, lost: number): void {
     const strangers = this.#strangers
     this.#strangers = 0
     if (lost > 0) {
-      // If most packets are of known flows, refusing strangers is no help.
+      // Shedding new flows does not help if most packets belong to known flows.
       if (strangers * 2 < handled) return
       if (!this.#isLosing) this.#tooMuch = this.share
       this.#isLosing = true
@@ -71,16 +70,16 @@ export class Shedding {
   }
 
   /**
-   * Whether a packet of an unknown flow is handled.
-   * @param hash keyed hash of the packet's ends
-   * @param mark tells the packet from others of that hash, and is the same when the packet is repeated
+   * Decides whether to admit a packet of an unknown flow.
+   * @param hash keyed hash of the packet's addresses and ports
+   * @param mark fingerprint that distinguishes packets with the same hash and is identical in a retransmission
    */
   admits(hash: number, mark: number): boolean {
     this.#strangers++
     if (this.isLate) return false
     if (this.share === 1) return true
     const slot = hash & (REMEMBERED - 1)
-    // A mark that is found is kept: flows that have no entry, because the table is full, come again and again.
+    // Keep the mark after a match: when the flow table is full, every packet of a flow without an entry comes here.
     if (this.#marks[slot] === mark) return true
     this.#credit += this.share
     if (this.#credit >= 1) {

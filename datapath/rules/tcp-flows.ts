@@ -1,13 +1,13 @@
 /**
- * TCP (RFC 9293) as a rewriter sees it: the client's side only. Follows each flow from its SYN to its FIN or RST.
+ * TCP connection tracking (RFC 9293), from the SYN to the FIN or RST. Only the client's packets are visible.
  *
- *   known flow ──▶ where it went before, always
- *   retransmitted SYN whose backend node has failed ──▶ another backend node (handshakes.ts)
- *   SYN ─▶ active < limit? ──▶ local, else the next slot of the ring
- *   known flow of a host that is gone ──▶ RST (dead-flows.ts)
- *   orphan ──────▶ orphans.ts
+ *   known flow ─────────────────────────────▶ same backend node
+ *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts)
+ *   SYN ────────────────────────────────────▶ local if below the local limit, otherwise the next ring slot
+ *   known flow, backend node dead ──────────▶ RST (dead-flows.ts)
+ *   flow miss ──────────────────────────────▶ orphans.ts
  *
- * `judge` has all rules and changes nothing; `decide` asks it, and then lets the flow table learn from the packet.
+ * `judge` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -27,24 +27,27 @@ import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
 /**
- * Distance, in bytes, from the sequence that a client would send next, beyond which its FIN or RST is blind, and ignored by
- * the destination's kernel, too (RFC 5961, 3). Lost packets of the client make a gap of this size at most.
+ * A FIN or RST further than this many bytes from the expected sequence number is treated as a blind attack. The backend
+ * node's kernel ignores it too (RFC 5961, 3). Lost client packets cause a gap of at most this size.
  */
 const SEQUENCE_WINDOW = 65_536
 /**
- * Distance, in bytes, beyond which a packet to an anycast address is of another connection from the same port: more than
- * anybody sends ahead or again. Clients may begin the next connection close to the last (TIME_WAIT reused); its server,
- * another host, does not.
+ * An anycast packet whose sequence or ACK number is off by more than this belongs to another connection on the same
+ * port. The value exceeds any realistic reordering or retransmission. A client that reuses TIME_WAIT may choose a
+ * nearby sequence number, but a different backend node will not.
  */
 export const STRAY_WINDOW = 8 * 1_024 * 1_024
-/** Time for which a flow that was placed without an entry may live, and in which orphans are looked for where it went. */
+/**
+ * After the flow table was full, flow misses are routed by Maglev hash for this long: the lifetime of an untracked
+ * flow.
+ */
 const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.ESTABLISHED]!
 /**
- * Time after handshakes were displaced in which orphans are looked for where new flows were placed, and get entries: the ACK
- * of such a handshake is an orphan. It is the time that a half-open entry would have had.
+ * After half-open entries were evicted, flow misses are routed by Maglev hash and get entries for this long. The final
+ * ACK of an evicted handshake is a flow miss. The value equals the half-open timeout.
  */
 const CROWDED_MS = flow.FLOW_TIMEOUT_MS[flow.HALF_OPEN]!
-/** Least silence of a connection whose client uses its port for another one. */
+/** Minimum idle time of a connection before a new SYN on the same port is taken as port reuse. */
 const SILENT_MS = 5_000
 const ORPHANS: ReadonlySet<number> = new Set([
   REASON['orphan-held'],
@@ -102,25 +105,25 @@ export class TcpFlows {
     this.#handshakes = parts.handshakes
   }
 
-  /** End of the time in which the stable table finds flows without an entry; −Infinity: the flow table was never full. */
+  /** Until this time, flows without an entry are routed by Maglev hash. −Infinity if the flow table was never full. */
   get pressureUntilMs(): number {
     return this.#pressureUntilMs
   }
 
-  /** Notes that new flows are placed without entries. */
+  /** Records that the flow table is full and new flows are placed without entries. */
   noteFull(nowMs: number): void {
     this.#pressureUntilMs = nowMs + PRESSURE_MS
   }
 
   /**
-   * The verdict on the TCP packet, whose destination is a published address.
-   * @param treatment of orphans of that address, as the snapshot says it
+   * Returns the verdict for a TCP packet addressed to a VIP, and updates the flow table.
+   * @param treatment the VIP's flow miss policy from the snapshot
    */
   decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, treatment: number, nowMs: number): number {
     const packet = this.#packet
     const tableIndex = this.#routing.tableOf(ip.PROTOCOL_TCP, packet.destinationPort, packet.destination)
     if (tableIndex === NO_TABLE) return packet.local(REASON['no-service'])
-    // Only packets that change state are verified here; the destination's kernel verifies all of them.
+    // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     const changesState = (packet.flags & (ip.TCP_SYN | ip.TCP_FIN | ip.TCP_RST)) !== 0
     if (changesState && !checksumKnown && !packet.moreFragments) {
       const segmentBytes = packet.totalBytes - packet.headerBytes
@@ -147,13 +150,15 @@ export class TcpFlows {
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, treatment, nowMs)
   }
 
-  /** Selects the handshake record of the packet's flow. @param initial sequence number of the SYN */
+  /** Selects the handshake record of the packet's flow. `initial` is the sequence number of the SYN. */
   #handshake(initial: number, nowMs: number): Handshakes {
     const { source, destination, ports } = this.#packet
     return this.#handshakes.select(source, destination, ports, ip.PROTOCOL_TCP, initial, nowMs)
   }
 
-  /** Counts the packet if it completes a handshake. Without an entry, only its sequence number shows that. */
+  /**
+   * Counts the packet if it completes a handshake. Without a flow entry, the handshake is matched by sequence number.
+   */
   #acknowledged(entry: number, nowMs: number): void {
     const { state, initialSequence } = this.#flows
     if (entry >= 0 && (state[entry]! > flow.HALF_OPEN || this.#isBlind(entry))) return
@@ -162,9 +167,10 @@ export class TcpFlows {
   }
 
   /**
-   * Moves the selected handshake, whose SYN was retransmitted without a relayed reply, to another backend node. If replies
-   * bypass this node (DSR, local flows), the backend node may have answered, so the flow moves only after an ejection.
-   * @returns whether it was moved; `packet.member` is its destination then
+   * Moves the selected handshake to another backend node after its SYN was retransmitted without a relayed reply. If
+   * replies bypass this node (DSR, local flows), the backend node may have answered, so the flow moves only after an
+   * ejection.
+   * @returns true if the flow was moved; `packet.member` is then its new backend node
    */
   #move(tableIndex: number, entry: number): boolean {
     if (entry < 0 || !this.#repeatsOpening(entry)) return false
@@ -178,7 +184,7 @@ export class TcpFlows {
     return to !== from && this.#handshakes.move(choice.indexOf(to))
   }
 
-  /** Replaces the entry of a flow that `#move` has moved. @returns the verdict on its SYN */
+  /** Replaces the entry of a flow that `#move` has moved, and returns the verdict for its SYN. */
   #moved(hash: number, entry: number, nowMs: number): number {
     const destination = this.#packet.member
     this.#flows.remove(entry)
@@ -188,9 +194,9 @@ export class TcpFlows {
   }
 
   /**
-   * The verdict on the packet: the rules, in their order. Changes nothing but what is remembered of strangers.
-   * @param entry of the flow; −1: it has none
-   * @param isForeseen whether the packet has not come, and its verdict is only asked for
+   * Applies the TCP forwarding rules in order and returns the verdict. Modifies only the load shedding state.
+   * @param entry the flow's entry, or −1
+   * @param isForeseen true for a simulated packet (`dpr trace`)
    */
   judge(
     tableIndex: number,
@@ -215,29 +221,30 @@ export class TcpFlows {
       }
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
       if (sentByMember) return packet.local(REASON['from-member'])
-      // An entry that is replaced makes room for the new one.
+      // Replacing an existing entry needs no free space.
       if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
     if (entry >= 0 && (sentByMember || !this.#orphans.isStale(entry))) return this.#known(entry)
     if (sentByMember) {
-      // Whatever was here when this daemon started has an entry. The packet is held, or the kernel would reset what lives
-      // elsewhere.
+      // All local connections have entries, including those older than this daemon. Hold the packet, because the local
+      // kernel would reset a connection that is open on another node.
       const mayWait = !flows.isFull(nowMs) && !this.#active.local.isHidden(packet.destinationPort)
       if (mayWait && nowMs < this.#routing.guessesUntilMs) return packet.hold(REASON['orphan-guessed'])
-      // The member's entry may be of an earlier connection from the same port, that ended after routers had sent it elsewhere.
+      // The peer's entry may be left from an earlier connection on the same port, which closed through another entry
+      // node.
       if (mayWait && this.#routing.isAnycast(packet.destination)) return this.#orphans.judge(hash, treatment, nowMs)
-      // The rewriter believes that this flow ends here, where its entry was lost, with the daemon that held it, say. Or the
-      // rewriter has no entry either, and passes on what somebody forged: one packet proves nothing.
+      // Either the local entry was lost, for example in a daemon restart, or the entry node has no entry either and
+      // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
       return packet.local(REASON['from-member'])
     }
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
-    // Most orphans of an address that is being taken over are of flows that nobody here has seen begin: those wait.
+    // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
     if (treatment !== ORPHANS_HOLD) {
       if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
       if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
-      // Where somebody whose word is still out may have the flow's socket, a flood of handshakes must not make us guess.
+      // If a peer that has not responded yet may have the socket, do not guess by hash, even during a SYN flood.
       if (treatment < ORPHANS_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
         return choice.towards(choice.stableSlot(table), REASON.crowded)
       }
@@ -246,8 +253,8 @@ export class TcpFlows {
   }
 
   /**
-   * Whether a packet is of a later connection from the port of the entry, which routers have sent past this host until now.
-   * The kernel's sockets tell whether a connection is open here.
+   * Anycast: true if the packet belongs to a newer connection on the entry's port, which ECMP has so far sent to
+   * another entry node. Open local flows are exempt, because socket reconciliation verifies them.
    */
   #isStray(entry: number, sentByMember: boolean): boolean {
     const packet = this.#packet
@@ -256,23 +263,27 @@ export class TcpFlows {
     const state = this.#flows.state[entry]!
     const isOpen = state >= flow.OPENED && state <= flow.STRAYED
     if (isOpen && this.#flows.destination[entry] === flow.LOCAL) return false
-    // Where the SYN went there may be a socket from before: the client denies that one in its numbers, and then begins anew.
+    // The backend node may have an old socket. The client resets it with the old sequence numbers and then resends its
+    // SYN.
     if (state <= flow.HALF_OPEN && (flags & (ip.TCP_RST | ip.TCP_ACK)) === ip.TCP_RST) return false
     if (isOpening(packet)) return isOpen && sequence !== this.#flows.initialSequence[entry]
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
-    // The kernel says 0 where it does not know, as of a flow whose handshake was under way there until now.
+    // The eBPF map returns 0 for an unknown value, for example if the handshake has only just completed.
     const next = kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
     if (next !== 0 && isFar(sequence, next)) return true
     const last = kernel?.acknowledged(source, destination, ports) || this.#flows.lastAck[entry]!
     return last !== 0 && (flags & ip.TCP_ACK) !== 0 && isFar(acknowledgement, last)
   }
 
-  /** Whether a member sends us what we would send elsewhere: two views disagree, and following ours could make a circle. */
+  /**
+   * True if a peer sent a packet that this node would forward again. The flow tables disagree, and forwarding could
+   * loop.
+   */
   #disagrees(entry: number, sentByMember: boolean): boolean {
     return sentByMember && entry >= 0 && this.#flows.destination[entry] !== flow.LOCAL
   }
 
-  /** The verdict on a packet from the middle of a known flow. */
+  /** Returns the verdict for a mid-stream packet of a known flow. */
   #known(entry: number): number {
     const packet = this.#packet
     const routing = this.#routing
@@ -291,9 +302,9 @@ export class TcpFlows {
   }
 
   /**
-   * The verdict of a stateless table. The flow table only follows flows that end here, to know how many they are; and such a
-   * flow stays when its slot moves away, since most of its packets may bypass us. A new flow whose slot is a refusing member
-   * is served elsewhere, and gets an entry as well.
+   * Returns the verdict for a stateless service. Only local flows get entries, so that they can be counted. A local
+   * flow stays local when its ring slot is reassigned, because most of its packets may bypass user space. A new flow
+   * that hashes to a node that refuses connections goes to another node and also gets an entry.
    */
   #bySlot(table: SnapshotTable, entry: number, opens: boolean, nowMs: number): number {
     const packet = this.#packet
@@ -301,8 +312,8 @@ export class TcpFlows {
       if (!opens) return this.#known(entry)
       if (!this.#startsAnew(entry, nowMs)) return this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
     }
-    // The slot decides even if the control plane is silent: without entries, keeping new flows here would take the old ones
-    // along.
+    // Route by hash even if the control plane is stalled. Without entries, falling back to local delivery would also
+    // capture existing flows.
     if (table.ring.length === 0) return packet.local(REASON['ring-empty'])
     if (opens && table.refusing !== undefined) {
       const slot = this.#choice.stableSlot(table)
@@ -313,38 +324,41 @@ export class TcpFlows {
     return this.#choice.slotTowards(table.ring)
   }
 
-  /** Whether a SYN that meets an entry opens a new flow instead of repeating the old one. */
+  /** True if a SYN that matches an existing entry opens a new connection, false if it is a retransmission. */
   #startsAnew(entry: number, nowMs: number): boolean {
     const state = this.#flows.state[entry]!
     if (state === flow.FIN || state === flow.ENDED || state === flow.RST || this.#isStray(entry, false)) return true
     const destination = this.#flows.destination[entry]!
     const halfOpen = state === flow.YOUNG || state === flow.HALF_OPEN
-    // The sequence of an entry that was handed over, or that the kernel's socket made, is not known: its SYN counts as repeated.
+    // Entries from a handoff or the socket list have no initial sequence number, so their SYNs count as
+    // retransmissions.
     const isKnown = this.#flows.initialSequence[entry] !== 0
     if (halfOpen && isKnown && !this.#repeatsOpening(entry)) return true
     if (destination === flow.LOCAL) return false
-    // A retransmitted SYN stays with its destination while that may serve; an established flow stays anyway, unless the
-    // destination is gone or given up.
+    // A retransmitted SYN keeps its backend node while that node accepts new flows. An established flow keeps its
+    // backend node unless that node is gone or unresponsive.
     if (!this.#choice.holdsGeneration(entry)) return true
     const routing = this.#routing
     const mayServe = routing.eligible[destination] === 1
     const forwards = routing.existing[destination] === EXISTING_FORWARD
-    // In node-IP mode, only `#move` takes a flow from a member that may have replied.
+    // In node-IP mode, only `#move` may take a flow away from a backend node that may have replied.
     if (halfOpen) return !mayServe && !(forwards && routing.isRelayed(this.#packet.destination))
     if (!forwards) return true
-    // The end of the old connection may have passed unseen, as a server's RST does, and the server be dead since.
+    // The old connection may have ended unnoticed, for example by a server RST, and its server may have died since.
     const isOther = isKnown && this.#flows.initialSequence[entry] !== this.#packet.sequence
     if (mayServe || !isOther) return false
     return nowMs - (this.#kernel?.seenAtMs(this.#flows, entry) ?? this.#flows.seenAtMs(entry)) >= SILENT_MS
   }
 
-  /** Whether the SYN is the one that made a half-open entry. */
+  /** True if the SYN is a retransmission of the SYN that created this half-open entry. */
   #repeatsOpening(entry: number): boolean {
     const { state, initialSequence } = this.#flows
     return state[entry]! <= flow.HALF_OPEN && initialSequence[entry] === this.#packet.sequence
   }
 
-  /** Learns from a SYN that came before. A SYN that no ACK follows is a hint that packets do not get there. */
+  /**
+   * Updates the entry for a retransmitted SYN. SYNs without a following ACK suggest a broken path to the backend node.
+   */
   #repeated(entry: number, nowMs: number): void {
     const flows = this.#flows
     if (flows.state[entry]! <= flow.HALF_OPEN) flows.initialSequence[entry] = this.#packet.sequence
@@ -363,7 +377,7 @@ export class TcpFlows {
     this.#advance(entry, nowMs)
   }
 
-  /** Lets the flow table learn from a packet that did not simply follow its flow. @returns the verdict */
+  /** Updates the flow table for a packet that was not simply forwarded by an existing entry. Returns `verdict`. */
   #learn(
     verdict: number,
     tableIndex: number,
@@ -376,7 +390,7 @@ export class TcpFlows {
     const packet = this.#packet
     switch (packet.why) {
       case REASON['entry-held']:
-        // If the host is given up later, the client is told with its last acknowledgement.
+        // Save the ACK number, which a RST needs if the backend node is later declared dead.
         this.#noteAck(entry)
         return verdict
       case REASON['entry-gone']:
@@ -390,7 +404,7 @@ export class TcpFlows {
     const isStateless = this.#routing.isStateless(this.#routing.tables[tableIndex]!, packet.destination)
     const isUntracked = isStateless && packet.why === REASON['ring-empty']
     if (opens && !sentByMember && !isUntracked && verdict !== VERDICT_DROP && verdict !== VERDICT_HOLD) {
-      // `decide` has selected the handshake.
+      // `decide` has already selected the handshake record.
       this.#handshakes.start(this.#choice.indexOf(destination))
     }
     if (!sentByMember && isStateless) {
@@ -398,7 +412,7 @@ export class TcpFlows {
       if (opens && !isUntracked) this.#openedBySlot(hash, destination, nowMs)
       return verdict
     }
-    // The SYN may have been counted before, when its flow went elsewhere.
+    // A retransmitted SYN was already counted when it went to the previous backend node.
     const isCounted = opens && entry >= 0 && !this.#disagrees(entry, sentByMember) && this.#repeatsOpening(entry)
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
@@ -416,7 +430,7 @@ export class TcpFlows {
     if (isLocal || this.#packet.why === REASON['slot-refusing']) this.#insert(hash, flow.YOUNG, destination, nowMs)
   }
 
-  /** Notes a flow that the packet has opened. @param isCounted whether it was counted before, when it went elsewhere */
+  /** Records a new flow. `isCounted` is true if the flow was already counted for another backend node. */
   #opened(
     tableIndex: number,
     hash: number,
@@ -440,7 +454,7 @@ export class TcpFlows {
     this.#sentTo(destination, nowMs)
   }
 
-  /** Learns from a packet from the middle of a connection that nobody here knows, which has met its verdict. */
+  /** Updates the flow table and the lookup state after the verdict for a flow miss. */
   #orphaned(hash: number, destination: number, treatment: number, nowMs: number): void {
     const { why, flags, destinationPort } = this.#packet
     if (why === REASON['table-full'] || why === REASON['after-table-full']) return
@@ -449,25 +463,26 @@ export class TcpFlows {
       return
     }
     this.#orphans.learn(hash, treatment, nowMs)
-    // The flow's server is behind a translation that no start can list: with an entry the others need not be asked again.
+    // The server's sockets are hidden behind NAT and cannot be listed. Create an entry to avoid repeating the flow
+    // lookup.
     const isHere =
       destination === flow.LOCAL && treatment < ORPHANS_WAIT && this.#active.local.isHidden(destinationPort)
     if (isHere && (flags & ip.TCP_RST) === 0) this.#insert(hash, flow.HALF_OPEN, flow.LOCAL, nowMs)
   }
 
-  /** Changes a flow's entry as the packet says. */
+  /** Advances the flow's TCP state and sequence number for the current packet. */
   #advance(entry: number, nowMs: number): void {
     const flows = this.#flows
     const packet = this.#packet
     const state = flows.state[entry]!
     const ends = isEnding(packet)
     const nextSequence = (packet.sequence + packet.tcpPayloadBytes) >>> 0
-    // A packet that is repeated after the FIN, or that the FIN has overtaken, does not say that the FIN was somebody else's.
+    // Data that is retransmitted or reordered after the FIN does not mean that the FIN was spoofed.
     const isRepeated =
       (state === flow.FIN || state === flow.ENDED) &&
       flows.nextSequence[entry] !== 0 &&
       ((nextSequence - flows.nextSequence[entry]!) | 0) <= 0
-    // Even a RST tells where the client was, if no packet has told that before.
+    // Take the sequence number from a RST only if no earlier packet has provided one.
     const tells = !ends || (packet.flags & ip.TCP_FIN) !== 0 || flows.nextSequence[entry] === 0
     if (!isRepeated && tells) flows.nextSequence[entry] = nextSequence
     const next = this.#nextState(entry, state, isRepeated ? 0 : packet.tcpPayloadBytes, nowMs)
@@ -476,7 +491,7 @@ export class TcpFlows {
     else flows.setState(entry, next, nowMs)
   }
 
-  /** Follows a packet that the kernel has seen to. A flow that the kernel has opened is as good as opened here. */
+  /** Updates the flow table for a TCP packet that the eBPF datapath has handled, and adds flows that it has opened. */
   follow(news: KernelNews, nowMs: number): void {
     const flows = this.#flows
     const packet = this.#packet
@@ -505,7 +520,10 @@ export class TcpFlows {
     flows.lastAck[made] = destination === flow.LOCAL ? 0 : news.acknowledgement
   }
 
-  /** Notes what the client awaits next, which a RST to it must bear. The client's own RST needs no other. */
+  /**
+   * Saves the client's highest ACK number, which a RST to the client must use as its sequence number. Ignores client
+   * RSTs.
+   */
   #noteAck(entry: number): void {
     const { lastAck } = this.#flows
     const { flags, acknowledgement } = this.#packet
@@ -514,7 +532,7 @@ export class TcpFlows {
     if (last === 0 || ((acknowledgement - last) | 0) > 0) lastAck[entry] = acknowledgement
   }
 
-  /** The state of a flow after the packet. @param newBytes of its payload, none of them sent before */
+  /** Returns the flow's state after the packet. `newBytes` is the payload length, or 0 for a retransmission. */
   #nextState(entry: number, state: number, newBytes: number, nowMs: number): number {
     const { flags } = this.#packet
     if ((flags & ip.TCP_RST) !== 0) return flow.RST
@@ -526,18 +544,19 @@ export class TcpFlows {
     }
     if (state === flow.ESTABLISHED || state === flow.STRAYED) return flow.ESTABLISHED
     if (state === flow.OPENED) return lasted ? flow.ESTABLISHED : state
-    // The flow is half-closed: the client only acknowledges what the server still sends.
+    // The flow is half-closed: the client only acknowledges data from the server.
     if (newBytes === 0 && state === flow.FIN) return state
     if (newBytes === 0 && state === flow.ENDED) return lasted ? flow.FIN : state
-    // This is the handshake's last ACK; or data after a FIN or RST that was not the end: a blind RST must not unseat a flow.
+    // This is the handshake's final ACK, or data after a FIN or RST that did not close the connection. A blind RST must
+    // not evict a flow.
     return state === flow.FIN ? flow.ESTABLISHED : flow.OPENED
   }
 
-  /** Whether the packet is a FIN or RST whose sequence the client would not use; a segment's own payload comes before its FIN. */
+  /** True if the packet is a FIN or RST with an out-of-window sequence number. A segment's payload precedes its FIN. */
   #isBlind(entry: number): boolean {
     if (!isEnding(this.#packet)) return false
-    // An entry that was handed over, not opened here, has seen no packet yet. We see few packets of a flow that bypasses us;
-    // there the kernel compares (kernel/bypass.bpf.c).
+    // A handed-off entry has no sequence number yet. For bypassed flows, user space sees too few packets, and the eBPF
+    // program does the check (kernel/bypass.bpf.c).
     if (this.#flows.nextSequence[entry] === 0 || this.#bypass?.has(entry) === true) return false
     if (this.#kernel?.has(entry) === true) return false
     const ahead = (this.#packet.sequence - this.#flows.nextSequence[entry]! + SEQUENCE_WINDOW) >>> 0
@@ -545,8 +564,8 @@ export class TcpFlows {
   }
 
   /**
-   * Makes an entry for the flow of the packet.
-   * @returns the entry; −1 if there is no room
+   * Creates an entry for the packet's flow.
+   * @returns the entry, or −1 if the table is full
    */
   #insert(
     hash: number,
@@ -570,7 +589,7 @@ function isFar(number: number, from: number): boolean {
   return (number - from + STRAY_WINDOW) >>> 0 > 2 * STRAY_WINDOW
 }
 
-/** Whether the members are asked about a packet that is treated for this reason, were, or soon will be. */
+/** True for verdict reasons that involve a past, current or upcoming flow lookup. */
 function isOrphan(why: number): boolean {
   return ORPHANS.has(why)
 }
@@ -579,7 +598,7 @@ function isEnding({ flags }: Packet): boolean {
   return (flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
 }
 
-/** Whether the packet opens a flow, as only a SYN (without ACK) does. */
+/** True for a SYN without ACK, the only packet that opens a flow. */
 function isOpening({ flags }: Packet): boolean {
   return (flags & (ip.TCP_SYN | ip.TCP_ACK)) === ip.TCP_SYN
 }

@@ -1,14 +1,13 @@
 /**
- * UDP (RFC 768): a flow per 5-tuple with an idle timeout. Nothing in a packet says whether it opens a flow, so there are
- * no orphans either; and since a client may say anything to any server, a destination that is lost is replaced, never
- * held or reset.
+ * UDP flow tracking (RFC 768): one flow per 5-tuple, with an idle timeout. Any packet can open a flow, so there are no
+ * flow misses. If a backend node fails, its flows move to another node and are never held or reset.
  *
- *   known flow, destination serves ──▶ where it went before; not if its server has ended, and another host has one
- *   sent by a member ────────────────▶ local
- *   names a known QUIC connection ───▶ where that one's flow goes: its client has got another port (quic-ids.ts)
- *   the table is full, a takeover, or
- *   an anycast address ──────────────▶ by the stable table, where another rewriter would have sent it too
- *   otherwise new ─▶ active < limit? ▶ local, else the next slot of the ring
+ *   known flow, backend node up ──────▶ same backend node, unless its server is down and another node has one
+ *   from a peer ──────────────────────▶ local
+ *   known QUIC connection ID ─────────▶ that connection's backend node: the client's port has changed (quic-ids.ts)
+ *   flow table full, VIP failover
+ *   or anycast VIP ───────────────────▶ Maglev table, so that all entry nodes choose the same backend node
+ *   other new flow ───────────────────▶ local if below the local limit, otherwise the next ring slot
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -25,7 +24,7 @@ import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 import type { TcpParts } from './tcp-flows.ts'
 
-/** Time after the table was full in which flows that were placed without an entry are looked for by the stable table. */
+/** After the flow table was full, flows without an entry are routed by Maglev hash for this long. */
 const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.UDP_IDLE]!
 const UDP_HEADER_BYTES = 8
 const NO_ENTRY = -1
@@ -45,7 +44,7 @@ export class UdpFlows {
   readonly #packet: Packet
   readonly #kernel: KernelFlowTable | undefined
   readonly #handshakes: Handshakes
-  /** Id of a QUIC connection, while its flow gets another entry. */
+  /** Scratch buffer that preserves a QUIC connection ID while its flow entry is replaced. */
   readonly #id = new Uint32Array(ID_WORDS)
   #pressureUntilMs = -Infinity
 
@@ -61,14 +60,14 @@ export class UdpFlows {
     this.#kernel = kernel
   }
 
-  /** End of the time in which the stable table finds flows without an entry; −Infinity: the flow table was never full. */
+  /** Until this time, flows without an entry are routed by Maglev hash. −Infinity if the flow table was never full. */
   get pressureUntilMs(): number {
     return this.#pressureUntilMs
   }
 
   /**
-   * The verdict on the UDP packet, whose destination is a published address.
-   * @param treatment of orphans of that address: says whether it is being taken over
+   * Returns the verdict for a UDP packet addressed to a VIP, and updates the flow table.
+   * @param treatment the VIP's flow miss policy, which shows whether a failover is in progress
    */
   decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, treatment: number, nowMs: number): number {
     const packet = this.#packet
@@ -88,7 +87,7 @@ export class UdpFlows {
       this.#read(entry, bytes)
       return this.#choice.towards(flows.destination[entry]!, REASON.entry)
     }
-    // Only packets that change state are verified here; the destination's kernel verifies all of them.
+    // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     if (!checksumKnown && !this.#checksumRight(bytes)) return packet.drop(DROP['udp-checksum'])
     const isStranger = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
     if (isStranger && !sentByMember) {
@@ -102,14 +101,14 @@ export class UdpFlows {
     return verdict
   }
 
-  /** The verdict of `decide` on the packet, if it is handled at all. Changes nothing. @param entry of its flow, or −1 */
+  /** Predicts the verdict of `decide` without side effects or load shedding. `entry` is the flow's entry, or −1. */
   foresee(tableIndex: number, entry: number, sentByMember: boolean, treatment: number, nowMs: number): number {
     return entry >= 0 && this.#stays(tableIndex, entry, sentByMember)
       ? this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
       : this.#place(tableIndex, entry, sentByMember, treatment, nowMs)
   }
 
-  /** Whether a flow goes on where it went before. */
+  /** True if the flow keeps its current backend node. */
   #stays(tableIndex: number, entry: number, sentByMember: boolean): boolean {
     const table = this.#routing.tables[tableIndex]!
     const { ring } = table
@@ -123,17 +122,17 @@ export class UdpFlows {
       if (!stateless) return !isRefused
       return this.#choice.bySlot(ring, source, sourcePort) === self
     }
-    // A packet that a member sent is never sent on, and stateless tables need no entries.
+    // Packets from peers are never forwarded again, and stateless services do not use entries.
     if (sentByMember || stateless || isRefused || !this.#choice.holdsGeneration(entry)) return false
     if (this.#routing.existing[destination] !== EXISTING_FORWARD) return false
-    // A question may be asked again elsewhere; a handshake that the client has answered goes on there, or nowhere.
+    // A one-off request can be retried on another node, but a confirmed session or QUIC connection cannot move.
     const isProven = !flow.isUnproven(this.#flows.state[entry]!) || this.#flows.ids.isOpen(entry)
     return isProven || this.#routing.eligible[destination] === 1
   }
 
   /**
-   * Sends a packet after a known flow, whose client has got another port or address. That flow keeps its entry until it
-   * times out.
+   * Forwards a packet to the backend node of a known QUIC connection whose client port or address has changed. The old
+   * flow entry remains until it times out.
    */
   #follow(hash: number, known: number, bytes: Uint8Array, nowMs: number): number {
     const destination = this.#flows.destination[known]!
@@ -144,7 +143,7 @@ export class UdpFlows {
     return verdict
   }
 
-  /** Learns from the packet, which belongs to the flow of this entry. */
+  /** Learns the flow's QUIC connection ID from the packet. */
   #read(entry: number, bytes: Uint8Array): void {
     this.#flows.read(entry, bytes, this.#payloadAt, this.#payloadEnd)
   }
@@ -153,13 +152,13 @@ export class UdpFlows {
     return this.#packet.offset + this.#packet.headerBytes + UDP_HEADER_BYTES
   }
 
-  /** End of the payload that is here: a first fragment has only a part of its datagram. */
+  /** End of the payload in this packet. A first fragment contains only part of the datagram. */
   get #payloadEnd(): number {
     const { offset, headerBytes, totalBytes, udpBytes } = this.#packet
     return offset + Math.min(totalBytes, headerBytes + udpBytes)
   }
 
-  /** The verdict on a packet that does not go where its flow went before. @param entry that the packet replaces, or −1 */
+  /** Selects a backend node for a new or moved flow. `entry` is the entry to be replaced, or −1. */
   #place(tableIndex: number, entry: number, sentByMember: boolean, treatment: number, nowMs: number): number {
     const choice = this.#choice
     const table: SnapshotTable = this.#routing.tables[tableIndex]!
@@ -168,16 +167,16 @@ export class UdpFlows {
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.slotTowards(table.ring)
     }
     if (entry < 0 && this.#flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
-    // Policy hash places by slot in any case.
+    // Policy `hash` always selects by ring slot.
     if (table.stateless && this.#choice.leaseFresh) return choice.choose(table, tableIndex, entry, nowMs)
     if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
-    // Routers may send the next packet to another host, which finds the same place without asking.
+    // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.stableSlot(table), REASON.slot)
     if (treatment === ORPHANS_HOLD) return choice.towards(choice.stableSlot(table), REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 
-  /** Lets the flow table learn from a packet that `#place` has decided about. @returns its entry, or −1 */
+  /** Updates the flow table after `#place`. Returns the new entry, or −1. */
   #learn(
     verdict: number,
     tableIndex: number,
@@ -191,7 +190,7 @@ export class UdpFlows {
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (!sentByMember && this.#routing.isStateless(this.#routing.tables[tableIndex]!, destination)) {
-      // The flow table only follows flows that end here, to know how many they are.
+      // For stateless services, only local flows get entries, so that they can be counted.
       this.#choice.countOnce(hash, hash, isLocal)
       return isLocal ? this.#insert(hash, flow.LOCAL, nowMs) : NO_ENTRY
     }
@@ -204,14 +203,14 @@ export class UdpFlows {
     if (entry < 0) {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
     }
-    // Only relayed replies show what becomes of a UDP flow.
+    // A UDP flow's success can be observed only if its replies are relayed through this node.
     if (!isLocal && this.#routing.isRelayed(destination)) {
       this.#handshakes.select(source, destination, ports, PROTOCOL_UDP, 0, nowMs).start(member)
     }
     return this.#insert(hash, isLocal ? flow.LOCAL : member, nowMs)
   }
 
-  /** Follows a packet that the kernel has seen to. */
+  /** Updates the flow table for a UDP packet that the eBPF datapath has handled. */
   follow({ kind, ageMs, client, published, ports, destination, generation }: KernelNews, nowMs: number): void {
     const flows = this.#flows
     const hash = flows.hashOf(client, published, ports, PROTOCOL_UDP)
@@ -220,7 +219,7 @@ export class UdpFlows {
       this.#seen(entry, nowMs)
       return
     }
-    // The kernel may open a flow whose handshake came by here.
+    // The eBPF datapath may report a flow as new although user space handled its QUIC handshake. Keep the ID.
     const hasId = entry >= 0 && flows.destination[entry] === destination && flows.ids.write(entry, this.#id, 0)
     if (entry >= 0) flows.remove(entry)
     const made = flows.insert(
@@ -252,13 +251,15 @@ export class UdpFlows {
     return (nowMs - this.#flows.initialSequence[entry]!) >>> 0 >= flow.UDP_CONFIRMED_AFTER_MS
   }
 
-  /** Whether the checksum is right. Fragments count as right: they are verified when they are whole, at the destination. */
+  /**
+   * True if the UDP checksum is valid. Fragments always pass, because the backend node verifies them after reassembly.
+   */
   #checksumRight(bytes: Uint8Array): boolean {
     const { offset, headerBytes, moreFragments, udpBytes } = this.#packet
     return moreFragments || transportValid(bytes, offset, headerBytes, PROTOCOL_UDP, udpBytes)
   }
 
-  /** Makes an entry for the packet's flow. @returns it, or −1 when the table is full */
+  /** Creates an entry for the packet's flow. Returns the entry, or −1 if the table is full. */
   #insert(hash: number, destination: number, nowMs: number): number {
     const { source, destination: published, ports } = this.#packet
     const flows = this.#flows

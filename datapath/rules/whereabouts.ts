@@ -1,11 +1,11 @@
 /**
- * Where a flow goes, for packets that are not its client's: ICMP errors about it, and replies that come by here. To find that out
- * takes the flow's own address and ports, and changes nothing.
+ * Finds a flow's backend node for packets that do not come from the client: ICMP errors and relayed replies. The lookup
+ * uses the flow's 5-tuple and does not change the flow's state.
  *
- *   the flow has an entry ──────────▶ where that says
- *   its service is stateless ───────▶ by its slot
- *   the table is full, or was ──────▶ by the stable table, since the flow may have been placed without an entry
- *   otherwise ──────────────────────▶ nobody here knows
+ *   the flow has an entry ────────▶ the entry's backend node
+ *   the service is stateless ─────▶ the ring slot that the client hashes to
+ *   the table is or was full ─────▶ the Maglev table, because the flow may have been placed without an entry
+ *   otherwise ────────────────────▶ unknown
  */
 import type { ActiveFlows } from './active-flows.ts'
 import type { DestinationChoice } from './destination-choice.ts'
@@ -14,13 +14,13 @@ import { type Packet, REASON } from './packet.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { Routing } from './routing.ts'
 
-/** Answer that nobody here knows the flow. Other answers are LOCAL and member indices, self's among them. */
+/** Result for an unknown flow. Other results are `LOCAL` or a node index, which may be this node's. */
 export const UNKNOWN = -1
-/** Answer that the flow's member has left the view. */
+/** Result for a flow whose backend node has left the cluster. */
 export const GONE = -2
 
 export class Whereabouts {
-  /** Entry that the last call of `of` found; −1: none. */
+  /** The entry found by the last call to `of`, or −1. */
   entry = -1
   readonly #active: ActiveFlows
   readonly #routing: Routing
@@ -28,7 +28,7 @@ export class Whereabouts {
   readonly #packet: Packet
   readonly #pressureUntilMs: (protocol: number) => number
 
-  /** @param pressureUntilMs until when flows of a protocol are looked for in the stable table */
+  /** @param pressureUntilMs returns the time until which a protocol's flows without an entry use the Maglev table */
   constructor(
     active: ActiveFlows,
     routing: Routing,
@@ -43,7 +43,7 @@ export class Whereabouts {
     this.#pressureUntilMs = pressureUntilMs
   }
 
-  /** Where the flow goes; the packet's `why` says by which rule. @param ports as in the flow table */
+  /** Returns the flow's backend node and sets `packet.why`. `ports` is packed as in the flow table. */
   of(protocol: number, client: number, published: number, ports: number, nowMs: number): number {
     const packet = this.#packet
     const choice = this.#choice
