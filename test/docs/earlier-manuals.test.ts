@@ -1,7 +1,4 @@
-/**
- * Calls that the manuals of released versions told people to make, in scripts and units that nobody has changed since: all still
- * work.
- */
+/** Commands and paths from the manuals of earlier releases must keep working, because users' scripts and units use them. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,12 +7,12 @@ import { expect, onTestFinished, test } from 'vitest'
 
 const ROOT = join(import.meta.dirname, '../..')
 
-test('the step of an update that compiled programs needs no compiler, and ends well', () => {
+test('the obsolete upgrade step datapath/bpf/compile.sh succeeds without a compiler', () => {
   const said = execFileSync('/bin/sh', ['datapath/bpf/compile.sh'], { cwd: ROOT, env: {}, encoding: 'utf8' })
   expect(said).toMatch(/^.*no longer needed.*\n$/u)
 })
 
-test('so does the later one, where the programs are as they came', () => {
+test('datapath/kernel/compile.sh needs no compiler if the eBPF sources are unmodified', () => {
   const tools = mkdtempSync(join(tmpdir(), 'dpr-no-compiler-'))
   onTestFinished(() => rmSync(tools, { recursive: true, force: true }))
   writeFileSync(join(tools, 'clang'), '#!/bin/sh\nexit 9\n', { mode: 0o755 })
@@ -23,7 +20,7 @@ test('so does the later one, where the programs are as they came', () => {
   expect(execFileSync('/bin/sh', ['datapath/kernel/compile.sh'], { cwd: ROOT, env, encoding: 'utf8' })).toBe('')
 })
 
-test('npm scripts and pages', () => {
+test('npm scripts and pages from earlier manuals still exist', () => {
   const { scripts } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { scripts: object }
   const named = 'setup demo test bench bench:bpf faults chaos build types lint format unused unit kernel'.split(' ')
   expect(named.filter((name) => !(name in scripts))).toEqual([])

@@ -1,13 +1,11 @@
-/**
- * Things that the pages name, which must be there: files, headings, benchmarks, scripts. Sources that point to a page are checked
- * as well.
- */
+/** Checks the manual's page lengths, and that links and names in the manual and the source code have a target. */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { expect, test } from 'vitest'
 import { REPORTS, TABLE_BENCHES } from '../../lab/bench/benches.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
+const PAGE_LINES_MAX = 220
 const SOURCES = ['policy', 'gossip', 'datapath', 'node', 'cli', 'lab', 'test']
 
 const filesIn = (directory: string, ending: RegExp, recursive = true): string[] =>
@@ -17,7 +15,7 @@ const filesIn = (directory: string, ending: RegExp, recursive = true): string[] 
 const pages = [...filesIn('.', /\.md$/u, false), ...filesIn('docs', /\.md$/u), ...filesIn('examples', /\.md$/u)]
 const textOf = (file: string): string => readFileSync(file, 'utf8')
 
-/** Anchors as GitHub makes them of headings: `## What happens when …` is `what-happens-when-`. */
+/** Returns a page's anchors as GitHub generates them: ``## Reading `dpr peers` `` becomes `reading-dpr-peers`. */
 function anchorsOf(page: string): Set<string> {
   const headings = textOf(page)
     .replaceAll(/^```.*?^```/gmsu, '')
@@ -32,7 +30,7 @@ function anchorsOf(page: string): Set<string> {
   )
 }
 
-test.each(pages.map((page) => [relative(ROOT, page), page]))('links of %s lead somewhere', (_name, page) => {
+test.each(pages.map((page) => [relative(ROOT, page), page]))('%s has no broken links', (_name, page) => {
   const broken = [...textOf(page).matchAll(/\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)/gu)].flatMap(
     ([link, path, anchor]) => {
       const target = path === '' ? page : join(dirname(page), path!)
@@ -43,7 +41,14 @@ test.each(pages.map((page) => [relative(ROOT, page), page]))('links of %s lead s
   expect(broken).toEqual([])
 })
 
-test('pages that sources point to are there', () => {
+test(`no page in docs/ has more than ${PAGE_LINES_MAX} lines`, () => {
+  const tooLong = filesIn('docs', /\.md$/u)
+    .map((page) => ({ page: relative(ROOT, page), lines: textOf(page).trimEnd().split('\n').length }))
+    .filter(({ lines }) => lines > PAGE_LINES_MAX)
+  expect(tooLong).toEqual([])
+})
+
+test('pages mentioned in the source code exist', () => {
   const missing = SOURCES.flatMap((directory) => filesIn(directory, /\.(?:ts|c|h|sh)$/u)).flatMap((file) =>
     [...textOf(file).matchAll(/\bdocs\/[\w/.-]*\w/gu)]
       .filter(([path]) => !existsSync(join(ROOT, path)))
@@ -52,7 +57,7 @@ test('pages that sources point to are there', () => {
   expect(missing).toEqual([])
 })
 
-test('headings that the alert rules point to are there', () => {
+test('anchors linked from the alert rules exist', () => {
   const rules = textOf(join(ROOT, 'examples/monitoring/alerts.yaml'))
   const links = [...rules.matchAll(/\b(docs\/[\w/-]+\.md)#([\w-]+)/gu)]
   expect(links.length).toBeGreaterThan(10)
@@ -61,7 +66,7 @@ test('headings that the alert rules point to are there', () => {
   )
 })
 
-test('benchmarks and scripts that pages name are there', () => {
+test('benchmarks and npm scripts mentioned in the manual exist', () => {
   const { scripts } = JSON.parse(textOf(join(ROOT, 'package.json'))) as { scripts: Record<string, string> }
   const benches = new Set([...Object.keys(REPORTS), ...TABLE_BENCHES.map(({ name }) => name), 'all'])
   const text = pages.map(textOf).join('\n')

@@ -1,4 +1,4 @@
-/** `npm run reference`: writes the tables of docs/reference. */
+/** `npm run reference`: regenerates the tables in docs/reference. */
 import { writeFileSync } from 'node:fs'
 import { PAGES, filled } from './reference.ts'
 

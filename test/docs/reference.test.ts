@@ -1,31 +1,33 @@
-/** The reference against the code: every key, flag and command that there is, with its defaults, and no other. */
+/** Checks that the reference documents exactly the keys, defaults, commands, flags, events and routes in the code. */
 import { readFileSync } from 'node:fs'
-import { basename, join } from 'node:path'
+import { basename } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
 import { COMMANDS } from '../../cli/commands.ts'
+import type { Routes } from '../../node/api/control-server.ts'
+import { actionRoutes, questionRoutes } from '../../node/api/routes.ts'
 import { parseConfig } from '../../node/config/config.ts'
+import { DaemonConsole } from '../../node/daemon/console.ts'
 import { EVENT_TYPES } from '../../node/event-book.ts'
 import { checkedServices } from '../../node/health/health-watch.ts'
 import { flowsFullAt, valueFullAt } from '../../node/health/own-load.ts'
 import { configSchema, LOAD_SOURCES } from '../../node/config/keys.ts'
-import { PAGES, TABLES, filled, tablesIn } from './reference.ts'
+import { surveyRoutes } from '../../node/survey/routes.ts'
+import { PAGES, TABLES, filled, tablesIn, topicText } from './reference.ts'
 
-const DOCS = join(import.meta.dirname, '../../docs/reference')
-const configDoc = readFileSync(join(DOCS, 'config.md'), 'utf8')
-const guide = readFileSync(join(DOCS, '../troubleshooting.md'), 'utf8')
-const cliDoc = readFileSync(join(DOCS, 'cli.md'), 'utf8')
+const configDoc = topicText('config')
+const cliDoc = topicText('cli')
 
 describe('tables', () => {
-  test.each(PAGES.map((page) => [basename(page), page]))('%s has what the code says', (_name, page) => {
+  test.each(PAGES.map((page) => [basename(page), page]))('%s is up to date', (_name, page) => {
     expect(readFileSync(page, 'utf8'), 'out of date: run npm run reference').toBe(filled(page))
   })
 
-  test('each is on a page, and on one only', () => {
+  test('each table appears on exactly one page', () => {
     expect(PAGES.flatMap(tablesIn).toSorted()).toEqual(Object.keys(TABLES).toSorted())
   })
 
-  test('no cell breaks one', () => {
+  test('all rows of a table have the same number of cells', () => {
     for (const [name, text] of Object.entries(TABLES)) {
       const widths = text
         .trimEnd()
@@ -36,24 +38,24 @@ describe('tables', () => {
   })
 })
 
-describe('config.md', () => {
-  const section = configDoc.slice(configDoc.indexOf('## Keys'), configDoc.indexOf('## Rules'))
-  const rows = [...section.matchAll(/^\| `([^`]+)` \| (.*?) \| (.*?) \|/gmu)]
+describe('configuration reference', () => {
+  const keyTables = configDoc.match(/^<!-- table: keys\b.*?^<!-- end -->$/gmsu)!.join('\n')
+  const rows = [...keyTables.matchAll(/^\| `([^`]+)` \| (.*?) \| (.*?) \|/gmu)]
 
-  test('has a row for every key of the schema and no other', () => {
+  test('lists exactly the keys in the schema', () => {
     const documented = rows.map(([, key]) => key!)
     const leaves = schemaKeys(configSchema, '')
     expect(documented.toSorted()).toEqual(leaves.toSorted())
   })
 
-  test('states a default where a key may be left out, and nowhere else', () => {
+  test('gives a default for optional keys only', () => {
     const without = rows.filter(([, , , text]) => text === '').map(([, key]) => key!)
     const items = [
       'services[].protocol',
       'services[].port',
       'services[].check.type',
       'attachments[].interface',
-      // These keys are of a section that may be left out.
+      // These keys are required within an optional section.
       'names.server',
       'names.zone',
       'names.records',
@@ -71,7 +73,7 @@ describe('config.md', () => {
   const statedOf = (key: string) => rows.find(([, other]) => other === key)![3]!
   const asText = (value: unknown) => (typeof value === 'string' ? value : JSON.stringify(value))
 
-  test('states the defaults that hold', () => {
+  test('gives the actual defaults', () => {
     const stated = rows.filter(([, key, , text]) => text!.startsWith('`') && !key!.includes('[]'))
     expect(stated.length).toBeGreaterThan(15)
     for (const [, key, , text] of stated) {
@@ -82,7 +84,7 @@ describe('config.md', () => {
     }
   })
 
-  test('states the defaults of a check that hold', () => {
+  test('gives the actual health check defaults', () => {
     const [given] = checkedServices(minimal('', ', check: { type: https }'))
     const prefix = 'services[].check.'
     const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && text!.startsWith('`'))
@@ -93,7 +95,7 @@ describe('config.md', () => {
     }
   })
 
-  /** Values by source, from a text like `flows `1000`, cpu and psi `1``. */
+  /** Parses per-source defaults such as "flows `1000`, cpu and psi `1`". */
   const bySource = (text: string): [string, number][] =>
     [...text.matchAll(/([a-z ]+) `(\d+)`/gu)].flatMap(([, sources, value]) =>
       sources!
@@ -103,14 +105,14 @@ describe('config.md', () => {
     )
 
   test.each(bySource(statedOf('load.fullAt')))(
-    'states what is full where load.fullAt is not given: %s',
+    'gives the actual default of load.fullAt for source %s',
     (source, full) => {
       const { load } = minimal(`load: { source: ${source} }`)
       expect(source === 'flows' ? flowsFullAt(load) : valueFullAt(load)).toBe(full)
     },
   )
 
-  test('states it for every source that does not need it, and which need it', () => {
+  test('gives a load.fullAt default for exactly the sources that have one', () => {
     const without = LOAD_SOURCES.filter((source) => {
       const more = source === 'http' ? ', url: "http://127.0.0.1/"' : source === 'file' ? ', path: /run/load' : ''
       try {
@@ -122,32 +124,49 @@ describe('config.md', () => {
     expect(bySource(statedOf('load.fullAt')).map(([source]) => source)).toEqual(without)
   })
 
-  test('states how many flows are full with another source', () => {
+  test('gives the actual default of load.fullAtFlows', () => {
     const stated = bySource(statedOf('load.fullAtFlows'))
     expect(stated).toEqual([['flows', flowsFullAt(minimal('load: { source: cpu }').load)]])
   })
 
-  test('has an example that is valid and shows every section', () => {
+  test('has a valid example with every section', () => {
     const [, example] = /```yaml\n([^`]*)```/u.exec(configDoc)!
     expect(Object.keys(parseConfig(example!, 'config.md'))).toHaveLength(Object.keys(configSchema.shape).length)
     for (const key of Object.keys(configSchema.shape)) expect(example).toMatch(new RegExp(`^${key}:`, 'mu'))
   })
 })
 
-test('troubleshooting.md says of every event when it is told, and of no other', () => {
-  const [, table] = /## Events\n([\s\S]*?)\n## /u.exec(guide)!
+test('events.md lists exactly the event types in the code', () => {
+  const [, table] = /## Event types\n([\s\S]*?)\n## /u.exec(topicText('events'))!
   const named = [...table!.matchAll(/^\| (`[^|]+`) \|/gmu)].flatMap(([, cell]) => cell!.replaceAll('`', '').split(', '))
   expect(named.toSorted()).toEqual([...EVENT_TYPES].toSorted())
 })
 
-describe('cli.md', () => {
+test('api.md lists exactly the routes and methods of the control socket', () => {
+  // Building the route tables calls no handler, so any object can replace a dependency.
+  const stub = new Proxy({}, { get: () => ({}) }) as never
+  const routes: Routes = {
+    ...questionRoutes(stub),
+    ...actionRoutes(stub),
+    ...surveyRoutes(stub, stub),
+    ...new DaemonConsole(stub).routes,
+  }
+  const served = Object.entries(routes).flatMap(([path, methods]) =>
+    Object.keys(methods).map((method) => `${method.toUpperCase()} ${path}`),
+  )
+  const [socketPart] = topicText('api').split('\n## Console routes\n')
+  const documented = [...socketPart!.matchAll(/^\| `([A-Z]+ \/[^`]*)` \|/gmu)].map(([, route]) => route!)
+  expect(documented.toSorted()).toEqual(served.toSorted())
+})
+
+describe('command line reference', () => {
   const ours = Object.entries(COMMANDS).filter(([id]) => !id.startsWith('lab:'))
 
-  test.each(Object.keys(COMMANDS))('names %s', (id) => {
+  test.each(Object.keys(COMMANDS))('mentions %s', (id) => {
     expect(cliDoc).toContain(`dpr ${id.replaceAll(':', ' ')}\``)
   })
 
-  test('names every flag of the commands it describes, and no other', async () => {
+  test('lists exactly the flags of all commands except dpr lab', async () => {
     const flags = new Set<string>()
     for (const [, load] of ours) {
       for (const flag of Object.keys((await load()).default.flags)) flags.add(`--${flag}`)
@@ -157,7 +176,7 @@ describe('cli.md', () => {
   })
 })
 
-/** Keys of a schema, as `gossip.port`, `services`, `services[].port`: every leaf, and every list of mappings itself. */
+/** Lists a schema's leaf keys and lists of mappings, such as `gossip.port`, `services` and `services[].port`. */
 function schemaKeys(schema: unknown, prefix: string): string[] {
   let bare = schema
   while (bare instanceof z.ZodDefault || bare instanceof z.ZodPrefault || bare instanceof z.ZodOptional) {

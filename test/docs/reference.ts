@@ -1,14 +1,14 @@
 /**
- * The tables of docs/reference, made from the code that they describe. The pages are written by hand but for what
- * stands between two comments:
+ * Generates the tables in docs/reference from the source code. A generated table is placed between two markers, and all
+ * other text is written by hand:
  *
  *     <!-- table: keys gossip -->
  *     <!-- end -->
  *
- * `npm run reference` fills them all, and a test fails while a page says something else.
+ * `npm run reference` updates the tables, and a test fails if a page is out of date.
  */
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { readdirSync, readFileSync } from 'node:fs'
+import { basename, join } from 'node:path'
 import { overrideFlags } from '../../cli/override-flags.ts'
 import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/api/metrics-table.ts'
 import { KEYS, type Key } from '../../node/config/keys.ts'
@@ -17,7 +17,9 @@ import { ERROR_GROUPS } from '../../node/error-codes.ts'
 const DIRECTORY = join(import.meta.dirname, '../../docs/reference')
 const TABLE = /(?<=^<!-- table: (.+) -->\n)[^]*?(?=^<!-- end -->$)/gmu
 
-export const PAGES = ['cli.md', 'config.md', 'errors.md', 'metrics.md'].map((name) => join(DIRECTORY, name))
+export const PAGES = readdirSync(DIRECTORY)
+  .filter((name) => name.endsWith('.md'))
+  .map((name) => join(DIRECTORY, name))
 
 const LOOP_ROW = { ...LOOP_LATE, type: 'histogram', labels: [] }
 const METRIC_TABLES: Record<
@@ -29,16 +31,16 @@ const METRIC_TABLES: Record<
   requests: [...METRIC_GROUPS.requests, RESPONSE_TIME],
 }
 
-/** Tables by the name in the comment. */
+/** Tables by marker name. */
 export const TABLES: Readonly<Record<string, string>> = {
   ...tablesOf('keys', Map.groupBy(KEYS, sectionOf), keyTable),
   variables: table(
     ['variable', 'flag of `dpr node start`', 'key'],
     [
-      ['`DPR_CONFIG`', '`--config`', 'the file itself'],
+      ['`DPR_CONFIG`', '`--config`', 'path of the configuration file'],
       ...KEYS.flatMap(({ path, flag }) => {
         if (flag?.env === undefined) return []
-        const env = `\`${flag.env}\`${flag.kind === 'list' ? ' (separated by commas)' : ''}`
+        const env = `\`${flag.env}\`${flag.kind === 'list' ? ' (comma-separated)' : ''}`
         return [[env, `\`--${flag.name}\``, `\`${keyName(path)}\``]]
       }),
     ],
@@ -52,7 +54,7 @@ export const TABLES: Readonly<Record<string, string>> = {
   ),
   ...tablesOf('errors', Object.entries(ERROR_GROUPS), (codes) =>
     table(
-      ['code', 'exit', 'what it means', 'what to do'],
+      ['code', 'exit code', 'meaning', 'fix'],
       Object.entries(codes).map(([code, { exitCode, meaning, remedy }]) => [
         `\`${code}\``,
         String(exitCode),
@@ -63,7 +65,7 @@ export const TABLES: Readonly<Record<string, string>> = {
   ),
   ...tablesOf('metrics', Object.entries(METRIC_TABLES), (metrics) =>
     table(
-      ['name', 'type', 'labels', 'what it says'],
+      ['name', 'type', 'labels', 'description'],
       metrics.map(({ name, type, labels, help }) => [
         `\`${name}\``,
         type,
@@ -77,13 +79,20 @@ export const TABLES: Readonly<Record<string, string>> = {
     METRICS.flatMap(({ name, labels, values }) => (values === undefined ? [] : [[name, { labels, values }] as const])),
     ({ labels, values }) =>
       table(
-        [`\`${labels.join(', ')}\``, 'what it means'],
+        [`\`${labels.join(', ')}\``, 'meaning'],
         Object.entries(values).map(([value, meaning]) => [`\`${value}\``, meaning]),
       ),
   ),
 }
 
-/** Text of a page with its tables as they should be. */
+/** Returns the concatenated text of an entry page, such as `cli`, and its subpages `cli-*.md`. */
+export function topicText(topic: string): string {
+  return PAGES.filter((page) => basename(page, '.md').split('-')[0] === topic)
+    .map((page) => readFileSync(page, 'utf8'))
+    .join('\n')
+}
+
+/** Returns the text of a page with up-to-date tables. */
 export function filled(page: string): string {
   return readFileSync(page, 'utf8').replace(TABLE, (_old, name: string) => {
     const text = TABLES[name]
@@ -92,29 +101,29 @@ export function filled(page: string): string {
   })
 }
 
-/** Names of the tables that a page has. */
+/** Returns the marker names on a page. */
 export function tablesIn(page: string): string[] {
   return [...readFileSync(page, 'utf8').matchAll(TABLE)].map(([, name]) => name!)
 }
 
-/** Section or list that a key is in: its top-level key; empty for the others. */
+/** Returns the top-level section of a nested key, or '' for a top-level key. */
 function sectionOf({ path }: Key): string {
   return path.length === 1 ? '' : path[0]!
 }
 
-/** Name of a key, as `services[].check.type`. */
+/** Formats a key path, such as `services[].check.type`. */
 function keyName(path: readonly string[]): string {
   return path.join('.').replaceAll('.[]', '[]')
 }
 
 function keyTable(keys: readonly Key[]): string {
   return table(
-    ['key', 'values', 'default', 'reload', 'what it is'],
+    ['key', 'values', 'default', 'reload', 'description'],
     keys.map(({ path, accepted, otherwise, default: value, reload, is }) => [
       `\`${keyName(path)}\``,
       accepted,
       otherwise ?? (value === undefined ? '' : `\`${typeof value === 'string' ? value : JSON.stringify(value)}\``),
-      reload === undefined ? '' : reload === true ? 'yes' : 'not with `nat`',
+      reload === undefined ? '' : reload === true ? 'yes' : 'yes, except in NAT mode',
       is,
     ]),
   )

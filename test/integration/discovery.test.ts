@@ -87,7 +87,7 @@ describe('without a seed', () => {
   })
 
   it('every event that gossip counts is in the reference', async () => {
-    const reference = readFileSync(join(import.meta.dirname, '../../docs/reference/metrics.md'), 'utf8')
+    const reference = readFileSync(join(import.meta.dirname, '../../docs/reference/counters.md'), 'utf8')
     const socket = lab.paths('h1').socket
     const { stdout } = await lab.exec('h1', ['curl', '-s', '--unix-socket', socket, 'http://dpr/metrics'])
     const events = [...stdout.matchAll(/^dpr_gossip_events_total\{event="([^"]+)"\}/gmu)].map((match) => match[1]!)

@@ -1,4 +1,4 @@
-/** The changelog after a release, and the versions that may come next. */
+/** Tests how a release updates the changelog, and which version numbers may follow the current one. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -6,20 +6,20 @@ import { isNext, notesOf, released } from '../../../lab/package/changelog.ts'
 
 const BEFORE = '# Changelog\n\n## [Unreleased]\n\n### Added\n\n- A thing.\n\n## [0.1.0] - 2026-11-22\n\n- All.\n'
 
-test('what was unreleased gets a version and a day, and the next changes have a place', () => {
+test('a release dates the unreleased changes and adds an empty Unreleased section', () => {
   const after = released(BEFORE, '0.2.0', '2026-12-22')!
   expect(after).toBe(BEFORE.replace('## [Unreleased]', '## [Unreleased]\n\n## [0.2.0] - 2026-12-22'))
   expect(notesOf(after, '0.2.0')).toBe('### Added\n\n- A thing.')
   expect(notesOf(after, '0.1.0')).toBe('- All.')
 })
 
-test('nothing new is no release', () => {
+test('a release without changes is refused', () => {
   const after = released(BEFORE, '0.2.0', '2026-12-22')!
   expect(released(after, '0.3.0', '2026-12-23')).toBeUndefined()
   expect(released('# Changelog\n', '0.3.0', '2026-12-23')).toBeUndefined()
 })
 
-test('the changelog of the project has the form', () => {
+test("the project's changelog has the expected format", () => {
   const changelog = readFileSync(join(import.meta.dirname, '../../../CHANGELOG.md'), 'utf8')
   expect(changelog).toMatch(/\n## \[Unreleased\]\n/u)
   expect(notesOf(changelog, '0.1.0')).toBeDefined()
@@ -36,6 +36,6 @@ test.each([
   ['0.2', false],
   ['0.2.0-rc.1', false],
   ['', false],
-])('after 0.1.0 comes %s: %s', (version, is) => {
+])('%s may follow 0.1.0: %s', (version, is) => {
   expect(isNext(version, '0.1.0')).toBe(is)
 })
