@@ -1,12 +1,12 @@
 /**
- * Counters of engines, one Float64Array in shared memory: the packet loop adds, the control plane reads, no message passes.
- * Doubles are exact up to 2^53 packets.
+ * Datapath counters, stored in one Float64Array in shared memory. The packet thread increments them and the control
+ * plane reads them, without message passing. Doubles are exact up to 2^53 packets.
  */
 import type { EngineCounters, EngineState } from './engine.ts'
 
 /**
- * Reasons for which a packet is dropped; what each means is in docs/reference/metrics.md. Order is the layout; names become
- * metrics, so append only.
+ * Packet drop reasons, explained in docs/reference/metrics.md. Append only: the order defines the memory layout, and
+ * the names are metric label values.
  */
 export const DROP_REASONS = [
   'frame-short',
@@ -57,7 +57,7 @@ export const DROP_REASONS = [
 ] as const
 export type DropReason = (typeof DROP_REASONS)[number]
 
-/** Names of the counters. Their order is the layout; append only. */
+/** Counter names. Append only: the order defines the memory layout. */
 export const COUNTER_NAMES = [
   'snapshotVersion',
   'activeFlows',
@@ -80,7 +80,7 @@ export const COUNTER_NAMES = [
   'arpAnswers',
   'arpAnnouncements',
   'arpConflicts',
-  // The latest conflict: the address, a MAC as a number, and when.
+  // The latest address conflict: the VIP, the conflicting host's MAC as a number, and the time.
   'conflictAddress',
   'conflictMac',
   'conflictMs',
@@ -160,10 +160,10 @@ export const DROP: Readonly<Record<DropReason, number>> = Object.freeze(
   >,
 )
 
-/** Most members that a snapshot can hold: "a few hundred hosts", with room. */
+/** Maximum number of nodes in a snapshot. The design target is a few hundred nodes. */
 export const MEMBERS_MAX = 1_024
 
-/** Shared memory of one engine. */
+/** Shared memory that holds the datapath's counters. */
 export interface SharedCounters {
   values: Float64Array
   flowsByMember: Uint32Array
@@ -184,7 +184,10 @@ export function sharedCounters(buffer: SharedArrayBuffer): SharedCounters {
   }
 }
 
-/** Reads the counters in an engine's public form. That is asked for ten times a second, mostly for the first few. */
+/**
+ * Reads the datapath state from the shared counters. It is called ten times a second, mostly for the first few fields,
+ * so `limits` and `counters` are computed lazily.
+ */
 export function readEngineState(shared: SharedCounters): EngineState {
   const values = shared.values.slice()
   const flowsByMember = shared.flowsByMember.slice()

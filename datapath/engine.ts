@@ -1,6 +1,7 @@
 /**
- * The engine seam: an implementation of the datapath. The node publishes snapshots and leases downward and reads
- * counters and flows upward; nothing else connects the two. One compliance suite runs on every engine.
+ * The interface between the control plane and a datapath implementation. The control plane publishes snapshots (the
+ * datapath's configuration), renews their lease, and reads counters and flows. There is no other coupling. All
+ * implementations pass the same compliance test suite.
  */
 import type { FlowPage, FlowQuery } from './rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from './rules/flow-trace.ts'
@@ -10,73 +11,78 @@ import type { Snapshot } from './snapshot.ts'
 import type { FlowTransfer } from './rules/handed-flows.ts'
 import type { FlowState } from './rules/flow-states.ts'
 
-/** Counters of an engine since it was opened. Names are stable: they become metrics. */
+/** Counters since the datapath was opened. The names are stable because they are exported as metrics. */
 export interface EngineCounters {
-  /** New flows of clients that stayed here (first SYN of a 5-tuple and sequence number). */
+  /** New client flows served locally. A flow is counted at the first SYN with a given 5-tuple and sequence number. */
   flowsLocal: number
-  /** New flows of clients that were sent to a peer. */
+  /** New client flows redirected to a peer. */
   flowsRedirected: number
-  /** New flows that arrived from members. */
+  /** New flows that peers redirected to this node. */
   flowsReceived: number
   packetsLocal: number
   packetsMac: number
   packetsIpip: number
   packetsDecapsulated: number
-  /** Bytes sent to other hosts through tunnels, IP headers included, but not what UDP or encryption adds. */
+  /** Bytes sent to peers through tunnels. Includes IP headers, but not UDP encapsulation or encryption overhead. */
   tunnelBytes: number
   packetsNat: number
-  /** Packets whose destination, a node address of ours, became the published address again. */
+  /** NAT mode: packets whose destination was translated from this node's IP back to the VIP. */
   packetsRestored: number
   /** Sum of all reasons in `drops`. */
   packetsDropped: number
   packetsHeld: number
-  /** Probes of the path that a member sent. */
+  /** Path probes received from peers. */
   packetsProbe: number
-  /** Frames that are no IPv4 and no client's: what the kernel says to its own device. */
+  /** Non-IPv4 frames that the kernel itself sent to the TUN device. They are not client traffic. */
   packetsOther: number
   /**
-   * All packets that were steered here: what the engine read, what bypassed it, and what its device had no room for. Each of them
-   * is counted once more, by its verdict or by the reason why it was dropped, but for what waits to be decided:
+   * All packets steered to the datapath: those it read, those that took the eBPF bypass, and those dropped because the
+   * device queue was full. Each packet is also counted under its verdict or drop reason, unless it is still buffered:
    *   packetsIn = packetsLocal + Mac + Ipip + Nat + Held + Dropped + Probe + Other
    *             + limits.earlyFragments.used + limits.heldPackets.used
    */
   packetsIn: number
   /** Dropped packets, by reason. Every reason is always present. */
   drops: Record<string, number>
-  /** Other events, by name: orphans, ICMP sent, table pressure, ARP. Every name is always present. */
+  /**
+   * Other event counters by name, such as flow misses, ICMP errors sent, flow table pressure and ARP. Every name is
+   * always present.
+   */
   events: Record<string, number>
 }
 
 export interface EngineState {
-  /** Version of the snapshot in force; 0 before the first. */
+  /** Version of the active snapshot; 0 before the first snapshot. */
   snapshotVersion: number
-  /** Established local flows plus young half-open ones: what `localLimit` is compared with. */
+  /** Established local flows plus recent half-open flows. This is the value compared with `localLimit`. */
   activeFlows: number
-  /** Flow entries in the table, of all kinds. */
+  /** Number of flow table entries of all kinds. */
   flowEntries: number
-  /** Active flows this host has at each member, by snapshot member index. */
+  /** Number of active flows that this node has placed on each backend node, by member index in the snapshot. */
   flowsByMember: Uint32Array
   /**
-   * Part of `flowsByMember` that came or went since the start although no flow began or ended: hosts handed flows over, or an
-   * address moved. The member has neither more nor less to do for it.
+   * Net change in `flowsByMember` since startup that was caused by flow handoff or by a VIP move. No flow started or
+   * ended in these cases, so the backend node's load did not change.
    */
   movedByMember: Int32Array
-  /** Amounts that are bounded: in use, and at most. */
+  /** Current usage and maximum of each limited resource. */
   readonly limits: Readonly<
     Record<'flowEntries' | 'unprovenEntries' | 'earlyFragments' | 'heldPackets', { used: number; max: number }>
   >
-  /** The latest claim of somebody else to an address that is announced here; undefined: there was none. */
+  /**
+   * The latest address conflict: another host announced a VIP that this node owns. Undefined if there has been none.
+   */
   conflict: { address: number; mac: string; atMs: number } | undefined
-  /** Time when the engine's loop last came round, CLOCK_BOOTTIME ms: an old value means that it hangs. */
+  /** Time of the packet loop's last iteration (CLOCK_BOOTTIME, ms). A stale value means that the loop hangs. */
   heartbeatMs: number
   readonly counters: EngineCounters
-  /** Ways to the members as they were probed; absent where an engine probes none: then all of them count as open. */
+  /** Probe results for the paths to peers. Absent if the datapath does not probe; all paths then count as up. */
   paths?: EnginePaths
 }
 
 /**
- * What became of the new flows that this node placed on one backend node, for one service and address family, since the last
- * report. Flows that other nodes redirected to this one are not counted.
+ * Handshake outcomes since the last report, for the new flows that this node placed on one backend node, per service
+ * and address family. Flows that peers redirected to this node are not counted.
  */
 export interface HandshakeCounts {
   /** Member index of the backend node; this node's own index for local flows. */
@@ -85,8 +91,8 @@ export interface HandshakeCounts {
   port: number
   isIpv6: boolean
   /**
-   * New flows. A SYN that is moved to another backend node counts there as well. UDP: only flows that are redirected in node-IP
-   * mode, since nothing can be observed about the others.
+   * New flows. A SYN that is moved to another backend node also counts for that node. For UDP, only flows redirected in
+   * node-IP mode are counted, because the outcome of other UDP flows cannot be observed.
    */
   started: number
   /** TCP: handshakes whose final ACK was seen. UDP: flows whose first reply was relayed, so in node-IP mode only. */
@@ -97,19 +103,21 @@ export interface HandshakeCounts {
   replied: number
   /** Flows whose first packet the backend node refused with a RST or an ICMP error; in node-IP mode only. */
   refused: number
-  /** A recently started flow, and the latest one with a retransmitted SYN, for asking the backend node about them. */
+  /**
+   * A recently started flow, and the latest flow with a retransmitted SYN. Used to query the backend node about them.
+   */
   lastStarted?: FlowTuple
   lastRetransmitted?: FlowTuple
 }
 
-/** A flow as it is handed over. */
+/** A flow table entry in the format used for flow handoff. */
 export interface FlowEntry extends FlowTuple {
-  /** Member index; self's index for a flow that ends here. */
+  /** Member index of the backend node; this node's own index for a local flow. */
   destination: number
   state: FlowState
 }
 
-/** An interface on which packets leave and addresses are announced. */
+/** An interface on which the datapath sends packets and announces VIPs. */
 export interface EngineLink {
   name: string
   ifindex: number
@@ -119,54 +127,59 @@ export interface EngineLink {
   address: number
 }
 
-/** Largest number of links, as many as a plan for the host may name; more are refused. */
+/** Maximum number of interfaces, the same limit as in a host plan. More are rejected. */
 export const LINKS_MAX = 64
 
 export interface Engine {
   readonly kind: 'tun' | 'bpf'
-  /** Flows that move between hosts. */
+  /** Flow sync and flow handoff between nodes. */
   readonly transfer: FlowTransfer
   /**
-   * Creates devices, sockets and the worker. Nothing is steered yet.
-   * @throws DatapathError with a stable code; what was created is undone.
+   * Creates the devices, the sockets and the worker. No traffic is steered to the datapath yet.
+   * @throws DatapathError with a stable code, after removing everything that was created.
    */
   open(): Promise<void>
-  /** Ends the worker and removes the device. Idempotent. The caller has removed the steering before. */
+  /** Stops the worker and removes the device. Idempotent. The caller must remove the steering filters first. */
   close(): Promise<void>
-  /** Switches to a snapshot at once. Versions must grow. */
+  /** Activates a snapshot immediately. Snapshot versions must increase. */
   publish(snapshot: Snapshot): void
   /**
-   * Sets the interfaces that can be used from now on: those that are up. Nothing is sent or announced on others; where one is
-   * new, or has another MAC or address than before, everything is announced at once.
+   * Sets the interfaces that are up. The datapath sends and announces on these interfaces only. If an interface is new,
+   * or its MAC or IP address has changed, the VIPs are announced on it immediately.
    */
   setLinks(links: readonly EngineLink[]): void
-  /** Extends the lease of the snapshot in force: CLOCK_BOOTTIME, ms. */
+  /** Extends the lease of the active snapshot to the given time (CLOCK_BOOTTIME, ms). */
   renewLease(untilMs: number): void
   /**
-   * Corrects the count of flows that end here by the kernel's sockets, and the entries that have no socket or are missing. The
-   * list's arrays move to the engine: do not use them afterwards.
+   * Reconciles the flow table with the kernel's socket list: corrects the local flow count, removes entries without a
+   * socket and adds missing entries. The list's arrays are transferred to the datapath; do not use them afterwards.
    */
   reconcileLocal(sockets: LocalSockets): void
   /** Reads the state from shared memory: cheap, no round trip. */
   state(): EngineState
-  /** Returns a page of the flow entries that a query asks for; packets wait for it no longer than for one another. */
+  /** Returns one page of the flow entries that match a query. This delays packets no more than other packets do. */
   exportFlows(query: FlowQuery): Promise<FlowPage>
   /**
-   * Has later pages say when the last packet of each flow came. For flows whose packets only the kernel sees they are nine
-   * minutes behind otherwise.
+   * Refreshes the last-packet time of each flow for later `exportFlows` calls. Without this, the time can be nine
+   * minutes out of date for flows handled entirely in eBPF.
    */
   noteSeen(): Promise<void>
-  /** Tells what would become of a packet of this flow now, and why. Changes nothing. */
+  /** Returns the verdict that a packet of this flow would get now, with the reason. Has no side effects. */
   traceFlow(flow: FlowTuple): Promise<FlowTrace>
   /**
-   * Returns packets of a flow with their verdicts, those seen since the last call for the same flow. The first call begins to
-   * follow the flow, and at `untilMs` (CLOCK_BOOTTIME) that ends by itself. One flow at a time: another one takes its place.
+   * Returns the flow's packets and their verdicts since the previous call. The first call starts the trace, which
+   * expires at `untilMs` (CLOCK_BOOTTIME). Only one flow is traced at a time; tracing another flow replaces it.
    */
   followFlow(flow: FlowTuple, untilMs: number): Promise<Sightings>
-  /** Adds or replaces entries, in slices; returns how many were taken. */
+  /** Adds or replaces flow entries in batches. Returns the number of entries accepted. */
   importFlows(flows: FlowEntry[]): Promise<number>
-  /** Calls back with handshake counts, at most every 100 ms for each worker and only with rows that changed. */
+  /**
+   * Registers a callback for handshake counts. It is called at most every 100 ms per worker, with changed rows only.
+   */
   onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void
-  /** Calls back once if the worker ends by itself; the steering must be opened then. */
+  /**
+   * Registers a callback that runs once if the worker exits unexpectedly. The caller must then remove the steering
+   * filters.
+   */
   onFailure(listener: (error: Error) => void): void
 }

@@ -1,46 +1,46 @@
 /**
- * The one error class of this room: operating faults of host and kernel, with a stable code to look up, the cause, and
- * what to do about it. Bugs assert instead; broken packets become verdicts and counters and never throw.
+ * The datapath's only error class. It reports operational failures of the host or kernel, with a stable error code, the
+ * cause and a remedy. Bugs trigger assertions instead. Malformed packets never throw; they are dropped and counted.
  */
 
-/** Every fault this room reports. Codes are stable: scripts and the error reference rely on them. */
+/** All datapath error codes. They are stable because scripts and the error reference rely on them. */
 export type DatapathErrorCode =
   /** CAP_NET_ADMIN or CAP_NET_RAW is missing. */
   | 'E_NOT_ROOT'
-  /** /dev/net/tun is missing, not allowed, or the kernel lacks its driver. */
+  /** /dev/net/tun is missing or not accessible, or the kernel has no TUN driver. */
   | 'E_NO_TUN'
   | 'E_TOOL_MISSING_IP'
   | 'E_TOOL_MISSING_TC'
   | 'E_TOOL_MISSING_NFT'
-  /** Encryption is wanted, and wg(8) is missing. */
+  /** Encryption is enabled, but wg(8) is not installed. */
   | 'E_TOOL_MISSING_WG'
-  /** Encryption is wanted, and neither the kernel nor the host has WireGuard. */
+  /** Encryption is enabled, but neither kernel WireGuard nor wireguard-go is available. */
   | 'E_TOOL_MISSING_WIREGUARD_GO'
-  /** WireGuard is there and cannot be set up. */
+  /** WireGuard is available, but setting it up failed. */
   | 'E_WIREGUARD'
-  /** An interface that was there is gone, or has become another one. */
+  /** An interface has disappeared or was re-created with a different index. */
   | 'E_INTERFACE_GONE'
-  /** A command (ip, tc, nft) failed; its own words are in the message. */
+  /** A command (ip, tc, nft) failed. The message includes the command's error output. */
   | 'E_HOST_COMMAND'
-  /** An IPv6 address is published, and this host has no IPv6. */
+  /** An IPv6 VIP is configured, but IPv6 is disabled on this host. */
   | 'E_NO_IPV6'
   /** A sysctl cannot be read or written. */
   | 'E_SYSCTL'
   /** The journal of host changes cannot be read or written. */
   | 'E_JOURNAL'
-  /** A filter of somebody else sits at a preference that is ours. */
+  /** Another program's tc filter uses a priority that is reserved for DPR. */
   | 'E_FILTER_TAKEN'
-  /** Another daemon holds this host's steering. */
+  /** Another DPR daemon already manages this host's steering filters. */
   | 'E_HOST_BUSY'
-  /** The kernel does not take a BPF program, or lacks what it needs. */
+  /** The kernel rejected an eBPF program or lacks a required eBPF feature. */
   | 'E_NO_BPF'
-  /** The system's libbpf, which loads BPF programs, cannot be loaded itself. */
+  /** The system's libbpf cannot be loaded. */
   | 'E_NO_LIBBPF'
-  /** The guard child cannot be started. */
+  /** The guard process cannot be started. */
   | 'E_GUARD'
-  /** A plan names something that is no interface, no MAC or no address. */
+  /** The host plan contains an invalid interface name, MAC or IP address. */
   | 'E_HOST_PLAN'
-  /** A device, socket or system call of an engine failed. */
+  /** A device, socket or system call of the datapath failed. */
   | 'E_ENGINE'
   /** The kernel's TCP sockets cannot be listed. */
   | 'E_SOCKET_TABLE'
@@ -60,7 +60,7 @@ export class DatapathError extends Error {
   }
 }
 
-/** Whether an error is only about BPF: a host without it runs a daemon all the same. */
+/** Whether an error only means that eBPF is unavailable. The daemon can still run without eBPF. */
 export function isAboutBpf(error: unknown): error is DatapathError {
   return error instanceof DatapathError && (error.code === 'E_NO_BPF' || error.code === 'E_NO_LIBBPF')
 }

@@ -1,57 +1,65 @@
 /**
- * The seam between control plane and datapath: one immutable value that says everything an engine needs to know. The
- * node builds it, an engine switches to it at once and echoes its version. It must survive a structured clone, since
- * engines live in worker threads.
+ * The snapshot: the datapath's complete configuration as one immutable value. The control plane builds it; the datapath
+ * activates it immediately and reports its version back. It must be structured-cloneable, because the datapath runs in
+ * worker threads.
  */
 
-/** Size of the header that tunnels in UDP have besides. */
+/** Extra header bytes of a UDP-encapsulated tunnel. */
 export const UDP_HEADER_BYTES = 8
 
-/** How a packet travels to a member. `self`: the local stack. */
+/** Forwarding mode for packets to a backend node. `self` delivers to the local network stack. */
 export type AddressingMode = 'self' | 'mac' | 'ipip' | 'nat'
 
 export interface SnapshotMember {
   id: string
-  /** Number that grows when the index is given to another member: old flow entries must not follow a reused index. */
+  /**
+   * Incremented when the index is reassigned to another node, so that old flow entries do not follow a reused index.
+   */
   generation: number
   /**
-   * First generation of this member at this index; absent: the present one. Flows of the generations in between are of a time
-   * before its host restarted: nothing is left of them there, and they are reset.
+   * This node's first generation at this index; defaults to `generation`. Flows from its earlier generations predate a
+   * reboot of its host. Their sockets are gone, so they are reset.
    */
   firstGeneration?: number
-  /** Whether the member may receive new flows from here. */
+  /** Whether new flows may be redirected to this backend node. */
   eligible: boolean
-  /** Treatment of packets of flows that already live there; `reset` is for a host that is proven to be gone. */
+  /**
+   * Action for packets of existing flows on this backend node. `reset` is used once its host is confirmed to be down.
+   */
   existing: 'forward' | 'hold' | 'reset'
   mode: AddressingMode
-  /** Interface towards the common segment, 0 without one. */
+  /** Index of the local interface on the L2 segment shared with the peer; 0 if there is no shared segment. */
   ifindex: number
-  /** The member's MAC on the common segment, 6 bytes; zeros without one. */
+  /** The peer's MAC on the shared L2 segment, 6 bytes; all zeros if there is no shared segment. */
   mac: Uint8Array
-  /** Every MAC by which the member may send to us; a frame from one of them was sent by a member. 6 bytes each. */
+  /** All source MACs that the peer may use, 6 bytes each. A frame from one of them is treated as sent by the peer. */
   macs: Uint8Array[]
-  /** Node address, IPv4 as an unsigned 32-bit number in host order. */
+  /** Node IP, as an unsigned 32-bit IPv4 number in host byte order. */
   address: number
   /**
    * Further source addresses of the node's host, such as secondary and temporary ones; IPv4 as unsigned numbers, IPv6 as
    * `ipv6Number`. Connections from them to a node IP are served on the entry node. Absent: none.
    */
   sourceAddresses?: readonly number[]
-  /** Whether the member was met at another address than `address`, which may be a client's. */
+  /**
+   * True if the peer connected from an address other than `address`. `address` is then unverified and may belong to a
+   * client.
+   */
   isElsewhere?: true
-  /** Largest IP packet on the wire towards the member, bytes, outer header included. */
+  /** Path MTU to the peer in bytes, including the outer header. */
   mtu: number
   /**
-   * Whether tunnels from and to the member pass through WireGuard. In clear nothing is sent there by `ipip`, or taken from there.
+   * True if tunnels to and from the peer use WireGuard. Unencrypted IPIP is then neither sent to the peer nor accepted
+   * from it.
    */
   encrypted?: true
-  /** Port of `address` to which tunnels to the member go in UDP (kernel/udp.bpf.c). Absent: they are not in UDP. */
+  /** The peer's UDP port for UDP-encapsulated tunnels (kernel/udp.bpf.c). Absent if tunnels do not use UDP. */
   tunnelPort?: number
-  /** Ways to the member that are to be probed; absent for one that cannot or need not answer. */
+  /** Paths to probe. Absent if the peer cannot reply to probes or does not need to be probed. */
   probe?: SnapshotProbe
 }
 
-/** A member that has stopped: nothing is left of the flows that it got under these generations, and they are reset. */
+/** A node that has stopped. The flows redirected to it under these generations no longer exist and are reset. */
 export interface SnapshotStopped {
   index: number
   generation: number
@@ -61,23 +69,25 @@ export interface SnapshotStopped {
 export interface SnapshotProbe {
   mac: boolean
   ipip: boolean
-  /** Whether to probe at the member's node address, where redirected packets go with addressing `nat`. */
+  /** Whether to probe the peer's node IP, which is the destination of redirected packets in NAT mode. */
   nat?: boolean
-  /** A published address that both hosts steer: probes go where redirected packets go. */
+  /**
+   * Destination of the probes: a VIP that both nodes steer, so that probes take the same path as redirected packets.
+   */
   address: number
 }
 
-/** WireGuard on this host, through which tunnels of `encrypted` members pass. */
+/** The local WireGuard device, which carries the tunnels to `encrypted` peers. */
 export interface SnapshotWireguard {
-  /** Index of the WireGuard device; 0 while there is none: then nothing is sent to these members. */
+  /** Interface index of the WireGuard device. While it is 0, nothing is sent to `encrypted` peers. */
   ifindex: number
   /** MTU of the WireGuard device, bytes. */
   mtu: number
-  /** The inlet (host/wireguard.ts), on which decrypted tunnels arrive, and nothing else does. */
+  /** The WireGuard ingress device (host/wireguard.ts). Only decrypted tunnel packets arrive on it. */
   inlet: { ifindex: number; /** 6 bytes. */ mac: Uint8Array }
 }
 
-/** Largest packet of a tunnel to a member that leaves this host, outer header included, bytes. */
+/** Maximum size in bytes of a tunnel packet sent to a peer, including the outer header. */
 export function tunnelMtuTo(
   { mtu, encrypted, tunnelPort }: SnapshotMember,
   { wireguard }: Pick<Snapshot, 'wireguard'>,
@@ -87,32 +97,37 @@ export function tunnelMtuTo(
 }
 
 export interface SnapshotAddress {
-  /** Published address, IPv4 as an unsigned number; of IPv6 its `ipv6Number`. */
+  /** The service address: an unsigned number for IPv4, or the `ipv6Number` for IPv6. */
   address: number
-  /** Bytes of an IPv6 address, 16 of them; absent: it is IPv4. */
+  /** The 16 bytes of an IPv6 address. Absent for IPv4. */
   ipv6?: Uint8Array
   role: 'announcer' | 'former' | 'other'
-  /** Whether routers spread the address over several hosts, and may do so anew at any time. */
+  /** True for an anycast VIP: routers spread its flows over several nodes and may rehash them at any time. */
   isAnycast?: true
   /**
-   * Whether clients come here with the address although it is not claimed: an anycast address whose route is out, or this host's
-   * own address.
+   * True if client traffic for the address arrives here although this node does not claim it. This applies to an
+   * anycast VIP whose route is announced, and to this node's own IP.
    */
   isRouted?: true
   /**
-   * Own address of this host to which clients write instead of this inner one, at the ports of services; IPv4 as an unsigned
-   * number, of IPv6 its `ipv6Number`, with the bytes. An inner address stands for the own address of one host, which nobody else
-   * can have, and is on no wire but inside tunnels (docs/design/own-addresses.md). It is `isRouted` at that host, and its role is
-   * `other` everywhere.
+   * Node-IP mode: the node IP that clients connect to, if this entry is this node's alias address. It is an unsigned
+   * number for IPv4, or the `ipv6Number` and the bytes for IPv6.
+   *
+   * An alias address represents one node's IP, which no other host can configure. It appears on the wire only inside
+   * tunnels (docs/design/own-addresses.md). It is `isRouted` on that node, and its role is `other` on all nodes.
    */
   own?: { address: number; ipv6?: Uint8Array }
-  /** Member to which everything goes that this host sends from an inner address of another one. */
+  /**
+   * For a peer's alias address: the member index of that peer. All packets sent from the alias address are tunneled to
+   * it.
+   */
   home?: number
-  /** The new announcer's member index, when role is `former`: where new flows go that do not stay here. */
+  /** Member index of the new VIP owner if `role` is `former`. New flows that are not served locally are sent to it. */
   newAnnouncer?: number
   /**
-   * Treatment of packets from the middle of an unknown TCP connection. `wait` is `ask` without a bound: somebody who cannot be
-   * asked may have the socket. `elsewhere`: somebody else announces the address, and nothing of it is taken over here.
+   * Action on a flow miss (a mid-stream TCP packet without a flow entry). `wait` is `ask` without a timeout, because an
+   * unreachable peer may have the socket. `elsewhere` means that another node owns the VIP and this node is not taking
+   * it over.
    */
   orphans:
     | { do: 'hold'; elsewhere?: true }
@@ -127,51 +142,61 @@ export interface SnapshotService {
   port: number
   /** Index into `tables`. */
   table: number
-  /** Index of the table for flows of IPv6, which not every member can serve; absent: the same table. */
+  /** Index into `tables` for IPv6 flows, which some nodes may be unable to serve. Defaults to `table`. */
   ipv6Table?: number
 }
 
 export interface SnapshotTable {
-  /** Limit for active flows; 0 = nothing stays here, Infinity = everything does. */
+  /**
+   * Number of active flows up to which new flows are served locally. 0 redirects all new flows; Infinity redirects
+   * none.
+   */
   localLimit: number
-  /** Member indices; self's own index means local. */
+  /** Member indices of the backend nodes, used in turn. This node's own index means local delivery. */
   ring: Uint16Array
   stateless: boolean
-  /** Maglev table of member indices for new flows under table pressure. */
+  /** Maglev table of member indices, used for new flows while the flow table is under pressure. */
   fallback: Uint16Array
-  /** `fallback` as it was a while ago, for UDP flows that routers may have sent to another host since; absent: it is the same. */
+  /**
+   * An older version of `fallback`, for UDP flows that routers may have moved to another node since. Absent if
+   * identical.
+   */
   settled?: Uint16Array
   /**
-   * Members, this node included, that have no listening server or are ejected. Their UDP flows and retransmitted SYNs move to
-   * another backend node, and so do new flows whose slot names them. Absent: none.
+   * Nodes, including this one, that have no listening server or are ejected. Their UDP flows and retransmitted SYNs
+   * move to another backend node, and so do new flows whose slot selects them. Absent if there are none.
    */
   refusing?: Uint16Array
 }
 
 export interface Snapshot {
   version: number
-  /** Index of this host in `members`. */
+  /** Index of this node in `members`. */
   self: number
-  /** Members by index; `undefined` for an index that nobody holds now. */
+  /** Nodes by member index; `undefined` for an unused index. */
   members: (SnapshotMember | undefined)[]
-  /** Members that have stopped, none of `members`. Absent: nobody has. */
+  /** Nodes that have stopped and are no longer in `members`. Absent if there are none. */
   stopped?: readonly SnapshotStopped[]
   addresses: SnapshotAddress[]
-  /** Services hold on every published address. */
+  /** Each service applies to all service addresses. */
   services: SnapshotService[]
   tables: SnapshotTable[]
   /**
-   * Addressing `nat`: the published address that is put back where a packet for a service names a node address of this
-   * host. Absent: none is.
+   * NAT mode: the VIP to restore as the destination of service packets that are addressed to this node's IP. Absent if
+   * no address is restored.
    */
   restores?: number
-  /** WireGuard on this host. Absent: it encrypts nothing. */
+  /** The local WireGuard device. Absent if encryption is off. */
   wireguard?: SnapshotWireguard
   /**
-   * End of the time in which members may send here what they only guess to be here, CLOCK_BOOTTIME, ms: while this host had no
-   * daemon they tried its kernel with packets of flows that nobody else knew. Absent: nobody guesses.
+   * Time until which peers may forward flow misses to this node speculatively (CLOCK_BOOTTIME, ms). While this node's
+   * daemon was down, peers sent it packets of unknown flows in case its kernel had the socket. Absent if no peer does
+   * so.
    */
   guessesUntilMs?: number
-  /** End of the lease, CLOCK_BOOTTIME, ms. Past it the control plane is dead or stuck: new flows stay local, no RST, no ARP. */
+  /**
+   * Lease expiry (CLOCK_BOOTTIME, ms). After it, the control plane is assumed dead or stuck: new flows are served
+   * locally, and the datapath sends no RST or ARP.
+   */
   leaseUntilMs: number
 }

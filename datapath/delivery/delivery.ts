@@ -1,6 +1,7 @@
 /**
- * Control side of transparent delivery (docs/design/delivery.md): loads its programs, with the maps of an earlier daemon if there
- * are any, attaches them, and tells them about the host's addresses and interfaces.
+ * Control plane side of transparent delivery (docs/design/delivery.md). It loads the eBPF programs, reusing the
+ * previous daemon's maps if they exist, attaches the programs, and configures them with the host's addresses and
+ * interfaces.
  */
 import { randomBytes } from 'node:crypto'
 import { networkInterfaces, totalmem } from 'node:os'
@@ -32,16 +33,16 @@ import { type Route, setServices } from './routes.ts'
 import { TranslationTable } from './translation-table.ts'
 
 const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
-/** Share of the host's memory that the translation table may take: 24 MiB of 4 GiB. */
+/** Maximum fraction of the host's memory used for the translation table: 24 MiB on a 4 GiB host. */
 const MEMORY_SHARE = 1 / 160
 const BUCKETS_MIN = 1_024
-/** IPv6 node IPs that a node can meet between two boots; flows of further ones keep their alias address. */
+/** Maximum number of IPv6 node IPs recorded between reboots. Flows to further node IPs keep their alias address. */
 const ALIASES_MAX = 16_384
-/** Fragmented datagrams that are in transit at one time. */
+/** Maximum number of fragmented datagrams tracked at a time. */
 const DATAGRAMS_MAX = 2_048
-/** Time without a call of `tick` after which the TUN device counts as gone. */
+/** The TUN device is considered gone if `tick` is not called for this long. */
 const DEVICE_LEASE_MS = 700
-/** An address behind the default route (RFC 5737). Only its route is looked up. */
+/** A documentation address (RFC 5737) used to look up the default route. No packet is sent to it. */
 const ANY_CLIENT = parseIpv4('203.0.113.255')
 
 /** bpf(2): BPF_LINK_CREATE with the attach type BPF_SK_LOOKUP. */
@@ -49,7 +50,7 @@ const LINK_CREATE = 28
 const SK_LOOKUP = 36
 const LINK_ATTRIBUTES_BYTES = 16
 
-/** The request meter's map is new with every daemon. */
+/** Each daemon creates a new map for the request meter; the other maps are reused. */
 type SharedMap = DeliveryMap | 'meter'
 
 export interface DeliveryLink extends InterfaceIdentity {
@@ -57,7 +58,7 @@ export interface DeliveryLink extends InterfaceIdentity {
 }
 
 export interface DeliveryLinks {
-  /** Interfaces with the own IPv4 and IPv6 address. */
+  /** Interfaces that have this node's IPv4 and IPv6 address. */
   own: readonly [DeliveryLink | undefined, DeliveryLink | undefined]
   /** Interface with the default route. */
   uplink: DeliveryLink | undefined
@@ -69,13 +70,13 @@ export interface DeliveryLinks {
 export class Delivery {
   readonly table: TranslationTable
   readonly meter: RequestMeter
-  /** Whether the maps are an earlier daemon's. */
+  /** Whether the maps were inherited from the previous daemon. */
   readonly isContinued: boolean
-  /** Whether the next daemon can find the maps again. Without that, translated connections would not survive a restart. */
+  /** Whether the next daemon can reopen the maps. If it cannot, translated connections would not survive a restart. */
   readonly isRecoverable: boolean
   readonly #object: KernelObject<(typeof PROGRAMS)[number], SharedMap>
   readonly #meterMemory: Mapping
-  /** Descriptor of the link of `dpr_observe`; negative if the kernel refused it. */
+  /** File descriptor of the BPF link for `dpr_observe`; negative if the kernel rejected it. */
   readonly #observer: number
   #links: DeliveryLinks = { own: [undefined, undefined], uplink: undefined, device: undefined, all: [] }
   #plan: HostPlan | undefined
@@ -85,8 +86,8 @@ export class Delivery {
   #isClosed = false
 
   /**
-   * @param interfaces indices of the interfaces on which an earlier daemon may have left its programs
-   * @param flows how many flows the translation table is to hold
+   * @param interfaces indices of the interfaces to which the previous daemon's programs may still be attached
+   * @param flows desired capacity of the translation table
    * @throws DatapathError E_NO_BPF, E_NO_LIBBPF
    */
   constructor(interfaces: readonly number[], flows: number) {
@@ -123,12 +124,12 @@ export class Delivery {
     this.table.setClock(libc.boottimeMs())
   }
 
-  /** Descriptors of the maps, for the other programs that deliver packets. */
+  /** File descriptors of the maps, shared with the other eBPF programs that deliver packets. */
   get maps(): Readonly<Record<SharedMap, number>> {
     return this.#object.maps
   }
 
-  /** Descriptor of a program. */
+  /** Returns the file descriptor of an eBPF program. */
   program(name: (typeof PROGRAMS)[number]): number {
     return this.#object.programs[name]
   }
@@ -137,12 +138,12 @@ export class Delivery {
     return this.#links
   }
 
-  /** Whether it can be observed that first packets pass the firewall. */
+  /** Whether DPR can observe that the first packet of a flow passes the host firewall. */
   get canObserve(): boolean {
     return this.#plan !== undefined && this.#observer >= 0 && !this.#isClosed
   }
 
-  /** Whether replies can be observed as well, which is all that shows of a server in a container. */
+  /** Whether replies can be observed too. For a server in a container, replies are the only visible evidence. */
   get seesReplies(): boolean {
     return this.#hasEgress
   }
@@ -152,7 +153,7 @@ export class Delivery {
     return this.#plan && this.#hasEgress
   }
 
-  /** Whether new redirected flows of a family may get the own address. */
+  /** Whether new redirected flows of this address family may be translated (DNAT) to this node's IP. */
   translates(isIpv6: boolean): boolean {
     return !this.#isClosed && this.table.state.view.getUint16(familyAt(isIpv6) + FAMILY.translates, true) === 1
   }
@@ -165,20 +166,24 @@ export class Delivery {
   }
 
   /**
-   * Suspends delivery if an interface of the last plan has lost its filter: a packet that is handed to that interface would be
-   * steered to the worker again. `attach` resumes it.
+   * Suspends transparent delivery if an interface of the previous plan has lost its filter. A packet injected into that
+   * interface would otherwise be steered back to the worker. `attach` resumes delivery.
    */
   suspendIfDetached({ interfaces }: HostPlan): void {
     const known = new Set(this.#plan?.interfaces.map(({ ifindex }) => ifindex))
     if (interfaces.some((link) => known.has(link.ifindex) && !hasFilter(link, 'first'))) this.suspend()
   }
 
-  /** Leaves packets as the datapaths deliver them. */
+  /** Disables transparent delivery: packets enter the network stack unchanged from the datapath. */
   suspend(): void {
     this.table.state.view.setUint32(DELIVERY.is_active, 0, true)
   }
 
-  /** Attaches to the interfaces of a plan, which have their qdiscs, and activates delivery. @throws DatapathError E_NO_BPF */
+  /**
+   * Attaches the programs to the plan's interfaces, which must already have their qdiscs, and enables transparent
+   * delivery.
+   * @throws DatapathError E_NO_BPF
+   */
   attach(plan: HostPlan): void {
     let hasEgress = true
     for (const link of plan.interfaces) {
@@ -194,7 +199,7 @@ export class Delivery {
     this.table.state.view.setUint32(DELIVERY.is_active, 1, true)
   }
 
-  /** Sets this node's own addresses, at most one of each family. */
+  /** Sets this node's IPs, at most one per address family. */
   setOwnAddresses(addresses: readonly string[]): void {
     this.#own = addresses
     const { bytes, view } = this.table.state
@@ -212,13 +217,18 @@ export class Delivery {
     return setServices(this.table.state, services)
   }
 
-  /** Lets new redirected flows get the own address. UDP flows that began earlier need `table.keepUdpFlow` first. */
+  /**
+   * Starts translating new redirected flows to this node's IP. Call `table.keepUdpFlow` for existing UDP flows first.
+   */
   beginTranslating(): void {
     this.#mayTranslate = this.isRecoverable
     this.#writeHost()
   }
 
-  /** Renews the lease of the TUN device, and ends lookups that no flow needs any more. Call it several times a second. */
+  /**
+   * Renews the TUN device's lease and disables table lookups that no flow needs any more. Call it several times a
+   * second.
+   */
   tick(nowMs: number): void {
     if (this.#isClosed) return
     const { view } = this.table.state
@@ -233,12 +243,12 @@ export class Delivery {
     }
   }
 
-  /** Tells the programs that the TUN device is about to go. */
+  /** Notifies the eBPF programs that the TUN device is about to be removed. */
   releaseDevice(): void {
     if (!this.#isClosed) this.table.state.view.setBigUint64(DELIVERY.device_until_ns, 0n)
   }
 
-  /** Lets programs and maps go, which stay at work where they are attached. Idempotent. */
+  /** Closes the program and map descriptors. Attached programs keep running. Idempotent. */
   close(): void {
     if (this.#isClosed) return
     this.#isClosed = true
@@ -302,7 +312,10 @@ function bucketsFor(flows: number, memoryBytes: number): number {
   return Math.max(BUCKETS_MIN, 2 ** Math.round(Math.log2(Math.min(flows / NAT_WAYS, affordable))))
 }
 
-/** Attaches a program to the socket lookups of this network namespace. @returns the link's descriptor; negative on failure */
+/**
+ * Attaches a program to this network namespace's sk_lookup hook. Returns the BPF link's descriptor; negative on
+ * failure.
+ */
 function observeLookups(programFd: number): number {
   const namespace = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
   const { view, address } = new libc.NativeMemory(LINK_ATTRIBUTES_BYTES)

@@ -1,5 +1,6 @@
 /**
- * The tc filters of transparent delivery (../kernel/delivery.bpf.c): where they sit, and how the maps behind them are found again.
+ * The tc filters for transparent delivery (../kernel/delivery.bpf.c): their priorities, and how a restarted daemon
+ * reopens their eBPF maps.
  */
 import { DatapathError } from '../errors.ts'
 import { type AttachedMap, mapsOf, programId } from '../kernel/program-info.ts'
@@ -8,7 +9,7 @@ import { close } from '../linux/libc.ts'
 import type { InterfaceIdentity } from '../linux/links.ts'
 
 const NAME = 'dpr-delivery'
-/** tc priorities for IPv4 and IPv6: ahead of all other filters of DPR, and behind them. */
+/** tc priorities for IPv4 and IPv6: `first` runs before all other DPR filters, `last` after them. */
 const PRIORITIES = { first: [48_098, 48_097], last: [48_121, 48_122] } as const
 
 export type Hook = 'first' | 'last' | 'egress'
@@ -27,23 +28,24 @@ function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPlace, ipv6: Filter
 }
 
 /**
- * Attaches a program for both families to an interface that has a clsact qdisc, or replaces an earlier daemon's without a gap.
- * @throws DatapathError E_NO_BPF, also if another filter holds the priority
+ * Attaches a program for IPv4 and IPv6 to an interface that has a clsact qdisc. The previous daemon's program is
+ * replaced atomically.
+ * @throws DatapathError E_NO_BPF, also if another filter uses the priority
  */
 export function attachFilter({ name, ifindex }: InterfaceIdentity, hook: Hook, programFd: number): void {
   for (const place of placesOf(ifindex, hook)) {
-    // Replacing a program by itself would trigger a netlink event, and with that another check of the host.
+    // Replacing a program with itself would emit a netlink event, which would trigger another check of the host.
     if (filterProgram(place) === programId(programFd)) continue
     const holder = filterName(place)
     const { errno, reason } =
       holder === undefined || holder === NAME
         ? putFilter(place, programFd, NAME)
-        : { errno: -1, reason: `the filter ${holder} has its priority` }
+        : { errno: -1, reason: `its tc priority is in use by the filter ${holder}` }
     if (errno === 0) continue
     throw new DatapathError(
       'E_NO_BPF',
       `cannot attach the delivery filter to ${name}: ${reason}`,
-      `It needs CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and tc priority ${place.priority} to itself.`,
+      `The filter requires CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and exclusive use of tc priority ${place.priority}.`,
     )
   }
 }
@@ -60,8 +62,9 @@ export function removeDeliveryFilters({ ifindex }: Pick<InterfaceIdentity, 'ifin
 }
 
 /**
- * Opens the maps of the delivery programs that are attached to one of the interfaces. The caller closes the descriptors.
- * @returns undefined if there are none, or without CAP_SYS_ADMIN
+ * Opens the maps of the delivery programs that are attached to one of the interfaces. The caller closes the
+ * descriptors.
+ * @returns undefined if no programs are attached, or if CAP_SYS_ADMIN is missing
  */
 export function attachedMaps(interfaces: readonly number[]): Record<DeliveryMap, AttachedMap> | undefined {
   for (const ifindex of interfaces) {

@@ -20,7 +20,7 @@ export const SEEN_REFUSED = 4
 export const DELIVERY_SERVICES = 128
 export const PROBE_PORTS = 16
 
-/** `enum entrance`, in its order. */
+/** The values of `enum entrance`, in the same order. */
 export const ENTRANCES = ['clients', 'arrival', 'device', 'uplink'] as const
 
 export const TRANSLATION = { destination: 0, other_port: 4, flags: 6, seen: 8, bytes: 16 } as const
@@ -61,7 +61,7 @@ export const DELIVERY = {
   bytes: 156_600,
 } as const
 
-/** A time in the programs' unit. @param boottimeMs CLOCK_BOOTTIME */
+/** Converts CLOCK_BOOTTIME milliseconds to the eBPF programs' time unit (2^30 ns, about one second). */
 export function secondsOf(boottimeMs: number): number {
   return Math.floor((boottimeMs * 1e6) / 2 ** SECOND_SHIFT)
 }

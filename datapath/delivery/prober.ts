@@ -1,6 +1,7 @@
 /**
- * Repeats a client's first packet in several delivery variants at once, and reports what the host does with each. The packets
- * pass the real firewall; the replies are dropped at egress, so the client notices nothing, and no server sees a connection.
+ * Replays a client's first packet with several delivery variants at once and reports how the host handles each. The
+ * probes pass through the real firewall. Replies are dropped at egress, so neither the client nor the server sees a
+ * connection.
  */
 import { randomInt } from 'node:crypto'
 import { writeFile } from 'node:fs/promises'
@@ -18,13 +19,15 @@ import type { Delivery, DeliveryLink } from './delivery.ts'
 import { DELIVERY, PROBE, PROBE_PORTS } from './layout.ts'
 import { type Outcome, outcomeOf } from './routes.ts'
 
-/** The host's stack answers within microseconds, but a reply may have to wait for ARP. */
+/** Reply timeout. The network stack replies within microseconds, but the reply may have to wait for ARP resolution. */
 const ANSWER_MS = 50
 /** Source ports, above Linux's ephemeral range. */
 const PORT_MIN = 61_000
 const PORT_MAX = 65_536 - PROBE_PORTS
 const ETHERNET_BYTES = 14
-/** Addresses of the control interface; the IPv6 one is of the discard prefix (RFC 6666). */
+/**
+ * Addresses of the temporary interface used by `probeUnnamed`. The IPv6 address is in the discard prefix (RFC 6666).
+ */
 const CONTROL_IPV4 = Uint8Array.of(169, 254, 77, 76)
 const CONTROL_IPV6 = parseIpv6('100::4450:52')!
 
@@ -47,7 +50,7 @@ export class DeliveryProber {
     this.#delivery = delivery
   }
 
-  /** Sends one probe to each of at most `PROBE_PORTS` targets. One call at a time. */
+  /** Sends one probe to each target, up to `PROBE_PORTS` targets. Calls must not overlap. */
   probe(service: NodePort, client: Uint8Array, targets: readonly ProbeTarget[]): Promise<Outcome[]> {
     const senders = targets.map(({ link, destination }) => ({
       destination,
@@ -57,8 +60,8 @@ export class DeliveryProber {
   }
 
   /**
-   * Sends a probe through a temporary interface to an address of that interface. No firewall rule names either, so the outcome
-   * shows what the firewall does with packets that it was not written for.
+   * Sends a probe through a temporary interface to that interface's address. No firewall rule mentions the interface or
+   * the address, so the outcome shows the firewall's default behavior.
    * @throws DatapathError E_NO_TUN, E_HOST_COMMAND
    */
   async probeUnnamed(service: NodePort, client: Uint8Array): Promise<Outcome> {

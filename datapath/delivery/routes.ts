@@ -1,6 +1,7 @@
 /**
- * Delivery routes in the shared map: for each service, address family and kind of arrival, how packets enter the host's stack,
- * and a sampled first packet that shows whether that works.
+ * Delivery routes in the shared eBPF map. There is one route per service, address family and arrival type (tunneled or
+ * not). A route defines how packets enter the host's network stack, and holds a sampled first packet that shows whether
+ * delivery works.
  */
 import type { Mapping } from '../kernel/bpf-maps.ts'
 import type { NodePort } from '../linux/tc.ts'
@@ -22,13 +23,13 @@ export function isTransparent({ entrance, keepsAlias }: Variant): boolean {
   return entrance === 'clients' && !keepsAlias
 }
 
-/** What became of a first packet. */
+/** How the host handled the first packet of a flow. */
 export interface Outcome {
-  /** It passed the firewall, and the kernel looked for a socket. */
+  /** The packet passed the firewall and reached the kernel's socket lookup. */
   isReached: boolean
-  /** A SYN-ACK or a UDP reply left. */
+  /** The host sent a SYN-ACK or a UDP reply. */
   isAnswered: boolean
-  /** A RST or an ICMP error left. */
+  /** The host sent a RST or an ICMP error. */
   isRefused: boolean
 }
 
@@ -44,9 +45,9 @@ export interface Sample extends Outcome {
   /** Addresses as on the wire, 4 or 16 bytes each. */
   client: Uint8Array
   destination: Uint8Array
-  /** Index of the interface on which the packet arrived; 0: not known. */
+  /** Index of the interface on which the packet arrived; 0 if unknown. */
   arrival: number
-  /** Whether fallbacks do not apply to the flow: it is a direct one that needs no daemon. */
+  /** True for a direct flow that works without the daemon. Fallback variants do not apply to such a flow. */
   isFixed: boolean
 }
 
@@ -80,7 +81,7 @@ export class Route {
     noteFallbacks(this.#state)
   }
 
-  /** The sampled packet; undefined: no flow has begun since `dropSample`. */
+  /** The sampled packet, or undefined if no flow has started since `dropSample`. */
   get sample(): Sample | undefined {
     const { bytes, view } = this.#state
     const at = this.#at
@@ -100,7 +101,10 @@ export class Route {
   }
 }
 
-/** Sets the services. One that the map has already keeps its number, and with that the variants that an earlier daemon chose. */
+/**
+ * Sets the services. A service that is already in the map keeps its number, and therefore the delivery variants that
+ * the previous daemon chose.
+ */
 export function setServices(state: Mapping, services: readonly NodePort[]): Route[] {
   const numbers = state.bytes.subarray(DELIVERY.services, DELIVERY.services + 2 * PORTS)
   const indices = services.map(

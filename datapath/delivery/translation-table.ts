@@ -1,6 +1,7 @@
 /**
- * The daemon's view of the translation table (../kernel/translations.h), in shared memory. A redirected connection's socket shows
- * this node's own address, while the flow table and the other nodes know the flow by its alias address.
+ * User-space access to the translation table (../kernel/translations.h) through shared memory. The socket of a
+ * redirected connection has this node's IP as its local address, while the flow table and the peers identify the flow
+ * by its alias address.
  */
 import { networkInterfaces } from 'node:os'
 import { Mapping } from '../kernel/bpf-maps.ts'
@@ -27,7 +28,7 @@ import {
 const KEY_BYTES = 8
 
 export class TranslationTable implements SocketTranslations {
-  /** The map `delivery`. */
+  /** The `delivery` eBPF map. */
   readonly state: Mapping
   readonly #buckets: Mapping
   readonly #found = { destination: 0, clientPort: 0 }
@@ -39,7 +40,7 @@ export class TranslationTable implements SocketTranslations {
     this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
   }
 
-  /** The table of the programs that are attached in this network namespace, with or without a daemon. */
+  /** Opens the table of the programs attached in this network namespace. Works whether or not a daemon is running. */
   static attached(): TranslationTable | undefined {
     const maps = attachedMaps(Object.keys(networkInterfaces()).map((name) => interfaceIndex(name)))
     if (maps === undefined) return undefined
@@ -65,7 +66,7 @@ export class TranslationTable implements SocketTranslations {
     this.state.view.setUint32(DELIVERY.now, secondsOf(nowMs), true)
   }
 
-  /** Also protects the connection's entry from eviction, since it has a socket. */
+  /** Returns a socket's original destination and client port. Also refreshes the entry to protect it from eviction. */
   onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined {
     const main = this.#isClosed ? -1 : this.#find(client, ports, 0)
     if (main < 0) return undefined
@@ -82,8 +83,8 @@ export class TranslationTable implements SocketTranslations {
   }
 
   /**
-   * The client port with which the stack sees a TCP flow at the own address.
-   * @param ports as in the flow table
+   * Returns the translated client port of a TCP flow, as the local socket sees it.
+   * @param ports in the flow table's format
    * @returns undefined if the flow has no entry
    */
   localPortOf(client: number, destination: number, ports: number): number | undefined {
@@ -94,13 +95,16 @@ export class TranslationTable implements SocketTranslations {
     return this.#find(client, ports, 0, destination) < 0 ? undefined : ports >>> 16
   }
 
-  /** The own address of a family, as a number and in 16 bytes; the number is 0 if there is none. */
+  /** This node's IP for an address family, as a number and as 16 bytes. The number is 0 if there is no such address. */
   ownAddress(isIpv6: boolean): { number: number; bytes: Uint8Array } {
     const at = DELIVERY.families + Number(isIpv6) * FAMILY.bytes + FAMILY.own
     return { number: this.#ownNumber(isIpv6), bytes: this.state.bytes.slice(at, at + 16) }
   }
 
-  /** Has a UDP flow keep its alias address, at which its server already knows it. Does nothing if its bucket is full. */
+  /**
+   * Pins an existing UDP flow to its alias address, which the server already uses for it. Does nothing if the bucket is
+   * full.
+   */
   keepUdpFlow(client: number, alias: number, ports: number): void {
     const { view } = this.#buckets
     const bucket = this.#bucketOf(client, ports)
@@ -140,13 +144,14 @@ export class TranslationTable implements SocketTranslations {
     const { view } = this.#buckets
     view.setUint32(entry + TRANSLATION.seen, this.#now, true)
     const flags = this.#flags(entry)
-    // A socket list is a moment old, so it does not undo a close. A forged RST closes an entry, but its socket keeps the tuple.
+    // The socket list is slightly stale, so it must not reopen a closed entry. A forged RST closes an entry, but the
+    // socket keeps the tuple in use.
     if (state === TCP_ESTABLISHED && (flags & (NAT_OPEN | NAT_CLOSED)) === 0) {
       view.setUint16(entry + TRANSLATION.flags, flags | NAT_OPEN, true)
     }
   }
 
-  /** Offset of a TCP entry; −1: none. @param kind 0 for a main entry, or NAT_POINTER */
+  /** Returns the offset of a TCP entry, or -1. @param kind 0 for a main entry, or NAT_POINTER */
   #find(client: number, ports: number, kind: number, destination?: number): number {
     const { view } = this.#buckets
     const bucket = this.#bucketOf(client, ports)
@@ -171,7 +176,7 @@ export class TranslationTable implements SocketTranslations {
   }
 }
 
-/** A connection of the flow table, with the address and client port that its socket shows. */
+/** Translates a flow table connection to the local address and client port that its socket uses. */
 export function atSocket(
   connection: AskedConnection,
   table: TranslationTable | undefined,

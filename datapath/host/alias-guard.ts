@@ -1,8 +1,10 @@
 /**
- * nftables rules that keep alias addresses off interfaces without a tc egress hook. The node accepts no redirected connections
- * while it has such an interface, but sockets of earlier connections still retransmit, and nothing else would catch their packets.
+ * nftables rules that stop alias addresses from leaking through interfaces without a tc egress hook. A node with such
+ * an interface accepts no redirected connections, but sockets of earlier connections still retransmit, and no other
+ * filter would catch those packets.
  *
- * The tables are not in the journal, which has to stay readable for released versions. Each process looks for them once instead.
+ * The tables are not recorded in the journal, which must stay readable by older releases. Instead, each process checks
+ * once whether they exist.
  */
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 import { INNER_RANGE, INNER_RANGE_IPV6, isInnerAddress } from '../packet/inner-address.ts'
@@ -10,14 +12,14 @@ import { isIpv6Text } from '../packet/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 
 const TABLE = 'dpr_alias'
-/** Hook priority after source NAT, which gives a container's replies the alias address. */
+/** Netfilter hook priority just after SNAT, which rewrites the source of a container's replies to the alias address. */
 const PRIORITY = 101
 
-/** Whether the tables exist; no entry until this process has written them or looked for them. */
+/** Whether the tables exist. Unset until this process has written them or checked for them. */
 const exists = new WeakMap<HostContext, boolean>()
 
 /**
- * Drops packets from or to alias addresses that would leave by those of the interfaces that have no egress hook.
+ * Installs rules that drop outgoing packets from or to alias addresses on interfaces that have no tc egress hook.
  * @throws DatapathError E_HOST_COMMAND
  */
 export async function addAliasGuard(context: HostContext, interfaces: readonly InterfaceIdentity[]): Promise<void> {
@@ -30,7 +32,7 @@ export async function addAliasGuard(context: HostContext, interfaces: readonly I
 }
 
 /**
- * Removes the rules, also those of an earlier daemon. Call it after the egress filters are in place.
+ * Removes the rules, including those left by a previous daemon. Call it after the egress filters are installed.
  * @throws DatapathError E_HOST_COMMAND
  */
 export async function removeAliasGuard(context: HostContext): Promise<void> {

@@ -1,8 +1,8 @@
 /**
- * The device on which this host accepts anycast addresses: a TUN device that nobody has opened, and that therefore never has a
- * carrier. Servers and the kernel find them there like any other address. Routing daemons that follow addresses (FRR) pass over
- * an interface without carrier, and prefer an address to any route of the kernel; so an anycast address is on `lo`, where other
- * published addresses live, only while it is to be announced (routes.ts).
+ * The device that holds this host's anycast VIPs: a TUN device that is never opened and therefore has no carrier.
+ * Servers and the kernel treat its addresses as normal local addresses. Routing daemons that redistribute connected
+ * addresses (FRR) ignore an interface without carrier, and prefer a connected address to any kernel route. An anycast
+ * VIP is therefore added to `lo`, where the other VIPs are, only while it should be announced (routes.ts).
  */
 import type { AddressedInterface } from '../linux/ip.ts'
 import { writeSysctl } from '../linux/sysctl.ts'
@@ -13,7 +13,7 @@ import type { HostPlan } from './plan.ts'
 
 type Interfaces = ReadonlyMap<string, AddressedInterface>
 
-/** Accepts the plan's anycast addresses from now on. */
+/** Adds the plan's anycast VIPs to the device, creating the device if needed. */
 export async function acceptAnycast(
   context: HostContext,
   { anycast = [] }: Pick<HostPlan, 'anycast'>,
@@ -30,7 +30,7 @@ export async function acceptAnycast(
   }
   const { commands } = context
   if (device === undefined) await commands.run('ip', ['tuntap', 'add', 'dev', ANYCAST_DEVICE, 'mode', 'tun'])
-  // `addr_gen_mode` 1 keeps the kernel from making up an address for the device.
+  // `addr_gen_mode` 1 stops the kernel from generating a link-local address for the device.
   const settings = { addr_gen_mode: 1, disable_ipv6: missing.some(isIpv6Text) ? 0 : undefined }
   for (const [name, value] of Object.entries(settings)) {
     if (value !== undefined) await writeSysctl(`net/ipv6/conf/${ANYCAST_DEVICE}/${name}`, value)
@@ -42,7 +42,7 @@ export async function acceptAnycast(
   await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
 }
 
-/** Takes away anycast addresses that the plan does not name, and the device with the last one. */
+/** Removes anycast VIPs that are not in the plan, and deletes the device if none remain. */
 export async function releaseAnycast(
   context: HostContext,
   { anycast = [] }: Pick<HostPlan, 'anycast'>,

@@ -1,9 +1,9 @@
 /**
- * Tries everything that the daemon needs of a kernel in a network namespace that is gone afterwards: the engine's device, clsact,
- * the steering filters, the nftables tables, the classifiers. A configuration of the kernel says less than that: modules may be
- * missing, and containers may forbid what their kernel could do.
+ * Tests all kernel features that the daemon needs in a temporary network namespace: the TUN device, clsact, the
+ * steering filters, the nftables tables and the eBPF classifiers. This is more reliable than reading the kernel config,
+ * because modules may be missing and containers may forbid features that the kernel supports.
  *
- * The kernel may load modules for these trials, the same ones as for a daemon.
+ * The test may cause the kernel to load the same modules as a running daemon would.
  */
 import { DatapathError, isAboutBpf } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
@@ -18,21 +18,21 @@ import { addLine, wantedFilters } from '../linux/tc.ts'
 const DEVICE = 'dpr0'
 /** The namespace's only interface, whose MAC is all zeros. */
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00' }
-/** Addresses of RFC 5737's block for documentation. */
+/** Documentation addresses (RFC 5737). */
 const NODE_ADDRESS = '192.0.2.1'
 const PUBLISHED_ADDRESS = '192.0.2.101'
 
 export interface DryRun {
-  /** Error that would keep a daemon from starting. */
+  /** Error that would prevent the daemon from starting. */
   failure?: DatapathError
-  /** Reason why the kernel takes no classifier; a daemon works without one. */
+  /** Why the kernel rejected the eBPF classifiers. The daemon can run without them. */
   refusal?: string
 }
 
 /**
- * Tries what a daemon with so many workers needs.
- * @param workers number of the engine's workers
- * @throws DatapathError E_NOT_ROOT if no network namespace can be made
+ * Tests the kernel features that the daemon needs.
+ * @param workers number of TUN workers
+ * @throws DatapathError E_NOT_ROOT if a network namespace cannot be created
  */
 export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
   return inOwnNetwork(async () => {
@@ -59,7 +59,10 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
   })
 }
 
-/** Opens the device as the engine does: with one worker, if the kernel cannot divide clients among more. */
+/**
+ * Opens the device as the datapath does. Falls back to one worker if the kernel cannot distribute clients across
+ * queues.
+ */
 function openDevice(workers: number): number[] {
   try {
     return openTap(DEVICE, { seed: 0, workers }).fds
@@ -86,13 +89,13 @@ function refusalOfClassifiers(): string | undefined {
 }
 
 /**
- * Runs `act` in a network namespace that has nothing but `lo`, is seen by nobody else, and is gone afterwards with all that was
- * made there.
+ * Runs `act` in a private network namespace that contains only `lo`. The namespace and its contents are removed
+ * afterwards.
  *
- * The calling thread moves there, and with it what it does at once (system calls, synchronous reads of /proc) and the programs
- * that it starts. What Node leaves to its pool of threads, as all of node:fs/promises, stays behind. Nothing else may run on this
- * thread meanwhile.
- * @throws DatapathError E_NOT_ROOT if no namespace can be made; what `act` throws
+ * Only the calling thread enters the namespace, including its synchronous calls (system calls, reads of /proc) and
+ * child processes. Work on Node's thread pool, such as node:fs/promises, stays in the original namespace. Nothing else
+ * may run on this thread in the meantime.
+ * @throws DatapathError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
  */
 export async function inOwnNetwork<T>(act: () => Promise<T>): Promise<T> {
   const home = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
@@ -101,8 +104,8 @@ export async function inOwnNetwork<T>(act: () => Promise<T>): Promise<T> {
     if (home >= 0) libc.close(home)
     throw new DatapathError(
       'E_NOT_ROOT',
-      `no network namespace can be made to try things in: ${why}`,
-      'Run it with CAP_SYS_ADMIN.',
+      `cannot create a network namespace for the kernel feature test: ${why}`,
+      'Run the command with CAP_SYS_ADMIN.',
     )
   }
   try {

@@ -1,28 +1,28 @@
 /**
- * Makes the kernel give way to a host that has taken an address over. While no daemon runs, the kernel may answer ARP for
- * addresses that were announced here (interfaces.ts, `ArpStandIn`), and nobody is left to hear that another host answers as well:
- * a guard may be late, or a restart take longer than others wait. Then two hosts would answer for one address. So the kernel
- * itself listens, by two rules that are in place as long as the daemon has something to announce:
+ * Suppresses the kernel's ARP and NDP replies for a VIP that another host has taken over. While the daemon is down, the
+ * kernel may answer ARP for this node's VIPs (`ArpStandIn` in interfaces.ts). A peer may still take over such a VIP,
+ * for example if the guard process is late or a restart is slow. Two hosts would then answer for one VIP, with no
+ * daemon to detect it. Two nftables rules prevent this. They stay installed as long as the node owns a VIP:
  *
- *   another host says "it is at my MAC" ─▶ `taken`, for a while ─▶ our kernel's answer for that address is dropped
+ *   another host announces the VIP ─▶ VIP enters the set `taken` (with a timeout) ─▶ kernel's replies for it are dropped
  *
- * The engine's own answers leave by a packet socket, which passes no rule. Neighbour discovery goes the same way.
+ * The datapath's own replies use a packet socket and bypass these rules.
  *
- * These tables are apart from those of nft.ts, because they have to stay as they are when a guard fires or a daemon starts: what
- * they have heard would be lost when it counts.
+ * These tables are separate from those in nft.ts because they must not be replaced when the guard fires or a daemon
+ * starts. That would clear the `taken` set just when it is needed.
  */
 import type { HostContext } from './host-context.ts'
 import type { HostInterface } from './plan.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 
 const TABLE = 'dpr_yield'
-/** Names of the tables with their families, as nft writes them. */
+/** Table names with their families, in nft syntax. */
 export const YIELD_TABLES = [`arp ${TABLE}`, `ip6 ${TABLE}`] as const
 type YieldTable = (typeof YIELD_TABLES)[number]
 
 /**
- * How long another host's announcement counts. A host announces its addresses every five seconds, and one announcement may be
- * lost.
+ * Timeout of the `taken` set. A VIP owner announces its VIPs every five seconds, and this tolerates one lost
+ * announcement.
  */
 const TAKEN_SECONDS = 12
 
@@ -32,7 +32,7 @@ interface Family {
   addressType: string
   sender: string
   senderMac: string
-  /** Match for each message that says where an address is, be it an answer or unasked. */
+  /** nft match for any address announcement, whether solicited or gratuitous. */
   announcement: string
   answer: string
 }
@@ -59,18 +59,18 @@ const FAMILIES: readonly Family[] = [
 ]
 
 export interface Announced {
-  /** Interfaces on which this host announces: what it says on one may be heard on another. */
+  /** Interfaces on which this node announces VIPs. An announcement sent on one of them may be received on another. */
   interfaces: readonly Pick<HostInterface, 'name' | 'mac'>[]
-  /** Published addresses, of both families. */
+  /** IPv4 and IPv6 VIPs. */
   addresses: readonly string[]
 }
 
 /**
- * Has the kernel give way for addresses that are announced here. A family without any keeps its table, since the kernel may still
- * answer for the last ones.
- * @param isNews whether they are announced only from now on, and by nobody else; otherwise what was heard counts, and rules that
- * others removed are put back
- * @throws DatapathError E_HOST_COMMAND if the kernel has no such tables
+ * Installs the suppression rules for the VIPs that this node announces. An address family without VIPs keeps its table,
+ * because the kernel may still be answering for the previous VIPs.
+ * @param isNews true if this node has just become the only owner, which clears the `taken` set; false keeps the set and
+ * restores rules that another program removed
+ * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
  */
 export async function giveWay(
   context: HostContext,
@@ -84,7 +84,7 @@ export async function giveWay(
   const missing = wanted.map(({ table }) => table).filter((table) => !journal.entries.yields.includes(table))
   if (missing.length > 0) await journal.record((draft) => void draft.yields.push(...missing))
   if (wanted.length === 0) return
-  // Flushing a table removes its rules, and leaves what is in its sets.
+  // Flushing a table removes its rules but keeps its set elements.
   const empty = isNews ? deletion : (table: YieldTable) => `add table ${table}\nflush table ${table}\n`
   const text = wanted.map((family) => yieldTable(family, addresses.filter(family.has), macs))
   const before = wanted.map(({ table }) => empty(table))
@@ -111,7 +111,7 @@ function yieldTable(family: Family, addresses: readonly string[], macs: readonly
 export async function removeYieldTables(context: HostContext): Promise<void> {
   const journal = await context.journal()
   if (journal.entries.yields.length === 0) return
-  // Where the kernel has no such tables, even deleting one fails.
+  // If the kernel does not support the table family, even a delete fails.
   const listed = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
   const there = journal.entries.yields.filter((table) => listed.includes(`table ${table}`))
   if (there.length > 0) await context.commands.run('nft', ['-f', '-'], there.map(deletion).join(''))
@@ -120,7 +120,7 @@ export async function removeYieldTables(context: HostContext): Promise<void> {
   })
 }
 
-/** Lines that delete a table. Deleting one that is not there would fail, so it is made first. */
+/** nft commands that delete a table. The table is added first, because deleting a missing table fails. */
 function deletion(table: YieldTable): string {
   return `add table ${table}\ndelete table ${table}\n`
 }

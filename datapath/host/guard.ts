@@ -1,23 +1,26 @@
 /**
- * The guard: a tiny child that opens the steering when the daemon dies. A filter whose device is gone drops every frame
- * for ever; so somebody has to remove it who outlives the daemon, however that ends.
+ * The guard: a small child process that removes the steering filters if the daemon dies, so that the host fails open. A
+ * tc filter that redirects to a deleted device drops every frame, so a process that outlives the daemon must remove it.
  *
- *     daemon ──stdin──▶ guard       last LINES             of `ip -batch`, separated by semicolons
- *                                   set INTERFACES TABLE   answered by "ok": from now on it knows all of this
- *            ◀─stdout──             done                   orderly end: exit, touch nothing
- *                                   end of file            the daemon is dead: fire
+ *     daemon ──stdin──▶ guard       last LINES             `ip -batch` commands, separated by semicolons
+ *                                   set INTERFACES TABLE   acknowledged with "ok": the guard is armed
+ *            ◀─stdout──             done                   clean shutdown: exit without changes
+ *                                   end of file            the daemon has died: fire
  *
- * Firing: first the lines for `ip`. Where programs in the kernel go on with the flows, the kernel answers ARP for a moment, too
- * (interfaces.ts): at once, or another member finds that nobody has the addresses. And routes get a lifetime (routes.ts). Then
- * the nft table that holds this host's refusals back gets a time limit (nft.ts), for they may be honest, and nobody is left to
- * tell; then our filters go, by exact preference and kind. Then once more after a moment, for a tc that the daemon started just
- * before its death may still be adding. And then the guard ends at once: under systemd the unit is not restarted before its last
- * process is gone, which is why the time limit is the kernel's and not the guard's.
+ * When the guard fires, it:
  *
- * The guard has its own session and ignores the signals that a terminal or a service manager sends to whole groups (SIGABRT is
- * what systemd sends to all of a unit when its watchdog has run out, and then the guard is needed most). Its only tie is the
- * pipe, so no other process may hold the daemon's end: every descriptor of the daemon must be close-on-exec. All state arrives as
- * whole lines; half a line at the end of file is not acted on.
+ * 1. Runs the `ip` commands. If eBPF programs keep forwarding the flows, these commands make the kernel answer ARP for a few
+ *    seconds (interfaces.ts). This comes first, before a peer finds the VIPs unanswered. They also set a lifetime on the
+ *    anycast routes (routes.ts).
+ * 2. Sets a timeout on the nft table that suppresses RSTs (nft.ts), since no daemon is left to recognize legitimate RSTs.
+ * 3. Removes DPR's tc filters by exact priority and kind.
+ * 4. Repeats step 3 after a short delay, because a tc command started by the daemon may still be adding filters.
+ * 5. Exits. systemd does not restart a unit until its last process has exited, so the kernel enforces the timeout of step 2.
+ *
+ * The guard runs in its own session and ignores the signals that a terminal or service manager sends to a process
+ * group. These include SIGABRT, which systemd sends to the whole unit on a watchdog timeout, when the guard is needed
+ * most. The guard detects the daemon's death only through the pipe, so no other process may hold the write end: all of
+ * the daemon's descriptors must be close-on-exec. An incomplete line at end of file is ignored.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -27,13 +30,13 @@ import { DatapathError } from '../errors.ts'
 import { findTool } from '../linux/command.ts'
 import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc.ts'
 
-/** Time limit for an answer of the guard, and for its end. Far above what a shell needs on a starved host. */
+/** Timeout for the guard to reply or to exit. It is far longer than a shell needs, even on an overloaded host. */
 const GUARD_DEADLINE_MS = 5_000
 
 /**
- * Time limits in tenths of a second: for a tool that hangs, and for the one that takes the filters away, which has work to do
- * when there are thousands. The shell itself ends a tool by a signal that nobody can ignore: signals that the shell ignores, its
- * children ignore as well, and `timeout` of uutils, unlike GNU's, then waits for them.
+ * Command timeouts in tenths of a second. Filter removal gets longer because there may be thousands of filters. The
+ * script enforces the timeouts itself with SIGKILL: child processes inherit the shell's ignored signals, and the uutils
+ * `timeout`, unlike GNU's, would then keep waiting.
  */
 const TOOL_TICKS = 20
 const OPENING_TICKS = 50
@@ -42,8 +45,8 @@ const STEERED = [...PREFERENCES, ...IPV6_PREFERENCES]
 const TOOLS = ['ip', 'nft', 'tc'] as const
 
 /**
- * The guard's program, for any POSIX shell: dash, bash, busybox.
- * @param $1 to $3: files of `TOOLS`, since busybox takes its own ones for bare names
+ * The guard script. It runs in any POSIX shell (dash, bash, busybox). $1 to $3 are the full paths of `TOOLS`, because
+ * busybox resolves bare names to its own applets.
  */
 export const GUARD_SCRIPT = `
 trap '' HUP INT QUIT ABRT TERM PIPE ALRM USR1 USR2 TSTP TTIN TTOU
@@ -86,31 +89,31 @@ sleep 0.2
 open
 `
 
-/** A guard process, told from a later one with the same pid by its start time in clock ticks since boot. */
+/** Identifies a guard process. The start time (clock ticks since boot) protects against PID reuse. */
 export interface GuardIdentity {
   pid: number
   startTicks: number
 }
 
-/** Orders that the guard carries out when it fires. Names and addresses have been validated: they go into a shell's input. */
+/** What the guard does when it fires. Names and addresses must be validated, because they are passed to a shell. */
 export interface GuardOrders {
   interfaces: readonly string[]
-  /** Text for nft that sets the rules for refusals; empty: they stay as they are. */
+  /** nft script that installs the RST suppression rules. If empty, the rules are left unchanged. */
   table: string
   /** Lines for `ip -batch`. */
   lines: readonly string[]
 }
 
 export interface Guard {
-  /** Starts the guard if none runs, and returns once it knows the orders. Calls must not overlap. */
+  /** Starts the guard if it is not running, and returns once it has acknowledged the orders. Calls must not overlap. */
   arm(orders: GuardOrders): Promise<GuardIdentity>
-  /** Sends the guard away without effect; returns when it is gone. Idempotent. */
+  /** Stops the guard without firing it, and returns once it has exited. Idempotent. */
   disarm(): Promise<void>
 }
 
 /**
- * @param path PATH of the tools.
- * @param onLost called when an armed guard ends unasked; the owner arms again.
+ * @param path PATH in which to look for the tools.
+ * @param onLost called if an armed guard exits unexpectedly; the caller must arm it again.
  */
 export function createGuard(path: string, onLost: () => void): Guard {
   let child: ChildProcess | undefined
@@ -127,7 +130,7 @@ export function createGuard(path: string, onLost: () => void): Guard {
     await once(started, 'spawn').catch((error: Error) => {
       throw guardError('cannot start /bin/sh', error)
     })
-    // The guard must not keep a daemon alive that has nothing else to do.
+    // The guard must not keep the daemon's event loop alive.
     started.unref()
     for (const pipe of [started.stdin, started.stdout])
       if (pipe !== null && 'unref' in pipe) (pipe.unref as () => void)()
@@ -161,18 +164,18 @@ export function createGuard(path: string, onLost: () => void): Guard {
   }
 }
 
-/** Resolves at the next line of the guard, rejects at its end or at the deadline. */
+/** Resolves when the guard prints a line. Rejects if the guard exits or the timeout expires. */
 async function answerOf(child: ChildProcess): Promise<void> {
   const settled = new AbortController()
-  // This timer is referenced, so that waiting keeps the process alive although the pipes do not.
+  // Unlike the pipes, this timer is not unref'd, so the process stays alive while it waits.
   const deadline = setTimeout(() => settled.abort(), GUARD_DEADLINE_MS)
   try {
     const { signal } = settled
     const line = once(child.stdout!, 'data', { signal }).then(() => true)
     const ended = once(child, 'exit', { signal }).then(() => false)
-    if (!(await Promise.race([line, ended]))) throw new Error('it ended')
+    if (!(await Promise.race([line, ended]))) throw new Error('the process exited')
   } catch (error) {
-    throw guardError('the guard did not answer', error as Error)
+    throw guardError('the guard process did not respond', error as Error)
   } finally {
     clearTimeout(deadline)
     settled.abort()
@@ -180,19 +183,19 @@ async function answerOf(child: ChildProcess): Promise<void> {
 }
 
 /**
- * Ends the guard of a daemon that is dead, with whatever it is just running, before a new daemon steers: the guard would remove
- * the new filters. Its session is its process group. Does nothing if that process is gone already.
+ * Kills a dead daemon's guard and its child processes, by process group. This must happen before a new daemon installs
+ * steering filters, or the old guard would remove them. Does nothing if the guard has already exited.
  */
 export async function endForeignGuard({ pid, startTicks }: GuardIdentity): Promise<void> {
   if ((await startTicksOf(pid)) !== startTicks) return
   try {
     process.kill(-pid, 'SIGKILL')
   } catch {
-    return // gone between the two looks
+    return // the process exited after the check above
   }
   const deadline = performance.now() + GUARD_DEADLINE_MS
   while ((await startTicksOf(pid)) === startTicks) {
-    if (performance.now() > deadline) throw guardError(`the guard of the last daemon (pid ${pid}) does not end`)
+    if (performance.now() > deadline) throw guardError(`the previous daemon's guard process (pid ${pid}) did not exit`)
     await delay(5)
   }
 }
@@ -200,7 +203,7 @@ export async function endForeignGuard({ pid, startTicks }: GuardIdentity): Promi
 /** Start time of a process, field 22 of /proc/PID/stat; undefined if there is no such process or it is a zombie. */
 async function startTicksOf(pid: number): Promise<number | undefined> {
   const stat = await readFile(`/proc/${pid}/stat`, 'utf8').catch(() => '')
-  // The command in parentheses may hold spaces and parentheses; what follows the last one starts with field 3.
+  // The command name in parentheses may contain spaces and parentheses. Field 3 starts after the last `)`.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
   if (stat === '' || fields[0] === 'Z') return undefined
   return Number(fields[19])
@@ -210,8 +213,8 @@ function guardError(message: string, cause?: Error): DatapathError {
   return new DatapathError(
     'E_GUARD',
     cause === undefined ? message : `${message}: ${cause.message}`,
-    'The guard is a /bin/sh child of the daemon. Without it nothing is steered, because steering must open when the ' +
-      'daemon dies. Look for limits on processes (ulimit -u, TasksMax).',
+    'The guard is a /bin/sh child process that removes the steering filters if the daemon dies. DPR steers no traffic ' +
+      'without it. Check the process limits (ulimit -u, TasksMax).',
     cause,
   )
 }

@@ -1,6 +1,6 @@
 /**
- * Context that every change to the host needs: the tools, and the journal under a lock, so that two daemons never change one host
- * at a time.
+ * Shared context for all changes to the host: the external commands and the journal. A lock on the journal ensures that
+ * only one daemon changes the host at a time.
  */
 import { closeSync, constants, fstatSync, mkdirSync, openSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -12,7 +12,7 @@ import { setAside, trustedUsers } from '../linux/stored-file.ts'
 import { openJournal, type Journal } from './journal.ts'
 import type { TableWriter } from './table-writer.ts'
 
-/** A structured logger's two levels that are used here; pino has them. */
+/** The two log levels used here; compatible with a pino logger. */
 export interface HostLog {
   info(fields: object, message: string): void
   warn(fields: object, message: string): void
@@ -25,11 +25,11 @@ export interface HostContext {
   readonly classifier:
     | Pick<Classifier, 'name' | 'drivers' | 'attach' | 'attachIpv6' | 'attachReplies' | 'leaveOut' | 'isOn' | 'forget'>
     | undefined
-  /** Returns the journal; the first call opens it, and takes the lock. @throws DatapathError E_HOST_BUSY */
+  /** Returns the journal. The first call takes the lock and opens it. @throws DatapathError E_HOST_BUSY */
   journal(): Promise<Journal>
 }
 
-/** The journal of one runtime directory, opened when it is needed. */
+/** The journal of a runtime directory, locked and opened on first use. */
 export class LockedJournal {
   readonly #directory: string
   readonly #device: string
@@ -47,7 +47,7 @@ export class LockedJournal {
     this.#lock ??= takeHostLock(this.#directory)
     try {
       this.#opened ??= await openJournal(this.#directory, this.#device, (why) =>
-        this.#log.info({ runtimeDirectory: this.#directory }, `the journal of host changes is void: ${why}`),
+        this.#log.info({ runtimeDirectory: this.#directory }, `ignoring the stale journal of host changes: ${why}`),
       )
       return this.#opened
     } catch (error) {
@@ -56,7 +56,7 @@ export class LockedJournal {
     }
   }
 
-  /** Removes the journal and releases the lock: nothing is left to be undone. */
+  /** Deletes the journal and releases the lock. Call it once all changes have been undone. */
   async discard(): Promise<void> {
     await this.#opened?.discard()
     this.#opened = undefined
@@ -69,7 +69,10 @@ export class LockedJournal {
   }
 }
 
-/** Returns a test for the interface that the journal names, which no later one of the same name passes. */
+/**
+ * Returns a predicate that matches a journal's interface by name and index, so that a re-created interface does not
+ * match.
+ */
 export function isThe({ interface: name, ifindex }: { interface: string; ifindex: number }) {
   return (own: { name: string; ifindex: number }) => own.name === name && own.ifindex === ifindex
 }
@@ -77,13 +80,13 @@ export function isThe({ interface: name, ifindex }: { interface: string; ifindex
 export function interfaceGone(what: string): DatapathError {
   return new DatapathError(
     'E_INTERFACE_GONE',
-    `${what} is not there any more`,
-    'Bring the interface back, or correct its name in the configuration. An interface that was made anew has a new ' +
-      'index: read it again before the next attempt.',
+    `${what} no longer exists`,
+    'Restore the interface, or correct its name in the configuration. A re-created interface has a new index, which ' +
+      'must be read again before the next attempt.',
   )
 }
 
-/** Constants of flock(2), from <sys/file.h>; the function itself is in the C library that Node is linked with. */
+/** flock(2) constants from <sys/file.h>. The function is called in the C library that Node is linked with. */
 const LOCK_EX = 2
 const LOCK_NB = 4
 const EWOULDBLOCK = 11
@@ -95,10 +98,10 @@ interface HostLock {
 }
 
 /**
- * Takes the lock by which one daemon at a time changes this host. It is flock(2) on a file that only root may open: the kernel
- * lets go of it when its owner dies, however it dies, so a crash leaves nothing to clean up, and no pid has to be believed. (A
- * socket in the abstract namespace would do the same, but every local user could take its name first.)
- * @throws DatapathError E_HOST_BUSY if another process holds it.
+ * Takes the lock that allows only one daemon to change this host. It is a flock(2) on a file that only root can open.
+ * The kernel releases it when the process dies, so a crash leaves no stale lock or PID file. An abstract Unix socket
+ * would also be released, but any local user could bind its name first.
+ * @throws DatapathError E_HOST_BUSY if another process holds the lock.
  */
 export function takeHostLock(runtimeDirectory: string): HostLock {
   const file = join(runtimeDirectory, 'host.lock')
@@ -106,7 +109,7 @@ export function takeHostLock(runtimeDirectory: string): HostLock {
   const flock = koffi.load(null).func('int flock(int, int)') as (descriptor: number, operation: number) => number
   for (;;) {
     if (flock(descriptor, LOCK_EX | LOCK_NB) !== 0) throw notLocked(descriptor, file)
-    // If the holder before us removed the file after we had opened it, our descriptor locks nothing.
+    // If the previous holder deleted the file after we opened it, we have locked an unlinked file and must retry.
     if (statSync(file, { throwIfNoEntry: false })?.ino === fstatSync(descriptor).ino) break
     closeSync(descriptor)
     descriptor = openLockFile(runtimeDirectory, file)
@@ -125,8 +128,8 @@ function notLocked(descriptor: number, file: string): DatapathError {
   return new DatapathError(
     'E_HOST_BUSY',
     errno === EWOULDBLOCK ? `another process holds ${file}` : `cannot lock ${file} (errno ${errno})`,
-    'One daemon may steer a host. Stop the other one, or give this one a network namespace and a runtimeDirectory of ' +
-      'its own.',
+    'Only one DPR daemon can run per host. Stop the other daemon, or give this one its own network namespace and ' +
+      'runtimeDirectory.',
   )
 }
 
@@ -134,9 +137,9 @@ function openLockFile(runtimeDirectory: string, file: string): number {
   try {
     mkdirSync(runtimeDirectory, { recursive: true, mode: 0o755 })
     for (let attempt = 1; ; attempt++) {
-      // A symbolic link there is not ours, and the file that it names must not be made.
+      // O_NOFOLLOW: DPR never creates a symlink here, and must not create a symlink's target.
       const descriptor = openSync(file, constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600)
-      // Another user who had put the file there could hold the lock for ever.
+      // If another user created the file, that user could hold the lock forever.
       if (attempt === OPEN_ATTEMPTS || trustedUsers().includes(fstatSync(descriptor).uid)) return descriptor
       closeSync(descriptor)
       setAside(file)

@@ -1,20 +1,21 @@
 /**
- * The changes that the daemon makes to its host, in their order, and their undoing. The order keeps clients whole:
- * refusals are held back before the first published address is on the host, and a guard stands by before the first filter.
+ * Applies the daemon's changes to the host in the right order, and undoes them. The order protects client connections:
+ * RSTs are suppressed before the first VIP is added, and the guard process is armed before the first steering filter is
+ * installed.
  *
- *     repair ─▶ prepare ─▶ (the engine makes its device) ─▶ deviceReady ─▶ steer ─▶ update …
- *               sysctls, refusals held back,                                guard, then
- *               then addresses                                              the filters
- *     Addresses that are published later come on `lo` after their filters.
+ *     repair ─▶ prepare ─▶ (the datapath creates its device) ─▶ deviceReady ─▶ steer ─▶ update …
+ *               sysctls, RST suppression,                                      guard, then
+ *               then VIPs                                                      the filters
  *
- *     Routes are the last to come and the first to go: what they bring here must find the host ready.
+ * VIPs that are configured later are added to `lo` after their filters. Anycast routes are added last and removed
+ * first, so that the host is ready for the traffic they attract.
  *
- *     open    the steering opens, everything else stays: restart, or an engine that failed
- *     undo    the host as it was found: filters, guard, nft tables, addresses, sysctls, clsact, journal
+ *     open    removes only the steering filters (fail open): on restart, or after a datapath failure
+ *     undo    restores the host: filters, guard, nft tables, addresses, sysctls, clsact, journal
  *
- * Every step writes to the journal what it is about to change, can be repeated, and continues what a crash cut off. The
- * steps of one object run one after another, however they are called; two daemons are kept apart by a lock. The order is
- * here; the changes are in interfaces.ts, steering.ts and nft.ts.
+ * Each step records its changes in the journal first, is idempotent, and can resume after a crash. Steps are
+ * serialized, and a lock excludes other daemons. This file defines the order; the changes themselves are in
+ * interfaces.ts, steering.ts and nft.ts.
  */
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, removeDeliveryFilters } from '../delivery/filters.ts'
@@ -47,19 +48,19 @@ import { readIpv6Addresses } from '../linux/links.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 
 /**
- * Address of the engine's device, because a device without IPv4 address drops all it delivers while its rp_filter is 2. With link
- * scope and /32 nobody is reached by it, and no packet takes it as source.
+ * Placeholder address for the TUN device. With rp_filter=2, the kernel drops all packets from a device that has no IPv4
+ * address. As a link-scope /32, the address routes nothing and is never selected as a source.
  */
 export const DEVICE_ADDRESS = '169.254.77.77'
 const RP_FILTER_LOOSE = 2
-/** Largest MTU that the device's driver takes: 65,535 less the Ethernet header. */
+/** Maximum MTU that the TUN driver accepts: 65,535 minus the Ethernet header. */
 const DEVICE_MTU_MAX = 65_521
 /**
- * How long the kernel answers ARP after a crash. Nobody has to take over in that time: a supervisor has started another daemon by
- * then, which steers.
+ * How long the kernel answers ARP for the VIPs after a daemon crash. A supervisor restarts the daemon within this time,
+ * so no failover is needed.
  */
 const CRASH_SECONDS = 3
-/** Pause before the next attempt to start a guard that was lost and could not be started again. */
+/** Retry interval after restarting the guard process has failed. */
 const GUARD_RETRY_MS = 1_000
 
 export interface HostSetupOptions {
@@ -67,59 +68,61 @@ export interface HostSetupOptions {
   runtimeDirectory: string
   device: string
   log: HostLog
-  /** Classifier to put in front of the steering filters, where the host lets it. */
+  /** eBPF classifier to attach before the steering filters, if the host supports it. */
   classifier?: HostContext['classifier']
-  /** Transparent delivery; absent: packets enter the stack where the datapath leaves them. */
+  /** Transparent delivery. If absent, packets enter the network stack directly from the datapath. */
   delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached'> | undefined
-  /** Directories in which tools are searched, in PATH form; the process's PATH and the system directories unless given. */
+  /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
 }
 
 export interface HostSetup {
   /**
-   * Takes over from a daemon that died: ends its guard, removes its filters (they point to a device that is gone) and
-   * holds refusals back anew. Addresses and sysctls stay, with their originals in the journal.
-   * @param options.starting whether a daemon is starting: refusals that an orderly restart holds back are held for 60 s from now
-   * on too, since their time may be about to run out.
+   * Cleans up after a crashed daemon: kills its guard, removes its filters (which redirect to a deleted device) and
+   * restarts RST suppression. Addresses and sysctls stay in place, with their original values in the journal.
+   * @param options.starting true when the daemon is starting. RST suppression left by a clean restart is then also
+   * extended to 60 s, because it may be about to expire.
    * @throws E_HOST_BUSY.
    */
   repair(options?: { starting: boolean }): Promise<void>
   /**
-   * Names the interfaces that are made for this daemon, or were for one before it: they stay when it ends, and go with `undo`.
-   * Others that were named before are deleted.
+   * Records the devices that belong to DPR. They outlive the daemon and are removed by `undo`. Previously recorded
+   * devices that are not in `names` are deleted.
    */
   ownDevices(names: readonly string[]): Promise<void>
-  /** Sets sysctls, then puts addresses on `lo`. @throws E_INTERFACE_GONE. */
+  /** Sets the sysctls, then adds the VIPs to `lo`. @throws E_INTERFACE_GONE. */
   prepare(plan: HostPlan): Promise<void>
-  /** Sets up the engine's device: call it when the device exists and is up, and before `steer`. */
+  /** Configures the TUN device. Call it after the device is up and before `steer`. */
   deviceReady(): Promise<void>
-  /** Does everything of `prepare`, then starts the guard, then places the filters. If it fails the steering is open. */
+  /**
+   * Runs `prepare`, starts the guard process and installs the steering filters. On failure, the filters are removed.
+   */
   steer(plan: HostPlan): Promise<void>
   /**
-   * Goes over to another plan: what is new is added, then what is no longer named is removed. It returns when new
-   * addresses are accepted and (if steering) steered: announce them after that. If it fails, the old plan still holds.
-   * With the same plan it puts back what somebody else has removed.
+   * Switches to a new plan: first adds what is new, then removes what is obsolete. When it returns, new VIPs are
+   * accepted and (if steering is on) steered, so they can be announced. On failure, the old plan stays in effect.
+   * Calling it with the same plan restores anything that another program has removed.
    */
   update(plan: HostPlan): Promise<void>
   /**
-   * Whether `update` with the last plan may have to put back something of which rtnetlink does not tell: rules of nftables,
-   * sysctls, addresses of IPv6. Starts no program.
+   * Whether state that rtnetlink does not report (nftables rules, sysctls, IPv6 addresses) may have changed since the
+   * last `update`. Runs no external command.
    */
   mayBeTouched(): boolean
   /**
-   * Tells which addresses are announced, on which interfaces. Where programs in the kernel go on with the flows of these
-   * addresses, the kernel answers ARP for them for some seconds if the daemon dies; whenever it answers, it gives way to another
-   * host that announces them.
+   * Sets the VIPs that this node announces, and on which interfaces. If the daemon dies and eBPF programs keep
+   * forwarding the flows, the kernel answers ARP for these VIPs for a few seconds. It stops answering once another host
+   * announces them.
    */
   announced(announced: Announced): Promise<void>
   /**
-   * Opens the steering: our filters go, everything else stays.
-   * @param options.holdResets holds refusals from published addresses back for 60 s more, so that flows which live
-   *   elsewhere survive until the steering is back. Else they pass from now on.
-   * @param options.holdSeconds time for which they are held back, if that is more
+   * Fails open: removes the steering filters and leaves everything else in place.
+   * @param options.holdResets true to suppress RSTs from the VIPs for another 60 s, so that redirected flows survive
+   * until steering resumes; false to stop suppressing them
+   * @param options.holdSeconds suppression time, if longer than 60 s
    */
   open(options: { holdResets: boolean; holdSeconds?: number }): Promise<void>
-  /** Removes everything that the journal knows and somebody else has not changed since. Releases the lock. */
+  /** Reverts all changes in the journal, except settings that another program has modified since. Releases the lock. */
   undo(): Promise<void>
 }
 
@@ -133,23 +136,27 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const tables = new TableWriter(commands)
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
   let steering = false
-  /** Interfaces on which packets are judged; one that has gone may return, and its packets come before its filters. */
+  /**
+   * Interfaces whose packets the datapath handles. A deleted interface stays in the set: if it returns, packets arrive
+   * before its filters are reinstalled.
+   */
   const judged = new Set<string>()
-  /** Lines for `ip` by which the guard has the kernel answer ARP. */
+  /** `ip` commands that the guard runs to make the kernel answer ARP. */
   let arp: string[] = []
   let lastAnnounced: Announced = { interfaces: [], addresses: [] }
-  /** Whether the log says already that the kernel does not give way. */
+  /** Whether the warning about missing ARP suppression has been logged. */
   let isStubborn = false
   /**
-   * Routes by which anycast addresses are announced, and their device; undefined: those of an earlier daemon, if any, run out.
+   * Routes that announce the anycast VIPs, and their device. If undefined, routes left by a previous daemon are left to
+   * expire.
    */
   let routes: (RoutePlan & { device: string | undefined }) | undefined
-  /** Interfaces of the last plan; the device should carry frames as large as theirs. */
+  /** Interfaces of the current plan. The TUN device's MTU must be at least as large as theirs. */
   let interfaceNames: string[] = []
   let hasIpv6 = false
   /**
-   * `untold()` when the last change began: if that change has altered any of it itself, the next look finds the host touched, and
-   * the one after does not.
+   * Value of `untold()` at the start of the last update. If that update changed the value itself, `mayBeTouched`
+   * returns true until one more update has run.
    */
   let seen = ''
 
@@ -160,7 +167,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     return result
   }
 
-  /** MTU with which the device carries frames as large as any interface does. */
+  /** MTU for the TUN device: the largest MTU of all interfaces. */
   function deviceMtu(links: ReadonlyMap<string, AddressedInterface>): number {
     const mtus = [device, ...interfaceNames].map((name) => links.get(name)?.mtu ?? 0)
     return Math.min(Math.max(...mtus), DEVICE_MTU_MAX)
@@ -183,12 +190,19 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     })
   }
 
-  /** Has the kernel give way to other hosts. A host whose kernel has no tables for ARP goes on without. */
+  /**
+   * Installs the ARP suppression rules (giving-way.ts). If the kernel has no nftables ARP support, continues without
+   * them.
+   */
   async function letKernelGiveWay(isNews: boolean): Promise<void> {
     try {
       await giveWay(context, lastAnnounced, isNews)
     } catch (error) {
-      if (!isStubborn) log.warn({ event: 'arp', error }, 'after a crash two hosts may answer ARP for some seconds')
+      if (!isStubborn)
+        log.warn(
+          { event: 'arp', error },
+          'cannot install ARP suppression rules; after a daemon crash, two hosts may answer ARP for a VIP for a few seconds',
+        )
       isStubborn = true
     }
   }
@@ -200,7 +214,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     )
   }
 
-  /** Reads what the kernel tells nobody of when it changes. */
+  /** Reads the host state for which the kernel sends no change notifications. */
   function untold(): string {
     return `${nftGeneration()} ${readSettings([...interfaceNames, device])} ${readIpv6Addresses()}`
   }
@@ -212,7 +226,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       await follow(plan, await presentLinks(plan))
       seen = found
     } catch (error) {
-      // If an interface has gone meanwhile, that is the error to report, whatever could not be done to it.
+      // If an interface has disappeared in the meantime, report that instead of the error it caused.
       await presentLinks(plan)
       throw error
     }
@@ -227,34 +241,44 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     return links
   }
 
-  /** Keeps the kernel from dropping what the device delivers. @returns false if there is no such device */
+  /**
+   * Sets the TUN device's sysctls so that the kernel does not drop its packets. @returns false if the device does not
+   * exist
+   */
   async function keepDeviceOpen(): Promise<boolean> {
     for (const [name, value] of Object.entries(hasIpv6 ? QUIET_IPV6 : { disable_ipv6: 1 })) {
       await writeSysctl(`net/ipv6/conf/${device}/${name}`, value)
     }
-    // rp_filter is 2, not 0: the maximum of this and `all` counts, and `all` may be 2 or 1; 1 would drop what clients send.
+    // Use rp_filter=2, not 0. The kernel applies the maximum of this value and `all`, and 1 (strict) would drop client
+    // packets.
     return writeSysctl(`net/ipv4/conf/${device}/rp_filter`, RP_FILTER_LOOSE)
   }
 
-  /** Keeps the kernel from dropping what comes out of WireGuard, as `openInlet` does: a reload of sysctls may set rp_filter to 1. */
+  /**
+   * Resets rp_filter on the WireGuard ingress device, as `openInlet` does. A sysctl reload may have set it to 1
+   * (strict).
+   */
   async function keepInletsOpen({ interfaces }: HostPlan): Promise<void> {
     for (const { name, isInlet } of interfaces) {
       if (isInlet === true) await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
     }
   }
 
-  /** A host that cannot have the filters goes on without transparent delivery. */
+  /** If the filters cannot be attached, the daemon continues without transparent delivery. */
   function attachDelivery(plan: HostPlan): void {
     try {
       if (delivery === undefined) for (const link of plan.interfaces) removeDeliveryFilters(link)
       else delivery.attach(plan)
     } catch (error) {
       delivery?.suspend()
-      log.warn({ event: 'delivery', error }, 'redirected connections are not delivered like direct ones')
+      log.warn(
+        { event: 'delivery', error },
+        'transparent delivery is unavailable; the host firewall may treat redirected connections differently',
+      )
     }
   }
 
-  /** Has packets from the worker delivered like those of the eBPF programs. */
+  /** Enables transparent delivery for packets from the TUN worker, as for packets from the eBPF programs. */
   async function attachDeliveryToDevice(): Promise<void> {
     if (delivery === undefined) return
     const link = await readDevice(commands, device)
@@ -279,7 +303,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering) delivery?.suspendIfDetached(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)
-    // Addresses that routes announce come last, with the routes.
+    // Anycast VIPs are added last, together with their routes.
     await addLoopbackAddresses(
       commands,
       addresses.filter((address) => plan.routes?.addresses.includes(address) !== true),
@@ -289,7 +313,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering && mtu > (links.get(device)?.mtu ?? mtu))
       await commands.run('ip', ['link', 'set', 'dev', device, 'mtu', `${mtu}`])
 
-    // Stale filters are needed where an interface has its earlier MAC again by now.
+    // Keep the stale filters if an interface has changed back to its previous MAC in the meantime.
     if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) await runBatch(commands, stale)
     await releaseFilters(context, plan)
     if (steering) {
@@ -329,10 +353,10 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       await inTurn(async () => {
         if (!steering) return
         await armGuard()
-        log.warn({}, 'the guard that opens the steering had ended and was started again')
+        log.warn({}, 'the guard process exited unexpectedly and was restarted')
       })
     } catch (error) {
-      log.warn({ error }, 'the guard that opens the steering has ended and cannot be started')
+      log.warn({ error }, 'the guard process exited and cannot be restarted; retrying')
       setTimeout(() => void restoreGuard(), GUARD_RETRY_MS).unref()
     }
   }
@@ -350,7 +374,10 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         }
         if (orphan !== undefined) await endForeignGuard(orphan)
         await openSteering({ holdResets: true })
-        log.warn({ interfaces: filters.map((entry) => entry.interface) }, 'repaired the steering of a daemon that died')
+        log.warn(
+          { interfaces: filters.map((entry) => entry.interface) },
+          'removed the steering filters of a crashed daemon',
+        )
       }),
 
     ownDevices: (names) => inTurn(() => keepDevices(context, names)),
@@ -361,7 +388,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       inTurn(async () => {
         const links = await readInterfaces(commands)
         if (!links.has(device)) throw interfaceGone(device)
-        // IPv6 addresses that the kernel has given the device go with this.
+        // Disabling IPv6 removes the addresses that the kernel has autoconfigured on the device.
         await writeSysctl(`net/ipv6/conf/${device}/disable_ipv6`, 1)
         if (!(await keepDeviceOpen())) throw interfaceGone(device)
         const lines = [
@@ -377,10 +404,16 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         steering = true
         try {
           await goTo(plan)
-          log.info({ interfaces: interfaceNames, addresses: plan.publishedAddresses.length }, 'steering is on')
+          log.info(
+            { interfaces: interfaceNames, addresses: plan.publishedAddresses.length },
+            'steering filters installed',
+          )
         } catch (error) {
           await openSteering({ holdResets: true }).catch((failure: unknown) =>
-            log.warn({ error: failure }, 'the steering could not be opened; the guard will when this process ends'),
+            log.warn(
+              { error: failure },
+              'cannot remove the steering filters; the guard process will remove them when the daemon exits',
+            ),
           )
           throw error
         }
@@ -396,7 +429,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         const names = announced.interfaces.map(({ name }) => name)
         arp = classifier?.name === PROGRAMS_NAME ? standInLines(names, announced.addresses, CRASH_SECONDS) : []
         if (steering) await armGuard()
-        // The guard comes first: until it has its orders, the tables must remember what another host has just taken over.
+        // Arm the guard first. Until it has the new VIP list, the `taken` set must still block VIPs that a peer has
+        // just taken over.
         await letKernelGiveWay(true)
       }),
 
@@ -404,7 +438,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       inTurn(async () => {
         await openSteering(hold)
         if (!hold.holdResets) await removeTables(context, RESET_TABLE)
-        log.info(hold, 'steering is open')
+        log.info(hold, 'steering filters removed')
       }),
 
     undo: () =>
@@ -417,7 +451,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         await openSteering({ holdResets: true })
         for (const step of [
           () => removeTables(context, CLAMP_TABLE),
-          // Addresses go before `RESET_TABLE`: the host's own stack resets nothing for an address that it does not have.
+          // Remove the VIPs before `RESET_TABLE`, because the kernel sends no RST for an address that it does not have.
           async () => {
             const { addresses, steered } = (await context.journal()).entries
             await createArpStandIn(commands).end([...addresses, ...steered])
@@ -432,7 +466,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         ]) {
           await step().catch((error: unknown) => failures.push(error))
         }
-        // The journal keeps what could not be undone, for the next attempt.
+        // Changes that could not be undone stay in the journal for the next attempt.
         if (failures.length > 0) throw failures[0]
         await locked.discard()
       }),

@@ -1,15 +1,16 @@
 /**
- * Changes to the host's interfaces, each in the journal before it happens, and out of it after it was undone: sysctls,
- * published addresses, and what stands on an interface for as long as we use it (clsact, the fallback).
+ * Changes to the host's interfaces: sysctls, VIPs, clsact qdiscs and the fallback decapsulator. Each change is recorded
+ * in the journal before it is made, and removed from the journal after it is undone.
  *
- * Published addresses live on `lo` of every host (so that each host's stack accepts them) and on no other interface (so that the
- * kernel itself answers ARP for none of them while arp_ignore is 1). For a moment of a restart they may be on others as well: see
- * `ArpStandIn`.
+ * Every host has all VIPs on `lo`, so that its network stack accepts them. They are on no other interface, so with
+ * arp_ignore=1 the kernel does not answer ARP for them. During a restart they may briefly be on other interfaces too;
+ * see `ArpStandIn`.
  *
- * Anycast addresses are on `lo` only while they are announced, and else on a device of their own: see anycast-device.ts.
+ * Anycast VIPs are on `lo` only while they are announced. Otherwise they are on a separate device; see
+ * anycast-device.ts.
  *
- * IPv6 addresses are deprecated there (RFC 4862, 5.5.4): what clients send is accepted and answered as ever, but the host begins
- * no connection from one while it has an address of its own.
+ * IPv6 VIPs are marked deprecated (RFC 4862, 5.5.4). The host still accepts connections to them, but does not use them
+ * as the source of outgoing connections as long as it has another address.
  */
 import { removeDeliveryFilters } from '../delivery/filters.ts'
 import { DatapathError } from '../errors.ts'
@@ -31,12 +32,15 @@ import {
 import type { Commands } from '../linux/command.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 
-/** Device of anycast addresses, named by the journal as long as it may exist. */
+/** Device that holds the anycast VIPs. It is listed in the journal as long as it may exist. */
 export const ANYCAST_DEVICE = 'dpranycast0'
-/** Options of ip(8) for an IPv6 address. They spare a route to the address alone, which would say no more than its local one. */
+/** ip(8) options for an IPv6 VIP. `noprefixroute` avoids a /128 route that would only duplicate the local route. */
 const DEPRECATED = 'preferred_lft 0 noprefixroute'
 
-/** Addresses that a plan wants on `lo`: no anycast address that is not announced, for routing daemons must not find it there. */
+/**
+ * VIPs that belong on `lo`. Anycast VIPs that are not announced are excluded, so that routing daemons do not advertise
+ * them.
+ */
 export function loopbackAddresses({ publishedAddresses, anycast = [], routes }: AddressPlan): string[] {
   const isThere = (address: string) => !anycast.includes(address) || routes?.addresses.includes(address) === true
   return [...new Set(publishedAddresses)].filter(isThere)
@@ -45,8 +49,8 @@ export function loopbackAddresses({ publishedAddresses, anycast = [], routes }: 
 export type AddressPlan = Pick<HostPlan, 'publishedAddresses' | 'anycast' | 'routes'>
 
 /**
- * Sets sysctls before addresses are put on `lo`, for which the kernel must not answer ARP.
- * @returns published addresses that are in the journal, and still to be put on `lo`
+ * Sets the sysctls that stop the kernel from answering ARP for the VIPs. Call it before adding VIPs to `lo`.
+ * @returns VIPs that are now in the journal but still have to be added to `lo`
  * @throws DatapathError E_INTERFACE_GONE, E_NO_IPV6
  */
 export async function prepareInterfaces(
@@ -75,7 +79,7 @@ export async function prepareInterfaces(
   return addresses
 }
 
-/** Settings of IPv6 that a plan wants: none, if it publishes no address of IPv6. */
+/** IPv6 sysctls that the plan requires. There are none if it has no IPv6 VIP. */
 function wantedIpv6Settings(
   { interfaces, publishedAddresses }: Pick<HostPlan, 'interfaces' | 'publishedAddresses'>,
   present: ReadonlyMap<string, AddressedInterface>,
@@ -87,7 +91,7 @@ function wantedIpv6Settings(
 
 export async function releaseAddresses(context: HostContext, plan: AddressPlan): Promise<void> {
   const journal = await context.journal()
-  // Anycast addresses that an earlier daemon has announced run out by themselves.
+  // Anycast VIPs announced by a previous daemon expire on their own.
   const kept = [...loopbackAddresses(plan), ...journal.entries.routes]
   const stale = journal.entries.addresses.filter((address) => !kept.includes(address))
   if (stale.length === 0) return
@@ -102,8 +106,9 @@ export async function releaseAddresses(context: HostContext, plan: AddressPlan):
 }
 
 /**
- * Restores interfaces that the plan does not name: sysctls, then clsact; those of `all` only when it names neither interfaces nor
- * addresses, or an interface that comes back would answer ARP for them.
+ * Restores the sysctls and removes the clsact qdisc of interfaces that are not in the plan. The `all` sysctls are
+ * restored only if the plan has no interfaces and no VIPs; otherwise a returning interface would answer ARP for the
+ * VIPs.
  */
 export async function releaseInterfaces(
   context: HostContext,
@@ -139,8 +144,8 @@ export async function releaseInterfaces(
 }
 
 /**
- * Restores settings of IPv6 that are not wanted any more, since the plan does not name the interface or the host has an address
- * of its own.
+ * Restores IPv6 sysctls that are no longer needed, because the interface has left the plan or the host now has its own
+ * IPv6 address.
  */
 export async function releaseIpv6Settings(
   context: HostContext,
@@ -161,12 +166,16 @@ export async function releaseIpv6Settings(
   })
 }
 
-/** Alias of interfaces that outlive the daemon which made them: the next one knows them by it, whatever its journal says. */
+/**
+ * Interface alias that marks devices created by DPR. The next daemon recognizes them by it, even without a journal
+ * entry.
+ */
 export const OUR_ALIAS = 'dpr'
 
 /**
- * Makes the named interfaces ours, whether or not they are there yet, and deletes those that are ours no more.
- * @throws DatapathError E_WIREGUARD if an interface of a new name is there already: then it is somebody else's
+ * Records the named devices as owned by DPR, even if they do not exist yet, and deletes owned devices that are not
+ * named.
+ * @throws DatapathError E_WIREGUARD if a newly named device already exists and was not created by DPR
  */
 export async function keepDevices(context: HostContext, names: readonly string[]): Promise<void> {
   const journal = await context.journal()
@@ -177,8 +186,8 @@ export async function keepDevices(context: HostContext, names: readonly string[]
   for (const name of added) {
     const device = await readDevice(context.commands, name)
     if (device === undefined || device.alias === OUR_ALIAS) continue
-    const remedy = `Choose another wireguard.device, or remove it if nobody needs it: ip link delete ${name}`
-    throw new DatapathError('E_WIREGUARD', `the interface ${name} is there already, and dpr did not make it`, remedy)
+    const remedy = `Choose another wireguard.device, or delete the interface if it is unused: ip link delete ${name}`
+    throw new DatapathError('E_WIREGUARD', `interface ${name} already exists and was not created by dpr`, remedy)
   }
   if (added.length > 0) {
     const before = await readSysctl(REDIRECTS)
@@ -197,17 +206,17 @@ export async function keepDevices(context: HostContext, names: readonly string[]
   })
 }
 
-/** Puts addresses on `lo`, as /32 or /128; one that is there already stays as it is. */
+/** Adds addresses to `lo` as /32 or /128. Existing addresses are left unchanged. */
 export async function addLoopbackAddresses(commands: Commands, addresses: readonly string[]): Promise<void> {
   await loopbackBatch(commands, 'replace', addresses)
 }
 
-/** Adds the prefix length that covers this address alone. */
+/** Appends the host prefix length, /32 or /128. */
 function alone(address: string): string {
   return isIpv6Text(address) ? `${address}/128` : `${address}/32`
 }
 
-/** Takes addresses off `lo`. They must be there. */
+/** Removes addresses from `lo`. They must exist. */
 async function removeLoopbackAddresses(commands: Commands, addresses: readonly string[]): Promise<void> {
   await loopbackBatch(commands, 'delete', addresses)
 }
@@ -219,8 +228,8 @@ async function loopbackBatch(commands: Commands, verb: 'replace' | 'delete', add
 }
 
 /**
- * Line for `ip -batch` that puts an address on a device, or takes it off.
- * @param seconds time after which the kernel removes the address; undefined: it stays
+ * Returns an `ip -batch` command that adds an address to a device or removes it.
+ * @param seconds lifetime after which the kernel removes the address; undefined for a permanent address
  */
 export function addressLine(verb: 'replace' | 'delete', address: string, device: string, seconds?: number): string {
   const life = seconds === undefined ? '' : ` valid_lft ${seconds}`
@@ -234,21 +243,28 @@ interface AddressJson {
 }
 
 /**
- * Has the kernel answer ARP and neighbour discovery while a daemon restarts. It answers for no published address, since they are
- * on `lo` and `arp_ignore` is 1; the engine's worker does, and is not there. A router or client that asks in that time would lose
- * the host.
+ * Makes the kernel answer ARP and NDP for the VIPs while the daemon restarts. Normally the TUN worker answers, because
+ * the VIPs are on `lo` and `arp_ignore` is 1. Without the worker, a router or client that resolves a VIP would get no
+ * reply.
  *
- * For an address on the interface itself the kernel answers. So the addresses that are announced here are put there, too, with a
- * lifetime (IFA_CACHEINFO): the kernel takes them off when other members no longer wait for this host, whatever becomes of us.
+ * The kernel does answer for an address on the receiving interface. This node's VIPs are therefore also added to that
+ * interface, with a lifetime (IFA_CACHEINFO). The kernel removes them when the peers stop waiting for this node, even
+ * if the daemon never returns.
  *
- * After a crash the guard puts them there, for a few seconds, where programs in the kernel go on with the flows: there is no
- * hurry, and a member that would take an address over finds that it is answered for. With luck the next daemon is there before
- * that ends. Should another host announce the address all the same, the kernel is silent (giving-way.ts).
+ * After a crash, the guard process adds them for a few seconds if eBPF programs keep forwarding the flows. A peer that
+ * is about to take over then sees that the VIP still answers, which gives the next daemon time to start. If another
+ * host announces the VIP anyway, the kernel's replies are suppressed (giving-way.ts).
  */
 export interface ArpStandIn {
-  /** Lets the kernel answer for addresses on these interfaces, for so many whole seconds. @throws DatapathError E_HOST_COMMAND */
+  /**
+   * Makes the kernel answer for the VIPs on these interfaces for `seconds` (an integer). @throws DatapathError
+   * E_HOST_COMMAND
+   */
   begin(interfaces: readonly string[], addresses: readonly string[], seconds: number): Promise<void>
-  /** Ends the kernel's answers for addresses, whichever daemon has begun them. @throws DatapathError E_HOST_COMMAND */
+  /**
+   * Stops the kernel from answering for the VIPs, even if a previous daemon enabled it. @throws DatapathError
+   * E_HOST_COMMAND
+   */
   end(addresses: readonly string[]): Promise<void>
 }
 
@@ -265,7 +281,7 @@ export function createArpStandIn(commands: Commands): ArpStandIn {
       const listed = JSON.parse(await commands.run('ip', ['-j', 'address', 'show'])) as AddressJson[]
       const lines = listed.flatMap(({ ifname = '', addr_info: there = [] }) =>
         there.flatMap(({ local = '', prefixlen: length, dynamic }) =>
-          // An address without a lifetime is somebody else's.
+          // An address without a lifetime was not added by DPR.
           addresses.includes(local) && length === (isIpv6Text(local) ? 128 : 32) && dynamic === true
             ? [`address delete ${alone(local)} dev ${ifname}`]
             : [],
@@ -276,7 +292,7 @@ export function createArpStandIn(commands: Commands): ArpStandIn {
   }
 }
 
-/** Lines for `ip -batch` that let the kernel answer for addresses on interfaces. */
+/** `ip -batch` commands that make the kernel answer ARP and NDP for the VIPs on these interfaces. */
 export function standInLines(interfaces: readonly string[], addresses: readonly string[], seconds: number): string[] {
   return interfaces.flatMap((name) =>
     addresses.map((address) => {

@@ -1,9 +1,9 @@
 /**
- * The journal: what the daemon has changed on its host and how it was before, in a file that outlives the daemon. Every entry is
- * written and synced *before* the change it speaks of, so after a crash at any instant the file names at least everything that
- * was done; undoing what was only announced is harmless, because every undo looks first.
+ * The journal: a write-ahead log of the daemon's changes to the host, with the original values. Each entry is written
+ * and synced *before* the change is made, so after a crash the file lists at least every change that was made. Undoing
+ * a change that never happened is harmless, because each undo step checks the current state first.
  *
- * A journal of another boot or another network namespace speaks of changes that are gone with it, and is void.
+ * A journal from an earlier boot or another network namespace is stale and is ignored.
  */
 import { mkdir, readFile, readlink, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -18,7 +18,7 @@ import { YIELD_TABLES } from './giving-way.ts'
 import { isAddress, isInterfaceName, isPublishable } from './plan.ts'
 
 const FILE = 'host.json'
-/** Limit for the file's size: far more than a thousand addresses and filters take. */
+/** File size limit, far above what a thousand addresses and filters need. */
 const BYTES_MAX = 16_777_216
 
 const interfaceName = z.string().refine(isInterfaceName)
@@ -40,45 +40,48 @@ const fileSchema = z.object({
   bootId: z.string(),
   /** Network namespace, as in `net:[4026531840]`. */
   namespace: z.string(),
-  /** Device to which our filters redirect. */
+  /** Device to which the steering filters redirect. */
   device: interfaceName,
   sysctls,
-  /** Change of `REFLECTION`; apart from `sysctls`, of which released versions take only those of interfaces. */
+  /**
+   * Change to the `REFLECTION` sysctl. It is a separate field because older releases accept only interface sysctls in
+   * `sysctls`.
+   */
   reflection: z.object({ key: z.literal(REFLECTION), before: z.int(), ours: z.int() }).optional(),
-  /** Change of `REDIRECTS`, made for our WireGuard devices. */
+  /** Change to the `REDIRECTS` sysctl, made for DPR's WireGuard devices. */
   redirects: z.object({ key: z.literal(REDIRECTS), before: z.int(), ours: z.int() }).optional(),
-  /** Addresses that we have put on `lo`. */
+  /** Addresses that DPR has added to `lo`. */
   addresses: z.array(address),
-  /** Interfaces whose clsact we made. */
+  /** Interfaces whose clsact qdisc DPR created. */
   qdiscs: z.array(z.object({ interface: interfaceName, ifindex })),
-  /** Interfaces with filters of ours, and the preferences these are at. */
+  /** Interfaces that have DPR's filters, with the tc priorities in use. */
   filters: z.array(
     z.object({ interface: interfaceName, ifindex, preferences: z.array(z.int().positive().max(65_535)) }),
   ),
-  /** Interfaces that were ever steered, and may carry the fallback decapsulator (kernel/fallback.ts). */
+  /** Interfaces that have had steering filters and may still have the fallback decapsulator (kernel/fallback.ts). */
   fallbacks: z.array(z.object({ interface: interfaceName, ifindex })),
-  /** Programs that we have put into drivers, by numbers that the kernel gives to nobody else before the next boot. */
+  /** IDs of the XDP programs that DPR attached. The kernel does not reuse program IDs until the next boot. */
   drivers: z.array(z.int().positive()).default([]),
-  /** Published addresses that are steered, or were last: their refusals are held back. */
+  /** VIPs that are steered, or were steered most recently. RSTs from these addresses are suppressed. */
   steered: z.array(address),
-  /** nft tables of ours that may exist. */
+  /** DPR's nft tables that may exist. */
   tables: z.array(z.enum(NFT_TABLES)),
-  /** nft tables by which the kernel gives way; apart from `tables`, of which released versions take only their own. */
-  yields: z.array(z.enum(YIELD_TABLES)).default([]),
-  /** Anycast addresses that may have a route of ours. */
-  routes: z.array(z.string().refine(isPublishable)).default([]),
-  /** Interfaces that we have made and that outlive the daemon. */
-  devices: z.array(interfaceName).default([]),
   /**
-   * Own addresses of this host that clients are told, and the TCP ports of their services: refusals from these are held back,
-   * too.
+   * nft tables for ARP and NDP suppression. It is a separate field because older releases reject unknown names in
+   * `tables`.
    */
+  yields: z.array(z.enum(YIELD_TABLES)).default([]),
+  /** Anycast VIPs for which DPR may have installed a route. */
+  routes: z.array(z.string().refine(isPublishable)).default([]),
+  /** Devices that DPR created and that outlive the daemon. */
+  devices: z.array(interfaceName).default([]),
+  /** Node-IP mode: this node's client-facing IPs and the TCP service ports. RSTs from these are suppressed too. */
   own: z
     .object({ addresses: z.array(z.string().refine(isPublishable)), ports: z.array(z.int().min(1).max(65_535)) })
     .optional(),
-  /** The guard child; its start time tells it from a later process with its pid. */
+  /** The guard process. Its start time protects against PID reuse. */
   guard: z.object({ pid: z.int().min(2), startTicks: z.int().nonnegative() }).optional(),
-  /** Entries of IPv6, apart from the others: released versions refuse a journal that has them there, and pass over them here. */
+  /** IPv6 entries. Older releases reject IPv6 values in the other fields, but ignore this field. */
   ipv6: z
     .object({
       addresses: z.array(ipv6Address),
@@ -89,7 +92,7 @@ const fileSchema = z.object({
     .optional(),
 })
 
-/** Entries of both families together. */
+/** Journal entries with IPv4 and IPv6 merged. */
 export type JournalEntries = Omit<z.infer<typeof fileSchema>, 'ipv6'>
 
 function readFileEntries({ ipv6, ...entries }: z.infer<typeof fileSchema>): JournalEntries {
@@ -119,14 +122,14 @@ export interface Journal {
   readonly entries: Readonly<JournalEntries>
   /** Writes the changed entries and returns once they are on disk. Calls must not overlap. */
   record(change: (draft: JournalEntries) => void): Promise<void>
-  /** Removes the file: nothing of ours is left on the host. */
+  /** Deletes the journal file. Call it once all changes have been undone. */
   discard(): Promise<void>
 }
 
 /**
- * Opens the journal in a runtime directory. No file is made before the first `record`.
- * @param onVoid hears of a journal that was void.
- * @throws DatapathError E_JOURNAL if there is a file that is no journal.
+ * Opens the journal in a runtime directory. The file is created by the first `record`.
+ * @param onVoid called with the reason if a stale journal is ignored.
+ * @throws DatapathError E_JOURNAL if the file exists but is not a valid journal.
  */
 export async function openJournal(
   runtimeDirectory: string,
@@ -182,9 +185,13 @@ async function readEntries(directory: string, file: string): Promise<JournalEntr
     await removeHalfWritten(directory, FILE)
     text = readStored(file, BYTES_MAX).toString()
   } catch (error) {
-    // A journal by somebody else is refused, since root undoes whatever a journal names.
+    // Reject a journal written by another user, because the daemon undoes its entries as root.
     if (error instanceof UntrustedFile) {
-      throw new DatapathError('E_JOURNAL', `${file} is by no daemon of this user: ${error.message}`, `rm ${file}`)
+      throw new DatapathError(
+        'E_JOURNAL',
+        `${file} was not written by a daemon running as this user: ${error.message}`,
+        `rm ${file}`,
+      )
     }
     if (error instanceof Error && 'code' in error && error.code === 'ENOENT') return undefined
     throw journalError(`cannot read ${file}`, error)
@@ -192,7 +199,7 @@ async function readEntries(directory: string, file: string): Promise<JournalEntr
   try {
     return readFileEntries(fileSchema.parse(JSON.parse(text)))
   } catch (error) {
-    throw journalError(`${file} is no journal of host changes`, error)
+    throw journalError(`${file} is not a valid journal of host changes`, error)
   }
 }
 
@@ -209,8 +216,8 @@ function journalError(message: string, cause: unknown): DatapathError {
   return new DatapathError(
     'E_JOURNAL',
     `${message}: ${String(cause)}`,
-    'The runtimeDirectory must be writable by the daemon alone. A damaged journal can be removed; then check by hand ' +
-      'the addresses on lo, arp_ignore and arp_announce, and tc filters at preferences 48101 to 48103, 48110 and 48111.',
+    'The runtimeDirectory must be writable only by the daemon. You can delete a corrupt journal; afterwards, check the ' +
+      'addresses on lo, arp_ignore, arp_announce, and the tc filters at priorities 48101 to 48103, 48110 and 48111.',
     cause,
   )
 }

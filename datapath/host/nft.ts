@@ -1,33 +1,35 @@
 /**
- * Our nftables tables, two of each family that is published: their text for `nft -f -`, and how they are put in place, each in
- * the journal while it is there. A text replaces its whole table in one transaction, so running it twice is the same as once, and
- * nobody else's table is touched. (`add` before `delete`: deleting what is not there fails, and the transaction with it.)
+ * Generates and installs DPR's nftables tables, two per address family in use. Each table is listed in the journal
+ * while it exists. Each `nft -f -` script replaces its whole table in one transaction, so it is idempotent and touches
+ * no other table. (`add` precedes `delete` because deleting a missing table would abort the transaction.)
  *
- * `dpr` clamps the MSS that this host's server offers from a published address whose announcer may have to encapsulate: replies
- * never pass the engine, so their handshake is rewritten where it leaves the host. Where replies pass a tunnel as well, the MSS
- * that clients offer is clamped where it arrives.
+ * Table `dpr` does MSS clamping for VIPs whose owner may have to encapsulate packets. With direct server return,
+ * replies bypass the datapath, so the SYN-ACK is clamped as it leaves the host. If replies are tunneled too, the
+ * client's MSS is also clamped on ingress.
  *
- * `dpr_guard` keeps this host from ending connections that live on another one. Its own stack answers a packet of such a
- * connection with a reset, and it gets to see one whenever the steering is not in place: while a daemon starts, after one was
- * killed, when somebody has removed a queueing discipline, when an interface returns. So what arrives from a steered interface
- * without the engine's judgement is remembered for a moment, and a refusal that would answer it is dropped:
+ * Table `dpr_guard` stops this host from resetting connections that another node serves. The kernel answers a packet of
+ * such a connection with a RST, and it receives such packets whenever the steering filters are missing: during startup,
+ * after a crash, after another program removes the qdisc, or when an interface returns. A packet that arrives on a
+ * steered interface without passing the datapath is therefore tracked briefly, and a rejection sent in response is
+ * dropped:
  *
- *   packet ─▶ programs in the kernel: JUDGED_MARK ──┐
- *          └▶ from the engine's device, or an       ├─▶ own stack or container ── refusal ─▶ passes
- *             interface that is not steered ────────┘
- *          └▶ from a steered interface, unmarked: remembered ─▶ the same ────── refusal ─▶ dropped, counted
+ *   packet ─▶ eBPF programs: JUDGED_MARK ────────────┐
+ *          └▶ from the TUN device, or from an        ├─▶ local stack or container ── rejection ─▶ sent
+ *             interface that is not steered ─────────┘
+ *          └▶ from a steered interface, unmarked: tracked ─▶ the same ────────────── rejection ─▶ dropped, counted
  *
- * Where bridges are filtered like routers (bridge-nf-call-iptables, which Docker and Proxmox turn on), what arrives from a bridge
- * passes `prerouting` before the engine sees it, and not again. It is remembered there, whatever the engine will say. So whoever
- * turns out to be judged, by the mark in `input` or by coming back from the engine's device, is remembered as well, and gets the
- * refusal (ip_sabotage_in in net/bridge/br_netfilter_hooks.c).
+ * With bridge-nf-call-iptables (enabled by Docker and Proxmox), a packet from a bridge passes `prerouting` once, before
+ * the datapath sees it, and is always tracked (ip_sabotage_in in net/bridge/br_netfilter_hooks.c). Flows that did pass
+ * the datapath, as shown by the mark in `input` or by returning from the TUN device, are therefore added to a second
+ * set that exempts them.
  *
- * Refusals are what a host says without a socket: a pure RST (RFC 9293, 3.10.7.1), a RST with ACK and sequence 0, which
- * refuses a SYN, and the ICMP error for a port. A server's own abort carries another sequence, and always passes.
+ * A rejection is what the kernel sends if it has no socket: a RST without ACK (RFC 9293, 3.10.7.1), a RST-ACK with
+ * sequence number 0 in response to a SYN, or ICMP port unreachable. A server's own abort has a different sequence
+ * number and is never dropped.
  *
- * The mark is read and taken off ahead of everybody else's rules, which may set marks of their own (two uplinks, policy routing);
- * none of them ever sees it. No rule names connections: that would make the kernel track all of them. Answers of a container with
- * a published port bear the published address only behind the translation of addresses, at priority 100 of `postrouting`.
+ * The mark is read and cleared before any other rules run, so they never see it and can set their own marks (for
+ * example for policy routing). No rule uses conntrack, because that would enable it for all connections. Replies from a
+ * container with a published port have the VIP as their source only after SNAT, at `postrouting` priority 100.
  */
 import { JUDGED_MARK } from '../kernel/classifier.ts'
 import type { HostContext } from './host-context.ts'
@@ -37,7 +39,7 @@ import { isIpv6Text } from '../packet/ip-text.ts'
 
 export const CLAMP_TABLE = 'dpr'
 export const RESET_TABLE = 'dpr_guard'
-/** Names of tables, with the family in front where it is not `ip`. */
+/** Table names, prefixed with the family unless it is `ip`. */
 export const NFT_TABLES = ['dpr', 'dpr_guard', 'ip6 dpr', 'ip6 dpr_guard'] as const
 export type NftTable = (typeof NFT_TABLES)[number]
 
@@ -47,7 +49,7 @@ interface Family {
   resets: NftTable
   has: (address: string) => boolean
   addressType: string
-  /** Match for the ICMP error that says that nobody listens at a port. */
+  /** nft match for ICMP port unreachable. */
   portUnreachable: string
 }
 
@@ -71,50 +73,52 @@ const FAMILIES: readonly Family[] = [
 ]
 
 /**
- * How long refusals stay held back after the steering opened, unless whoever opens it knows that the next daemon may take
- * longer. It has to cover a supervised restart: its delay (systemd's RestartSec, up to some 10 s in practice), the start
- * (1 s), and the pull of the flows (`startupHoldMs`, 10 s). Longer leaves more clients waiting for a reset that they
- * deserve.
+ * Minimum time for which RSTs are suppressed after the steering filters are removed. It must cover a supervised
+ * restart: the restart delay (systemd's RestartSec, up to about 10 s in practice), startup (1 s) and flow sync
+ * (`startupHoldMs`, 10 s). A longer time delays legitimate RSTs to more clients.
  */
 export const RESET_HOLD_SECONDS = 60
 
-/** Priority behind the translation of a reply's source. */
+/** Netfilter hook priority just after SNAT. */
 const AFTER_TRANSLATION = 101
 
-/** Priority behind the reassembly of fragments (−400), and ahead of every one that has a name. */
+/** Netfilter hook priority after defragmentation (-400) and before all named priorities. */
 const BEFORE_OTHERS = -390
 
-/** How long an answer to a packet may take; the client repeats the packet later than that, and is answered then. */
+/** How long a packet is tracked in order to suppress its RST. A later retransmission by the client gets a response. */
 const ANSWER_SECONDS = 1
 
 /**
- * Largest number of flows, and of clients of other protocols, that are remembered; past that, all of a published address count as
- * unjudged.
+ * Maximum number of tracked TCP flows, and of tracked clients of other protocols. Beyond it, all rejections from the
+ * VIP are suppressed.
  */
 const REMEMBERED_MAX = 65_536
 
-/** Highest MSS that a published address may offer. */
+/** MSS clamp for a VIP. */
 export interface MssClamp {
-  /** Published address. */
+  /** The VIP. */
   address: string
   /** MSS in bytes. */
   mss: number
-  /** Whether the MSS that clients offer to the address is clamped as well, since replies from there pass a tunnel. */
+  /** Whether the client's MSS is clamped too, because replies from this address are tunneled. */
   isBothWays?: true
 }
 
-/** Lines that remove the named tables; one that is not there counts as removed. */
+/** nft commands that delete the named tables, whether or not they exist. */
 function deleteTables(tables: readonly NftTable[]): string {
   const names = tables.map((table) => (table.startsWith('ip6 ') ? table : `ip ${table}`))
   return names.map((name) => `add table ${name};\ndelete table ${name};\n`).join('')
 }
 
-/** Text of the clamp tables: one rule per MSS, lowering it only. Of two clamps of one address the smaller counts. */
+/**
+ * Returns the nft script for the MSS clamping tables. Rules only lower the MSS. If a VIP has two clamps, the lower one
+ * applies.
+ */
 export function clampTables(clamps: readonly MssClamp[]): string {
   return ofFamilies(clamps, ({ address }) => address, clampTable)
 }
 
-/** Joins the texts that `make` returns for the families that occur among `all`. */
+/** Calls `make` for each address family that occurs in `all`, and concatenates the results. */
 function ofFamilies<T>(
   all: readonly T[],
   addressOf: (one: T) => string,
@@ -141,7 +145,7 @@ function clampTable({ name, clamps: table }: Family, clamps: readonly MssClamp[]
   )
 }
 
-/** Rules that clamp, one per MSS. @param field of the packet that holds the published address */
+/** Returns one clamping rule per MSS value. @param field packet field that contains the VIP */
 function clampRules(field: string, clamps: readonly MssClamp[]): string {
   const lowest = new Map<string, number>()
   for (const { address, mss } of clamps) lowest.set(address, Math.min(mss, lowest.get(address) ?? mss))
@@ -158,22 +162,22 @@ function clampRules(field: string, clamps: readonly MssClamp[]): string {
 export type OwnPorts = NonNullable<JournalEntries['own']>
 
 export interface ResetGuard {
-  /** Published addresses whose refusals are held back. */
+  /** VIPs whose RSTs are suppressed. */
   addresses: readonly string[]
-  /** Interfaces on which the engine judges packets, by name: one of them may have gone, and return at any time. */
+  /** Names of the interfaces handled by the datapath. Includes deleted interfaces, which may return at any time. */
   interfaces: readonly string[]
-  /** Own addresses of this host, of which only these TCP ports belong to the cluster. */
+  /** Node-IP mode: this node's IPs, with the TCP ports that DPR handles on them. */
   own?: OwnPorts | undefined
   /**
-   * How long the addresses count from now on, never less than `RESET_HOLD_SECONDS`: for a host without a daemon, where a
-   * refusal may be the honest answer and nobody is left to say so. Undefined: until the table is replaced.
+   * Timeout for RST suppression, at least `RESET_HOLD_SECONDS`. It is set when no daemon is running, since RSTs may
+   * then be legitimate. If undefined, suppression lasts until the table is replaced.
    */
   seconds?: number | undefined
 }
 
 /**
- * Text of the tables that hold refusals back; empty without addresses. Each statement ends with a semicolon, so that it may all
- * stand on one line.
+ * Returns the nft script for the RST suppression tables, or an empty string if there are no VIPs. Each statement ends
+ * with a semicolon, so the script can be joined into one line.
  */
 export function resetTables({ addresses, own, ...guard }: ResetGuard): string {
   return ofFamilies(
@@ -211,7 +215,7 @@ function resetTable(
     `set crowded ${remembers(addressType)}`,
     `set judged_flows ${remembers(`${addressType} . inet_service . ${addressType} . inet_service`)}`,
     `set judged_clients ${remembers(`${addressType} . ${addressType}`)}`,
-    // A rule whose set is full leaves the packet to the next one; the last remembers the published address alone.
+    // If a rule's set is full, the packet falls through to the next rule. The last rule tracks only the VIP.
     'chain unjudged {',
     `update @flows { ${name} saddr . tcp sport . ${name} daddr . tcp dport } accept;`,
     `meta l4proto != tcp update @clients { ${name} saddr . ${name} daddr } accept;`,
@@ -238,9 +242,9 @@ function resetTable(
     `${portUnreachable} jump held;`,
     '};',
     `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
-    // What the host says to itself was never in question.
+    // Loopback traffic needs no check.
     ...(steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]),
-    // Transparent delivery hands the worker's packets back to the bridge.
+    // Transparent delivery reinjects the worker's packets into the bridge.
     `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump returned;`,
     isJudged,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
@@ -257,7 +261,7 @@ function resetTable(
     `${name} saddr @published jump refusals;`,
     ...(ownDoors.length === 0 ? [] : [`${name} saddr . tcp sport @own jump refusals;`]),
     '};',
-    // This chain is for containers: what this host itself says comes from no interface.
+    // This chain handles replies from containers. Locally generated packets have no input interface.
     `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
     `iif != 0 ${name} saddr @published jump refusals;`,
     '};',
@@ -266,8 +270,8 @@ function resetTable(
 }
 
 /**
- * Puts the tables that a plan wants in place, and removes others of ours.
- * @param interfaces on which packets are judged, by name
+ * Installs the tables that the plan requires and removes DPR's other tables.
+ * @param interfaces names of the interfaces handled by the datapath
  */
 export async function setTables(
   context: HostContext,
@@ -303,7 +307,7 @@ export async function setTables(
   if (isStale) await forgetTables(context, stale)
 }
 
-/** Own addresses of this host and their TCP ports; undefined where clients are told none of these addresses. */
+/** This node's client-facing IPs and their TCP service ports; undefined outside node-IP mode. */
 function ownPorts({
   ownAddresses = [],
   nodePorts = [],
@@ -312,7 +316,7 @@ function ownPorts({
   return ownAddresses.length === 0 ? undefined : { addresses: [...ownAddresses], ports }
 }
 
-/** Removes the tables of one name, of both families. */
+/** Removes the IPv4 and IPv6 tables with the given name. */
 export async function removeTables(context: HostContext, name: typeof CLAMP_TABLE | typeof RESET_TABLE): Promise<void> {
   const { tables } = (await context.journal()).entries
   const there = tables.filter((table) => table.split(' ').at(-1) === name)
@@ -321,7 +325,10 @@ export async function removeTables(context: HostContext, name: typeof CLAMP_TABL
   await forgetTables(context, there)
 }
 
-/** Holds back refusals from every address that is or was steered, on a host without a daemon. @param seconds see `ResetGuard` */
+/**
+ * Suppresses RSTs from all VIPs that are or were steered, for the time without a daemon. @param seconds see
+ * `ResetGuard`
+ */
 export async function holdResets(context: HostContext, interfaces: readonly string[], seconds = 0): Promise<void> {
   const journal = await context.journal()
   const { steered: addresses, tables, own } = journal.entries

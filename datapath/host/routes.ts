@@ -1,14 +1,15 @@
 /**
- * Signs by which the operator's routing daemon knows that this host announces an anycast address. There are two, since none
- * serves all:
+ * Signals to the operator's routing daemon that this host should announce an anycast VIP. Two signals are used, because
+ * neither works for all routing daemons:
  *
- *     a route          for BIRD. Nobody follows it, and it has a protocol number of its own, so that nothing else is announced
- *     the address on   for FRR, which prefers addresses to routes of the kernel. The host accepts the address without it
- *       `lo`           (anycast-device.ts)
+ *     a kernel route    for BIRD. No traffic uses the route. It has its own protocol number, so that an export filter can
+ *                       select it alone.
+ *     the VIP on `lo`   for FRR, which prefers connected addresses to kernel routes. The host also accepts the VIP while it
+ *                       is not on `lo` (anycast-device.ts).
  *
- * Both outlive the daemon by a lease, since its kernel goes on serving its connections; then the kernel removes them itself,
- * whatever becomes of us. An address has a lifetime for that, and so has a route of IPv6. A route of IPv4 has none, but goes with
- * the address that it names as its source.
+ * Both signals outlive the daemon for a lease time, because the kernel keeps serving connections. After that, the
+ * kernel removes them on its own. Addresses and IPv6 routes support a lifetime. IPv4 routes do not, but are removed
+ * together with their preferred source address.
  */
 import type { Commands } from '../linux/command.ts'
 import { ROUTE_PROTOCOL } from '../linux/links.ts'
@@ -18,14 +19,17 @@ import { addressLine, loopbackAddresses, type AddressPlan } from './interfaces.t
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'
 
-/** Metric behind any route that somebody means packets to take. */
+/** Route metric, high enough that any route meant for forwarding takes precedence. */
 const ROUTE_METRIC = 4_000
 /**
- * Source of our routes, on `lo`; no packet bears it. A route goes with its source only if no other interface has the same
- * address.
+ * Preferred source address of the IPv4 routes, on `lo`. No packet uses it. It must be on no other interface, or the
+ * kernel would keep the routes when it expires.
  */
 const LEASE_ADDRESS = '169.254.77.79'
-/** Source of routes in released versions. The inlet of WireGuard has the same address, so routes that name it stay for ever. */
+/**
+ * Source address of the routes in older releases. The WireGuard ingress device has the same address, so those routes
+ * never expire.
+ */
 const FORMER_LEASE_ADDRESS = '169.254.77.78'
 
 type Routes = NonNullable<HostPlan['routes']>
@@ -33,7 +37,7 @@ type Routes = NonNullable<HostPlan['routes']>
 interface RouteJson {
   dst?: string
   prefsrc?: string
-  /** Rest of the route's lifetime in seconds; absent: it has none. */
+  /** Remaining lifetime in seconds. Absent for a permanent route. */
   expires?: number
 }
 
@@ -42,7 +46,8 @@ interface AddressJson {
 }
 
 /**
- * Adds signs of the plan's addresses that are not there for good. Right ones stay untouched: a change would be news to everybody.
+ * Adds a permanent route and `lo` address for each VIP that lacks them. Correct entries are left untouched, to avoid
+ * triggering routing updates.
  */
 export async function addRoutes(
   context: HostContext,
@@ -62,7 +67,7 @@ export async function addRoutes(
   await batch(context.commands, routeLines(journal.entries, missing, device, undefined))
 }
 
-/** Signs in place: by address, whether a sign lasts, and will not go by itself. */
+/** Existing routes and `lo` addresses by VIP. The value is true if the entry is permanent. */
 interface Signs {
   routes: ReadonlyMap<string, boolean>
   onLoopback: ReadonlyMap<string, boolean>
@@ -87,7 +92,7 @@ async function readSigns(commands: Commands, hasIpv6: boolean): Promise<Signs> {
   return { routes, onLoopback }
 }
 
-/** Removes the signs that the journal knows and the plan does not name. */
+/** Removes the routes and `lo` addresses of anycast VIPs that are in the journal but not in the plan. */
 export async function releaseRoutes(context: HostContext, plan: AddressPlan): Promise<void> {
   const journal = await context.journal()
   const { routes, addresses } = journal.entries
@@ -102,7 +107,7 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
   ]
   if (!kept.some(isIpv4)) lines.push(`address delete ${LEASE_ADDRESS}/32 dev lo`)
   await batch(context.commands, lines, ['-force']).catch(async (error: unknown) => {
-    // Some signs may have gone by themselves.
+    // Some entries may already have expired.
     const signs = await readSigns(context.commands, stale.some(isIpv6Text))
     const isLeft = hidden.some((address) => signs.onLoopback.has(address)) || stale.some((one) => signs.routes.has(one))
     if (isLeft) throw error
@@ -114,8 +119,8 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
 }
 
 /**
- * Repairs routes that a daemon of a released version has left: those whose time is over go, the others get what is left of it, by
- * an address that ends them.
+ * Migrates routes left by an older release. Expired routes are deleted. The others get a new source address that
+ * expires after their remaining lifetime.
  */
 export async function renewLease(context: HostContext): Promise<void> {
   const { commands } = context
@@ -126,17 +131,17 @@ export async function renewLease(context: HostContext): Promise<void> {
     .map(({ dst = '' }) => dst)
   const [lo] = (await list(commands, 'address', 'show', 'dev', 'lo')) as AddressJson[]
   const lease = lo?.addr_info?.find(({ local }) => local === FORMER_LEASE_ADDRESS)
-  // A lease without an end is that of a daemon whose guard was killed as well.
+  // The lease is permanent if the previous daemon's guard process was killed too.
   const seconds = lease?.dynamic === true ? Math.max(1, lease.valid_life_time ?? 1) : undefined
   const lines =
     lease === undefined
       ? former.map((address) => `route delete ${routeOf(address)}`)
       : [...leaseLines(former, seconds), `address delete ${FORMER_LEASE_ADDRESS}/32 dev lo`]
-  // Routes that end by themselves in this moment cannot be changed any more.
+  // Ignore errors: a route may expire just before it is updated.
   await batch(commands, lines, ['-force']).catch(() => undefined)
 }
 
-/** Has the kernel remove the signs of these addresses after so many seconds. */
+/** Makes the kernel remove the routes and `lo` addresses of these VIPs after `seconds`. */
 export async function leaseRoutes(
   context: HostContext,
   addresses: readonly string[],
@@ -148,10 +153,11 @@ export async function leaseRoutes(
 }
 
 /**
- * Lines for `ip -batch` that put the signs of addresses in place.
- * @param journal an address that somebody else has put on `lo` is his: it gets no lifetime
- * @param device of the routes of IPv6, since one on `lo` has no lifetime; undefined: the host has none, and no such routes
- * @param seconds lifetime of the signs; undefined: for good
+ * Returns the `ip -batch` commands that install the routes and `lo` addresses of anycast VIPs.
+ * @param journal lists the addresses that DPR added to `lo`; other addresses get no lifetime
+ * @param device device for the IPv6 routes, since routes on `lo` cannot expire; if undefined, no IPv6 routes are
+ * installed
+ * @param seconds lifetime; undefined for permanent entries
  */
 export function routeLines(
   journal: Pick<JournalEntries, 'addresses'>,
@@ -159,7 +165,7 @@ export function routeLines(
   device: string | undefined,
   seconds: number | undefined,
 ): string[] {
-  // ip(8) takes no lifetime of 0.
+  // ip(8) rejects a lifetime of 0.
   const lasting = seconds === undefined ? undefined : Math.max(1, seconds)
   return [
     ...leaseLines(addresses.filter(isIpv4), lasting),
@@ -173,7 +179,7 @@ export function routeLines(
   ]
 }
 
-/** Lines for routes of IPv4, and for the address with which they go. */
+/** Commands for the IPv4 routes and for the source address that determines their lifetime. */
 function leaseLines(addresses: readonly string[], seconds: number | undefined): string[] {
   if (addresses.length === 0) return []
   const life = seconds === undefined ? '' : ` valid_lft ${seconds} preferred_lft ${seconds}`

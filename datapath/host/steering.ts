@@ -1,7 +1,8 @@
 /**
- * Puts the steering filters on the host's interfaces, with the bypass ahead of them, and takes them off, by difference: what the
- * kernel lists is the truth, so a step that is repeated, or that continues what a crash cut off, changes only what is missing.
- * What a guard would have to remove is in the journal, and a guard is armed for it, before the first filter is placed.
+ * Installs and removes the tc steering filters and the eBPF classifier that runs before them. Each step compares the
+ * kernel's filter list with the desired state and applies only the difference, so it is idempotent and can resume after
+ * a crash. The filters are recorded in the journal, and the guard process is armed, before the first filter is
+ * installed.
  */
 import { DatapathError } from '../errors.ts'
 import { readInterfaces } from '../linux/ip.ts'
@@ -40,24 +41,24 @@ import { addAliasGuard, removeAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
 import { isThe, type HostContext } from './host-context.ts'
 
-/** Name of the bpf engine's program in an interface's driver. */
+/** Name of the eBPF datapath's XDP program. */
 const XDP_PROGRAM = 'dpr_xdp'
 
-/** An interface, as the journal names it. */
+/** An interface as recorded in the journal. */
 type JournalInterface = JournalEntries['fallbacks'][number]
 
 const LEAVING_FAMILIES: readonly LeavingFamily[] = ['ip', 'ipv6']
 
 /**
- * Largest number of programs in drivers that the journal names. Each start of a daemon may add one, whose number is higher than
- * those before.
+ * Maximum number of XDP program IDs in the journal. Each daemon start may add one, with a higher ID than all earlier
+ * ones.
  */
 const DRIVERS_MAX = 16
 
 /**
- * Adds the filters that a plan lacks, and the classifier ahead of them.
- * @param armGuard arms a guard for everything that the journal names
- * @returns the lines that remove stale filters, to be run when everything new is in place
+ * Installs the plan's missing steering filters and the eBPF classifier.
+ * @param armGuard arms the guard process for everything in the journal
+ * @returns tc commands that remove stale filters; run them after all new filters are installed
  */
 export async function addFilters(
   context: HostContext,
@@ -91,14 +92,14 @@ export async function addFilters(
     draft.device = device
   })
   await armGuard()
-  // A bypass that this process did not put there knows the flows of a dead daemon: nothing is steered behind it. Programs of the
-  // bpf engine go on until those of this daemon take their place, if it has any.
+  // A bypass program left by a dead daemon has stale flows and would keep packets from the steering filters, so it is
+  // removed. Programs of the eBPF datapath keep running until this daemon replaces them with its own, if it has any.
   const stale = plan.interfaces.filter(({ name, ifindex }) => {
     const here = changes.classifiers.get(name)
     if (here === undefined || here === 'foreign' || classifier?.isOn(ifindex) === true) return false
     return here === 'bypass' || classifier?.name !== PROGRAMS_NAME
   })
-  // Packets that leave from an inner address are steered, too, since only tunnels may carry them.
+  // Outgoing packets from an alias address are steered too, because they may only leave through a tunnel.
   const inner = plan.publishedAddresses.filter(isInnerAddress)
   const leaving = await leavingChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
@@ -111,13 +112,13 @@ export async function addFilters(
   for (const own of plan.interfaces) {
     const here = changes.classifiers.get(own.name)
     const isThere = here !== undefined && classifier?.isOn(own.ifindex) === true
-    if (here === 'foreign') classifier?.leaveOut(own, `preference ${BYPASS_PREFERENCE} holds another filter`)
+    if (here === 'foreign') classifier?.leaveOut(own, `tc priority ${BYPASS_PREFERENCE} is in use by another filter`)
     else if (!isThere) await classifier?.attach(own)
-    // A program is not replaced by itself: that would be news to whoever hears of filters, this daemon included.
+    // Do not replace a program with itself. That would send a netlink event to all tc watchers, including this daemon.
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.publishedAddresses.some(isIpv6Text)) classifier?.attachIpv6(own)
     if (plan.hasUdpTunnels !== true || own.isInlet) removeUdpTunnels(own)
-    // Without an egress hook, the reply programs' place is that of the ingress programs.
+    // Without an egress hook, attaching the reply programs would overwrite the ingress programs.
     if (withoutEgressHook.includes(own.name)) continue
     if (inner.length === 0 || own.isInlet || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
     else classifier.attachReplies(own, inner.some(isIpv6Text))
@@ -126,7 +127,7 @@ export async function addFilters(
   return remove
 }
 
-/** Lines that have the interfaces steer packets which leave from inner addresses, where there are any, and no others. */
+/** Returns the tc commands that add or remove the egress filters for packets from alias addresses. */
 async function leavingChanges(
   commands: Commands,
   interfaces: HostPlan['interfaces'],
@@ -150,7 +151,7 @@ async function leavingChanges(
   return lines
 }
 
-/** Removes our filters from every interface that the journal names and the plan does not. */
+/** Removes DPR's filters from every interface that is in the journal but not in the plan. */
 export async function releaseFilters(
   context: HostContext,
   { interfaces }: Pick<HostPlan, 'interfaces'>,
@@ -161,7 +162,7 @@ export async function releaseFilters(
   if (stale.length === 0) return
   if (interfaces.length === 0) await removeAliasGuard(context)
   for (const entry of stale) {
-    // Released versions take a preference of the journal for one of IPv4, so it has none of IPv6.
+    // The journal lists only the IPv4 priorities, because older releases treat every listed priority as IPv4.
     const preferences = [...entry.preferences, ...IPV6_PREFERENCES]
     await removeFilters(context.commands, entry, preferences, [device, journal.entries.device])
     classifier?.forget(entry.ifindex)
@@ -171,7 +172,10 @@ export async function releaseFilters(
   })
 }
 
-/** Returns those of the interfaces that have neither clsact nor the older ingress qdisc, which is enough for ingress filters. */
+/**
+ * Returns the interfaces that have neither a clsact qdisc nor the older ingress qdisc, which suffices for ingress
+ * filters.
+ */
 export async function interfacesWithoutQdisc<T extends { name: string }>(
   commands: Commands,
   interfaces: readonly T[],
@@ -180,29 +184,30 @@ export async function interfacesWithoutQdisc<T extends { name: string }>(
   return interfaces.filter(({ name }) => !qdiscs.has(name))
 }
 
-/** Reads the kind of qdisc that holds the filters, `clsact` or `ingress`, by interface name. */
+/** Reads the type of filter qdisc (`clsact` or `ingress`) of each interface. */
 async function readQdiscs(commands: Commands): Promise<Map<string, string>> {
-  // The listing is read as text: what some versions of tc print as JSON is none, where an interface has an hfsc.
+  // Parse the text output: some tc versions print invalid JSON if an interface has an hfsc qdisc.
   const listing = await commands.run('tc', ['qdisc', 'show'])
   const found = listing.matchAll(/^qdisc (clsact|ingress) \S+ dev (\S+)/gmu)
   return new Map(Array.from(found, ([, kind, name]) => [name!, kind!]))
 }
 
-/** Lines that bring the filters of all interfaces to what is wanted: first `add`, later `remove`. */
+/** tc commands that bring the filters of all interfaces to the desired state. Run `add` first and `remove` later. */
 export interface SteeringChanges {
   add: string[]
   remove: string[]
   /**
-   * Kind of filter at the preference of the classifiers, by interface: one of ours, be it another daemon's, or something else.
+   * Type of filter at the classifier's tc priority, by interface. `bypass` and `programs` may belong to a previous
+   * daemon.
    */
   classifiers: Map<string, 'bypass' | 'programs' | 'foreign'>
-  /** Lines that remove the engine's program for IPv6, if there is one, by interface. */
+  /** tc commands that remove the eBPF datapath's IPv6 program if it is attached, by interface. */
   ipv6Programs: Map<string, readonly string[]>
 }
 
 /**
- * Works out what separates the filters in place from the wanted ones.
- * @throws DatapathError E_FILTER_TAKEN if one of our preferences holds somebody else's filter.
+ * Computes the difference between the installed filters and the desired filters.
+ * @throws DatapathError E_FILTER_TAKEN if another program's filter uses one of DPR's priorities.
  */
 export async function steeringChanges(
   commands: Commands,
@@ -244,15 +249,15 @@ export async function steeringChanges(
   return changes
 }
 
-/** Runs tc lines in one process. */
+/** Runs tc commands as one batch. */
 export async function runBatch(commands: Commands, lines: readonly string[]): Promise<void> {
   if (lines.length > 0) await commands.run('tc', ['-batch', '-'], `${lines.join('\n')}\n`)
 }
 
 /**
- * Removes our filters from an interface, whole preferences at a time; where somebody else's filter sits at one of them,
- * one by one. A bypass goes first: its map may be nobody's any more. The programs of the bpf engine stay. An interface that is
- * gone, or another one under its name, has none.
+ * Removes DPR's filters from an interface, one whole priority at a time, or individually if the priority also has a
+ * foreign filter. A bypass program is removed first, because no daemon may be maintaining its map. The eBPF datapath's
+ * programs stay attached. Does nothing if the interface was deleted or re-created.
  */
 export async function removeFilters(
   commands: Commands,
@@ -288,7 +293,9 @@ function removalLines(
   })
 }
 
-/** Removes what an earlier daemon, or this one, left at work on an interface: fallback decapsulator, engine's programs. */
+/**
+ * Removes the fallback decapsulator and the eBPF datapath's programs from an interface, whichever daemon attached them.
+ */
 export async function removeFallback(
   commands: Commands,
   identity: JournalInterface,
@@ -310,8 +317,9 @@ export async function removeFallback(
 }
 
 /**
- * Takes the bpf engine's program out of the driver; one of somebody else stays. Its name is shown with CAP_SYS_ADMIN only.
- * @param ours numbers of our programs
+ * Detaches DPR's XDP program from an interface and leaves other XDP programs alone. The program name is only visible
+ * with CAP_SYS_ADMIN, so the ID is checked too.
+ * @param ours IDs of DPR's programs
  */
 export async function removeXdpProgram(commands: Commands, name: string, ours: readonly number[]): Promise<void> {
   const links = JSON.parse(await commands.run('ip', ['-j', '-d', 'link', 'show', 'dev', name])) as LinkWithXdp[]
@@ -325,7 +333,7 @@ interface LinkWithXdp {
   xdp?: { prog?: { id: number; name?: string } }
 }
 
-/** Removes a clsact that we made, unless somebody keeps filters in it by now. */
+/** Removes a clsact qdisc that DPR created, unless another program has added filters to it. */
 export async function removeQdisc(commands: Commands, identity: JournalInterface): Promise<void> {
   const { interface: name } = identity
   await unlessGone(commands, identity, async () => {
@@ -337,7 +345,7 @@ export async function removeQdisc(commands: Commands, identity: JournalInterface
   })
 }
 
-/** Runs an act on an interface, and forgives its failure if the interface is gone; one that was gone before needs no act. */
+/** Runs `act` if the interface exists. Errors are ignored if the interface disappears in the meantime. */
 async function unlessGone(
   commands: Commands,
   { interface: name, ifindex }: JournalInterface,
@@ -353,12 +361,12 @@ async function unlessGone(
 }
 
 function filterTaken(name: string, { preference, kind, device }: ListedFilter): DatapathError {
-  const target = device === undefined ? '' : ` that redirects to ${device}`
+  const target = device === undefined ? '' : ` (redirecting to ${device})`
   const preferences = IPV6_PREFERENCES.includes(preference) ? IPV6_PREFERENCES : PREFERENCES
   return new DatapathError(
     'E_FILTER_TAKEN',
-    `${name} has a ${kind} filter at preference ${preference}${target}, which is not ours`,
-    `Preferences ${preferences.join(', ')} at ingress belong to this daemon. Move the other filter, or stop the ` +
-      `other daemon: tc filter show dev ${name} ingress`,
+    `${name} has a ${kind} filter at tc priority ${preference}${target} that does not belong to this daemon`,
+    `Ingress priorities ${preferences.join(', ')} are reserved for this daemon. Move the other filter, or stop the ` +
+      `other daemon. To list the filters: tc filter show dev ${name} ingress`,
   )
 }

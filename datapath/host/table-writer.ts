@@ -1,26 +1,26 @@
 /**
- * Writes our tables of nftables, and leaves them alone while they are as they were written: each write costs a program, and the
- * whole host a generation of its rules, which firewalls' watchers (node/firewall) take for news.
+ * Writes DPR's nftables tables and skips writes that would change nothing. Each write spawns nft and increments the
+ * host's ruleset generation, which triggers the firewall watchers (node/firewall).
  *
- * The generation, which grows by one with every change, says whether they still are. Others may have changed our tables, so after
- * any change of theirs everything counts as lost.
+ * The generation increases by one with every ruleset change. If another program has changed the ruleset, it may have
+ * modified DPR's tables, so all of them are written again.
  */
 import type { Commands } from '../linux/command.ts'
 import { nftGeneration } from '../linux/nft-generation.ts'
 
 export interface TableWrite {
-  /** Lines ahead of the text: what they remove, the next write need not remove again. */
+  /** Commands to run before the script. They are not compared with the previous write. */
   before?: string
-  /** Whether to write although the same text is in place. */
+  /** Write even if the same script is already applied. */
   anew?: boolean
 }
 
 export class TableWriter {
   readonly #commands: Pick<Commands, 'run'>
   readonly #readGeneration: () => number | undefined
-  /** Texts in place, by what they are for. */
+  /** Applied scripts, by purpose. */
   readonly #written = new Map<string, string>()
-  /** Generation of the rules after the last write. */
+  /** Ruleset generation after the last write. */
   #generation: number | undefined
 
   constructor(commands: Pick<Commands, 'run'>, readGeneration: () => number | undefined = nftGeneration) {
@@ -29,8 +29,8 @@ export class TableWriter {
   }
 
   /**
-   * Puts a text in place of the last one for the same purpose.
-   * @param text for `nft -f -`, with the same effect however often it is run
+   * Applies a script, replacing the previous script with the same purpose.
+   * @param text idempotent script for `nft -f -`
    * @throws DatapathError E_HOST_COMMAND
    */
   async write(purpose: string, text: string, { before = '', anew = false }: TableWrite = {}): Promise<void> {
@@ -40,13 +40,13 @@ export class TableWriter {
     this.#written.delete(purpose)
     await this.#commands.run('nft', ['-f', '-'], before + text)
     this.#generation = this.#readGeneration()
-    // Any other generation means that somebody else has written meanwhile, before us or after.
+    // Any other generation means that another program changed the ruleset just before or after this write.
     if (generation === undefined || this.#generation !== next(generation)) this.#written.clear()
     else this.#written.set(purpose, text)
   }
 }
 
-/** Generation after this one: 32 bits without 0. */
+/** Returns the next generation: a 32-bit counter that skips 0. */
 function next(generation: number): number {
   return (generation + 1) >>> 0 || 1
 }

@@ -1,12 +1,13 @@
 /**
- * Encryption on this host: the WireGuard device, and the inlet by which tunnels come out of it.
+ * Sets up tunnel encryption on this host: the WireGuard device, and the ingress device on which decrypted packets
+ * arrive.
  *
- * The device is the kernel's where it has one, otherwise wireguard-go's. Both are told what to do by wg(8). The device outlives
- * the daemon, so that tunnels go on while that restarts.
+ * Kernel WireGuard is used if available, otherwise wireguard-go. Both are configured with wg(8). The device outlives
+ * the daemon, so that tunnels keep working during a restart.
  *
- * Peers are members, each with its node address and nothing else: what arrives from that address was sent by whoever has the
- * member's key (WireGuard's cryptokey routing). The device has no address and no route. Whoever wants to send through it has to
- * name it.
+ * Each node is a WireGuard peer whose only allowed IP is its node IP. A packet from that address is therefore
+ * authenticated by the node's key (cryptokey routing). The device has no address and no route, so a sender must select
+ * it explicitly.
  */
 import { connect } from 'node:net'
 import { randomBytes } from 'node:crypto'
@@ -21,12 +22,12 @@ import { interfacesWithoutQdisc } from './steering.ts'
 import { QUIET_IPV6, writeSysctl } from '../linux/sysctl.ts'
 import { OUR_ALIAS } from './interfaces.ts'
 
-/** Bytes that encryption adds to a packet: the usual figure for an outer header of IPv6, whatever the outer header is. */
+/** WireGuard overhead per packet. The usual value for an IPv6 outer header is used for IPv4 too. */
 export const WIREGUARD_BYTES = 80
 
 /**
- * Length of the device's queue. The engine cuts super-packets, and some thousand packets leave in a moment; those for which
- * wireguard-go has no room are lost.
+ * Transmit queue length of the device. The datapath segments GSO packets and can send bursts of several thousand
+ * packets. wireguard-go loses the packets that do not fit into the queue.
  */
 const QUEUE_PACKETS = 8_192
 
@@ -35,24 +36,24 @@ export type WireguardKind = 'kernel' | 'wireguard-go'
 export interface WireguardPeer {
   /** Key in base64. */
   publicKey: string
-  /** Node address of the member, the only source that is taken from it. */
+  /** The peer's node IP, which is the only source address accepted from it. */
   address: string
-  /** Address at which the member listens: `ADDRESS:PORT`, an IPv6 address in brackets. */
+  /** The peer's endpoint as `ADDRESS:PORT`, with an IPv6 address in brackets. */
   endpoint: string
 }
 
 export interface PeerState {
-  /** Endpoint as `ADDRESS:PORT`, and allowed blocks separated by commas, as wg(8) shows them. */
+  /** Endpoint (`ADDRESS:PORT`) and comma-separated allowed IPs, as wg(8) prints them. */
   endpoint: string
   allowedIps: string
-  /** Time of the last handshake in seconds since 1970; 0: there was none. */
+  /** Unix time of the last handshake in seconds; 0 if there has been none. */
   handshakeAt: number
 }
 
 export interface WireguardState {
   /** Key in base64. */
   publicKey: string
-  /** UDP port of the device; 0: it does not listen. */
+  /** UDP listen port; 0 if the device is not listening. */
   port: number
   /** Peers by public key. */
   peers: Map<string, PeerState>
@@ -70,12 +71,12 @@ export interface WireguardOptions {
 export interface OpenWireguard {
   kind: WireguardKind
   ifindex: number
-  /** Peers as they were found. */
+  /** Peers that the device already had. */
   peers: WireguardState['peers']
 }
 
 /**
- * Makes the device, or takes the one that is there, which must be ours, and sets it up. Its peers stay.
+ * Creates the WireGuard device, or reuses DPR's existing one, and configures it. Existing peers are kept.
  * @throws DatapathError E_WIREGUARD, E_TOOL_MISSING_WG, E_TOOL_MISSING_WIREGUARD_GO, E_HOST_COMMAND
  */
 export async function openWireguard(
@@ -86,21 +87,27 @@ export async function openWireguard(
   const { device, state } = (await findDevice(commands, name)) ?? (await makeDevice(commands, name))
   const settings = ['alias', OUR_ALIAS, 'mtu', `${mtu}`, 'txqueuelen', `${QUEUE_PACKETS}`, 'up']
   await commands.run('ip', ['link', 'set', 'dev', name, ...settings])
-  // Settings that stay the same are not set again: a port would close for a moment.
+  // Skip unchanged settings, because setting them again would briefly close the port.
   try {
     if (state.publicKey !== publicKey) await setPrivateKey(commands, name, privateKey)
     if (state.port !== port) await commands.run('wg', ['set', name, 'listen-port', `${port}`])
   } catch (error) {
     if (!(error instanceof DatapathError) || !error.message.includes('Address already in use')) throw error
-    const what = `WireGuard cannot listen on UDP port ${port}: somebody else does`
-    throw new DatapathError('E_WIREGUARD', what, 'Choose another wireguard.port, or see who has it: ss -lunp', error)
+    const what = `WireGuard cannot listen on UDP port ${port}: the port is already in use`
+    throw new DatapathError(
+      'E_WIREGUARD',
+      what,
+      'Choose another wireguard.port, or find the process that uses the port: ss -lunp',
+      error,
+    )
   }
   return { kind: device.kind === 'wireguard' ? 'kernel' : 'wireguard-go', ifindex: device.ifindex, peers: state.peers }
 }
 
 /**
- * Sets the device's private key. wg(8) takes a key from a file only, and is given its own standard input for one. AppArmor keeps
- * it from all other files outside /etc/wireguard (Ubuntu from 25.04 on), and lets pass what has no path.
+ * Sets the device's private key. wg(8) reads keys only from a file, so the key is passed through its standard input.
+ * AppArmor (Ubuntu 25.04 and later) denies wg access to files outside /etc/wireguard, but allows descriptors that have
+ * no path.
  * @param privateKey base64
  * @throws DatapathError E_HOST_COMMAND
  */
@@ -113,14 +120,14 @@ interface Found {
   state: WireguardState
 }
 
-/** Finds the device; undefined if there is none that answers. */
+/** Returns the existing device, or undefined if it is missing or does not respond to wg(8). */
 async function findDevice(commands: Commands, name: string): Promise<Found | undefined> {
   const device = await readDevice(commands, name)
   if (device === undefined) return undefined
   try {
     return { device, state: await readWireguard(commands, name) }
   } catch (error) {
-    // The kernel's device has sessions that must not be lost for a command that was slow.
+    // Never delete a kernel device because of a slow command: its sessions would be lost.
     if (!isFailure(error) || device.kind === 'wireguard') throw error
     await deleteDevices(commands, [name])
     return undefined
@@ -136,26 +143,23 @@ async function makeDevice(commands: Commands, name: string): Promise<Found> {
   }
   const device = await readDevice(commands, name)
   if (device !== undefined) return { device, state: await readWireguard(commands, name) }
-  throw new DatapathError('E_WIREGUARD', `${name} has gone as soon as it was there`, howToSeeWhy(name))
+  throw new DatapathError('E_WIREGUARD', `${name} disappeared right after it was created`, howToSeeWhy(name))
 }
 
-/**
- * Starts wireguard-go, which goes on by itself once its device is there. What it says when it fails is a banner, never the
- * reason.
- */
+/** Starts wireguard-go, which daemonizes once its device exists. On failure it prints only a banner, not the reason. */
 async function startWireguardGo(commands: Commands, name: string): Promise<void> {
   try {
     await commands.run('wireguard-go', [name])
   } catch (error) {
     if (!isFailure(error)) throw error
     if (await isNameTaken(name)) throw nameTaken(name)
-    throw new DatapathError('E_WIREGUARD', `wireguard-go could not make ${name}`, howToSeeWhy(name), error)
+    throw new DatapathError('E_WIREGUARD', `wireguard-go could not create ${name}`, howToSeeWhy(name), error)
   }
 }
 
 /**
- * Whether a wireguard-go listens for wg(8) by that name. All network namespaces of a machine share the directory of its socket,
- * so where there is no such device, the name is taken by another namespace.
+ * Whether a wireguard-go process has a control socket with this name. The socket directory is shared by all network
+ * namespaces, so if the device does not exist here, another namespace uses the name.
  */
 export function isNameTaken(name: string): Promise<boolean> {
   return new Promise((resolve) => {
@@ -169,19 +173,19 @@ export function isNameTaken(name: string): Promise<boolean> {
 }
 
 export function nameTaken(name: string): DatapathError {
-  const what = `wireguard-go has a device ${name} in another network namespace`
+  const what = `wireguard-go already runs a device named ${name} in another network namespace`
   return new DatapathError('E_WIREGUARD', what, 'Choose another wireguard.device.')
 }
 
 function howToSeeWhy(name: string): string {
-  return `LOG_LEVEL=verbose wireguard-go -f ${name} shows why.`
+  return `To see the reason, run: LOG_LEVEL=verbose wireguard-go -f ${name}`
 }
 
 function isFailure(error: unknown): boolean {
   return error instanceof DatapathError && error.code === 'E_HOST_COMMAND'
 }
 
-/** Changes the device's peers; one that is known under its key is set anew. @throws DatapathError E_HOST_COMMAND */
+/** Adds, updates and removes WireGuard peers, identified by public key. @throws DatapathError E_HOST_COMMAND */
 export async function setPeers(
   commands: Commands,
   name: string,
@@ -204,7 +208,7 @@ export async function setPeers(
 /** @throws DatapathError E_HOST_COMMAND */
 export async function readWireguard(commands: Commands, name: string): Promise<WireguardState> {
   const [own = '', ...others] = (await commands.run('wg', ['show', name, 'dump'])).trimEnd().split('\n')
-  // The field before these two is the private key.
+  // The first field is the private key.
   const [, publicKey = '', port] = own.split('\t')
   const peers = others.map((line): [string, PeerState] => {
     const [key = '', , endpoint = '', allowedIps = '', handshakeAt] = line.split('\t')
@@ -213,27 +217,28 @@ export async function readWireguard(commands: Commands, name: string): Promise<W
   return { publicKey, port: Number(port), peers: new Map(peers) }
 }
 
-// ── the inlet ────────────────────────────────────────────────────────────────────────────────────────────────────────
+// ── WireGuard ingress device ─────────────────────────────────────────────────────────────────────────────────────────
 
-/** Address of the inlet, for the same reason as that of the engine's device (host-setup.ts). */
+/** Placeholder address that rp_filter requires on the ingress device; see `DEVICE_ADDRESS` in host-setup.ts. */
 const INLET_ADDRESS = '169.254.77.78'
 const RP_FILTER_STRICT = 1
 const RP_FILTER_LOOSE = 2
-/** Priority behind the steering filters and the fallback decapsulator. */
+/** tc priority after the steering filters and the fallback decapsulator. */
 const LAST = 48_130
 const FILTER_NAME = 'dpr-inlet'
 
 /**
- * An interface on which the tunnels arrive that have come through WireGuard.
+ * The WireGuard ingress device, on which decrypted tunnel packets arrive.
  *
- *     dprwg0 ── inlet.bpf.c: an Ethernet header, all but IPIP dropped ──▶ dprwg0-in ── the steering, as everywhere
- *                                                                                        └─ what is left: dropped
+ *     dprwg0 ── inlet.bpf.c: adds an Ethernet header, drops non-IPIP ──▶ dprwg0-in ── steering filters, as on any interface
+ *                                                                                        └─ everything else: dropped
  *
- * WireGuard's packets have no Ethernet header, and everything that looks at frames here reads one. And the inlet's MAC is the
- * proof of where a frame comes from: the steering takes frames from an interface only if they bear its own MAC, and here only
- * WireGuard delivers.
+ * WireGuard packets have no Ethernet header, but the datapath expects one. The device's MAC also proves that a frame
+ * was decrypted: steering filters accept only frames addressed to their interface's MAC, and only WireGuard delivers to
+ * this device.
  *
- * The inlet is a TAP to which nobody listens: every host that can run a daemon has TAPs. It stays while daemons come and go.
+ * The device is a TAP without a reader, because every host that can run DPR supports TAP devices. It outlives the
+ * daemon.
  */
 export interface Inlet {
   name: string
@@ -242,8 +247,8 @@ export interface Inlet {
 }
 
 /**
- * Makes the inlet, or takes the one that is there, and lets a WireGuard device deliver to it and nowhere else.
- * @param mtu of the WireGuard device, bytes
+ * Creates or reuses the ingress device, and redirects all packets received on the WireGuard device to it.
+ * @param mtu MTU of the WireGuard device in bytes
  * @throws DatapathError E_HOST_COMMAND, E_SYSCTL, E_NO_BPF, E_NO_LIBBPF
  */
 export async function openInlet(
@@ -255,13 +260,13 @@ export async function openInlet(
   const { ifindex, mac } = (await readDevice(commands, name)) ?? (await makeInlet(commands, name))
   await writeSysctl(`net/ipv6/conf/${wireguard.name}/disable_ipv6`, 1)
   for (const [key, value] of Object.entries(QUIET_IPV6)) await writeSysctl(`net/ipv6/conf/${name}/${key}`, value)
-  // The WireGuard device has no address, so the host's own stack drops whatever it gets from there, should the filters be gone.
+  // The WireGuard device has no address, so rp_filter drops all packets from it if the filters are ever removed.
   await writeSysctl(`net/ipv4/conf/${wireguard.name}/rp_filter`, RP_FILTER_STRICT)
   await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
   const lines = [`address replace ${INLET_ADDRESS}/32 dev ${name} scope link`, `link set dev ${name} mtu ${mtu} up`]
   await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
   const inlet = { name, ifindex, mac }
-  // `inlet`, the constant of the programs, ends with two bytes of padding.
+  // The programs' constant `inlet` ends with two bytes of padding.
   const constants = Buffer.alloc(12)
   constants.writeUInt32LE(ifindex)
   constants.set(parseMac(mac), 4)
@@ -275,7 +280,7 @@ export async function openInlet(
   return inlet
 }
 
-/** Whether somebody has removed a filter that `openInlet` puts on the inlet or on the WireGuard device. */
+/** Whether a filter that `openInlet` installed on the ingress device or the WireGuard device has been removed. */
 export function isInletBroken(inlet: Pick<Inlet, 'ifindex'>, wireguardIfindex: number): boolean {
   const places = [
     { ifindex: wireguardIfindex, priority: INLET_PRIORITY },
@@ -284,17 +289,20 @@ export function isInletBroken(inlet: Pick<Inlet, 'ifindex'>, wireguardIfindex: n
   return places.some((place) => filterProgram(place) === undefined)
 }
 
-/** Makes the inlet, with a MAC that somebody has chosen: systemd gives a lasting one to devices that have a random one. */
+/**
+ * Creates the ingress device with an explicit MAC. systemd would replace a kernel-generated random MAC with a
+ * persistent one.
+ */
 async function makeInlet(commands: Commands, name: string): Promise<Inlet> {
   const mac = randomBytes(6)
-  // The address is locally administered, and that of one interface (IEEE 802).
+  // Make it a locally administered unicast address (IEEE 802).
   mac[0] = (mac[0]! & 0xfc) | 0x02
   const lines = [`tuntap add dev ${name} mode tap`, `link set dev ${name} alias ${OUR_ALIAS} address ${formatMac(mac)}`]
   await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
   return (await readDevice(commands, name))!
 }
 
-/** Attaches a program, and makes the queueing discipline that filters need where there is none. */
+/** Attaches a program, creating the clsact qdisc if needed. */
 async function attach(commands: Commands, to: Omit<Inlet, 'mac'>, priority: number, program: number): Promise<void> {
   const put = () => putFilter({ ifindex: to.ifindex, priority }, program, FILTER_NAME)
   if (put().errno === 0) return
@@ -304,5 +312,5 @@ async function attach(commands: Commands, to: Omit<Inlet, 'mac'>, priority: numb
   const { errno, reason } = put()
   if (errno === 0) return
   const remedy = 'Encryption needs a kernel with CONFIG_NET_CLS_BPF, and CAP_NET_ADMIN.'
-  throw new DatapathError('E_NO_BPF', `cannot attach the inlet's program to ${to.name}: ${reason}`, remedy)
+  throw new DatapathError('E_NO_BPF', `cannot attach the WireGuard ingress program to ${to.name}: ${reason}`, remedy)
 }

@@ -1,12 +1,12 @@
 /**
- * Packet sockets by which neighbours on one interface are heard and answered: for ARP here, for IPv6 in nd-socket.ts.
- * Non-blocking; they survive the interface going down and coming back.
+ * Per-interface packet sockets for address resolution: ARP in this file, NDP in nd-socket.ts. The sockets are
+ * non-blocking and survive a link flap.
  */
 import { DatapathError } from '../errors.ts'
 import * as libc from './libc.ts'
 import { attachFilter, wordFilter } from './socket-filter.ts'
 
-/** Places of two addresses that an ARP message names, bytes from the beginning of a frame: the sender's, and the target's. */
+/** Frame offsets of the ARP sender and target IP addresses. */
 const ARP_SENDER = 28
 const ARP_TARGET = 38
 const ETH_P_ARP = 0x0806
@@ -22,7 +22,10 @@ const FROM_AT = FRAME_BYTES_MAX
 const PASSED_OVER_MAX = 64
 const FROM_LENGTH_AT = FROM_AT + 32
 
-/** Memory for all sockets of this thread: it holds nothing between two calls, and such memory is never given back. */
+/**
+ * Scratch buffer shared by all sockets of this thread, because native memory is never freed. It holds no state between
+ * calls.
+ */
 const memory = new libc.NativeMemory(512)
 const { bytes, view } = memory
 const frameAddress = memory.address
@@ -31,20 +34,20 @@ const fromLengthAddress = memory.address + FROM_LENGTH_AT
 
 const EVERYTHING = [[0x06, 0, 0, 0xffff]] as const
 
-/** Frames that a socket hears. */
+/** Selects the frames that a socket receives. */
 export interface Heard {
-  /** Name of the socket's kind, for messages. */
+  /** Protocol name, for error messages. */
   name: string
   etherType: number
-  /** Whether frames to groups are heard, too. */
+  /** Whether multicast frames are received too. */
   hasGroups?: true
-  /** Narrows down what is heard, before the socket is bound. */
+  /** Attaches a socket filter before the socket is bound. */
   filter?: (fd: number) => void
 }
 
 export class NeighbourSocket {
   readonly fd: number
-  /** Whether the interface was down at some time since the socket was opened: frames may have been missed. */
+  /** Whether the interface has been down since the socket was opened, in which case frames may have been missed. */
   wentDown = false
   readonly #ifindex: number
   readonly #kinds: readonly number[]
@@ -53,7 +56,7 @@ export class NeighbourSocket {
   constructor(ifindex: number, { name, etherType, hasGroups, filter }: Heard) {
     this.#kinds = hasGroups ? [PACKET_HOST, PACKET_BROADCAST, PACKET_MULTICAST] : [PACKET_HOST, PACKET_BROADCAST]
     this.#ifindex = ifindex
-    // The socket has no protocol until it is bound: frames of other interfaces would wait in it.
+    // Use protocol 0 until the socket is bound. Otherwise it would queue frames from other interfaces.
     this.fd = libc.socket(libc.AF_PACKET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
     if (this.fd < 0) throw socketError(`a socket for ${name}`, libc.errno())
     filter?.(this.fd)
@@ -68,10 +71,10 @@ export class NeighbourSocket {
   }
 
   /**
-   * The next frame for us or for everybody, or undefined when none waits. Frames to other hosts, which a flooding switch or a
-   * capture lets through, and our own are passed over, `PASSED_OVER_MAX` at a time. So are those of VLANs and macvlans that stand
-   * on the interface: the kernel shows them here too, and only the index says that they are another interface's (the VLAN's tag
-   * is gone by then).
+   * Returns the next frame addressed to this host (unicast or broadcast), or undefined if none is queued. Each call
+   * skips up to `PASSED_OVER_MAX` other frames: our own, frames for other hosts (seen through switch flooding or
+   * promiscuous mode), and frames of VLANs and macvlans on top of the interface. The kernel has already stripped the
+   * VLAN tag, so only the interface index identifies those.
    */
   receive(): Uint8Array | undefined {
     for (let i = 0; i < PASSED_OVER_MAX; i++) {
@@ -79,7 +82,7 @@ export class NeighbourSocket {
       const { fd } = this
       const length = libc.recvfrom(fd, frameAddress, FRAME_BYTES_MAX, libc.MSG_DONTWAIT, fromAddress, fromLengthAddress)
       if (length < 0) {
-        // The kernel reports this once, when the interface goes down; the socket works again when it is back.
+        // The kernel reports ENETDOWN once when the interface goes down. The socket works again when it comes back up.
         if (libc.errno() === libc.ENETDOWN) this.wentDown = true
         return undefined
       }
@@ -107,9 +110,9 @@ export class ArpSocket extends NeighbourSocket {
   }
 
   /**
-   * Hears only messages from these addresses, or about them, from now on: on a large segment somebody asks for something all the
-   * time, and each frame wakes whoever listens.
-   * @param addresses IPv4 as numbers
+   * Receives only ARP messages whose sender or target is one of these addresses. A large L2 segment has constant ARP
+   * traffic, and each frame would wake the reader.
+   * @param addresses IPv4 addresses as numbers
    */
   hearOnly(addresses: Iterable<number>): void {
     const isNarrow = attachFilter(this.fd, wordFilter([...addresses], [ARP_SENDER, ARP_TARGET]))
@@ -121,5 +124,5 @@ export function socketError(what: string, code: number): DatapathError {
   const why = libc.describeErrno(code)
   return code === 1 || code === 13
     ? new DatapathError('E_NOT_ROOT', `opening ${what} is not permitted: ${why}`, 'Run as root, or with CAP_NET_RAW.')
-    : new DatapathError('E_ENGINE', `opening ${what} failed: ${why}`, 'See the reason; the interface may be gone.')
+    : new DatapathError('E_ENGINE', `opening ${what} failed: ${why}`, 'Check that the interface still exists.')
 }

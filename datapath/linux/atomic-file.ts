@@ -1,31 +1,31 @@
 /**
- * How every file of ours is written, so that it survives a crash at any instant: beside the target, flushed to the disk, then
- * renamed over it, and the directory flushed as well (rename(2) alone promises atomicity, not durability). A reader sees the
- * old content or the new one, never a part; a link that somebody has put in the place of the file is replaced, not followed.
+ * Crash-safe file writes: write a temporary file, fsync it, rename it over the target, and fsync the directory
+ * (rename(2) is atomic but not durable). Readers see either the old or the new content. A symlink at the target path is
+ * replaced, not followed.
  */
 import { randomBytes } from 'node:crypto'
 import { closeSync, fchmodSync, fsyncSync, linkSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { open, readdir, rename, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 
-/** Ending of the files that are written beside their targets, and named after them. */
+/** Suffix that a temporary file adds to its target's name. */
 const TEMPORARY = /\.[0-9a-f]{12}\.tmp$/u
 
 export interface AtomicWriteOptions {
-  /** Permission bits of the file, whatever the umask. */
+  /** File permissions, regardless of the umask. */
   mode: number
-  /** Whether to fail with EEXIST instead of replacing a file that is there. */
+  /** Fail with EEXIST instead of replacing an existing file. */
   exclusive?: boolean
 }
 
 /**
- * Writes a file.
- * @throws the system's error; then the target is as it was and nothing is left beside it
+ * Writes a file atomically.
+ * @throws the system error; the target is then unchanged and no temporary file remains
  */
 export function writeAtomically(path: string, data: string | Uint8Array, options: AtomicWriteOptions): void {
   const temporary = temporaryOf(path)
   try {
-    // With 0600 and 'wx' nobody else can read the file before its mode is set, nor have put a link there.
+    // Mode 0600 and 'wx' keep other users from reading the file early or planting a symlink.
     const descriptor = openSync(temporary, 'wx', 0o600)
     try {
       writeFileSync(descriptor, data)
@@ -34,7 +34,7 @@ export function writeAtomically(path: string, data: string | Uint8Array, options
     } finally {
       closeSync(descriptor)
     }
-    // link(2) fails where rename(2) would replace.
+    // Unlike rename(2), link(2) fails if the target exists.
     if (options.exclusive === true) linkSync(temporary, path)
     else renameSync(temporary, path)
     syncDirectory(dirname(path))
@@ -43,10 +43,7 @@ export function writeAtomically(path: string, data: string | Uint8Array, options
   }
 }
 
-/**
- * Does the same as `writeAtomically` without blocking the caller's thread: a disk may take a second to flush. Replaces what is
- * there.
- */
+/** Asynchronous version of `writeAtomically`, because fsync can take a second. Always replaces an existing file. */
 export async function replaceAtomically(path: string, data: string, mode: number): Promise<void> {
   const temporary = temporaryOf(path)
   try {
@@ -71,15 +68,15 @@ export async function replaceAtomically(path: string, data: string, mode: number
 }
 
 /**
- * Removes what writers of a file left beside it when they were killed. Only for the process that alone writes there, at its
- * start.
- * @param name of the file; without it, of any file in the directory
+ * Removes temporary files left by a killed writer. Call it only at startup, from the only process that writes these
+ * files.
+ * @param name target file name; if omitted, the temporary files of all targets in the directory are removed
  */
 export async function removeHalfWritten(directory: string, name?: string): Promise<void> {
   for (const entry of await readdir(directory)) {
     const written = entry.replace(TEMPORARY, '')
     if (written === entry || written !== (name ?? written)) continue
-    // A directory of that name is none of ours.
+    // Ignore errors: a directory with such a name was not created by DPR.
     await rm(join(directory, entry), { force: true }).catch(() => undefined)
   }
 }

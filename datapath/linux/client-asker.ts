@@ -1,11 +1,11 @@
 /**
- * Finds out whether clients still have their connections with this host, without knowing a sequence number: each connection gets
- * a SYN in its client's name, from within the host. The kernel answers the client with an ACK that says where the connection
- * stands (RFC 5961, 4.2). A client that has it changes nothing; one that has not answers with the exact RST, and the server is
- * told.
+ * Checks whether clients still have their connections to this host, without knowing the sequence numbers. It injects a
+ * SYN with the client's address into the local stack. The kernel sends the client a challenge ACK (RFC 5961, 4.2). A
+ * client that still has the connection ignores it. Otherwise the client replies with a valid RST, which closes the
+ * server's socket.
  *
- *   SYN ──▶ the host's socket ── ACK ──▶ client      has it: silence
- *                             ◀── RST ──             has it no more: the socket ends with ECONNRESET
+ *   SYN ──▶ local socket ── challenge ACK ──▶ client      connection exists: no reply
+ *                        ◀────── RST ───────              connection is gone: the socket fails with ECONNRESET
  */
 import { put16, put32 } from '../packet/bytes.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
@@ -19,22 +19,22 @@ const SOCKADDR_IN6_ADDRESS = 8
 const RAW = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
 
 export interface AskedConnection {
-  /** Addresses as in the flow table. */
+  /** Addresses in the flow table's format. */
   client: number
   published: number
-  /** Client port in the upper half, published port in the lower. */
+  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
   ports: number
-  /** Addresses of a connection of IPv6, 16 bytes each. */
+  /** Addresses of an IPv6 connection, 16 bytes each. */
   ipv6?: { client: Uint8Array; published: Uint8Array }
 }
 
 export class ClientAsker {
   readonly #memory = new libc.NativeMemory(KNOCK_BYTES_MAX + SOCKADDR_IN6_BYTES)
   readonly #fd = libc.socket(libc.AF_INET, RAW, libc.IPPROTO_RAW)
-  /** Socket for IPv6; −1 on a host without it. */
+  /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = libc.socket(libc.AF_INET6, RAW, libc.IPPROTO_RAW)
 
-  /** Asks the client of a connection whether it still has that. @returns whether the kernel took the question */
+  /** Triggers a challenge ACK to the connection's client. @returns whether the kernel accepted the injected SYN */
   ask({ client, published, ports, ipv6 }: AskedConnection): boolean {
     const { bytes, address } = this.#memory
     const [sourcePort, port] = [ports >>> 16, ports & 0xffff]

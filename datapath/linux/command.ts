@@ -1,7 +1,7 @@
 /**
- * Runs the host's own tools (ip, tc, nft). They are the interface that every distribution keeps stable, and an operator
- * can repeat by hand what he finds in our logs. No shell is involved: arguments go as an array, batches through stdin,
- * so nothing in a name or an address can be taken for a command.
+ * Runs external commands (ip, tc, nft). Their interface is stable across distributions, and an operator can repeat a
+ * logged command by hand. No shell is involved: arguments are passed as an array and batches through stdin, which
+ * prevents command injection.
  */
 import { constants } from 'node:fs'
 import { access } from 'node:fs/promises'
@@ -11,21 +11,19 @@ import { runProgram } from './program-run.ts'
 
 export type Tool = keyof typeof TOOLS
 
-/**
- * Time limit for a tool, longer than any of these takes even on a starved host: one that hangs must not hang the daemon's start.
- */
+/** Command timeout, long enough even for an overloaded host. A hung command must not block the daemon's startup. */
 const COMMAND_TIMEOUT_MS = 5_000
 /**
- * Largest number of attempts with a tool that SIGTERM ends: a supervisor sends it to all that a daemon has started, in the moment
- * in which that begins to put the host in order.
+ * Maximum attempts for a command that is killed by SIGTERM. A supervisor sends SIGTERM to all of the daemon's child
+ * processes just as the daemon starts its cleanup.
  */
 const ATTEMPTS = 3
 /**
- * Limit for a tool's output, a listing of some 50,000 filters of somebody else; beyond it the command fails instead of eating
- * memory.
+ * Output limit, enough for a listing of about 50,000 tc filters. A command that exceeds it fails, which limits memory
+ * use.
  */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
-/** Directories where the tools live although an unprivileged login's PATH does not name them. */
+/** System directories that an unprivileged user's PATH may lack. */
 const SYSTEM_DIRECTORIES = ['/usr/local/sbin', '/usr/sbin', '/sbin', '/usr/bin', '/bin']
 
 const TOOLS = {
@@ -38,18 +36,15 @@ const TOOLS = {
 const NEEDED: readonly Tool[] = ['ip', 'tc', 'nft']
 
 export interface Commands {
-  /** The directories that are searched, in PATH form; children that run the same tools use it too. */
+  /** Search path in PATH format. It is also passed to child processes that run the same commands. */
   readonly path: string
   /**
-   * Runs a tool to its end and returns its output.
-   * @param input goes to its stdin, for `-batch -` and `-f -`.
-   * @throws DatapathError E_TOOL_MISSING_* or E_HOST_COMMAND with the tool's own words.
+   * Runs a command to completion and returns its stdout.
+   * @param input the command's stdin, for `-batch -` and `-f -`.
+   * @throws DatapathError E_TOOL_MISSING_*, or E_HOST_COMMAND with the command's error output.
    */
   run(tool: Tool, args: readonly string[], input?: string): Promise<string>
-  /**
-   * Returns an error E_TOOL_MISSING_* for each of these tools that cannot be executed; of those that every daemon needs, unless
-   * given.
-   */
+  /** Returns an E_TOOL_MISSING_* error for each tool that is not installed. By default it checks ip, tc and nft. */
   missing(tools?: readonly Tool[]): Promise<DatapathError[]>
 }
 
@@ -59,7 +54,7 @@ export function systemPath(): string {
   return [...new Set([...own, ...SYSTEM_DIRECTORIES])].join(delimiter)
 }
 
-/** Finds a tool's file, the first one in the directories of `path`; undefined: there is none. */
+/** Returns the first executable with the tool's name in `path`, or undefined. */
 export async function findTool(path: string, tool: Tool): Promise<string | undefined> {
   for (const directory of path.split(delimiter)) {
     const file = join(directory, tool)
@@ -75,7 +70,7 @@ export async function findTool(path: string, tool: Tool): Promise<string | undef
 export function createCommands(path: string = systemPath()): Commands {
   const found = new Map<Tool, string>()
 
-  /** Finds a tool's file, and remembers it; undefined: it is nowhere. */
+  /** Cached `findTool`. */
   async function locate(tool: Tool): Promise<string | undefined> {
     const file = found.get(tool) ?? (await findTool(path, tool))
     if (file !== undefined) found.set(tool, file)
@@ -104,7 +99,12 @@ function toolMissing(tool: Tool, path: string, cause?: unknown): DatapathError {
   const remedy = `Install the package ${debianPackage}: apt install ${debianPackage}`
   const what = `the command ${tool} was not found in ${path}`
   if (tool !== 'wireguard-go') return new DatapathError(code, what, remedy, cause)
-  return new DatapathError(code, `this kernel has no WireGuard, and ${what}`, `${remedy}; or load the module.`, cause)
+  return new DatapathError(
+    code,
+    `this kernel has no WireGuard, and ${what}`,
+    `${remedy}; or load the wireguard kernel module.`,
+    cause,
+  )
 }
 
 async function execute(
@@ -128,8 +128,8 @@ async function execute(
     if (end.code === 0) return end.stdout
     if (end.signal === 'SIGTERM' && attempt < ATTEMPTS) continue
     const reason = end.killed
-      ? `no end within ${COMMAND_TIMEOUT_MS} ms and ${OUTPUT_BYTES_MAX} bytes`
-      : end.stderr.trim().replaceAll(/\s*\n\s*/g, '; ') || `it ended with ${end.signal ?? end.code}`
+      ? `killed after exceeding ${COMMAND_TIMEOUT_MS} ms or ${OUTPUT_BYTES_MAX} bytes of output`
+      : end.stderr.trim().replaceAll(/\s*\n\s*/g, '; ') || `exited with ${end.signal ?? end.code}`
     throw commandFailed(tool, args, input, end.stderr, reason)
   }
 }
@@ -146,7 +146,7 @@ function commandFailed(
   return new DatapathError(
     'E_HOST_COMMAND',
     `${tool} ${line ?? args.join(' ')}: ${reason}`,
-    'The reason is in the words of the tool itself; the same command can be repeated by hand. Often the kernel lacks a ' +
-      'module (sch_ingress, cls_u32, act_mirred, nf_tables), or another program has just changed the same thing.',
+    'Run the command by hand to reproduce the error. Common causes are a missing kernel module (sch_ingress, cls_u32, ' +
+      'act_mirred, nf_tables) or another program that changed the same setting at the same time.',
   )
 }

@@ -1,18 +1,19 @@
 /**
- * Connections whose server is behind a translation of addresses on this host, in a container with a published port say:
- * its sockets are in another network namespace, and only connection tracking knows them here. It knows dead ones as well:
- * an entry whose container lost its network stays for five days, so whoever lists says which servers are gone.
+ * Lists connections to servers behind DNAT on this host, such as a container with a published port. Their sockets are
+ * in another network namespace, so only conntrack shows them. Conntrack also keeps dead connections: an entry stays for
+ * five days after its container has lost its network. The caller must therefore report which servers are gone.
  *
- * The kernel is asked as netlink.ts says, by <linux/netfilter/nfnetlink_conntrack.h>. Numbers in attributes are in network order.
+ * The table is dumped over netlink (netlink.ts, <linux/netfilter/nfnetlink_conntrack.h>). Attributes are in network
+ * byte order.
  *
  *   request    nlmsghdr 16 | nfgenmsg 4: family, version, resource | CTA_STATUS, CTA_STATUS_MASK: a filter (Linux 5.17)
- *   answers    nlmsghdr 16 | nfgenmsg 4 | attributes, of which count
+ *   response   nlmsghdr 16 | nfgenmsg 4 | attributes, of which these are used:
  *
- *     CTA_TUPLE_ORIG    client:port → published:port                        CTA_STATUS      IPS_… bits
- *     CTA_TUPLE_REPLY   the server as it is: address:port → …               CTA_PROTOINFO   CTA_PROTOINFO_TCP: state, flags
+ *     CTA_TUPLE_ORIG    client:port → VIP:port                              CTA_STATUS      IPS_… bits
+ *     CTA_TUPLE_REPLY   real server address:port → …                        CTA_PROTOINFO   CTA_PROTOINFO_TCP: state, flags
  *
- * Only a connection that has seen its whole handshake ("assured") counts: one packet from the middle of a connection that nobody
- * knows makes an entry too. The state of the server's socket follows from which end has closed.
+ * Only ASSURED entries (completed handshake) are listed, because a stray mid-stream packet also creates an entry. The
+ * state of the server's socket is derived from which side closed first:
  *
  *   conntrack      one FIN seen    that FIN acknowledged    both FINs seen
  *   client first   CLOSE_WAIT      CLOSE_WAIT               LAST_ACK
@@ -46,32 +47,32 @@ import { failure } from './sock-diag.ts'
 import { u16, u32 } from '../packet/bytes.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
 
-/** File with the number of entries in this network namespace. Without it the kernel has no conntrack, or has not loaded it. */
+/** Number of conntrack entries in this network namespace. The file is missing if conntrack is not loaded. */
 const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count'
-/** Time limit for a datagram by way of `lo`; a firewall may drop it. */
+/** Timeout for the loopback test datagram, which a firewall may drop. */
 const ECHO_MS = 200
 const NONE: DumpCounters = { interrupted: 0, ignored: 0 }
 /**
- * Length of the rest after a look, as a multiple of the look's own, and its bounds. The kernel walks all places of its table, 20
- * ms with the 262,144 that a host has by default, though it holds nothing for us. So a look is followed by a rest as long as no
- * translation was ever found, and none seems to be missing.
+ * Pause between dumps, as a multiple of the dump's duration, and its limits. The kernel walks the whole hash table even
+ * if nothing matches, which takes 20 ms with the default 262,144 buckets. The pause applies as long as no DNAT
+ * connection has ever been found and none appears to be missing.
  */
 const REST = 200
 const REST_MS_MIN = 2_000
 const REST_MS_MAX = 10_000
 
-/** Knowledge about the servers behind translations. */
+/** Tracks which servers behind DNAT still exist. */
 export interface ServerLook {
-  /** Whether nobody has this address any more, an unsigned number; asked for each connection. */
+  /** Whether the server at this IPv4 address (an unsigned number) is gone. Called for each connection. */
   isGone(address: number): boolean
-  /** Asks after the servers that are due; called after each list. */
+  /** Probes the servers that are due for a check. Called after each dump. */
   look(): void
 }
 const ALL_THERE: ServerLook = { isGone: () => false, look: () => undefined }
 
 export class Conntrack {
   readonly #servers: ServerLook
-  /** Dump of the table, made when there is something to ask: most hosts have no translation. */
+  /** Created on first use, because most hosts do no DNAT. */
   #dump: NetlinkDump | undefined
   #hasFound = false
   #restsUntilMs = -Infinity
@@ -85,9 +86,10 @@ export class Conntrack {
   }
 
   /**
-   * Adds all connections of the list's scope whose server is behind a translation. One call at a time. Where conntrack is not at
-   * work it is not asked: the question would load it.
-   * @param flows how many connections the caller knows of; if the list has as many already, this may find none
+   * Adds all connections in the list's scope whose server is behind DNAT. Calls must not overlap. If conntrack is not
+   * in use, it is not queried, because the query would load the module.
+   * @param flows number of connections that the caller expects; if the list already has that many, the dump may be
+   * skipped
    * @throws DatapathError E_SOCKET_TABLE
    */
   async addTo(list: SocketList, flows = Infinity): Promise<void> {
@@ -107,13 +109,15 @@ export class Conntrack {
     this.#restsUntilMs = endedMs + Math.min(REST_MS_MAX, Math.max(REST_MS_MIN, (endedMs - begunMs) * REST))
   }
 
-  /** Closes the socket, after a list that is being made. Idempotent. */
+  /** Closes the socket once a running dump has finished. Idempotent. */
   close(): void {
     this.#dump?.close()
   }
 }
 
-/** Whether the kernel tracks connections in this network namespace: then it knows a datagram that we send to ourselves. */
+/**
+ * Whether conntrack is active in this network namespace. If the table is empty, a loopback datagram is sent as a test.
+ */
 export async function isTracking(): Promise<boolean> {
   return (await trackedConnections()) > 0 || ((await isToldToOurselves()) && (await trackedConnections()) > 0)
 }
@@ -139,7 +143,7 @@ async function isToldToOurselves(): Promise<boolean> {
   }
 }
 
-/** Numbers fixed by the kernel: subsystem 1, messages 0 and 1. */
+/** Kernel ABI constants: subsystem 1, messages 0 and 1. */
 export const CT_NEW = 0x100
 const CT_GET = 0x101
 const NFGENMSG_BYTES = 4
@@ -169,11 +173,11 @@ const CT_ESTABLISHED = 3
 const CT_FIN_WAIT = 4
 const CT_CLOSE_WAIT = 5
 const CT_LAST_ACK = 6
-/** Flag of the end that sent the first FIN. */
+/** Set for the side that sent the first FIN. */
 const CLOSE_INIT = 0x4
 const NO_STATE = 0
 
-/** State of the server's socket by conntrack's state, where the client closed first, or nobody; and where the server did. */
+/** Maps the conntrack state to the server's socket state. `CLIENT_FIRST` applies unless the server closed first. */
 const CLIENT_FIRST: Readonly<Record<number, number>> = {
   [CT_ESTABLISHED]: TCP_ESTABLISHED,
   [CT_FIN_WAIT]: TCP_CLOSE_WAIT,
@@ -186,7 +190,7 @@ const SERVER_FIRST: Readonly<Record<number, number>> = {
   [CT_CLOSE_WAIT]: TCP_FIN_WAIT2,
 }
 
-/** Asks for all connections with a translated destination; a kernel without the filter gives all there are. */
+/** Builds a dump request for all DNAT connections. A kernel without filter support returns all connections. */
 export function connectionsRequest(sequence: number): Uint8Array<ArrayBuffer> {
   const filter = ATTRIBUTE_HEADER_BYTES + 4
   const bytes = new Uint8Array(NLMSG_HEADER_BYTES + NFGENMSG_BYTES + 2 * filter)
@@ -202,7 +206,7 @@ export function connectionsRequest(sequence: number): Uint8Array<ArrayBuffer> {
   return bytes
 }
 
-/** Both ends of a connection, as one of its directions has them; an address of IPv6 by its number. */
+/** The conntrack tuple of one direction. IPv6 addresses are stored as their `ipv6Number`. */
 interface Tuple {
   source: number
   destination: number
@@ -211,7 +215,7 @@ interface Tuple {
   protocol: number
 }
 
-/** Contents of the message that is being read; overwritten by the next. */
+/** Fields of the message being parsed, overwritten by the next message. */
 const original: Tuple = { source: 0, destination: 0, sourcePort: 0, destinationPort: 0, protocol: 0 }
 const reply: Tuple = { ...original }
 let status = 0
@@ -219,8 +223,8 @@ let tcpState = 0
 let serverFlags = 0
 
 /**
- * Puts connections of a dump into a list, but for those whose server `isGone`. Only IPv4 addresses are asked about; others are
- * taken to be there.
+ * Returns a message handler that adds dumped connections to a list, except those whose server `isGone`. Only IPv4
+ * servers are checked; IPv6 servers are assumed to exist.
  */
 export function takeConnections(list: SocketList, isGone: (server: number) => boolean): TakeMessage {
   return (type, bytes, at, end) => {
@@ -254,8 +258,7 @@ function readEntry(bytes: Uint8Array, start: number, end: number): void {
 }
 
 /**
- * Reads one direction of a connection. Addresses and ports lie in two nests, whose types differ; so do the lengths of what is in
- * them.
+ * Parses a conntrack tuple. Addresses and ports are in two nested attributes with different types and value lengths.
  */
 function readTuple(bytes: Uint8Array, start: number, end: number, tuple: Tuple): void {
   for (let at = start; at + ATTRIBUTE_HEADER_BYTES <= end;) {
@@ -289,7 +292,7 @@ function readEnd(bytes: Uint8Array, at: number, nest: number, type: number, valu
   }
 }
 
-/** Reads the state of TCP, which lies in a nest of its own within this one. */
+/** Parses the TCP state from the nested CTA_PROTOINFO_TCP attribute. */
 function readProtocol(bytes: Uint8Array, start: number, end: number): void {
   if ((u16le(bytes, start + 2) & NLA_TYPE_MASK) !== CTA_PROTOINFO_TCP) return
   for (let at = start + ATTRIBUTE_HEADER_BYTES; at + ATTRIBUTE_HEADER_BYTES < end;) {

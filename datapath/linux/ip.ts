@@ -1,4 +1,4 @@
-/** Interfaces and their addresses, as ip(8) tells them: for changes to the host, which are made by the same tool. */
+/** Reads interfaces and addresses with ip(8), for code that also changes them with ip(8). */
 import type { Commands } from './command.ts'
 
 /** An interface with its addresses. */
@@ -8,7 +8,7 @@ export interface AddressedInterface {
   mtu: number
   /** Addresses without prefix length. */
   addresses: string[]
-  /** Addresses of IPv6 from which connections to anywhere may begin: global and not deprecated. */
+  /** IPv6 addresses that can be the source of outgoing connections: global and not deprecated. */
   ipv6Sources: string[]
 }
 
@@ -19,7 +19,7 @@ interface IpAddressJson {
   addr_info?: { family?: string; local?: string; scope?: string; deprecated?: boolean }[]
 }
 
-/** Reads every interface of this network namespace, by name. One command; /sys may show another namespace's. */
+/** Reads all interfaces of this network namespace, by name. It uses ip(8) because /sys may show another namespace. */
 export async function readInterfaces(commands: Commands): Promise<Map<string, AddressedInterface>> {
   const listed = JSON.parse(await commands.run('ip', ['-j', 'address', 'show'])) as IpAddressJson[]
   const interfaces = new Map<string, AddressedInterface>()
@@ -38,15 +38,15 @@ export async function readInterfaces(commands: Commands): Promise<Map<string, Ad
   return interfaces
 }
 
-/** An interface with its kind. */
+/** An interface with its device type. */
 export interface Device {
   name: string
   ifindex: number
-  /** MAC of a link with Ethernet headers; else what `ip` shows in its place. */
+  /** MAC address. For a non-Ethernet link, the link-layer address that `ip` prints. */
   mac: string
-  /** Kind of the device: `wireguard`, `tun`, `bridge` …; undefined for hardware. */
+  /** Device type, such as `wireguard`, `tun` or `bridge`; undefined for a physical NIC. */
   kind: string | undefined
-  /** Name that somebody has given it besides. */
+  /** The interface alias (ifalias). */
   alias: string | undefined
 }
 
@@ -66,12 +66,12 @@ export async function readDevices(commands: Commands): Promise<Device[]> {
   )
 }
 
-/** Reads one interface; undefined if there is none of that name. */
+/** Reads one interface, or returns undefined if it does not exist. */
 export async function readDevice(commands: Commands, name: string): Promise<Device | undefined> {
   return (await readDevices(commands)).find((device) => device.name === name)
 }
 
-/** Deletes interfaces; those that are not there count as deleted. */
+/** Deletes the interfaces that exist and ignores the others. */
 export async function deleteDevices(commands: Commands, names: readonly string[]): Promise<void> {
   for (const name of names) {
     if ((await readDevice(commands, name)) !== undefined) await commands.run('ip', ['link', 'delete', 'dev', name])

@@ -1,19 +1,19 @@
 /**
- * The system calls of the tun engine, through an FFI (koffi) and without C of our own.
+ * System calls for the datapath, made through an FFI (koffi) so that no native addon is needed.
  *
- * Buffers are passed as plain numbers (addresses below 2^47 fit a double exactly), so that a call allocates nothing;
- * they come from `NativeMemory` only, because an address does not keep a buffer alive.
- * Every descriptor is opened close-on-exec: the guard must not inherit a device and keep it alive.
+ * Buffers are passed as plain numbers (a double holds addresses below 2^47 exactly), so a call allocates nothing. Use
+ * only `NativeMemory` buffers, because an address does not protect a buffer from garbage collection. Open every
+ * descriptor close-on-exec, so that the guard process does not inherit a device and keep it alive.
  */
 import { arch } from 'node:os'
 import koffi from 'koffi'
 
 const libc = koffi.load('libc.so.6')
 
-/** Number of bpf(2). On other machines one that no kernel knows: nobody has looked it up. */
+/** System call number of bpf(2). It is -1 (invalid) on unsupported architectures. */
 export const BPF_SYSCALL = { x64: 321, arm64: 280 }[arch() as string] ?? -1
 
-/** Numbers fixed by the kernel's ABI (x86-64 and arm64). */
+/** Kernel ABI constants (x86-64 and arm64). */
 export const O_RDONLY = 0
 export const O_RDWR = 2
 export const O_NONBLOCK = 0o4000
@@ -127,7 +127,7 @@ const syscall: Call<[number: number, command: number, attributes: number, bytes:
   'long',
   ['long', 'int', 'uintptr_t', 'uint32'],
 )
-/** Index of an interface by name; 0: there is none. */
+/** Returns an interface's index, or 0 if the interface does not exist. */
 export const interfaceIndex: (name: string) => number = libc.func('if_nametoindex', 'uint32', ['str'])
 const clockGettime: Call<[clock: number, timespec: number]> = libc.func('clock_gettime', 'int', ['int', 'uintptr_t'])
 const strerror: (errno: number) => string = libc.func('strerror', 'str', ['int'])
@@ -138,14 +138,14 @@ export function bpf(command: number, attributes: number, bytes: number): number 
 }
 
 /**
- * send(2) on a thread of the pool, for calls that keep the kernel busy for milliseconds: the event loop goes on meanwhile. Why a
- * call failed is not known, since errno is that thread's.
+ * Runs send(2) on the thread pool, for calls that take milliseconds and would block the event loop. The failure reason
+ * is not available, because errno is thread-local.
  */
 export function sendInPool(fd: number, buffer: number, bytes: number, flags: number): Promise<number> {
   return new Promise((resolve, reject) => sendFunction.async(fd, buffer, bytes, flags, settle(resolve, reject)))
 }
 
-/** recvmmsg(2) on a thread of the pool. `messages` is the address of `count` structs mmsghdr. */
+/** Runs recvmmsg(2) on the thread pool. `messages` is the address of an array of `count` mmsghdr structs. */
 export function recvmmsgInPool(fd: number, messages: number, count: number, flags: number): Promise<number> {
   return new Promise((resolve, reject) =>
     recvmmsgFunction.async(fd, messages, count, flags, 0, settle(resolve, reject)),
@@ -165,17 +165,14 @@ export function describeErrno(code: number): string {
   return strerror(code)
 }
 
-/** Size from which on V8 does not move a buffer: it keeps smaller ones on its own heap and moves them. */
+/** Minimum size of a buffer with a stable address. V8 keeps smaller buffers on its heap and may move them. */
 const UNMOVED_BYTES_MIN = 128
-/**
- * Buffers that are never given back: a reference from JavaScript is all that keeps their memory; an address alone would outlive
- * it.
- */
+/** References that keep native buffers from being garbage collected while their addresses are in use. */
 const kept: ArrayBuffer[] = []
 
 /**
- * Memory whose address may be given to the kernel: it never moves, and is never freed while its thread lives. Make one
- * per purpose and use it again; each call of the constructor costs its size for good.
+ * A buffer whose address can be passed to the kernel. It never moves and is not freed until its thread exits, so
+ * allocate one per purpose and reuse it.
  */
 export class NativeMemory {
   readonly bytes: Uint8Array<ArrayBuffer>
@@ -198,14 +195,14 @@ export function boottimeMs(): number {
   return clockMs(CLOCK_BOOTTIME)
 }
 
-/** CLOCK_MONOTONIC in ms, which stands still while the host is suspended. */
+/** CLOCK_MONOTONIC in ms. It does not advance while the host is suspended. */
 export function monotonicMs(): number {
   return clockMs(CLOCK_MONOTONIC)
 }
 
 /**
- * Processor time of the calling thread. What getrusage says, and with it `process.threadCpuUsage`, is brought up to date by the
- * scheduler's tick only, every 4 ms.
+ * CPU time of the calling thread in ms. getrusage and `process.threadCpuUsage` are too coarse: they are updated only on
+ * a scheduler tick, every 4 ms.
  */
 export function threadCpuMs(): number {
   return clockMs(CLOCK_THREAD_CPUTIME_ID)

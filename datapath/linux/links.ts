@@ -1,12 +1,12 @@
 /**
- * The kernel's table of interfaces and addresses, and word that it has changed: rtnetlink(7), one socket that hears of every
- * change, another one for each reading. A notification is only ever a reason to read again, so one that is lost for want of
- * room (ENOBUFS) costs nothing but a reading.
+ * Reads the kernel's interfaces and addresses over rtnetlink(7) and watches them for changes. One socket receives
+ * change notifications, and each read opens another socket. A notification only triggers a new read, so a socket buffer
+ * overflow (ENOBUFS) loses no information.
  *
- * Readings and looks for changes return at once: the kernel makes the answer to a request while it is sent, and hands it over as
- * it is read.
+ * No call blocks: the kernel generates the response during the send and receive calls.
  *
- * The messages are those of <linux/if_link.h> and <linux/if_addr.h>, asked for as netlink.ts says; addresses in network order.
+ * Message formats are from <linux/if_link.h> and <linux/if_addr.h>; see also netlink.ts. Addresses are in network byte
+ * order.
  *
  *   request     nlmsghdr 16 | ifinfomsg 16 | attribute IFLA_EXT_MASK: without statistics
  *               nlmsghdr 16 | ifaddrmsg 8
@@ -33,7 +33,7 @@ import {
 } from './netlink.ts'
 import { attachFilter, type Instruction } from './socket-filter.ts'
 
-/** Numbers fixed by the kernel. */
+/** Kernel ABI constants. */
 const RTM_NEWLINK = 16
 const RTM_GETLINK = 18
 const RTM_NEWADDR = 20
@@ -58,17 +58,17 @@ const IFF_UP = 0x1
 const IFF_RUNNING = 0x40
 const NO_MAC = '00:00:00:00:00:00'
 /**
- * Multicast groups (RTNLGRP_* as bits): interfaces come, go and change; queueing disciplines and filters; IPv4 addresses come
- * and go; settings such as rp_filter.
+ * Multicast groups (RTNLGRP_* as a bit mask) for changes to links, qdiscs and filters, IPv4 addresses, and settings
+ * such as rp_filter.
  */
 const CHANGE_GROUPS = 0x1 | 0x8 | 0x10 | 0x80_0000
-/** Multicast groups for routes of IPv4 and IPv6, which come, go and change. */
+/** Multicast groups for IPv4 and IPv6 route changes. */
 const ROUTE_GROUPS = 0x40 | 0x400
-/** Protocol number by which our routes are known (host/routes.ts). */
+/** Route protocol number that identifies DPR's routes (host/routes.ts). */
 export const ROUTE_PROTOCOL = 205
 /**
- * Filter for notifications. Of routes only ours pass: a router on the internet has some hundred changes a second. Words are in
- * network order.
+ * Socket filter that drops route notifications except those for DPR's routes. A router with a full BGP table gets
+ * hundreds of route changes per second. Operands are in network byte order.
  */
 const FILTER: readonly Instruction[] = [
   [0x28, 0, 0, 4], // message type
@@ -82,38 +82,38 @@ const FILTER: readonly Instruction[] = [
 /** struct sockaddr_nl: family, padding, port id, groups. */
 const SOCKADDR_BYTES = 12
 
-/** Largest number of notifications that are taken in one look; more than this count as a change all the same. */
+/** Maximum number of notifications drained per call. */
 const NOTIFICATIONS_MAX = 256
-/** Largest number of readings in a row: a table that changes all the time would be read for ever. */
+/** Maximum number of attempts, so that a constantly changing table is not read forever. */
 const ATTEMPTS = 3
 
 export interface KernelAddress {
-  /** IPv4 address, dotted. */
+  /** IPv4 address in dotted-quad notation. */
   address: string
   prefixLength: number
 }
 
 export interface KernelIpv6Address {
-  /** As RFC 5952 writes it. */
+  /** Canonical form (RFC 5952). */
   address: string
   /** Whether it is a privacy address (RFC 8981). */
   isTemporary: boolean
   isDeprecated: boolean
 }
 
-/** An interface by name, and by the index that tells it from a later one of the same name. */
+/** An interface's name and index. The index distinguishes it from a re-created interface with the same name. */
 export interface InterfaceIdentity {
   name: string
   ifindex: number
 }
 
-/** An interface as the kernel tells it. */
+/** An interface as reported by rtnetlink. */
 export interface KernelLink extends InterfaceIdentity {
   /** MAC in lower case with colons; all zeros where the link has no Ethernet header. */
   mac: string
   /** MTU in bytes. */
   mtu: number
-  /** Whether the link is set up by its administrator, and has a carrier. */
+  /** Whether the link is administratively up and has a carrier. */
   up: boolean
   /** IPv4 addresses, in the kernel's order. */
   addresses: KernelAddress[]
@@ -130,7 +130,7 @@ export class LinkTable {
   #fd = -1
   #sequence = 0
 
-  /** Hears of changes from now on. @throws DatapathError E_LINK_TABLE */
+  /** Subscribes to change notifications. @throws DatapathError E_LINK_TABLE */
   open(): void {
     if (this.#fd >= 0) return
     const fd = openSocket(libc.SOCK_NONBLOCK)
@@ -141,12 +141,12 @@ export class LinkTable {
     if (libc.bind(fd, request.address, SOCKADDR_BYTES) < 0) {
       const why = libc.describeErrno(libc.errno())
       libc.close(fd)
-      throw failure(`a socket for its changes: ${why}`)
+      throw failure(`cannot subscribe to change notifications: ${why}`)
     }
     this.#fd = fd
   }
 
-  /** Whether anything has changed since the last call, or may have; one system call if not. */
+  /** Whether anything may have changed since the last call. Costs one system call if nothing has changed. */
   changed(): boolean {
     let notifications = 0
     while (notifications < NOTIFICATIONS_MAX) {
@@ -171,13 +171,13 @@ export class LinkTable {
     }
   }
 
-  /** Stops hearing of changes. Idempotent. */
+  /** Unsubscribes from change notifications. Idempotent. */
   close(): void {
     if (this.#fd >= 0) libc.close(this.#fd)
     this.#fd = -1
   }
 
-  /** Reads one table into `links`. @returns false if something may be missing */
+  /** Dumps one table into `links`. @returns false if the dump was interrupted and may be incomplete */
   #dump(fd: number, make: (sequence: number) => Uint8Array, links: Map<number, KernelLink>): boolean {
     const dump = dumpProgress(++this.#sequence)
     const asked = make(dump.sequence)
@@ -216,7 +216,7 @@ function failure(why: string): DatapathError {
   return new DatapathError(
     'E_LINK_TABLE',
     `reading the kernel's interfaces and addresses failed: ${why}`,
-    'rtnetlink must be allowed (seccomp, SELinux). A running daemon goes on with what it knew, and tries again.',
+    'Allow rtnetlink in the seccomp or SELinux policy. A running daemon keeps its last known state and retries.',
   )
 }
 
@@ -240,7 +240,7 @@ function requestQdiscs(sequence: number): Uint8Array {
   return finishRequest(request, RTM_GETQDISC, NLM_F_REQUEST | NLM_F_DUMP, sequence)
 }
 
-/** Reads one datagram of answers into `links`, by index. Addresses of an interface that is not there are passed over. */
+/** Parses one response datagram into `links`, keyed by interface index. Addresses of unknown interfaces are skipped. */
 export function readLinkMessages(
   datagram: DataView,
   bytes: number,
@@ -277,8 +277,8 @@ function readLink(datagram: DataView, body: number, end: number, links: Map<numb
 }
 
 /**
- * Reads an address of an interface. On a point-to-point link IFA_ADDRESS is the other end's; IFA_LOCAL is ours always, where it
- * is given.
+ * Parses an interface address. IFA_LOCAL is preferred, because on a point-to-point link IFA_ADDRESS is the remote
+ * address.
  */
 function readAddress(datagram: DataView, body: number, end: number, links: Map<number, KernelLink>): void {
   const link = links.get(datagram.getInt32(body + 4, true))
@@ -318,8 +318,8 @@ function addressText(datagram: DataView, from: number): string {
 }
 
 /**
- * Reads the addresses of IPv6 with interface, scope and flags: a text to be compared with a later one. Their lifetimes are not in
- * it.
+ * Returns the raw list of IPv6 addresses with interface, scope and flags. It has no lifetimes, so two results can be
+ * compared to detect changes.
  */
 export function readIpv6Addresses(): string {
   try {
@@ -330,8 +330,8 @@ export function readIpv6Addresses(): string {
 }
 
 /**
- * Adds their IPv6 addresses to interfaces.
- * @param listing from `readIpv6Addresses`: lines of `address index length scope flags name`, the numbers in hex
+ * Returns the interfaces with their IPv6 addresses added.
+ * @param listing from `readIpv6Addresses`: lines of `address index length scope flags name`, with numbers in hex
  */
 export function addIpv6Addresses(links: readonly KernelLink[], listing: string): KernelLink[] {
   const rows = Map.groupBy(listing.matchAll(/^([\da-f]{32}) (\w+) \w+ \w+ (\w+) /gmu), ([, , index]) =>
@@ -347,12 +347,15 @@ export function addIpv6Addresses(links: readonly KernelLink[], listing: string):
   }))
 }
 
-/** Column of /proc/net/dev, counted behind the name: 8 of receive, then transmit bytes, packets, errs, drop. */
+/**
+ * Index of the transmit drop column in /proc/net/dev. After the name come 8 receive columns, then bytes, packets, errs,
+ * drop.
+ */
 const TRANSMIT_DROP = 11
 
 /**
- * Number of frames that the kernel dropped before the reader of a TUN/TAP device could take them; 0 for a device that is not
- * there.
+ * Number of frames that the kernel dropped before the reader of a TUN/TAP device could read them; 0 if the device is
+ * missing.
  */
 export function droppedByDevice(device: string): number {
   try {

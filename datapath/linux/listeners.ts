@@ -1,9 +1,9 @@
 /**
- * Listeners on this host: the kernel's TCP sockets in LISTEN and its UDP sockets without a peer, by sock_diag(7) or else from the
- * text of /proc/net. Sockets in other network namespaces are not seen, so a service without a listener may still be there, in a
- * container behind a published port.
+ * Lists this host's listening sockets: TCP sockets in LISTEN and unconnected UDP sockets. It uses sock_diag(7) and
+ * falls back to /proc/net. Sockets in other network namespaces are not visible, so a service without a listener may
+ * still run in a container with a published port.
  *
- *   answers    nlmsghdr 16 | inet_diag_msg 72 | attributes
+ *   response        nlmsghdr 16 | inet_diag_msg 72 | attributes
  *   inet_diag_msg   0 family | 1 state | 4 source port | 8 source 16 | 40 interface | …     (sock-diag.ts)
  */
 import { createReadStream } from 'node:fs'
@@ -28,29 +28,29 @@ import { INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
 
 export type Protocol = 'tcp' | 'udp'
 
-/** Numbers fixed by the kernel: include/net/tcp_states.h, <linux/inet_diag.h>. */
+/** Kernel ABI constants from include/net/tcp_states.h and <linux/inet_diag.h>. */
 const TCP_CLOSE = 7
 const TCP_LISTEN = 10
 const REQUEST_BYTES = 56
 const INET_DIAG_SKV6ONLY = 11
-/** State of a TCP socket that waits for connections, and of a UDP socket that hears everybody. */
+/** Socket state of a listening TCP socket and of an unconnected UDP socket. */
 const LISTENING = { tcp: TCP_LISTEN, udp: TCP_CLOSE } as const
 const NUMBERS = { tcp: 6, udp: 17 } as const
-/** Index of `lo`: a socket that is bound to it hears nobody from outside. */
+/** Index of `lo`. A socket bound to this device receives no external traffic. */
 const LOOPBACK_IFINDEX = 1
 
 interface Port {
-  /** Whether a socket hears all addresses of the family. */
+  /** Whether a socket is bound to the wildcard address of the family. */
   isAny4: boolean
   isAny6: boolean
   readonly addresses: Set<string>
 }
 
-/** Addresses and ports on which somebody listens. */
+/** The set of addresses and ports that have a listening socket. */
 export class Listeners {
   readonly #ports = new Map<string, Port>()
 
-  /** @param address as text; undefined: all of its family, or of both families */
+  /** @param address the bound address; undefined for the wildcard address of `family` */
   add(protocol: Protocol, port: number, address: string | undefined, family: 4 | 6 | 'both'): void {
     const key = `${protocol}/${port}`
     const known = this.#ports.get(key) ?? { isAny4: false, isAny6: false, addresses: new Set() }
@@ -63,7 +63,7 @@ export class Listeners {
     known.isAny6 ||= family !== 4
   }
 
-  /** Whether a client who writes to this address finds a listener. */
+  /** Whether a socket listens on this address and port. */
   has(protocol: Protocol, port: number, address: string): boolean {
     const known = this.#ports.get(`${protocol}/${port}`)
     if (known === undefined) return false
@@ -71,13 +71,13 @@ export class Listeners {
   }
 }
 
-/** Lists listeners again and again. */
+/** Reads the listening sockets, reusing one netlink socket across calls. */
 export class ListenerTable {
   readonly #dump = new NetlinkDump(libc.NETLINK_SOCK_DIAG, failure)
   readonly #hasDiag = { tcp: true, udp: true }
 
   /**
-   * Lists the listeners of some protocols. One call at a time.
+   * Lists the listening sockets of the given protocols. Calls must not overlap.
    * @throws DatapathError E_SOCKET_TABLE
    */
   async read(protocols: readonly Protocol[]): Promise<Listeners> {
@@ -89,16 +89,16 @@ export class ListenerTable {
     return listeners
   }
 
-  /** Adds the listeners that sock_diag shows. @returns false if the kernel does not offer it */
+  /** Adds the listeners that sock_diag reports. @returns false if the kernel does not support sock_diag */
   async #readDiag(protocol: Protocol, listeners: Listeners): Promise<boolean> {
     for (const family of [libc.AF_INET, libc.AF_INET6]) {
       const isOffered = await this.#dump.run({
         request: (sequence) => listenerRequest(family, protocol, sequence),
         take: takeListeners(protocol, listeners),
-        // Listeners that are taken twice count once.
+        // No reset is needed, because adding a listener twice has no effect.
         again: () => undefined,
       })
-      // The kernel may lack IPv6; then no socket is of that family.
+      // A kernel without IPv6 is not an error; it just has no IPv6 sockets.
       if (!isOffered && family === libc.AF_INET) return false
     }
     return true
@@ -114,7 +114,7 @@ function failure(why: string): DatapathError {
   return new DatapathError(
     'E_SOCKET_TABLE',
     `listing the kernel's listening sockets failed: ${why}`,
-    'It is tried again every second; until then a server that ends is not noticed, unless it has a health check.',
+    'The daemon retries every second. Until that succeeds, only a health check can detect a stopped server.',
   )
 }
 
@@ -128,7 +128,7 @@ function listenerRequest(family: number, protocol: Protocol, sequence: number): 
   return bytes
 }
 
-/** Puts the sockets of a dump among the listeners. */
+/** Returns a message handler that adds dumped sockets to `listeners`. */
 function takeListeners(protocol: Protocol, listeners: Listeners): TakeMessage {
   return (type, bytes, at, end) => {
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
@@ -145,7 +145,10 @@ function takeListeners(protocol: Protocol, listeners: Listeners): TakeMessage {
   }
 }
 
-/** Reads an address of an IPv6 socket; undefined: all addresses. One of IPv4 in disguise is shown as IPv4. */
+/**
+ * Formats an IPv6 socket's address. Returns undefined for the wildcard address, and IPv4 text for an IPv4-mapped
+ * address.
+ */
 function ipv6Text(bytes: Uint8Array, at: number): string | undefined {
   const isFront0 = u32(bytes, at) === 0 && u32(bytes, at + 4) === 0
   if (isFront0 && u32(bytes, at + 8) === 0xffff) return bytes.subarray(at + 12, at + 16).join('.')
@@ -163,15 +166,15 @@ function isIpv6Only(bytes: Uint8Array, start: number, end: number): boolean {
 }
 
 /**
- * Line of a table under /proc/net:
+ * Line format of the socket tables in /proc/net:
  *
- *   sl  local_address rem_address   st …       addresses are little-endian words in hex, the rest is hex as one reads it
+ *   sl  local_address rem_address   st …       addresses are little-endian hex words; the other fields are plain hex
  *    0: 6500010A:0035 00000000:0000 07 …
  */
 const LINE = /^\s*\d+: ([0-9A-F]+):([0-9A-F]{4}) [0-9A-F]+:[0-9A-F]{4} ([0-9A-F]{2}) /u
 
 /**
- * Adds all listeners of the text of /proc/net: where sock_diag is not offered.
+ * Adds all listeners from /proc/net. This is the fallback for kernels without sock_diag.
  * @throws DatapathError E_SOCKET_TABLE
  */
 export async function readListeners(protocol: Protocol, listeners: Listeners): Promise<void> {
@@ -181,7 +184,7 @@ export async function readListeners(protocol: Protocol, listeners: Listeners): P
       try {
         for await (const line of createInterface({ input: file })) readListener(line, protocol, listeners)
       } catch (error) {
-        // A kernel without IPv6 has no second table.
+        // The IPv6 table is missing on a kernel without IPv6.
         if ((error as NodeJS.ErrnoException).code !== 'ENOENT' || suffix === '') throw error
       }
     }
@@ -191,8 +194,8 @@ export async function readListeners(protocol: Protocol, listeners: Listeners): P
 }
 
 /**
- * Reads one line; a socket that is no listener is passed over. Nothing in the text says whether a socket for all addresses of
- * IPv6 hears IPv4 as well: most do.
+ * Parses one line and skips sockets that are not listening. /proc does not show IPV6_V6ONLY, so an IPv6 wildcard socket
+ * is assumed to be dual-stack, as most are.
  */
 function readListener(line: string, protocol: Protocol, listeners: Listeners): void {
   const match = LINE.exec(line)

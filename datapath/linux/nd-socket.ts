@@ -1,9 +1,9 @@
 /**
- * Neighbour discovery on one interface: a packet socket that hears solicitations and advertisements, and sockets of IPv6 that
- * belong to the groups in which questions for announced addresses arrive. They have the kernel report these groups (MLD, RFC
- * 3810): otherwise neither the card nor a switch that looks at groups lets such a question through.
+ * Sockets for IPv6 neighbor discovery (NDP) on one interface. A packet socket receives solicitations and
+ * advertisements. Additional IPv6 sockets join the VIPs' solicited-node multicast groups, so that the kernel sends MLD
+ * reports (RFC 3810). Without that, the NIC or a switch with MLD snooping would filter out the solicitations.
  *
- * One socket holds as many groups as fit into its memory for options, net.core.optmem_max: some 365 before Linux 6.8.
+ * net.core.optmem_max limits the number of groups per socket: about 365 before Linux 6.8.
  */
 import { u32 } from '../packet/bytes.ts'
 import { ADVERTISEMENT, SOLICITATION } from '../packet/nd.ts'
@@ -15,37 +15,34 @@ const ETH_P_IPV6 = 0x86dd
 const PACKET_ADD_MEMBERSHIP = 1
 const IPV6_JOIN_GROUP = 20
 const IPV6_LEAVE_GROUP = 21
-/** struct packet_mreq: ifindex | type: a group | length | address[8]. Here it is ff02::1, all nodes. */
+/** struct packet_mreq: ifindex | type (multicast) | length | address[8]. The group is ff02::1 (all nodes). */
 const PACKET_MREQ_BYTES = 16
 const ALL_NODES = [0, 0, 6, 0, 0x33, 0x33, 0, 0, 0, 1, 0, 0]
 /** struct ipv6_mreq: address[16] | ifindex */
 const IPV6_MREQ_BYTES = 20
 
-/**
- * Places of the last words of two addresses, bytes from the beginning of a frame: of the packet's source, and of the address that
- * it is about.
- */
+/** Frame offsets of the last 32 bits of the source address and of the NDP target address. */
 const SOURCE_END = 34
 const TARGET_END = 74
 /**
- * Filter that passes neighbour discovery on to what follows, and nothing else: the socket sees every packet of IPv6 for this
- * host.
+ * Filter prefix that drops everything except neighbor solicitations and advertisements. Without it, the socket would
+ * receive every IPv6 packet for this host.
  */
 const DISCOVERY: readonly Instruction[] = [
   [0x30, 0, 0, 20], // next header
   [0x15, 1, 0, 58], // ICMPv6?
   [0x06, 0, 0, 0],
   [0x30, 0, 0, 54], // type
-  [0x35, 1, 0, SOLICITATION], // at least?
+  [0x35, 1, 0, SOLICITATION], // >= solicitation?
   [0x06, 0, 0, 0],
-  [0x25, 0, 1, ADVERTISEMENT], // more than?
+  [0x25, 0, 1, ADVERTISEMENT], // > advertisement?
   [0x06, 0, 0, 0],
 ]
 const ALL_OF_IT: readonly Instruction[] = [...DISCOVERY, [0x06, 0, 0, 0xffff]]
-/** Attaches the filter, without which packets would be passed over one by one. */
+/** Attaches the filter, so that other packets need not be discarded in user space. */
 const filter = (fd: number): void => void attachFilter(fd, ALL_OF_IT)
 
-/** Memory for all sockets of this thread, for one call at a time. */
+/** Scratch buffer shared by all sockets of this thread. */
 const { address, bytes, view } = new libc.NativeMemory(128)
 
 interface JoinedGroup {
@@ -61,16 +58,20 @@ export class NdSocket extends NeighbourSocket {
 
   /** @throws DatapathError E_NOT_ROOT or E_ENGINE */
   constructor(ifindex: number) {
-    super(ifindex, { name: 'neighbour discovery', etherType: ETH_P_IPV6, hasGroups: true, filter })
+    super(ifindex, { name: 'neighbor discovery', etherType: ETH_P_IPV6, hasGroups: true, filter })
     this.#ifindex = ifindex
-    // The kernel belongs to this group, too, but not where IPv6 is off: then an answer to everybody would not be heard.
+    // Join the all-nodes group explicitly. If IPv6 is off on the interface, the kernel has not joined it, and multicast
+    // advertisements would be missed.
     view.setInt32(0, ifindex, true)
     bytes.set(ALL_NODES, 4)
     this.#hearsEverybody =
       libc.setsockopt(this.fd, libc.SOL_PACKET, PACKET_ADD_MEMBERSHIP, address, PACKET_MREQ_BYTES) === 0
   }
 
-  /** Hears only messages from these addresses, or about them, from now on, and a few others. @param addresses 16 bytes each */
+  /**
+   * Receives only NDP messages whose source or target is one of these addresses (16 bytes each), plus rare false
+   * positives.
+   */
   hearOnly(addresses: Iterable<Uint8Array>): void {
     const ends = Array.from(addresses, (bytes) => u32(bytes, 12))
     const isNarrow = attachFilter(this.fd, [...DISCOVERY, ...wordFilter(ends, [SOURCE_END, TARGET_END])])
@@ -78,8 +79,8 @@ export class NdSocket extends NeighbourSocket {
   }
 
   /**
-   * Belongs to these groups from now on, and to no others; one that cannot be joined is tried again with the next call.
-   * @returns how many cannot be heard, the group of all nodes included
+   * Joins these multicast groups and leaves all others. A failed join is retried on the next call.
+   * @returns number of groups that could not be joined, including the all-nodes group
    */
   follow(groups: readonly Uint8Array[]): number {
     const wanted = new Map(groups.map((group) => [group.join('.'), group]))
@@ -103,17 +104,17 @@ export class NdSocket extends NeighbourSocket {
     this.#groups.clear()
   }
 
-  /** Joins a group. @returns the socket that has joined */
+  /** Joins a multicast group. @returns the socket that holds the membership */
   #join(group: Uint8Array): number | undefined {
     for (const fd of this.#groupFds) {
       if (this.#change(fd, IPV6_JOIN_GROUP, group)) return fd
-      // Another socket helps only where memory was wanting.
+      // Trying another socket only helps after ENOMEM.
       if (libc.errno() !== libc.ENOMEM) return undefined
     }
     const fd = libc.socket(libc.AF_INET6, libc.SOCK_DGRAM | libc.SOCK_CLOEXEC, 0)
     if (fd < 0) return undefined
     if (this.#change(fd, IPV6_JOIN_GROUP, group)) {
-      // The socket with room comes first.
+      // Put the socket with free capacity first.
       this.#groupFds = [fd, ...this.#groupFds]
       return fd
     }

@@ -1,14 +1,14 @@
 /**
- * Asks the kernel for a whole table ("dump"), netlink(7), <linux/netlink.h>. The kernel answers by messages of the table's own
- * type, in datagrams, until one of type DONE. Headers are in host byte order, and both supported machines are little-endian.
+ * Netlink table dumps (netlink(7), <linux/netlink.h>). The kernel responds with datagrams of table-specific messages,
+ * terminated by NLMSG_DONE. Headers are in host byte order, which is little-endian on both supported architectures.
  *
- *   (nlmsghdr 16: length 4 | type 2 | flags 2 | sequence 4 | port 4; what the type says)… nlmsghdr of DONE | int 0 or −errno
+ *   (nlmsghdr 16: length 4 | type 2 | flags 2 | sequence 4 | port 4; payload)… nlmsghdr of DONE | int 0 or −errno
  *
- * Requests, and what the messages say, are the business of the callers: sock-diag.ts, conntrack.ts, links.ts, routes.ts.
+ * The callers build the requests and parse the payloads: sock-diag.ts, conntrack.ts, links.ts, routes.ts.
  */
 import * as libc from './libc.ts'
 
-/** Numbers fixed by the kernel. */
+/** Kernel ABI constants. */
 export const NLMSG_NOOP = 1
 export const NLMSG_ERROR = 2
 export const NLMSG_DONE = 3
@@ -16,16 +16,16 @@ export const NLMSG_OVERRUN = 4
 export const NLM_F_REQUEST = 0x1
 export const NLM_F_ACK = 0x4
 export const NLM_F_DUMP = 0x300
-/** Flag of answers: the table changed under the dump in a way that may have lost something. */
+/** Response flag: the table changed during the dump, so entries may be missing. */
 export const NLM_F_DUMP_INTR = 0x10
 export const NLMSG_HEADER_BYTES = 16
 export const ATTRIBUTE_HEADER_BYTES = 4
-/** Mask for an attribute's type, whose bits 14 and 15 are flags. */
+/** Mask for an attribute's type. Bits 14 and 15 are flags. */
 export const NLA_TYPE_MASK = 0x3fff
-/** Largest datagram of the kernel's answers. */
+/** Maximum size of a response datagram. */
 export const DATAGRAM_BYTES_MAX = 32_768
 
-/** Writes the header of a request; everything behind it is there already. */
+/** Writes the netlink header of a request whose payload is already in place. */
 export function finishRequest(
   request: DataView<ArrayBuffer>,
   type: number,
@@ -39,16 +39,16 @@ export function finishRequest(
   return new Uint8Array(request.buffer)
 }
 
-/** State of a dump so far; one object per dump. */
+/** Progress of one dump. */
 export interface DumpProgress {
-  /** Number of the request; answers to others are ignored. */
+  /** Sequence number of the request. Responses with other numbers are ignored. */
   sequence: number
   done: boolean
-  /** Whether something may have been missed: the list shall be made once more. */
+  /** Whether entries may be missing, in which case the dump should be repeated. */
   interrupted: boolean
   /** Error with which the kernel ended the dump; 0 for none. */
   errno: number
-  /** Messages that were of no use: of another request or type, or broken. */
+  /** Number of ignored messages: wrong sequence number, wrong type or malformed. */
   ignored: number
 }
 
@@ -56,10 +56,10 @@ export function dumpProgress(sequence: number): DumpProgress {
   return { sequence, done: false, interrupted: false, errno: 0, ignored: 0 }
 }
 
-/** Takes a message of the table's own, by its type and by where its contents begin and end. @returns whether it was of use */
+/** Handles one table message, given its type and payload range. @returns false if the message was ignored */
 export type TakeMessage = (type: number, bytes: Uint8Array, at: number, end: number) => boolean
 
-/** Reads one datagram of answers. Broken bytes end in `ignored`, never in an exception. */
+/** Parses one response datagram. Malformed data is counted in `ignored` and never throws. */
 export function readAnswers(
   bytes: Uint8Array,
   start: number,
@@ -76,7 +76,7 @@ export function readAnswers(
     at += (messageBytes + 3) & ~3
   }
   if (at < end && !dump.done) {
-    // The rest cannot be found any more, and something of ours may be among it.
+    // The rest of the datagram cannot be parsed and may have contained entries.
     dump.ignored++
     dump.interrupted = true
   }
@@ -100,7 +100,7 @@ function readMessage(bytes: Uint8Array, at: number, length: number, dump: DumpPr
   }
 }
 
-/** Reads one datagram of answers by a view of it. Messages of other types are the caller's to pass over. */
+/** Parses one response datagram from a DataView. The caller must skip message types that it does not need. */
 export function readMessages(
   datagram: DataView,
   length: number,
@@ -114,7 +114,10 @@ export function readMessages(
   })
 }
 
-/** Shows the attributes from `start` on: type without its flags, and where the value lies. A broken one ends them. */
+/**
+ * Calls `see` for each attribute from `start`, with its type (without flags) and value range. Stops at a malformed
+ * attribute.
+ */
 export function eachAttribute(
   datagram: DataView,
   start: number,
@@ -138,41 +141,44 @@ export function u32le(bytes: Uint8Array, at: number): number {
   return (bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24)) >>> 0
 }
 
-/** Number of datagrams per call; one holds some 260 sockets. */
+/** Number of datagrams per recvmmsg call. One datagram holds about 260 sockets. */
 const BUFFERS = 8
 const REQUEST_BYTES_MAX = 2_048
 const MMSGHDR_BYTES = 64
 const IOVEC_BYTES = 16
 /** struct sockaddr_nl: family, padding, port id, groups. */
 const ADDRESS_BYTES = 12
-/** Time after which a socket that stays silent is given up: the kernel answers at once. */
+/** Response timeout. The kernel normally responds immediately. */
 const ANSWER_MS = 1_000
 /**
- * Largest number of attempts: a table that changes all the time would be listed for ever. The second counts, whatever happens.
+ * Maximum number of attempts, so that a constantly changing table is not dumped forever. The last result is used even
+ * if it was interrupted.
  */
 const ATTEMPTS = 2
-/** Errors of a kernel without the table, its module or our filter, and of one that does not let us see it. */
+/**
+ * Errors that mean the dump is unavailable: the kernel lacks the table, its module or filter support, or denies access.
+ */
 const NOT_OFFERED: ReadonlySet<number> = new Set([1, libc.ENOENT, 13, 22, 93, 95, 97])
 
 export interface DumpCounters {
-  /** Dumps that the kernel marked as interrupted, or that came with broken messages, and were made once more. */
+  /** Dumps that were interrupted or contained malformed messages, and had to be repeated. */
   interrupted: number
-  /** Messages that were of no use. */
+  /** Ignored messages. */
   ignored: number
 }
 
-/** Request for a dump, and the taker of its answers. */
+/** A dump request and the handler for its responses. */
 export interface DumpTaker {
   request: (sequence: number) => Uint8Array
   take: TakeMessage
-  /** Forgets what was taken, since the dump begins anew. */
+  /** Discards the results so far, because the dump restarts. */
   again: () => void
 }
 
 /**
- * One table, asked for again and again. The kernel walks all of it each time, milliseconds on a host with much memory even if
- * nothing is found. So both calls are made on a thread of libuv's pool, and only what is in the buffers then is read on the
- * caller's thread: a slice of at most `BUFFERS` datagrams.
+ * A reusable netlink dump of one table. The kernel walks the whole table each time, which takes milliseconds on a host
+ * with a lot of memory even if nothing matches. The send and receive calls therefore run on libuv's thread pool. The
+ * calling thread only parses the results, at most `BUFFERS` datagrams at a time.
  */
 export class NetlinkDump {
   readonly counters: DumpCounters = { interrupted: 0, ignored: 0 }
@@ -186,24 +192,24 @@ export class NetlinkDump {
   #busy = false
   #closed = false
 
-  /** @param failure makes the error that is thrown, of the reason */
+  /** @param failure creates the error to throw from a reason */
   constructor(protocol: number, failure: (why: string) => Error) {
     this.#protocol = protocol
     this.#failure = failure
   }
 
   /**
-   * Makes a dump, one at a time.
-   * @returns whether the kernel offers the table
-   * @throws what `failure` makes
+   * Runs a dump. Calls must not overlap.
+   * @returns false if the kernel does not support the table
+   * @throws the error created by `failure`
    */
   async run(taker: DumpTaker): Promise<boolean> {
-    if (this.#busy) throw new Error('a table is being dumped already')
+    if (this.#busy) throw new Error('a netlink dump is already in progress')
     this.#busy = true
     try {
       return this.#open() && (await this.#run(taker))
     } catch (error) {
-      // Answers that still wait in the socket belong to nobody.
+      // Close the socket to discard any responses that are still queued.
       this.#release()
       throw error
     } finally {
@@ -212,7 +218,7 @@ export class NetlinkDump {
     }
   }
 
-  /** Closes the socket, after a dump that is under way. Idempotent. */
+  /** Closes the socket once a running dump has finished. Idempotent. */
   close(): void {
     this.#closed = true
     if (!this.#busy) this.#release()
@@ -225,7 +231,8 @@ export class NetlinkDump {
       while (!dump.done) await this.#receive(dump, take)
       this.counters.ignored += dump.ignored
       if (NOT_OFFERED.has(dump.errno)) return false
-      if (dump.errno !== 0) throw this.#failure(`the kernel ended the dump: ${libc.describeErrno(dump.errno)}`)
+      if (dump.errno !== 0)
+        throw this.#failure(`the kernel aborted the netlink dump: ${libc.describeErrno(dump.errno)}`)
       if (!dump.interrupted) return true
       this.counters.interrupted++
       if (attempt === ATTEMPTS) return true
@@ -236,34 +243,34 @@ export class NetlinkDump {
   async #ask(request: Uint8Array): Promise<void> {
     this.#request.bytes.set(request)
     const sent = await libc.sendInPool(this.#fd, this.#request.address, request.length, 0)
-    if (sent !== request.length) throw this.#failure('the request cannot be sent')
+    if (sent !== request.length) throw this.#failure('cannot send the netlink request')
   }
 
-  /** Reads what has come, at least one datagram. */
+  /** Waits for at least one datagram and parses all that have arrived. */
   async #receive(dump: DumpProgress, take: TakeMessage): Promise<void> {
     const received = await libc.recvmmsgInPool(this.#fd, this.#headers.address, BUFFERS, libc.MSG_WAITFORONE)
-    if (received <= 0) throw this.#failure('the kernel does not answer, or has no memory for it')
+    if (received <= 0) throw this.#failure('the netlink request timed out, or the kernel is out of memory')
     const { view } = this.#headers
     for (let i = 0; i < received; i++) {
       const header = i * MMSGHDR_BYTES
       const truncated = (view.getInt32(header + 48, true) & libc.MSG_TRUNC) !== 0
       const sender = view.getUint32((MMSGHDR_BYTES + IOVEC_BYTES) * BUFFERS + i * ADDRESS_BYTES + 4, true)
       if (sender !== 0)
-        dump.ignored++ // not the kernel
+        dump.ignored++ // not sent by the kernel
       else readAnswers(this.#buffers.bytes, i * DATAGRAM_BYTES_MAX, view.getUint32(header + 56, true), dump, take)
       if (truncated) dump.interrupted = true
       view.setUint32(header + 8, ADDRESS_BYTES, true)
     }
   }
 
-  /** Opens the socket, unless it is open. @returns false if the kernel does not know the protocol */
+  /** Opens the socket if needed. @returns false if the kernel does not support the netlink protocol */
   #open(): boolean {
     if (this.#fd >= 0) return true
     const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC, this.#protocol)
     if (fd < 0) {
       const code = libc.errno()
       if (NOT_OFFERED.has(code)) return false
-      throw this.#failure(`a netlink socket: ${libc.describeErrno(code)}`)
+      throw this.#failure(`cannot open a netlink socket: ${libc.describeErrno(code)}`)
     }
     this.#fd = fd
     this.#request.view.setBigInt64(0, BigInt(Math.trunc(ANSWER_MS / 1_000)), true)

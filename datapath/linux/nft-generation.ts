@@ -1,10 +1,9 @@
 /**
- * The generation of the rules of nftables, <linux/netfilter/nf_tables.h>: a number that grows with every change, whoever makes
- * it and by whichever tool, iptables included where that writes to nftables. So nobody has to read all rules to learn that
- * they are the same.
+ * Reads the nftables ruleset generation (<linux/netfilter/nf_tables.h>). This counter increases with every ruleset
+ * change by any tool, including iptables-nft, so changes can be detected without listing the rules.
  *
  *   request    nlmsghdr 16 | nfgenmsg 4: family, version, resource
- *   answer     nlmsghdr 16 | nfgenmsg 4 | NFTA_GEN_ID: 32 bits in network order | …
+ *   response   nlmsghdr 16 | nfgenmsg 4 | NFTA_GEN_ID: 32 bits in network byte order | …
  */
 import * as libc from './libc.ts'
 import {
@@ -17,7 +16,7 @@ import {
   readMessages,
 } from './netlink.ts'
 
-/** Numbers fixed by the kernel: subsystem 10, messages 15 and 16. */
+/** Kernel ABI constants: subsystem 10, messages 15 and 16. */
 const NFT_NEWGEN = (10 << 8) | 15
 const NFT_GETGEN = (10 << 8) | 16
 const NFGENMSG_BYTES = 4
@@ -26,15 +25,15 @@ const NFTA_GEN_ID = 1
 const memory = new libc.NativeMemory(512)
 
 /**
- * Reads the generation, and returns at once: the kernel makes the answer while it takes the question, and waits for no lock.
- * @returns undefined if this kernel has no nftables, or cannot be asked
+ * Reads the ruleset generation. Does not block: the kernel builds the response during the send call and takes no lock.
+ * @returns undefined if the kernel has no nftables or the request fails
  */
 export function nftGeneration(): number | undefined {
   const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC, libc.NETLINK_NETFILTER)
   if (fd < 0) return undefined
   try {
     const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + NFGENMSG_BYTES))
-    // The kernel answers with one message, and the acknowledgement ends it.
+    // The response is one message followed by an ACK.
     memory.bytes.set(finishRequest(request, NFT_GETGEN, NLM_F_REQUEST | NLM_F_ACK, 1))
     if (libc.send(fd, memory.address, request.byteLength, 0) !== request.byteLength) return undefined
     const length = libc.recvfrom(fd, memory.address, memory.bytes.length, libc.MSG_DONTWAIT, 0, 0)

@@ -1,6 +1,6 @@
 /**
- * Checks what the host must offer before anything is changed: the capabilities, the TUN/TAP driver, the tools. Each lack has a
- * code of its own and says how to mend it.
+ * Preflight checks that run before the host is changed: capabilities, the TUN/TAP driver and required commands. Each
+ * failure has its own error code and remedy.
  */
 import { open, readFile } from 'node:fs/promises'
 import { DatapathError } from '../errors.ts'
@@ -18,10 +18,10 @@ const CAPABILITIES = {
 
 export type Capability = keyof typeof CAPABILITIES
 
-/** Capabilities that a daemon needs: NET_ADMIN for everything here, NET_RAW for the engines' packet sockets. */
+/** Required capabilities: NET_ADMIN to configure the host, NET_RAW for the datapath's packet sockets. */
 const NEEDED: readonly Capability[] = ['CAP_NET_ADMIN', 'CAP_NET_RAW']
 
-/** Checks the host, and changes nothing. @throws DatapathError E_NOT_ROOT, E_TOOL_MISSING_* or E_NO_TUN */
+/** Checks the host without changing it. @throws DatapathError E_NOT_ROOT, E_TOOL_MISSING_* or E_NO_TUN */
 export async function checkHost(commands: Commands): Promise<void> {
   const lack = (await lackOfRights()) ?? (await commands.missing())[0] ?? (await lackOfTun())
   if (lack !== undefined) throw lack
@@ -57,8 +57,8 @@ export function readOwnStatus(): Promise<string> {
 }
 
 /**
- * Names what a process lacks, from its /proc/PID/status. The tools run as children: those of a process that is not
- * root inherit only the ambient set.
+ * Returns the capabilities that a process lacks, based on its /proc/PID/status. A non-root process also needs them in
+ * its ambient set, because its child processes (ip, tc, nft) inherit only that set.
  */
 export function missingCapabilities(
   status: string,

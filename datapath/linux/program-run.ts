@@ -1,7 +1,6 @@
 /**
- * Runs another program to its end without a fork. Node starts children by fork(2), after which each page that a large process
- * writes is copied: that costs a daemon more than the program itself. posix_spawn(3) shares the memory until the program is
- * there.
+ * Runs a child process with posix_spawn(3). Node uses fork(2), and the resulting copy-on-write faults cost a large
+ * daemon more CPU than the child itself. posix_spawn shares the parent's memory until exec.
  */
 import { once } from 'node:events'
 import { Socket } from 'node:net'
@@ -48,7 +47,7 @@ const WNOHANG = 1
 const SETPGROUP = 0x02
 const SETSIGDEF = 0x04
 const SETSIGMASK = 0x08
-/** Interval of looks at a program that has closed its output, which it may do a moment before it ends. */
+/** Polling interval for a child that has closed its output but has not exited yet. */
 const REAP_EVERY_MS = 2
 
 export interface ProgramRun {
@@ -57,21 +56,21 @@ export interface ProgramRun {
   input?: string | undefined
   /** Time after which the program is killed. */
   timeoutMs: number
-  /** Limit for stdout, and for stderr; past it the program is killed. */
+  /** Size limit for each of stdout and stderr. The program is killed if it exceeds the limit. */
   outputBytesMax: number
 }
 
 export interface ProgramEnd {
-  /** Exit code; null: a signal ended the program. */
+  /** Exit code; null if the program was killed by a signal. */
   code: number | null
   signal: NodeJS.Signals | null
   stdout: string
   stderr: string
-  /** Whether we ended it, for its time or its output. */
+  /** Whether the program was killed for exceeding the timeout or the output limit. */
   killed: boolean
 }
 
-/** Memory for the calls, used again by the next program, for each call is over before another begins. */
+/** Scratch buffers. They can be shared because the calls that use them are synchronous. */
 const actions = new NativeMemory(256)
 const attributes = new NativeMemory(512)
 const allSignals = new NativeMemory(128)
@@ -79,13 +78,13 @@ const numbers = new NativeMemory(16)
 
 allSignals.bytes.fill(0xff)
 attributesInit(attributes.address)
-// Each program is in a group of its own: Ctrl-C goes to the whole foreground group and must not end a tool half-way.
+// Run each child in its own process group, so that Ctrl-C does not interrupt it in the middle of a change.
 setFlags(attributes.address, SETPGROUP | SETSIGDEF | SETSIGMASK)
 setDefaultSignals(attributes.address, allSignals.address)
 
 /**
- * Runs the program at `file`, a path, in this thread's network namespace.
- * @throws Error with `code` as Node's own, if it cannot be started
+ * Runs the program at path `file` in this thread's network namespace.
+ * @throws Error with a Node-style `code` if the program cannot be started
  */
 export async function runProgram(file: string, args: readonly string[], options: ProgramRun): Promise<ProgramEnd> {
   const { pid, stdout, stderr } = start(file, args, options)
@@ -93,7 +92,7 @@ export async function runProgram(file: string, args: readonly string[], options:
   const kill = (): void => {
     if (killed) return
     killed = true
-    // The signal ends all that the program has started as well, which would go on writing.
+    // Kill the whole process group, because the program's children could keep writing output.
     process.kill(-pid, 'SIGKILL')
   }
   const timer = setTimeout(kill, options.timeoutMs)

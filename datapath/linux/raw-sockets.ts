@@ -1,8 +1,9 @@
 /**
- * Raw sockets on which the engine hears what is addressed to this host itself, besides the packets that are steered:
- * ICMP about its tunnelled packets, and answers to path probes that came past all ways of redirected packets. And how the
- * kernel finds the way of what is sent through one.
- * Non-blocking; each round takes a bounded number of packets, so that a flood gets no more of the worker's time.
+ * Raw sockets for control traffic that is not steered to the datapath: ICMP errors about tunnel packets, and path probe
+ * replies that are routed normally. Also has helpers that control how packets sent through a raw socket are routed.
+ *
+ * The sockets are non-blocking. Each iteration reads a limited number of packets, so a flood cannot monopolize the
+ * worker.
  */
 import * as libc from './libc.ts'
 import { IpView, PROTOCOL_ICMP, PROTOCOL_PROBE } from '../packet/ip-view.ts'
@@ -18,24 +19,22 @@ const PMTUDISC_PROBE = 3
 const SOL_RAW = 255
 const ICMP_FILTER = 1
 const DESTINATION_UNREACHABLE = 3
-/**
- * Largest packet: an ICMP error quotes at most as much as fits into 576 bytes (RFC 1812, 4.3.2.3); answers to probes are smaller.
- */
+/** Maximum packet size. An ICMP error is at most 576 bytes (RFC 1812, 4.3.2.3), and probe replies are smaller. */
 const PACKET_BYTES_MAX = 1_024
 const PACKETS_PER_ROUND = 16
-/** Option of sockets since Linux 5.1. */
+/** Socket option available since Linux 5.1. */
 const SO_BINDTOIFINDEX = 62
 const CLOSED = -1
 
-/** Hears packets of one protocol that are for this host, whole. */
+/** A raw socket that receives reassembled packets of one IP protocol addressed to this host. */
 export class RawSocket {
   readonly fd: number
   readonly memory: libc.NativeMemory
   readonly #bytesMax: number
 
   /**
-   * @param what name of the socket, for messages
-   * @param bytesMax of a packet; the rest of a longer one is lost
+   * @param what socket description for error messages
+   * @param bytesMax maximum packet size; longer packets are truncated
    * @throws DatapathError E_NOT_ROOT or E_ENGINE
    */
   constructor(protocol: number, what: string, bytesMax = PACKET_BYTES_MAX) {
@@ -45,19 +44,22 @@ export class RawSocket {
     if (this.fd < 0) throw socketError(what, libc.errno())
   }
 
-  /** Takes the next packet into `memory`, and returns its bytes, IP header included; below 0 when none waits. */
+  /**
+   * Reads the next packet into `memory`. Returns its length including the IP header, or a negative value if none is
+   * queued.
+   */
   next(): number {
     return libc.recvfrom(this.fd, this.memory.address, this.#bytesMax, libc.MSG_DONTWAIT, 0, 0)
   }
 }
 
 /**
- * Lets the routes of what leaves through a raw socket be those of packets from `address`. The kernel does not look at the
- * source in a header that somebody else has written, and rules by source (ip-rule(8)) would not apply.
+ * Binds a raw socket to `address`, so that source-based policy routing (ip-rule(8)) applies to its packets. The kernel
+ * ignores the source address in a user-supplied IP header when it selects a route.
  */
 export function routeAsFrom(fd: number, address: number): void {
   const memory = new libc.NativeMemory(SOCKADDR_IN_BYTES)
-  // The interface may be away at the moment, and the address with it.
+  // IP_FREEBIND: the interface and its address may be temporarily missing.
   memory.view.setInt32(0, 1, true)
   libc.setsockopt(fd, libc.IPPROTO_IP, IP_FREEBIND, memory.address, 4)
   memory.view.setUint32(0, libc.AF_INET, true)
@@ -66,9 +68,9 @@ export function routeAsFrom(fd: number, address: number): void {
 }
 
 /**
- * Lets packets leave through a raw socket that are larger than what this host knows of their way: a router tells whoever made
- * them, as it does for all that this host only passes on. Otherwise the kernel would refuse them, and tell this host.
- * @param domain of the socket
+ * Makes a raw socket ignore the cached path MTU. A router then sends its ICMP error to the packet's original sender, as
+ * for any forwarded packet. Otherwise the kernel would reject the packet and report the error only locally.
+ * @param domain address family of the socket
  */
 export function leaveSizesToRouters(fd: number, domain: number): void {
   const memory = new libc.NativeMemory(4)
@@ -86,7 +88,7 @@ export class IcmpSocket {
   constructor(nodeAddress: number) {
     this.#nodeAddress = nodeAddress
     const { memory } = this.#socket
-    // Bits that are set are types that are not wanted.
+    // A set bit blocks that ICMP type.
     memory.view.setUint32(0, ~(1 << DESTINATION_UNREACHABLE), true)
     libc.setsockopt(this.fd, SOL_RAW, ICMP_FILTER, memory.address, 4)
   }
@@ -95,7 +97,7 @@ export class IcmpSocket {
     return this.#socket.fd
   }
 
-  /** Reads what routers said about our tunnelled packets since the last look. */
+  /** Returns the "fragmentation needed" errors about our tunnel packets that have arrived since the last call. */
   receive(): TooBig[] {
     const said: TooBig[] = []
     for (let i = 0; i < PACKETS_PER_ROUND; i++) {
@@ -108,9 +110,9 @@ export class IcmpSocket {
   }
 }
 
-/** Socket for answers to path probes, from node address to node address. */
+/** Socket for path probe replies, which are sent between node IPs. */
 export class AnswerSocket {
-  readonly #socket = new RawSocket(PROTOCOL_PROBE, 'a socket for answers to path probes')
+  readonly #socket = new RawSocket(PROTOCOL_PROBE, 'a socket for path probe replies')
   readonly #view = new IpView()
 
   get fd(): number {
@@ -128,8 +130,8 @@ export class AnswerSocket {
 }
 
 /**
- * The raw IP socket of encrypted tunnels. It is bound to the WireGuard device, so the kernel's routes have no say in where
- * its packets go; while there is no device it is closed. Nothing that is sent through it can leave in clear.
+ * The raw IP socket for encrypted tunnels. It is bound to the WireGuard device, regardless of the routing table, and is
+ * closed while the device does not exist. Its packets can therefore never leave unencrypted.
  */
 export class WireguardSocket {
   readonly #sendBufferBytes: number
@@ -141,12 +143,12 @@ export class WireguardSocket {
     this.#sendBufferBytes = sendBufferBytes
   }
 
-  /** Descriptor; −1 while there is no device: then whatever is sent fails, and is counted as that. */
+  /** File descriptor; -1 while there is no device, in which case sends fail and are counted as failed. */
   get fd(): number {
     return this.#fd
   }
 
-  /** Binds the socket to another device. @param ifindex of the WireGuard device from now on; 0: there is none */
+  /** Rebinds the socket. @param ifindex index of the WireGuard device; 0 if there is none */
   follow(ifindex: number): void {
     if (ifindex === this.#ifindex) return
     this.close()

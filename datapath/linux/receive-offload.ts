@@ -1,18 +1,18 @@
-/** Whether a network card merges what it receives (large receive offload), as ethtool(8) shows it. */
+/** Reads whether large receive offload (LRO) is enabled on a NIC, like ethtool(8). */
 import * as libc from './libc.ts'
 
 const SIOCETHTOOL = 0x8946
 const ETHTOOL_GFLAGS = 0x25
 const ETH_FLAG_LRO = 1 << 15
 const SOCK_DGRAM = 2
-/** Size of struct ifreq, and where it points to the command. */
+/** Size of struct ifreq, and the offset of its pointer to the command. */
 const IFREQ_BYTES = 40
 const IFREQ_DATA = 16
 
 /**
- * Whether an interface merges received packets so that nobody can take them apart again. The kernel turns that off on hosts that
- * forward, and only there.
- * @returns false as well for interfaces that are not there or cannot tell
+ * Whether LRO is enabled on an interface. Packets merged by LRO cannot be split again for forwarding. The kernel
+ * disables LRO automatically only if IP forwarding is on.
+ * @returns false also if the interface does not exist or does not support the query
  */
 export function mergesPackets(name: string): boolean {
   const request = new libc.NativeMemory(IFREQ_BYTES)

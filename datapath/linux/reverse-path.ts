@@ -1,9 +1,9 @@
-/** Linux's reverse-path filter for IPv4 (RFC 3704). */
+/** Reads the IPv4 reverse path filter setting, rp_filter (RFC 3704). */
 import { readFileSync } from 'node:fs'
 
 const STRICT = 1
 
-/** Whether an interface accepts only packets whose reply would leave by it. The larger of its value and that of `all` counts. */
+/** Whether an interface uses strict rp_filter. The kernel applies the maximum of the interface's value and `all`. */
 export function hasStrictReversePath(name: string): boolean {
   return Math.max(valueOf('all'), valueOf(name)) === STRICT
 }

@@ -1,7 +1,8 @@
 /**
- * Finds the interface and the neighbour by which packets to another host leave, and the routers and neighbours of an interface.
- * The kernel is asked (rtnetlink(7), <linux/rtnetlink.h>): its main table is not all that counts. On a host with two uplinks,
- * rules (ip-rule(8)) choose another table by a packet's source, and the second uplink's router is in that table alone.
+ * Route and next-hop lookups: the outgoing interface and neighbor for a destination, and the gateways and neighbors of
+ * an interface. It queries the kernel (rtnetlink(7), <linux/rtnetlink.h>) because the main routing table is not enough.
+ * With two uplinks, policy routing (ip-rule(8)) selects a table by source address, and the second gateway appears only
+ * in that table.
  *
  *   request     nlmsghdr 16 | rtmsg 12 | attributes: one destination, or all routes by one interface, or none for all
  *   rtmsg       0 family | 1, 2 prefix lengths of destination and source | 3 TOS | 4 table | 5 protocol | 6 scope | 7 type
@@ -24,7 +25,7 @@ import {
   type DumpProgress,
 } from './netlink.ts'
 
-/** Numbers fixed by the kernel. */
+/** Kernel ABI constants. */
 const RTM_NEWROUTE = 24
 const RTM_GETROUTE = 26
 const ROUTE_BYTES = 12
@@ -41,21 +42,21 @@ const IPV6_BYTES = 16
 /** First ten bits of fe80::/10. */
 const LINK_PREFIX = 0x3fa
 const SOL_NETLINK = 270
-/** Option since Linux 4.20: a dump holds what was asked for, and nothing else. */
+/** Socket option since Linux 4.20 that makes the kernel apply a dump request's filters. */
 const NETLINK_GET_STRICT_CHK = 12
 /**
- * Largest number of datagrams of one answer, some 20,000 routes: a router on the internet has a million, its default route among
- * the first.
+ * Maximum number of datagrams per response, about 20,000 routes. A full BGP table has a million routes, but the default
+ * route is among the first.
  */
 const DATAGRAMS_MAX = 64
-/** Flag of an entry that has a MAC (if_arp.h, ATF_COM). */
+/** Flag of a resolved ARP entry (if_arp.h). */
 const ATF_COM = 0x2
 
-/** Time after which routes and neighbours are looked up again: they change without notice. */
+/** Cache lifetime for routes and neighbors, which change without notification. */
 const FRESH_MS = 1_000
 /**
- * Largest number of destinations that are asked about again in one go. Each takes some microseconds, on the thread that passes
- * packets on: others have their turn next time, or at once if one of these has changed. Mostly many go by one router, and change
+ * Maximum number of routes refreshed at a time, because each lookup takes a few microseconds on the packet thread. If
+ * one of them has changed, all others are refreshed immediately, since routes usually share a gateway and change
  * together.
  */
 const ASKED_AGAIN_MAX = 8
@@ -64,12 +65,12 @@ const buffer = new libc.NativeMemory(DATAGRAM_BYTES_MAX)
 const request = new libc.NativeMemory(128)
 let sequence = 0
 
-/** Way by which packets leave, as the kernel tells it. */
+/** Result of a kernel route lookup. */
 export interface KernelRoute {
   ifindex: number
-  /** IPv4 address of the router; 0: the destination is on the link. */
+  /** IPv4 address of the gateway; 0 if the destination is on-link. */
   gateway: number
-  /** Whether only the kernel can send there: the neighbour is known by an IPv6 address, or packets are wrapped first. */
+  /** True if only the kernel can use the route, because it has an IPv6 next hop or encapsulates packets. */
   isOdd: boolean
 }
 
@@ -80,22 +81,22 @@ interface Link {
   mac: Uint8Array
 }
 
-/** Interface and neighbour by which packets leave. */
+/** Outgoing interface and next-hop MAC. */
 export interface NextHop {
   ifindex: number
-  /** Own MAC of that interface. */
+  /** MAC of the outgoing interface. */
   ownMac: Uint8Array
-  /** MAC of the neighbour; undefined: not known, and the kernel finds it. */
+  /** MAC of the next hop; undefined if the kernel still has to resolve it. */
   mac: Uint8Array | undefined
 }
 
-/** MACs by interface name and dotted address. */
+/** The ARP table: MACs by interface name and IPv4 address. */
 type Neighbours = ReadonlyMap<string, ReadonlyMap<string, string>>
 
-/** Next hops of packets that this host sends from one of its addresses. */
+/** Next-hop cache for packets that this host sends from one source address. */
 export class NextHops {
   readonly #source: number
-  /** Routes by destination; the ones that were asked about longest ago first. */
+  /** Routes by destination, least recently refreshed first. */
   readonly #routes = new Map<number, KernelRoute | undefined>()
   #links: readonly Link[] = []
   #neighbours: Neighbours = new Map()
@@ -107,7 +108,8 @@ export class NextHops {
   }
 
   /**
-   * Follows the routes to these destinations, by these links alone. Asks about new ones at once, about the others now and then.
+   * Sets the destinations to track and the usable interfaces. New destinations are looked up immediately, and the
+   * others are refreshed periodically.
    */
   follow(destinations: Iterable<number>, links: readonly Link[], nowMs: number): void {
     if (links !== this.#links) this.#routes.clear()
@@ -127,17 +129,17 @@ export class NextHops {
     })
   }
 
-  /** Asks for the route to a destination. @returns whether packets leave otherwise than before */
+  /** Looks up the route to a destination. @returns whether the route has changed */
   #ask(fd: number, destination: number): boolean {
     const before = this.#routes.get(destination)
     const [now] = ask(fd, (sequence) => requestRoute(sequence, destination, this.#source), 1)
-    // The destination that was asked about last comes last.
+    // Move the entry to the end of the refresh order.
     this.#routes.delete(destination)
     this.#routes.set(destination, now)
     return now?.ifindex !== before?.ifindex || now?.gateway !== before?.gateway || now?.isOdd !== before?.isOdd
   }
 
-  /** Next hop to a destination; undefined where there is no route, or one that only the kernel can follow. */
+  /** Next hop to a destination; undefined if there is no route or only the kernel can use it. */
   to(destination: number): NextHop | undefined {
     const route = this.#routes.get(destination)
     const link = this.#links.find(({ ifindex }) => ifindex === route?.ifindex)
@@ -147,14 +149,14 @@ export class NextHops {
   }
 }
 
-/** Route of packets whose source the kernel chooses; undefined where there is none. */
+/** Looks up the route to a destination without a source address. Returns undefined if there is no route. */
 export function routeTo(destination: number): KernelRoute | undefined {
   let found: KernelRoute | undefined
   withSocket((fd) => ([found] = ask(fd, (number) => requestRoute(number, destination, 0), 1)))
   return found
 }
 
-/** Addresses of the routers behind an interface now, by the routes of all tables; empty when there is none. */
+/** Returns the IPv4 gateways on an interface, from all routing tables. */
 export function gatewaysOf(interfaceName: string): number[] {
   const index = libc.interfaceIndex(interfaceName)
   let routes: KernelRoute[] = []
@@ -163,17 +165,19 @@ export function gatewaysOf(interfaceName: string): number[] {
   return [...new Set(behind.map(({ gateway }) => gateway))]
 }
 
-/** Facts about IPv6 that follow from this host's routes. */
+/** IPv6 connectivity as derived from the routing tables. */
 export interface Ipv6Routes {
-  /** Whether clients can be answered: there is a default route, or one to a network of an interface where clients are. */
+  /**
+   * Whether replies can reach clients: the host has a default route, or a network route on a client-facing interface.
+   */
   toClients: boolean
-  /** Addresses of routers that others may know, too: fe80::/10 is left out. */
+  /** Gateway addresses, excluding link-local addresses (fe80::/10). */
   gateways: string[]
 }
 
 /**
- * Reads the routes of all tables.
- * @param interfaces towards clients, by index: networks of others may be of containers
+ * Reads the IPv6 routes of all tables.
+ * @param interfaces indices of the client-facing interfaces; networks on other interfaces may belong to containers
  */
 export function readIpv6Routes(interfaces: readonly number[]): Ipv6Routes {
   const found: Ipv6Routes = { toClients: false, gateways: [] }
@@ -187,7 +191,10 @@ export function readIpv6Routes(interfaces: readonly number[]): Ipv6Routes {
   return { ...found, gateways: [...new Set(found.gateways)] }
 }
 
-/** Routers of IPv6 behind an interface now, by the routes of all tables: 16 bytes each, mostly link-local ones. */
+/**
+ * Returns the IPv6 gateways on an interface, from all routing tables. They have 16 bytes each and are usually
+ * link-local.
+ */
 export function ipv6GatewaysOf(interfaceName: string): Uint8Array[] {
   const index = libc.interfaceIndex(interfaceName)
   const gateways = new Map<string, Uint8Array>()
@@ -199,7 +206,7 @@ export function ipv6GatewaysOf(interfaceName: string): Uint8Array[] {
   return [...gateways.values()]
 }
 
-/** Opens a socket for questions to the kernel. Where there can be none there are no answers either: `act` is not called then. */
+/** Calls `act` with an rtnetlink socket. If the socket cannot be opened, `act` is not called. */
 function withSocket(act: (fd: number) => void): void {
   const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC, libc.NETLINK_ROUTE)
   if (fd < 0) return
@@ -213,8 +220,8 @@ function withSocket(act: (fd: number) => void): void {
 }
 
 /**
- * Sends a request, reads the answers, and returns at once: the kernel makes them while it takes the question, or while they are
- * read.
+ * Sends a request and reads the response. Does not block: the kernel generates the response during the send and receive
+ * calls.
  */
 function ask(
   fd: number,
@@ -235,18 +242,18 @@ function ask(
   return routes
 }
 
-/** Addresses of neighbours on an interface whose MAC the kernel knows, the first so many: routers, members, clients. */
+/** Returns up to `max` IP addresses that have a resolved ARP entry on an interface. */
 export function neighboursOf(interfaceName: string, max: number): string[] {
   return [...(readNeighbours().get(interfaceName)?.keys() ?? [])].slice(0, max)
 }
 
-/** MACs of the neighbours on an interface that have these addresses, where the kernel knows them. */
+/** Returns the MACs of these addresses from an interface's ARP table, skipping unresolved addresses. */
 export function macsOf(interfaceName: string, addresses: readonly string[]): string[] {
   const known = readNeighbours().get(interfaceName)
   return addresses.flatMap((address) => known?.get(address) ?? [])
 }
 
-/** Reads all neighbours; none where they cannot be read. */
+/** Reads the ARP table. Returns an empty table on error. */
 function readNeighbours(): Neighbours {
   try {
     return parseNeighbours(readFileSync('/proc/net/arp', 'latin1'))
@@ -267,9 +274,7 @@ export function parseNeighbours(text: string): Neighbours {
   return found
 }
 
-/**
- * Request for the route by which a packet would leave for `destination` that this host sends from `source`; rules have their say.
- */
+/** Builds a route lookup request for a packet from `source` to `destination`. Policy routing rules apply. */
 export function requestRoute(sequence: number, destination: number, source: number): Uint8Array {
   const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ROUTE_BYTES + 2 * (ATTRIBUTE_HEADER_BYTES + 4)))
   request.setUint8(NLMSG_HEADER_BYTES, libc.AF_INET)
@@ -284,7 +289,10 @@ export function requestRoute(sequence: number, destination: number, source: numb
   return finishRequest(request, RTM_GETROUTE, NLM_F_REQUEST, sequence)
 }
 
-/** Request for the routes of all tables by an interface; of others, too, unless the socket has NETLINK_GET_STRICT_CHK. */
+/**
+ * Builds a dump request for an interface's routes in all tables. Without NETLINK_GET_STRICT_CHK, the kernel returns all
+ * routes.
+ */
 export function requestRoutesBy(sequence: number, ifindex: number, family: number = libc.AF_INET): Uint8Array {
   const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ROUTE_BYTES + ATTRIBUTE_HEADER_BYTES + 4))
   request.setUint8(NLMSG_HEADER_BYTES, family)
@@ -326,7 +334,7 @@ function readIpv6Route(
 }
 
 /**
- * Reads one datagram of answers into `routes`: only those by which packets go on. One with several next hops counts as several.
+ * Parses one response datagram and adds its unicast routes to `routes`. A multipath route adds one entry per next hop.
  */
 export function readRoutes(datagram: DataView, bytes: number, dump: DumpProgress, routes: KernelRoute[]): void {
   readMessages(datagram, bytes, dump, (type, body, end) => {
@@ -336,7 +344,7 @@ export function readRoutes(datagram: DataView, bytes: number, dump: DumpProgress
   })
 }
 
-/** Reads one datagram of answers: the routers of IPv6 behind an interface, by their bytes as text. */
+/** Parses one response datagram and adds the interface's IPv6 gateways to `gateways`, keyed by their bytes as text. */
 export function readIpv6Gateways(
   datagram: DataView,
   bytes: number,

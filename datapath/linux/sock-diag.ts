@@ -1,17 +1,16 @@
 /**
- * The kernel's TCP sockets over netlink (netlink.ts), sock_diag(7), <linux/inet_diag.h>: a filter in the kernel picks those of
- * our services, and binary answers are read into typed arrays, an eighth of what the text of /proc/net/tcp costs. Addresses and
- * ports are in network order.
+ * Lists the kernel's TCP sockets with sock_diag(7) (netlink.ts, <linux/inet_diag.h>). An in-kernel filter selects the
+ * sockets of DPR's services, and the binary response is parsed into typed arrays. This costs an eighth as much as
+ * parsing /proc/net/tcp. Addresses and ports are in network byte order.
  *
  *   request    nlmsghdr 16 | inet_diag_req_v2 56 | attribute INET_DIAG_REQ_BYTECODE: a filter that the kernel runs
- *   answers    nlmsghdr 16 | inet_diag_msg 72 | attributes
+ *   response   nlmsghdr 16 | inet_diag_msg 72 | attributes
  *
  *   inet_diag_msg   0 family | 1 state | 4 source port | 6 destination port | 8 source 16 | 24 destination 16 | …
  *
- * The same interface ends sockets, as `ss -K` does: the client gets a RST with the exact sequence, the server an error. A kernel
- * built with CONFIG_INET_DIAG_DESTROY does it. A socket's identity goes back as the dump gave it, in a request of another type.
- * An identity ends in a cookie that no other socket has: without it the kernel would take the listening socket of the server for
- * a connection that is over by now.
+ * sock_diag can also destroy sockets, like `ss -K`, if the kernel has CONFIG_INET_DIAG_DESTROY. The client gets a valid
+ * RST and the server gets an error. The destroy request repeats the socket ID from the dump, including its unique
+ * cookie. Without the cookie, a request for an already closed connection would match the server's listening socket.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DatapathError } from '../errors.ts'
@@ -39,13 +38,13 @@ import { u16, u32 } from '../packet/bytes.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
 
 /**
- * States in which sockets are ended: somebody waits for more. In FIN_WAIT2 the client has all that there was, and a RST might
- * take it from him before he has read it.
+ * Socket states in which connections are reset, because one side still waits for data. In FIN_WAIT2 the client has
+ * received all data, and a RST could discard it before the client has read it.
  */
 const ENDED_STATES: ReadonlySet<number> = new Set([TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_CLOSE_WAIT])
-/** Number of sockets that are ended without a look at the clock. */
+/** Number of sockets destroyed between rate limit checks. */
 const ENDED_AT_ONCE = 64
-/** Time limit for ending connections: a host with more than can be ended in this time does not stay for the others. */
+/** Time limit for resetting connections. Connections that remain after this time are skipped. */
 const ENDING_MS_MAX = 30_000
 
 export class SockDiag {
@@ -56,8 +55,8 @@ export class SockDiag {
   }
 
   /**
-   * Adds all listed sockets of the list's scope. One call at a time.
-   * @returns false if the kernel does not offer sock_diag
+   * Adds all sockets in the list's scope. Calls must not overlap.
+   * @returns false if the kernel does not support sock_diag
    * @throws DatapathError E_SOCKET_TABLE
    */
   async addTo(list: SocketList): Promise<boolean> {
@@ -65,10 +64,10 @@ export class SockDiag {
   }
 
   /**
-   * Ends the connections of a scope: each client gets a RST, and the server's next call on the socket fails. Listening
-   * sockets stay. One call at a time.
-   * @param perSecond at most so many, since their clients come back elsewhere together
-   * @returns how many were ended, and how many not: they were over by then, or this kernel does not do it
+   * Resets the connections in a scope: each client gets a RST, and the server's next call on the socket fails.
+   * Listening sockets are not affected. Calls must not overlap.
+   * @param perSecond rate limit, so that the clients do not all reconnect to other nodes at once
+   * @returns how many connections were reset, and how many were not (already closed, or no kernel support)
    * @throws DatapathError E_SOCKET_TABLE
    */
   async end(scope: SocketScope, perSecond: number): Promise<{ ended: number; left: number }> {
@@ -104,28 +103,28 @@ export class SockDiag {
         take,
         again: () => list.cutTo(before),
       })
-      // The kernel may lack IPv6; then no socket is of that family.
+      // A kernel without IPv6 is not an error; it just has no IPv6 sockets.
       if (!isOffered && family === libc.AF_INET) return false
     }
     return true
   }
 
-  /** Closes the socket, after a list that is being made. Idempotent. */
+  /** Closes the socket once a running dump has finished. Idempotent. */
   close(): void {
     this.#dump.close()
   }
 }
 
-/** Error of every table that a list is made from. */
+/** Creates the error for a failed socket or conntrack dump. */
 export function failure(why: string): DatapathError {
   return new DatapathError(
     'E_SOCKET_TABLE',
     `listing the kernel's TCP sockets failed: ${why}`,
-    'It is tried again every second; until then the count of local flows drifts.',
+    'The daemon retries every second. Until that succeeds, the local flow count may be inaccurate.',
   )
 }
 
-/** Numbers fixed by the kernel. */
+/** Kernel ABI constants. */
 export const SOCK_DIAG_BY_FAMILY = 20
 const SOCK_DESTROY = 21
 const REQUEST_BYTES = 56
@@ -142,19 +141,21 @@ const BC_S_EQ = 11
 const MAPPED_PREFIX = 0xffff
 
 /**
- * Most ports and addresses in a filter: longer ones cost the kernel more per socket than they save; what passes unasked is left
- * out here.
+ * Maximum number of ports and addresses in the kernel filter. A longer filter costs more per socket than it saves, so
+ * the filtering is then done in user space.
  */
 export const FILTER_PORTS_MAX = 32
 export const FILTER_ADDRESSES_MAX = 32
-/** struct inet_diag_bc_op; two of them for a port, one and an inet_diag_hostcond for an address. */
+/**
+ * Size of struct inet_diag_bc_op. A port test takes two ops; an address test takes one op and an inet_diag_hostcond.
+ */
 const OP_BYTES = 4
 const PORT_TEST_BYTES = 2 * OP_BYTES
 const ADDRESS_TEST_BYTES = OP_BYTES + 12
-/** Place of a jump beyond any program. */
+/** Jump target past the end of the program, which rejects the socket. */
 const REJECT = Infinity
 
-/** Asks for all sockets of a family, in the listed states, on the services of the scope. */
+/** Builds a dump request for the scope's sockets of one address family, in the states `LISTED_STATES`. */
 export function dumpRequest(family: number, scope: SocketScope, sequence: number): Uint8Array<ArrayBuffer> {
   const filter = scopeFilter(scope)
   const filterBytes = filter.length === 0 ? 0 : ATTRIBUTE_HEADER_BYTES + filter.length
@@ -163,7 +164,7 @@ export function dumpRequest(family: number, scope: SocketScope, sequence: number
   finishRequest(view, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, sequence)
   bytes[NLMSG_HEADER_BYTES] = family
   bytes[NLMSG_HEADER_BYTES + 1] = IPPROTO_TCP
-  // The kernel takes SYN_RECV for handshakes without a socket, too.
+  // SYN_RECV also matches request sockets (incomplete handshakes).
   view.setUint32(NLMSG_HEADER_BYTES + 4, LISTED_STATES, true)
   if (filterBytes > 0) {
     const at = NLMSG_HEADER_BYTES + REQUEST_BYTES
@@ -175,16 +176,16 @@ export function dumpRequest(family: number, scope: SocketScope, sequence: number
 }
 
 /**
- * Filter for a scope, "(port is p1 or p2 …) and (address is a1 or a2 …)" as the kernel's jump code. An operation jumps forward by
- * `yes` or `no` bytes; the end of the program accepts, 4 bytes past it rejects.
+ * Compiles "(port is p1 or p2 …) and (address is a1 or a2 …)" to inet_diag bytecode. Each operation jumps forward by
+ * `yes` or `no` bytes. Reaching the end of the program accepts the socket; jumping 4 bytes past it rejects the socket.
  *
  *   S_EQ p1: no → next test   JMP → addresses   S_EQ p2: no → reject   S_COND a1: no → next test   JMP → end   …
  *
- * A part that is too long is left out.
+ * The port or address test is omitted if it has too many values.
  */
 export function scopeFilter({ shown: addresses, servicePorts }: SocketScope): Uint8Array<ArrayBuffer> {
   const ports = servicePorts.length <= FILTER_PORTS_MAX ? servicePorts.length : 0
-  // The kernel finds nobody by the number of an IPv6 address.
+  // The kernel cannot match IPv6 addresses by their `ipv6Number`.
   const hosts = addresses.length <= FILTER_ADDRESSES_MAX && !addresses.some(isIpv6Number) ? addresses.length : 0
   const portsBytes = alternativesBytes(ports, PORT_TEST_BYTES)
   const bytes = new Uint8Array(portsBytes + alternativesBytes(hosts, ADDRESS_TEST_BYTES))
@@ -206,7 +207,7 @@ export function scopeFilter({ shown: addresses, servicePorts }: SocketScope): Ui
       ADDRESS_TEST_BYTES,
       i < hosts - 1 ? at + ADDRESS_TEST_BYTES + OP_BYTES : REJECT,
     )
-    // The condition is one of IPv4, which also matches IPv4-mapped addresses of IPv6 sockets; whatever the port.
+    // An IPv4 condition for any port. It also matches IPv4-mapped addresses of IPv6 sockets.
     bytes[condition] = libc.AF_INET
     bytes[condition + 1] = 32
     view.setInt32(condition + 4, -1, true)
@@ -219,7 +220,7 @@ function alternativesBytes(count: number, testBytes: number): number {
   return count === 0 ? 0 : count * testBytes + (count - 1) * OP_BYTES
 }
 
-/** Writes an operation; if its test holds, what follows it is done next, else what is at `otherwise`. @returns its end */
+/** Writes an operation that falls through on a match and jumps to `otherwise` on a mismatch. @returns its end offset */
 function jumpOrTest(view: DataView, at: number, code: number, bytes: number, otherwise: number): number {
   view.setUint8(at, code)
   view.setUint8(at + 1, bytes)
@@ -227,7 +228,7 @@ function jumpOrTest(view: DataView, at: number, code: number, bytes: number, oth
   return at + bytes
 }
 
-/** Puts the sockets of a dump into a list. */
+/** Returns a message handler that adds dumped sockets to a list. */
 export function takeSockets(list: SocketList): TakeMessage {
   return (type, bytes, at, end) => {
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
@@ -237,8 +238,8 @@ export function takeSockets(list: SocketList): TakeMessage {
 }
 
 /**
- * Request to end a socket, answered by an error number or 0.
- * @param at where the dump's message about it begins in `bytes`
+ * Builds a SOCK_DESTROY request. The kernel responds with 0 or an error number.
+ * @param at offset in `bytes` of the socket's dump message
  */
 export function destroyRequest(bytes: Uint8Array, at: number): (sequence: number) => Uint8Array {
   const request = new Uint8Array(NLMSG_HEADER_BYTES + REQUEST_BYTES)
@@ -263,7 +264,8 @@ function readSocket(bytes: Uint8Array, at: number, list: SocketList): void {
 }
 
 /**
- * Number of an address. Dual-stack servers (Node's default) have IPv6 sockets whose addresses are IPv4-mapped, ::ffff:a.b.c.d.
+ * Converts an IPv6 socket's address to a number. Dual-stack servers (Node's default) use IPv4-mapped addresses,
+ * ::ffff:a.b.c.d.
  */
 function numberOf(bytes: Uint8Array, at: number): number {
   return isMapped(bytes, at) ? u32(bytes, at + 12) : ipv6Number(bytes, at)

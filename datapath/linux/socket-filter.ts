@@ -1,7 +1,7 @@
-/** Programs of the old kind (BPF without e) that say which packets or messages reach a socket: <linux/filter.h>. */
+/** Classic BPF socket filters (<linux/filter.h>). */
 import * as libc from './libc.ts'
 
-/** Instruction, from struct sock_filter: code, where to go if so, if not, operand. */
+/** One instruction (struct sock_filter): opcode, jump if true, jump if false, operand. */
 export type Instruction = readonly [code: number, ifSo: number, ifNot: number, operand: number]
 
 const INSTRUCTION_BYTES = 8
@@ -14,13 +14,15 @@ const { address, view } = new libc.NativeMemory(SOCK_FPROG_BYTES + INSTRUCTIONS_
 const LOAD_WORD = 0x20
 const JUMP_EQUAL = 0x15
 const RETURN = 0x06
-/** Largest number of words in a filter: jumps reach 255 instructions, and each word is looked for in two places. */
+/**
+ * Maximum number of values in a filter. Jumps span at most 255 instructions, and each value is compared at two offsets.
+ */
 const WORDS_MAX = 100
 
 /**
- * Filter that passes frames with one of these words, in network order, in one of two places, and all frames if there are too many
- * words.
- * @param at bytes from the beginning of the frame; frames that end before them are dropped
+ * Builds a filter that accepts frames with one of these 32-bit values (network byte order) at either of two offsets.
+ * With too many values, the filter accepts all frames.
+ * @param at frame offsets; shorter frames are dropped
  */
 export function wordFilter(words: readonly number[], at: readonly [number, number]): Instruction[] {
   const pass: Instruction = [RETURN, 0, 0, 0xffff]
@@ -34,7 +36,7 @@ export function wordFilter(words: readonly number[], at: readonly [number, numbe
   return [...program, [RETURN, 0, 0, 0], pass]
 }
 
-/** Attaches a filter to a socket. @returns whether the kernel has taken it */
+/** Attaches a filter to a socket. @returns whether the kernel accepted it */
 export function attachFilter(fd: number, program: readonly Instruction[]): boolean {
   for (const [i, [code, ifSo, ifNot, operand]] of program.entries()) {
     const at = SOCK_FPROG_BYTES + INSTRUCTION_BYTES * i

@@ -1,6 +1,6 @@
 /**
- * Lists the sockets of our services by the best way that this kernel offers (sock-diag.ts, or else the text of /proc), with
- * those of servers in containers (conntrack.ts), and counts what was odd about it.
+ * Lists the sockets of DPR's services using sock_diag (sock-diag.ts), or /proc as a fallback. It adds connections to
+ * containers from conntrack (conntrack.ts) and keeps statistics.
  */
 import { open } from 'node:fs/promises'
 import { SocketList, type LocalSockets, type SocketScope, type SocketTranslations } from '../rules/local-sockets.ts'
@@ -10,24 +10,25 @@ import { SockDiag } from './sock-diag.ts'
 import { DatapathError } from '../errors.ts'
 
 export interface SocketCounters {
-  /** Lists that were made, and those of them that were read as text. */
+  /** Total number of socket lists, and the number read from /proc. */
   lists: number
   fromText: number
-  /** Lists with connections whose servers are behind a translation. */
+  /** Lists that included connections to servers behind DNAT. */
   translated: number
-  /** Lists that had to be made twice because the table changed under them. */
+  /** Lists that had to be read twice because the table changed during the dump. */
   interrupted: number
-  /** Answers of the kernel that were of no use. */
+  /** Ignored netlink messages. */
   ignored: number
-  /** Lists that were longer than the bound. */
+  /** Lists that were truncated at the size limit. */
   incomplete: number
 }
 
-/** Source of lists of sockets. */
+/** Source of socket lists. */
 export interface SocketSource {
   /**
-   * Lists the sockets of a scope. One list is made after another, whoever asks.
-   * @param flows how many connections the caller knows of: where the host's own sockets are as many, it is cheaper
+   * Lists the sockets in a scope. Concurrent calls are serialized.
+   * @param flows number of connections that the caller expects; if the host has that many sockets, conntrack may be
+   * skipped
    * @throws DatapathError E_SOCKET_TABLE
    */
   list(scope: SocketScope, flows?: number): Promise<LocalSockets>
@@ -50,7 +51,7 @@ export class SocketReader implements SocketSource {
   #fromText = 0
   #translated = 0
   #incomplete = 0
-  /** Rough length of the next list. */
+  /** Estimated length of the next list. */
   #expected = 0
   #last: Promise<unknown> = Promise.resolve()
 
@@ -77,7 +78,7 @@ export class SocketReader implements SocketSource {
     await this.#connections.addTo(list, flows)
     this.#lists++
     if (list.count > own) this.#translated++
-    // The next list gets room for growth: making the arrays larger would copy them.
+    // Preallocate headroom for the next list, because growing the arrays copies them.
     this.#expected = list.count * 1.25
     const sockets = list.finish()
     if (!sockets.complete) this.#incomplete++
@@ -106,17 +107,17 @@ export class SocketReader implements SocketSource {
 const CHUNK_BYTES = 65_536
 const MAPPED_PREFIX = '0000000000000000FFFF0000'
 /**
- * Line of a table under /proc/net:
+ * Line format of the socket tables in /proc/net:
  *
- *   sl  local_address rem_address   st …       addresses are little-endian words in hex, the rest is hex as one reads it
+ *   sl  local_address rem_address   st …       addresses are little-endian hex words; the other fields are plain hex
  *    0: 6500010A:0050 0900090A:C3A2 01 …
  */
 const LINE = /^\s*\d+: ([0-9A-F]+):([0-9A-F]{4}) ([0-9A-F]+):([0-9A-F]{4}) ([0-9A-F]{2}) /u
 
 /**
- * Adds all listed sockets of the list's scope, from /proc/net/tcp and tcp6: where sock_diag is not offered. Dual-stack listeners
- * (Node's default) appear only in tcp6, with IPv4-mapped addresses. Read in chunks, so that a long table does not stall the
- * caller's thread.
+ * Adds all sockets in the list's scope from /proc/net/tcp and tcp6. This is the fallback for kernels without sock_diag.
+ * Dual-stack sockets (Node's default) appear only in tcp6, with IPv4-mapped addresses. The files are read in chunks, so
+ * that a long table does not block the calling thread.
  * @throws DatapathError E_SOCKET_TABLE
  */
 export async function addFromText(list: SocketList): Promise<void> {
@@ -126,13 +127,13 @@ export async function addFromText(list: SocketList): Promise<void> {
     throw new DatapathError(
       'E_SOCKET_TABLE',
       `reading the kernel's table of TCP sockets failed: ${String(error)}`,
-      '/proc must be mounted; until then the count of local flows drifts.',
+      'Mount /proc. Until then, the local flow count may be inaccurate.',
       error,
     )
   }
 }
 
-/** Reads one line; what is no IPv4 socket, or no socket at all, is passed over. */
+/** Parses one line. Lines that do not describe an IPv4 socket are skipped. */
 export function readLine(line: string, list: SocketList): void {
   const match = LINE.exec(line)
   if (match === null) return

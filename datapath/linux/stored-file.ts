@@ -1,37 +1,40 @@
 /**
- * Reads files that a daemon has stored. Their directory may be one where other users make, rename and remove what they like. So
- * only a regular file of root or of this user counts; it is the open file that is examined, since its path may name another one
- * by then.
+ * Safely reads the daemon's state files from a directory that other users may be able to write to. Only regular files
+ * owned by root or by the daemon's user are trusted. The checks use the open descriptor, because the path could be
+ * replaced in between.
  */
 import { closeSync, constants, fstatSync, lstatSync, openSync, readFileSync, renameSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 
 const ROOT = 0
-/** Largest number of files set aside, of which the last gives way: whoever plants files must not fill the directory. */
+/**
+ * Maximum number of quarantined copies per file. The last copy is overwritten, so an attacker cannot fill the
+ * directory.
+ */
 const ASIDE_MAX = 9
 
-/** Error about a file that others may have put there. The message is a clause about it. */
+/** Thrown for a file that another user may have planted. The message is a clause such as "it is a symlink". */
 export class UntrustedFile extends Error {
   override readonly name = 'UntrustedFile'
 }
 
-/** Users who may have a hand in what a daemon believes: root, who can do anything, and the one that runs it. */
+/** Users whose files the daemon trusts: root and the daemon's own user. */
 export function trustedUsers(): readonly number[] {
   return [ROOT, process.geteuid!()]
 }
 
 /**
- * Reads a file whole.
- * @param bytesMax more are an error
- * @throws UntrustedFile; the system's error, ENOENT if there is none
+ * Reads a whole file.
+ * @param bytesMax size limit; a larger file is an error
+ * @throws UntrustedFile, or the system error (ENOENT if the file does not exist)
  */
 export function readStored(path: string, bytesMax: number): Buffer {
   const descriptor = openStored(path)
   try {
     const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new UntrustedFile('it is no file')
-    if (!trustedUsers().includes(stats.uid)) throw new UntrustedFile(`it belongs to user ${stats.uid}`)
-    if (stats.size > bytesMax) throw new Error(`it has more than ${bytesMax} bytes`)
+    if (!stats.isFile()) throw new UntrustedFile('it is not a regular file')
+    if (!trustedUsers().includes(stats.uid)) throw new UntrustedFile(`it is owned by user ${stats.uid}`)
+    if (stats.size > bytesMax) throw new Error(`it is larger than ${bytesMax} bytes`)
     return readFileSync(descriptor)
   } finally {
     closeSync(descriptor)
@@ -39,32 +42,32 @@ export function readStored(path: string, bytesMax: number): Buffer {
 }
 
 /**
- * Opens a file for callers who examine it themselves.
- * @param ownLinks a link leads on if only a trusted user can have made it
- * @throws UntrustedFile for any other link; the system's error
+ * Opens a file. The caller must check its type and owner.
+ * @param ownLinks follow a symlink if only a trusted user can have created it
+ * @throws UntrustedFile for any other symlink, or the system error
  */
 export function openStored(path: string, ownLinks = false): number {
-  // A named pipe would hold up the start until somebody writes to it.
+  // Without O_NONBLOCK, opening a named pipe would block startup.
   const flags = constants.O_RDONLY | constants.O_NONBLOCK
   try {
     return openSync(path, flags | constants.O_NOFOLLOW)
   } catch (error) {
     if (!(error instanceof Error && 'code' in error && error.code === 'ELOOP')) throw error
     const isOwn = ownLinks && trustedUsers().includes(lstatSync(path).uid) && !isOpenToOthers(dirname(path))
-    if (!isOwn) throw new UntrustedFile('it is a link')
+    if (!isOwn) throw new UntrustedFile('it is a symlink')
     return openSync(path, flags)
   }
 }
 
-/** Whether others than trusted users can put something into a directory. */
+/** Whether untrusted users can write to a directory. */
 export function isOpenToOthers(directory: string): boolean {
   const { uid, mode } = statSync(directory)
   return !trustedUsers().includes(uid) || (mode & 0o022) !== 0
 }
 
 /**
- * Renames a file that cannot be trusted, whatever it is, so that another file can take its place: it may be somebody's only copy.
- * @returns whether that was possible
+ * Quarantines an untrusted file by renaming it. It is not deleted, because it may be its owner's only copy.
+ * @returns whether the rename succeeded
  */
 export function setAside(path: string): boolean {
   const asideOf = (number: number): string => `${path}.untrusted-${number}`
@@ -78,7 +81,7 @@ export function setAside(path: string): boolean {
   }
 }
 
-/** The name that something had before it was set aside; undefined: it never was. */
+/** Returns the original name of a quarantined file, or undefined for any other name. */
 export function nameBefore(aside: string): string | undefined {
   return /^(.+)\.untrusted-\d$/u.exec(aside)?.[1]
 }

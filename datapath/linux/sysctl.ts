@@ -1,47 +1,48 @@
 /**
- * The sysctls that keep published addresses quiet, read and written under /proc/sys/net, which shows the network
- * namespace of the reader.
+ * Manages the sysctls that stop the kernel from announcing or using the VIPs on its own. They are read and written
+ * under /proc/sys/net, which reflects the caller's network namespace.
  *
- * arp_ignore=1: the kernel answers ARP only for addresses of the interface that was asked, hence never for those on
- * `lo`; answering is the announcer's business. arp_announce=2: an ARP request carries an address of the interface it
- * leaves by; with 0, a reply from a published address makes this host ask "tell P", and the router moves P here, so
- * every redirected reply would steal the address. For both the kernel takes the maximum of `all` and the interface's
- * own value, so both are raised, and none is ever lowered. (Documentation/networking/ip-sysctl in the kernel's tree.)
+ * arp_ignore=1 makes the kernel answer ARP only for addresses on the receiving interface, so never for the VIPs on
+ * `lo`. Only the VIP owner's datapath answers. arp_announce=2 makes ARP requests use an address of the outgoing
+ * interface as the sender. With 0, a reply from a VIP could trigger an ARP request with the VIP as its sender, and the
+ * router would move the VIP to this host. The kernel applies the maximum of `all` and the interface's value. DPR raises
+ * both and never lowers either. (See Documentation/networking/ip-sysctl in the kernel source.)
  *
- * For IPv6 there is nothing to be raised, since the kernel answers solicitations only for addresses of the interface that was
- * asked. But it lets a host that has no address of its own begin connections from one on `lo`, and a published address is
- * answered elsewhere. use_oif_addrs_only=1 keeps it to the interface by which a connection leaves: to a link-local address, which
- * gets no farther than the link, or to none, and then a program hears at once that there is no way.
+ * IPv6 needs no equivalent, because the kernel answers neighbor solicitations only for addresses on the receiving
+ * interface. However, a host without its own IPv6 address may use a VIP on `lo` as the source of outgoing connections,
+ * and the replies would go to the VIP owner. use_oif_addrs_only=1 restricts source selection to the outgoing interface.
+ * The source is then link-local, or the connection fails immediately.
  */
 import { readFileSync } from 'node:fs'
 import { readFile, writeFile } from 'node:fs/promises'
 import { DatapathError } from '../errors.ts'
 
-/** Lowest values that must hold, per interface and for `all`. */
+/** Minimum values for each interface and for `all`. */
 const MINIMA = [
   { name: 'arp_ignore', minimum: 1 },
   { name: 'arp_announce', minimum: 2 },
 ] as const
 
-/** Sysctls of the whole host, which no daemon sets; each puts back what one of a released version has set. */
+/** Host-wide sysctls that only older releases set. The daemon restores their original values. */
 export const REFLECTION = 'net/ipv4/fwmark_reflect'
 const IPV6_REFLECTION = 'net/ipv6/fwmark_reflect'
 /**
- * Sysctl that the kernel sets to 0 when a WireGuard device goes up, and never back (wg_open in drivers/net/wireguard/device.c).
+ * The kernel sets this sysctl to 0 when a WireGuard device comes up and never restores it (wg_open in
+ * drivers/net/wireguard/device.c).
  */
 export const REDIRECTS = 'net/ipv4/conf/all/send_redirects'
 
-/** A change to one sysctl: enough to take it back, and to see whether somebody else has changed it since. */
+/** A sysctl change, with the values needed to undo it and to detect later changes by other programs. */
 export interface SysctlChange {
   /** Path below /proc/sys. */
   key: string
-  /** Interface to which the key belongs, with the index that it had; undefined for `all`. */
+  /** The key's interface and its index at the time of the change; undefined for `all`. */
   owner?: { name: string; ifindex: number } | undefined
   before: number
   ours: number
 }
 
-/** Whether a key may stand in a journal: a damaged one must not make us write anything else. */
+/** Whether a key is allowed in the journal. A corrupt journal must not cause writes to arbitrary sysctls. */
 export function isSysctlKey(key: string): boolean {
   const ofInterface = /^net\/(ipv[46])\/conf\/[A-Za-z0-9_][A-Za-z0-9_.+-]{0,14}\/(\w+)$/.exec(key)
   if (ofInterface === null) return key === IPV6_REFLECTION
@@ -49,7 +50,7 @@ export function isSysctlKey(key: string): boolean {
   return family === 'ipv4' ? MINIMA.some((minimum) => minimum.name === name) : name === 'use_oif_addrs_only'
 }
 
-/** Changes that these interfaces need: values that have to be raised. */
+/** Returns the ARP sysctls that must be raised for these interfaces. */
 export async function neededChanges(interfaces: readonly { name: string; ifindex: number }[]): Promise<SysctlChange[]> {
   const changes: SysctlChange[] = []
   for (const owner of [undefined, ...interfaces]) {
@@ -74,14 +75,14 @@ export function isOfIpv6({ key }: Pick<SysctlChange, 'key'>): boolean {
   return key.startsWith('net/ipv6/')
 }
 
-/** Settings that must be 1 while addresses of IPv6 are published and the host has no address of its own to connect from. */
+/** Sysctls that must be 1 while there are IPv6 VIPs and the host has no IPv6 source address of its own. */
 export function ipv6Settings(interfaces: readonly { name: string; ifindex: number }[]): Setting[] {
   return interfaces.map(({ name, ifindex }) => {
     return { key: `net/ipv6/conf/${name}/use_oif_addrs_only`, owner: { name, ifindex } }
   })
 }
 
-/** Changes for those of the settings that are 0. */
+/** Returns the changes that set these sysctls to 1 if they are 0. */
 export async function neededSettings(settings: readonly Setting[]): Promise<SysctlChange[]> {
   const changes: SysctlChange[] = []
   for (const { key, owner } of settings) {
@@ -92,30 +93,30 @@ export async function neededSettings(settings: readonly Setting[]): Promise<Sysc
   return changes
 }
 
-/** Other remedy for a host without IPv6 in a cluster that publishes it: it serves the clients of IPv4 alone. */
-const ELSE = "or take the IPv6 blocks out of this host's publishedRanges"
+/** Alternative remedy for a host without IPv6 in a dual-stack cluster: serve only IPv4 clients. */
+const ELSE = "or remove the IPv6 ranges from this node's publishedRanges"
 
-/** @throws DatapathError E_NO_IPV6 if this host can have no address of IPv6 */
+/** @throws DatapathError E_NO_IPV6 if IPv6 is disabled on this host */
 export async function checkIpv6(): Promise<void> {
   const isOff = await readSysctl('net/ipv6/conf/lo/disable_ipv6')
   if (isOff === 0) return
-  const why = isOff === undefined ? 'this kernel runs without IPv6' : 'IPv6 is turned off on lo'
+  const why = isOff === undefined ? 'IPv6 is disabled in this kernel' : 'IPv6 is disabled on lo'
   throw new DatapathError(
     'E_NO_IPV6',
-    `an IPv6 address is published, and every host must accept it, but ${why}`,
+    `the cluster has an IPv6 VIP, which every node must accept, but ${why}`,
     isOff === undefined
       ? `Boot the host without ipv6.disable=1, ${ELSE}.`
-      : `sysctl -w net.ipv6.conf.lo.disable_ipv6=0, and the same for the interfaces towards clients; ${ELSE}.`,
+      : `Run sysctl -w net.ipv6.conf.lo.disable_ipv6=0 and do the same for the client-facing interfaces, ${ELSE}.`,
   )
 }
 
-/** Sysctls that are read to see whether anybody has changed one, by family. */
+/** Sysctls that are polled to detect changes by other programs, by address family. */
 const WATCHED = {
   ipv4: ['arp_ignore', 'arp_announce', 'rp_filter'],
   ipv6: ['use_oif_addrs_only', 'disable_ipv6'],
 } as const
 
-/** Reads the watched sysctls of these interfaces and of `all`: a text to be compared with a later one. */
+/** Returns the watched sysctls of these interfaces and of `all` as one string, for change detection. */
 export function readSettings(interfaces: readonly string[]): string {
   const read = (path: string): string => {
     try {
@@ -146,7 +147,7 @@ export async function readSysctl(key: string): Promise<number | undefined> {
 /** @returns false if there is no such key. */
 export async function writeSysctl(key: string, value: number): Promise<boolean> {
   try {
-    // The file is opened without O_CREAT: a key that is gone must not become an attempt to make a file.
+    // Open without O_CREAT, so that a missing key is reported as ENOENT.
     await writeFile(`/proc/sys/${key}`, `${value}\n`, { flag: 'r+' })
     return true
   } catch (error) {
@@ -160,7 +161,7 @@ export async function writeSysctl(key: string, value: number): Promise<boolean> 
   }
 }
 
-/** Takes one change back, unless somebody has changed the value since: then it is theirs. */
+/** Undoes a change, unless another program has changed the value since. */
 export async function restore({ key, before, ours }: SysctlChange): Promise<void> {
   if ((await readSysctl(key)) === ours) await writeSysctl(key, before)
 }
@@ -174,8 +175,8 @@ function unreadable(key: string, cause?: unknown): DatapathError {
 }
 
 /**
- * Settings of a device that delivers what clients send to addresses of IPv6 on `lo`: the stack accepts that only with IPv6 on.
- * Without an address, and without looking for one or for routers, the kernel sends nothing there itself. The last one turns IPv6
- * on.
+ * IPv6 sysctls for a device that delivers client packets to the IPv6 VIPs on `lo`. IPv6 must be enabled on the device,
+ * or the stack drops these packets. Address autoconfiguration and router discovery are off, so the kernel sends nothing
+ * through the device. `disable_ipv6` comes last because it turns IPv6 on.
  */
 export const QUIET_IPV6 = { addr_gen_mode: 1, accept_ra: 0, router_solicitations: 0, forwarding: 0, disable_ipv6: 0 }

@@ -1,62 +1,64 @@
 /**
- * The steering filters: which frames leave the kernel's path at ingress and go to the engine's device, as lines for
- * `tc -batch -`, and the way back from tc's listing.
+ * The steering filters: tc ingress filters that redirect frames from the kernel's network stack to the TUN device. This
+ * file builds their `tc -batch -` commands and parses tc's filter listing. All u32 ingress filters also match the
+ * interface's own destination MAC. (tc calls a filter's priority its "preference".)
  *
- *     preference 48100   a BPF classifier, which the kernel may refuse           → the local stack, or on
- *     preference 48101   own destination MAC, destination P (every published address)   → device
- *     preference 48102   own destination MAC, destination own address, protocol 4       → device
- *                        With addressing `nat` also path probes (protocol 253), and what shows no ports where they are
- *                        looked for: fragments (a bit of offset or "more" each) and headers with options
- *     preference 48103   own destination MAC, destination own address, and with `nat` ports of services and ICMP errors
+ *     priority 48100   eBPF classifier, if the kernel accepts it                        → local stack, or next filter
+ *     priority 48101   destination is a VIP (one filter per VIP)                        → TUN device
+ *     priority 48102   destination is the node IP, protocol 4 (IPIP)                    → TUN device
+ *                      In NAT mode also path probes (protocol 253), and packets whose ports are not at the usual offset:
+ *                      fragments (one filter per offset bit and for "more fragments") and headers with options
+ *     priority 48103   destination is the node IP; in NAT mode, service ports and ICMP errors
  *
- * and where addresses of IPv6 are published (a preference takes one protocol):
+ * With IPv6 VIPs (each priority handles only one protocol):
  *
- *     preference 48102   besides: protocol 41, IPv6 in IPv4                              → device
- *     preference 48109   the bpf engine's program for IPv6                               → the local stack, or on
- *     preference 48110   own destination MAC, a neighbour's solicitation                 → on its way, to who answers it
- *     preference 48111   own destination MAC, destination P; or an own address that clients are told, and a header that
- *                        hides the port                                                  → device
- *     preference 48112   own destination MAC, such an own address, and ports of services or ICMP errors
+ *     priority 48102   additionally protocol 41, IPv6 in IPv4                           → TUN device
+ *     priority 48109   the eBPF datapath's IPv6 program                                 → local stack, or next filter
+ *     priority 48110   neighbor solicitations                                           → not redirected
+ *     priority 48111   destination is a VIP, or a client-facing node IP with an extension header
+ *                      before the ports                                                 → TUN device
+ *     priority 48112   destination is a client-facing node IP; service ports or ICMP errors
  *
- * At egress, where inner addresses are published (docs/design/own-addresses.md):
+ * On egress, in node-IP mode (docs/design/own-addresses.md):
  *
- *     preference 48104   from any inner address of IPv4                                  → device
- *     preference 48114   the same of IPv6
+ *     priority 48104   source is an IPv4 alias address                                  → TUN device
+ *     priority 48114   source is an IPv6 alias address                                  → TUN device
  *
- * Filters that look behind the header have a preference of their own, the last one: at a packet that ends before the bytes a
- * filter names, u32 gives up the whole preference, not just that filter. A datagram's last fragment can be that short.
+ * Filters that match beyond the IP header have their own priority, which comes last. If a packet is too short for a
+ * match, as a last fragment can be, u32 skips the whole priority and not just that filter.
  *
- * At published addresses ports do not matter (later fragments and ICMP errors carry none). The MAC does: tc sees flooded and
- * promiscuous frames for other hosts as well, and taking one of those would answer it twice. u32 compares one filter after the
- * other with every IPv4 frame of the interface, 10 ns each at most: 300 published addresses cost up to 3 µs a frame. More would
- * want a u32 hash table over the last octet.
+ * VIP filters ignore ports, because non-first fragments and ICMP errors have none. They must match the MAC, because tc
+ * also sees flooded and promiscuous frames for other hosts, which would then be answered twice. u32 evaluates the
+ * filters linearly for every IPv4 frame at up to 10 ns each, so 300 VIPs cost up to 3 µs per frame. More VIPs would
+ * need a u32 hash table on the last octet.
  *
- * Preferences are ours by convention; a filter counts as ours only if it also redirects to our device, or to `*`, which is how tc
- * shows a device that is gone, or bears our class. clsact itself is shared with others and never removed with a filter inside.
+ * The priorities are reserved only by convention. A filter counts as DPR's only if it also has DPR's class ID, or
+ * redirects to DPR's device or to `*` (tc's name for a deleted device). The clsact qdisc is shared with other programs
+ * and is never removed while it has filters.
  */
 import { INNER_RANGE, INNER_RANGE_IPV6 } from '../packet/inner-address.ts'
 import { formatIpv6, isIpv6Text } from '../packet/ip-text.ts'
 
 const ADDRESS_PREFERENCE = 48_101
-/** Preferences of filters for own addresses: those that know packets by the header alone, and by what follows it. */
+/** Priorities of the node IP filters: those that match only the IP header, and those that match beyond it. */
 const HEADER_PREFERENCE = 48_102
 const PORTS_PREFERENCE = 48_103
 export const PREFERENCES: readonly number[] = [ADDRESS_PREFERENCE, HEADER_PREFERENCE, PORTS_PREFERENCE]
 const NEIGHBOUR_PREFERENCE = 48_110
 const IPV6_PREFERENCE = 48_111
 const IPV6_PORTS_PREFERENCE = 48_112
-/** Preferences that are ours only while addresses of IPv6 are published. */
+/** Priorities that DPR uses only while there are IPv6 VIPs. */
 export const IPV6_PREFERENCES: readonly number[] = [NEIGHBOUR_PREFERENCE, IPV6_PREFERENCE, IPV6_PORTS_PREFERENCE]
 const LEAVING = {
   ip: { preference: 48_104, source: `ip src ${INNER_RANGE}` },
   ipv6: { preference: 48_114, source: `ip6 src ${INNER_RANGE_IPV6}` },
 } as const
-/** Family of inner addresses. */
+/** Address family of an alias address egress filter. */
 export type LeavingFamily = keyof typeof LEAVING
-/** Class by which a filter that redirects nothing is known as ours. */
+/** Class ID that marks DPR's non-redirecting filters. */
 const PASSING_CLASS = 'bbee:1'
 
-/** A port of this host's own addresses that belongs to the cluster. */
+/** A service port that DPR handles on this node's IPs. */
 export interface NodePort {
   protocol: 'tcp' | 'udp'
   port: number
@@ -67,23 +69,28 @@ const IPIP_PROTOCOL = 4
 const IPV6_PROTOCOL = 41
 const ICMP_PROTOCOL = 1
 const PROBE_PROTOCOL = 253
-/** Words of the IPv4 header, by offset; the last one lies behind it, if it has no options. */
+/** Offsets of 32-bit words in the IPv4 header. `PORTS` is the first word after a header without options. */
 const LENGTHS = 0
 const IDENTIFICATION = 4
 const TTL_PROTOCOL = 8
 const PORTS = 20
-/** Number of bits that only fragments have: the 13 of the offset, and "more fragments". */
+/** Number of header bits that indicate a fragment: 13 offset bits and "more fragments". */
 const FRAGMENT_BITS = 14
-/** ICMP types that quote a packet (RFC 792): 3 and 11, 4 and 12, which differ in one bit. */
+/** ICMP error types (RFC 792). With the mask, 3 also matches 11, and 4 also matches 12. */
 const ICMP_ERROR_TYPES = [3, 4] as const
 const ICMP_TYPE_MASK = 0xf7
-/** Words of a packet of IPv6: the second, the destination's four, and what follows the header. */
+/**
+ * Offsets of 32-bit words in an IPv6 packet: the next header field, the destination address, and the first word after
+ * the header.
+ */
 const NEXT_HEADER = 4
 const IPV6_DESTINATION = [24, 28, 32, 36] as const
 const BEHIND_IPV6 = 40
-/** Headers that stand before TCP and UDP: options of hops and of the destination, a route, a fragment (RFC 8200, 4). */
+/**
+ * Extension headers that can precede TCP or UDP: hop-by-hop, destination options, routing and fragment (RFC 8200, 4).
+ */
 const HIDING_HEADERS = [0, 60, 43, 44] as const
-/** ICMPv6 types that quote a packet (RFC 4443): 1; 2 and 3; 4. */
+/** ICMPv6 error types 1 to 4 (RFC 4443). The second entry matches types 2 and 3. */
 const ICMPV6_ERRORS = [
   { type: 1, mask: 0xff },
   { type: 2, mask: 0xfe },
@@ -92,12 +99,12 @@ const ICMPV6_ERRORS = [
 const ICMPV6_PROTOCOL = 58
 const SOLICITATION_KEYS = `${nextHeaderKey(ICMPV6_PROTOCOL)} ${key(BEHIND_IPV6, 135 * 2 ** 24, 0xff * 2 ** 24)}`
 
-/** Frames that one filter takes. */
+/** Match conditions of one steering filter. */
 export interface Steered {
   preference: number
   /** MAC in lower case. */
   mac: string
-  /** Destination address; empty: any. */
+  /** Destination address; empty matches any. */
   address: string
   /** Further conditions, as u32 keys `offset:value/mask`, in order of offset, joined by spaces. */
   keys: string
@@ -110,11 +117,11 @@ export interface ListedFilter {
   kind: string
   /** tc's handle, by which a single u32 filter is deleted. */
   handle: string
-  /** Device to which the filter redirects; undefined if it does not. */
+  /** Device to which the filter redirects; undefined if it does not redirect. */
   device: string | undefined
-  /** Class of a filter that redirects nothing. */
+  /** Class ID of a non-redirecting filter. */
   classId: string | undefined
-  /** Frames that it takes, if it has the shape of ours. */
+  /** Match conditions, if the filter has the form of a steering filter. */
   steered: Steered | undefined
 }
 
@@ -143,7 +150,7 @@ export function wantedFilters(
   ]
 }
 
-/** Filters for packets that come to services at an own address of IPv6. */
+/** Filters for service traffic to an IPv6 node IP. */
 function ipv6Keys(ports: readonly NodePort[]): Pick<Steered, 'preference' | 'keys'>[] {
   const errors = ICMPV6_ERRORS.map(({ type, mask }) => key(BEHIND_IPV6, type * 2 ** 24, mask * 2 ** 24))
   return [
@@ -155,7 +162,9 @@ function ipv6Keys(ports: readonly NodePort[]): Pick<Steered, 'preference' | 'key
   ]
 }
 
-/** Keys for path probes, and for packets that do not show their port; none without services, as in the other addressing modes. */
+/**
+ * u32 keys for path probes and for packets whose ports are not at the usual offset. Empty if no node ports are steered.
+ */
 function headerKeys(ports: readonly NodePort[]): string[] {
   if (ports.length === 0) return []
   return [
@@ -167,7 +176,7 @@ function headerKeys(ports: readonly NodePort[]): string[] {
   ]
 }
 
-/** Keys for packets to services, and for errors about packets from there. */
+/** u32 keys for packets to service ports, and for ICMP errors. */
 function portKeys(ports: readonly NodePort[]): string[] {
   if (ports.length === 0) return []
   return [
@@ -204,11 +213,11 @@ export function addLine(interfaceName: string, { preference, mac, address, keys 
   const destination = address === '' ? '' : isIpv6 ? ` match ip6 dst ${address}/128` : ` match ip dst ${address}/32`
   const fate =
     preference === NEIGHBOUR_PREFERENCE ? `classid ${PASSING_CLASS}` : `action mirred egress redirect dev ${device}`
-  // The comparisons in which most packets differ come first: nothing else of the filter is looked at then.
+  // Put the most selective matches first, because u32 stops at the first mismatch.
   return `filter add dev ${interfaceName} ingress ${at(preference)} u32${own}${destination} match ether dst ${mac} ${fate}`
 }
 
-/** Line that adds the filter for what leaves from inner addresses. */
+/** tc command that adds the egress filter for packets from alias addresses. */
 export function leavingLine(interfaceName: string, device: string, family: LeavingFamily): string {
   const { preference, source } = LEAVING[family]
   return (
@@ -217,14 +226,14 @@ export function leavingLine(interfaceName: string, device: string, family: Leavi
   )
 }
 
-/** Line that deletes that filter. */
+/** tc command that deletes the egress filter for packets from alias addresses. */
 export function deleteLeavingLine(interfaceName: string, family: LeavingFamily): string {
   return `filter del dev ${interfaceName} egress protocol ${family} pref ${LEAVING[family].preference} u32`
 }
 
 /**
- * State of that filter on an interface, by the listing of its egress. `stale`: its device is gone, or was another one.
- * @returns `foreign` for a filter of somebody else at its place
+ * Returns the state of the alias address egress filter, given the interface's egress listing. `stale` means that it
+ * redirects to a deleted or different device. `foreign` means that another program's filter uses its priority.
  */
 export function leavingFilter(
   listing: string,
@@ -242,28 +251,28 @@ function at(preference: number): string {
   return `protocol ${IPV6_PREFERENCES.includes(preference) ? 'ipv6' : 'ip'} pref ${preference}`
 }
 
-/** Line that deletes one filter of a preference. */
+/** tc command that deletes a single filter. */
 export function deleteLine(interfaceName: string, { preference, handle }: ListedFilter): string {
   return `filter del dev ${interfaceName} ingress ${at(preference)} handle ${handle} u32`
 }
 
-/** Line that deletes everything at a preference; refused by the kernel if it is no u32 classifier. */
+/** tc command that deletes all filters at a priority. The kernel rejects it if the classifier is not u32. */
 export function deletePreferenceLine(interfaceName: string, preference: number): string {
   return `filter del dev ${interfaceName} ingress ${at(preference)} u32`
 }
 
-/** Preference of the classifier ahead of the redirect filters (kernel/bypass.ts). */
+/** tc priority of the eBPF classifier that runs before the steering filters (kernel/bypass.ts). */
 export const BYPASS_PREFERENCE = 48_100
 export const BYPASS_NAME = 'dpr-bypass'
 
-/** Name of the bpf engine's programs (kernel/programs.ts), which are at the same place. */
+/** Filter name of the eBPF datapath's programs (kernel/programs.ts), which use the same priority as the bypass. */
 export const PROGRAMS_NAME = 'dpr-engine'
 
 export function mentionsBypass(listing: string): boolean {
   return mentions(listing, BYPASS_NAME)
 }
 
-/** Whether the bpf engine's programs are there: a daemon that restarts, or dies, leaves them at work. */
+/** Whether the eBPF datapath's programs are attached. They keep running after the daemon restarts or dies. */
 export function mentionsPrograms(listing: string): boolean {
   return mentions(listing, PROGRAMS_NAME)
 }
@@ -276,10 +285,10 @@ export function deleteBypassLine(interfaceName: string): string {
   return `filter del dev ${interfaceName} ingress protocol ip pref ${BYPASS_PREFERENCE} bpf`
 }
 
-/** Preference of the bpf engine's program for IPv6, which a daemon that restarts, or dies, leaves at work as well. */
+/** tc priority of the eBPF datapath's IPv6 program, which also keeps running without the daemon. */
 export const IPV6_PROGRAM_PREFERENCE = 48_109
 
-/** Line that deletes that program, if it is there. */
+/** tc command that deletes the IPv6 program, if it is attached. */
 export function deleteIpv6ProgramLines(interfaceName: string, listing: string): string[] {
   const isThere = new RegExp(`^filter .*pref ${IPV6_PROGRAM_PREFERENCE} bpf .*\\b${PROGRAMS_NAME}\\b`, 'm').test(
     listing,
@@ -287,7 +296,9 @@ export function deleteIpv6ProgramLines(interfaceName: string, listing: string): 
   return isThere ? [`filter del dev ${interfaceName} ingress protocol ipv6 pref ${IPV6_PROGRAM_PREFERENCE} bpf`] : []
 }
 
-/** Preference of the fallback decapsulator (kernel/fallback.ts), which a dead daemon leaves behind on purpose. */
+/**
+ * tc priority of the fallback decapsulator (kernel/fallback.ts), which intentionally stays attached if the daemon dies.
+ */
 const FALLBACK_PREFERENCE = 48_120
 
 export function mentionsFallback(listing: string): boolean {
@@ -303,12 +314,15 @@ export function isOurs(filter: ListedFilter, devices: readonly string[]): boolea
   return filter.device === undefined ? filter.classId === PASSING_CLASS : ['*', ...devices].includes(filter.device)
 }
 
-/** Whether anything is left at a preference, be it an emptied hash table. */
+/** Whether the listing has any entry at a priority, even an empty u32 hash table. */
 export function mentionsPreference(listing: string, preference: number): boolean {
   return listing.includes(` pref ${preference} `)
 }
 
-/** Reads `tc filter show dev IF ingress`. Its JSON form repeats the key "match" and so loses all matches but one. */
+/**
+ * Parses `tc filter show dev IF ingress`. The JSON output is unusable: it repeats the key "match", so only one match
+ * survives.
+ */
 export function parseFilters(listing: string): ListedFilter[] {
   const filters: ListedFilter[] = []
   let matches = new Map<number, string>()
@@ -337,8 +351,8 @@ export function parseFilters(listing: string): ListedFilter[] {
 }
 
 /**
- * Reads what a filter takes: Ethernet destination at -16 (two bytes) and -12, IP destination at 16, or four words of it from 24
- * on.
+ * Extracts a filter's match conditions. The destination MAC is at offsets -16 (two bytes) and -12. The destination IP
+ * is at offset 16 for IPv4, or in four words from offset 24 for IPv6.
  */
 function steeredBy(preference: number, matches: ReadonlyMap<number, string>): Steered | undefined {
   const whole = (at: number) => /^([0-9a-f]{8})\/ffffffff$/.exec(matches.get(at) ?? '')?.[1]

@@ -1,21 +1,23 @@
 /**
- * Whether this host may pass connections on to a server that is neither a socket of its own nor seen by a knock
- * (outside-view.ts): a rule for a named interface does that, `iifname "eth0" tcp dport 80 redirect to :8080`, and so do programs
- * of others in front of the stack. The answer is read from `nft list ruleset`, which shows the rules of iptables as well, and
- * from /proc.
+ * Detects whether this host may DNAT connections to a server that has no local socket and that the local port probe
+ * (outside-view.ts) cannot see. Examples are a rule for a specific interface, `iifname "eth0" tcp dport 80 redirect to
+ * :8080`, and third-party eBPF programs. It inspects /proc and `nft list ruleset`, which includes iptables-nft rules.
  */
 import { readFile } from 'node:fs/promises'
 import type { Commands } from './command.ts'
 
-/** Connections that may be translated. `by-interface`: only some that arrive on certain interfaces, or nobody can tell. */
+/**
+ * Which connections may be subject to DNAT. `by-interface` means that it depends on the ingress interface, or is
+ * unknown.
+ */
 export type Translations = 'none' | 'any' | 'by-interface'
 
 const TRANSLATES = /\b(?:dnat|redirect|tproxy)\b/iu
 const NAMES_INTERFACE = /\biif(?:name)? (?!!=)/u
 const GOES_ON = /\b(?:jump|goto|vmap)\b/u
-/** Devices of Cilium and Calico, whose programs translate without a rule. */
+/** Devices of Cilium and Calico, which do DNAT in eBPF without netfilter rules. */
 const PROGRAMS = /^\s*(?:cilium_host|bpfin\.cali|bpfout\.cali):/mu
-/** First line of a table of ours, which translates nothing. */
+/** Matches the first line of DPR's own tables, which do no DNAT. */
 const OWN_TABLE = /^table \S+ dpr/u
 /** Number of lines in an empty /proc/net/ip_vs. */
 const IPVS_HEADER_LINES = 3
@@ -25,7 +27,7 @@ export async function readTranslations(commands: Pick<Commands, 'run'>): Promise
   const [devices, tables, tables6, virtual] = await Promise.all(
     ['dev', 'ip_tables_names', 'ip6_tables_names', 'ip_vs'].map(read),
   )
-  // Rules of the older iptables are not in the ruleset.
+  // iptables-legacy rules do not appear in the nftables ruleset.
   if (PROGRAMS.test(devices!) || /^nat$/mu.test(`${tables}\n${tables6}`)) return 'by-interface'
   const rules = await commands.run('nft', ['list', 'ruleset']).catch(() => undefined)
   if (rules === undefined) return 'by-interface'
@@ -33,7 +35,7 @@ export async function readTranslations(commands: Pick<Commands, 'run'>): Promise
   return found === 'none' && virtual!.trim().split('\n').length > IPVS_HEADER_LINES ? 'any' : found
 }
 
-/** @param ruleset as `nft list ruleset` says it */
+/** @param ruleset output of `nft list ruleset` */
 export function translationsIn(ruleset: string): Translations {
   const lines: string[] = []
   let isOwn = false

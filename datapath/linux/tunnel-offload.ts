@@ -24,7 +24,7 @@ const command = new libc.NativeMemory(NAMES_AT + FEATURES_MAX * NAME_BYTES)
 /** Feature numbers are not part of the kernel's ABI, so the number is looked up by name, once. */
 let feature = -1
 
-/** @returns false as well if the interface does not exist */
+/** Whether IPIP segmentation offload is active. Returns false if the interface does not exist. */
 export function offloadsTunnels(name: string): boolean {
   if (feature < 0 && ethtool(name, ETHTOOL_GSTRINGS, ETH_SS_FEATURES)) {
     feature = Math.floor((Buffer.from(command.bytes).indexOf(`${FEATURE}\0`) - NAMES_AT) / NAME_BYTES)

@@ -7,7 +7,10 @@
  * Checksum start counts from the start of the frame, Ethernet header included.
  */
 export const VNET_HEADER_BYTES = 10
-/** Flag: the checksum field holds the pseudo-header's sum; the rest is still to be added from checksum start on. */
+/**
+ * Flag: partial checksum. The field holds only the pseudo-header sum; the data from checksum start on must still be
+ * added.
+ */
 export const NEEDS_CSUM = 1
 /** Flag: the sender of the frame (a NIC, say) has already verified the checksum. */
 export const DATA_VALID = 2
@@ -29,7 +32,7 @@ function u16le(bytes: Uint8Array, at: number): number {
   return bytes[at]! | (bytes[at + 1]! << 8)
 }
 
-/** Payload bytes per segment of a super-packet. */
+/** Payload bytes per segment of a GSO packet. */
 export function vnetGsoSize(bytes: Uint8Array, at: number): number {
   return u16le(bytes, at + 4)
 }
@@ -42,7 +45,7 @@ export function vnetChecksumOffset(bytes: Uint8Array, at: number): number {
   return u16le(bytes, at + 8)
 }
 
-/** Shifts the offsets that count from the frame's start, after bytes were removed in front of the inner header. */
+/** Adjusts the frame-relative offsets after bytes were removed in front of the inner header. */
 export function shiftVnetHeader(bytes: Uint8Array, at: number, removed: number): void {
   if (bytes[at + 1] !== GSO_NONE) putU16le(bytes, at + 2, Math.max(0, u16le(bytes, at + 2) - removed))
   if (bytes[at]! & NEEDS_CSUM) putU16le(bytes, at + 6, Math.max(0, u16le(bytes, at + 6) - removed))

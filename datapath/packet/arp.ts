@@ -1,5 +1,5 @@
 /**
- * ARP for IPv4 over Ethernet (RFC 826), as far as announcing an address needs it.
+ * Builds and parses the ARP frames (IPv4 over Ethernet, RFC 826) that are needed to announce a VIP.
  *
  *   0 dst MAC | 6 src MAC | 12 0x0806 | 14 htype 1 | 16 ptype 0x0800 | 18 hlen 6 | 19 plen 4 | 20 operation
  *   22 sender MAC | 28 sender IP | 32 target MAC | 38 target IP                                       (42 bytes)
@@ -17,11 +17,11 @@ export interface ArpMessage {
   senderMac: Uint8Array
   sender: number
   target: number
-  /** MAC to which the frame itself was sent. */
+  /** Destination MAC of the Ethernet frame. */
   frameDestination: Uint8Array
 }
 
-/** Reads an ARP frame, or undefined when it is none for IPv4 over Ethernet. */
+/** Parses an ARP frame. Returns undefined unless it is ARP for IPv4 over Ethernet. */
 export function parseArp(frame: Uint8Array): ArpMessage | undefined {
   if (frame.length < ARP_FRAME_BYTES || u16(frame, 12) !== 0x0806) return undefined
   if (u16(frame, 14) !== 1 || u16(frame, 16) !== 0x0800 || frame[18] !== 6 || frame[19] !== 4) return undefined
@@ -58,29 +58,35 @@ function frame(
   return out
 }
 
-/** "`address` is at `mac`", to whoever asked. */
+/** Builds a unicast ARP reply: "`address` is at `mac`". */
 export function arpAnswer(mac: Uint8Array, address: number, asker: ArpMessage): Uint8Array {
   return frame(ARP_REPLY, mac, address, asker.senderMac, asker.sender, asker.senderMac)
 }
 
-/** Gratuitous request (RFC 5227, 3, "ARP Announcement"): sender and target are the address. */
+/** Builds a gratuitous ARP request (RFC 5227, 3, "ARP Announcement"), with `address` as both sender and target. */
 export function gratuitousRequest(mac: Uint8Array, address: number): Uint8Array {
   return frame(ARP_REQUEST, mac, address, ZEROS, address, BROADCAST)
 }
 
 /**
- * Gratuitous reply whose target MAC is the sender's: with zeros or all-ones there, Linux ignores it for a second after
- * the entry's last change.
+ * Builds a gratuitous ARP reply whose target MAC equals the sender MAC. With an all-zero or broadcast target MAC, Linux
+ * would ignore it for one second after the entry's last update.
  */
 export function gratuitousReply(mac: Uint8Array, address: number): Uint8Array {
   return frame(ARP_REPLY, mac, address, mac, address, BROADCAST)
 }
 
-/** "Who has `target`? Tell `sender`", to everybody. Sender 0 is an RFC 5227 probe: nobody learns anything from it. */
+/**
+ * Builds a broadcast ARP request: "who has `target`? Tell `sender`". Sender 0 makes it an RFC 5227 probe, which updates
+ * no ARP cache.
+ */
 export function whoHas(mac: Uint8Array, sender: number, target: number): Uint8Array {
   return frame(ARP_REQUEST, mac, sender, ZEROS, target, BROADCAST)
 }
 
-/** "Who has `gateway`? Tell `address`": the form that every neighbour must learn from, and creates an entry. */
+/**
+ * Builds an ARP request for the gateway with the VIP as sender. The gateway must then create or update its entry for
+ * the VIP.
+ */
 export const askGateway = (mac: Uint8Array, address: number, gateway: number): Uint8Array =>
   whoHas(mac, address, gateway)

@@ -2,8 +2,8 @@
 import { put16, u16 } from './bytes.ts'
 
 /**
- * Adds `length` bytes to a running sum of 16-bit words. The sum stays exact: 64 KB of 0xffff is below 2^31 + start.
- * @param sum what was added before, below 2^31
+ * Adds `length` bytes to a running sum of 16-bit words. The sum cannot overflow: 64 KB of data adds less than 2^31.
+ * @param sum initial sum, below 2^31
  */
 export function addWords(sum: number, bytes: Uint8Array, offset: number, length: number): number {
   const even = offset + (length & ~1)
@@ -40,12 +40,12 @@ export function pseudoHeaderSum(bytes: Uint8Array, ipOffset: number, protocol: n
   )
 }
 
-/** Whether a packet is one of IPv6, by its header. */
+/** Whether the header's version field is 6. */
 export function isIpv6Packet(bytes: Uint8Array, ipOffset: number): boolean {
   return bytes[ipOffset]! >> 4 === 6
 }
 
-/** Whether an IPv4 header's checksum is right. */
+/** Whether an IPv4 header checksum is valid. */
 export function ipv4HeaderValid(bytes: Uint8Array, ipOffset: number, headerBytes: number): boolean {
   return fold(addWords(0, bytes, ipOffset, headerBytes)) === 0xffff
 }
@@ -56,7 +56,9 @@ export function setIpv4Checksum(bytes: Uint8Array, ipOffset: number, headerBytes
   put16(bytes, ipOffset + 10, ~fold(addWords(0, bytes, ipOffset, headerBytes)) & 0xffff)
 }
 
-/** Whether the TCP or UDP checksum of a whole packet is right; with IPv4 a UDP checksum of 0 means none. */
+/**
+ * Whether the TCP or UDP checksum of an unfragmented packet is valid. In IPv4, a UDP checksum of 0 means no checksum.
+ */
 export function transportValid(
   bytes: Uint8Array,
   ipOffset: number,
@@ -70,7 +72,7 @@ export function transportValid(
 }
 
 /**
- * Adjusts a checksum for one 16-bit word that changed, without touching the rest (RFC 1624, equation 3).
+ * Updates a checksum incrementally after one 16-bit word has changed (RFC 1624, equation 3).
  * @returns the new checksum
  */
 export function adjustChecksum(checksum: number, oldWord: number, newWord: number): number {
@@ -82,7 +84,7 @@ export function decrementTtl(bytes: Uint8Array, ipOffset: number): void {
   setTtl(bytes, ipOffset, bytes[ipOffset + (isIpv6Packet(bytes, ipOffset) ? 7 : 8)]! - 1)
 }
 
-/** Writes the TTL, and keeps the checksum of an IPv4 header right; or the hop limit, which no checksum covers. */
+/** Sets the IPv4 TTL and updates the header checksum, or sets the IPv6 hop limit. */
 export function setTtl(bytes: Uint8Array, ipOffset: number, ttl: number): void {
   if (isIpv6Packet(bytes, ipOffset)) {
     bytes[ipOffset + 7] = ttl

@@ -12,7 +12,7 @@ import {
 } from './ip-view.ts'
 
 const IPV4_HEADER_BYTES = 20
-/** With the MSS option, since firewalls may drop SYNs without one. */
+/** TCP header size including the MSS option, because firewalls may drop SYNs without it. */
 const TCP_BYTES = 24
 const UDP_BYTES = 8
 const SEQUENCE = 0x4450_5200
@@ -30,7 +30,8 @@ export interface FirstPacket {
 }
 
 /**
- * A datagram gets a TTL of 1, so that it never reaches a server in a container: "time exceeded" shows that it would.
+ * Writes the probe packet. A UDP probe has TTL 1, so it never reaches a server in a container; an ICMP "time exceeded"
+ * shows that it would have been forwarded.
  * @returns the packet's length
  */
 export function writeFirstPacket(bytes: Uint8Array, packet: FirstPacket): number {

@@ -1,7 +1,7 @@
 /**
- * ICMP (RFC 792; of IPv6: RFC 4443) as far as we read and write it: errors about clients' flows (`IcmpQuote`), errors about
- * what this host sent itself (`readTooBig`), and a host's signs of life (`writeEcho`, `readIcmpSign`). "Fragmentation
- * needed" for clients is in segment.ts.
+ * ICMP (RFC 792) and ICMPv6 (RFC 4443) handling: errors about client flows (`IcmpQuote`), errors about this host's
+ * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpSign`). "Fragmentation needed" errors
+ * for clients are built in segment.ts.
  */
 import { u16, u32, put16 } from './bytes.ts'
 import {
@@ -26,7 +26,7 @@ const ECHO_REQUEST = 8
 const PROTOCOL_UNREACHABLE = 2
 const PORT_UNREACHABLE = 3
 const FRAGMENTATION_NEEDED = 4
-/** Types that quote a packet: destination unreachable, source quench, time exceeded, parameter problem. */
+/** ICMP error types: destination unreachable, source quench, time exceeded, parameter problem. */
 const QUOTING_TYPES: ReadonlySet<number> = new Set([UNREACHABLE, 4, 11, 12])
 const ICMP_HEADER_BYTES = 8
 const IPV4_HEADER_BYTES_MIN = 20
@@ -34,28 +34,28 @@ const UDP_HEADER_BYTES = 8
 /** Length of an echo request without payload. */
 export const ECHO_BYTES = ICMP_HEADER_BYTES
 
-/** Whether a message type of IPv6 is an error: unreachable, too big, time exceeded, parameter problem. */
+/** Whether an ICMPv6 type is an error: unreachable, packet too big, time exceeded or parameter problem. */
 function isIpv6Error(type: number): boolean {
   return type >= 1 && type <= 4
 }
 
 /**
- * The flow that an ICMP error is about: the error quotes a packet that one of our servers sent, so the quote's source is the
- * published address and its destination the client; an error that a server's host sends quotes the client's packet instead
- * (`isReply`). The quote may hold no more than 8 bytes of TCP or UDP, which are enough for the ports. Filled again for every
- * ICMP packet, so that reading allocates nothing.
+ * Extracts the flow from the packet quoted in an ICMP error. Normally the quoted packet is a server's reply, from the
+ * VIP to the client. An error sent by a backend node quotes the client's packet instead (`isReply`). The quote may
+ * include only 8 bytes of TCP or UDP, which is enough for the ports. The object is reused for every packet to avoid
+ * allocations.
  */
 export class IcmpQuote {
   protocol = 0
-  /** Address of the client. With IPv6 the reader's owner sets it: see `at`. */
+  /** Client address. For IPv6, the caller sets it from the header at `at`. */
   client = 0
   clientPort = 0
   publishedPort = 0
 
-  /** Where the quoted header begins, with IPv6. */
+  /** Offset of the quoted IPv6 header. */
   at = 0
 
-  /** Reads a packet of IPv6. @returns whether it is an error that quotes TCP or UDP; its addresses are not looked at */
+  /** Parses an ICMPv6 packet without checking its addresses. @returns whether it is an error that quotes TCP or UDP */
   readIpv6(bytes: Uint8Array, view: IpView, isReply = false): boolean {
     const icmp = view.offset + view.headerBytes
     const end = view.offset + view.totalBytes
@@ -67,7 +67,7 @@ export class IcmpQuote {
     for (let i = 0; i < EXTENSIONS_MAX && transport + 8 <= end; i++) {
       const bytesHere = extensionBytes(protocol, bytes[transport + 1]!)
       if (bytesHere === 0) break
-      // Nobody can say whose a later fragment is.
+      // A non-first fragment has no ports, so its flow is unknown.
       if (protocol === FRAGMENT && (u16(bytes, transport + 2) & 0xfff8) !== 0) return false
       protocol = bytes[transport]!
       transport += bytesHere
@@ -78,9 +78,9 @@ export class IcmpQuote {
   }
 
   /**
-   * Reads a packet of IPv4.
-   * @returns whether it is an error that quotes TCP or UDP from a published address, as a rule its own target; or a reply
-   *   that quotes such a packet to one
+   * Parses an ICMP packet (IPv4).
+   * @returns whether it is an error that quotes a TCP or UDP packet from the service address `published`, or to that
+   * address if `isReply` is set
    */
   read(bytes: Uint8Array, view: IpView, published: number, isReply = false): boolean {
     const icmp = view.offset + view.headerBytes
@@ -99,7 +99,7 @@ export class IcmpQuote {
     return true
   }
 
-  /** Ports as in the flow table. */
+  /** Both ports in the flow table's format. */
   get ports(): number {
     return ((this.clientPort << 16) | this.publishedPort) >>> 0
   }
@@ -112,32 +112,35 @@ export class IcmpQuote {
 }
 
 export interface TooBig {
-  /** Where our packet was going: a node address. */
+  /** Destination of the dropped packet: a peer's node IP. */
   destination: number
-  /** Largest packet that would have passed, bytes, without the UDP header of a tunnel; 0 from routers older than RFC 1191. */
+  /** Next-hop MTU in bytes, minus the UDP header for a UDP tunnel. It is 0 if the router predates RFC 1191. */
   mtu: number
-  /** Port to which a packet in UDP was going: a tunnel, if the member takes them there. Absent: it was not in UDP. */
+  /**
+   * Destination port if the dropped packet was UDP. The packet belongs to a tunnel only if this is the peer's tunnel
+   * port.
+   */
   port?: number
 }
 
 /**
- * Reads "fragmentation needed" (the next hop's MTU: RFC 1191) about a packet that this host sent in an outer
- * header, in UDP or not, or about a path probe by `nat`: it quotes that header and eight bytes more.
+ * Parses an ICMP "fragmentation needed" error (RFC 1191) about one of this host's tunnel packets (IPIP or UDP) or NAT
+ * mode path probes. The error quotes the outer IP header and eight more bytes.
  *
- *   IPv4 | type 3 | code 4 | checksum | 0 | MTU | quote: header, protocol 4, 41, 17 or 253, source = our node address | …
+ *   IPv4 | type 3 | code 4 | checksum | 0 | MTU | quote: header, protocol 4, 41, 17 or 253, source = this node's IP | …
  *
- * @param bytes a whole IPv4 packet
- * @returns undefined unless it says exactly that
+ * @param bytes a complete IPv4 packet
+ * @returns undefined for any other packet
  */
 export function readTooBig(bytes: Uint8Array, nodeAddress: number): TooBig | undefined {
   if (bytes.length < IPV4_HEADER_BYTES_MIN || bytes[0]! >> 4 !== 4 || bytes[9] !== PROTOCOL_ICMP) return undefined
   const icmp = (bytes[0]! & 15) * 4
   const quote = icmp + ICMP_HEADER_BYTES
-  // RFC 792 quotes eight bytes behind the header: the start of the inner one.
+  // RFC 792 requires eight quoted bytes after the header, which are the start of the inner header.
   if (icmp < IPV4_HEADER_BYTES_MIN || bytes.length < quote + IPV4_HEADER_BYTES_MIN + 8) return undefined
   if (bytes[icmp] !== UNREACHABLE || bytes[icmp + 1] !== FRAGMENTATION_NEEDED) return undefined
   if (fold(addWords(0, bytes, icmp, bytes.length - icmp)) !== 0xffff) return undefined
-  // Our headers have no options and are no fragments; outer ones carry an IP packet.
+  // Our packets have no IP options and are not fragments. Tunnel packets must contain an IP packet.
   if (bytes[quote] !== 0x45 || (u16(bytes, quote + 6) & 0x3fff) !== 0) return undefined
   const protocol = bytes[quote + 9]!
   const inner = bytes[quote + IPV4_HEADER_BYTES_MIN]! >> 4
@@ -146,7 +149,7 @@ export function readTooBig(bytes: Uint8Array, nodeAddress: number): TooBig | und
   if (!isTunnel && !isUdp && protocol !== PROTOCOL_PROBE) return undefined
   if (u32(bytes, quote + 12) !== nodeAddress) return undefined
   const mtu = u16(bytes, icmp + 6)
-  // A figure that does not explain why this packet was refused is made up.
+  // If the packet would have fit the reported MTU, the error is forged.
   if (mtu >= u16(bytes, quote + 2)) return undefined
   const destination = u32(bytes, quote + 16)
   if (!isUdp) return { destination, mtu }
@@ -163,19 +166,19 @@ export function writeEcho(bytes: Uint8Array, at: number, id: number, sequence: n
 }
 
 export interface IcmpSign {
-  /** Address of the host that lives, IPv4 as an unsigned number. */
+  /** IPv4 address of the responding host, as an unsigned number. */
   address: number
   sign: 'answers' | 'refuses'
 }
 
 /**
- * Whether an IPv4 packet from a raw ICMP socket shows that a host lives.
+ * Checks whether a packet from a raw ICMP socket proves that a host is up.
  *
- *   echo reply, with our id           it answers
- *   protocol or port unreachable      its kernel answers, and nobody takes our tunnels there: its daemon is gone
- *   other errors                      nothing: routers send them in its place
+ *   echo reply with our ID            `answers`
+ *   protocol or port unreachable      `refuses`: the host is up but rejects tunnel packets, so its daemon is down
+ *   other errors                      no evidence, because routers send them
  *
- * @param id of our echo requests
+ * @param id identifier of our echo requests
  */
 export function readIcmpSign(packet: Uint8Array, id: number): IcmpSign | undefined {
   const headerBytes = ((packet[0] ?? 0) & 15) * 4

@@ -1,12 +1,12 @@
 /**
- * IP addresses of both families as people write them. An IPv6 address has many spellings and one that RFC 5952 recommends; URLs
- * use the same one, so the runtime has it.
+ * Parses and formats IP addresses. The canonical IPv6 form (RFC 5952) comes from the runtime's URL parser, which uses
+ * the same form.
  */
 import { isIPv6 } from 'node:net'
 import { parseIpv4, u16 } from './bytes.ts'
 import { ipv6Number } from './ipv6-number.ts'
 
-/** The 16 bytes of an IPv6 address in any spelling; undefined for anything else, an address with a zone included. */
+/** Parses an IPv6 address in any notation into 16 bytes. Returns undefined if it is invalid or has a zone ID. */
 export function parseIpv6(text: string): Uint8Array | undefined {
   if (!isIPv6(text) || text.includes('%')) return undefined
   const [front, back] = canonical(text)
@@ -16,19 +16,19 @@ export function parseIpv6(text: string): Uint8Array | undefined {
   return Uint8Array.from(groups.flatMap((group) => [parseInt(group, 16) >>> 8, parseInt(group, 16) & 0xff]))
 }
 
-/** An IPv6 address as RFC 5952 recommends: lower case, the longest run of zeros left out. */
+/** Formats an IPv6 address in canonical form (RFC 5952): lower case, with the longest run of zeros compressed. */
 export function formatIpv6(bytes: Uint8Array, at = 0): string {
   return canonical([0, 2, 4, 6, 8, 10, 12, 14].map((offset) => u16(bytes, at + offset).toString(16)).join(':'))
 }
 
-/** Whether the text of an address is one of IPv6. */
+/** Whether an address string is IPv6. */
 export function isIpv6Text(address: string): boolean {
   return address.includes(':')
 }
 
 /**
- * The number by which tables, messages and snapshots know a published address (ipv6-number.ts).
- * @throws RangeError for what is no address
+ * Returns the 32-bit number that identifies an address in tables, messages and snapshots (ipv6-number.ts).
+ * @throws RangeError if the address is invalid
  */
 export function ipNumber(text: string): number {
   const ipv6 = isIpv6Text(text) ? parseIpv6(text) : undefined

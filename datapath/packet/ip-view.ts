@@ -1,10 +1,8 @@
 /**
- * A parsed look at one packet of IPv4 (RFC 791) or IPv6 (RFC 8200) and its TCP (RFC 9293) or UDP header. One object is
- * filled again for every packet, so that parsing allocates nothing. Addresses are numbers: those of IPv6 are not here, but
- * given by rules/packet.ts.
+ * Parser for an IPv4 (RFC 791) or IPv6 (RFC 8200) packet and its TCP (RFC 9293) or UDP header. One object is reused for
+ * every packet to avoid allocations. IPv4 addresses are stored as numbers; rules/packet.ts handles IPv6 addresses.
  *
- * The bytes come from the network: every length is checked before it is used, and a packet that does not hold what it
- * claims yields a drop reason instead of a view.
+ * The input is untrusted: every length is checked before use, and a malformed packet yields a drop reason.
  */
 import { DROP } from '../counters.ts'
 import { u16, u32 } from './bytes.ts'
@@ -18,7 +16,7 @@ export const PROTOCOL_UDP = 17
 /** IPv6 in IPv4 (RFC 4213). */
 export const PROTOCOL_IPV6 = 41
 export const PROTOCOL_ICMPV6 = 58
-/** Protocol for experiments (RFC 3692, 2.1), by which engines ask each other whether the way is open, see path-probe.ts. */
+/** Experimental IP protocol number (RFC 3692, 2.1), used for path probes between nodes; see path-probe.ts. */
 export const PROTOCOL_PROBE = 253
 
 export const TCP_FIN = 0x01
@@ -35,7 +33,7 @@ export const IPV6_DESTINATION = 24
 const TCP_HEADER_BYTES_MIN = 20
 const UDP_HEADER_BYTES = 8
 
-/** Extension headers (RFC 8200, 4; RFC 4302) that may stand in front of what we look for, and how many of them. */
+/** IPv6 extension headers (RFC 8200, 4; RFC 4302) that the parser skips, and their maximum number. */
 const HOP_BY_HOP = 0
 const ROUTING = 43
 const FRAGMENT_HEADER_BYTES = 8
@@ -44,7 +42,10 @@ const AUTHENTICATION = 51
 const DESTINATION_OPTIONS = 60
 export const EXTENSIONS_MAX = 8
 
-/** Length of an extension header, by its number and its second byte; 0: it is none. */
+/**
+ * Length of an extension header, given its protocol number and length byte; 0 if the protocol is not an extension
+ * header.
+ */
 export function extensionBytes(protocol: number, length: number): number {
   if (protocol === HOP_BY_HOP || protocol === ROUTING || protocol === DESTINATION_OPTIONS) return (length + 1) * 8
   if (protocol === FRAGMENT) return 8
@@ -57,27 +58,27 @@ export class IpView {
   offset = 0
   /** Length of the IP header, with options or extension headers. */
   headerBytes = 0
-  /** IP total length: header and payload. Trailing bytes beyond it (Ethernet padding) are not ours. */
+  /** IP total length: header and payload. Excludes trailing bytes such as Ethernet padding. */
   totalBytes = 0
-  /** Type of service; of IPv6 the traffic class. */
+  /** IPv4 type of service, or IPv6 traffic class. */
   tos = 0
   id = 0
-  /** Whether the packet must not be fragmented; with IPv6, unless it is a fragment already. */
+  /** Whether the packet must not be fragmented. For IPv6, true unless it is already a fragment. */
   dontFragment = false
   moreFragments = false
   /** Offset of this fragment, bytes. */
   fragmentOffset = 0
-  /** Time to live; of IPv6 the hop limit. */
+  /** IPv4 TTL, or IPv6 hop limit. */
   ttl = 0
-  /** Protocol of what follows all headers of IP. */
+  /** Upper-layer protocol, after any extension headers. */
   protocol = 0
-  /** Addresses as numbers; 0 with IPv6. */
+  /** IPv4 addresses as numbers; 0 for IPv6. */
   source = 0
   destination = 0
-  /** Ports of TCP and UDP packets that are no later fragment; 0 otherwise. */
+  /** TCP or UDP ports; 0 for other protocols and non-first fragments. */
   sourcePort = 0
   destinationPort = 0
-  /** Sequence number; of TCP only, as are the next three; 0 otherwise. */
+  /** This field and the next three are set only for TCP, and are 0 otherwise. */
   sequence = 0
   acknowledgement = 0
   flags = 0
@@ -86,8 +87,8 @@ export class IpView {
   udpBytes = 0
 
   /**
-   * Reads the packet at `offset`, of which `available` bytes are there.
-   * @returns 0, or the counter index of the reason to drop it
+   * Parses the packet at `offset`. `available` is the number of bytes received.
+   * @returns 0 on success, or the counter index of the drop reason
    */
   parse(bytes: Uint8Array, offset: number, available: number): number {
     if (available < IPV4_HEADER_BYTES_MIN) return DROP['ip-truncated']
@@ -117,7 +118,7 @@ export class IpView {
 
   #parseIpv6(bytes: Uint8Array, offset: number, available: number): number {
     if (available < IPV6_HEADER_BYTES) return DROP['ip-truncated']
-    // Jumbograms (RFC 2675) say 0, and hold more than any link of ours carries.
+    // Jumbograms (RFC 2675) have a payload length of 0. They exceed the MTU of every supported link.
     const totalBytes = IPV6_HEADER_BYTES + u16(bytes, offset + 4)
     if (totalBytes > available) return DROP['ip-total-length']
     this.isIpv6 = true
@@ -174,11 +175,11 @@ export class IpView {
     return 0
   }
 
-  /** Reads a UDP header. Port 0 means that no answer is wanted, and a length below what the packet holds is padding (RFC 768). */
+  /** Parses a UDP header. Source port 0 and trailing padding are valid (RFC 768). */
   #parseUdp(bytes: Uint8Array, at: number, available: number): number {
     if (available < UDP_HEADER_BYTES) return DROP['udp-truncated']
     const udpBytes = u16(bytes, at + 4)
-    // The length is the whole datagram's, of which a first fragment holds only a part.
+    // The length field covers the whole datagram, so it may exceed the size of a first fragment.
     if (udpBytes < UDP_HEADER_BYTES || (udpBytes > available && !this.moreFragments)) return DROP['udp-length']
     this.sourcePort = u16(bytes, at)
     this.destinationPort = u16(bytes, at + 2)
@@ -187,7 +188,7 @@ export class IpView {
   }
 
   #parseTcp(bytes: Uint8Array, at: number, available: number): number {
-    // All that the decision needs must be in the first fragment (RFC 3128).
+    // The first fragment must contain the whole TCP header (RFC 3128).
     if (available < TCP_HEADER_BYTES_MIN) return this.moreFragments ? DROP['fragment-tiny'] : DROP['tcp-truncated']
     const tcpHeaderBytes = (bytes[at + 12]! >> 4) * 4
     if (tcpHeaderBytes < TCP_HEADER_BYTES_MIN || tcpHeaderBytes > available) {
@@ -195,10 +196,11 @@ export class IpView {
     }
     const flags = bytes[at + 13]!
     const kind = flags & (TCP_SYN | TCP_FIN | TCP_RST)
-    // At most one of SYN, FIN, RST; anything else, and a segment without ACK that is neither SYN nor RST, is a probe
-    // for holes and no implementation sends it.
+    // Allow at most one of SYN, FIN and RST, and require ACK unless SYN or RST is set. Only port scanners send other
+    // combinations.
     if ((kind & (kind - 1)) !== 0 || (flags & (TCP_SYN | TCP_RST | TCP_ACK)) === 0) return DROP['tcp-flags']
-    // Nobody sends so large a SYN or RST; in pieces its checksum could not be verified before it opens or ends a flow.
+    // Legitimate SYNs and RSTs are never fragmented, and the checksum could not be verified before the flow is opened
+    // or closed.
     if (this.moreFragments && (flags & (TCP_SYN | TCP_RST)) !== 0) return DROP['fragment-flags']
     this.sourcePort = u16(bytes, at)
     this.destinationPort = u16(bytes, at + 2)
@@ -209,7 +211,10 @@ export class IpView {
     return 0
   }
 
-  /** Shows a whole packet of which only this much is known: TCP, or UDP without what TCP has. Ports as in the flow table. */
+  /**
+   * Fills the view from packet metadata instead of bytes, as an unfragmented TCP or UDP packet. `ports` is in the flow
+   * table's format.
+   */
   assume(
     isIpv6: boolean,
     protocol: number,
@@ -241,22 +246,23 @@ export class IpView {
     this.acknowledgement = packet.acknowledgement
   }
 
-  /** Bytes behind the TCP header. */
+  /** TCP payload length. */
   get tcpPayloadBytes(): number {
     return this.totalBytes - this.headerBytes - this.tcpHeaderBytes
   }
 }
 
 /**
- * Whether no client has an address: that of this network, loopback, multicast, broadcast (RFC 1122, 3.2.1.3). The range that
- * was reserved once, 240/4, is unicast to Linux, and in use inside large networks.
+ * Whether an IPv4 address is invalid as a client address: 0/8, loopback, multicast or broadcast (RFC 1122, 3.2.1.3).
+ * The formerly reserved range 240/4 is allowed, because Linux treats it as unicast and large networks use it
+ * internally.
  */
 export function isNoClient(address: number): boolean {
   const first = address >>> 24
   return first === 0 || first === 127 || first >>> 4 === 14 || address === 0xffff_ffff
 }
 
-/** Whether a flow may be between a client and a published address of these numbers. */
+/** Whether `client` is a valid client address for the service address `published`. Both are address numbers. */
 export function mayBeClientOf(client: number, published: number): boolean {
   return isIpv6Number(published) ? isIpv6Number(client) : !isNoClient(client)
 }

@@ -1,15 +1,15 @@
 /**
- * IPv4 (RFC 2003) and IPv6 (RFC 4213) within IPv4, with the ECN rules of RFC 6040.
+ * IPIP encapsulation of IPv4 (RFC 2003) and IPv6 (RFC 4213) in IPv4, with ECN handling per RFC 6040.
  *
  *   before            [ inner IP header | payload ]
- *   after  [ outer IP | inner IP header | payload ]   outer: own node address → member's, protocol 4 or 41
+ *   after  [ outer IP | inner IP header | payload ]   outer: this node's IP → peer's node IP, protocol 4 or 41
  */
 import { put16, put32, u16 } from './bytes.ts'
 import { adjustChecksum, isIpv6Packet, setIpv4Checksum } from './checksum.ts'
 import { PROTOCOL_IPIP, PROTOCOL_IPV6 } from './ip-view.ts'
 
 export const OUTER_HEADER_BYTES = 20
-/** TTL of the outer header: a configuration of the tunnel, not copied (RFC 2003, 3.1). */
+/** TTL of the outer header. It is fixed, not copied from the inner header (RFC 2003, 3.1). */
 const OUTER_TTL = 64
 const ECN_MASK = 3
 const ECN_ECT1 = 1
@@ -17,9 +17,9 @@ const ECN_CE = 3
 const ECN_NOT_ECT = 0
 
 /**
- * Writes an outer header in front of the inner packet. TOS is copied (DSCP: uniform model; ECN: RFC 6040 normal
- * mode), DF is copied (RFC 2003, 3.1).
- * @param at where the outer header starts; the inner packet follows 20 bytes behind
+ * Writes an outer header in front of the inner packet. It copies TOS (DSCP: uniform model; ECN: RFC 6040 normal mode)
+ * and DF (RFC 2003, 3.1).
+ * @param at offset of the outer header; the inner packet starts 20 bytes later
  * @param innerBytes total length of the inner packet, at most 65,515
  */
 export function writeOuterHeader(
@@ -46,13 +46,13 @@ export function writeOuterHeader(
 }
 
 /**
- * Carries congestion from the outer to the inner header (RFC 6040, figure 4): where the inner packet is ECN-capable, CE
- * outside becomes CE inside, and ECT(1) outside overrides ECT(0) inside.
- * @returns false when the packet must be dropped (CE outside, not ECN-capable inside)
+ * Propagates ECN marks from the outer to the inner header (RFC 6040, figure 4). If the inner packet is ECN-capable, an
+ * outer CE is copied to it, and an outer ECT(1) overrides an inner ECT(0).
+ * @returns false if the packet must be dropped (outer CE, but the inner packet is not ECN-capable)
  */
 export function propagateEcn(bytes: Uint8Array, outerTos: number, innerOffset: number): boolean {
   const outer = outerTos & ECN_MASK
-  // The traffic class of IPv6 lies across two bytes.
+  // The IPv6 traffic class spans two bytes.
   const shift = isIpv6Packet(bytes, innerOffset) ? 4 : 0
   const inner = (bytes[innerOffset + 1]! >> shift) & ECN_MASK
   if (inner === ECN_NOT_ECT) return outer !== ECN_CE

@@ -1,11 +1,10 @@
 /**
- * A knock at a port: the packet by which this host asks itself, as if from outside, whether clients find a server there. The
- * server does not notice. By TCP it is a SYN, which the kernel answers; the handshake is broken off by a RST. By UDP it is
- * an empty datagram that may travel no further than this host: if it would be passed on to a container, "time exceeded"
- * comes back.
+ * Port probes that this host sends to itself, as if from outside, to check whether clients can reach a server. The
+ * server application does not see them. A TCP probe is a SYN that the kernel answers, followed by a RST. A UDP probe is
+ * an empty datagram with TTL 1, which causes an ICMP "time exceeded" if it would be forwarded to a container.
  *
- *     tcp  SYN ─▶  SYN-ACK  open              RST               closed
- *     udp      ─▶  time exceeded  open        port unreachable  closed        nothing: a socket has it, or a firewall
+ *     tcp  SYN ─▶  SYN-ACK: open          RST: closed
+ *     udp      ─▶  time exceeded: open    port unreachable: closed    no reply: a local socket, or a firewall drop
  */
 import { put16, put32, u16, u32 } from './bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
@@ -42,12 +41,12 @@ export interface Knock {
   port: number
 }
 
-/** Writes a knock. @returns its length */
+/** Writes a port probe. @returns its length */
 export function writeKnock(bytes: Uint8Array, knock: Knock): number {
   return write(bytes, knock, TCP_SYN, 0)
 }
 
-/** Writes a knock by TCP over IPv6; addresses have 16 bytes. @returns its length */
+/** Writes a TCP port probe over IPv6, with 16-byte addresses. @returns its length */
 export function writeIpv6Knock(
   bytes: Uint8Array,
   knock: { source: Uint8Array; sourcePort: number; destination: Uint8Array; port: number },
@@ -65,7 +64,7 @@ export function writeIpv6Knock(
   return KNOCK_BYTES_MAX
 }
 
-/** Writes the RST that breaks off the handshake, with which a SYN-ACK goes on. @returns its length */
+/** Writes the RST that aborts the probe's handshake after a SYN-ACK. @returns its length */
 export function writeKnockEnd(bytes: Uint8Array, knock: Knock, sequence: number): number {
   return write(bytes, knock, TCP_RST, sequence)
 }
@@ -109,8 +108,8 @@ function writePorts(bytes: Uint8Array, at: number, { sourcePort, port }: Ports):
 }
 
 /**
- * Reads a packet that came to the address from which was knocked.
- * @returns the port from which that was, and what was found; undefined for a packet that says nothing
+ * Parses a packet received at the probe's source address.
+ * @returns the probe's source port and the result; undefined if the packet is inconclusive
  */
 export function readKnockAnswer(
   bytes: Uint8Array,
@@ -127,7 +126,7 @@ export function readKnockAnswer(
   const end = view.offset + view.totalBytes
   if (view.protocol !== PROTOCOL_ICMP || quote + IP_BYTES > end) return undefined
   const transport = quote + (bytes[quote]! & 15) * 4
-  // Only a firewall says such things about TCP.
+  // Ignore ICMP errors about TCP probes, because only a firewall sends them.
   if (bytes[quote + 9] !== PROTOCOL_UDP || u32(bytes, quote + 12) !== view.destination) return undefined
   if (transport + UDP_BYTES > end) return undefined
   const sourcePort = u16(bytes, transport)

@@ -1,13 +1,14 @@
 /**
- * Replaces an address in a packet, in place, without adding the packet up anew (RFC 1624, equation 3). By `nat` the rewriter
- * puts the member's node address where the published one was, the destination puts that back (Bestavros et al. 1998, section
- * 3: one published address). A host's own address gives way to its inner one in tunnels, and the other way round in replies.
+ * Rewrites a packet's addresses in place, with incremental checksum updates (RFC 1624, equation 3). In NAT mode, the
+ * entry node replaces the VIP with the backend node's IP, and the backend node restores it (Bestavros et al. 1998,
+ * section 3; this supports one VIP). In node-IP mode, the node IP is replaced with its alias address in tunnels, and
+ * restored in replies.
  *
- *   IPv4 header checksum       covers the address: adjusted
- *   TCP, UDP, complete         its pseudo-header covers the address: adjusted; UDP 0 means none and stays (RFC 768)
- *   TCP, UDP, partial          holds the pseudo-header's sum, not complemented: the same, without the complements
- *   ICMPv6                     as TCP, complete
- *   ICMP, later fragments      cover no address, or hold no checksum: untouched
+ *   IPv4 header checksum         covers the address: updated
+ *   TCP, UDP, full checksum      the pseudo-header covers the address: updated; UDP 0 (no checksum) is kept (RFC 768)
+ *   TCP, UDP, partial checksum   holds the uncomplemented pseudo-header sum: updated without complementing
+ *   ICMPv6                       like TCP with a full checksum
+ *   ICMP, non-first fragments    no checksum covers the address: unchanged
  */
 import { put16, put32, u16 } from './bytes.ts'
 import { addWords, fold } from './checksum.ts'
@@ -24,23 +25,23 @@ const ICMP_CHECKSUM = 2
 const ICMP_HEADER_BYTES = 8
 const IPV6_BYTES = 16
 
-/** An address of either family, as snapshots have it. */
+/** An IPv4 or IPv6 address in the snapshot's format. */
 interface Address {
-  /** Address of IPv4 as an unsigned number. */
+  /** IPv4 address as an unsigned number. */
   address: number
   ipv6?: Uint8Array
 }
 
 /**
- * Replaces the destination of the packet in the view; the view keeps what it shows.
- * @param address IPv4 as an unsigned number
- * @param partial whether the transport checksum is still to be completed (NEEDS_CSUM)
+ * Rewrites the packet's destination address. The view's fields are not updated.
+ * @param address IPv4 address as an unsigned number
+ * @param partial whether the L4 checksum is partial (NEEDS_CSUM)
  */
 export function replaceDestination(bytes: Uint8Array, view: IpView, address: number, partial: boolean): void {
   adjustTransport(bytes, view, replaceInHeader(bytes, view.offset, DESTINATION, address), partial)
 }
 
-/** Replaces the source or destination of the packet in the view by an address of its family, whichever that is. */
+/** Rewrites the source or destination address of an IPv4 or IPv6 packet. */
 export function replaceAddress(
   bytes: Uint8Array,
   view: IpView,
@@ -52,8 +53,9 @@ export function replaceAddress(
 }
 
 /**
- * Replaces an address in the header that an ICMP error quotes. With IPv4 that header's checksum makes up for the change, so
- * ICMP's own stays right; what the quote shows of TCP or UDP is left as it is, since nobody can add up a part.
+ * Rewrites an address in the IP header quoted by an ICMP error. For IPv4, the quoted header's checksum cancels out the
+ * change, so the ICMP checksum stays valid. The quoted L4 checksum is left unchanged, because a truncated packet cannot
+ * be verified anyway.
  */
 export function replaceQuoted(bytes: Uint8Array, view: IpView, end: 'source' | 'destination', address: Address): void {
   if (view.fragmentOffset > 0) return
@@ -63,15 +65,14 @@ export function replaceQuoted(bytes: Uint8Array, view: IpView, end: 'source' | '
   put16(bytes, icmp + ICMP_CHECKSUM, adjusted(u16(bytes, icmp + ICMP_CHECKSUM), change))
 }
 
-/** Replaces the source of an ICMP packet, whose own checksum covers no address. */
+/** Rewrites the source address of an ICMP packet. The ICMP checksum does not cover it. */
 export function replaceIcmpSource(bytes: Uint8Array, view: IpView, address: number): void {
   replaceInHeader(bytes, view.offset, SOURCE, address)
 }
 
 /**
- * Gives a datagram that may be, or is, in fragments an identification, if it has none. Where a raw socket sends an
- * identification of 0, the kernel fills one in, to each packet another (raw(7)): fragments of one datagram would not find
- * together.
+ * Sets a nonzero IP ID on a fragment or fragmentable packet whose ID is 0. A raw socket replaces ID 0 with a different
+ * value in each packet (raw(7)), which would break reassembly.
  */
 export function keepIdentification(bytes: Uint8Array, view: IpView): void {
   const isWhole = view.dontFragment && !view.moreFragments && view.fragmentOffset === 0
@@ -95,7 +96,10 @@ function adjustTransport(bytes: Uint8Array, view: IpView, change: number, partia
   }
 }
 
-/** Replaces an address in the header at `ip`. @returns the sum of the new words and of the old ones' complements */
+/**
+ * Rewrites an address in the IP header at offset `ip`. @returns the checksum delta: new words plus complemented old
+ * words
+ */
 function replaceEnd(bytes: Uint8Array, ip: number, end: 'source' | 'destination', { address, ipv6 }: Address): number {
   const isSource = end === 'source'
   if (ipv6 === undefined) return replaceInHeader(bytes, ip, isSource ? SOURCE : DESTINATION, address)
@@ -105,7 +109,7 @@ function replaceEnd(bytes: Uint8Array, ip: number, end: 'source' | 'destination'
   return addWords((IPV6_BYTES / 2) * 0xffff - before, bytes, at, IPV6_BYTES)
 }
 
-/** Replaces an IPv4 address in the header at `ip`. @returns the sum, as `replaceEnd` does */
+/** Rewrites an IPv4 address in the header at offset `ip`. @returns the checksum delta, like `replaceEnd` */
 function replaceInHeader(bytes: Uint8Array, ip: number, field: number, address: number): number {
   const before = u16(bytes, ip + field) + u16(bytes, ip + field + 2)
   const change = (address >>> 16) + (address & 0xffff) + 2 * 0xffff - before

@@ -1,6 +1,6 @@
 /**
- * Neighbour discovery over Ethernet (RFC 4861, 4.3 and 4.4), as far as announcing an address needs it: a solicitation asks who
- * has an address, an advertisement says so.
+ * Builds and parses the neighbor solicitations and advertisements (NDP over Ethernet, RFC 4861, 4.3 and 4.4) that are
+ * needed to announce an IPv6 VIP.
  *
  *   0 dst MAC | 6 src MAC | 12 0x86dd | 14 IPv6: 18 length, 20 next header 58, 21 hop limit 255, 22 source, 38 destination
  *   54 type | 55 code 0 | 56 checksum | 58 flags | 62 target | 78 options: type, length in units of 8 bytes, MAC
@@ -18,9 +18,11 @@ const ICMP_AT = 54
 const TARGET_AT = 62
 const OPTION_BYTES = 8
 const ICMPV6 = 58
-/** Hop limit of all messages: no router has passed on a packet that has all its hops left (RFC 4861, 7.1). */
+/**
+ * Required hop limit of NDP messages. A value of 255 proves that no router has forwarded the packet (RFC 4861, 7.1).
+ */
 const HOPS_OF_THE_LINK = 255
-/** Type of the option that holds a MAC: the sender's in a solicitation, the target's in an advertisement. */
+/** Link-layer address option type: source in a solicitation, target in an advertisement. */
 const MAC_OPTION = { [SOLICITATION]: 1, [ADVERTISEMENT]: 2 } as const
 const SOLICITED = 0x4000_0000
 const OVERRIDE = 0x2000_0000
@@ -30,15 +32,21 @@ const SOLICITED_NODE = Uint8Array.from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0
 
 export interface NdMessage {
   type: typeof SOLICITATION | typeof ADVERTISEMENT
-  /** The sender's 16 bytes; undefined: it has no address yet, and wants to know whether somebody has this one (RFC 4862, 5.4). */
+  /**
+   * Source address, 16 bytes. Undefined for duplicate address detection, which uses the unspecified address (RFC 4862,
+   * 5.4).
+   */
   source: Uint8Array | undefined
-  /** The address that the message is about, 16 bytes. */
+  /** Target address, 16 bytes. */
   target: Uint8Array
-  /** MAC of whoever asks, or has the target. */
+  /** The sender's MAC in a solicitation, or the target's MAC in an advertisement. */
   mac: Uint8Array
 }
 
-/** Reads a solicitation or an advertisement; undefined when it is none, or not valid (RFC 4861, 7.1.1 and 7.1.2). */
+/**
+ * Parses a neighbor solicitation or advertisement. Returns undefined for other or invalid frames (RFC 4861, 7.1.1 and
+ * 7.1.2).
+ */
 export function parseNd(frame: Uint8Array): NdMessage | undefined {
   if (frame.length < ND_FRAME_BYTES_MIN || u16(frame, 12) !== 0x86dd || frame[IP_AT]! >> 4 !== 6) return undefined
   const type = frame[ICMP_AT]
@@ -66,21 +74,21 @@ export function parseNd(frame: Uint8Array): NdMessage | undefined {
   }
 }
 
-/** The group to which whoever looks for the address sends its question (RFC 4291, 2.7.1). */
+/** Returns the solicited-node multicast group of an address (RFC 4291, 2.7.1). */
 export function solicitedNode(address: Uint8Array): Uint8Array {
   const group = SOLICITED_NODE.slice()
   group.set(address.subarray(13), 13)
   return group
 }
 
-/** The MAC of a group (RFC 2464, 7). */
+/** Returns the MAC address of a multicast group (RFC 2464, 7). */
 function groupMac(group: Uint8Array): Uint8Array {
   return Uint8Array.from([0x33, 0x33, ...group.subarray(12)])
 }
 
 /**
- * "Who has `target`?", to everybody who might. Whoever hears it learns where `source` is; without one nobody learns
- * anything, and the answer goes to all.
+ * Builds a multicast neighbor solicitation for `target`. The receiver caches the MAC for `source`. Without a source, no
+ * neighbor cache is updated and the reply goes to all nodes.
  */
 export function solicitation(mac: Uint8Array, source: Uint8Array | undefined, target: Uint8Array): Uint8Array {
   const group = solicitedNode(target)
@@ -88,14 +96,14 @@ export function solicitation(mac: Uint8Array, source: Uint8Array | undefined, ta
   return frame(SOLICITATION, { mac, address: source ?? UNSPECIFIED }, to, target, 0, source !== undefined)
 }
 
-/** "`address` is at `mac`", to whoever asked. */
+/** Builds the neighbor advertisement that answers a solicitation: "`address` is at `mac`". */
 export function advertisementTo(asker: NdMessage, mac: Uint8Array, address: Uint8Array): Uint8Array {
   if (asker.source === undefined) return unsolicitedAdvertisement(mac, address)
   const to = { mac: asker.mac, address: asker.source }
   return frame(ADVERTISEMENT, { mac, address }, to, address, SOLICITED | OVERRIDE, true)
 }
 
-/** "`address` is at `mac` from now on", to everybody. */
+/** Builds an unsolicited neighbor advertisement to all nodes, the IPv6 equivalent of gratuitous ARP. */
 export function unsolicitedAdvertisement(mac: Uint8Array, address: Uint8Array): Uint8Array {
   const to = { mac: groupMac(ALL_NODES), address: ALL_NODES }
   return frame(ADVERTISEMENT, { mac, address }, to, address, OVERRIDE, true)
