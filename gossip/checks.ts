@@ -1,11 +1,11 @@
 /**
- * Checks of single fields that came from others: type, range, length. Each returns whether the value is acceptable, so
- * that a parser is a list of them.
+ * Validators (type, range, length) for single fields received from peers. Each returns true if the value is acceptable,
+ * so a parser is a list of validator calls.
  */
 
-/** Upper bound of incarnations and versions, which leaves room to jump past whatever a stranger claims. */
+/** Maximum incarnation or version number. Leaves headroom to jump past any value that an attacker claims. */
 export const VERSION_MAX = 2 ** 48
-/** Longest age that is believed, ms (one year); ages are durations, never points in time. */
+/** Maximum accepted age, ms (one year). Ages are durations, never timestamps. */
 export const AGE_MS_MAX = 31_536_000_000
 
 export function isRecord(value: unknown): value is Record<string, unknown> {
@@ -37,18 +37,21 @@ export function isText(value: unknown, max: number): value is string {
   return typeof value === 'string' && value.length <= max && !/\p{Cc}/u.test(value)
 }
 
-/** Pattern of the names that a configuration may give a node (node/config/values.ts). */
+/** Valid node names, as in the configuration (node/config/values.ts). */
 export const NODE_NAME = /^[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$/u
 
 /**
- * Name by which this node calls a member. A member whose name no configuration could give it is called by its id, which it
- * has proved: a name may not pass for several words, for the remark of a table, or for another member's id.
+ * Returns a member's display name. A member with an invalid name is shown by its authenticated id, so that a crafted
+ * name cannot imitate several words, a table annotation or another member's id.
  */
 export function nameOf({ id, name }: { id: string; name: string }): string {
   return NODE_NAME.test(name) && !isPeerId(name) ? name : id
 }
 
-/** Text of others as a single word: characters that would end the word, or cannot be seen, are written like `\u0020`. */
+/**
+ * Escapes untrusted text into a single word: whitespace and all other characters outside printable ASCII become
+ * `\uXXXX`.
+ */
 export function asWord(text: string): string {
   return text.replace(/[^\x21-\x7e]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }
@@ -63,7 +66,7 @@ export function isMac(value: unknown): value is string {
   return typeof value === 'string' && /^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/.test(value)
 }
 
-/** Whether the value is an Ed25519 peer id in base58: `12D3KooW` and 44 characters more. */
+/** Whether the value is an Ed25519 peer id in base58: `12D3KooW` followed by 44 characters. */
 export function isPeerId(value: unknown): value is string {
   return typeof value === 'string' && /^12D3KooW[1-9A-HJ-NP-Za-km-z]{44}$/.test(value)
 }
@@ -72,7 +75,10 @@ export function isBytes(value: unknown, min: number, max: number): value is Uint
   return value instanceof Uint8Array && value.length >= min && value.length <= max
 }
 
-/** Whether the value is a key as wg(8) writes it: 32 bytes in base64, whose last letter holds four bits. */
+/**
+ * Whether the value is a key in wg(8) format: 32 bytes in base64. The last character before the padding encodes four
+ * bits.
+ */
 export function isWireguardKey(value: unknown): value is string {
   return typeof value === 'string' && /^[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=$/.test(value)
 }

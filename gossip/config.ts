@@ -1,6 +1,6 @@
 /**
- * Every knob of membership, with its formula and what it trades. A preset is a function, checked once and frozen
- * after. Times are milliseconds on the node's own monotonic clock.
+ * Tuning options of the gossip protocol, with their constraints and trade-offs. Each preset is a function that returns
+ * a validated, frozen configuration. Times are milliseconds on the node's monotonic clock.
  */
 import { ACCUSATIONS_KEPT_MAX } from './members/accusations.ts'
 import { GossipError } from './errors.ts'
@@ -8,135 +8,203 @@ import { DIGEST_MAX } from './members/messages.ts'
 import { RINGS_MAX } from './members/overlay.ts'
 
 export interface GossipConfig {
-  // -- the core: failure detection ------------------------------------------------------------------------------
-  /** Interval between a node's direct probes; each member is probed by somebody about as often, whatever N. Cost ∝ 1/interval. */
+  // -- failure detection ----------------------------------------------------------------------------------------------
+  /**
+   * Interval between a node's direct probes. Each member is probed about once per interval, regardless of cluster size.
+   * Probe traffic is proportional to 1/interval.
+   */
   probeIntervalMs: number
-  /** Silence after which k others are asked to probe the target. × (awareness + 1). Shorter asks for help at every hiccup. */
+  /**
+   * Time to wait for an ack before sending indirect probes. Multiplied by (awareness + 1). A lower value triggers
+   * indirect probes on every brief delay.
+   */
   probeTimeoutMs: number
   /**
-   * Silence after which the target is accused, if k others say that they did not reach it either. × (awareness + 1).
-   * ≥ 2 × probeTimeoutMs, and above TCP's least retransmission timeout (200 ms on Linux) by a round trip or more, so that
-   * one lost segment accuses nobody. A helper takes 0.85 of it before it says so.
+   * Time to wait for an ack before suspecting the target, provided that all k indirect probes returned a nack.
+   * Multiplied by (awareness + 1). Must be at least 2 × probeTimeoutMs. Should exceed TCP's minimum retransmission
+   * timeout (200 ms on Linux) by at least a round trip, so that one lost segment causes no suspicion. An intermediary
+   * sends its nack after 0.85 of this time.
    */
   probeDeadlineMs: number
   /**
-   * Silence after which the target is accused whatever others say, or do not. ≥ probeDeadlineMs + probeTimeoutMs, and above
-   * two retransmissions in a row (200 + 400 ms on Linux). Two nodes alone wait that long, and helpers that must be dialled
-   * have that much time.
+   * Time to wait for an ack before suspecting the target even without nacks. Must be at least probeDeadlineMs +
+   * probeTimeoutMs, and should exceed two consecutive TCP retransmissions (200 + 400 ms on Linux). A two-node cluster
+   * always waits this long. Intermediaries that must be dialed first also have this much time.
    */
   probeFinalMs: number
-  /** k, the members asked for an indirect probe, then as many again. More survive more lossy paths, and cost messages. */
+  /**
+   * Number of members (k) asked for an indirect probe. Up to k more are asked in a second round. A higher value
+   * tolerates more lossy paths and costs more messages.
+   */
   indirectProbes: number
-  /** Ceiling of Lifeguard's local health; its timeouts grow up to (this + 1)-fold. Higher forgives a slow self longer. */
+  /**
+   * Maximum of Lifeguard's awareness score (local health). Probe timeouts grow by a factor of up to (awarenessMax + 1).
+   * With a higher value, a node that is itself slow waits longer before it suspects others.
+   */
   awarenessMax: number
-  /** Shortest suspicion: time to refute once enough accusers agree. Must exceed the longest stall to be tolerated. */
+  /**
+   * Minimum suspicion timeout: the time a suspect has to refute once enough members confirm the suspicion. Must exceed
+   * the longest process stall that should be tolerated.
+   */
   suspicionMinMs: number
-  /** Longest suspicion, in multiples of suspicionMinMs: what a lone accuser must wait. Larger makes one broken link harmless. */
+  /**
+   * Maximum suspicion timeout as a multiple of suspicionMinMs. Applies to an unconfirmed suspicion. A higher value
+   * makes a single broken link less likely to get a member declared dead.
+   */
   suspicionMaxFactor: number
-  /** Independent accusers that must agree for a death before the longest suspicion is over; min(this, eligible). */
+  /**
+   * Number of independent accusers needed to declare a member dead before the maximum suspicion timeout. Capped at the
+   * number of members that could accuse.
+   */
   accusersWanted: number
-  /** Most of the age of somebody else's suspicion that counts; bounds what a liar can shorten. ≥ spread time of a rumour. */
+  /**
+   * Maximum age credited to a suspicion received from another member. Limits how far a malicious node can shorten the
+   * suspicion timeout. Should be at least the propagation time of an update.
+   */
   suspicionCreditMs: number
   /**
-   * Time for which a newcomer that we only heard of is not probed, unless a dial to it fails: our connection to it is still
-   * being made, which takes up to handshakeTimeoutMs where many start at once. Those who have met it look after it.
+   * Grace period before probing a new member that is known only through gossip. The connection is still being set up,
+   * which takes up to handshakeTimeoutMs when many nodes start at once. A failed dial ends the grace period. Members
+   * that are already connected to the new member probe it meanwhile.
    */
   introductionMs: number
-  /** Lateness of a tick above which all deadlines are shifted, so that answers already in the socket's queue come first. */
+  /**
+   * If a tick is later than this, all deadlines are extended, so that acks already in the socket buffer are read first.
+   */
   lateToleranceMs: number
-  /** Time without accusations after a stall of this node of more than suspicionMinMs/2; an exchange that succeeds ends it. */
+  /**
+   * After a local stall of more than suspicionMinMs/2, this node accuses no member for this long, or until an exchange
+   * succeeds.
+   */
   unsureMs: number
-  /** Time after which a dead or departed member is forgotten. Its address is still dialled. Shorter saves memory, loses names. */
+  /**
+   * Time after which a dead or departed member is removed from the member list. Its address is still dialed. A lower
+   * value saves memory, but the member's name is lost sooner.
+   */
   forgetAfterMs: number
-  /** Time before a dead member is forgotten in which it is not passed on, or views would hand it back. */
+  /**
+   * A dead member is no longer gossiped for this long before its removal. Otherwise peers would re-add it to each
+   * other's lists.
+   */
   forgetQuietMs: number
-  // -- the core: bounds -----------------------------------------------------------------------------------------
-  /** Largest number of members; others are not admitted. */
+  // -- protocol limits ------------------------------------------------------------------------------------------------
+  /** Maximum cluster size. Further members are rejected. */
   membersMax: number
   /**
-   * Most digest entries in one message. With more members, it holds those that changed last and a part of the rest in turn:
-   * cost flat as N grows.
+   * Maximum digest entries per message. In a larger cluster, a digest lists the most recently changed members and a
+   * rotating subset of the rest, so its size stays constant.
    */
   digestEntriesMax: number
-  /** Bytes of records that may ride on a probe's answer; the rest goes on the bulk stream. */
+  /** Maximum bytes of member records piggybacked on an ack. The rest is sent on the bulk stream. */
   probeDeltaBytesMax: number
-  /** Bytes of records in one bulk message; the rest waits for the next exchange. */
+  /** Maximum bytes of member records per bulk message. The rest waits for the next exchange. */
   bulkDeltaBytesMax: number
-  /** Bytes of load reports in one ping or ack; the youngest go first. */
+  /** Maximum bytes of load reports per ping or ack. The freshest reports have priority. */
   reportBytesMax: number
-  /** Least time between two versions of a node's own report. Shorter is fresher, and costs everybody 1/this. */
+  /**
+   * Minimum interval between two versions of a node's load report. A lower value gives fresher load data. The cost on
+   * every member is proportional to 1/interval.
+   */
   reportIntervalMs: number
-  /** Neighbours to whom a member tells urgent news of its own. More survive more silent links. */
+  /**
+   * Number of neighbors that receive an urgent update from its originator. A higher value tolerates more unresponsive
+   * links.
+   */
   urgentFanout: number
-  /** Neighbours to whom news of others is passed on; reaches s = 1 − e^(−this·s) of all, 94 % for 3. Cost ∝ this × N. */
+  /**
+   * Number of neighbors (f) to which a received update is forwarded. The update reaches a fraction s = 1 − e^(−f·s) of
+   * the cluster, 94 % for f = 3. Traffic is proportional to f × cluster size.
+   */
   forwardFanout: number
-  /** Time for which news gathers, to travel together. Adds to every hop. */
+  /** Batching delay for urgent updates. Adds latency to every hop. */
   urgentDelayMs: number
-  /** News about one member passed on per second, and about all of them. The rest is left to the digests. */
+  /** Maximum updates forwarded per second, per member and in total. Digest exchanges deliver the rest. */
   newsPerMemberMax: number
   newsMax: number
-  /** Accusations accepted per accuser and second. ≥ members on one failing switch. */
+  /**
+   * Maximum accusations accepted per accuser and second. Should be at least the number of members behind one switch.
+   */
   accusationsPerSecondMax: number
   /**
-   * Signatures checked per second because of one peer, of records and accusations; twice `membersMax` at once, since all
-   * members may change, or be new to us. 0.1 ms of CPU each. Higher lets a large cluster settle sooner, and a liar cost more.
+   * Maximum signature verifications (records and accusations) per peer and second. Each takes 0.1 ms of CPU. The burst
+   * is 2 × `membersMax`, because all members may be new or change at once. With a higher value a large cluster
+   * converges sooner, and a malicious node can consume more CPU.
    */
   signaturesPerSecondMax: number
-  // -- the overlay ----------------------------------------------------------------------------------------------
-  /** Number of members up to which everybody is everybody's neighbour; above it, the rings decide (overlay.ts). */
+  // -- overlay --------------------------------------------------------------------------------------------------------
+  /** Largest cluster that uses a full mesh. Larger clusters use the ring overlay (overlay.ts). */
   meshMembersMax: number
   /**
-   * K, the number of rings: above the mesh a member has at most 2K neighbours. More survive more deaths at once and cost more
-   * connections.
+   * Number of overlay rings (K). In the ring overlay, a member has at most 2K neighbors. More rings tolerate more
+   * simultaneous failures and need more connections.
    */
   overlayRings: number
-  // -- the shell ------------------------------------------------------------------------------------------------
+  // -- transport ------------------------------------------------------------------------------------------------------
   /**
-   * Silence after which a link that owes an answer is replaced: TCP may wait out backed-off timers. The old one is given up
-   * when the new one is there, or after twice as long again.
+   * Time without a response after which a connection is replaced, because TCP may be stuck in retransmission backoff.
+   * The old connection is closed when the new one is ready, or after a further 2 × silentStreamMs.
    */
   silentStreamMs: number
-  /** Time for the TCP connection alone. > 1 s lets a lost SYN be repeated. */
+  /** TCP connect timeout. A value above 1 s allows a lost SYN to be retransmitted. */
   dialTimeoutMs: number
   /**
-   * Time for key exchange and stream negotiation, from the TCP connection on. ≫ 20 ms of CPU at both ends × connections under
-   * way ÷ share of a core: given up before its turn has come, a handshake is work thrown away, and the next one comes too
-   * late again. Longer keeps an address waiting whose host froze or was cut off within the handshake.
+   * Timeout for key exchange and stream negotiation, measured from TCP connect. Should be far above 20 ms of CPU at
+   * both ends × concurrent handshakes ÷ available share of a core. Otherwise queued handshakes time out, their work is
+   * wasted, and the retries time out too. A higher value delays redialing a host that froze or was partitioned during
+   * the handshake.
    */
   handshakeTimeoutMs: number
-  /** Time without an outcome after which a second dial joins the first: a lost SYN costs 1 s. ≫ a handshake, 50 ms. */
+  /**
+   * Delay before a second (hedged) dial starts in parallel with the first, because a lost SYN costs 1 s. Should be far
+   * above the duration of a handshake (50 ms).
+   */
   dialHedgeMs: number
-  /** Second dials, per second: on a busy host every handshake is slow, and more of them are no remedy. */
+  /** Maximum hedged dials per second. On a busy host every handshake is slow, and more handshakes do not help. */
   hedgesPerSecondMax: number
-  /** Backoff of the redial loop: min·2^failures up to max, ±20 %. max bounds the time to find a partition healed within a day. */
+  /**
+   * Redial backoff: min·2^failures, capped at max, with ±20 % jitter. The maximum limits the time to detect that a
+   * partition of less than a day has healed.
+   */
   redialMinMs: number
   redialMaxMs: number
-  /** Dials per second to addresses where nobody is known to live, all together. Bounds what many dead members cost. */
+  /** Maximum total dials per second to addresses without a known live member. Limits the cost of many dead members. */
   redialsPerSecondMax: number
-  /** Dials under way to members to which a link is wanted, and as many again to addresses where nobody is known to live. */
+  /**
+   * Maximum concurrent dials to members that need a connection. The same limit applies separately to addresses without
+   * a known live member.
+   */
   dialsMax: number
-  /** Idle time after which a link to a member that is no neighbour is closed. ≫ the time between two uses of a helper. */
+  /**
+   * Idle timeout for connections to non-neighbors. Should be far above the time between two indirect probes through the
+   * same intermediary.
+   */
   linkIdleMs: number
-  /** How long a message waits for the link that is made because of it. */
+  /** How long a message stays queued while its connection is being set up. */
   pendingMs: number
-  /** Frames taken from one peer, 4 KiB or part of it each; more are dropped, ten times more end its connections. */
+  /**
+   * Maximum frames per second accepted from one peer. Each started 4 KiB counts as a frame. Excess frames are dropped,
+   * and a peer that sends ten times the limit is disconnected.
+   */
   peerFramesPerSecondMax: number
   /**
-   * Frames of questions and answers taken from one peer, counted likewise. Larger hands flows over faster, and costs more if
-   * the peer is hostile.
+   * Maximum RPC frames per second accepted from one peer, counted like `peerFramesPerSecondMax`. A higher value speeds
+   * up flow handoff, and lets a malicious peer cause more work.
    */
   peerAskFramesPerSecondMax: number
-  /** How long `stop(true)` waits until the others confirm that they heard. */
+  /** How long `stop(true)` waits for peers to acknowledge the leave message. */
   leaveTimeoutMs: number
-  /** Least time between two `stranger` events about one address. */
+  /** Minimum interval between two `stranger` events for the same address. */
   strangerEveryMs: number
-  /** Open connections, all peers together. */
+  /** Maximum open connections across all peers. */
   connectionsMax: number
-  /** Longest frame that is read or written. */
+  /** Maximum frame size, sent or received. */
   frameBytesMax: number
 }
 
-/** Preset for local networks: round trips below 10 ms, stalls of 500 ms forgiven, silence noticed in 1.4 to 1.9 s (5 nodes). */
+/**
+ * LAN preset: assumes round trips below 10 ms and tolerates stalls of 500 ms. Detects an unresponsive member in 1.4 to
+ * 1.9 s (5 nodes).
+ */
 export function lanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipConfig> {
   return checked({
     probeIntervalMs: 200,
@@ -191,9 +259,10 @@ export function lanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipC
 }
 
 /**
- * Preset for hosts in several places: round trips up to 200 ms, loss, stalls of 2 s forgiven, silence noticed in 7 to 12 s.
- * Every time is five times that of a local network, for a fifth of the traffic, but for those that follow from round trips:
- * timeout ≥ 2 round trips, deadline ≥ timeout + a round trip + a retransmission.
+ * WAN preset for multi-site clusters: tolerates round trips up to 200 ms, packet loss and stalls of 2 s. Detects an
+ * unresponsive member in 7 to 12 s. Intervals are five times the LAN values, which gives a fifth of the traffic. The
+ * probe timeouts depend on the round-trip time instead: timeout ≥ 2 round trips, and deadline ≥ timeout + a round trip
+ * + a retransmission.
  */
 export function wanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipConfig> {
   return lanConfig({
@@ -225,7 +294,7 @@ function checked(config: GossipConfig): Readonly<GossipConfig> {
   return Object.freeze(config)
 }
 
-/** Bounds of the keys that count something: their values are whole numbers. */
+/** Allowed ranges of the integer options. */
 const COUNTS: Partial<Record<keyof GossipConfig, readonly [min: number, max: number]>> = {
   indirectProbes: [0, 16],
   awarenessMax: [0, 32],
@@ -243,38 +312,44 @@ const COUNTS: Partial<Record<keyof GossipConfig, readonly [min: number, max: num
 function check(config: GossipConfig): void {
   for (const [key, value] of Object.entries(config)) {
     if (typeof value !== 'number' || !Number.isFinite(value) || value < 0) {
-      throw invalid(`gossip ${key} is ${String(value)}`, `Set ${key} to a number that is not negative.`)
+      throw invalid(`gossip ${key} is ${String(value)}`, `Set ${key} to a non-negative number.`)
     }
   }
   for (const [key, [min, max]] of Object.entries(COUNTS)) {
     const value = config[key as keyof GossipConfig]
     if (Number.isInteger(value) && value >= min && value <= max) continue
-    throw invalid(`gossip ${key} is ${value}`, `Set ${key} to a whole number from ${min} to ${max}.`)
+    throw invalid(`gossip ${key} is ${value}`, `Set ${key} to an integer from ${min} to ${max}.`)
   }
   if (config.probeIntervalMs < 10) throw invalid('gossip probeIntervalMs is below 10', 'Set it to 10 ms or more.')
   if (config.probeDeadlineMs < 2 * config.probeTimeoutMs) {
-    throw invalid('gossip probeDeadlineMs leaves indirect probes no time', 'Set it to at least twice probeTimeoutMs.')
+    throw invalid('gossip probeDeadlineMs is too short for indirect probes', 'Set it to at least twice probeTimeoutMs.')
   }
   if (config.probeFinalMs < config.probeDeadlineMs + config.probeTimeoutMs) {
     throw invalid('gossip probeFinalMs is too short', 'Set it to probeDeadlineMs + probeTimeoutMs or more.')
   }
   if (config.probeTimeoutMs < 1) throw invalid('gossip probeTimeoutMs is below 1', 'Set it to 1 ms or more.')
   if (config.suspicionMinMs < 2 * config.probeDeadlineMs) {
-    throw invalid('gossip suspicionMinMs leaves no time to refute', 'Set it to at least twice probeDeadlineMs.')
+    throw invalid(
+      'gossip suspicionMinMs is too short for a suspect to refute',
+      'Set it to at least twice probeDeadlineMs.',
+    )
   }
   if (config.suspicionMaxFactor < 1) throw invalid('gossip suspicionMaxFactor is below 1', 'Set it to 1 or more.')
   if (config.forgetQuietMs > config.forgetAfterMs) {
     throw invalid('gossip forgetQuietMs exceeds forgetAfterMs', 'Set it to a fraction of forgetAfterMs.')
   }
   if (config.reportBytesMax < REPORT_BYTES_LEAST || config.reportBytesMax > config.bulkDeltaBytesMax) {
-    throw invalid('gossip reportBytesMax is out of range', 'Set it from 256 to bulkDeltaBytesMax.')
+    throw invalid('gossip reportBytesMax is out of range', 'Set it to a value from 256 to bulkDeltaBytesMax.')
   }
   if (config.bulkDeltaBytesMax * 1.5 > config.frameBytesMax) {
-    throw invalid('gossip frameBytesMax is too small for bulkDeltaBytesMax', 'Leave room for half as much again.')
+    throw invalid(
+      'gossip frameBytesMax is too small for bulkDeltaBytesMax',
+      'Set it to at least 1.5 times bulkDeltaBytesMax.',
+    )
   }
 }
 
-/** Least `reportBytesMax`: room for a report of the longest kind, and one more. */
+/** Minimum `reportBytesMax`: enough for one report of maximum size and one more. */
 const REPORT_BYTES_LEAST = 256
 
 function invalid(message: string, remedy: string): GossipError {

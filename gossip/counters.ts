@@ -1,22 +1,22 @@
-/** Counters of gossip, for metrics: numbers only, each of which grows for ever. */
+/** Monotonic gossip counters, exported as metrics. */
 import type { Message } from './members/messages.ts'
 import type { Hearing } from './members/member-status.ts'
 
-/** Counters of the protocol. */
+/** Protocol counters. */
 const CORE = {
-  /** Late ticks that were taken for a stall of our own. */
+  /** Stalls of this process, detected by late ticks. */
   stalls: 0,
   probesSent: 0,
   probesAnswered: 0,
-  /** Answered probes that went through a helper. */
+  /** Probes that were acked through an intermediary. */
   probesAnsweredIndirectly: 0,
   probesFailed: 0,
-  /** Requests to helpers. */
+  /** Indirect probe requests (ping-req) sent. */
   indirectProbesSent: 0,
-  /** Probes made for others. */
+  /** Indirect probes performed for other members. */
   errands: 0,
   errandsDeclined: 0,
-  /** Frames that never left, as the shell reported. */
+  /** Frames that the transport could not send. */
   unreachable: 0,
   accusationsMade: 0,
   accusationsTaken: 0,
@@ -33,25 +33,25 @@ const CORE = {
   departures: 0,
   factsAdmitted: 0,
   factsRefused: 0,
-  /** Forged signatures of any kind. */
+  /** Invalid signatures of any kind. */
   signaturesForged: 0,
-  /** Messages read no further, because their sender has had enough signatures checked. */
+  /** Messages dropped in part because the sender exceeded its signature verification limit. */
   signaturesLimited: 0,
   reportsAdmitted: 0,
   reportsStale: 0,
-  /** Blocks of reports that ended in garbage. */
+  /** Load report blocks with a malformed entry. */
   reportsMalformed: 0,
-  /** News of others passed on at once, members counted, not messages. */
+  /** Updates forwarded immediately, counted per member and not per message. */
   newsForwarded: 0,
-  /** News left to the digests, because there was too much of it. */
+  /** Updates not forwarded because of the rate limit. Digest exchanges deliver them. */
   newsSuppressed: 0,
-  /** Exchanges that showed different views. */
+  /** Exchanges in which the view hashes differed. */
   viewsDiffered: 0,
-  /** Settings of the cluster that were news, including those written on this node. */
+  /** New cluster settings accepted, including those written on this node. */
   settingsTaken: 0,
-  /** Settings that were forged, malformed or one name too many. */
+  /** Settings rejected as forged, malformed or over the limit on setting names. */
   settingsRefused: 0,
-  /** Settings that came too soon after others of the same name: left for the next exchange. */
+  /** Settings deferred to the next exchange by the per-name rate limit. */
   settingsLimited: 0,
   pingsReceived: 0,
   acksReceived: 0,
@@ -61,50 +61,53 @@ const CORE = {
   pushesReceived: 0,
 }
 
-/** Counters of the links. */
+/** Connection counters. */
 const TRAFFIC = {
   framesSent: 0,
   framesReceived: 0,
   bytesSent: 0,
   bytesReceived: 0,
-  /** Frames that a lane did not take, or that had nobody to go to. */
+  /** Frames dropped because the channel was full or the peer had no connection. */
   framesDropped: 0,
   /** Malformed frames. */
   framesRefused: 0,
-  /** Frames beyond the sender's rate limit. */
+  /** Frames over the sender's rate limit. */
   framesLimited: 0,
   silentLinks: 0,
   idleLinks: 0,
 }
 
-/** Counters of the dialler. */
+/** Dial counters. */
 const DIALS = { dials: 0, dialsFailed: 0, dialsHedged: 0 }
 
-/** Counters of the questions between members. */
+/** RPC counters. */
 const ASKS = {
-  /**
-   * Questions that this node asked, those to itself included: all, those answered, and those that ended without an answer,
-   * whatever the reason.
-   */
+  /** RPC requests made by this node, including those to itself: total, answered, and failed for any reason. */
   questionsAsked: 0,
   questionsAnswered: 0,
   questionsUnanswered: 0,
-  /** Questions of others to this node, and what became of them. The rest is under way, or its asker has stopped waiting. */
+  /**
+   * RPC requests received from peers, and their outcomes. Requests without an outcome are in progress or were abandoned
+   * by the caller.
+   */
   questionsReceived: 0,
   answersGiven: 0,
-  /** Questions about topics that this node does not answer. */
+  /** Requests for topics without a handler. */
   questionsUnknown: 0,
-  /** Questions refused because they were beyond a bound or rate. */
+  /** Requests rejected by a concurrency or rate limit. */
   questionsRefused: 0,
-  /** Questions whose handler threw, or gave too long an answer. */
+  /** Requests whose handler threw or returned an oversized response. */
   questionsFailed: 0,
-  /** Answers dropped because too much waited already for their asker, who reads nothing, or for all askers. */
+  /** Responses dropped because the send queue was full, either for one caller that is not reading or in total. */
   answersDropped: 0,
-  /** Answers that nobody waits for any more, or never did. */
+  /** Responses that match no pending request. */
   answersUnmatched: 0,
-  /** Messages of a newer version on this lane, left unread. */
+  /** RPC messages ignored because they use a newer format version. */
   asksOfOtherVersions: 0,
-  /** Processor time for questions of others, ms, that of other threads by estimate; and that for the dearest of them. */
+  /**
+   * CPU time spent on peers' requests, ms: in total, and for the most expensive request. Time on other threads is
+   * estimated.
+   */
   questionsProcessorMs: 0,
   dearestQuestionMs: 0,
 }

@@ -1,6 +1,6 @@
 /**
- * Endpoints at which daemons listen, as text: `a.b.c.d:port`, or `[2001:db8::1]:port`. Also the choice of the address at
- * which a member is dialled: that of IPv4 where both ends have one, else that of IPv6.
+ * Gossip endpoints in text form: `a.b.c.d:port` or `[2001:db8::1]:port`. Also selects the address at which a member is
+ * dialed: IPv4 if both ends have it, otherwise IPv6.
  */
 import { isInteger, isIpv4 } from './checks.ts'
 import { isCanonicalIpv6 } from './members/ipv6-fields.ts'
@@ -15,7 +15,7 @@ export function endpointText({ address, port }: Endpoint): string {
   return `${address.includes(':') ? `[${address}]` : address}:${port}`
 }
 
-/** Reads what `endpointText` writes; undefined for anything else. */
+/** Parses the format of `endpointText`. Returns undefined for invalid input. */
 export function readEndpoint(text: string): Endpoint | undefined {
   const [, ipv6, ipv4, digits] = /^(?:\[([\da-f:]+)\]|([\d.]+)):([1-9]\d{0,4})$/u.exec(text) ?? []
   const port = Number(digits)
@@ -24,7 +24,7 @@ export function readEndpoint(text: string): Endpoint | undefined {
   return isCanonicalIpv6(ipv6) ? { address: ipv6, port } : undefined
 }
 
-/** Address in a text that `endpointText` has written. */
+/** Returns the address part of an `endpointText` string. */
 export function hostOf(text: string): string {
   return text.slice(0, text.lastIndexOf(':')).replace(/^\[(.*)\]$/u, '$1')
 }
@@ -32,9 +32,9 @@ export function hostOf(text: string): string {
 export type Place = Pick<MemberRecord, 'gossipAddress' | 'gossipIpv6' | 'gossipPort'>
 
 /**
- * Endpoint at which to dial a member, from what it says of itself; undefined where it names none that leads from this host to
- * another.
- * @param own what this node says of itself
+ * Returns the endpoint at which to dial a member, or undefined if its record has no address that is usable from this
+ * host.
+ * @param own this node's advertised addresses
  */
 export function endpointOf({ gossipAddress, gossipIpv6, gossipPort: port }: Place, own: Place): Endpoint | undefined {
   if (isDialable(gossipAddress, own.gossipAddress)) return { address: gossipAddress, port }
@@ -43,16 +43,17 @@ export function endpointOf({ gossipAddress, gossipIpv6, gossipPort: port }: Plac
 }
 
 /**
- * Whether another host can be at this IPv4 address, which it names itself. Loopback and link-local ones (RFC 1122, 3927) mean
- * something else on each host, a service of this one or of its provider say, so they count only where ours is one, too.
+ * Whether a peer's advertised IPv4 address is safe to dial. Loopback and link-local addresses (RFC 1122, 3927) may
+ * point to a service on this host or at its cloud provider, so they are accepted only if this node's address is in the
+ * same range.
  */
 export function isDialable(address: string, own: string): boolean {
   const [first, second] = address.split('.').map(Number) as [number, number]
-  // Hosts without IPv4 have an address of 0.0.0.0/8 in its place.
+  // IPv6-only hosts use a placeholder address from 0.0.0.0/8.
   if (own.startsWith('0.')) return false
   if (first === 127) return own.startsWith('127.')
   if (first === 169 && second === 254) return own.startsWith('169.254.')
-  // 0.0.0.0/8 is this host, 224.0.0.0/4 are groups, 255.255.255.255 is everybody.
+  // Excludes 0.0.0.0/8 (this host), 224.0.0.0/4 (multicast) and 255.255.255.255 (broadcast).
   return first !== 0 && (first < 224 || first >= 240) && address !== '255.255.255.255'
 }
 

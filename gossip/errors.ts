@@ -1,6 +1,6 @@
 /**
- * Operating faults of gossip: something outside the program is wrong and somebody can mend it. Hostile or broken bytes are
- * not among them: those end in a verdict and a counter.
+ * Operational gossip errors: external problems that an operator can fix. Malicious or malformed input does not raise
+ * these errors. It is rejected and counted instead.
  */
 
 export type GossipErrorCode =
@@ -15,13 +15,13 @@ export type GossipErrorCode =
   | 'E_GOSSIP_SETTING'
   | AskErrorCode
 
-/** Reason why a question to a member has no answer. */
+/** Reason why an RPC to a member failed. */
 export type AskErrorCode =
   'E_ASK_UNREACHABLE' | 'E_ASK_NO_HANDLER' | 'E_ASK_TOO_LATE' | 'E_ASK_REFUSED' | 'E_ASK_FAILED'
 
 export class GossipError extends Error {
   readonly code: GossipErrorCode
-  /** Advice on what to do about the fault. */
+  /** Suggested fix. */
   readonly remedy: string
 
   constructor(code: GossipErrorCode, message: string, remedy: string, cause?: unknown) {

@@ -1,49 +1,57 @@
 /**
- * The seam between membership and whatever carries its messages: connections to proven peers, and the clock that drives
- * both. Three implementations pass one compliance suite: libp2p (real), in-memory (tests), simulated (lab, in virtual
- * time). No promises after the start: everything is a call or a callback, so that a simulator can replay a run exactly.
+ * Transport and clock interfaces for the membership protocol. The transport provides connections to authenticated
+ * peers. Three implementations pass the same compliance suite: libp2p (production), in-memory (tests) and simulated
+ * (lab, in virtual time). After startup the interfaces use only calls and callbacks, no promises, so that a simulator
+ * can replay a run exactly.
  */
 
-/** Lane of a connection. `probe` frames must never queue behind `bulk` ones, nor either behind members' questions (`ask`). */
+/**
+ * A channel within a connection. `probe` frames must never queue behind `bulk` frames, and neither may queue behind RPC
+ * (`ask`) frames.
+ */
 export type Lane = 'probe' | 'bulk' | 'ask'
 
-/** One connection to one peer, whose identity the handshake has proved. */
+/** A connection to an authenticated peer. */
 export interface PeerConnection {
   /** Peer id, base58. */
   readonly peer: string
-  /** Address at the far end, as `endpointText` writes it; that of an inbound connection has an ephemeral port. */
+  /** Remote address in `endpointText` format. For an inbound connection, the port is ephemeral. */
   readonly address: string
   readonly direction: 'inbound' | 'outbound'
   /**
-   * Takes one frame, never blocks. False: not taken (closed, or the lane is full), and the frame is gone; the next
-   * exchange repairs that. Frames of one lane arrive whole, once and in order, or the connection ends.
+   * Sends a frame without blocking. Returns false and drops the frame if the connection is closed or the channel is
+   * full; the next exchange makes up for the loss. Frames on one channel arrive complete, once and in order, or the
+   * connection closes.
    */
   send(lane: Lane, frame: Uint8Array): boolean
-  /** Ends the connection at once for both ends. Idempotent. */
+  /** Closes the connection immediately at both ends. Idempotent. */
   abort(reason: string): void
 }
 
-/** Why a dial failed, as far as it matters to us. `refused` is proof that the host lives and the port is closed. */
+/** Why a dial failed. `refused` proves that the host is up and the port is closed. */
 export type DialFailure = 'refused' | 'key' | 'self' | 'denied' | 'unreachable'
 
-/** How far a dial has come: the far kernel has accepted it; the far daemon has answered with our key. */
+/**
+ * Dial progress. `accepted`: the TCP connection is established. `answered`: the remote daemon has responded with a
+ * matching cluster key.
+ */
 export type DialStage = 'accepted' | 'answered'
 
 export type DialOutcome = { ok: true; connection: PeerConnection } | { ok: false; failure: DialFailure }
 
-/** Handlers for what a network tells its node. None of these may throw. */
+/** Network event handlers. They must not throw. */
 export interface NetworkHandlers {
   /** An inbound connection is ready. Outbound ones are handed to the dial's callback instead. */
   opened(connection: PeerConnection): void
   frame(connection: PeerConnection, lane: Lane, frame: Uint8Array): void
-  /** A connection has ended. Told exactly once for each that was opened or dialled, also after our own `abort`. */
+  /** A connection has closed. Called exactly once per inbound or outbound connection, also after a local `abort`. */
   closed(connection: PeerConnection): void
   /**
-   * The daemon at the other end is of a version that does not know this lane: what was sent on it is lost, the connection
-   * goes on. Told again for every frame that is sent on it all the same.
+   * The peer's version does not support this channel. The frames sent on it are lost, but the connection stays open.
+   * Called again for every further frame sent on the channel.
    */
   unsupported(connection: PeerConnection, lane: Lane): void
-  /** Somebody who is no member knocked: another key, not on the allow-list, or garbage. */
+  /** A peer was rejected for a wrong cluster key, invalid data or not being on the allow-list. */
   stranger(address: string, reason: string): void
 }
 
@@ -51,12 +59,12 @@ export interface NetworkHandlers {
 export interface Network {
   /** This node's identity (libp2p peer id, base58). */
   readonly id: string
-  /** Listens. Rejects with GossipError. Handlers may be called from now on until `stop`. */
+  /** Starts listening. Rejects with GossipError. Handlers may be called from now until `stop`. */
   start(handlers: NetworkHandlers): Promise<void>
   /**
-   * Makes a new connection to an address as `endpointText` writes it, even if there is one already. `done` is called once,
-   * later: within `timeoutMs` unless a kernel accepts the connection there. The handshake has a time of its own, because two
-   * busy daemons need long for one, and giving it up would be work thrown away. `progress` may be called before.
+   * Opens a new connection to an address in `endpointText` format, even if one already exists. `done` is called once,
+   * asynchronously, and `progress` may be called before it. `timeoutMs` covers only the TCP connect. The handshake has
+   * a separate timeout, because it is slow between two busy daemons and aborting it wastes work.
    */
   dial(
     address: string,
@@ -64,7 +72,7 @@ export interface Network {
     done: (outcome: DialOutcome) => void,
     progress?: (stage: DialStage) => void,
   ): void
-  /** Ends every connection as a killed process would, and stops listening. */
+  /** Aborts all connections like a killed process, and stops listening. */
   stop(): Promise<void>
 }
 
@@ -72,18 +80,21 @@ export interface Network {
 export interface Clock {
   /** Current time in ms. */
   now(): number
-  /** Calls `run` once at or after `atMs`; returns a function that takes it back. */
+  /** Calls `run` once, at or after `atMs`. Returns a function that cancels the timer. */
   schedule(atMs: number, run: () => void): () => void
 }
 
-/** Longest delay that setTimeout takes; beyond it would fire at once. */
+/** Maximum delay for setTimeout. A longer delay would fire immediately. */
 const DELAY_MAX_MS = 2 ** 31 - 1
-/** Time by which a timer may go off too early, since Node counts whole milliseconds: for nothing, and then once more. */
+/**
+ * Padding for timer delays. Node rounds to whole milliseconds, so a timer could otherwise fire early and need a second
+ * wakeup.
+ */
 const ROUNDED_MS = 1
 
 /**
- * The clock of a daemon. `now`: monotonic, ms. A clock that goes on while the host is suspended (CLOCK_BOOTTIME) lets a node
- * notice that it slept; timers then come late by the time of the sleep, as after any other stall.
+ * The daemon's clock. `now` returns monotonic time in ms. With a clock that keeps running during suspend
+ * (CLOCK_BOOTTIME), timers appear late after resume, so the node detects the suspend like any other stall.
  */
 export function realClock(now: () => number = () => performance.now()): Clock {
   return {

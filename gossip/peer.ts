@@ -1,7 +1,8 @@
 /**
- * One member, complete but for time and the network: the core (core.ts), its links (links.ts), and one timer. It decides
- * nothing about members; it turns connections, frames and timers into inputs of the core, and the core's outputs into
- * frames and events. Everything here is a synchronous call, so the daemon and the simulator run the same code.
+ * A complete gossip member, with the clock and network injected: the protocol core (core.ts), the connection manager
+ * (links.ts) and one timer. This class makes no membership decisions. It turns connections, frames and timers into core
+ * inputs, and core outputs into frames and events. All calls are synchronous, so the daemon and the simulator run the
+ * same code.
  */
 import { decodeAsk } from './links/ask-codec.ts'
 import { Asks, type Answerer } from './links/asks.ts'
@@ -20,15 +21,15 @@ export interface PeerOptions {
   core: Omit<GossipCoreOptions, 'nowMs'>
   network: Network
   clock: Clock
-  /** Addresses of seeds, as `endpointText` writes them; our own is ignored. */
+  /** Seed addresses in `endpointText` format. This node's address is ignored. */
   seeds: readonly string[]
-  /** Addresses of members from before a restart. */
+  /** Member addresses saved before a restart. */
   known?: readonly string[]
-  /** Addresses where we listen, if they are not what our record says. */
+  /** Listen addresses, if they differ from the address in this node's record. */
   listen?: readonly string[]
   onEvent: (event: MembershipEvent) => void
   onSetting?: (setting: Setting) => void
-  /** Processor time of this thread, ms, for what others ask; absent: it is not measured. */
+  /** Returns this thread's CPU time in ms, for RPC accounting. If absent, CPU time is not measured. */
   processorMs?: (() => number) | undefined
 }
 
@@ -37,9 +38,12 @@ export type PeerCounters = CoreCounters &
   LinkCounters &
   AskCounters & { links: number; connections: number; addresses: number }
 
-/** Time by which a timer must be too early to be set anew: what it was set for has happened, an answer say. */
+/**
+ * A timer that would fire at least this much too early is rescheduled. That happens when an awaited response has
+ * arrived.
+ */
 const EARLY_MS = 20
-/** Name under which twins are counted, whatever their address. */
+/** Rate limit key shared by all duplicate node id reports, regardless of address. */
 const TWIN_KEY = 'twin'
 
 export class Peer {
@@ -53,10 +57,10 @@ export class Peer {
   readonly #twins: Strangers
   readonly #onEvent: (event: MembershipEvent) => void
   readonly #onSetting: (setting: Setting) => void
-  /** Addresses where this node itself is found: nobody else is there. */
+  /** This node's listen addresses. They are never dialed. */
   readonly #listen: ReadonlySet<string>
   #own: string
-  /** Place where this node says it is. */
+  /** This node's advertised addresses. */
   readonly #place: Place
   /** Address of each member that is known and has not left. */
   readonly #addresses = new Map<string, string>()
@@ -123,14 +127,14 @@ export class Peer {
     }
   }
 
-  /** Begins to dial and to probe, once the network has started. */
+  /** Starts dialing and probing. Call it after the network has started. */
   begin(): void {
     this.#running = true
     this.#drive((nowMs) => this.core.tick(nowMs))
     this.#sweep()
   }
 
-  /** Says goodbye; `farewellsPending` tells how many have yet to confirm it. */
+  /** Announces a graceful leave. `farewellsPending` is the number of neighbors that have not acknowledged it yet. */
   leave(): void {
     this.#drive((nowMs) => this.core.leave(nowMs))
   }
@@ -139,7 +143,7 @@ export class Peer {
     return this.core.farewellsPending
   }
 
-  /** Stops all timers and aborts every connection. The network is the owner's to stop. */
+  /** Stops all timers and aborts all connections. The caller must stop the network. */
   stop(): void {
     this.#running = false
     this.#cancelTimer?.()
@@ -148,13 +152,18 @@ export class Peer {
     this.#asks.stop()
   }
 
-  /** Asks one member, this one included. `done` is called once, with the answer or with why there is none. */
+  /**
+   * Sends an RPC request to a member, which may be this node. `done` is called once, with the response or the error.
+   */
   ask(...[to, topic, content, timeoutMs, done, bytesMax]: Parameters<Asks['ask']>): void {
-    if (!this.#running) return done({ ok: false, failure: 'unreachable', text: 'this node does not run' })
+    if (!this.#running) return done({ ok: false, failure: 'unreachable', text: 'gossip is not running on this node' })
     this.#guarded(() => this.#asks.ask(to, topic, content, timeoutMs, done, bytesMax))
   }
 
-  /** Answers questions about this topic. Returns a function that ends that. Throws for a topic that is answered already. */
+  /**
+   * Registers the RPC handler for a topic and returns a function that removes it. Throws if the topic already has a
+   * handler.
+   */
   serve(topic: string, answerer: Answerer, bytesMax?: number): () => void {
     const guarded: Answerer = (from, content, reply, signal, bill) =>
       answerer(from, content, (answer) => this.#guarded(() => reply(answer)), signal, bill)
@@ -181,26 +190,28 @@ export class Peer {
     return address === this.#own || this.#listen.has(address)
   }
 
-  /** Notes an address where somebody may be. */
+  /** Adds a discovered peer address. */
   discovered(address: string): void {
     if (this.#isOwn(address) || !isDialable(hostOf(address), this.#place.gossipAddress)) return
     this.#links.contacts.noteAddress(address, 'found')
     this.#schedule()
   }
 
-  /** Addresses of the others, those included that are dead at the moment: to be remembered for a restart. */
+  /** Addresses of the other members, including dead ones, to be saved for a restart. */
   addresses(): { id: string; address: string }[] {
     const dialled = [...this.#addresses].filter(([, address]) => this.#links.contacts.has(address))
     return dialled.map(([id, address]) => ({ id, address }))
   }
 
-  /** Replaces these connections, each without a gap if its peer can be dialled; they end within `withinMs`. */
+  /**
+   * Replaces these connections and closes them within `withinMs`. There is no interruption if the peer can be dialed.
+   */
   renew(connections: readonly PeerConnection[], withinMs: number): void {
     for (const connection of connections) this.#links.renew(connection, withinMs)
     this.#schedule()
   }
 
-  /** Ends the links and the membership of those whom `admits` of the core's options does not admit any more. */
+  /** Disconnects and removes all members that the `admits` option no longer allows. */
   expel(): void {
     this.#drive((nowMs) => this.core.expel(nowMs))
     this.#links.expel()
@@ -208,8 +219,8 @@ export class Peer {
   }
 
   /**
-   * Forgets a member that is gone.
-   * @returns false if it lives
+   * Removes a dead or departed member.
+   * @returns false if the member is live
    */
   forget(id: string, incarnation: number): boolean {
     let isDone = false
@@ -222,8 +233,8 @@ export class Peer {
   }
 
   /**
-   * Makes a forgotten member known again.
-   * @returns false if it is known, or nothing is left of it
+   * Restores a forgotten member.
+   * @returns false if the member is already known or no record was kept
    */
   recall(id: string): boolean {
     let isDone = false
@@ -235,12 +246,12 @@ export class Peer {
     return isDone
   }
 
-  /** Begins a life above this incarnation: see the core. */
+  /** Raises this node's incarnation above the given one. See `GossipCore.outlive`. */
   outlive(incarnation: number): void {
     this.#drive((nowMs) => this.core.outlive(nowMs, incarnation))
   }
 
-  /** Takes records as if somebody had just told them: they are signed, so it does not matter who. */
+  /** Merges records as if they had arrived by gossip. They are signed, so their source does not matter. */
   learn(records: readonly SignedRecord[], rumours: readonly Rumour[] = []): void {
     const delta = { records: [...records], rumours: [...rumours] }
     this.#drive((nowMs) => this.core.receive(nowMs, this.core.id, { type: 'push', delta, wants: [] }))
@@ -250,7 +261,9 @@ export class Peer {
     return this.#links.isLinked(id)
   }
 
-  /** Host at the far end of the link to this member, and whether this node has dialled it; undefined: there is no link. */
+  /**
+   * Remote host of the connection to the member, and whether this node dialed it. Undefined if there is no connection.
+   */
   linkTo(id: string): { host: string; isDialled: boolean } | undefined {
     const host = this.#links.hostOf(id)
     return host === undefined ? undefined : { host, isDialled: this.#links.hasDialled(id) }
@@ -275,14 +288,14 @@ export class Peer {
     if (judged === 'limited') return
     const verdict = decodeMessage(frame)
     if (verdict.ok) this.#drive((nowMs) => this.core.receive(nowMs, connection.peer, verdict.message))
-    else this.#guarded(() => this.#links.refuse(connection, `a message is refused (${verdict.reason})`))
+    else this.#guarded(() => this.#links.refuse(connection, `invalid gossip message (${verdict.reason})`))
   }
 
   #ask(connection: PeerConnection, frame: Uint8Array, isLimited: boolean): void {
     const verdict = decodeAsk(frame)
     if (!verdict.ok) {
       if (verdict.reason === 'version') this.#asks.counters.asksOfOtherVersions++
-      else this.#links.refuse(connection, `a question is refused (${verdict.reason})`)
+      else this.#links.refuse(connection, `invalid RPC message (${verdict.reason})`)
     } else if (!isLimited) {
       const excess = this.#asks.received(connection.peer, verdict.message)
       if (excess !== undefined) this.#links.refuse(connection, excess)
@@ -291,13 +304,16 @@ export class Peer {
 
   #stranger(address: string, reason: string): void {
     if (reason === TWIN_REASON) return this.#twin(address)
-    // A member dialled while we stood still, or hedged its dial: no reason to wake anybody.
+    // Not worth a warning: a member dialed while this process was stalled, or abandoned a hedged dial.
     if (reason === INCOMPLETE_REASON && this.#isMembers(address)) return
     if (!this.#running || !this.#strangers.shouldReport(address, this.#clock.now())) return
     this.#onEvent({ type: 'stranger', address, reason })
   }
 
-  /** Whether a member has this address. One that left counts until it is forgotten, since it dials when it returns. */
+  /**
+   * Whether a member has this address. A departed member counts until it is forgotten, because it dials when it
+   * returns.
+   */
   #isMembers(host: string): boolean {
     let isFound = false
     this.core.eachMember(this.#clock.now(), ({ record, self }) => {
@@ -315,7 +331,7 @@ export class Peer {
     for (const output of input(this.#clock.now())) {
       if (output.type === 'send') this.#send(output.to, output.lane, output)
       else if (output.type === 'setting') this.#onSetting(output.setting)
-      else if (output.type === 'forged') this.#links.shutOut(output.from, 'it passes on what is forged')
+      else if (output.type === 'forged') this.#links.shutOut(output.from, 'the peer relayed a forged signature')
       else if (output.event.type === 'twin') this.#twin(output.event.address)
       else {
         this.#note(output.event)
@@ -329,13 +345,13 @@ export class Peer {
     if (this.#running) this.#links.send(to, lane, encodeMessage(message), message.type === 'ping')
   }
 
-  // -- time ---------------------------------------------------------------------------------------------------------
+  // -- timers ---------------------------------------------------------------------------------------------------------
 
   #schedule(): void {
     const atMs = Math.min(this.core.nextTickMs, this.#links.dueMs, this.#asks.dueMs)
     if (!this.#running || atMs === Infinity) return
     if (atMs >= this.#timerAtMs && atMs < this.#timerAtMs + EARLY_MS) return
-    // The timer is overdue, and about to wake us: only then is it known how late we are.
+    // The timer is overdue and about to fire. Keep it, because the wakeup measures how late this process is.
     if (this.#timerAtMs <= this.#clock.now()) return
     this.#cancelTimer?.()
     this.#timerAtMs = atMs
@@ -360,8 +376,8 @@ export class Peer {
   // -- members ------------------------------------------------------------------------------------------------------
 
   /**
-   * Keeps the links in step with the members. Forgotten ones that were met stay in the dial book, unless the operator says that
-   * they are gone: they may only be cut off.
+   * Updates the dial table after a membership event. A forgotten member may only be partitioned, so its verified
+   * address stays in the table unless the operator removed the member.
    */
   #note(event: MembershipEvent): void {
     if (event.type === 'stranger' || event.type === 'twin') return

@@ -1,12 +1,12 @@
-/** Choice among several members that name one node address: one of them is wrong, or was there before. */
+/** Chooses between members that advertise the same node IP. One of their records is wrong or outdated. */
 import type { Member, MemberStatus } from './types.ts'
 
-/** Rank by status: a host that was set up anew has another id, and the one that lives counts. */
+/** Rank by status. A reinstalled host has a new id, and the live member takes precedence. */
 const RANK: Readonly<Record<MemberStatus, number>> = { alive: 3, suspect: 2, dead: 1, left: 0 }
 
 /**
- * Whether `a` counts, not `b`: a member that was met at its address comes first; among equals one that lives, then the one
- * that was there first.
+ * Whether `a` takes precedence over `b`. A member whose address was verified by a connection wins first, then the
+ * better status, then the member that has had its status longer.
  */
 export function isPreferred(a: Member, b: Member): boolean {
   if (certainty(a) !== certainty(b)) return certainty(a) > certainty(b)
@@ -17,7 +17,10 @@ function certainty(member: Member): number {
   return member.metAt === undefined ? 1 : isMetElsewhere(member) ? 0 : 2
 }
 
-/** Whether a member was met at another address than it names, which may be anybody's: a client's, say. */
+/**
+ * Whether the member connected from a different address than it advertises. The advertised address is then unverified
+ * and could belong to any host, such as a client.
+ */
 export function isMetElsewhere({ metAt, record }: Member): boolean {
   return metAt !== undefined && metAt !== record.gossipAddress
 }

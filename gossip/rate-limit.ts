@@ -1,23 +1,23 @@
 /**
- * Limits on what others may cost this node: token buckets, the frames that are read from one peer, peers that are shut out
- * because they flood it or lie to it, and how often a stranger is reported. What a peer sends beyond its limit is dropped
- * unread, which costs it news and this node next to nothing; a flood costs something even then. Pure: time comes in.
+ * Limits on the resources that peers can consume: token buckets, per-peer frame limits, temporary bans for flooding or
+ * forgery, and a limit on log reports about unauthenticated peers. Frames over the limit are dropped without decoding,
+ * which is cheap. A flood is still not free, hence the bans. This module does no I/O: the time is passed in.
  */
 
 /**
- * Share of a token that may be missing. Fractions of numbers are never quite right: without it a bucket could name a moment at
- * which it then has 0.9999999999 tokens, and name the same one again for ever.
+ * Tolerance for floating-point error. Without it, a bucket could hold 0.9999999999 tokens at its computed ready time
+ * and return that same time forever.
  */
 const MISSING_MAX = 1e-6
 
-/** A rate limit: `perSecond` on average, `burst` at once. Pure: time comes in. */
+/** Token bucket with a sustained rate `perSecond` and a capacity `burst`. The caller passes in the time. */
 export class TokenBucket {
   readonly #perMs: number
   readonly #burst: number
   #tokens: number
   #atMs: number
 
-  /** Begins with a full bucket. */
+  /** The bucket starts full. */
   constructor(perSecond: number, burst: number, nowMs: number) {
     this.#perMs = perSecond / 1_000
     this.#burst = burst
@@ -25,7 +25,7 @@ export class TokenBucket {
     this.#atMs = nowMs
   }
 
-  /** Takes `amount` tokens, or nothing. Returns whether it took them. */
+  /** Takes `amount` tokens if they are all available. Returns whether it did. */
   take(nowMs: number, amount = 1): boolean {
     this.#fill(nowMs)
     if (this.#tokens < amount - MISSING_MAX) return false
@@ -33,7 +33,7 @@ export class TokenBucket {
     return true
   }
 
-  /** When one token will be there, if none is taken meanwhile. */
+  /** Time at which the next token is available. */
   readyAtMs(nowMs: number): number {
     this.#fill(nowMs)
     return this.#tokens >= 1 - MISSING_MAX ? nowMs : nowMs + (1 - this.#tokens) / this.#perMs
@@ -47,7 +47,10 @@ export class TokenBucket {
   }
 }
 
-/** Processor time spent for one member. It is known only afterwards, so a member that owes too much waits until forgiven. */
+/**
+ * CPU budget for one member. The cost is known only after the work, so a member that overdraws the budget must wait
+ * until it refills.
+ */
 export class ProcessorAccount {
   readonly #share: number
   readonly #mostMs: number
@@ -55,8 +58,8 @@ export class ProcessorAccount {
   #atMs: number
 
   /**
-   * @param share of a core that may go into it for ever
-   * @param mostMs of processor time that may go into it at once
+   * @param share sustained budget, as a share of one core
+   * @param mostMs burst budget, ms of CPU time
    */
   constructor(share: number, mostMs: number, nowMs: number) {
     this.#share = share
@@ -80,14 +83,14 @@ export class ProcessorAccount {
   }
 }
 
-/** Unit of the cost of a frame: one token for each that it begins. */
+/** A frame costs one token per started unit of this size. */
 const FRAME_UNIT_BYTES = 4_096
-/** Seconds' worth of frames that a peer may send at once. */
+/** Burst size of a peer's frames, in seconds of the sustained rate. */
 const FRAME_BURST_S = 2
-/** Factor that makes a flood: a peer that sends this many times what is taken from it is shut out for a while. */
+/** A peer that sends this multiple of its rate limit is temporarily banned for flooding. */
 const FLOOD_FACTOR = 10
 const FLOOD_PAUSE_MS = 10_000
-/** Most peers shut out at one time; the oldest is let in again. */
+/** Maximum banned peers. At the limit, the oldest ban is lifted. */
 const FLOODERS_MAX = 256
 
 export class PeerRateLimit {
@@ -100,7 +103,7 @@ export class PeerRateLimit {
     this.#borne = new TokenBucket(FLOOD_FACTOR * framesPerSecondMax, FLOOD_FACTOR * burst, nowMs)
   }
 
-  /** Judges a frame. `limited`: it is not to be read. `flood`: its sender is to be shut out. */
+  /** Applies the limit to a frame. `limited`: drop the frame. `flood`: ban the sender. */
   judge(bytes: number, nowMs: number): 'taken' | 'limited' | 'flood' {
     const cost = 1 + Math.floor(bytes / FRAME_UNIT_BYTES)
     if (!this.#borne.take(nowMs, cost)) return 'flood'
@@ -108,12 +111,12 @@ export class PeerRateLimit {
   }
 }
 
-/** Senders whose signatures are counted at one time; the one that was silent for longest starts anew. */
+/** Maximum senders with a signature rate limit. The least recently seen sender is evicted. */
 const SENDERS_MAX = 1_024
 
 /**
- * Signatures that are checked because of one peer: 0.1 ms of CPU each, and a peer can sign as much as it likes. What is left
- * unchecked comes again with a later exchange.
+ * Per-peer rate limit on signature verification. Each verification takes 0.1 ms of CPU, and a peer can create any
+ * number of signatures. Skipped items are sent again in a later exchange.
  */
 export class SignatureLimits {
   readonly #perSecondMax: number
@@ -134,7 +137,7 @@ export class SignatureLimits {
   }
 }
 
-/** Peers that flooded this node or passed on what is forged, and until when they stay out. */
+/** Temporary bans of peers that flooded this node or relayed forged data. */
 export class Flooders {
   readonly #untilMs = new Map<string, number>()
 
@@ -153,20 +156,22 @@ export class Flooders {
   }
 }
 
-/** Reason that a network gives for somebody with this node's own identity: that is no stranger but a twin. */
-export const TWIN_REASON = "it has this node's identity"
+/** Rejection reason for a peer that has this node's identity. It is reported as a duplicate node id (`twin` event). */
+export const TWIN_REASON = "the peer has this node's identity"
 
-/** Reason that a network gives for somebody who hung up before showing a key: a scanner, or a member that was kept waiting. */
-export const INCOMPLETE_REASON = 'it did not complete the handshake'
+/** Rejection reason for a peer that disconnected before proving a key: a port scanner, or a member that timed out. */
+export const INCOMPLETE_REASON = 'the peer did not complete the handshake'
 
-/** Addresses remembered; when they are too many, the oldest report is forgotten first. */
+/** Maximum tracked addresses. The address with the oldest report is evicted. */
 const ADDRESSES_MAX = 1_024
 
-/** Most reports about all addresses, per second and at once: whoever has a network of them must not fill the log either. */
+/**
+ * Rate limit and burst for reports across all addresses, so that an attacker with many addresses cannot flood the log.
+ */
 const REPORTS_PER_SECOND_MAX = 1
 const REPORTS_BURST = 64
 
-/** Limits the reports about those who knock without the key to one per address and interval: a stranger must not fill the log. */
+/** Limits reports about unauthenticated peers to one per address and interval, so that they cannot flood the log. */
 export class Strangers {
   readonly #everyMs: number
   readonly #reportedMs = new Map<string, number>()
@@ -176,7 +181,7 @@ export class Strangers {
     this.#everyMs = everyMs
   }
 
-  /** Whether this address is to be reported now. */
+  /** Whether to report this address now. */
   shouldReport(address: string, nowMs: number): boolean {
     const last = this.#reportedMs.get(address)
     if (last !== undefined && nowMs - last < this.#everyMs) return false

@@ -1,4 +1,4 @@
-/** Health of members' services, for clients of single published addresses. Pure. */
+/** Computes the health of a member's services per VIP from its record. No I/O. */
 import type { Member, MemberRecord, ServiceRecord } from './types.ts'
 
 type Health = ServiceRecord['health']
@@ -6,8 +6,8 @@ type Service = Pick<ServiceRecord, 'protocol' | 'port'>
 type ServingRecord = Pick<MemberRecord, 'services' | 'unserved'>
 
 /**
- * Health of a service to clients of published addresses of IPv4, by a member's record: of all of them unless some are given.
- * A member that does not know the service serves it no more than one that refuses.
+ * Health of a member's service for IPv4 clients of the VIPs in `at`, or of all VIPs by default. A service that the
+ * member does not list counts as `refused`.
  */
 export function healthOf({ services, unserved }: ServingRecord, service: Service, at?: readonly string[]): Health {
   const partly = at === undefined ? undefined : unserved?.find(isSame(service))
@@ -15,7 +15,7 @@ export function healthOf({ services, unserved }: ServingRecord, service: Service
   return at!.some((address) => partly.addresses.includes(address)) ? 'refused' : partly.health
 }
 
-/** Health of a service to clients of published addresses of IPv6. */
+/** Like `healthOf`, for IPv6 clients. */
 export function ipv6HealthOf(record: ServingRecord, service: Service, at?: readonly string[]): Health {
   const partly = at === undefined ? undefined : record.unserved?.find(isSame(service))
   if (partly === undefined) return record.services.find(isSame(service))?.ipv6 ?? healthOf(record, service)
@@ -28,8 +28,9 @@ function isSame({ protocol, port }: Service) {
 }
 
 /**
- * Addresses, among those given, that a member has to serve if it is to get clients of a service. An address at which nobody
- * is known to do so is not among them, unless all are such: mail and web may have one each, and no server at the other's.
+ * Returns the subset of the given VIPs that a member must serve to receive connections for a service. VIPs on which no
+ * member is known to serve it are excluded, unless that would exclude all. For example, mail and web may each listen on
+ * a separate VIP.
  */
 export function servedAddresses(
   members: readonly Pick<Member, 'record' | 'status'>[],
@@ -43,7 +44,7 @@ export function servedAddresses(
     members.some(
       ({ record, status }) =>
         (status === 'alive' || status === 'suspect') &&
-        // Records of older versions do not say.
+        // Records from older versions lack this field.
         record.unserved !== undefined &&
         record.accepts.includes(address) &&
         isServedAt(record, service, address),
@@ -52,13 +53,13 @@ export function servedAddresses(
   return served.length === 0 ? addresses : served
 }
 
-/** Whether clients of an address find a service of a member. */
+/** Whether the member's service accepts connections on the address. */
 function isServedAt(record: ServingRecord, service: Service, address: string): boolean {
   const healthAt = address.includes(':') ? ipv6HealthOf : healthOf
   return healthAt(record, service, [address]) !== 'refused'
 }
 
-/** Whether clients of an address find any service of a member. */
+/** Whether any of the member's services accepts connections on the address. */
 export function servesAny(record: ServingRecord, address: string): boolean {
   return record.services.some((service) => isServedAt(record, service, address))
 }

@@ -1,4 +1,4 @@
-/** Membership as the node uses it: a Peer (peer.ts) on the real clock and the libp2p network. */
+/** The `Membership` implementation used by the daemon: a Peer (peer.ts) with the real clock and the libp2p network. */
 import type { Answerer, AskFailure, AskOutcome } from './links/asks.ts'
 import { isIpv4 } from './checks.ts'
 import { lanConfig, type GossipConfig } from './config.ts'
@@ -26,65 +26,70 @@ import { realClock } from './network.ts'
 import type { Topic } from './topic.ts'
 
 export interface MembershipOptions {
-  /** Private key that `generateIdentity` made; the same for the life of the node. */
+  /** The node's permanent private key, from `generateIdentity`. */
   privateKey: Uint8Array
   /** Content of the cluster key file. */
   clusterKey?: Uint8Array
-  /** Contents of several key files, in place of one: the first is dialled with, all are accepted. */
+  /**
+   * Contents of several key files, instead of `clusterKey`. All keys are accepted, and the first is used for dialing.
+   */
   clusterKeys?: readonly Uint8Array[]
   /** Peer ids that may be members: see `setAllowList`. */
   allowList?: readonly string[]
-  /** The node address and the gossip port. */
+  /** The node IP and gossip port. */
   listen: Endpoint
-  /** Another address of this host, where it listens as well if it can. */
+  /** Additional IPv6 address to listen on, if it is available. */
   listenIpv6?: string | undefined
-  /** Addresses of seeds, `a.b.c.d:port`; our own is ignored. */
+  /** Seed addresses, `a.b.c.d:port`. This node's address is ignored. */
   seeds: readonly string[]
   /** Addresses that `addresses()` returned before a restart. */
   known?: readonly string[]
-  /** Bytes that `absent()` returned, and how many ms ago. */
+  /** Saved result of `absent()`, and its age. */
   absent?: { record: Uint8Array; ageMs: number }
-  /** Signed records that `forgotten()` returned. */
+  /** Saved signed records from `forgotten()`. */
   forgotten?: readonly SignedRecord[]
   record: OwnRecord
   /** Settings that `settings()` returned before a restart. */
   settings?: readonly SignedSetting[]
   software: string
-  /** Incarnation of this life, above any earlier one's; the wall clock in seconds unless given. */
+  /** Initial incarnation, higher than that of any earlier run. Defaults to the wall clock in seconds. */
   incarnation?: number
   config?: Partial<GossipConfig>
-  /** Verifier and reader for a process with many members, which need not verify and read what one of them has. */
+  /** Custom verifier and record parser, so that many members in one process can share cached results. */
   verify?: Verifier
   readRecord?: RecordReader
-  /** Returns numbers from [0, 1). */
+  /** Returns random numbers in [0, 1). */
   random?: () => number
-  /** Monotonic time, ms; best that of a clock that goes on while the host is suspended. */
+  /** Monotonic time, ms. Prefer a clock that keeps running while the host is suspended. */
   now?: () => number
   /**
-   * Processor time that this thread has used, ms: members are held to what their questions cost, which the time of day would
-   * not say fairly. Without it they are held to the number of their questions alone.
+   * Returns this thread's CPU time, ms, for limiting the CPU cost of each member's RPC requests. Wall time would be an
+   * unfair measure. If absent, only the number of requests is limited.
    */
   processorMs?: () => number
 }
 
 const ASK_ERRORS: Readonly<Record<AskFailure, readonly [code: AskErrorCode, remedy: string]>> = {
-  unreachable: ['E_ASK_UNREACHABLE', 'See `dpr peers` for what is known about it; ask again when it lives.'],
-  'no handler': ['E_ASK_NO_HANDLER', 'Bring it to the version of this node.'],
-  'too late': ['E_ASK_TOO_LATE', 'Ask again; if it stays slow, look at the load of its host.'],
-  refused: ['E_ASK_REFUSED', 'Ask less often, or less at a time.'],
-  failed: ['E_ASK_FAILED', 'The log of that member may say more.'],
+  unreachable: ['E_ASK_UNREACHABLE', 'Check the status of the peer with `dpr peers`, and retry when it is alive.'],
+  'no handler': ['E_ASK_NO_HANDLER', 'Upgrade the peer to the same version as this node.'],
+  'too late': ['E_ASK_TOO_LATE', "Retry. If the peer stays slow, check its host's load."],
+  refused: ['E_ASK_REFUSED', 'Send fewer or smaller requests.'],
+  failed: ['E_ASK_FAILED', "Check the peer's log for details."],
 }
 
-/** Answer to bytes that are no question, or one of a later version. */
-const NOT_UNDERSTOOD = 'its version does not know this question'
+/** Error text for a request that is malformed or from a newer version. */
+const NOT_UNDERSTOOD = "the peer's version does not support this request"
 
-/** Time for the replacement of a link that was made with a key that is gone. */
+/** Time limit for replacing a connection that uses a removed key. */
 const RENEW_MS = 2_000
 const FAREWELL_POLL_MS = 10
-/** Time for the handshake with a member that may not be where it seems to be. */
+/** Handshake timeout when dialing back to a member's observed address. */
 const SIGHT_MS = 2_000
 
-/** Creates a membership; nothing is open until `start`. Throws GossipError for a bad key, identity, seed or record. */
+/**
+ * Creates a membership. No sockets are opened until `start`. Throws GossipError for an invalid key, identity, seed or
+ * record.
+ */
 export async function createMembership(options: MembershipOptions): Promise<Shell> {
   const config = lanConfig(options.config)
   const { privateKey } = parseIdentity(options.privateKey)
@@ -128,7 +133,8 @@ class Shell implements Membership {
         ...(options.settings === undefined ? {} : { settings: options.settings }),
         ...(options.forgotten === undefined ? {} : { dismissed: options.forgotten }),
         software: options.software,
-        // This is above any earlier life's unless the wall clock went back; then the core jumps past what others remember.
+        // Higher than in any earlier run, unless the wall clock went back. In that case the core jumps past the
+        // incarnation that peers remember.
         incarnation: options.incarnation ?? Math.max(1, Math.floor(Date.now() / 1_000)),
         random: options.random ?? Math.random,
         admits: (id) => this.#allowed === undefined || this.#allowed.has(id),

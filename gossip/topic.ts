@@ -1,26 +1,33 @@
 /**
- * Topics that members ask each other about. A topic says how long its questions and answers are at most, and reads questions.
- * A member that sends something longer is cut off before any of it is read; something that is only not understood may be of
- * another version, and is answered so.
+ * RPC topics. A topic defines the maximum request and response sizes and parses requests. A member that sends an
+ * oversized message is disconnected before the message is parsed. A request that cannot be parsed may come from another
+ * version, so it only gets an error response.
  *
- * The bounds never shrink, and what is sent stays within those of the version before: else an update would split the cluster.
+ * Never lower the size limits, and keep messages within the previous version's limits. Otherwise a rolling upgrade
+ * would split the cluster.
  */
 export interface Topic<Question> {
-  /** Name of the topic: lower case, digits, dots and dashes, at most 32. */
+  /** Topic name: at most 32 lowercase letters, digits, dots and dashes. */
   readonly name: string
   readonly questionBytes: number
   readonly answerBytes: number
-  /** Reads a question; undefined: it is none that this version understands. May throw, with what is wrong. */
+  /**
+   * Parses a request. Returns undefined if this version does not understand it. May throw an error that describes the
+   * problem.
+   */
   readonly read: (bytes: Uint8Array) => Question | undefined
 }
 
-/** Bill for what a question costs its asker besides the handler's work until its first promise. */
+/**
+ * CPU accounting for an RPC request. The synchronous part of the handler is charged automatically. This interface
+ * charges any further work.
+ */
 export interface Bill {
-  /** Does a piece of work that goes on after that promise, and charges it. */
+  /** Runs work after the handler's first `await` and charges its CPU time. */
   work<Result>(act: () => Result): Result
-  /** Charges processor time of another thread, or of work that cannot be told from that for others, ms. */
+  /** Charges CPU time in ms that was spent on another thread or on work shared between callers. */
   add(ms: number): void
 }
 
-/** Bill for questions that are asked on this host itself. */
+/** No-op CPU accounting, for requests from this node to itself. */
 export const NO_BILL: Bill = { work: (act) => act(), add: () => undefined }

@@ -1,47 +1,53 @@
 /**
- * The words of membership: the record each node publishes about itself, how others see it, and the seam between
- * gossip and the node that uses it. Design of the protocol: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar,
- * Phillips, Currey 2017); records spread by scuttlebutt reconciliation (van Renesse et al. 2008).
+ * Membership types: the record that each node gossips about itself, a member as seen by its peers, and the interface
+ * between gossip and the daemon. The protocol is SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips,
+ * Currey 2017). Records spread by Scuttlebutt anti-entropy (van Renesse et al. 2008).
  */
 import type { PeerCounters } from './peer.ts'
 import type { Bill, Topic } from './topic.ts'
 
 export type MemberStatus = 'alive' | 'suspect' | 'dead' | 'left'
 
-/** Why a member is `dead`: its port refused (the host answers, so only the daemon is gone), or nothing was heard. */
+/**
+ * Why a member is `dead`. `daemon-only`: the gossip port refuses connections, so the host is up but the daemon is not.
+ * `silent`: no response at all.
+ */
 export type DeadReason = 'daemon-only' | 'silent'
 
-/** One interface on one L2 network. A host has one attachment per segment. */
+/** A network interface on an L2 segment. A host has one such interface per segment. */
 export interface Attachment {
   /** The segment's name; by default the CIDR of the interface's address. */
   segment: string
   /** IPv4 address, dotted. */
   address: string
-  /** MAC address in lower case, with colons. */
+  /** MAC address, lowercase and colon-separated. */
   mac: string
   /** Wire MTU of the interface, bytes. */
   mtu: number
 }
 
 export interface Claim {
-  /** A published address: IPv4, dotted, or IPv6 as RFC 5952 writes it. */
+  /** The claimed VIP: dotted IPv4, or IPv6 in RFC 5952 form. */
   address: string
-  /** Epoch of the claim: of all alive and suspect claimants, the one with the highest announces the address. ≥ 1. */
+  /**
+   * Epoch of the claim, ≥ 1. Among alive and suspect members, the claim with the highest epoch determines the VIP
+   * owner.
+   */
   epoch: number
 }
 
-/** A host's own address, which clients are told and nobody else can have. */
+/** A node IP that clients connect to directly (node-IP mode). It cannot fail over to another node. */
 export interface OwnAddress {
-  /** Address to which clients and members write. */
+  /** The address that clients and peers send packets to. */
   address: string
-  /** Published address that stands for the host's own within the cluster. */
+  /** The alias address that represents this node IP inside the cluster. */
   inner: string
 }
 
-/** A published address that several members have at once: routers spread its clients over them. */
+/** An anycast VIP. Several members announce it at once, and routers spread clients across them. */
 export interface Anycast {
   address: string
-  /** Whether this member's routes for the address are out. */
+  /** Whether this member currently announces a route for the VIP. */
   announced: boolean
 }
 
@@ -49,115 +55,124 @@ export interface ServiceRecord {
   protocol: 'tcp' | 'udp'
   port: number
   health: 'healthy' | 'failing' | 'refused'
-  /** Health to clients of IPv6; absent: the same. */
+  /** Health for IPv6 clients. If absent, same as `health`. */
   ipv6?: ServiceRecord['health']
 }
 
-/** A service that is served at some published addresses and not at others. */
+/** A service that is available on some VIPs but not on others. */
 export interface UnservedRecord extends ServiceRecord {
-  /** Addresses where the service is refused; `health` and `ipv6` are about the other ones. */
+  /** VIPs on which the service refuses connections. `health` and `ipv6` apply to the other VIPs. */
   addresses: string[]
 }
 
-/** Task of telling clients by DNS which addresses answer: one of the members that have the same task carries it out. */
+/**
+ * A DNS update task that keeps a record pointed at healthy addresses. One of the members that share the task runs it.
+ */
 export interface NameTask {
-  /** Text that identifies the task: the same text is the same task. */
+  /** Task identifier. Members with the same identifier share the task. */
   task: string
-  /** Whether the member can do the task; false after failures: members without any come first. */
+  /** False after the member's updates have failed. Members without failures are preferred. */
   works: boolean
 }
 
-/** How a member wants redirected packets to travel, and what others need for that. */
+/** A member's WireGuard settings for redirected packets. */
 export interface Encryption {
-  /** Packets that pass through WireGuard: those from and to other segments, or all. */
+  /** Which packets are encrypted: only those between L2 segments, or all. */
   scope: 'cross-segment' | 'all'
   /** Public key of the member's WireGuard device, base64. */
   publicKey: string
-  /** UDP port of the device, at the node address. */
+  /** WireGuard UDP port on the node IP. */
   port: number
 }
 
-/** Record of a member, by its own word: it changes rarely, and is signed by the identity it describes. */
+/** The metadata that a member gossips about itself. It changes rarely and is signed with the member's identity key. */
 export interface MemberRecord {
   id: string
   name: string
-  /** Number that grows whenever the member refutes a suspicion or starts anew. */
+  /** SWIM incarnation number. Increases when the member refutes a suspicion or restarts. */
   incarnation: number
-  /** The host's boot id (/proc/sys/kernel/random/boot_id): another value proves that its sockets are gone. */
+  /**
+   * The host's boot id (/proc/sys/kernel/random/boot_id). A new value proves that the host rebooted and lost its
+   * sockets.
+   */
   bootId: string
-  /** IPv4 address and TCP port where gossip reaches the member. The address is the node address. */
+  /** The member's node IP (IPv4) and gossip TCP port. */
   gossipAddress: string
   gossipPort: number
   /**
-   * IPv6 address where gossip and WireGuard reach the member as well, on the same ports. A host without IPv4 has an address
-   * of 0.0.0.0/8 as its node address, which no packet between hosts bears in clear. Absent: none, as with older versions.
+   * Additional IPv6 address for gossip and WireGuard, with the same ports. An IPv6-only host uses a placeholder from
+   * 0.0.0.0/8 as its node IP, which never appears unencrypted on the wire. Absent if there is none, and in older
+   * versions.
    */
   gossipIpv6?: string
   attachments: Attachment[]
-  /** Published addresses whose home this member is, of both families as everywhere below. */
+  /** VIPs for which this member is the preferred owner. This list and those below contain both IPv4 and IPv6. */
   homes: string[]
-  /** Homes that are announced by routes. Absent: none, as with older versions. */
+  /** The anycast VIPs among `homes`. Absent if there are none, and in older versions. */
   anycast?: Anycast[]
   /**
-   * Addresses of the host itself that are published, and the inner address by which members know each: that one is among the
-   * homes. Absent: none, as with older versions, which do not hear of them.
+   * Node IPs that clients connect to, each with its alias address. The alias addresses are also listed in `homes`.
+   * Absent if there are none, and in older versions, which ignore these addresses.
    */
   own?: OwnAddress[]
   /**
-   * Further addresses of the host from which its programs may connect, such as secondary and temporary ones, of both families.
-   * Absent: none, as with older versions.
+   * Other IPv4 and IPv6 source addresses that local programs may use, such as secondary and temporary addresses. Absent
+   * if there are none, and in older versions.
    */
   sourceAddresses?: string[]
   announces: Claim[]
-  /** Published addresses that this host accepts and steers; nobody may send it flows of others. */
+  /** VIPs that this node accepts and steers. Peers must not redirect flows for other VIPs to it. */
   accepts: string[]
-  /** Services of the member, each as it is at its worst address. */
+  /** The member's services, each with its worst health across all VIPs. */
   services: ServiceRecord[]
-  /** Services that are refused at single addresses. Absent from records of older versions, which may not know. */
+  /** Services that refuse connections on only some VIPs. Absent in older versions, which means unknown. */
   unserved?: UnservedRecord[]
   /**
-   * Whether the host has a route by which answers reach clients of IPv6. Absent from records of older versions, and where no
-   * IPv6 is published: flows of IPv6 stay away from it.
+   * Whether the host has a return route to IPv6 clients. Absent in older versions and if there is no IPv6 VIP. IPv6
+   * flows are then not redirected to the member.
    */
   routesIpv6?: boolean
   /**
-   * Whether members may redirect to this one by `nat`: it puts the published address back where a packet names its node
-   * address. Absent from records of older versions, which do not.
+   * Whether the member supports the `nat` forwarding mode: it restores the VIP in packets addressed to its node IP.
+   * Absent in older versions, which do not support it.
    */
   restores?: boolean
-  /** Encryption of redirected packets. Absent: they travel in clear, as with older versions. */
+  /** Encryption of redirected packets. Absent if they are unencrypted, and in older versions. */
   encryption?: Encryption
   /**
-   * UDP port of the node address at which tunnels in clear reach the member as well; it sends them so to members that say the
-   * same. Absent: it knows none but IP in IP, as older versions.
+   * UDP port on the node IP for unencrypted UDP-encapsulated tunnels. The member also sends such tunnels to members
+   * that advertise the same. Absent if it supports only IPIP, as older versions do.
    */
   tunnelPort?: number
-  /** Tasks of telling clients by DNS which addresses answer. Absent: none, as with older versions. */
+  /** The member's DNS update tasks. Absent if there are none, and in older versions. */
   names?: NameTask[]
   draining: boolean
-  /** Time that a restart of the daemon on purpose may take, from when this record is heard, ms. 0 while there is none. */
+  /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number
   /** Relative weight, > 0. */
   capacity: number
-  /** Number of flows at which the member is full, > 0. */
+  /** Number of flows at which the member is at full load, > 0. */
   capacityFlows: number
   protocol: { min: number; max: number }
   software: string
   /**
-   * Values of the member's configuration where all members should say the same, by key, for people to compare. Absent from
-   * records of older versions; others may lack some keys, or have more.
+   * Configuration values that should match on all members, by key, so that operators can compare them. Absent in older
+   * versions. The set of keys may differ between versions.
    */
   configured?: Readonly<Record<string, string>>
 }
 
-/** How loaded a member is, by its own word: unsigned, several times a second. A lie here only misdirects. */
+/**
+ * A member's self-reported load, sent several times per second. It is unsigned, because a false report can only skew
+ * load balancing.
+ */
 export interface LoadReport {
-  /** Utilisation; 1.0 = full. */
+  /** Utilization; 1.0 = full load. */
   load: number
   source: string
-  /** Age of the sample when it was sent or, in a view, on the receiver's clock, ms. */
+  /** Age of the sample, ms: at send time in a message, and on the receiver's clock in a view. */
   ageMs: number
-  /** Present if the member measures requests. `load` is then its flow count, for members that do not. */
+  /** Present if the member measures requests. `load` is then based on its flow count, for members that do not. */
   requests?: RequestFigures
 }
 
@@ -174,58 +189,63 @@ export interface Member {
   record: MemberRecord
   report: LoadReport
   status: MemberStatus
-  /** Reason for the death; only while `dead`. */
+  /** Set only while the member is `dead`. */
   deadReason?: DeadReason
-  /** Number of members that say that they do not reach this one; only while `suspect`. */
+  /** Number of members that report this member as unreachable. Set only while it is `suspect`. */
   accusers?: number
   self: boolean
-  /** Version of the load report: a new one means a new report has arrived. */
+  /** Version of the load report. Changes when a new report arrives. */
   reportVersion: number
   /** Time on this node's monotonic clock at which the status last changed, ms. */
   statusSinceMs: number
   /**
-   * IPv4 address where this node has had a link to the member: proof that it is there, while its record may name any address.
-   * The address of the record, if it was ever that one; absent: there was no link.
+   * IPv4 address at which this node has had a connection to the member. This address is verified, whereas a record can
+   * advertise any address. Equals the advertised address if a connection ever used it. Absent if there was no
+   * connection.
    */
   metAt?: string
 }
 
-/** Why a member is not known any more; `dismissed`: `forget` was called. */
+/** Why a member was removed from the member list. `dismissed` means that `forget` was called. */
 export type ForgetReason = 'long gone' | 'dismissed' | 'not allowed'
 
-/** Last record of a member that was forgotten. */
+/** The last record of a forgotten member. */
 export interface ForgottenMember {
   record: MemberRecord
-  /** The record as it travels, with its signature. */
+  /** The record in wire format, with its signature. */
   signed: { bytes: Uint8Array; signature: Uint8Array }
 }
 
 export type MembershipEvent =
   | { type: 'joined'; member: Member }
   | { type: 'status'; member: Member; from: MemberStatus }
-  /** A member has another record. Metrics have this event by its name. */
+  /** A member's record changed. The event name is also used in metrics. */
   | { type: 'facts'; member: Member }
   | { type: 'forgotten'; id: string; name: string; reason: ForgetReason }
-  /** Somebody spoke with another cluster key, or garbage, or is not on the allow-list; once a minute per address. */
+  /**
+   * A peer was rejected for a wrong cluster key, invalid data or not being on the allow-list. At most once per minute
+   * and address.
+   */
   | { type: 'stranger'; address: string; reason: string }
   /**
-   * Another node uses this node's identity, a copied state directory say; once a minute. Neither can be a member while
-   * the other lives: the one that is not meant to should end.
+   * Duplicate node id: another node uses this node's identity, for example from a copied state directory. At most once
+   * per minute. Neither node can be a stable member until the duplicate is stopped.
    */
   | { type: 'twin'; address: string }
 
-/** Place where this node sees a member. */
+/** A member's address as observed by this node. */
 export interface Sighting {
-  /** IPv4 address at the far end of the link to the member. */
+  /** Remote IPv4 address of the connection to the member. */
   address: string
-  /** Whether the member itself answers there, at its gossip port: then others can reach it. */
+  /** Whether the member's gossip port is reachable at that address. */
   answers: boolean
 }
 
 /**
- * @param from the proven peer id of the asker
- * @param signal aborted once nobody waits for the answer any more: then no more work is to go into it
- * @param bill all that one member asks may cost a twentieth of a core
+ * Handler for RPC requests.
+ * @param from the caller's authenticated peer id
+ * @param signal aborted when the caller stops waiting; the handler should then stop working
+ * @param bill CPU accounting; each member's requests may use 5 % of a core
  */
 export type AskHandler<Question> = (
   from: string,
@@ -234,7 +254,7 @@ export type AskHandler<Question> = (
   bill: Bill,
 ) => Uint8Array | Promise<Uint8Array>
 
-/** A setting of the whole cluster as it travels: the bytes that its writer signed (settings.ts). */
+/** A cluster-wide setting in wire format, signed by its writer (settings.ts). */
 export interface SignedSetting {
   bytes: Uint8Array
   signature: Uint8Array
@@ -242,121 +262,135 @@ export interface SignedSetting {
 
 export interface Setting {
   name: string
-  /** Number that grows with every change. ≥ 1: what a configuration says has version 0. */
+  /** Increases with every change, starting at 1. Version 0 stands for the value in the configuration file. */
   version: number
   /** Peer id of the member that wrote the setting. */
   writer: string
-  /** The writer's time of day, ms since 1970: for people. */
+  /** The writer's wall clock time, ms since 1970. For display only. */
   wallMs: number
-  /** Value of the setting. Its meaning is the owner's, who must check it: any member may write it. */
+  /** Opaque value. The consumer must validate it, because any member can write it. */
   value: Uint8Array
-  /** Time at which this node learnt of the setting, by its monotonic clock, ms. */
+  /** Time at which this node received the setting, on its monotonic clock, ms. */
   heardAtMs: number
   signed: SignedSetting
 }
 
-/** Record as its owner may write it; gossip adds id, incarnation, protocol and software. */
+/** The record fields that the node sets. Gossip adds id, incarnation, protocol and software. */
 export type OwnRecord = Omit<MemberRecord, 'id' | 'incarnation' | 'protocol' | 'software'>
 
 /**
- * The seam used by node/. Implemented over libp2p (shell.ts); a plain in-memory fake serves the node's tests.
- * All methods may be called at any time between start and stop.
+ * The membership interface used by node/. shell.ts implements it over libp2p, and the node's tests use an in-memory
+ * fake. All methods may be called at any time between `start` and `stop`.
  */
 export interface Membership {
   /** This node's identity (libp2p peer id, base58). */
   readonly id: string
-  /** Listens and starts to dial the seeds. Rejects with GossipError `E_GOSSIP_PORT_IN_USE` and the like. */
+  /** Starts listening and dialing the seeds. Rejects with a GossipError such as `E_GOSSIP_PORT_IN_USE`. */
   start(): Promise<void>
-  /** Stops. `leave` tells the others first (bounded, 1 s), so that they see `left` instead of `dead`. */
+  /**
+   * Stops gossip. With `leave`, first notifies the peers (for up to 1 s), so that they mark this node `left` instead of
+   * `dead`.
+   */
   stop(leave: boolean): Promise<void>
-  /** This node's view, self included, ordered by name then id. Fresh objects: the caller may keep them. */
+  /** The member list including this node, sorted by name and then id. Returns new objects that the caller may keep. */
   members(): Member[]
-  /** Replaces what this node says about itself; a new version is gossiped with the next round. */
+  /** Replaces this node's record. The new version is gossiped in the next round. */
   setRecord(record: OwnRecord): void
   /** Replaces this node's load report. */
   setLoad(report: LoadReport): void
-  /** Calls back on every event; returns a function that ends it. Listeners must not throw. */
+  /** Registers an event listener and returns a function that removes it. Listeners must not throw. */
   onEvent(listener: (event: MembershipEvent) => void): () => void
   /** Time since the last successful exchange with any peer, ms; Infinity if none yet. */
   lastExchangeAgeMs(): number
   /**
-   * Whether this node doubts its view, which is old: from a stall of its own (scheduler, suspend) of more than half the
-   * minimum suspicion until an exchange has succeeded or 2 s found nobody. No ARP, claim, RST or accusation meanwhile; new
-   * flows stay.
+   * Whether the member list may be stale because this process stalled (scheduling, suspend) for more than half the
+   * minimum suspicion timeout. True until an exchange succeeds or 2 s pass. During that time the node sends no ARP
+   * replies, VIP claims, TCP RSTs or accusations, and keeps new flows local.
    */
   isUnsure(): boolean
-  /** Number that grows with every change of who is a member, of any status and of any record; load reports do not count. */
+  /** Increases whenever the member list, a status or a record changes. Load reports do not affect it. */
   version(): number
   /**
-   * Sets the contents of the cluster key files that count from now on; the first is dialled with, all are accepted. Links
-   * made with a key that is gone are replaced and then ended, within 4 s. Throws GossipError E_GOSSIP_CLUSTER_KEY.
+   * Replaces the cluster keys with the given key file contents. All keys are accepted, and the first is used for
+   * dialing. Connections that use a removed key are replaced and closed within 4 s. Throws GossipError
+   * E_GOSSIP_CLUSTER_KEY.
    */
   setKeys(keys: readonly Uint8Array[]): void
   /**
-   * Sets the peer ids that may be members, this node's own apart; undefined: whoever has the key. Links to others end at
-   * once, and what is said about others is not believed.
+   * Sets the peer ids allowed in the cluster. This node is always allowed, and undefined allows any peer with the key.
+   * Other peers are disconnected immediately, and gossip about them is ignored.
    */
   setAllowList(ids: readonly string[] | undefined): void
-  /** Open connections by the key they were made with, in the order of the keys: how far a change of keys has come. */
+  /** Number of open connections per cluster key, in key order. Shows the progress of a key rotation. */
   linksByKey(): number[]
-  /** Notes that somebody may be at `a.b.c.d:port`: mDNS said so. The address is dialled until it has proved useless. */
+  /** Adds an address (`a.b.c.d:port`) discovered by mDNS. It is dialed until it has failed repeatedly. */
   discovered(address: string): void
-  /** Addresses of the other members, dead ones included, but not those that left: to be kept for the next start. */
+  /** Addresses of the other members, to be saved for the next start. Includes dead members but not those that left. */
   addresses(): { id: string; address: string }[]
   /**
-   * Forgets a member that is dead or has left with this incarnation or an earlier one, and ignores what others tell of it
-   * until it begins another life; only this node does. Returns false, and does nothing, if it lives or is not known.
+   * Removes a dead or departed member with this or an earlier incarnation, on this node only. Gossip about the member
+   * is ignored until it has a new incarnation. Returns false and does nothing if the member is live or unknown.
    */
   forget(id: string, incarnation: number): boolean
   /**
-   * Takes back that `forget` has made this member forgotten: it is dead again, or has left, with its last record. Returns
-   * false, and does nothing, if it is known or nothing is kept of it.
+   * Undoes `forget`: restores the member's last record, with status `dead` or `left`. Returns false and does nothing if
+   * the member is already known or no record was kept.
    */
   recall(id: string): boolean
   /**
-   * The last records of members that `forget` has made forgotten, also before a restart, and that are unknown since; the
-   * latest is the last. To be kept for the next start, or nobody can recall them.
+   * The last records of members that `forget` removed, in this or an earlier run, and that have not rejoined. Oldest
+   * first. Save them for the next start, or `recall` cannot restore them.
    */
   forgotten(): ForgottenMember[]
-  /** Begins an incarnation above this one, for this node lives, unless it is there already. */
+  /**
+   * Raises this node's incarnation above the given one, to refute a claim that the node is gone. Does nothing if it is
+   * already higher.
+   */
   outlive(incarnation: number): void
   /**
-   * Records of the dead and departed members that published addresses, to be kept for the next start: perhaps nobody else can
-   * tell then that clients still use these, and where. Undefined: there are none.
+   * Records of dead and departed members that had VIPs, to be saved for the next start. No other node may remember
+   * those VIPs then, although clients still use them. Undefined if there are none.
    */
   absent(): Uint8Array | undefined
-  /** Settings of the whole cluster that have been written, as far as this node has heard. */
+  /** All cluster-wide settings known to this node. */
   settings(): Setting[]
   /**
-   * Writes a setting of the whole cluster, in place of what this node knows of it; told to everybody at once.
+   * Writes a cluster-wide setting, replacing the known value, and broadcasts it immediately.
    * @throws GossipError E_GOSSIP_SETTING
    */
   writeSetting(name: string, value: Uint8Array): Setting
-  /** Calls back when a setting is written, here or elsewhere. Returns a function that ends that. Listeners must not throw. */
+  /**
+   * Registers a listener for settings written on any node. Returns a function that removes it. Listeners must not
+   * throw.
+   */
   onSetting(listener: (setting: Setting) => void): () => void
   /**
-   * Asks one member, this node included, and resolves with its answer; at most 64 KiB each way, delivered at most once.
-   * It need not be a neighbour: then a link is made. Rejects with GossipError `E_ASK_UNREACHABLE` (no link can be made,
-   * or it ended), `E_ASK_NO_HANDLER` (nothing there answers this topic, or its version knows no questions),
-   * `E_ASK_TOO_LATE`, `E_ASK_REFUSED` (too many questions, here or there, or too long a one) or `E_ASK_FAILED` (the
-   * handler threw, or its answer was too long). `timeoutMs` counts up to 10 s. Do not change the question before it is
-   * answered. What the answer says is as good as the member: to be checked like any input.
+   * Sends an RPC request to a member, which may be this node, and resolves with the response. The limit is 64 KiB each
+   * way, and delivery is at most once. A connection is opened if needed. `timeoutMs` is capped at 10 s. Do not modify
+   * the request buffer while the call is pending. Validate the response like any untrusted input.
+   *
+   * Rejects with a GossipError:
+   * - `E_ASK_UNREACHABLE`: no connection could be made, or it closed.
+   * - `E_ASK_NO_HANDLER`: the member has no handler for the topic, or its version has no RPC support.
+   * - `E_ASK_TOO_LATE`: the request timed out.
+   * - `E_ASK_REFUSED`: too many requests at either end, or the request is too large.
+   * - `E_ASK_FAILED`: the handler threw, or its response was too large.
    */
   ask(id: string, topic: Topic<unknown>, question: Uint8Array, timeoutMs: number): Promise<Uint8Array>
   /**
-   * Has questions about this topic answered by the handler from now on; returns a function that ends that. Each question is
-   * read first, and bytes that are none never get to the handler; it may trust the form of the rest. One handler a topic: a
-   * second one throws. A handler that throws or takes longer than its asker waits costs the asker its answer, no more.
+   * Registers the RPC handler for a topic and returns a function that removes it. Requests are parsed first, so the
+   * handler sees only well-formed requests. Throws if the topic already has a handler. If a handler throws or exceeds
+   * the caller's timeout, only that request fails.
    */
   onAsk<Question>(topic: Topic<Question>, handler: AskHandler<Question>): () => void
   /**
-   * Where this node sees a member now; undefined: there is no link. If the member has made that link, this node tries whether it
-   * answers there, for 2 s at most; no other address is ever tried.
+   * Returns the member's observed address, or undefined if it is not connected. For an inbound connection, this node
+   * dials back for up to 2 s to test whether the member is reachable there. No other address is ever dialed.
    */
   sight(id: string): Promise<Sighting | undefined>
-  /** Counters since the start and gauges, by name, for metrics. */
+  /** Counters since startup and gauges, by name, for metrics. */
   counters(): PeerCounters
 }
 
-/** Most `sourceAddresses` of a member: a /27 of secondary addresses, at 1.3 KiB of its record at worst. */
+/** Maximum `sourceAddresses` per member: a /27 of secondary addresses, which takes at most 1.3 KiB of the record. */
 export const SOURCE_ADDRESSES_MAX = 32

@@ -1,27 +1,30 @@
 /**
- * The default policy, the paper's improved one (section 4.2: "only redirect requests that arrive when the host is loaded
- * above the system average"): flows stay here up to the cluster's average load and go to members below it otherwise.
+ * The default policy, `above-average`. It is the DPR paper's improved policy (section 4.2: "only redirect requests that
+ * arrive when the host is loaded above the system average"). New flows stay local until this node reaches the cluster's
+ * average load. Further flows are redirected to nodes below the average.
  *
- *     A          mean load of the members in service, weighted by capacity; reports count as far as they are believed
- *     C          own capacity in flows
+ *     A          mean load of the nodes in service, weighted by capacity and report freshness
+ *     C          this node's capacity in flows
  *     localLimit ceil(max(minLoad, A·(1 + tolerance))·C + z·√(A·C))
- *     weight_j   max(0, A − estimate_j + KEPT·mine_j)·capacity_j, mine_j the part of its load that came from here;
- *                where load is no count of flows, max(0, A·(1 + BAND) − estimate_j)·capacity_j
+ *     weight_j   max(0, A − estimate_j + KEPT·mine_j)·capacity_j, where mine_j is j's load redirected by this node;
+ *                if the load source is not a flow count, max(0, A·(1 + BAND) − estimate_j)·capacity_j
  *
- * The √ term is the Poisson noise of a count around A·C: with random arrivals, half of the hosts are above the average
- * at any time, and moving flows for that alone would balance nothing. tolerance = z = 0 is the paper to the letter.
+ * The √ term is the Poisson noise of a count around A·C. With random arrivals, half of the nodes are above the average
+ * at any time, and redirecting for that alone would not improve the balance. tolerance = z = 0 gives the paper's exact
+ * policy.
  *
- * From weights to the ring, with share_j = capacity_j ÷ the capacity of all who may receive, self included:
- * 1. A member whose report is not fully believed (freshness f < 1) gets (1 − f)·share_j whatever its load.
- * 2. What is left goes to the members by f·weight_j, but nobody gets more than 2·share_j in all: what one may not take
- *    goes to the others below the average. Without the bound, all nodes send to whoever reported least; without the
- *    others, self piles up what the bound refuses: twice the mean when all flows arrive at one of 16 hosts.
- * 3. Slow start multiplies 1, the weight and the bound by the member's ramp.
- * 4. What nobody takes is self's part of the ring.
+ * The ring is built from the weights, with share_j = capacity_j ÷ the capacity of all eligible nodes including this
+ * one:
+ * 1. A node with an aging load report (freshness f < 1) gets (1 − f)·share_j regardless of its load.
+ * 2. The remainder is distributed by f·weight_j, capped at 2·share_j per node in total. The excess goes to the other
+ *    nodes below the average. Without the cap, all entry nodes would pick the least loaded node (herding). Without
+ *    redistribution, this node would keep the excess: twice the mean if all flows arrive at one of 16 nodes.
+ * 3. Slow start multiplies the amount from step 1, the weight and the cap by the node's ramp.
+ * 4. Any remainder is this node's share of the ring.
+ *
+ * A node that must not serve has localLimit 0 and redirects to the eligible peers by capacity, regardless of load.
  *
  * A node that must not serve keeps nothing: localLimit 0 and the eligible peers by capacity, whatever their loads.
- *
- * With load source `requests` the datapath compares live counts instead: see requests/live-terms.ts.
  */
 import { whoServes, type Service } from './eligibility.ts'
 import { stableTables } from './fallback.ts'
@@ -30,23 +33,26 @@ import { candidates } from './requests/candidates.ts'
 import { weightedRing, type WeightedMember } from './weighted-ring.ts'
 import type { Policy, PolicySettings, PolicyView } from './types.ts'
 
-/** Bound on a member's part of this node's new flows, in capacity shares. Lower herds less and levels slower. */
-const SHARES_MAX = 2
 /**
- * Least distance from the average, in utilisation: what is nearer is at it. Loads that are all equal differ by rounding errors.
+ * Cap on a peer's share of this node's redirected flows, as a multiple of its capacity share. A lower value reduces
+ * herding but balances more slowly.
  */
+const SHARES_MAX = 2
+/** Smallest difference from the average load that counts as nonzero. Equal loads can differ by rounding errors. */
 const DEFICIT_MIN = 1e-9
 /**
- * Part of the flows from here that a member gets anew as they end, though it is at the average. Flows may be shorter than
- * the time until their effect is reported and a table made of it. Then a ring of deficits alone sends everything to whoever
- * has just been left out, and its members swap places with each table; with this part a deviation comes back as
- * (1 − KEPT) ÷ KEPT of itself, so it dies out above ½. Nearer to 1 it takes long-lived flows longer to fill an idle member.
+ * Weight given to the flows already redirected to a peer, so that a peer at the average gets replacements as those
+ * flows end. Flows may be shorter than the feedback delay through load reports. A ring weighted only by deficits would
+ * then oscillate, always sending everything to the peers that were just left out. With this term, a deviation is
+ * multiplied by (1 − KEPT) ÷ KEPT per cycle, so it decays if KEPT > ½. Closer to 1, long-lived flows take longer to
+ * fill an idle peer.
  */
 const KEPT = 0.6
 /**
- * Margin above the average, as a share of it. Where load is no count of flows, reports are smoothed over seconds, and flows may
- * be shorter than that: a ring that turns to whoever was a little below the average some seconds ago hunts. Members up to this
- * much above it get a little as well, so shares change with loads instead of jumping. Larger is quieter and levels later.
+ * Relative margin above the average within which peers still get some flows, if the load source is not a flow count.
+ * Such reports are smoothed over seconds, so favoring only the peers that were slightly below the average would
+ * oscillate with short flows. The margin makes shares change gradually with load. A larger value is more stable but
+ * balances more slowly.
  */
 const BAND = 0.25
 
@@ -58,7 +64,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
       settings.ringSlotsMax,
       seed,
     )
-    // The limit only says whether this node is a candidate.
+    // In this mode, the limit only indicates whether this node is a candidate.
     return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...stableTables(service, settings) }
   }
   const average = averageLoad(service.inService)
@@ -75,7 +81,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
   }
 }
 
-/** Utilisation at which this host counts as above the average, and flows at which it would if load were counted in them. */
+/** Returns the utilization at which this node counts as above average, and the equivalent number of flows. */
 export function targetOf(view: PolicyView, settings: PolicySettings): { load: number; flows: number } {
   const { self, inService } = whoServes(readView(view, settings))
   const average = averageLoad(inService)
@@ -83,7 +89,7 @@ export function targetOf(view: PolicyView, settings: PolicySettings): { load: nu
   return { load, flows: Math.max(1, limitAt(average, self.capacityFlows, settings)) }
 }
 
-/** Active flows at which a host of C flows counts as above the average. */
+/** Number of active flows at which a node with this capacity counts as above average. */
 function limitAt(average: number, capacityFlows: number, { minLoad, tolerance, z }: PolicySettings): number {
   const level = Math.max(minLoad, average * (1 + tolerance)) * capacityFlows
   return Math.ceil(level + z * Math.sqrt(average * capacityFlows))
@@ -93,7 +99,7 @@ function byCapacity({ eligible }: Service): WeightedMember[] {
   return eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
 }
 
-/** Shares of the redirected flows, summing to one; self takes what no peer does. */
+/** Returns each node's share of the ring. The shares sum to one, and this node gets whatever the peers do not. */
 function sharesByNeed({ self, eligible }: Service, needOf: (peer: Reading) => number): WeightedMember[] {
   const capacity = totalCapacity(eligible)
   const peers = eligible
@@ -113,16 +119,16 @@ function sharesByNeed({ self, eligible }: Service, needOf: (peer: Reading) => nu
 }
 
 /**
- * Hands out `amount` in proportion to need, nobody more than its room: min(room, λ·need) with the λ that hands out
- * everything, or every room in full if that is not enough. Members are settled in the order in which a growing λ
- * fills their room.
+ * Water-filling: distributes `amount` in proportion to `need`, capped at each taker's `room`. Each taker gets min(room,
+ * λ·need), with λ chosen to distribute everything. If the caps sum to less, each taker gets its cap. Takers are
+ * processed in the order in which they reach their caps as λ grows.
  */
 function fillWithinRoom(takers: readonly { need: number; room: number }[], amount: number): number[] {
   const filled = takers.map(() => 0)
   const order = [...takers.keys()]
     .filter((t) => takers[t]!.need > 0)
     .sort((a, b) => takers[a]!.room * takers[b]!.need - takers[b]!.room * takers[a]!.need)
-  // Needs are summed from the end: there a running difference would be left with rounding errors to divide by.
+  // Use suffix sums. A running difference would leave only rounding errors as the divisor near the end.
   const needFrom = order.map((t) => takers[t]!.need)
   for (let place = order.length - 2; place >= 0; place--) needFrom[place]! += needFrom[place + 1]!
   let left = amount

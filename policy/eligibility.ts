@@ -1,37 +1,42 @@
 /**
- * Members that may serve, and members that may receive new flows from here: the rules that all policies share, panic included.
+ * Eligibility rules shared by all policies: which nodes are in service, and which may receive new flows from this node.
  *
- *     dead, left ── never
- *     draining ──── finishes what it has, takes nothing new
- *     refused ───── a fact (the port answers with a RST): never ignored
- *     failing ───── timeout or 5xx, may be the checker's fault or plain overload: sheds load only while the healthy
- *                   members can carry the cluster's load, else shedding would bring down one after the other
- *     suspect ───── counts for the average, receives nothing; unless more than a third of the view is suspect, when
- *                   it is probably this node that hears badly and suspicion changes nothing
- *     unreachable ─ alive by gossip, but the packet path from here is broken: receives nothing from here
- *     ejected ───── its handshakes fail: receives nothing and does not count for the average, but keeps its Maglev slots
+ *     dead, left ── never eligible
+ *     draining ──── finishes existing flows and gets no new ones
+ *     refused ───── the service port returns a TCP RST; always excluded
+ *     failing ───── timeout or 5xx, possibly a faulty check or overload; excluded only while the healthy nodes can
+ *                   carry the cluster's load. Otherwise it stays in service (panic mode) to avoid a cascading failure
+ *     suspect ───── counts toward the average but gets no flows. If more than a third of the nodes are suspect, this
+ *                   node's own connectivity is the likely cause, and suspicion is ignored
+ *     unreachable ─ alive in gossip, but the forwarding path from this node is broken; gets no flows from this node
+ *     ejected ───── its TCP handshakes fail; gets no flows and is left out of the average, but keeps its Maglev slots
  */
 import { PolicyError } from './errors.ts'
 import { averageLoad, byId, totalCapacity, type Reading } from './readings.ts'
 
 export interface Service {
   readonly self: Reading
-  /** Whether new flows may stay on this host. */
+  /** Whether this node may serve new flows locally. */
   readonly selfServes: boolean
-  /** Members whose loads make the cluster's average: alive or suspect, healthy enough, not draining. Ordered by id. */
+  /**
+   * Nodes that count toward the cluster's average load: alive or suspect, healthy enough and not draining. Sorted by
+   * id.
+   */
   readonly inService: readonly Reading[]
-  /** Members that may receive new flows from here, self included if it serves. Ordered by id. */
+  /** Nodes that may receive new flows from this node, including this node if it is in service. Sorted by id. */
   readonly eligible: readonly Reading[]
-  /** `eligible` with suspects, for tables that must find flows again: a member that only stood still has them all. */
+  /**
+   * `eligible` plus suspects. Used for Maglev tables, which must keep finding the flows on a node that only stalled.
+   */
   readonly lasting: readonly Reading[]
   /**
-   * `lasting` without members that have joined lately, and with those that have just begun to drain; `lasting` itself if there
-   * are none.
+   * The recent membership: `lasting` without newly joined nodes, plus nodes that have just started draining. The same
+   * array as `lasting` if there are none.
    */
   readonly settled: readonly Reading[]
 }
 
-/** @throws PolicyError `E_POLICY_VIEW` if no member is self, which is the caller's bug */
+/** @throws PolicyError `E_POLICY_VIEW` if the view does not contain this node, which is a bug in the caller */
 export function whoServes(readings: readonly Reading[]): Service {
   const unrestricted = serviceOf(readings)
   if (readings.every(({ member }) => member.share === undefined)) return unrestricted
@@ -50,7 +55,11 @@ function refusedIfEjected(reading: Reading): Reading {
 function serviceOf(readings: readonly Reading[]): Service {
   const self = readings.find(({ member }) => member.self)
   if (self === undefined) {
-    throw new PolicyError('E_POLICY_VIEW', 'no member of the view is self', 'Mark this node in the view it builds.')
+    throw new PolicyError(
+      'E_POLICY_VIEW',
+      'the policy view does not contain this node',
+      "Set `self` on this node's entry in the view.",
+    )
   }
   const living = readings.filter(({ member }) => member.status === 'alive' || member.status === 'suspect')
   const avoided = suspects(living)
@@ -60,7 +69,7 @@ function serviceOf(readings: readonly Reading[]): Service {
   const healthy = candidates.filter(({ member }) => member.health === 'healthy')
   const carrying = healthy.filter(({ member }) => !avoided.has(member.id))
   const panic = !healthy.some(mayReceive) || totalCapacity(carrying) < clusterLoad(living)
-  // A server that only says 503 is idle: its load must not attract flows, nor lower the average.
+  // A server that only returns 503 looks idle. Its load must neither attract flows nor lower the average.
   const isFresh = healthy.length === 0
   const inService = panic ? candidates.map((one) => (isFresh || one === self ? one : withoutLoad(one))) : healthy
   const eligible = inService.filter(mayReceive)
@@ -77,21 +86,21 @@ function whoServed(living: readonly Reading[], lasting: readonly Reading[]): rea
   return [...before, ...leaving].toSorted(byId)
 }
 
-/** Returns a failing member as if it had not reported: it gets flows by its capacity. */
+/** Discards a failing node's load report, so that it gets flows by capacity alone. */
 function withoutLoad(reading: Reading): Reading {
   return reading.member.health === 'failing' ? { ...reading, freshness: 0 } : reading
 }
 
-/** Ids of the members to avoid for being suspect. Nobody suspects itself. */
+/** Ids of the suspect nodes to avoid. Never includes this node. */
 function suspects(living: readonly Reading[]): ReadonlySet<string> {
   const ids = living.filter(({ member }) => member.status === 'suspect' && !member.self).map(({ member }) => member.id)
   return new Set(ids.length * 3 > living.length ? [] : ids)
 }
 
 /**
- * Load that the cluster has to carry, in units of capacity: Σ load·capacity of all who still serve anybody, failing and draining
- * ones included since their clients come back elsewhere. It does not change when flows move between members, so panic does not
- * switch itself off. A member whose report is too old is taken for average.
+ * Total load on the cluster in capacity units: Σ load·capacity over all nodes that still serve. Failing and draining
+ * nodes are included, because their clients reconnect to other nodes. The total does not change when flows move between
+ * nodes, so panic mode does not flap. A node with a stale report is assumed to have the average load.
  */
 function clusterLoad(living: readonly Reading[]): number {
   const serving = living.filter(({ member }) => member.health !== 'refused')

@@ -1,6 +1,6 @@
 /**
- * The one error of this room. A policy never throws for a well-formed view and validated settings; what can be wrong
- * is what an operator or a peer wrote into the settings, or a caller's bug.
+ * The error class of policy/. A policy never throws for a well-formed view and validated settings. Errors come from
+ * invalid settings (from an operator or a peer) or from a bug in the caller.
  */
 
 export type PolicyErrorCode = 'E_POLICY_SETTINGS' | 'E_POLICY_VIEW'
@@ -8,7 +8,7 @@ export type PolicyErrorCode = 'E_POLICY_SETTINGS' | 'E_POLICY_VIEW'
 export class PolicyError extends Error {
   override readonly name = 'PolicyError'
   readonly code: PolicyErrorCode
-  /** Remedy, one sentence. */
+  /** Suggested fix, in one sentence. */
   readonly remedy: string
 
   constructor(code: PolicyErrorCode, message: string, remedy: string) {

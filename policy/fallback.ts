@@ -1,27 +1,30 @@
 /**
- * The table for new flows while the flow table is under pressure and cannot remember a choice. It follows from the membership
- * alone, so that each packet of a flow, on any node, finds the same member without an entry.
+ * The stateless fallback table, used for new flows when the flow table is too full to store an entry. It depends only
+ * on the membership, so every packet of a flow maps to the same backend node on any entry node.
  */
 import type { Service } from './eligibility.ts'
 import { maglevTable } from './maglev.ts'
 import type { Reading } from './readings.ts'
 import type { PolicySettings, RoutingTable } from './types.ts'
 
-/** Stable tables of a policy's answer. */
+/** Builds the Maglev tables for a policy's result. */
 export function stableTables(service: Service, settings: PolicySettings): Pick<RoutingTable, 'fallback' | 'settled'> {
   const { lasting, settled } = service
   const fallback = fallbackTable(service, settings)
   return { fallback, ...(settled !== lasting && { settled: tableOf(settled, settings) }) }
 }
 
-/** Maglev over the members that may serve, suspects too, whatever their loads; if there are none, self alone. Never empty. */
+/**
+ * Maglev table over the eligible and suspect nodes, regardless of load. Contains only this node if there are none, so
+ * it is never empty.
+ */
 export function fallbackTable({ self, lasting }: Service, settings: PolicySettings): readonly number[] {
   return lasting.length === 0 ? [self.member.index] : tableOf(lasting, settings)
 }
 
 /**
- * Maglev table of these members. Loads change ten times a second and such a table almost never, so the latest ones are
- * remembered: the same array each time.
+ * Returns the Maglev table for these nodes. Loads change ten times per second but the table rarely does, so recent
+ * tables are cached and the same array is returned.
  */
 function tableOf(members: readonly Reading[], { maglevSlots }: PolicySettings): readonly number[] {
   const key = keyOf(members, maglevSlots)
@@ -33,11 +36,11 @@ function tableOf(members: readonly Reading[], { maglevSlots }: PolicySettings): 
   return table
 }
 
-/** Largest number of tables that are remembered: those of several services, and of the members before and after a change. */
+/** Cache size: enough for several services, before and after a membership change. */
 const LATEST_MAX = 16
 const latest = new Map<string, readonly number[]>()
 
-/** Key of a table: everything that it follows from. */
+/** Cache key made of all inputs of a table. */
 function keyOf(members: readonly Reading[], slots: number): string {
   const texts = members.map(({ member: { index, hash }, capacity }) => `${index} ${capacity} ${hash[0]} ${hash[1]}`)
   return `${slots} ${texts.join(' ')}`

@@ -1,8 +1,9 @@
 /**
- * The paper's stateless variant (section 3): the client's address and port alone choose the host, so that nothing
- * needs to be remembered about a flow and any node sends its packets to the same place. The paper leaves the function
- * open ("a simple hash function"); a Maglev table moves few flows when a member comes or goes, but those it moves are
- * lost. The ring is that table, `maglevSlots` long, and not rotated: every node must have the same one.
+ * The `hash` policy, the DPR paper's stateless variant (section 3). The client's address and port alone select the
+ * backend node, so no flow state is needed and all entry nodes make the same choice. The paper does not specify the
+ * function ("a simple hash function"). Maglev hashing remaps few flows when a node joins or leaves, but the remapped
+ * flows break. The ring is the Maglev table, with `maglevSlots` slots. It is not rotated, because it must be identical
+ * on all nodes.
  */
 import { whoServes } from './eligibility.ts'
 import { fallbackTable } from './fallback.ts'

@@ -1,4 +1,4 @@
-/** A queue of numbers from which the least comes out first: a binary heap (Williams 1964) of a fixed size at most. */
+/** A fixed-capacity binary min-heap of numbers (Williams 1964). */
 export class LeastFirst {
   readonly #heap: Float64Array
   #size = 0
@@ -11,7 +11,7 @@ export class LeastFirst {
     return this.#size
   }
 
-  /** Adds a number. There may be no more than `sizeMax` at a time. */
+  /** Adds a number. The heap must not grow beyond `sizeMax`. */
   push(value: number): void {
     const heap = this.#heap
     let place = this.#size++
@@ -24,7 +24,7 @@ export class LeastFirst {
     heap[place] = value
   }
 
-  /** Takes the least number out; undefined if there is none. */
+  /** Removes and returns the smallest number, or undefined if the heap is empty. */
   take(): number | undefined {
     if (this.#size === 0) return undefined
     const heap = this.#heap

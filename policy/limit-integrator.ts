@@ -1,40 +1,43 @@
 /**
- * The local limit where load is not proportional to flows: CPU, pressure, what the server itself says. There the number
- * of flows at which this host is at the cluster's average cannot be worked out, only found: an integrator raises the
- * limit while the host's load is below the target and lowers it while it is above.
+ * Integral controller for the local flow limit, for load sources that are not proportional to flows: CPU, pressure
+ * (PSI) or a value reported by the server. With those sources, the flow count that matches the cluster's average load
+ * cannot be calculated. The controller raises the limit while the node's load is below the target and lowers it while
+ * the load is above.
  *
- *     L ← L · clamp((target ÷ load)^(GAIN · Δt), 1 − STEP_MAX, 1 + STEP_MAX)        with each fresh sample of the load
+ *     L ← L · clamp((target ÷ load)^(GAIN · Δt), 1 − STEP_MAX, 1 + STEP_MAX)        for each new load sample
  *     target = max(minLoad, A · (1 + tolerance))
  *
- * The load comes smoothed with a time constant τ of 2 s. Where flows are short, they follow the limit at once, and the
- * loop is an integrator behind a lag, K ÷ (s (1 + τ s)), damped by ζ = 1 ÷ (2 √(K τ)): GAIN 0.25 a second gives ζ = 0.7.
- * Longer flows follow downwards only as they end, a lag of their own; so the limit is not moved where that changes
- * nothing: upwards only while it holds flows back, downwards not below what half of STEP_MAX under the flows that are
- * there anyway (conditional integration; Åström and Hägglund, "Advanced PID Control", 3.5). Pure.
+ * The load is smoothed with a time constant τ of 2 s. Short flows follow the limit immediately, so the loop is an
+ * integrator with a first-order lag, K ÷ (s (1 + τ s)). Its damping is ζ = 1 ÷ (2 √(K τ)), and a GAIN of 0.25 per
+ * second gives ζ = 0.7.
+ *
+ * Long flows add another lag, because their count drops only as they end. For anti-windup, the limit rises only while
+ * it is actually restricting flows, and it never falls more than STEP_MAX/2 below the active flow count (conditional
+ * integration; Åström and Hägglund, "Advanced PID Control", 3.5). No I/O.
  */
 
 /** Gain per second. */
 const GAIN = 0.25
-/** Largest change of the limit with each sample, as a share of it. */
+/** Maximum relative change of the limit per sample. */
 export const STEP_MAX = 0.25
-/** Share of a limit that has to be in use for it to hold flows back. */
+/** The limit counts as restricting flows when at least this share of it is in use. */
 const BINDING = 0.9
-/** Lowest limit, in flows: below, a host could never find out what one flow costs. */
+/** Minimum limit, in flows. With no flows at all, a node could never measure the load that one flow causes. */
 export const LIMIT_MIN = 1
 export const LIMIT_MAX = 1_000_000_000
 
 export interface LimitSample {
-  /** Own utilisation, smoothed, ≥ 0. */
+  /** This node's smoothed utilization, ≥ 0. */
   load: number
-  /** Utilisation at which this host counts as above the average, > 0. */
+  /** Utilization at which this node counts as above average, > 0. */
   target: number
-  /** Flows that end here now. */
+  /** Current number of local flows. */
   activeFlows: number
-  /** Time since the sample before, ms. */
+  /** Time since the previous sample, ms. */
   sinceMs: number
 }
 
-/** The limit after one more sample, in flows; not whole. */
+/** Returns the updated limit in flows. The result may be fractional. */
 export function nextLimit(limit: number, { load, target, activeFlows, sinceMs }: LimitSample): number {
   const ratio = load > 0 ? target / load : Infinity
   const wanted = limit * ratio ** ((GAIN * sinceMs) / 1_000)
@@ -43,7 +46,7 @@ export function nextLimit(limit: number, { load, target, activeFlows, sinceMs }:
     const isBinding = activeFlows >= BINDING * limit - 1
     return bounded(isBinding ? Math.min(wanted, limit * (1 + STEP_MAX)) : limit)
   }
-  // A limit that does not hold anything back yet is brought to where it does.
+  // The limit is above the active flow count and has no effect yet. Lower it toward that count.
   if (activeFlows < limit) return bounded(Math.max(least, activeFlows))
   return bounded(Math.max(wanted, least, Math.min(limit, activeFlows * (1 - STEP_MAX / 2))))
 }

@@ -1,6 +1,6 @@
 /**
- * The paper's baseline without DPR: every host serves what its clients send to it, whatever its state. Its fallback is
- * self as well, so that pressure on the flow table redirects nothing either.
+ * The `local` policy, the paper's baseline without DPR: every node serves its own clients, regardless of its state. The
+ * fallback table also contains only this node, so nothing is redirected even under flow table pressure.
  */
 import { whoServes } from './eligibility.ts'
 import { readView } from './readings.ts'

@@ -1,24 +1,23 @@
 /**
- * A Maglev lookup table: a hash table of members that every node with the same view builds alike, in which each
- * member has its share of the slots and a change of membership moves few slots that it need not move.
+ * Maglev consistent hashing. All nodes with the same view build the same lookup table. Each node gets slots in
+ * proportion to its capacity, and a membership change remaps few slots beyond the necessary ones.
  *
- * D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer" (NSDI 2016), section 3.4: every
- * member prefers the slots in an order of its own, (offset + j·skip) mod slots, and members take turns in claiming the
- * next slot of their order that is still free. Weights are turns: a member with half of the largest capacity takes
- * every other one.
+ * D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer" (NSDI 2016), section 3.4: each node
+ * has its own permutation of the slots, (offset + j·skip) mod slots, and the nodes take turns claiming their next free
+ * slot. Weights set the frequency of turns: a node with half the largest capacity gets a turn in every other round.
  */
 import { PolicyError } from './errors.ts'
 import type { Reading } from './readings.ts'
 
 /**
- * Member indices by slot; empty if there are no members.
- * @param members ordered by id, as readView returns them
- * @param slots a prime: only then does every skip visit every slot
- * @throws PolicyError `E_POLICY_SETTINGS` if slots is not a prime, which would never end
+ * Returns the member index for each slot, or an empty array if there are no members.
+ * @param members sorted by id, as returned by readView
+ * @param slots table size; must be prime, so that every skip value visits all slots
+ * @throws PolicyError `E_POLICY_SETTINGS` if slots is not prime, which would cause an endless loop
  */
 export function maglevTable(members: readonly Reading[], slots: number): number[] {
   if (!isPrime(slots)) {
-    throw new PolicyError('E_POLICY_SETTINGS', `a Maglev table cannot have ${slots} slots`, 'Use a prime.')
+    throw new PolicyError('E_POLICY_SETTINGS', `invalid Maglev table size: ${slots}`, 'Use a prime number.')
   }
   if (members.length === 0) return []
   const largest = members.reduce((most, { capacity }) => Math.max(most, capacity), 0)
@@ -45,7 +44,8 @@ export function maglevTable(members: readonly Reading[], slots: number): number[
 }
 
 /**
- * Whether a member has a turn in a round. Turns fall where pace·round, rounded, grows by one: each at the middle of its interval.
+ * Whether a node has a turn in this round. It has one whenever round(pace·round) increases, which centers each turn in
+ * its interval.
  */
 function hasTurn(pace: number, round: number): boolean {
   return Math.floor(pace * (round + 1) + 0.5) > Math.floor(pace * round + 0.5)

@@ -1,4 +1,4 @@
-/** Every policy by the name that configuration and `dpr policy set` know it by. */
+/** All policies, by the name used in the configuration and in `dpr policy set`. */
 import { aboveAverage } from './above-average.ts'
 import { hash } from './hash.ts'
 import { local } from './local.ts'

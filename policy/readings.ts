@@ -1,42 +1,45 @@
 /**
- * Readings: a member's numbers as a policy sees them, bounded, and what they say about its load now. Reports come unsigned over
- * gossip and from load sources that operators write, so every number is bounded here, once; after this file no policy meets NaN,
- * a negative load or an endless capacity.
+ * Sanitizes each node's reported values and estimates its current load. Load reports arrive unsigned by gossip, and
+ * operators can write their own load sources. Every number is therefore clamped here, so that policies never see NaN, a
+ * negative load or an infinite capacity.
  */
 import type { PolicyMember, PolicySettings, PolicyView } from './types.ts'
 
-/** Highest utilisation: that of a flow table of a million entries on a host that is full at 100. */
+/** Maximum utilization: a million flows on a node whose full load is 100 flows. */
 const LOAD_MAX = 10_000
 const CAPACITY_MIN = 0.001
 const CAPACITY_MAX = 1_000_000
 const CAPACITY_FLOWS_MIN = 1
 const CAPACITY_FLOWS_MAX = 1_000_000_000
 
-/** A member with its numbers made safe. */
+/** A member with its values clamped to safe ranges. */
 export interface Reading {
   readonly member: PolicyMember
   /** Relative weight, CAPACITY_MIN to CAPACITY_MAX. */
   readonly capacity: number
-  /** Flows at which the member is full, CAPACITY_FLOWS_MIN to CAPACITY_FLOWS_MAX. */
+  /** Number of flows at full load, CAPACITY_FLOWS_MIN to CAPACITY_FLOWS_MAX. */
   readonly capacityFlows: number
-  /** Reported utilisation, 0 to LOAD_MAX; 0 where `freshness` is 0. */
+  /** Reported utilization, 0 to LOAD_MAX; 0 if `freshness` is 0. */
   readonly load: number
-  /** How far the report is believed: 1 up to reportFreshMs, then linearly down to 0 at reportStaleMs. */
+  /** Weight of the report by age: 1 up to reportFreshMs, then falling linearly to 0 at reportStaleMs. */
   readonly freshness: number
-  /** Utilisation now: load + (myFlows − myFlowsAtReport) ÷ capacityFlows, at least 0. */
+  /** Estimated current utilization: load + (myFlows − myFlowsAtReport) ÷ capacityFlows, at least 0. */
   readonly estimate: number
-  /** Part of the estimate that are flows from here; 0 for self. */
+  /** The part of `estimate` due to flows that this node redirected. 0 for this node. */
   readonly mine: number
-  /** Slow start: eligibleForMs ÷ slowStartMs, 0 to 1. 1 for a failing member: it serves in panic, then as it can. */
+  /**
+   * Slow start factor: eligibleForMs ÷ slowStartMs, 0 to 1. Always 1 for a failing node, which serves only in panic
+   * mode.
+   */
   readonly ramp: number
 }
 
-/** Every member of the view in the order of their ids, the same on every node. */
+/** Returns a reading for every member, sorted by id so that the order is the same on all nodes. */
 export function readView(view: PolicyView, settings: PolicySettings): Reading[] {
   return view.members.map((member) => readMember(member, settings)).sort(byId)
 }
 
-/** Mean load weighted by capacity. Reports count as far as they are believed; 0 if none is. */
+/** Mean load, weighted by capacity and report freshness. 0 if all reports are stale. */
 export function averageLoad(readings: readonly Reading[]): number {
   let sum = 0
   let weights = 0
@@ -70,7 +73,7 @@ function readMember(member: PolicyMember, settings: PolicySettings): Reading {
 }
 
 function rampOf({ health, eligibleForMs }: PolicyMember, { slowStartMs }: PolicySettings): number {
-  // The comparison comes first: 0 ÷ 0 and ∞ ÷ ∞ must not reach the ramp.
+  // Compare first, to avoid dividing 0 by 0 or ∞ by ∞.
   return health === 'failing' || eligibleForMs >= slowStartMs ? 1 : bounded(eligibleForMs / slowStartMs, 0, 1)
 }
 
@@ -80,12 +83,12 @@ function freshness(member: PolicyMember, { reportFreshMs, reportStaleMs }: Polic
   return age < reportStaleMs ? (reportStaleMs - age) / (reportStaleMs - reportFreshMs) : 0
 }
 
-/** Puts a value within bounds; NaN becomes the lower one. */
+/** Clamps a value. NaN becomes the minimum. */
 function bounded(value: number, least: number, most: number): number {
   return value > least ? Math.min(value, most) : least
 }
 
-/** Orders readings by id, in UTF-16 code units: a locale must not change the order. */
+/** Compares readings by id in UTF-16 code units, so that the order does not depend on the locale. */
 export function byId(a: Reading, b: Reading): number {
   return a.member.id < b.member.id ? -1 : a.member.id > b.member.id ? 1 : 0
 }

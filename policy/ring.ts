@@ -1,7 +1,7 @@
 /**
- * The policy that the paper measured (section 3): no flow is local by right, each new one takes the next entry of a
- * ring of all members, so that a host keeps its own share, 1/N of what reaches it, and passes on the rest. Needs no
- * loads; costs a hop for (N − 1)/N of the flows.
+ * The `ring` policy, which the DPR paper measured (section 3): weighted round-robin over all nodes. Each entry node
+ * serves 1/N of its new flows locally and redirects the rest. It needs no load reports, but (N − 1)/N of the flows take
+ * an extra hop.
  */
 import { whoServes } from './eligibility.ts'
 import { stableTables } from './fallback.ts'

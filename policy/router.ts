@@ -1,6 +1,7 @@
 /**
- * The paper's baseline of a centralized connection router: this node serves nothing itself as long as a peer may, and
- * deals new flows to the others by capacity. For comparisons, and for a host that is to be a router only.
+ * The `router` policy, the DPR paper's baseline of a central connection router. This node redirects all new flows to
+ * its peers by capacity, and serves locally only if no peer is eligible. Useful for comparisons and for a dedicated
+ * load balancer node.
  */
 import { whoServes } from './eligibility.ts'
 import { stableTables } from './fallback.ts'

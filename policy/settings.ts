@@ -1,18 +1,18 @@
 /**
- * The ranges of a policy's settings. They are checked once, where settings enter the node (its own file, or a change
- * that was gossiped), so that the policies themselves need no defence against them.
+ * Validates policy settings. They are checked once, when they are read from the configuration or received by gossip, so
+ * the policies can trust them.
  */
 import { PolicyError } from './errors.ts'
 import { isPrime } from './maglev.ts'
 import { policies } from './policies.ts'
 import type { PolicySettings } from './types.ts'
 
-/** Longest ring: the engines' ring is an array of this many slots. */
+/** Maximum ring size, equal to the size of the datapath's ring array. */
 const RING_SLOTS_LIMIT = 1_024
-/** Longest Maglev table, an array of 16-bit indices that every snapshot carries: 128 KiB at most. */
+/** Maximum Maglev table size. Every snapshot contains the table as 16-bit indices, which takes up to 128 KiB. */
 const MAGLEV_SLOTS_LIMIT = 65_537
 
-/** Inclusive ranges of the settings; every value must be finite. Above them a setting has no meaning but "never redirect". */
+/** Inclusive ranges of the settings. All values must be finite. Higher values would only mean "never redirect". */
 const RANGES = {
   tolerance: [0, 100],
   z: [0, 100],
@@ -34,14 +34,18 @@ export function validateSettings(settings: PolicySettings): PolicySettings {
   }
   for (const [key, [least, most]] of Object.entries(RANGES)) {
     const value = settings[key as keyof typeof RANGES]
-    // The comparison is written so that NaN is out of range too.
+    // The negated comparison also rejects NaN.
     if (!(value >= least && value <= most)) throw wrong(key, value, `Choose a number from ${least} to ${most}.`)
   }
   if (!Number.isInteger(settings.ringSlotsMax)) {
-    throw wrong('ringSlotsMax', settings.ringSlotsMax, 'Choose a whole number.')
+    throw wrong('ringSlotsMax', settings.ringSlotsMax, 'Choose an integer.')
   }
   if (!isPrime(settings.maglevSlots)) {
-    throw wrong('maglevSlots', settings.maglevSlots, 'Choose a prime above 100 × members, for instance 2039 or 32771.')
+    throw wrong(
+      'maglevSlots',
+      settings.maglevSlots,
+      'Choose a prime above 100 × the number of nodes, such as 2039 or 32771.',
+    )
   }
   if (settings.reportStaleMs < settings.reportFreshMs) {
     throw wrong('reportStaleMs', settings.reportStaleMs, 'Choose at least the value of reportFreshMs.')

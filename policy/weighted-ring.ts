@@ -1,15 +1,16 @@
 /**
- * A ring of slots in smooth weighted round-robin order: each member as often as its weight says, and its slots as far
- * apart as they can be, since consecutive slots serve consecutive flows and a burst must not meet one member.
+ * Builds a ring of slots in smooth weighted round-robin order. Each member gets slots in proportion to its weight. Its
+ * slots are spread as evenly as possible, so that a burst of new flows does not all go to one member.
  *
- * The order is the one of R. Tijdeman, "The chairman assignment problem" (Discrete Mathematics 32, 1980), as integer
- * earliest-deadline scheduling. With k of n slots, a member's appearance number c (from 0) belongs into the slots
+ * The order follows R. Tijdeman, "The chairman assignment problem" (Discrete Mathematics 32, 1980), implemented as
+ * integer earliest-deadline-first scheduling. If a member has k of n slots, its occurrence c (from 0) must fall in the
+ * window
  *
  *     floor(c·n ÷ k)  ≤  slot  <  ceil((c + 1)·n ÷ k)
  *
- * and giving each slot to the open window that ends first meets every window. After any t slots a member has had t·k/n
- * of them, ±1; in any window of the ring, wherever it was rotated to, its share ±2. (The usual greedy rule, "largest
- * credit next", lets a member fall behind further the more members there are.)
+ * Giving each slot to the open window that ends first satisfies all windows. After t slots, a member has had t·k/n ± 1
+ * of them. In any section of the rotated ring, it has its share ± 2. With the usual greedy rule ("largest credit
+ * next"), the error grows with the number of members.
  */
 import { LeastFirst } from './least-first.ts'
 
@@ -19,15 +20,18 @@ export interface WeightedMember {
   weight: number
 }
 
-/** A slot count this close to whole numbers (slots) is taken for exact: far above rounding errors, far below a slot. */
+/**
+ * A slot count within this distance of an integer is treated as exact. Far above rounding errors and far below one
+ * slot.
+ */
 const EXACT_SLOTS = 1e-6
-/** Least share of the whole that is one: a smaller part is the rounding error of somebody's difference. */
+/** Smallest share of the total weight that counts as nonzero. Anything smaller is a rounding error. */
 const SHARE_MIN = 1e-9
 
 /**
- * Member indices in ring order, rotated by the seed. The ring has the fewest slots (≤ slotsMax) that give every
- * member exactly its share; if no number of slots does, slotsMax slots and shares to within one slot. Empty if no
- * weight is positive.
+ * Returns member indices in ring order, rotated by the seed. The ring has the fewest slots (≤ slotsMax) that give every
+ * member its exact share. If no such size exists, it has slotsMax slots and shares are accurate to one slot. Empty if
+ * no weight is positive.
  */
 export function weightedRing(members: readonly WeightedMember[], slotsMax: number, seed: number): number[] {
   const whole = members.reduce((sum, { weight }) => sum + weight, 0)
@@ -44,7 +48,7 @@ export function weightedRing(members: readonly WeightedMember[], slotsMax: numbe
   return order.map((_, slot) => weighted[order[(slot + first) % order.length]!]!.index)
 }
 
-/** Slots of each weight; their sum is the length of the ring. All weights > 0, at least one. */
+/** Returns the number of slots for each weight. Requires at least one weight, and all weights must be positive. */
 function slotCounts(weights: readonly number[], slotsMax: number, spin: number): number[] {
   const total = weights.reduce((sum, weight) => sum + weight, 0)
   for (let slots = weights.length; slots <= slotsMax; slots++) {
@@ -65,9 +69,9 @@ function isWhole(slots: number): boolean {
 }
 
 /**
- * Rounds quotas down and hands the slots left over to the remainders by systematic sampling, from a place that the seed
- * decides: each member gets its share on average over nodes and time, be it a thousandth of a slot. (The largest remainders
- * would be the same ones for ever, and small hosts beside large ones get nothing.)
+ * Rounds the quotas down and assigns the leftover slots by systematic sampling, starting at a seeded offset. Averaged
+ * over nodes and time, each member gets its share, even if that is a thousandth of a slot. The largest remainder method
+ * would always favor the same members and starve small nodes.
  */
 function sampledRemainders(quotas: readonly number[], slots: number, spin: number): number[] {
   const counts = quotas.map((quota) => Math.floor(quota))
@@ -81,19 +85,23 @@ function sampledRemainders(quotas: readonly number[], slots: number, spin: numbe
     }
     passed = next
   })
-  // A rounding error may have left a slot over.
+  // Rounding errors may leave a slot unassigned.
   for (let position = 0; left > 0; position++, left--) counts[position]!++
   return counts
 }
 
 /**
- * Positions in slot order: position p appears counts[p] times. Each slot goes to the position whose open window ends
- * first, of several to the lowest one. A window waits in the list of the slot at which it opens, then in the queue.
+ * Returns positions in slot order, where position p appears counts[p] times. Each slot goes to the position whose open
+ * window ends first, with ties going to the lowest position. A window waits in the list of its opening slot and then
+ * moves to the heap.
  */
 export function smoothOrder(counts: readonly number[]): number[] {
   const slots = counts.reduce((sum, count) => sum + count, 0)
   const seen = new Uint32Array(counts.length)
-  /** Positions whose next window opens at a slot, as linked lists: the first of each slot, the next of each position. */
+  /**
+   * Linked lists of the positions whose next window opens at each slot: the head per slot, and the next link per
+   * position.
+   */
   const firstAt = new Int32Array(slots + 1).fill(NOBODY)
   const nextOf = new Int32Array(counts.length).fill(NOBODY)
   const open = new LeastFirst(counts.length)
@@ -117,12 +125,12 @@ export function smoothOrder(counts: readonly number[]): number[] {
 
 const NOBODY = -1
 
-/** Number by which windows are ordered: by their end, then by position; both can be read from it. */
+/** Heap key that orders windows by end slot and then by position. Both values can be recovered from the key. */
 function deadline(closes: number, position: number, positions: number): number {
   return closes * positions + position
 }
 
-/** The finalizer of MurmurHash3: seeds that differ by one start far apart. Unsigned 32 bits. */
+/** The MurmurHash3 finalizer, which maps consecutive seeds to unrelated unsigned 32-bit values. */
 function mix32(seed: number): number {
   let h = seed | 0
   h = Math.imul(h ^ (h >>> 16), 0x85ebca6b)

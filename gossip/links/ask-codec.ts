@@ -1,21 +1,24 @@
 /**
- * Questions between members and their answers as bytes. Decoding never throws: whatever arrives ends in a message or in a
- * reason to count. The content is not read here: it belongs to the topic.
+ * Wire format of RPC requests and responses between members. Decoding never throws: it returns a message or a rejection
+ * reason. The payload is opaque here and is defined by the topic.
  *
- *     byte 0      version of this format (1); of another version nothing is read
- *     byte 1      kind: 0 question, 1 answer, 2 error
- *     bytes 2–5   number of the question, big endian
- *     question    4 bytes: how long the asker waits, ms; 1 byte: length of the topic; topic, ASCII; content
- *     answer      content
- *     error       1 byte: 0 no handler, 1 refused, 2 failed; then text for people, UTF-8
+ *     byte 0      format version (1); messages of other versions are ignored
+ *     byte 1      kind: 0 request, 1 response, 2 error
+ *     bytes 2–5   sequence number of the request, big endian
+ *     request     4 bytes: caller's timeout, ms; 1 byte: topic length; topic, ASCII; payload
+ *     response    payload
+ *     error       1 byte: 0 no handler, 1 refused, 2 failed; then a human-readable message, UTF-8
  */
 import { isText } from '../checks.ts'
 
 const ASK_VERSION = 1
-/** Longest question and longest answer; what is larger comes in pages, whose form is the topic's own affair. */
+/** Maximum payload of a request or response. Topics must paginate larger data themselves. */
 export const ASK_BYTES_MAX = 65_536
 const TOPIC_BYTES_MAX = 32
-/** Longest wait for an answer: then a link without use is closed (linkIdleMs), and a slow handler's place is free again. */
+/**
+ * Maximum RPC timeout. After this time an unused connection may be closed (linkIdleMs), and a slow handler's slot is
+ * freed.
+ */
 export const ASK_TIMEOUT_MS_MAX = 10_000
 const TEXT_BYTES_MAX = 256
 const HEAD_BYTES = 6
@@ -25,7 +28,7 @@ const KIND_QUESTION = 0
 const KIND_ANSWER = 1
 const KIND_ERROR = 2
 
-/** Reason for a missing answer, as given by the member that was asked. */
+/** Error returned by the called member. */
 export type AskError = 'no handler' | 'refused' | 'failed'
 const ERRORS: readonly AskError[] = ['no handler', 'refused', 'failed']
 
@@ -44,7 +47,7 @@ export type AskMessage =
 
 type AskVerdict = { ok: true; message: AskMessage } | { ok: false; reason: 'version' | 'malformed' }
 
-/** Whether a text can be a topic: lower case, digits, dots and dashes. */
+/** Whether a string is a valid topic name: lowercase letters, digits, dots and dashes. */
 export function isTopic(text: string): boolean {
   return text.length <= TOPIC_BYTES_MAX && /^[a-z][a-z0-9.-]*$/.test(text)
 }
@@ -67,7 +70,10 @@ function encodeQuestion({ seq, timeoutMs, topic, content }: Question): Uint8Arra
   return bytes
 }
 
-/** Decodes a message. Its content is a copy, for it may outlive the frame; `slice` would make a mere window of a Buffer's. */
+/**
+ * Decodes a message. The payload is copied because it may outlive the frame. (`slice` on a Buffer would only create a
+ * view.)
+ */
 export function decodeAsk(bytes: Uint8Array): AskVerdict {
   if (bytes.length > 0 && bytes[0] !== ASK_VERSION) return { ok: false, reason: 'version' }
   const message = bytes.length < HEAD_BYTES ? undefined : read(bytes)
@@ -109,7 +115,7 @@ function frame(kind: number, seq: number, bodyBytes: number): Uint8Array {
   return bytes
 }
 
-/** Encodes a text for people, without what does not fit or would disturb a terminal. */
+/** Encodes an error message, truncated to the size limit and without control characters. */
 function encodeText(text: string): Uint8Array {
   const plain = text.replaceAll(/\p{Cc}+/gu, ' ').slice(0, TEXT_BYTES_MAX)
   let bytes = Buffer.from(plain, 'utf8')

@@ -1,45 +1,43 @@
 /**
- * Questions between two members: asked, carried, answered, each with a deadline. Gossip spreads what all may know; this is
- * for what one member wants to hear from another one now: the flows that end there, say. Pure: time and the way out
- * (`transmit`) are given to it.
+ * Request/response RPC between two members, with a deadline per request. Gossip spreads shared state. RPC fetches
+ * current data from one member, such as its local flows. This module does no I/O: the clock and `transmit` are
+ * injected.
  *
- *     ask ──▶ outbox ──link there, lane not full──▶ sent ──answer or error──▶ done
- *                │ nobody can be dialled               │ the last link ended
- *                └──────────▶ unreachable ◀────────────┘        and, anywhere, at the deadline: too late
+ *     ask ──▶ outbox ──connected, channel not full──▶ sent ──response or error──▶ done
+ *                │ cannot be dialed                     │ last connection closed
+ *                └──────────▶ unreachable ◀─────────────┘        in any state, at the deadline: too late
  *
- * A question is delivered at most once; whoever asks again asks anew. Answers come on whatever link counts by then.
+ * A request is delivered at most once, and a retry is a new request. The response arrives on whichever connection is
+ * active at that time.
  */
 import { ASK_BYTES_MAX, ASK_TIMEOUT_MS_MAX, encodeAsk, isTopic, type AskError, type AskMessage } from './ask-codec.ts'
 import { zeroAskCounters, type AskCounters } from '../counters.ts'
 import { ProcessorAccount, TokenBucket } from '../rate-limit.ts'
 import { type Bill, NO_BILL } from '../topic.ts'
 
-/** Most questions of this node that may be without an answer: to one member, and to all of them. */
+/** Maximum outstanding requests from this node, per member and in total. */
 export const ASKED_PER_PEER_MAX = 16
 const ASKED_MAX = 2_048
-/** Most questions of others that may be worked on at a time: of one member, and of all of them. */
+/** Maximum inbound requests handled concurrently, per member and in total. */
 export const SERVED_PER_PEER_MAX = 32
 const SERVED_MAX = 512
-/** Questions taken from one member, per second and at once. */
+/** Rate limit and burst for requests from one member. */
 const QUESTIONS_PER_SECOND_MAX = 500
 const QUESTIONS_BURST = 1_000
-/**
- * Refusals told to one member, per second and at once; beyond that it learns by its deadline. Somebody who asks too much is
- * not worth an answer each time.
- */
+/** Rate limit and burst for rejection responses to one member. Beyond this limit, its requests just time out. */
 const REFUSALS_PER_SECOND_MAX = 50
 const REFUSALS_BURST = 100
 /**
- * Processor time that goes into the questions of one member, whatever they are about: share of a core, and ms at once. A
- * member that takes over the addresses of a host with a million connections asks for all of them, which costs a second.
+ * CPU budget for one member's requests across all topics: sustained share of a core, and burst in ms. The burst allows
+ * for a failover from a node with a million connections, where syncing all flows takes a second.
  */
 export const PROCESSOR_SHARE = 0.05
 export const PROCESSOR_MS_MAX = 2_000
-/** Most members whose rate is remembered; the oldest makes room. */
+/** Maximum members with rate limit state. The oldest entry is evicted. */
 const RATES_MAX = 2_048
 /**
- * Time for which the questions of a member are still worked on after its last link has ended: where a link is replaced, its
- * end may be heard of before the beginning of the next.
+ * How long a member's requests keep running after its last connection closes. When a connection is replaced, the close
+ * event may arrive before the new connection's open event.
  */
 const GONE_MS = 250
 
@@ -47,28 +45,28 @@ export type AskFailure = AskError | 'unreachable' | 'too late'
 export type AskOutcome = { ok: true; content: Uint8Array } | { ok: false; failure: AskFailure; text: string }
 type Done = (outcome: AskOutcome) => void
 
-/** Gives the answer to a question. To be called once, at any time; later calls do nothing. */
+/** Sends the response to a request. Call it once, at any time. Later calls are ignored. */
 export type Reply = (answer: { ok: true; content: Uint8Array } | { ok: false; text: string }) => void
 /**
- * Answers questions about a topic. May throw: then the asker is told that it failed. `signal` is aborted once nobody waits
- * for the answer any more. Work done before it returns is charged to the asker anyway.
+ * Request handler for a topic. If it throws, the caller receives a `failed` error. `signal` is aborted when the caller
+ * stops waiting. CPU time spent before the handler returns is charged to the caller automatically.
  */
 export type Answerer = (from: string, content: Uint8Array, reply: Reply, signal: AbortSignal, bill: Bill) => void
 
 interface AskOptions {
   ownId: string
   now: () => number
-  /** Sends a frame on the link to this member, or has a link made. */
+  /** Sends a frame to the member, or starts a dial if there is no connection. */
   transmit: (to: string, frame: Uint8Array) => Offer
-  /** Tells that no link to this member is needed for questions any more. */
+  /** Called when RPC no longer needs a connection to the member. */
   released: (id: string) => void
-  /** Processor time of this thread, ms; absent: none is charged, as in a simulation. */
+  /** Returns this thread's CPU time, ms. If absent, as in simulations, CPU accounting is off. */
   processorMs?: (() => number) | undefined
 }
 
 interface Answered {
   readonly answerer: Answerer
-  /** Longest question that is taken. */
+  /** Maximum request size. */
   readonly bytesMax: number
 }
 
@@ -78,17 +76,17 @@ interface Asked {
   readonly deadlineMs: number
   readonly done: Done
   sent: boolean
-  /** Ends the work on a question of this node to itself; undefined for other questions. */
+  /** Cancels the handler of a request from this node to itself. Undefined for other requests. */
   readonly work: AbortController | undefined
-  /** Longest answer that is taken. */
+  /** Maximum response size. */
   readonly bytesMax: number
 }
 
 interface Served {
   readonly from: string
-  /** Time from which on nobody waits for the answer. */
+  /** Time at which the handler is canceled. */
   untilMs: number
-  /** Value of `untilMs` as long as there is a link to the asker. */
+  /** The caller's deadline. `untilMs` equals this value while the caller is connected. */
   readonly deadlineMs: number
   readonly work: AbortController
 }
@@ -113,7 +111,7 @@ export class Asks {
   readonly #servedFor = new Tally()
   readonly #rates = new Map<string, Rates>()
   #seq = 0
-  /** Time before which nothing is due. */
+  /** Earliest time at which a timeout can expire. */
   #dueMs = Infinity
 
   constructor({ ownId, now, transmit, released, processorMs = () => 0 }: AskOptions) {
@@ -124,12 +122,12 @@ export class Asks {
     this.#outbox = new AskOutbox(transmit)
   }
 
-  // -- asking -------------------------------------------------------------------------------------------------------
+  // -- client side ----------------------------------------------------------------------------------------------------
 
   /**
-   * Asks a member. `done` is called once, maybe before this returns. The content is not copied before it is sent: it must not
-   * change.
-   * @param bytesMax longest answer; a member that sends a longer one is cut off
+   * Sends a request to a member. `done` is called once, possibly before this method returns. The payload is not copied,
+   * so it must not be modified until it is sent.
+   * @param bytesMax maximum response size; a member that exceeds it is disconnected
    */
   ask(
     to: string,
@@ -156,22 +154,23 @@ export class Asks {
     if (work !== undefined) return this.#askMyself(seq, topic, content, work.signal)
     const frame = encodeAsk({ kind: 'question', seq, timeoutMs: waitMs, topic, content })
     if (!this.#outbox.add(to, { frame, untilMs, seq })) {
-      return this.#settle(seq, { ok: false, failure: 'refused', text: 'too much waits to be sent' })
+      return this.#settle(seq, { ok: false, failure: 'refused', text: 'the send queue is full' })
     }
     this.#pump(to)
   }
 
   #refusal(to: string, topic: string, content: Uint8Array): string | undefined {
-    if (!isTopic(topic)) return `${topic} is no topic`
-    if (content.length > ASK_BYTES_MAX) return `the question has ${content.length} bytes, more than ${ASK_BYTES_MAX}`
-    if (this.#askedOf.of(to) >= ASKED_PER_PEER_MAX) return 'too many questions to it have no answer yet'
-    return this.#asked.size >= ASKED_MAX ? 'too many questions have no answer yet' : undefined
+    if (!isTopic(topic)) return `${topic} is not a valid topic name`
+    if (content.length > ASK_BYTES_MAX)
+      return `the request is ${content.length} bytes, over the limit of ${ASK_BYTES_MAX}`
+    if (this.#askedOf.of(to) >= ASKED_PER_PEER_MAX) return 'too many outstanding requests to this peer'
+    return this.#asked.size >= ASKED_MAX ? 'too many outstanding requests' : undefined
   }
 
   #askMyself(seq: number, topic: string, content: Uint8Array, signal: AbortSignal): void {
     const answered = this.#answerers.get(topic)
     if (answered === undefined) {
-      return this.#settle(seq, { ok: false, failure: 'no handler', text: `nothing here answers ${topic}` })
+      return this.#settle(seq, { ok: false, failure: 'no handler', text: `no handler for topic ${topic}` })
     }
     const reply: Reply = (answer) => {
       if (this.#asked.get(seq)?.to !== this.#ownId) return
@@ -180,7 +179,7 @@ export class Asks {
       this.#settle(seq, {
         ok: false,
         failure: 'failed',
-        text: answer.ok ? tooLong('answer', answer.content) : answer.text,
+        text: answer.ok ? tooLong('response', answer.content) : answer.text,
       })
     }
     call(answered.answerer, this.#ownId, new Uint8Array(content), reply, signal, NO_BILL)
@@ -199,16 +198,16 @@ export class Asks {
     asked.done(outcome)
   }
 
-  // -- answering ----------------------------------------------------------------------------------------------------
+  // -- server side ----------------------------------------------------------------------------------------------------
 
   /**
-   * Has questions about a topic answered. A second answerer for a topic is a mistake of the caller, and throws. Returns a
-   * function that ends it.
-   * @param bytesMax longest question; a member that sends a longer one is cut off
+   * Registers the handler for a topic and returns a function that unregisters it. Throws if the topic already has a
+   * handler.
+   * @param bytesMax maximum request size; a member that exceeds it is disconnected
    */
   serve(topic: string, answerer: Answerer, bytesMax: number = ASK_BYTES_MAX): () => void {
-    if (!isTopic(topic)) throw new Error(`${topic} is no topic`)
-    if (this.#answerers.has(topic)) throw new Error(`${topic} is answered already`)
+    if (!isTopic(topic)) throw new Error(`${topic} is not a valid topic name`)
+    if (this.#answerers.has(topic)) throw new Error(`topic ${topic} already has a handler`)
     const answered = { answerer, bytesMax }
     this.#answerers.set(topic, answered)
     return () => {
@@ -216,14 +215,14 @@ export class Asks {
     }
   }
 
-  /** @returns why this member is to be cut off */
+  /** @returns a reason to disconnect the member, if any */
   #serve(
     from: string,
     { seq, topic, timeoutMs, content }: Extract<AskMessage, { kind: 'question' }>,
   ): string | undefined {
     this.counters.questionsReceived++
     const rates = this.#ratesOf(from)
-    // The limits come before any answer, even before the one that there is no handler.
+    // Apply the rate limits before sending any response, even a `no handler` error.
     if (!rates.questions.take(this.#now()) || rates.processor.isOverdrawn(this.#now())) {
       this.refuse(from, seq)
       return undefined
@@ -234,10 +233,10 @@ export class Asks {
     const answered = this.#answerers.get(topic)
     if (answered === undefined) {
       this.counters.questionsUnknown++
-      this.#decline(from, seq, untilMs, 'no handler', `nothing here answers ${topic}`)
+      this.#decline(from, seq, untilMs, 'no handler', `no handler for topic ${topic}`)
       return undefined
     }
-    if (content.length > answered.bytesMax) return tooLong(`question about ${topic}`, content, answered.bytesMax)
+    if (content.length > answered.bytesMax) return tooLong(`${topic} request`, content, answered.bytesMax)
     if (this.#servedFor.of(from) >= SERVED_PER_PEER_MAX || this.#served.size >= SERVED_MAX) {
       this.refuse(from, seq)
       return undefined
@@ -253,7 +252,7 @@ export class Asks {
         return this.#tell(from, untilMs, { kind: 'answer', seq, content: answer.content })
       }
       this.counters.questionsFailed++
-      this.#decline(from, seq, untilMs, 'failed', answer.ok ? tooLong('answer', answer.content) : answer.text)
+      this.#decline(from, seq, untilMs, 'failed', answer.ok ? tooLong('response', answer.content) : answer.text)
     }
     let spentMs = 0
     const add = (ms: number): void => {
@@ -281,12 +280,12 @@ export class Asks {
     return undefined
   }
 
-  /** Refuses a question of a member that asks too much. */
+  /** Rejects a request from a member that is over a limit. */
   refuse(from: string, seq: number): void {
     this.counters.questionsRefused++
     const nowMs = this.#now()
     if (!this.#ratesOf(from).refusals.take(nowMs)) return
-    this.#decline(from, seq, nowMs + ASK_TIMEOUT_MS_MAX, 'refused', 'it is asked too much')
+    this.#decline(from, seq, nowMs + ASK_TIMEOUT_MS_MAX, 'refused', 'too many requests')
   }
 
   #decline(to: string, seq: number, untilMs: number, error: AskError, text: string): void {
@@ -298,7 +297,7 @@ export class Asks {
     else this.counters.answersDropped++
   }
 
-  /** Takes a question off those that are worked on; undefined: nobody waits for its answer. */
+  /** Removes a request from the in-progress set. Returns undefined if the caller is no longer waiting. */
   #unserve(key: string): Served | undefined {
     const served = this.#served.get(key)
     if (served === undefined) return undefined
@@ -307,7 +306,7 @@ export class Asks {
     return served
   }
 
-  /** Sets until when the questions of this member are worked on, at most as long as it waits for the answers. */
+  /** Sets when this member's in-progress requests are canceled, capped at each request's deadline. */
   #workFor(id: string, untilMs: number): void {
     if (this.#servedFor.of(id) === 0) return
     for (const served of this.#served.values()) {
@@ -332,9 +331,9 @@ export class Asks {
     return rates
   }
 
-  // -- what the network tells ---------------------------------------------------------------------------------------
+  // -- network events -------------------------------------------------------------------------------------------------
 
-  /** @returns why the member is to be cut off; undefined: it is not */
+  /** @returns a reason to disconnect the member, if any */
   received(from: string, message: AskMessage): string | undefined {
     if (message.kind === 'question') return this.#serve(from, message)
     const asked = this.#asked.get(message.seq)
@@ -347,7 +346,7 @@ export class Asks {
       return undefined
     }
     const { content } = message
-    const excess = content.length > asked.bytesMax ? tooLong('answer', content, asked.bytesMax) : undefined
+    const excess = content.length > asked.bytesMax ? tooLong('response', content, asked.bytesMax) : undefined
     this.#settle(
       message.seq,
       excess === undefined ? { ok: true, content } : { ok: false, failure: 'failed', text: excess },
@@ -355,29 +354,29 @@ export class Asks {
     return excess
   }
 
-  /** Notes that there is a link to this member. */
+  /** Called when a connection to the member is established. */
   connected(id: string): void {
     this.#workFor(id, Infinity)
     this.#pump(id)
   }
 
-  /** Notes that the last link to a member is gone, and with it the answers that were under way. */
+  /** Called when the last connection to the member closes. Responses in flight are lost. */
   closed(id: string): void {
-    this.#giveUp(id, ({ sent }) => sent, 'unreachable', 'the connection ended before the answer came')
+    this.#giveUp(id, ({ sent }) => sent, 'unreachable', 'the connection closed before the response arrived')
     this.#workFor(id, this.#now() + GONE_MS)
     this.#pump(id)
   }
 
-  /** Notes that a member cannot be dialled. */
+  /** Called when the member cannot be dialed. */
   unreachable(id: string): void {
     this.#outbox.drop(id)
-    this.#giveUp(id, () => true, 'unreachable', 'no connection can be made')
+    this.#giveUp(id, () => true, 'unreachable', 'cannot connect to the peer')
   }
 
-  /** Notes that a member is of a version that knows no questions. */
+  /** Called when the member's version does not support RPC. */
   unsupported(id: string): void {
     this.#outbox.drop(id)
-    this.#giveUp(id, () => true, 'no handler', 'it is of an older version and answers no questions')
+    this.#giveUp(id, () => true, 'no handler', 'the peer runs an older version without RPC support')
   }
 
   #giveUp(id: string, which: (asked: Asked) => boolean, failure: AskFailure, text: string): void {
@@ -392,12 +391,12 @@ export class Asks {
       const asked = this.#asked.get(seq)
       if (asked !== undefined) asked.sent = true
     }
-    if (nowhere) this.#giveUp(to, (asked) => !asked.sent, 'unreachable', 'nobody knows where it is')
+    if (nowhere) this.#giveUp(to, (asked) => !asked.sent, 'unreachable', 'no address is known for the peer')
   }
 
-  // -- time ---------------------------------------------------------------------------------------------------------
+  // -- timers ---------------------------------------------------------------------------------------------------------
 
-  /** Whether something waits for a link to this member. */
+  /** Whether frames are queued for the member. */
   isWaitingFor(id: string): boolean {
     return this.#outbox.has(id)
   }
@@ -412,8 +411,8 @@ export class Asks {
     for (const id of this.#outbox.stuck(nowMs)) this.#pump(id)
     for (const { seq, deadlineMs, sent } of this.#asked.values()) {
       if (nowMs < deadlineMs) continue
-      if (sent) this.#settle(seq, { ok: false, failure: 'too late', text: 'no answer came in time' })
-      else this.#settle(seq, { ok: false, failure: 'unreachable', text: 'no connection was made in time' })
+      if (sent) this.#settle(seq, { ok: false, failure: 'too late', text: 'the request timed out' })
+      else this.#settle(seq, { ok: false, failure: 'unreachable', text: 'the connection attempt timed out' })
     }
     this.#outbox.appoint()
     this.#dueMs = Infinity
@@ -425,19 +424,22 @@ export class Asks {
     if (atMs < this.#dueMs) this.#dueMs = atMs
   }
 
-  /** Tells everybody who waits that this node stops; nothing more is asked or answered. */
+  /** Fails all pending requests and cancels all handlers on shutdown. */
   stop(): void {
     this.#outbox.clear()
     for (const { work } of this.#served.values()) work.abort()
     this.#served.clear()
     this.#answerers.clear()
     for (const { seq } of this.#asked.values()) {
-      this.#settle(seq, { ok: false, failure: 'unreachable', text: 'this node stops' })
+      this.#settle(seq, { ok: false, failure: 'unreachable', text: 'this node is stopping' })
     }
   }
 }
 
-/** Calls a handler. One that throws is a fault of ours, which must not end the daemon at somebody's word. */
+/**
+ * Calls a handler and turns exceptions into error responses, so that a peer cannot crash the daemon by triggering a
+ * handler bug.
+ */
 function call(answerer: Answerer, ...[from, content, reply, signal, bill]: Parameters<Answerer>): void {
   try {
     answerer(from, content, reply, signal, bill)
@@ -447,10 +449,10 @@ function call(answerer: Answerer, ...[from, content, reply, signal, bill]: Param
 }
 
 function tooLong(what: string, { length }: Uint8Array, most = ASK_BYTES_MAX): string {
-  return `the ${what} has ${length} bytes, more than ${most}`
+  return `the ${what} is ${length} bytes, over the limit of ${most}`
 }
 
-/** Counts by id; ids with a count of zero take no room. */
+/** Counters by id. Entries are deleted when they reach zero. */
 class Tally {
   readonly #counts = new Map<string, number>()
 
@@ -469,48 +471,50 @@ class Tally {
   }
 }
 
-// -- what waits -------------------------------------------------------------------------------------------------------
+// -- send queue -------------------------------------------------------------------------------------------------------
 
-/** Outcome for a frame: sent; no room on the lane; a link is being made; nobody knows where the member is. */
+/** Result of a send attempt: sent, channel full, dial in progress, or no known address. */
 export type Offer = 'taken' | 'full' | 'no link' | 'nowhere'
 
 interface Waiting {
   readonly frame: Uint8Array
-  /** Time from which on nobody waits for the frame. */
+  /** Time at which the frame expires. */
   readonly untilMs: number
-  /** Number of the question, if it is one of this node; undefined: an answer. */
+  /** Sequence number if the frame is a request. Undefined for a response. */
   readonly seq: number | undefined
 }
 
 interface Queue {
   frames: Waiting[]
   bytes: number
-  /** How many of the frames are answers. */
+  /** Number of queued frames that are responses. */
   answers: number
-  /** When to try again after the lane was full. Infinity: a link is awaited. */
+  /** Time of the next retry after the channel was full. Infinity while waiting for a connection. */
   retryAtMs: number
 }
 
-/** Pause before a full lane is tried again: a fraction of a local round trip with a busy peer. */
+/** Retry delay for a full channel: a fraction of a LAN round trip to a busy peer. */
 const RETRY_MS = 5
-/** Most bytes that may wait: for all members, and for one. */
+/** Maximum queued bytes, in total and per member. */
 const BYTES_MAX = 16 * 1_048_576
 const BYTES_PER_PEER_MAX = 2 * 1_048_576
-/** Most bytes of answers that may wait: what others ask must not keep this node from asking. */
+/** Maximum queued response bytes. The remaining queue space is reserved for this node's requests. */
 const ANSWER_BYTES_MAX = 12 * 1_048_576
-/** Most answers that may wait for one member, which may ask without ever reading one. More than it may have under way. */
+/**
+ * Maximum queued responses per member, in case it sends requests and never reads. Exceeds its concurrent request limit.
+ */
 export const ANSWERS_PER_PEER_MAX = 64
 
 /**
- * Questions and answers that wait for a link, or for room on it. The lane of questions has no signal for that: what it
- * did not take is offered again a little later.
+ * Queue of RPC frames that wait for a connection or for send buffer space. The RPC channel does not signal when space
+ * is free, so a rejected frame is retried after a short delay.
  */
 class AskOutbox {
   readonly #transmit: (to: string, frame: Uint8Array) => Offer
   readonly #queues = new Map<string, Queue>()
   #bytes = 0
   #answerBytes = 0
-  /** Time before which nothing is due. */
+  /** Earliest time at which a retry or expiry can be due. */
   #dueMs = Infinity
 
   constructor(transmit: (to: string, frame: Uint8Array) => Offer) {
@@ -521,7 +525,7 @@ class AskOutbox {
     return this.#queues.has(id)
   }
 
-  /** Adds a frame; false: there is no room for it. */
+  /** Queues a frame. Returns false if the queue is full. */
   add(id: string, waiting: Waiting): boolean {
     const queue = this.#queues.get(id) ?? { frames: [], bytes: 0, answers: 0, retryAtMs: Infinity }
     const size = waiting.frame.length
@@ -549,7 +553,10 @@ class AskOutbox {
     if (atMs < this.#dueMs) this.#dueMs = atMs
   }
 
-  /** Sends what can be sent now. Returns the questions among it, and whether nobody knows where the member is. */
+  /**
+   * Sends as many queued frames as possible. Returns the sequence numbers of the requests sent, and whether the member
+   * has no known address.
+   */
   pump(id: string, nowMs: number): { sent: number[]; nowhere: boolean } {
     const sent: number[] = []
     const queue = this.#queues.get(id)
@@ -579,12 +586,12 @@ class AskOutbox {
     this.#queues.delete(id)
   }
 
-  /** Members whose lane was full and is to be tried again now. */
+  /** Members whose channel was full and whose retry is due. */
   stuck(nowMs: number): string[] {
     return [...this.#queues].filter(([, { retryAtMs }]) => nowMs >= retryAtMs).map(([id]) => id)
   }
 
-  /** Drops what nobody waits for any more. Returns the members that nothing waits for now. */
+  /** Drops expired frames. Returns the members whose queues became empty. */
   expired(nowMs: number): string[] {
     const over: string[] = []
     for (const [id, queue] of this.#queues) {
@@ -599,12 +606,15 @@ class AskOutbox {
     return over
   }
 
-  /** When something is due next; maybe too early, as what was due may have been sent. `appoint` makes it exact. */
+  /**
+   * Time of the next retry or expiry. May be too early if the frame was sent meanwhile. `appoint` recomputes it
+   * exactly.
+   */
   get dueMs(): number {
     return this.#dueMs
   }
 
-  /** Computes anew when something is due. To be called when what was due is done. */
+  /** Recomputes `dueMs`. Call it after processing all due work. */
   appoint(): void {
     this.#dueMs = Infinity
     for (const { frames, retryAtMs } of this.#queues.values()) {

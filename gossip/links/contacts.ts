@@ -1,22 +1,22 @@
 /**
- * Contacts of this node, to whom it could have a link: the addresses that the operator named, that were discovered, or that
- * members say they are at; who is said to be there, and when each may be dialled again. The dialler hears at once of what
- * changes, so that it need not look at all contacts to find out whom to dial. Pure: time and randomness come in.
+ * Known peer addresses: seeds, discovered addresses and addresses that members advertise. Each entry lists the members
+ * at that address and the next allowed dial time. Changes are pushed to the dialer, so it never scans all entries. This
+ * module does no I/O: time and randomness are injected.
  *
- *     delay after the n-th failure in a row = min(max, min · 2^(n−1)) ± 20 %
+ *     delay after the n-th consecutive failure = min(max, min · 2^(n−1)) ± 20 %
  *
- * Where nobody has been for a day, the address is dialled every ten minutes, and after 30 days no more: on rented networks it
- * soon belongs to somebody else. Seeds are dialled for ever.
+ * After a day without a member, an address is dialed only every ten minutes. After 30 days it is dropped, because
+ * hosting providers soon reassign addresses. Seeds are dialed forever.
  */
 import type { GossipConfig } from '../config.ts'
 import type { Dialler } from './dialler.ts'
 
-/** Lifetime that shows that a link was no flash in the pan: its address is redialled without backoff. */
+/** A connection that lasted at least this long counts as stable, and its address is redialed without backoff. */
 const LASTING_MS = 1_000
-/** Time without anybody at an address after which it is dialled rarely, and the pause that is added then. */
+/** Time without a member after which an address is dialed rarely, and the extra delay between those dials. */
 const DESERTED_AFTER_MS = 86_400_000
 const DESERTED_PAUSE_MS = 600_000
-/** Time without anybody at an address after which it is dropped. */
+/** Time without a member after which an address is dropped. */
 const DESERTED_MS_MAX = 30 * DESERTED_AFTER_MS
 
 interface ContactsOptions {
@@ -46,42 +46,45 @@ export class Contacts {
     this.#random = random
   }
 
-  /** Whether a member is alive or suspect, as far as this node knows. */
+  /** Whether the member is alive or suspect in this node's view. */
   isLiving(id: string): boolean {
     return this.#living.has(id)
   }
 
-  /** Whether this address is dialled when there is reason to. */
+  /** Whether the address is in the dial table. */
   has(address: string): boolean {
     return this.#book.get(address) !== undefined
   }
 
-  /** Notes an address where somebody may be. A seed is dialled for ever; a found one, until it has proved useless. */
+  /**
+   * Adds a possible peer address. A seed is dialed forever. A discovered address is dropped after repeated failures.
+   */
   noteAddress(address: string, origin: Origin): void {
     this.#note(address, origin, undefined, this.#now())
   }
 
-  /** Notes that a member is at this address now, and whether it lives as far as we know. */
+  /** Records a member's current address and whether the member is live. */
   noteMember(id: string, address: string, isLiving: boolean): void {
     if (this.isLiving(id)) this.#inhabited(id)
     if (isLiving) this.#living.add(id)
     else this.#living.delete(id)
     const isNew = !this.#book.byId(id).some((entry) => entry.address === address)
     if (isNew) {
-      // Both ends hear of each other at about the same time: the higher id lets the lower one dial first.
+      // Both nodes learn of each other at about the same time, so the node with the higher id lets the other dial
+      // first.
       const patienceMs = Math.max(this.#config.redialMinMs * (2 + this.#random()), this.#dialler.slowMs)
       this.#note(address, 'member', id, this.#now() + (this.#ownId < id ? 0 : patienceMs))
     }
     this.#dialler.touch(id)
   }
 
-  /** Drops the address of a member that has left, or lives elsewhere now. */
+  /** Removes the address of a member that has left or moved. */
   dropAddress(id: string, address: string): void {
     const entry = this.#book.drop(address, id)
     if (entry !== undefined) this.#dialler.reconsider(entry)
   }
 
-  /** Forgets an address at which nobody else can be: it is this node's own. */
+  /** Removes an address that has become this node's address. */
   forgetAddress(address: string): void {
     const entry = this.#book.get(address)
     if (entry === undefined) return
@@ -89,19 +92,19 @@ export class Contacts {
     this.#dialler.reconsider(entry)
   }
 
-  /** Forgets a peer that is no longer a member. Its address is still dialled. */
+  /** Forgets a peer that is no longer a member. Its address is still dialed. */
   forgetMember(id: string): void {
     this.#living.delete(id)
     this.#dialler.touch(id)
   }
 
-  /** Forgets a member that will not come back, with all addresses where nobody else was met. */
+  /** Forgets a member permanently, including its addresses unless they are shared with another member. */
   dismissMember(id: string): void {
     this.#living.delete(id)
     for (const { address } of this.#book.byId(id)) this.dropAddress(id, address)
   }
 
-  /** Notes that the last link to this peer is gone, after this time. */
+  /** Called when the last connection to the peer closes. `lifetimeMs` is how long that connection lasted. */
   linkEnded(id: string, lifetimeMs: number): void {
     const nowMs = this.#now()
     this.#inhabited(id)
@@ -112,7 +115,7 @@ export class Contacts {
     this.#dialler.hurry(id, nowMs)
   }
 
-  /** Notes that a member has been at its addresses until now. */
+  /** Updates the last-seen time of the member's addresses. */
   #inhabited(id: string): void {
     for (const entry of this.#book.byId(id)) entry.inhabitedMs = this.#now()
   }
@@ -125,33 +128,36 @@ export class Contacts {
 }
 
 /**
- * Source of an address. `seed`: the operator named it; never dropped. `found`: discovered, nobody has been met there; the
- * first to go.
+ * Source of an address. A `seed` is configured and never dropped. A `found` address was discovered, has had no
+ * successful connection, and is evicted first.
  */
 type Origin = 'seed' | 'member' | 'found'
 
 export interface DialEntry {
-  /** Address as `endpointText` writes it. */
+  /** Address in `endpointText` format. */
   readonly address: string
   origin: Origin
-  /** Members that say they are at this address, or were met there. More than one only if somebody is wrong, or lies. */
+  /** Members that advertise this address or were reached at it. More than one means a wrong or malicious record. */
   readonly ids: Set<string>
-  /** Whether somebody was met there, or the operator or this node's last life named it: more than the word of a member. */
+  /**
+   * True if a connection succeeded here, or the address is a seed or was saved by the previous run. False if it was
+   * only advertised or discovered.
+   */
   isProven: boolean
   failures: number
-  /** Handshakes in a row that failed as with another cluster key. */
+  /** Consecutive handshake failures that look like a cluster key mismatch. */
   keyFailures: number
   nextAtMs: number
-  /** When somebody was last there, as far as is known; at first, when the address was noted. */
+  /** Last time a member was known to be at this address. Initially, the time the address was added. */
   inhabitedMs: number
 }
 
-/** Most addresses that are kept. Beyond that, one that matters less makes room. */
+/** Maximum stored addresses. At the limit, a less important address is evicted. */
 export const ADDRESSES_MAX = 2_048
-/** Most ids that are kept with one address; the oldest makes room. */
+/** Maximum member ids per address. The oldest is evicted. */
 export const IDS_PER_ADDRESS_MAX = 8
 
-/** Addresses that can be dialled, by address and by member. */
+/** Table of dialable addresses, indexed by address and by member id. */
 export class DialBook {
   readonly #entries = new Map<string, DialEntry>()
   readonly #byId = new Map<string, DialEntry[]>()
@@ -166,8 +172,8 @@ export class DialBook {
   }
 
   /**
-   * Notes an address, and who is there if that is known. A new one is first due at `nextAtMs`. `isNeeded` tells which
-   * members' addresses are not to be evicted for it. Returns the entry, and the one that had to go.
+   * Adds or updates an address, with the member's id if known. A new address is first dialed at `nextAtMs`. `isNeeded`
+   * selects the members whose addresses are protected from eviction. Returns the entry and the evicted entry, if any.
    */
   note(
     address: string,
@@ -190,7 +196,7 @@ export class DialBook {
     return { entry, evicted }
   }
 
-  /** Takes a member that has left or moved off an address. An address without members goes, unless it is a seed. */
+  /** Removes a departed or moved member from an address. An address without members is deleted, unless it is a seed. */
   drop(address: string, id: string): DialEntry | undefined {
     const entry = this.#entries.get(address)
     if (entry === undefined || !entry.ids.has(id)) return undefined
@@ -199,7 +205,7 @@ export class DialBook {
     return entry
   }
 
-  /** Forgets the address, whoever is there. */
+  /** Removes the address for all members. */
   remove(entry: DialEntry): void {
     for (const id of entry.ids) this.#unassign(entry, id)
     this.#entries.delete(entry.address)
@@ -213,7 +219,7 @@ export class DialBook {
     return this.#entries.get(address)
   }
 
-  /** Addresses where this member may be. */
+  /** Known addresses of the member. */
   byId(id: string): readonly DialEntry[] {
     return this.#byId.get(id) ?? []
   }
@@ -222,7 +228,7 @@ export class DialBook {
     return this.#entries.size
   }
 
-  /** Makes an address due at once, because a dial is wanted for a new reason, unless it keeps failing. */
+  /** Makes an address due for dialing now, unless it has failed repeatedly. */
   hurry(entry: DialEntry, nowMs: number): void {
     if (entry.failures <= 1) entry.nextAtMs = Math.min(entry.nextAtMs, nowMs)
   }
@@ -233,18 +239,21 @@ export class DialBook {
     entry.nextAtMs = nowMs + delayMs * (0.8 + 0.4 * this.#random())
   }
 
-  /** When an address is due where nobody is known to live. */
+  /** Next dial time for an address without a known live member. */
   backgroundAtMs({ origin, nextAtMs, inhabitedMs }: DialEntry): number {
     const isDeserted = origin !== 'seed' && nextAtMs - inhabitedMs >= DESERTED_AFTER_MS
     return isDeserted ? nextAtMs + DESERTED_PAUSE_MS : nextAtMs
   }
 
-  /** Whether nobody has been at an address for so long that it is not worth another dial. */
+  /** Whether the address has had no member for so long that it should be dropped. */
   isGivenUp({ origin, inhabitedMs }: DialEntry, nowMs: number): boolean {
     return origin !== 'seed' && nowMs - inhabitedMs >= DESERTED_MS_MAX
   }
 
-  /** Notes that somebody was met at an address. Failures are forgiven once the connection has proved lasting: see `lasted`. */
+  /**
+   * Records a successful connection to an address. The failure count is reset only once the connection proves stable
+   * (`lasted`).
+   */
   met(entry: DialEntry, id: string, nowMs: number): void {
     entry.inhabitedMs = nowMs
     entry.keyFailures = 0

@@ -1,12 +1,12 @@
 /**
- * The dialler: whom it dials, and how often. There are two classes, each with its own bounds:
+ * Schedules outbound dials. There are two classes, each with separate limits:
  *
- *     wanted       neighbours and those that a message waits for, as long as there is no link: at once, with backoff,
- *                  and with a second dial beside the first when that one is slow (a lost SYN costs 1 s)
- *     background   addresses where nobody is known to live (seeds, those known before a restart, the dead that were met
- *                  there), for a month: two halves of a healed partition would otherwise never find each other
+ *     wanted       unconnected neighbors and members with queued messages. Dialed immediately, then with backoff.
+ *                  A slow dial is hedged with a second one, because a lost SYN costs 1 s.
+ *     background   addresses without a known live member: seeds, addresses saved before a restart, and dead members
+ *                  that were once reachable. Dialed for a month, so that the two sides of a healed partition merge.
  *
- * Only entries that wait for a dial are looked at: in a quiet cluster that is none, whatever its size.
+ * Only entries that need a dial are scanned. A stable cluster of any size has none.
  */
 import { zeroDialCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
@@ -15,9 +15,9 @@ import type { DialBook, DialEntry } from './contacts.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 interface DialNeeds {
-  /** Whether there is a link to this member that may stay. */
+  /** Whether the member has a connection that does not need replacing. */
   isLinked(id: string): boolean
-  /** Whether this is a neighbour, or somebody that a message waits for. */
+  /** Whether the member is a neighbor or has queued messages. */
   isWanted(id: string): boolean
   /** Whether this member is alive or suspect in this node's view. */
   isLiving(id: string): boolean
@@ -29,39 +29,43 @@ interface DialResults {
 }
 
 /**
- * Failures after which an address where nobody was ever met is dropped, unless a living member says that it is there. A
- * dropped address will be announced, or named, again.
+ * Failures after which an address that never had a successful connection is dropped, unless a live member advertises
+ * it. Discovery or gossip adds the address again if it is still in use.
  */
 const UNPROVEN_FAILURES_MAX = 8
 /**
- * Pause after a handshake that showed that we do not want this peer, or are it: each costs some 20 ms of CPU at both ends,
- * and the other end may dial us if things change.
+ * Redial delay after a handshake showed that the peer is not allowed or has this node's identity. Each handshake costs
+ * about 20 ms of CPU at both ends, and the peer can still dial this node.
  */
 const UNWANTED_PAUSE_MS = 30_000
 /**
- * Window of wanted dials, which counts those begun within `dialHedgeMs`, or answered: this many at first, one more with every
- * success, half when this process is late. A handshake takes some 20 ms of CPU at both ends; of many at a time all are late.
+ * Initial concurrency window for wanted dials. A dial counts against the window if it started within `dialHedgeMs` or
+ * the peer has responded. The window grows by one per success and halves when the event loop lags. A handshake takes
+ * about 20 ms of CPU at both ends, so too many concurrent handshakes delay each other.
  */
 const WINDOW_START = 8
 const WINDOW_MIN = 2
-/** Time in which lateness halves the window only once, and in which the window does not grow. */
+/** After the window is halved, it neither shrinks nor grows for this long. */
 const LATENESS_MS = 500
-/** Factor that makes a dial slow: it takes this many times what dials took lately, for on a busy host all of them take long. */
+/**
+ * A dial counts as slow if it exceeds the recent average by this factor. The threshold is relative because all dials
+ * are slow on a busy host.
+ */
 const SLOW_FACTOR = 3
-/** Weight of the latest dial in the time that dials took lately. */
+/** Weight of the latest dial in the moving average of dial durations. */
 const LATEST_SHARE = 0.25
-/** Seconds' worth of redials that may go out at once. */
+/** Burst size of background dials, in seconds of the sustained rate. */
 const REDIAL_BURST_S = 2
 
-/** One address being dialled, once or twice at a time. */
+/** A dial in progress to one address, with one or two parallel attempts. */
 interface Round {
   readonly entry: DialEntry
   readonly wanted: boolean
   readonly startedAtMs: number
-  /** When a second dial joins the first; Infinity: it has, or never will. */
+  /** Start time of the hedged dial. Infinity if it has already started or is disabled. */
   hedgeAtMs: number
   inFlight: number
-  /** Whether a kernel has accepted the connection, and whether a daemon has answered it. */
+  /** Whether the remote kernel has accepted the TCP connection, and whether the remote daemon has responded. */
   accepted: boolean
   answered: boolean
   settled: boolean
@@ -82,7 +86,7 @@ export class Dialler {
   readonly #inFlight = { wanted: 0, background: 0 }
   #window = WINDOW_START
   #halvedMs = -Infinity
-  /** Time that dials took lately, of those that were answered. */
+  /** Moving average of the duration of dials that got a response. */
   #typicalMs = 0
   #dueMs = Infinity
   #stopped = false
@@ -106,7 +110,7 @@ export class Dialler {
     this.#hedges = new TokenBucket(hedgesPerSecondMax, Math.max(1, hedgesPerSecondMax), now())
   }
 
-  /** When `sweep` is due next, or earlier. */
+  /** Earliest time at which `sweep` may have work. */
   get dueMs(): number {
     return this.#dueMs
   }
@@ -117,7 +121,7 @@ export class Dialler {
     this.#dueMs = Infinity
   }
 
-  /** Reconsiders the addresses of a member of which something has changed: its links, its status, whether it is wanted. */
+  /** Re-evaluates a member's addresses after a change in its connections, its status or the need for a connection. */
   touch(id: string): void {
     for (const entry of this.#book.byId(id)) this.reconsider(entry)
   }
@@ -131,7 +135,7 @@ export class Dialler {
     if (!this.#rounds.has(entry)) this.#dueMs = Math.min(this.#dueMs, entry.nextAtMs)
   }
 
-  /** Dials this member's addresses now if they do not keep failing. */
+  /** Dials the member's addresses now, unless they have failed repeatedly. */
   hurry(id: string, nowMs: number): void {
     for (const entry of this.#book.byId(id)) {
       this.#book.hurry(entry, nowMs)
@@ -139,7 +143,7 @@ export class Dialler {
     }
   }
 
-  /** Notes that this process was late: it has more to do than it can. */
+  /** Halves the dial window because the event loop is lagging. */
   late(nowMs: number): void {
     if (nowMs - this.#halvedMs < LATENESS_MS) return
     this.#halvedMs = nowMs
@@ -150,7 +154,7 @@ export class Dialler {
     if (this.#stopped) return
     this.#dueMs = Infinity
     for (const round of this.#rounds.values()) this.#hedge(round, nowMs)
-    // A dial moves its entry to the end: whoever waits longest is next when tokens are short.
+    // Dialing moves an entry to the end, so the longest-waiting entry is next when tokens are scarce.
     const waiting = [...this.#waiting]
     for (const entry of waiting) {
       if (this.#rounds.has(entry)) continue
@@ -180,7 +184,7 @@ export class Dialler {
       this.#dueMs = Math.min(this.#dueMs, backgroundAtMs)
       return
     }
-    // At the bound, the next outcome of a dial leads back here.
+    // At the concurrency limit. The next completed dial triggers another sweep.
     if (this.#inFlight[purpose] >= this.#config.dialsMax) return
     if (purpose === 'wanted' && this.#isWindowFull(nowMs)) return
     if (purpose === 'background' && !this.#redials.take(nowMs)) {
@@ -193,7 +197,7 @@ export class Dialler {
       entry,
       wanted: purpose === 'wanted',
       startedAtMs: nowMs,
-      // The dead need no second dial; somebody never tried, a seed, does.
+      // Do not hedge background dials that have failed before. The first dial to a seed is hedged.
       hedgeAtMs: purpose === 'background' && entry.failures > 0 ? Infinity : nowMs + this.#patienceMs,
       inFlight: 0,
       accepted: false,
@@ -206,8 +210,8 @@ export class Dialler {
   }
 
   /**
-   * Whether no more wanted dials may begin. A slow one without an answer does not count: it waits for the network, or for a
-   * peer that stands still.
+   * Whether the window for wanted dials is full. A slow dial without a response does not count, because it is waiting
+   * for the network or a stalled peer.
    */
   #isWindowFull(nowMs: number): boolean {
     const patienceMs = this.#patienceMs
@@ -223,7 +227,7 @@ export class Dialler {
     return true
   }
 
-  /** Time above which a dial is slow, even if this host or the others are busy. 0: nothing is known yet. */
+  /** Duration above which a dial counts as slow, adapted to host load. 0 until the first measurement. */
   get slowMs(): number {
     return SLOW_FACTOR * this.#typicalMs
   }
@@ -232,10 +236,13 @@ export class Dialler {
     return Math.max(this.#config.dialHedgeMs, this.slowMs)
   }
 
-  /** Sends a second dial after the first if it is time. Once accepted, no SYN is lost, and two take twice the time. */
+  /**
+   * Starts the hedged dial when it is due. An accepted connection is not hedged: no SYN was lost, and two handshakes
+   * would take twice as long.
+   */
   #hedge(round: Round, nowMs: number): void {
     if (round.accepted) return
-    // This process was late itself: an answer may lie unread.
+    // This process was delayed, so a response may be waiting unread. Postpone the hedged dial.
     if (nowMs - round.hedgeAtMs > this.#config.lateToleranceMs) round.hedgeAtMs = nowMs + this.#patienceMs
     if (nowMs < round.hedgeAtMs) {
       this.#dueMs = Math.min(this.#dueMs, round.hedgeAtMs)
@@ -260,7 +267,7 @@ export class Dialler {
         return
       }
       this.#outcome(round, outcome)
-      // There is room for another dial.
+      // A dial slot is free again.
       if (this.#waiting.size > 0) this.#dueMs = Math.min(this.#dueMs, this.#now())
     }
     const progress = (stage: DialStage): void => {
@@ -273,16 +280,17 @@ export class Dialler {
   #outcome(round: Round, outcome: DialOutcome): void {
     const { entry } = round
     if (round.settled) {
-      // This was the slower of two dials. Its peer may have taken it for the better one: links there go back to the other.
+      // This is the slower of two hedged dials. If the peer chose this connection, it falls back to the other one
+      // (links.ts).
       if (outcome.ok) outcome.connection.abort('hedged')
       return
     }
-    // A reset is an answer; silence is none while another attempt is under way.
+    // A TCP RST is a final result. A timeout is not, while the other attempt is still running.
     if (!outcome.ok && outcome.failure === 'unreachable' && round.inFlight > 0) return
     round.settled = true
     this.#rounds.delete(entry)
     const nowMs = this.#now()
-    // A dial that was accepted and never answered says nothing about how long the others take.
+    // Exclude dials that were accepted but never got a response from the average.
     if (outcome.ok || round.answered) this.#typicalMs += LATEST_SHARE * (nowMs - round.startedAtMs - this.#typicalMs)
     if (outcome.ok) {
       if (nowMs - this.#halvedMs >= LATENESS_MS) this.#window = Math.min(this.#config.dialsMax, this.#window + 1)
@@ -293,7 +301,7 @@ export class Dialler {
   #met(entry: DialEntry, connection: PeerConnection): void {
     if (this.#book.has(entry)) this.#book.met(entry, connection.peer, this.#now())
     this.#results.connected(entry, connection)
-    // The address is still dialled for somebody else who is said to be there, but not without a pause.
+    // The address is still dialed for another member that advertises it. Apply backoff to that dial.
     if (this.#purpose(entry) !== undefined) this.#book.failed(entry, this.#now())
     this.reconsider(entry)
   }

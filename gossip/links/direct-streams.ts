@@ -1,12 +1,12 @@
 /**
- * libp2p's streams, made to hand messages on at once. Between a socket and us a message passes four streams, and each of them
- * puts it into a queue, takes it out of there, and tells of it by an event: most of what an idle member does. Here a message
- * that finds nothing waiting goes straight on. The library's way stays for all else: streams that are paused, full, closing,
- * or heard by several.
+ * Fast path for libp2p streams. A message crosses four stream layers between the socket and gossip. By default each
+ * layer queues it, dequeues it and emits an event, which accounts for most of an idle node's work. With this patch, a
+ * message bypasses empty queues. The library's code still handles streams that are paused, full or closing, or that
+ * have several listeners.
  *
- *     socket ─▶ TCP ─▶ key ring ─▶ Noise ─▶ Yamux ─▶ stream of a lane ─▶ us, and back
+ *     socket ─▶ TCP ─▶ key ring ─▶ Noise ─▶ Yamux ─▶ channel stream ─▶ gossip, and back
  */
-/** Data in several pieces, as libp2p has them. */
+/** libp2p's list of buffer chunks. */
 interface Pieces {
   byteLength: number
   sublist: (start?: number) => Pieces
@@ -15,7 +15,7 @@ interface Pieces {
 type Data = Uint8Array | Pieces
 type Hear = (event: { data: Data }) => void
 
-/** Parts of the inside of libp2p's AbstractMessageStream that are used here. */
+/** The internals of libp2p's AbstractMessageStream that this patch uses. */
 interface Inside {
   readStatus: string
   remoteWriteStatus: string
@@ -51,8 +51,8 @@ const FUNCTIONS = [
 ] as const satisfies (keyof Inside)[]
 
 /**
- * Makes a stream hand its messages on at once. To be called before the one who is to hear them adds a listener.
- * @returns false for a stream that is not as described here: it is left as it is
+ * Enables the fast path on a stream. Call it before adding the message listener.
+ * @returns false if the stream's internals do not match `Inside`; the stream is then left unchanged
  */
 export function handOnDirectly(stream: object): boolean {
   if (!isAsDescribed(stream)) return false
@@ -90,7 +90,8 @@ function hearDirectly(stream: Inside): void {
       return
     }
     plain[0]!({ data })
-    // The end of the stream may have come with the message, and is told once everything is read.
+    // The end of the stream may have arrived with this message. libp2p signals it only after the read buffer is
+    // drained.
     if (stream.remoteWriteStatus === 'closed') stream.dispatchReadBuffer()
   }
 }
@@ -113,7 +114,7 @@ function sendDirectly(stream: Inside): void {
 
 function sendNow(stream: Inside, data: Data): ReturnType<Inside['sendData']> {
   const { writeBuffer } = stream
-  // `sendData` takes what has gone from the list that it gets, so it gets one of its own.
+  // `sendData` consumes the list that it receives, so pass it a separate list.
   writeBuffer.append(data)
   const pieces = writeBuffer.sublist()
   writeBuffer.consume(pieces.byteLength)
@@ -125,7 +126,7 @@ function sendNow(stream: Inside, data: Data): ReturnType<Inside['sendData']> {
     throw error
   } finally {
     stream.sendingData = false
-    // Somebody who closes the stream meanwhile waits for this event.
+    // A concurrent `close` call waits for this event.
     if (stream.writeStatus !== 'writable') stream.safeDispatchEvent('idle')
   }
 }

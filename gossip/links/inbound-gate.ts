@@ -1,21 +1,21 @@
 /**
- * Hangs up on strangers who connect too often, before libp2p sees them, or Node's HTTP server: whoever floods a port opens
- * thousands of connections a second, on the thread that has to answer probes. A connection that libp2p refuses takes some
- * 0.15 ms of that thread; to accept a socket and to reset it, 0.1 ms.
+ * Rate limit for inbound TCP connections, applied before libp2p or Node's HTTP server sees them. A connection flood
+ * opens thousands of connections per second on the thread that must also answer probes. Rejecting a connection in
+ * libp2p takes about 0.15 ms. Accepting and resetting the socket takes 0.1 ms.
  *
- *     a host that was a peer before    CONNECTS_PER_SECOND
- *     any other                        the same, and STRANGERS_PER_SECOND for all of them together
+ *     previously authenticated host    CONNECTS_PER_SECOND
+ *     any other host                   the same, plus a shared limit of STRANGERS_PER_SECOND
  */
 import { Server, type Socket } from 'node:net'
 import type { Transport } from '@libp2p/interface'
 import { TokenBucket } from '../rate-limit.ts'
 
-/** Connections taken from one host per second; a whole lab may sit behind one address. */
+/** Connections accepted per host and second. A whole lab cluster may share one address. */
 export const CONNECTS_PER_SECOND = 64
 const STRANGERS_PER_SECOND = 256
-/** Connections of strangers taken at once: a whole cluster may start together. */
+/** Burst limit for connections from unknown hosts. A whole cluster may start at once. */
 const STRANGERS_AT_ONCE = 1_024
-/** Hosts whose connections are counted, and hosts that were peers: as many as there can be members, and their successors. */
+/** Maximum rate-limited hosts and maximum remembered peers: the maximum cluster size plus replacement hosts. */
 const HOSTS_MAX = 2_048
 
 export class InboundGate {
@@ -30,7 +30,7 @@ export class InboundGate {
     this.#strangers = new TokenBucket(STRANGERS_PER_SECOND, STRANGERS_AT_ONCE, now())
   }
 
-  /** Notes that somebody at this host has proved to hold the key, and an identity that may come in. */
+  /** Marks a host as a peer after it has authenticated with the cluster key and an allowed identity. */
   met(host: string): void {
     this.#peers.delete(host)
     this.#peers.add(host)
@@ -41,7 +41,7 @@ export class InboundGate {
     return this.#peers.has(host)
   }
 
-  /** Whether one more connection of this host is looked at. */
+  /** Whether another connection from this host is within the rate limits. */
   admits(host: string): boolean {
     const nowMs = this.#now()
     const connects = this.#connects.get(host) ?? new TokenBucket(CONNECTS_PER_SECOND, CONNECTS_PER_SECOND, nowMs)
@@ -53,8 +53,8 @@ export class InboundGate {
 }
 
 /**
- * Makes the listeners of a transport ask `admits` about each connection first. Their server belongs to the library's inside:
- * a listener that has none is left alone.
+ * Makes a transport's listeners check each connection with `admits` first. The listener's `server` is a libp2p
+ * internal, so a listener without it is left unchanged.
  */
 export function guardListeners(transport: Transport, admits: (host: string) => boolean): void {
   const createListener = transport.createListener.bind(transport)
@@ -66,7 +66,7 @@ export function guardListeners(transport: Transport, admits: (host: string) => b
   }
 }
 
-/** Makes those who take the connections of this server up to now hear only of hosts that are admitted. */
+/** Wraps the server's existing `connection` listeners so that they receive only admitted connections. */
 export function guardServer(server: Server, admits: (host: string) => boolean): void {
   const takers = server.listeners('connection')
   server.removeAllListeners('connection')
@@ -75,7 +75,8 @@ export function guardServer(server: Server, admits: (host: string) => boolean): 
       for (const take of takers) Reflect.apply(take, server, [socket])
       return
     }
-    // A reset leaves nothing behind in the kernel. Without a listener, the socket's own error would be thrown at us.
+    // A TCP RST leaves no state in the kernel. Without an error listener, a socket error would be an uncaught
+    // exception.
     socket.on('error', () => undefined)
     socket.resetAndDestroy()
   })

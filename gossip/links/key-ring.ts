@@ -1,14 +1,15 @@
 /**
- * The pre-shared keys under every connection, as a libp2p connection protector. On the wire it is libp2p's "Private
- * Networks" version 1: each end sends a nonce, then everything is enciphered with XSalsa20 under the key and the
- * sender's nonce. Unlike @libp2p/pnet it holds several keys on one port, so that a key can be changed without a gap:
+ * Pre-shared key encryption for every connection, as a libp2p connection protector. The wire protocol is libp2p's
+ * "Private Networks" version 1: each end sends a nonce, and all further data is encrypted with XSalsa20 using the key
+ * and the sender's nonce. Unlike @libp2p/pnet, this protector accepts several keys on one port, which allows key
+ * rotation without downtime:
  *
- *     1. every member accepts old and new     [old, new]
- *     2. every member dials with the new      [new, old]
- *     3. every member drops the old           [new]
+ *     1. every member accepts both keys         [old, new]
+ *     2. every member dials with the new key    [new, old]
+ *     3. every member drops the old key         [new]
  *
- * The dialler uses the first key, or the one that it is told to try. The listener recognises the key: the dialler's
- * first words are always the header of multistream-select, so the right key is the one that deciphers them.
+ * The dialer uses the first key, unless the dial specifies another. The listener detects the key by trial decryption,
+ * because the dialer always starts with the multistream-select header.
  */
 import { timingSafeEqual } from 'node:crypto'
 import type { ConnectionProtector, Logger, MessageStream, MultiaddrConnection } from '@libp2p/interface'
@@ -19,26 +20,29 @@ import { handOnDirectly } from './direct-streams.ts'
 import { GossipError } from '../errors.ts'
 import type { DialStage } from '../network.ts'
 
-/** Length of a nonce, set by the specification. */
+/** Nonce length, fixed by the specification. */
 const NONCE_BYTES = 24
-/** First words of both ends (multistream-select 1.0): the length of the line, the line. */
+/** The multistream-select 1.0 header that both ends send first: a length byte and the protocol line. */
 const FIRST_WORDS = Buffer.from('\x13/multistream/1.0.0\n', 'latin1')
-/** Keys in use at one time. Two are needed for a rotation. */
+/** Maximum number of active keys. A rotation needs two. */
 export const KEYS_MAX = 4
-/** Limit for a peer that says nothing, where the caller sets none of its own. */
+/** Default handshake timeout, used if the caller passes no abort signal. */
 const HANDSHAKE_MS = 1_000
-/** Bytes that a peer may send before the nonces and first words are read; an honest one waits for our answer after some 60. */
+/** Maximum bytes buffered before the nonce and header are read. A normal peer sends about 60 bytes and then waits. */
 const EARLY_BYTES_MAX = 65_536
-/** Time that a dialler has to show a key. That takes next to no CPU, so that even a busy member manages. */
+/**
+ * Time limit for a dialer to prove that it has a key. The proof needs almost no CPU, so even a busy member meets this
+ * limit.
+ */
 const SHOW_KEY_MS = 3_000
 
-/** One dial: which key it uses, and what became of it. */
+/** One dial attempt: its key and its progress. */
 export interface KeyAttempt {
   readonly key: Uint8Array
   readonly progress: (stage: DialStage) => void
   /** Whether the peer has sent its nonce. */
   greeted: boolean
-  /** Whether the peer's next words made sense: then it has the key. */
+  /** Whether the peer's header decrypted correctly, which proves that the peer has the key. */
   understood: boolean
 }
 
@@ -47,22 +51,22 @@ export interface ProtectOptions {
   attempt?: KeyAttempt
 }
 
-/** Error for a dialler whose key is none of ours. */
+/** The dialer's key matches none of this node's keys. */
 export class UnknownKeyError extends Error {
   override readonly name = 'UnknownKeyError'
 }
 
-/** Error for a dialler whose proof of the key was sent before: recorded, then, by somebody who need not have the key. */
+/** The dialer replayed an earlier handshake. An attacker can do this without having the key. */
 export class RepeatedKeyError extends Error {
   override readonly name = 'RepeatedKeyError'
 }
 
-/** Nonces kept of diallers that have shown a key: of the last so many handshakes nobody can repeat one. */
+/** Size of the nonce cache for replay protection. Only nonces of dialers with a valid key are cached. */
 const NONCES_MAX = 4_096
 
 export class KeyRing implements ConnectionProtector {
   #keys: readonly Uint8Array[]
-  /** Keys of connections, by the timeline object, which a connection shares with the socket it is made of. */
+  /** Each connection's key, indexed by the `timeline` object that the connection shares with its underlying socket. */
   readonly #keyOf = new WeakMap<object, Uint8Array>()
 
   readonly #nonces = new Set<string>()
@@ -72,19 +76,19 @@ export class KeyRing implements ConnectionProtector {
     this.#keys = parseKeys(contents)
   }
 
-  /** Replaces the keys. Throws GossipError. Connections that were made with a key that is gone go on; see `isCurrent`. */
+  /** Replaces the keys. Throws GossipError. Connections that use a removed key stay open; see `isCurrent`. */
   setKeys(contents: readonly Uint8Array[]): void {
     const keys = parseKeys(contents)
-    // The same objects for the same keys: connections refer to them.
+    // Keep the existing objects for unchanged keys, because connections reference them by identity.
     this.#keys = keys.map((key) => this.#keys.find((held) => timingSafeEqual(held, key)) ?? key)
   }
 
-  /** Keys in use; the first is the one to dial with. */
+  /** Active keys. The first is used for dialing. */
   get keys(): readonly Uint8Array[] {
     return this.#keys
   }
 
-  /** Whether the key of this connection is still in use. */
+  /** Whether the connection's key is still active. */
   isCurrent(connection: { timeline: object }): boolean {
     const key = this.#keyOf.get(connection.timeline)
     return key === undefined || this.#keys.includes(key)
@@ -133,7 +137,10 @@ export class KeyRing implements ConnectionProtector {
     })
   }
 
-  /** Key under which these are a dialler's first words. All are tried, so that time tells nothing about which. */
+  /**
+   * Finds the key that decrypts the dialer's header. Always tries all keys, so that timing does not reveal which one
+   * matched.
+   */
   #recognise(enciphered: Uint8Array, nonce: Uint8Array): Uint8Array {
     let found: Uint8Array | undefined
     for (const key of this.#keys) {
@@ -141,14 +148,14 @@ export class KeyRing implements ConnectionProtector {
       if (timingSafeEqual(cipher.update(enciphered), FIRST_WORDS)) found = key
       cipher.finalize()
     }
-    if (found === undefined) throw new UnknownKeyError('the dialler has another key')
+    if (found === undefined) throw new UnknownKeyError('the dialer uses a different cluster key')
     this.#spend(Buffer.from(nonce).toString('latin1'))
     return found
   }
 
-  /** Takes each nonce once. What follows costs a key exchange: it is only for those who have said the first words themselves. */
+  /** Rejects a reused nonce, so that a replayed handshake cannot trigger the expensive key exchange that follows. */
   #spend(nonce: string): void {
-    if (this.#nonces.has(nonce)) throw new RepeatedKeyError('the dialler repeats an earlier handshake')
+    if (this.#nonces.has(nonce)) throw new RepeatedKeyError('the dialer replayed an earlier handshake')
     this.#nonces.add(nonce)
     if (this.#nonces.size > NONCES_MAX) this.#nonces.delete(this.#nonces.values().next().value!)
   }
@@ -158,8 +165,8 @@ function parseKeys(contents: readonly Uint8Array[]): Uint8Array[] {
   if (contents.length === 0 || contents.length > KEYS_MAX) {
     throw new GossipError(
       'E_GOSSIP_CLUSTER_KEY',
-      `there are ${contents.length} cluster keys`,
-      `Name 1 to ${KEYS_MAX}: the one to dial with first, then those that others may still use.`,
+      `invalid number of cluster keys: ${contents.length}`,
+      `Configure 1 to ${KEYS_MAX} keys: first the key for outbound connections, then any keys that peers may still use.`,
     )
   }
   return contents.map((content) => {
@@ -174,9 +181,9 @@ interface EncipheredInit {
   key: Uint8Array
   localNonce: Uint8Array
   remoteNonce: Uint8Array
-  /** Data that has been read already. */
+  /** Data already read from the underlying connection. */
   received: Uint8Array | undefined
-  /** Dial that is to be told whether the peer has the key. */
+  /** The dial attempt to notify of whether the peer has the key. */
   attempt: KeyAttempt | undefined
 }
 
@@ -237,7 +244,10 @@ class Enciphered extends AbstractMultiaddrConnection {
     this.onData(plain)
   }
 
-  /** Judges by the first words whether the peer has the key: a wrong one makes noise of them. A segment may end within them. */
+  /**
+   * Checks whether the peer has the key: a wrong key decrypts the header to random bytes. The first TCP segment may
+   * contain only part of the header.
+   */
   #judge(attempt: KeyAttempt, plain: Uint8Array): void {
     this.#attempt = undefined
     const length = Math.min(plain.length, FIRST_WORDS.length)
@@ -245,7 +255,7 @@ class Enciphered extends AbstractMultiaddrConnection {
     if (attempt.understood) attempt.progress('answered')
   }
 
-  /** Gives back the memory of the ciphers, which is their own: nobody else does. */
+  /** Frees the ciphers' memory, which is not garbage collected. */
   #wipe(): void {
     if (this.#over) return
     this.#over = true

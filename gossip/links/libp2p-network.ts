@@ -1,9 +1,9 @@
 /**
- * The network seam over libp2p streams. A connection carries one long-lived stream for probes, opened by the dialler and
- * used in both directions, and per direction one for bulk and one for questions, opened when first needed; so probes
- * never queue behind either, and no message pays for a stream of its own (2 ms instead of 0.2 ms of CPU).
+ * Implements `Network` over libp2p streams. Each connection has one long-lived bidirectional probe stream, opened by
+ * the dialer. Each direction also has a bulk stream and an RPC stream, opened on first use. Probes therefore never
+ * queue behind other traffic, and no message pays for opening a stream (2 ms of CPU instead of 0.2 ms).
  *
- * Streams keep no message boundaries, so every message is preceded by its length: 4 bytes, big endian.
+ * Streams do not preserve message boundaries, so each message has a length prefix: 4 bytes, big endian.
  */
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
@@ -14,28 +14,30 @@ import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p
 import type { DialOutcome, DialStage, Lane, Network, NetworkHandlers, PeerConnection } from '../network.ts'
 
 const PROBE_PROTOCOL = '/dpr/probe/1'
-/** Lanes with a stream per direction. */
+/** Channels that use one stream per direction. */
 const STREAM_PROTOCOLS = { bulk: '/dpr/bulk/1', ask: '/dpr/ask/1' } as const
 const LANES = ['bulk', 'ask'] as const
 type StreamLane = (typeof LANES)[number]
-/** Most streams of one protocol on one connection; the peer opens one, a second may overlap while it is replaced. */
+/** Maximum streams per protocol and connection. The peer opens one, and a second may overlap during replacement. */
 const STREAMS_MAX = 2
 
 interface Libp2pNetworkOptions {
-  /** Private key of the node's identity. Absent: an identity for this once. */
+  /** Private key of the node's identity. If absent, a temporary identity is generated. */
   privateKey?: PrivateKey
-  /** Contents of the cluster key files, the one to dial with first. */
+  /** Contents of the cluster key files. The first key is used for dialing. */
   clusterKeys: readonly Uint8Array[]
-  /** Node address and gossip port. Absent: the node only dials. */
+  /** Node IP and gossip port. If absent, the node only dials. */
   listen?: Endpoint
-  /** Another address to listen at, with the same port: where it cannot be had yet, it is tried again. */
+  /** Additional IPv6 address to listen on, with the same port. Binding is retried until the address is available. */
   listenIpv6?: string | undefined
   connectionsMax: number
-  /** Time for key exchange and stream negotiation together, from the TCP connection on, at either end. */
+  /**
+   * Timeout for key exchange and stream negotiation together, measured from TCP connect. Applies to both directions.
+   */
   handshakeMs: number
-  /** Longest frame that is read or written. */
+  /** Maximum frame size, sent or received. */
   frameBytesMax: number
-  /** Lanes that are offered besides the one for probes; older versions offer fewer. */
+  /** Channels offered in addition to the probe channel. Older versions offer fewer. */
   lanes?: readonly StreamLane[]
 }
 
@@ -47,7 +49,7 @@ export class Libp2pNetwork implements Network {
   readonly #shared: Shared
   readonly #connections = new Map<Connection, Libp2pConnection>()
 
-  /** Creates a network; nothing is open yet. Throws GossipError for invalid keys. */
+  /** Creates the network without opening sockets. Throws GossipError for invalid keys. */
   static async create(options: Libp2pNetworkOptions): Promise<Libp2pNetwork> {
     const keys = new KeyRing(options.clusterKeys)
     const shared: Shared = { handlers: undefined, allowed: undefined, options }
@@ -112,7 +114,7 @@ export class Libp2pNetwork implements Network {
       progress?.(stage)
     })
     deadline.end()
-    // Whatever has become of the connection since: its dialler is told first that there is one, and then that it is over.
+    // Report the connection first, even if it has closed meanwhile. `begin` then reports the close.
     done(outcome)
     if (outcome.ok) outcome.connection.begin()
   }
@@ -125,39 +127,45 @@ export class Libp2pNetwork implements Network {
     await this.#node.stop()
   }
 
-  /** Whether somebody at this address speaks with our key; whoever it is learns nothing about us. */
+  /**
+   * Tests whether the peer at this address has this node's cluster key, without joining or revealing the node's record.
+   */
   async knock(address: string, timeoutMs: number): Promise<'open' | 'key' | 'closed'> {
     const signal = AbortSignal.timeout(timeoutMs)
     const dialled = await this.#node.dial(address, signal)
-    // A peer that hangs up refuses the key; one that says nothing may be busy.
+    // A peer that closes the connection has rejected the key. A peer that times out may just be busy.
     if (!dialled.ok) return dialled.failure === 'key' && !signal.aborted ? 'key' : 'closed'
-    abortConnection(dialled.connection, 'only asking')
+    abortConnection(dialled.connection, 'test connection')
     return 'open'
   }
 
-  /** Id of the peer that speaks with our key at this address, proved by the handshake; undefined: nobody within that time. */
+  /**
+   * Returns the authenticated id of the peer at this address, or undefined if no handshake succeeds within the timeout.
+   */
   async identify(address: string, timeoutMs: number): Promise<string | undefined> {
     const dialled = await this.#node.dial(address, AbortSignal.timeout(timeoutMs))
     if (!dialled.ok) return undefined
-    abortConnection(dialled.connection, 'only asking')
+    abortConnection(dialled.connection, 'test connection')
     return dialled.connection.remotePeer.toString()
   }
 
   /**
-   * Replaces the keys, of which the first is for dialling. Returns the connections that were made with a key that is gone:
-   * they are the caller's to end. Throws GossipError.
+   * Replaces the keys. The first key is used for dialing. Returns the connections that use a removed key, which the
+   * caller must close. Throws GossipError.
    */
   setKeys(clusterKeys: readonly Uint8Array[]): PeerConnection[] {
     this.#keys.setKeys(clusterKeys)
     return [...this.#connections].filter(([below]) => !this.#keys.isCurrent(below)).map(([, connection]) => connection)
   }
 
-  /** Open connections by the key they were made with, in the order of the keys. */
+  /** Number of open connections per key, in key order. */
   connectionsByKey(): number[] {
     return this.#keys.countByKey(this.#connections.keys())
   }
 
-  /** Sets the peers that get in or are dialled from now on; undefined: everybody with the key. Ends the connections of others. */
+  /**
+   * Sets the peers allowed in both directions and disconnects all others. Undefined allows every peer that has the key.
+   */
   setAllowList(ids: readonly string[] | undefined): void {
     this.#shared.allowed = ids === undefined ? undefined : new Set(ids)
     if (ids === undefined) return
@@ -187,7 +195,7 @@ export class Libp2pNetwork implements Network {
 
   #accept(below: Connection, probe: Stream): void {
     if (this.#connections.has(below) || this.#shared.handlers === undefined) {
-      probe.abort(new Error('one probe stream is enough'))
+      probe.abort(new Error('duplicate probe stream'))
       return
     }
     const connection = this.#wrap(below, probe, addressOfPeer(below.remoteAddr))
@@ -214,7 +222,7 @@ export class Libp2pNetwork implements Network {
     return connection
   }
 
-  /** Ends an inbound connection that gets no probe stream in time: without a use, it takes a place that somebody else needs. */
+  /** Closes an inbound connection that opens no probe stream in time, because it occupies a connection slot. */
   #expectProbeStream(below: Connection): void {
     if (below.direction !== 'inbound') return
     const timer = setTimeout(() => {
@@ -225,7 +233,7 @@ export class Libp2pNetwork implements Network {
   }
 }
 
-/** State that the network and its connections both look at. */
+/** State shared by the network and its connections. */
 interface Shared {
   handlers: NetworkHandlers | undefined
   allowed: ReadonlySet<string> | undefined
@@ -269,7 +277,7 @@ class Libp2pConnection implements PeerConnection {
     this.ended()
   }
 
-  /** Lets frames come, once the owner knows of the connection. */
+  /** Starts delivering frames. Call it after the connection has been reported to its owner. */
   begin(): void {
     this.#begun = true
     if (this.#over) this.#tell()
@@ -283,8 +291,8 @@ class Libp2pConnection implements PeerConnection {
       if (this.#over) return
       const frames = decoder.push(data.subarray())
       if (frames === undefined) {
-        this.#shared.handlers?.stranger(hostOf(this.address), 'a frame is too long')
-        this.abort('a frame is too long')
+        this.#shared.handlers?.stranger(hostOf(this.address), 'frame too large')
+        this.abort('frame too large')
         return
       }
       for (const frame of frames) if (!this.#over) this.#shared.handlers?.frame(this, lane, frame)
@@ -316,11 +324,11 @@ class Libp2pConnection implements PeerConnection {
       const stream = await this.#below.newStream(STREAM_PROTOCOLS[lane], { signal })
       handOnDirectly(stream)
       this.#streams[lane] = stream
-      // A lane that loses a frame ends the connection, and so does one that cannot be opened.
-      stream.addEventListener('close', () => this.abort(`the ${lane} stream ended`))
-      if (!write(stream, first)) this.abort(`the ${lane} stream is stuck`)
+      // Close the connection if a channel loses a frame or cannot be opened.
+      stream.addEventListener('close', () => this.abort(`the ${lane} stream closed`))
+      if (!write(stream, first)) this.abort(`the ${lane} stream is not writable`)
     } catch (error) {
-      if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`no ${lane} stream`)
+      if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`cannot open the ${lane} stream`)
       this.#streams[lane] = 'unsupported'
       this.#tellUnsupported(lane)
     }
@@ -338,7 +346,7 @@ function write(stream: Stream, frame: Uint8Array): boolean {
   }
 }
 
-/** Aborts a connection. libp2p's abort throws if a layer below is closed already. */
+/** Aborts a connection. libp2p's `abort` throws if a lower layer is already closed. */
 function abortConnection(connection: Connection, reason: string): void {
   if (connection.status === 'closed' || connection.status === 'aborted' || connection.status === 'reset') return
   try {
@@ -348,7 +356,7 @@ function abortConnection(connection: Connection, reason: string): void {
   }
 }
 
-/** Length of a frame's header, which holds the length of its body. */
+/** Size of a frame's length prefix. */
 const HEADER_BYTES = 4
 
 export function encodeFrame(body: Uint8Array): Uint8Array {
@@ -358,7 +366,7 @@ export function encodeFrame(body: Uint8Array): Uint8Array {
   return frame
 }
 
-/** Splits one direction of a stream into frames. A length beyond the bound is refused before a byte of the body is stored. */
+/** Splits a byte stream into frames. An oversized length prefix is rejected before any of the body is buffered. */
 export class FrameDecoder {
   readonly #bytesMax: number
   #buffer = new Uint8Array(0)
@@ -367,7 +375,10 @@ export class FrameDecoder {
     this.#bytesMax = bytesMax
   }
 
-  /** Frames completed by this chunk; undefined if the stream announces one that is too long: then it must be aborted. */
+  /**
+   * Returns the frames completed by this chunk. Returns undefined for an oversized frame, and the caller must then
+   * abort the stream.
+   */
   push(chunk: Uint8Array): Uint8Array[] | undefined {
     const data = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk])
     const view = new DataView(data.buffer, data.byteOffset, data.byteLength)
@@ -380,13 +391,13 @@ export class FrameDecoder {
       frames.push(data.subarray(offset + HEADER_BYTES, offset + HEADER_BYTES + length))
       offset += HEADER_BYTES + length
     }
-    // The rest is copied: the chunk belongs to the stream below.
+    // Copy the remainder, because the underlying stream owns the chunk.
     this.#buffer = data.slice(offset)
     return frames
   }
 }
 
-/** Abort signal whose time can begin anew, and which does not fire any more once it has ended. */
+/** A restartable timeout with an abort signal. The signal does not fire after `end`. */
 class Deadline {
   readonly #controller = new AbortController()
   #timer: NodeJS.Timeout | undefined
@@ -401,7 +412,7 @@ class Deadline {
 
   begin(ms: number): void {
     clearTimeout(this.#timer)
-    this.#timer = setTimeout(() => this.#controller.abort(new DOMException('its time is up', 'TimeoutError')), ms)
+    this.#timer = setTimeout(() => this.#controller.abort(new DOMException('dial timed out', 'TimeoutError')), ms)
   }
 
   end(): void {

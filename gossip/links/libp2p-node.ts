@@ -1,7 +1,8 @@
 /**
- * The libp2p node under our network: TCP, the cluster's keys, Noise, Yamux, and as little else as possible (no identify,
- * no ping, no connection monitor: probes are our own; no dial queue: it joins dials to one address, and a second dial
- * beside a slow one must be a second connection). Also who gets in, and the translation of its errors into ours.
+ * A minimal libp2p node: TCP, pre-shared cluster keys, Noise and Yamux. Identify, ping and the connection monitor are
+ * off, because gossip has its own probes. The dial queue is bypassed, because it merges dials to one address and a
+ * hedged dial needs a separate connection. This file also limits inbound handshakes and maps libp2p errors to gossip
+ * errors.
  */
 import { muxers } from './muxer.ts'
 import { noise } from '@libp2p/noise'
@@ -30,24 +31,24 @@ import { INCOMPLETE_REASON, TWIN_REASON } from '../rate-limit.ts'
 interface NodeOptions {
   privateKey: PrivateKey
   keys: KeyRing
-  /** Endpoint to listen at. Absent: the node only dials. */
+  /** Endpoint to listen on. If absent, the node only dials. */
   listen?: Endpoint
   connectionsMax: number
-  /** Time for whatever an inbound connection has to do before it is ready. */
+  /** Timeout for the whole setup of an inbound connection. */
   handshakeMs: number
-  /** Whether this peer may be talked to. */
+  /** Whether the peer is allowed to connect. */
   admits: (id: string) => boolean
-  /** Tells that an inbound connection was refused, or ended before it had proved that it may come in. */
+  /** Called when an inbound connection is rejected, or closes before it has authenticated. */
   onStranger: (address: string, reason: string) => void
 }
 
-/** Parts that the node is made of and does not offer. */
+/** libp2p components that its public API does not expose. */
 interface Inner {
   transport: Transport
   upgrader: Upgrader
 }
 
-/** Creates a node without starting it: no socket is open yet. */
+/** Creates the node without starting it or opening sockets. */
 export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   const { listen, keys, connectionsMax, handshakeMs } = options
   const gate = new InboundGate(() => performance.now())
@@ -74,7 +75,8 @@ export async function createNode(options: NodeOptions): Promise<ClusterNode> {
       inboundUpgradeTimeout: handshakeMs,
       outboundStreamProtocolNegotiationTimeout: handshakeMs,
       inboundStreamProtocolNegotiationTimeout: handshakeMs,
-      // The gate has counted these connections, and lets as many through at once as in a second.
+      // InboundGate has already rate-limited these connections. Its burst equals its per-second rate, hence the factor
+      // of 2.
       inboundConnectionThreshold: 2 * CONNECTS_PER_SECOND,
       maxIncomingPendingConnections: INBOUND_PENDING_MAX,
       reconnectRetries: 0,
@@ -88,7 +90,7 @@ export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   return new ClusterNode(libp2p, inner as Inner, keys)
 }
 
-/** Gate for the allow-list. Ids are proved only once a connection is encrypted, so that is where the list counts. */
+/** Enforces the allow-list. The check runs after the Noise handshake, because peer ids are authenticated only then. */
 function gater({ admits }: NodeOptions, watch: HandshakeWatch): ConnectionGater {
   const denies = (peer: PeerId): boolean => !admits(peer.toString())
   return {
@@ -108,7 +110,7 @@ export class ClusterNode {
   readonly libp2p: Libp2p
   readonly #inner: Inner
   readonly #keys: KeyRing
-  /** The key to begin with at an address, where that is not the first one. */
+  /** The key to try first for each address, if it is not the primary key. */
   readonly #keyFor = new Map<string, Uint8Array>()
   #listener: Listener | undefined
   #timer: NodeJS.Timeout | undefined
@@ -120,7 +122,10 @@ export class ClusterNode {
     this.#keys = keys
   }
 
-  /** Listens at another address of this host as well, from when that can be had: at a boot, IPv6 takes its time. */
+  /**
+   * Also listens on a second address. Retries until the address is available, because IPv6 addresses appear late during
+   * boot.
+   */
   async listenToo(endpoint: Endpoint): Promise<void> {
     if (this.#isStopped) return
     const listener = this.#inner.transport.createListener({ upgrader: this.#inner.upgrader })
@@ -141,13 +146,14 @@ export class ClusterNode {
     await Promise.all([this.#listener?.close(), this.libp2p.stop()])
   }
 
-  /** Makes a new connection, with the key that fits. Never rejects. */
+  /** Opens a new connection, trying each key until one matches. Never rejects. */
   async dial(
     address: string,
     signal: AbortSignal,
     progress: (stage: DialStage) => void = () => undefined,
   ): Promise<NodeDialOutcome> {
-    // The transport ties the socket to its signal for good: one that fires later would end a connection in use.
+    // The transport binds the socket to its signal permanently. Use a separate signal, so that a later timeout cannot
+    // close a live connection.
     const dialling = new AbortController()
     const expire = (): void => dialling.abort(signal.reason)
     if (signal.aborted) expire()
@@ -172,7 +178,7 @@ export class ClusterNode {
         failure = classify(error, attempt)
       }
       if (failure !== 'key') break
-      // Where the misunderstanding took all the time there was, the next dial begins with the next key.
+      // A key mismatch can use up the whole timeout, so start the next dial with the next key.
       this.#remember(address, keys[(i + 1) % keys.length]!)
       if (signal.aborted) break
     }
@@ -181,7 +187,7 @@ export class ClusterNode {
 
   #connect(address: string, signal: AbortSignal, attempt: KeyAttempt): Promise<Connection> {
     const port = Number(address.slice(address.lastIndexOf(':') + 1))
-    // The options go through the transport and the upgrader to the protector, which looks for the attempt.
+    // The transport and the upgrader pass these options to the protector, which reads `attempt`.
     const options: ProtectOptions & { signal: AbortSignal; upgrader: Upgrader } = {
       signal,
       upgrader: this.#inner.upgrader,
@@ -196,7 +202,9 @@ export class ClusterNode {
     return [...keys.slice(first), ...keys.slice(0, first)]
   }
 
-  /** Remembers the key to begin with at an address. Only addresses that have not followed a change of keys yet take room. */
+  /**
+   * Remembers which key to try first for an address. Only peers that have not completed a key rotation need an entry.
+   */
   #remember(address: string, key: Uint8Array): void {
     if (key === this.#keys.keys[0]) this.#keyFor.delete(address)
     else if (this.#keyFor.size < KEY_NOTES_MAX) this.#keyFor.set(address, key)
@@ -207,10 +215,10 @@ const KEY_NOTES_MAX = 2_048
 const LISTEN_RETRY_MS = 5_000
 
 /**
- * Classifies a failed dial. With another key everything after the two nonces deciphers to noise. A peer with a key ring hangs
- * up at once; one with plain @libp2p/pnet reads a nonsensical length and hangs up in two cases of three, else it waits until
- * time is up. So a peer that sent its nonce and then said nothing sensible has another key, while one that sent nothing at
- * all, or something sensible, is merely stuck.
+ * Classifies a failed dial. With the wrong key, all data after the two nonces decrypts to random bytes. A peer that
+ * uses KeyRing disconnects immediately. A peer that uses plain @libp2p/pnet reads a random length, and disconnects in
+ * two of three cases or else waits until the timeout. So a nonce without a valid header means a key mismatch. A peer
+ * that sent nothing, or sent a valid header, is just unresponsive.
  */
 function classify(error: unknown, { greeted, understood }: KeyAttempt): DialFailure {
   const { code, name, message } = error as { code?: string; name?: string; message?: string }
@@ -224,7 +232,7 @@ function classify(error: unknown, { greeted, understood }: KeyAttempt): DialFail
     : 'unreachable'
 }
 
-/** Starts to listen. Rejects with a GossipError that names the address. */
+/** Starts listening. Rejects with a GossipError that names the address. */
 export async function startNode(node: Libp2p, listen: Endpoint = { address: 'none', port: 0 }): Promise<void> {
   const where = endpointText(listen)
   try {
@@ -236,14 +244,14 @@ export async function startNode(node: Libp2p, listen: Endpoint = { address: 'non
       throw new GossipError(
         'E_GOSSIP_PORT_IN_USE',
         `the gossip port ${where} is in use`,
-        `Stop the other process (\`ss -ltnp 'sport = :${listen.port}'\` names it) or set another gossip.port.`,
+        `Stop the other process (\`ss -ltnp 'sport = :${listen.port}'\` shows it) or change gossip.port.`,
         error,
       )
     }
     if (text.includes('EADDRNOTAVAIL')) {
       throw new GossipError(
         'E_GOSSIP_ADDRESS_UNAVAILABLE',
-        `the node address ${listen.address} is on no interface of this host`,
+        `node IP ${listen.address} is not assigned to any interface on this host`,
         'Set nodeAddress to an address that `ip address` shows on this host.',
         error,
       )
@@ -251,7 +259,7 @@ export async function startNode(node: Libp2p, listen: Endpoint = { address: 'non
     throw new GossipError(
       'E_GOSSIP_LISTEN',
       `cannot listen on ${where}`,
-      'See the cause for what the system said.',
+      'See the cause for the underlying system error.',
       error,
     )
   }
@@ -259,13 +267,21 @@ export async function startNode(node: Libp2p, listen: Endpoint = { address: 'non
 
 // -- inbound handshakes -----------------------------------------------------------------------------------------------
 
-/** Most inbound handshakes under way at one time; further ones are hung up on, and come again a little later. */
+/** Maximum concurrent inbound handshakes. Further connections are closed, and their dialers retry later. */
 const INBOUND_PENDING_MAX = 128
-/** Most connections of one host that have not shown a key yet. Below the whole, or one stranger could keep all out. */
+/**
+ * Maximum unauthenticated connections per host. Lower than the total limit, so that one attacker cannot block all
+ * peers.
+ */
 const UNKNOWN_PER_HOST_MAX = 32
-/** Most handshakes under way with one host, with or without a key. A host has one daemon, which makes a few at a time. */
+/**
+ * Maximum concurrent handshakes per host, with or without a valid key. A host runs one daemon, which needs only a few.
+ */
 const PENDING_PER_HOST_MAX = 64
-/** Most connections that have not shown a key yet, of all hosts that were no peers before: peers find a place all the same. */
+/**
+ * Maximum unauthenticated connections from all unknown hosts together. The remaining handshake slots are reserved for
+ * known peers.
+ */
 const UNKNOWN_MAX = 96
 
 interface Pending {
@@ -274,22 +290,23 @@ interface Pending {
 }
 
 /**
- * The key ring, watched: inbound connections that end before they have shown a key of ours are strangers'. A peer that has
- * shown one and then gives up is a member on a bad day, unless it is refused for its id. A connection and its socket are
- * recognised by the timeline object they share. A peer that does not go on costs next to no CPU, but takes a place among the
- * handshakes under way: no host gets more than a share of those. That holds for those that have shown a key as well, since
- * what shows it can be recorded and sent again.
+ * Wraps the key ring to monitor and limit inbound handshakes. A connection that closes before proving a cluster key is
+ * reported as an unauthenticated peer. A connection that closes after the proof is not reported, unless its id was
+ * rejected. A connection is matched to its socket by their shared `timeline` object.
+ *
+ * A stalled handshake uses almost no CPU but occupies a slot, so each host gets only a share of the slots. This limit
+ * also applies after the key proof, because the proof can be recorded and replayed.
  */
 export class HandshakeWatch implements ConnectionProtector {
   readonly #keys: KeyRing
   readonly #onStranger: (address: string, reason: string) => void
-  /** Inbound connections without a use yet, by timeline object. */
+  /** Inbound handshakes in progress, by `timeline` object. */
   readonly #pending = new Map<object, Pending>()
-  /** Number of inbound connections without a use yet, by host. */
+  /** Number of inbound handshakes in progress, by host. */
   readonly #pendingOf = new Map<string, number>()
-  /** Number of connections that have not shown a key yet, by host. */
+  /** Number of unauthenticated connections, by host. */
   readonly #unknown = new Map<string, number>()
-  /** Number of connections that have not shown a key yet, of all hosts that were no peers before. */
+  /** Total unauthenticated connections from unknown hosts. */
   #strange = 0
   readonly #wasPeer: (host: string) => boolean
 
@@ -308,11 +325,13 @@ export class HandshakeWatch implements ConnectionProtector {
     if (connection.direction === 'outbound') return this.#keys.protect(stream, options)
     const host = farHostOf(connection)
     const unknown = this.#unknown.get(host) ?? 0
-    if (unknown >= UNKNOWN_PER_HOST_MAX) throw new Error(`${unknown} connections from ${host} have not shown a key yet`)
+    if (unknown >= UNKNOWN_PER_HOST_MAX)
+      throw new Error(`too many unauthenticated connections from ${host} (${unknown})`)
     const pending = this.#pendingOf.get(host) ?? 0
-    if (pending >= PENDING_PER_HOST_MAX) throw new Error(`${pending} handshakes with ${host} are under way`)
+    if (pending >= PENDING_PER_HOST_MAX) throw new Error(`too many handshakes in progress with ${host} (${pending})`)
     const isStrange = !this.#wasPeer(host)
-    if (isStrange && this.#strange >= UNKNOWN_MAX) throw new Error(`${this.#strange} others have not shown a key yet`)
+    if (isStrange && this.#strange >= UNKNOWN_MAX)
+      throw new Error(`too many unauthenticated connections (${this.#strange})`)
     count(this.#unknown, host, 1)
     if (isStrange) this.#strange++
     try {
@@ -337,7 +356,7 @@ export class HandshakeWatch implements ConnectionProtector {
     return enciphered
   }
 
-  /** Ends a handshake. Returns whether it was under way. */
+  /** Removes a handshake. Returns whether it was in progress. */
   #end(timeline: object): boolean {
     const pending = this.#pending.get(timeline)
     if (pending === undefined) return false
@@ -346,7 +365,7 @@ export class HandshakeWatch implements ConnectionProtector {
     return true
   }
 
-  /** Notes that a connection was not let in although it has a key. */
+  /** Reports a connection that was rejected despite a valid cluster key. */
   refused(connection: MultiaddrConnection, reason: string): void {
     if (this.#end(connection.timeline)) this.#onStranger(farHostOf(connection), reason)
   }
@@ -363,8 +382,8 @@ function count(counts: Map<string, number>, host: string, change: 1 | -1): void 
 }
 
 function reasonOf(hasKey: boolean, error: Error | undefined): string | undefined {
-  if (error instanceof UnknownKeyError) return 'it has another cluster key'
-  if (error instanceof RepeatedKeyError) return 'it repeats what a member has said'
+  if (error instanceof UnknownKeyError) return 'the peer uses a different cluster key'
+  if (error instanceof RepeatedKeyError) return 'the peer replayed an earlier handshake'
   if (!hasKey) return INCOMPLETE_REASON
   return error?.message.includes('dial self') === true ? TWIN_REASON : undefined
 }
@@ -373,7 +392,7 @@ function multiaddrOf({ address, port }: Endpoint): string {
   return `/${address.includes(':') ? 'ip6' : 'ip4'}/${address}/tcp/${port}`
 }
 
-/** A libp2p address as `endpointText` writes it. */
+/** Converts a libp2p multiaddr to `endpointText` format. */
 export function addressOfPeer(multiaddr: { toString(): string }): string {
   const [, , address = 'unknown', , port = '0'] = multiaddr.toString().split('/')
   return endpointText({ address, port: Number(port) })

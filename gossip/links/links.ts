@@ -1,11 +1,11 @@
 /**
- * The links of one node: made to neighbours and for messages that wait, replaced when they fall silent, closed when they
- * are of no use. What one peer's links are up to, and which of them counts, is in peering.ts, whom there is to dial in
- * contacts.ts and dialler.ts; here connections, frames and time are passed on to them, and what follows is done.
+ * Connection manager. Opens connections (links) to neighbors and to members with queued messages, replaces unresponsive
+ * connections, and closes idle ones. Per-peer connection state is in peering.ts. Addresses and dial scheduling are in
+ * contacts.ts and dialler.ts. This file feeds them connections, frames and time, and carries out their decisions.
  *
- * Closing for idleness needs no farewell: the far end asks its core about the end of a connection only if this node is
- * its neighbour, and neighbours probe each other more often than idleness takes. Where views differ for a moment, the
- * probe that follows brings the link back.
+ * An idle connection is closed without notice. The remote end reacts to a close only if this node is its neighbor, and
+ * neighbors probe each other more often than the idle timeout. If the two views differ briefly, the next probe reopens
+ * the connection.
  */
 import type { GossipConfig } from '../config.ts'
 import { Contacts, DialBook, type DialEntry } from './contacts.ts'
@@ -17,19 +17,19 @@ import type { Offer } from './asks.ts'
 import { zeroTrafficCounters, type LinkCounters } from '../counters.ts'
 import { Flooders } from '../rate-limit.ts'
 
-/** Failed negotiations in a row that point to a wrong key, not to an accident. */
+/** Consecutive failed handshakes that indicate a cluster key mismatch rather than a transient error. */
 const KEY_FAILURES = 2
 
 interface LinkEvents {
   connected(id: string): void
-  /** The last link to this peer ended, and neither end closed it for idleness. */
+  /** The last connection to the peer closed, other than by this node's idle timeout. */
   closed(id: string): void
-  /** The peer's port refused, and there is no other link to the peer. */
+  /** The peer's gossip port refused a dial, and no other connection to the peer exists. */
   refused(id: string): void
-  /** Messages to this peer did not leave. */
+  /** Messages to the peer could not be sent. */
   unreachable(id: string): void
   stranger(address: string, reason: string): void
-  /** Somebody else has this node's identity. */
+  /** Another node uses this node's identity. */
   twin(address: string): void
 }
 
@@ -38,15 +38,15 @@ interface LinkOptions {
   config: GossipConfig
   now: () => number
   random: () => number
-  /** Whether this peer may have a link. */
+  /** Whether the peer is allowed to connect. */
   admits: (id: string) => boolean
-  /** Whether this peer needs a link for more than the frames that `send` keeps: for a question, say. */
+  /** Whether the peer needs a connection for frames queued elsewhere, such as RPC requests. */
   needs?: (id: string) => boolean
   events: LinkEvents
 }
 
 export class Links {
-  /** Contacts, to whom there could be links: for the owner to keep up to date. */
+  /** Known peer addresses. The owner of this object keeps them up to date. */
   readonly contacts: Contacts
   readonly #network: Network
   readonly #config: GossipConfig
@@ -58,7 +58,7 @@ export class Links {
   readonly #pending: Pending
   readonly #peerings = new Map<string, Peering>()
   readonly #links = new Map<PeerConnection, PeerLink>()
-  /** Peerings that are to be looked at some time; of a peer that owes nothing, nothing can become due. */
+  /** Peerings with a pending timer. Other peerings need no periodic check. */
   readonly #watched = new Set<Peering>()
   #neighbours = new Set<string>()
   readonly #flooders = new Flooders()
@@ -87,9 +87,9 @@ export class Links {
     this.contacts = new Contacts({ ownId: network.id, config, book: this.#book, dialler: this.#dialler, now, random })
   }
 
-  // -- what is asked of it ------------------------------------------------------------------------------------------
+  // -- public interface -----------------------------------------------------------------------------------------------
 
-  /** Sets the members to which links are kept. */
+  /** Sets the members that get a persistent connection. */
   setNeighbours(ids: readonly string[]): void {
     const before = this.#neighbours
     this.#neighbours = new Set(ids)
@@ -102,7 +102,7 @@ export class Links {
     for (const id of ids) if (!before.has(id)) this.#dialler.touch(id)
   }
 
-  /** Sends a frame, or keeps it for a link that is being made. `owing`: the peer must answer it. */
+  /** Sends a frame, or queues it until the connection is established. `owing` is true if a response is expected. */
   send(to: string, lane: Lane, frame: Uint8Array, owing: boolean): void {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
@@ -118,7 +118,10 @@ export class Links {
     this.#dialler.hurry(to, nowMs)
   }
 
-  /** Sends a frame on a link that is there, or has one made; the owner keeps the frame then, and `needs` says for whom. */
+  /**
+   * Sends a frame if the peer is connected, and otherwise starts a dial. The caller then keeps the frame and reports
+   * the peer through `needs`.
+   */
   offer(to: string, lane: Lane, frame: Uint8Array): Offer {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
@@ -129,18 +132,18 @@ export class Links {
     return 'no link'
   }
 
-  /** Reconsiders a member for which `needs` may answer otherwise now. */
+  /** Re-evaluates a member after the result of `needs` may have changed. */
   reconsider(id: string): void {
     this.#dialler.touch(id)
   }
 
-  /** Address at the far end of the link to this member. */
+  /** Remote IP address of the connection to the member. */
   hostOf(id: string): string | undefined {
     const peering = this.#peerings.get(id)
     return peering && hostOf(peering.current.connection.address)
   }
 
-  /** Whether this node has dialled the link to this member: then the member can be reached there. */
+  /** Whether the connection to the member is outbound, which proves that the member is reachable at that address. */
   hasDialled(id: string): boolean {
     return this.#peerings.get(id)?.current.connection.direction === 'outbound'
   }
@@ -149,7 +152,7 @@ export class Links {
     return this.#peerings.has(id)
   }
 
-  /** Numbers of connections that count, of all connections, and of known addresses. */
+  /** Numbers of active connections, all connections and known addresses. */
   get gauges(): { links: number; connections: number; addresses: number } {
     return { links: this.#peerings.size, connections: this.#links.size, addresses: this.#book.size }
   }
@@ -162,7 +165,7 @@ export class Links {
     return Math.min(this.#dueMs, this.#dialler.dueMs)
   }
 
-  /** Gives peers more time where this node was late itself: answers may lie unread. */
+  /** Extends response deadlines after a local delay, because responses may be waiting unread. */
   forgive(lateMs: number): void {
     this.#dialler.late(this.#now())
     for (const link of this.#links.values()) link.forgive(lateMs)
@@ -186,8 +189,8 @@ export class Links {
   }
 
   /**
-   * Replaces this connection, without a gap if the peer can be dialled, and ends it within `withinMs`; a young one
-   * within 2 s more, for which of two young links counts is a matter of who dialled, and the replacement could lose.
+   * Replaces a connection and closes it within `withinMs`. There is no interruption if the peer can be dialed. A
+   * recently opened connection may take 2 s longer, because its replacement could lose the simultaneous-dial tie-break.
    */
   renew(connection: PeerConnection, withinMs: number): void {
     const link = this.#links.get(connection)
@@ -197,12 +200,12 @@ export class Links {
     if (peering !== undefined) this.#attend(peering)
   }
 
-  /** Ends the links of all who are not admitted any more. */
+  /** Disconnects all peers that are no longer allowed. */
   expel(): void {
     for (const id of this.#peerings.keys()) if (!this.#admits(id)) this.#endAll(id, 'not on the allow-list')
   }
 
-  /** Ends every connection at once, as a killed process would. */
+  /** Aborts all connections immediately, like a killed process. */
   stop(): void {
     this.#stopped = true
     this.#dialler.stop()
@@ -214,15 +217,15 @@ export class Links {
     this.#watched.clear()
   }
 
-  // -- what the network tells -----------------------------------------------------------------------------------------
+  // -- network events -------------------------------------------------------------------------------------------------
 
   opened(connection: PeerConnection): void {
     this.#adopt(connection, undefined)
   }
 
   /**
-   * Whether this frame is to be read. Questions and their answers have a budget of their own, or they would cost their
-   * sender its probes.
+   * Applies the rate limit to a received frame. RPC frames have a separate budget, so that heavy RPC traffic cannot
+   * cause probes to be dropped.
    */
   received(connection: PeerConnection, lane: Lane, bytes: number): 'taken' | 'limited' | 'ignored' {
     const link = this.#links.get(connection)
@@ -236,11 +239,11 @@ export class Links {
     const verdict = rateLimit.judge(bytes, nowMs)
     if (verdict === 'limited') this.#counters.framesLimited++
     if (verdict !== 'flood') return verdict
-    this.shutOut(connection.peer, 'it sends far too much')
+    this.shutOut(connection.peer, 'the peer is flooding this node')
     return 'ignored'
   }
 
-  /** Ends the links of a peer that floods or lies, and makes none for a while. */
+  /** Disconnects and temporarily bans a peer that floods or sends forged data. */
   shutOut(id: string, reason: string): void {
     const peering = this.#peerings.get(id)
     if (peering === undefined) return
@@ -249,7 +252,7 @@ export class Links {
     this.#endAll(id, reason)
   }
 
-  /** Ends a connection on which the peer sent something that is not gossip. */
+  /** Closes a connection on which the peer sent an invalid message. */
   refuse(connection: PeerConnection, reason: string): void {
     this.#counters.framesRefused++
     this.#events.stranger(hostOf(connection.address), reason)
@@ -287,14 +290,14 @@ export class Links {
     if (peering === undefined) return
     this.#dialler.touch(connection.peer)
     for (const { lane, frame, owing } of this.#pending.take(connection.peer)) {
-      // The connection may have ended with the frame before.
+      // Sending the previous frame may have closed the connection.
       const isTaken = this.#links.has(connection) && this.#transmit(peering, link, lane, frame, owing, nowMs)
       if (!isTaken) this.#counters.framesDropped++
     }
     if (this.#links.has(connection)) this.#events.connected(connection.peer)
   }
 
-  /** Adds a link to those of its peer. Returns the peering if this link is the one that counts now. */
+  /** Adds a connection to its peering. Returns the peering if the connection became the active one. */
   #takesOver(link: PeerLink): Peering | undefined {
     const { peer } = link.connection
     const held = this.#peerings.get(peer)
@@ -307,7 +310,7 @@ export class Links {
   }
 
   #transmit(peering: Peering, link: PeerLink, lane: Lane, frame: Uint8Array, owing: boolean, nowMs: number): boolean {
-    // This may be too early: a peer that was silent before has more time.
+    // This check may be early, because a previously unresponsive peer has a longer timeout.
     if (link.sent(owing, nowMs)) this.#lookAt(peering, nowMs + this.#config.silentStreamMs)
     if (!link.connection.send(lane, frame)) return false
     this.#counters.framesSent++
@@ -335,7 +338,7 @@ export class Links {
     }
   }
 
-  /** Ends a link from our side. */
+  /** Closes a connection from this side. */
   #drop(link: PeerLink, reason: string, quietly = false): void {
     this.#ended(link, quietly)
     link.connection.abort(reason)
@@ -359,14 +362,15 @@ export class Links {
     if (!quietly) this.#events.closed(id)
   }
 
-  // -- trouble --------------------------------------------------------------------------------------------------------
+  // -- failures and timers --------------------------------------------------------------------------------------------
 
   #dialFailed(entry: DialEntry, failure: DialFailure): void {
-    if (entry.keyFailures >= KEY_FAILURES) this.#events.stranger(entry.address, 'it refuses our cluster key')
+    if (entry.keyFailures >= KEY_FAILURES)
+      this.#events.stranger(entry.address, "the peer rejects this node's cluster key")
     if (failure === 'self') this.#events.twin(entry.address)
     for (const id of entry.ids) {
       for (let dropped = this.#pending.take(id).length; dropped > 0; dropped--) this.#counters.framesDropped++
-      // Where there is a connection from that host, a firewall refuses, not the host.
+      // If a connection to the peer exists, the refusal came from a firewall and not from the peer.
       if (this.#peerings.has(id)) continue
       if (failure === 'refused') this.#events.refused(id)
       if (failure !== 'self') this.#events.unreachable(id)
@@ -374,15 +378,15 @@ export class Links {
     this.#dialler.reconsider(entry)
   }
 
-  /** Reason why this peer does not get in; undefined: it does. */
+  /** Returns the reason to reject the peer, or undefined if it is allowed. */
   #bar({ peer, address }: PeerConnection, nowMs: number): string | undefined {
-    if (this.#flooders.isShutOut(peer, nowMs)) return 'shut out'
+    if (this.#flooders.isShutOut(peer, nowMs)) return 'temporarily banned'
     if (this.#admits(peer)) return undefined
     this.#events.stranger(hostOf(address), `${peer} is not on the allow-list`)
     return 'not on the allow-list'
   }
 
-  /** Sees to it that this peering is looked at in time. */
+  /** Schedules the next check of a peering. */
   #attend(peering: Peering): void {
     peering.lookAtMs = Infinity
     const dueMs = peering.dueMs(this.#neighbours.has(peering.id))
@@ -405,7 +409,7 @@ export class Links {
 interface PendingFrame {
   lane: Lane
   frame: Uint8Array
-  /** Whether the peer owes an answer to the frame. */
+  /** Whether a response to the frame is expected. */
   owing: boolean
 }
 
@@ -415,14 +419,14 @@ interface Queue {
   readonly untilMs: number
 }
 
-/** Most peers waited for at one time. */
+/** Maximum peers with queued frames. */
 const PENDING_PEERS_MAX = 64
 export const PENDING_FRAMES_MAX = 16
 const PENDING_BYTES_MAX = 65_536
 
 /**
- * Messages that wait for a link which is being made because of them. Few, small and not for long: a message that cannot
- * be sent soon is worth nothing, and the next exchange repairs its loss.
+ * Queues messages while their connection is being set up. The limits on count, size and age are low, because a late
+ * message is useless and the next exchange makes up for a lost one.
  */
 class Pending {
   readonly #waitMs: number
@@ -436,7 +440,7 @@ class Pending {
     return this.#queues.has(id)
   }
 
-  /** Adds a frame; false: there is no room for it. */
+  /** Queues a frame. Returns false if the queue is full. */
   add(id: string, frame: PendingFrame, nowMs: number): boolean {
     let queue = this.#queues.get(id)
     if (queue === undefined) {
@@ -450,14 +454,14 @@ class Pending {
     return true
   }
 
-  /** Takes out the frames for this peer, in order. */
+  /** Removes and returns the peer's queued frames, in order. */
   take(id: string): readonly PendingFrame[] {
     const queue = this.#queues.get(id)
     this.#queues.delete(id)
     return queue?.frames ?? []
   }
 
-  /** Takes out the peers whose wait is over, with the number of frames that are gone. */
+  /** Removes expired queues. Returns each peer's id and number of dropped frames. */
   expired(nowMs: number): { id: string; frames: number }[] {
     const over: { id: string; frames: number }[] = []
     for (const [id, { untilMs, frames }] of this.#queues) if (nowMs >= untilMs) over.push({ id, frames: frames.length })

@@ -1,6 +1,6 @@
 /**
- * Yamux, made cheaper: no pings, for probes are our own; few window updates; and a Noise below it that reads without
- * throwing.
+ * Yamux tuned for low overhead: no keepalive pings (gossip has its own probes), batched window updates, and a Noise
+ * reader that avoids exceptions.
  */
 import { yamux } from '@libp2p/yamux'
 import type { MessageStream, StreamMuxerFactory } from '@libp2p/interface'
@@ -19,31 +19,31 @@ export function muxers(): StreamMuxerFactory {
   }
 }
 
-/** Header of a Yamux frame, set by the specification: its length, and where its fields begin. */
+/** Yamux frame header size and field offsets, from the specification. */
 const HEADER_BYTES = 12
 const TYPE_AT = 1
 const FLAGS_AT = 2
 const STREAM_AT = 4
 const LENGTH_AT = 8
 const TYPE_WINDOW_UPDATE = 1
-/** Flags FIN and RST: the stream takes, or says, no more. */
+/** The FIN and RST flags, which close a stream. */
 const ENDS = 4 | 8
 const WINDOW_BYTES_MIN = 256 * 1024
-/** Bytes that a stream must have to give back for an update to leave. */
+/** Accumulated window credit at which a stream's update is sent. */
 export const HELD_BYTES_MAX = WINDOW_BYTES_MIN / 4
-/** Most streams of one connection whose updates are held; those of more leave at once. We use four. */
+/** Maximum streams per connection with batched updates. Further streams send updates immediately. Gossip uses four. */
 export const HELD_STREAMS_MAX = 16
 
 /**
- * Makes window updates fewer. Yamux gives a stream's sender back what the receiver has read, and the library does so after
- * every frame: 96 bytes on the wire, and an acknowledgement, for each message of some 60. Updates add up (yamux
- * specification, "Flow Control"), so they are held back until they are worth a segment of their own.
+ * Batches Yamux window updates. The library sends an update after every frame that it reads, which adds 96 bytes on the
+ * wire and a TCP ACK to each message of about 60 bytes. Updates are additive (Yamux specification, "Flow Control"), so
+ * they are accumulated until they justify a TCP segment.
  *
  *     header   version 1 byte = 0 │ type 1 byte │ flags 2 bytes │ stream 4 bytes │ length 4 bytes     big-endian
  *
- * What is held is less than a quarter of the smallest window there is, so the sender of a stream never waits for it.
+ * The withheld credit is less than a quarter of the minimum window, so a sender never blocks on it.
  *
- * Everything that a muxer writes to `below` is looked at from then on. The muxer must write a frame in one call.
+ * This function intercepts all later writes to `below`. The muxer must write each frame in a single call.
  */
 export function holdWindowUpdates(below: Pick<MessageStream, 'send'>): void {
   const send = below.send.bind(below)
@@ -77,14 +77,14 @@ const LENGTH_BYTES = 2
 const LENGTH_MAX = 0xffff
 
 /**
- * Spares Noise's reader its exceptions. It takes messages from what has arrived until it finds no length any more, which it
- * learns from an exception: one for each arrival, and making it (its stack trace) takes some 6 % of an idle node's time.
- * Instead, the reader is told a length that nothing so short can hold, and waits all the same.
+ * Avoids exceptions in the Noise reader. The reader decodes messages until the length decoder throws on an incomplete
+ * length prefix. That happens once per read, and building the stack trace takes about 6 % of an idle node's CPU time.
+ * The patched decoder returns the maximum length instead, so the reader waits for more data as before.
  *
  *     length   2 bytes, big-endian │ message                                     noise-libp2p, "Wire Format"
  *
- * The reader belongs to the library's inside: one that is not as described here is left alone. `connection` is one that noise
- * has made. Returns false if it was left as it is.
+ * `connection` must be a Noise connection. The reader is a library internal. If it has an unexpected shape, it is left
+ * unchanged and the function returns false.
  */
 export function readWithoutThrowing(connection: object): boolean {
   const decoder: unknown = (connection as { decoder?: unknown }).decoder

@@ -1,45 +1,50 @@
 /**
- * The links between this node and one peer: whether each does its duty (PeerLink), and which of them counts (Peering). Pure:
- * time comes in.
+ * Connection state for one peer. PeerLink tracks the health of a single connection, and Peering selects the active
+ * connection. This module does no I/O: the time is passed in.
  */
 import type { PeerConnection } from '../network.ts'
 import type { GossipConfig } from '../config.ts'
 import { PeerRateLimit } from '../rate-limit.ts'
 
-/** Time within which two connections of one pair count as dialled at the same time. */
+/** Two connections between the same nodes count as simultaneous dials if they open within this time. */
 const SIMULTANEOUS_MS = 2_000
-/** Factor for how long a silent link is kept for its replacement: this many times as long as it took to be called silent. */
+/** An unresponsive connection is kept for this multiple of the response timeout while its replacement is dialed. */
 const GIVE_UP_FACTOR = 2
 
-/** Patience with a link. */
+/** Connection timeouts. */
 interface Patience {
-  /** How long the peer may owe an answer. */
+  /** Response timeout. */
   silentMs: number
-  /** How long the link may be idle. Infinity: for ever. */
+  /** Idle timeout. Infinity disables it. */
   idleMs: number
 }
 
-/** Finding of an inspection. `silent` and `renewal due` are said once, and ask for another link; the others end this one. */
+/**
+ * Result of a connection check. `silent` and `renewal due` are reported once and request a replacement. `no answer`,
+ * `to be renewed` and `idle` close the connection.
+ */
 type LinkState = 'in order' | 'silent' | 'renewal due' | 'no answer' | 'to be renewed' | 'idle'
 
 /**
- * One connection: since when its peer owes an answer, when it is called silent and when it is given up, when its owner
- * wants another one in its place, since when it is idle.
+ * Timers of one connection: response timeout, requested renewal and idle timeout.
  *
- *     in order ──owes an answer for `silentMs`──▶ silent: replaced ──2 × as long, or the new one is there──▶ aborted
- *        ▲                                          │
- *        └──────────────any frame arrives───────────┘
+ *     in order ──no response for `silentMs`──▶ silent: redial ──2 × `silentMs`, or replacement ready──▶ aborted
+ *        ▲                                       │
+ *        └────────────any frame arrives──────────┘
  */
 export class PeerLink {
   readonly connection: PeerConnection
   readonly openedAtMs: number
-  /** When this link is aborted, if it is surplus. */
+  /** Time at which this connection is aborted if it is redundant. */
   endAtMs = Infinity
   #usedAtMs: number
   #owedSinceMs: number | undefined
-  /** Since when the link is known to be silent: another one is being dialled. */
+  /** Time at which the connection was marked unresponsive. A replacement is being dialed while this is set. */
   #silentSinceMs: number | undefined
-  /** Renewal that the owner wants, for the link's key say: another link is dialled from `fromMs` on, this one ends at `byMs`. */
+  /**
+   * A requested renewal, for example after key rotation. The replacement is dialed from `fromMs`, and this connection
+   * closes at `byMs`.
+   */
   #renewal: { fromMs: number; byMs: number; isDue: boolean } | undefined
 
   constructor(connection: PeerConnection, nowMs: number) {
@@ -52,17 +57,19 @@ export class PeerLink {
     return this.#silentSinceMs !== undefined
   }
 
-  /** Whether the link is neither silent nor wanted gone. */
+  /** Whether the connection is responsive and not scheduled for renewal. */
   get isSound(): boolean {
     return !this.isSilent && this.#renewal === undefined
   }
 
-  /** Whether another link is wanted in this one's place now. */
+  /** Whether a replacement connection is needed now. */
   get isToBeReplaced(): boolean {
     return this.isSilent || this.#renewal?.isDue === true
   }
 
-  /** Notes that a frame goes out; `owing`: the peer must answer it. Returns true if the peer owed nothing before. */
+  /**
+   * Records a sent frame. `owing` is true if a response is expected. Returns true if this starts the response timer.
+   */
   sent(owing: boolean, nowMs: number): boolean {
     this.#usedAtMs = nowMs
     if (!owing || this.#owedSinceMs !== undefined) return false
@@ -70,7 +77,10 @@ export class PeerLink {
     return true
   }
 
-  /** Notes that a frame has come: any is a sign of life. Returns true if the link was silent before. */
+  /**
+   * Records a received frame. Any frame resets the response timer. Returns true if the connection was marked
+   * unresponsive.
+   */
   heard(nowMs: number): boolean {
     const wasSilent = this.isSilent
     this.#owedSinceMs = undefined
@@ -83,14 +93,17 @@ export class PeerLink {
     if (this.#owedSinceMs !== undefined) this.#owedSinceMs += lateMs
   }
 
-  /** Asks for another link, and for this one to be gone within `withinMs` once it can be replaced. Returns from when on. */
+  /**
+   * Requests a replacement. This connection closes within `withinMs` of becoming replaceable. Returns the time at which
+   * it becomes replaceable.
+   */
   renew(nowMs: number, withinMs: number): number {
     const fromMs = Math.max(nowMs, this.#replaceableMs)
     this.#renewal = { fromMs, byMs: fromMs + withinMs, isDue: false }
     return fromMs
   }
 
-  /** When the link has to be looked at next. */
+  /** Time of the next check. */
   dueMs(patience: Patience): number {
     const renewal = this.#renewal
     const renewalMs = renewal === undefined ? Infinity : renewal.isDue ? renewal.byMs : renewal.fromMs
@@ -112,51 +125,51 @@ export class PeerLink {
     return nowMs >= this.#usedAtMs + patience.idleMs ? 'idle' : 'in order'
   }
 
-  /** When the link is to be replaced for its silence, or, if it is silent already, to be given up. */
+  /** Time at which the connection is marked unresponsive or, if already marked, is closed. */
   #silentAtMs({ silentMs }: Patience): number {
     if (this.#silentSinceMs !== undefined) return this.#silentSinceMs + GIVE_UP_FACTOR * silentMs
     if (this.#owedSinceMs === undefined) return Infinity
     return Math.max(this.#owedSinceMs + silentMs, this.#replaceableMs)
   }
 
-  /** Time from which a replacement cannot lose against this link: of two young links, who dialled decides which counts. */
+  /** Earliest time at which a replacement cannot lose the simultaneous-dial tie-break against this connection. */
   get #replaceableMs(): number {
     return this.openedAtMs + SIMULTANEOUS_MS + 1
   }
 }
 
-/** Time for which a surplus connection is kept for what is still under way on it. */
+/** How long a redundant connection stays open to deliver frames in flight. */
 const SURPLUS_MS = 500
-/** Most connections of one peer: current, surplus. */
+/** Maximum connections per peer, active and redundant. */
 const CONNECTIONS_PER_PEER_MAX = 4
 /**
- * Most silences in a row that give a peer more time. A peer whose replacement falls silent, too, is slow, and more handshakes
- * are no remedy: each time it has twice as long, up to 2 to the power of this times, until a link has been in order for a
- * while.
+ * Maximum doublings of the response timeout. If a replacement connection also becomes unresponsive, the peer is slow
+ * and more handshakes do not help. The timeout therefore doubles each time, and resets after a connection has been
+ * healthy for `IN_ORDER_MS`.
  */
 const SILENCES_MAX = 4
 const IN_ORDER_MS = 10_000
 
 /**
- * The links to one peer, and which of them counts. Both ends settle that by the same rule, so that neither ends what the
- * other one keeps.
+ * All connections to one peer, and the choice of the active one. Both ends use the same rule, so neither closes the
+ * connection that the other keeps.
  *
- *     newer link ──▶ current ──a better one came──▶ surplus ──500 ms──▶ aborted
- *                       ▲                             │
- *                       └──────the current ended──────┘
+ *     new connection ──▶ current ──superseded──▶ surplus ──500 ms──▶ aborted
+ *                           ▲                       │
+ *                           └───current closed──────┘
  */
 export class Peering {
   readonly id: string
   readonly rateLimit: PeerRateLimit
-  /** Rate limit for questions and answers. */
+  /** Rate limit for RPC frames. */
   readonly askRateLimit: PeerRateLimit
-  /** Time before which nothing is due: for the owner to keep, who looks at many peerings and must not ask them all. */
+  /** Cached time of the next check. The connection manager maintains it to avoid polling every peering. */
   lookAtMs = Infinity
   readonly #ownId: string
   readonly #config: GossipConfig
   readonly #surplus: PeerLink[] = []
   #current: PeerLink
-  /** Links in a row that were replaced for their silence. */
+  /** Number of consecutive connections replaced for being unresponsive. */
   #silences = 0
 
   constructor(ownId: string, current: PeerLink, config: GossipConfig) {
@@ -172,12 +185,15 @@ export class Peering {
     return this.#current
   }
 
-  /** Links to the peer, in a new list; the current one is last. */
+  /** A new array of the peer's connections, with the active one last. */
   get links(): PeerLink[] {
     return [...this.#surplus, this.#current]
   }
 
-  /** Settles which of two links counts. Returns whether it is the newer one, and the one that is too many, if one is. */
+  /**
+   * Chooses between the active connection and a new one. Returns whether the new one won, and any connection over the
+   * limit.
+   */
   settle(newer: PeerLink): { isNewer: boolean; excess: PeerLink | undefined } {
     const held = this.#current
     const isNewer = !this.#prefers(held, newer)
@@ -186,15 +202,15 @@ export class Peering {
     if (isNewer) this.#current = newer
     const other = isNewer ? held : newer
     this.#surplus.push(other)
-    // A link that has been replaced for its silence holds nothing that could still arrive.
+    // An unresponsive connection has no frames left to deliver, so close it immediately.
     other.endAtMs = newer.openedAtMs + (other.isSilent ? 0 : SURPLUS_MS)
     const isFull = this.#surplus.length >= CONNECTIONS_PER_PEER_MAX
     return { isNewer, excess: isFull ? this.#surplus[0] : undefined }
   }
 
   /**
-   * Whether the held link counts, not the newer one. Of two connections that were dialled at the same time both ends keep the
-   * one that the lower id dialled. Otherwise the newer counts: its dialler has lost the older.
+   * Whether the existing connection wins over the new one. After simultaneous dials, both ends keep the connection
+   * dialed by the lower id. Otherwise the new connection wins, because its dialer has lost the old one.
    */
   #prefers(held: PeerLink, newer: PeerLink): boolean {
     const { direction } = held.connection
@@ -204,8 +220,9 @@ export class Peering {
   }
 
   /**
-   * Removes a link that has ended. The ends may disagree on which one is surplus: then the one that is left counts. False:
-   * none is left that could, and what is left may go.
+   * Removes a closed connection. If it was the active one, a redundant connection takes over, because the two ends may
+   * disagree on which one is redundant. Returns false if no usable connection remains; the caller may then close the
+   * rest.
    */
   end(link: PeerLink): boolean {
     if (link !== this.#current) {
@@ -225,19 +242,19 @@ export class Peering {
     if (index >= 0) this.#surplus.splice(index, 1)
   }
 
-  /** Surplus links whose time is over. */
+  /** Redundant connections that are due to be closed. */
   over(nowMs: number): PeerLink[] {
     return this.#surplus.filter(({ endAtMs }) => nowMs >= endAtMs)
   }
 
-  /** When one of the links has to be looked at next. To neighbours, idle links are kept. */
+  /** Time of the next check of any connection. Connections to neighbors have no idle timeout. */
   dueMs(isNeighbour: boolean): number {
     let dueMs = this.#current.dueMs(this.#patience(isNeighbour))
     for (const { endAtMs } of this.#surplus) dueMs = Math.min(dueMs, endAtMs)
     return dueMs
   }
 
-  /** Inspects the current link. */
+  /** Checks the active connection. */
   inspect(isNeighbour: boolean, nowMs: number): LinkState {
     return this.#current.inspect(this.#patience(isNeighbour), nowMs)
   }

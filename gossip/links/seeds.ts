@@ -1,41 +1,43 @@
 /**
- * Seeds, the addresses known before anybody is. `probeSeeds` asks them, without joining, whether our cluster key fits:
- * a daemon calls it before it touches the host.
+ * Seeds: configured addresses for joining the cluster. `probeSeeds` checks, without joining, whether the seeds accept
+ * this node's cluster key. The daemon calls it before it changes anything on the host.
  */
 import { lanConfig } from '../config.ts'
 import { GossipError } from '../errors.ts'
 import { type Endpoint, endpointText, readEndpoint } from '../endpoint.ts'
 import { Libp2pNetwork } from './libp2p-network.ts'
 
-/** Reads a seed. Throws GossipError E_GOSSIP_SEED. */
+/** Parses a seed address. Throws GossipError E_GOSSIP_SEED. */
 export function parseSeed(text: string): Endpoint {
   const seed = readEndpoint(text)
   if (seed !== undefined) return seed
   throw new GossipError(
     'E_GOSSIP_SEED',
-    `the seed "${text}" is no address`,
+    `the seed "${text}" is not a valid address and port`,
     'Write it as 10.1.0.2:7600, or [2001:db8::2]:7600.',
   )
 }
 
 export interface SeedOutcome {
   seed: string
-  /** Result for this seed; `joined`: it speaks with our key, one can join there. */
+  /** Result for this seed. `joined` means that the seed accepts the cluster key, so the node can join through it. */
   outcome: 'joined' | 'refused-key' | 'unreachable'
 }
 
 /**
- * Tries for one seed. A key that does not fit shows only as a handshake that fails, and a crash looks the same: only
- * repetition tells.
+ * Attempts per seed. A key mismatch and a crashing peer both look like a failed handshake, and only retries distinguish
+ * them.
  */
 const TRIES = 3
 const TRY_TIMEOUT_MS = 1_000
 
-/** Tries every seed up to three times, all seeds at once; takes at most 3 s. Nothing listens, nobody learns our identity. */
+/**
+ * Tries all seeds in parallel, up to three times each, in at most 3 s. Opens no listener and uses a temporary identity.
+ */
 export async function probeSeeds(options: {
   /** Content of the cluster key file. */
   clusterKey?: Uint8Array
-  /** Contents of several key files, in place of one: one that fits is enough. */
+  /** Contents of several key files, instead of `clusterKey`. One matching key is enough. */
   clusterKeys?: readonly Uint8Array[]
   seeds: readonly string[]
 }): Promise<SeedOutcome[]> {
@@ -59,7 +61,7 @@ async function tryOften(network: Libp2pNetwork, seed: string): Promise<SeedOutco
   for (let i = 0; i < TRIES; i++) {
     const answer = await network.knock(address, TRY_TIMEOUT_MS)
     if (answer === 'open') return 'joined'
-    // A seed that once refused the key and then did not answer has refused the key.
+    // One key rejection counts, even if later attempts time out.
     refused ||= answer === 'key'
   }
   return refused ? 'refused-key' : 'unreachable'

@@ -1,14 +1,17 @@
 /**
- * An accusation says "I could not reach X". It is signed by the accuser, so that one member cannot pass for the two whose
- * agreement kills a third. Refutation is by incarnation: an accusation counts only against the incarnation it names. The
- * bucket is the accuser's own monotonic time in seconds; it tells replays from news and is compared with nobody else's clock.
+ * An accusation is a signed SWIM suspect message: the accuser reports that it could not reach a member. The signature
+ * prevents one member from faking the two confirmations that get a third declared dead. An accusation applies only to
+ * the incarnation that it names, so a higher incarnation refutes it. The bucket is the accuser's monotonic time in
+ * seconds. It detects replays and is never compared with another node's clock.
  *
  *     signed: "dpr-gossip-accusation-1" 00 ‖ array [accused, incarnation, accuser, accuser's incarnation, bucket, kind]
  */
 import { packValue } from './bounded-msgpack.ts'
 import type { Signer, Verifier } from './identity.ts'
 
-/** Kind of an accusation. `refused`: the gossip port answered with a reset, so the host lives and its daemon does not. */
+/**
+ * Kind of accusation. `refused` means that the gossip port returned a TCP RST, so the host is up but its daemon is not.
+ */
 export type AccusationKind = 'silent' | 'refused'
 
 export interface Accusation {
@@ -54,18 +57,21 @@ function signedBytes(a: Omit<Accusation, 'signature'>): Uint8Array {
   ])
 }
 
-/** Buckets by which a replay is older than the accuser's latest accusation. Longer than any suspicion lasts. */
+/**
+ * An accusation that is more than this many buckets older than the accuser's latest is a replay. Longer than any
+ * suspicion timeout.
+ */
 const BUCKETS_BACK_MAX = 30
 
 interface Account {
   incarnation: number
   bucket: number
-  /** The receiver's second in which `count` were admitted. */
+  /** The second, on the receiver's clock, to which `count` applies. */
   second: number
   count: number
 }
 
-/** Limits for each accuser: so many accusations in a second of the receiver's clock, and none long past. */
+/** Per-accuser rate limit and replay protection. */
 export class AccuserLimits {
   readonly #perSecondMax: number
   readonly #accounts = new Map<string, Account>()
@@ -74,12 +80,12 @@ export class AccuserLimits {
     this.#perSecondMax = perSecondMax
   }
 
-  /** Counts a genuine accusation; `replay` is one that was made long before the accuser's latest. */
+  /** Counts a verified accusation. Returns `replay` if it is much older than the accuser's latest. */
   admit({ accuser, accuserIncarnation, bucket }: Accusation, nowMs: number): 'admitted' | 'replay' | 'too many' {
     const second = Math.floor(nowMs / 1_000)
     const account = this.#accounts.get(accuser) ?? { incarnation: accuserIncarnation, bucket, second, count: 0 }
     this.#accounts.set(accuser, account)
-    // Buckets are ordered only within one life of the accuser; a new incarnation may have begun at zero.
+    // Buckets are comparable only within one incarnation of the accuser, because its clock may have restarted at zero.
     if (accuserIncarnation > account.incarnation) account.bucket = bucket
     if (accuserIncarnation === account.incarnation && bucket < account.bucket - BUCKETS_BACK_MAX) return 'replay'
     account.incarnation = Math.max(account.incarnation, accuserIncarnation)
@@ -93,18 +99,18 @@ export class AccuserLimits {
   }
 }
 
-/** Accusations kept per accused: more than are ever required, and few enough to travel. */
+/** Accusations kept per suspect: at least as many as can be required, and few enough to fit in a message. */
 export const ACCUSATIONS_KEPT_MAX = 4
 
 /**
- * Adds an accusation to those against the same incarnation. The lowest (refused first, then accuser's id) are kept, so that
- * everybody ends with the same few whatever the order of arrival. Undefined if nothing changes.
+ * Adds an accusation to the list for the same incarnation. The list is sorted (`refused` first, then by accuser id) and
+ * truncated, so all members keep the same entries regardless of arrival order. Returns undefined if nothing changes.
  */
 export function withAccusation(kept: readonly Accusation[], accusation: Accusation): Accusation[] | undefined {
   const same = kept.find((a) => a.accuser === accusation.accuser)
   if (same !== undefined && (same.kind === 'refused' || accusation.kind === 'silent')) return undefined
   const next = kept.filter((a) => a !== same)
-  // A copy of the signature: the window on a received frame would keep that frame alive.
+  // Copy the signature, because a view into the received frame would keep the whole frame in memory.
   const own = { ...accusation, signature: new Uint8Array(accusation.signature) }
   next.push(own)
   next.sort((a, b) => (rank(a) < rank(b) ? -1 : 1))
@@ -116,14 +122,14 @@ function rank(accusation: Accusation): string {
   return `${accusation.kind === 'refused' ? 0 : 1} ${accusation.accuser}`
 }
 
-/** Evidence that no further accusation can improve: as many refusals as are wanted; as many accusers. */
+/** Evidence values that further accusations do not change: enough `refused` accusations, and enough accusers. */
 const PROVEN = 0xffff_ffff
 const AGREED = 0xffff_fffe
 
 /**
- * Number for the evidence against a member, which differs when evidence that matters does (FNV-1a over accuser and kind,
- * summed): digests compare it. Once `wanted` agree it no longer matters who they are, or a death among a thousand would be
- * told in thousands of words.
+ * Hashes the accusations against a member for comparison in digests (sum of FNV-1a over accuser and kind). Once
+ * `wanted` accusers agree, the hash no longer depends on who they are. Otherwise one failure in a cluster of a thousand
+ * would cause thousands of updates.
  */
 export function evidenceOf(kept: readonly Accusation[], wanted: number): number {
   let sum = 0

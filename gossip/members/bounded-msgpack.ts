@@ -1,16 +1,19 @@
 /**
- * MessagePack for bytes that others sent. A general decoder believes the lengths it reads: five bytes that announce an
- * array of 2^24 make it allocate 128 MB. So the structure is walked first (lengths against what is left, depth, number
- * of values, orders of names, no extension types), and only then decoded by msgpackr. Format: the MessagePack specification.
+ * MessagePack decoding for untrusted input. A general decoder trusts length fields: five bytes that declare an array of
+ * 2^24 items make it allocate 128 MB. So the structure is validated first (lengths against the remaining bytes, depth,
+ * number of values, distinct key sequences, no extension types), and only then decoded by msgpackr. See the MessagePack
+ * specification for the format.
  */
 import { Packr, RESERVE_START_SPACE } from 'msgpackr'
 import { NameOrders, NO_NAMES } from './name-orders.ts'
 
-/** Deepest nesting of arrays and maps; ours is 6. */
+/** Maximum nesting depth of arrays and maps. DPR's messages use 6. */
 const DEPTH_MAX = 8
-/** Values of all kinds in one message. */
+/** Maximum number of values in one message. */
 const VALUES_MAX = 16_384
-/** Number of names up to which it does not matter whether they differ. Only records of many addresses have more. */
+/**
+ * Up to this many map keys, distinct key sequences are not counted. Only records with many addresses have more keys.
+ */
 const NAMES_UNCOUNTED_MAX = 128
 
 const codec = new Packr({
@@ -21,18 +24,18 @@ const codec = new Packr({
   int64AsType: 'number',
 })
 
-/** Size of the buffers that messages are written into one after the other: one for each would cost more than its message. */
+/** Size of the shared encoding buffers. Allocating a buffer per message would cost more than encoding it. */
 const BUFFER_BYTES = 65_536
 codec.useBuffer(Buffer.allocUnsafeSlow(BUFFER_BYTES))
 
-/** Encodes a value. `headBytes` are left free before it, for the caller to fill. */
+/** Encodes a value, reserving `headBytes` at the start for the caller to fill. */
 export function packValue(value: unknown, headBytes = 0): Uint8Array {
   return codec.pack(value, RESERVE_START_SPACE + headBytes)
 }
 
 /**
- * Decodes a value. Returns it, or undefined if the bytes are not exactly one well-formed value within the bounds. Binary
- * values in it are windows on `bytes`.
+ * Decodes a value. Returns undefined unless the bytes are exactly one well-formed value within the limits. Binary
+ * values in the result are views into `bytes`.
  */
 export function unpackValue(bytes: Uint8Array): unknown {
   if (!isWellFormed(bytes)) return undefined
@@ -48,9 +51,11 @@ function isWellFormed(bytes: Uint8Array): boolean {
   return names !== undefined && (names <= NAMES_UNCOUNTED_MAX || namesIn(bytes, new NameOrders()) !== undefined)
 }
 
-/** Number of names that the maps of a value have; undefined: it is not well-formed, or has too many orders of them. */
+/**
+ * Counts the map keys in a value. Returns undefined if the value is malformed or has too many distinct key sequences.
+ */
 function namesIn(bytes: Uint8Array, orders?: NameOrders): number | undefined {
-  /** Values still to come at each level of nesting; and the names so far, where that is a map. */
+  /** Per nesting level: the number of values remaining and, for a map, the hash of its keys so far. */
   const pending = [1]
   const order = [NO_MAP]
   const head: Head = { size: 0, children: 0, isMap: false }
@@ -64,7 +69,7 @@ function namesIn(bytes: Uint8Array, orders?: NameOrders): number | undefined {
       order.pop()
       continue
     }
-    // Names and values take turns: before a name an even number is left.
+    // Keys and values alternate, so an even number of items remains before each key.
     const isName = order[top] !== NO_MAP && pending[top]! % 2 === 0
     pending[top]!--
     if (++values > VALUES_MAX || offset >= bytes.length) return undefined
@@ -87,13 +92,13 @@ function namesIn(bytes: Uint8Array, orders?: NameOrders): number | undefined {
   return offset === bytes.length ? names : undefined
 }
 
-/** Stands in the place of an order where a list is open, not a map. */
+/** Placeholder for the key hash when the nesting level is an array. */
 const NO_MAP = 0
 
 interface Head {
-  /** Bytes of the value itself, or of an array's or map's header. */
+  /** Size in bytes of a scalar value, or of an array or map header. */
   size: number
-  /** Values inside an array or a map. */
+  /** Number of values inside an array or map. */
   children: number
   isMap: boolean
 }
@@ -101,7 +106,10 @@ interface Head {
 /** Sizes of the fixed-length types 0xca … 0xd3: float 32/64, uint 8/16/32/64, int 8/16/32/64. */
 const FIXED_SIZES = [5, 9, 2, 3, 5, 9, 2, 3, 5, 9]
 
-/** Fills in the head of the value at `offset`; false if there is none that we take. */
+/**
+ * Reads the header of the value at `offset` into `head`. Returns false if the type is unsupported or the header is
+ * truncated.
+ */
 function measure(bytes: Uint8Array, offset: number, head: Head): boolean {
   const type = bytes[offset]!
   head.size = 1
@@ -124,7 +132,10 @@ function measure(bytes: Uint8Array, offset: number, head: Head): boolean {
   return true
 }
 
-/** Bytes that give the length of bin 8/16/32, str 8/16/32, array 16/32, map 16/32. Extension types are absent on purpose. */
+/**
+ * Size of the length field for bin 8/16/32, str 8/16/32, array 16/32 and map 16/32. Extension types are deliberately
+ * omitted.
+ */
 const LENGTH_BYTES = new Map([
   [0xc4, 1],
   [0xc5, 2],

@@ -1,12 +1,13 @@
 /**
- * News that should not wait for the next exchange: a suspicion, a death, a refutation, a departure, a new record. It spreads
- * by infect-and-forward: whoever learns something new (after checking it as anything else) passes it on, once, to a few
- * neighbours at random; at those to whom it is no news, it ends. With fanout f a share s = 1 − e^(−f·s) of all hears of it
- * this way, 94 % for f = 3, in about log_f(N) hops; the others see from the view hash that something is missing. What arrives
- * within `urgentDelayMs` is told in one message, the latest state of each member.
+ * Broadcast queue for updates that should not wait for the next exchange: suspicions, deaths, refutations, leaves and
+ * new records. Dissemination is epidemic. A member that receives a new, verified update forwards it once to a few
+ * random neighbors, and a member that already has it does not. With fanout f, an update reaches a fraction s = 1 −
+ * e^(−f·s) of the cluster (94 % for f = 3) in about log_f(N) hops. The other members detect the gap by the view hash.
+ * Updates within `urgentDelayMs` are batched into one message with the latest state of each member.
  *
- * A member that lies cannot make others shout: forged, known and outdated claims are no news; about one member at most
- * `newsPerMemberMax` and about all `newsMax` are passed on in a second. The digests bring the rest.
+ * A malicious member cannot cause a broadcast storm. Forged, duplicate and outdated updates are not forwarded, and
+ * forwarding is limited to `newsPerMemberMax` updates per member and `newsMax` in total per second. Digest exchanges
+ * deliver the rest.
  */
 import type { MemberState } from './member-table.ts'
 import type { Owed } from './exchange.ts'
@@ -20,7 +21,10 @@ interface NewsConfig {
 interface News {
   owed: Owed
   fanout: number
-  /** Member that told us, and need not be told; undefined if several did, or nobody. */
+  /**
+   * The member that sent the update, which is skipped when forwarding. Undefined for local updates and if several
+   * members sent it.
+   */
   heardFrom: string | undefined
 }
 
@@ -36,12 +40,12 @@ export class Broadcasts {
     this.#config = config
   }
 
-  /** Notes our own news: not limited, because it is we who speak. */
+  /** Queues an update that originates on this node. These updates are not rate-limited. */
   tell(owed: Owed, fanout: number, nowMs: number): void {
     this.#note(owed, fanout, undefined, nowMs)
   }
 
-  /** Notes news that we heard. False if it is left to the digests. */
+  /** Queues a received update for forwarding. Returns false if it is rate-limited; digest exchanges then deliver it. */
   forward(owed: Owed, fanout: number, heardFrom: string, nowMs: number): boolean {
     if (!this.#admit(owed.state, nowMs)) return false
     this.#note(owed, fanout, heardFrom, nowMs)
@@ -52,7 +56,7 @@ export class Broadcasts {
     return this.#dueMs
   }
 
-  /** Takes out what is to be told now, widest first. */
+  /** Removes and returns all queued updates, highest fanout first. */
   take(): News[] {
     const news = [...this.#pending.values()].sort((a, b) => b.fanout - a.fanout)
     this.#pending.clear()

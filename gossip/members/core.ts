@@ -1,11 +1,11 @@
 /**
- * One member's protocol, without I/O: inputs are messages, ticks and hints about connections, each with the time; what
- * it wants done comes back as a list of outputs. It puts together the failure detector, local health, the roster of members,
- * the exchange of what they know and the broadcasts of what cannot wait, each in the file of that name. What is done per
- * message or tick costs the size of the message or the number of neighbours, never the number of members.
+ * The membership state machine of one node, without I/O. Inputs are messages, ticks and connection events, each with a
+ * timestamp. Each input returns a list of outputs to carry out. The core combines the failure detector, local health,
+ * the member list (roster), state exchange and broadcasts, each in its own file. The cost per message or tick depends
+ * on the message size or the number of neighbors, never on the cluster size.
  *
- *     tick ─▶ failure-detector.ts: silence ─▶ member-status.ts: suspect, dead ─▶ event, broadcast
- *     message ─▶ exchange.ts ─▶ roster.ts: records, rumours ─▶ member-status.ts
+ *     tick ─▶ failure-detector.ts: probe fails ─▶ member-status.ts: suspect, dead ─▶ event, broadcast
+ *     message ─▶ exchange.ts ─▶ roster.ts: records, status updates ─▶ member-status.ts
  */
 import { type CoreCounters, RECEIVED, zeroCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
@@ -28,33 +28,33 @@ export type CoreOutput =
   | { type: 'send'; to: string; lane: Lane; message: Message }
   | { type: 'event'; event: MembershipEvent }
   | { type: 'setting'; setting: Setting }
-  /** This peer passed on what is forged: its links are to end. */
+  /** The peer relayed a forged signature and must be disconnected. */
   | { type: 'forged'; from: string }
 
 const SETTING_NEWS_PER_SECOND = 10
-/** Most bytes of records of absent members: some hundred records. */
+/** Maximum size of the saved records of dead and departed members: a few hundred records. */
 const ABSENT_BYTES_MAX = 262_144
 
 export interface GossipCoreOptions {
   config: GossipConfig
   signer: Signer
   verify: Verifier
-  /** Reads a record; for a process with many nodes, which need not read the same record once for each. */
+  /** Custom record parser, so that many nodes in one process can share cached results. */
   readRecord?: RecordReader
-  /** Whether a peer may be a member; by default everybody. May answer otherwise later: see `expel`. */
+  /** Whether a peer is allowed in the cluster. By default all peers are. Call `expel` when the result changes. */
   admits?: (id: string) => boolean
   record: OwnRecord
-  /** Settings of an earlier life; those that are not well signed are left out. */
+  /** Settings saved by an earlier run. Those with invalid signatures are ignored. */
   settings?: readonly SignedSetting[]
-  /** Value of `dismissed` in an earlier life. */
+  /** The value of `dismissed` saved by an earlier run. */
   dismissed?: readonly SignedRecord[]
   software: string
   /**
-   * Incarnation of this life. Should exceed that of any earlier life; if it does not, the node jumps past it as soon as it
-   * hears of it.
+   * Initial incarnation. It should exceed that of any earlier run. Otherwise the node jumps past the old incarnation as
+   * soon as it learns of it.
    */
   incarnation: number
-  /** Returns numbers from [0, 1), the only source of randomness. */
+  /** Returns random numbers in [0, 1). This is the only source of randomness. */
   random: () => number
   nowMs: number
 }
@@ -72,11 +72,11 @@ export class GossipCore {
   readonly #failureDetector: FailureDetector
   readonly #broadcasts: Broadcasts
   readonly #settings: Settings
-  /** Limit for settings passed on at once; the rest is left to the pings. */
+  /** Rate limit for broadcasting received settings. Regular pings deliver the rest. */
   readonly #settingNews: TokenBucket
-  /** Members that have yet to confirm that they know of our leaving. */
+  /** Members that have not yet acknowledged this node's leave message. */
   readonly #farewells = new Set<string>()
-  /** Number of the first probe that said goodbye. */
+  /** Sequence number of the first probe that carried the leave message. */
   #farewellSeq = 0
   #outputs: CoreOutput[] = []
   #nextProbeMs: number
@@ -148,7 +148,9 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Does what is due. To be called at `nextTickMs`; earlier is harmless, later is noticed. */
+  /**
+   * Runs due timers. Call it at `nextTickMs`. An early call is harmless, and a late call is detected as a local delay.
+   */
   tick(nowMs: number): CoreOutput[] {
     this.#begin(nowMs)
     this.#roster.statuses.forgetTheLongGone(nowMs)
@@ -163,7 +165,7 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Notes that a connection to this peer, which is at this address, is ready, and gets acquainted at once. */
+  /** Called when a connection to the peer at this address is ready. Sends the initial ping immediately. */
   connected(nowMs: number, id: string, address?: string): CoreOutput[] {
     this.#begin(nowMs)
     if (address !== undefined && this.#roster.met(id, address)) this.#version++
@@ -171,14 +173,14 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Notes that the last connection to this peer is gone: a hint, no more. */
+  /** Called when the last connection to the peer closes. This is only a hint that the peer may have failed. */
   closed(nowMs: number, id: string): CoreOutput[] {
     this.#begin(nowMs)
     this.#failureDetector.closed(id, nowMs)
     return this.#end(nowMs)
   }
 
-  /** Notes that the member's gossip port answered a dial with a reset: its daemon is gone, its host is not. */
+  /** Called when a dial to the member's gossip port gets a TCP RST: the host is up but its daemon is not. */
   refused(nowMs: number, id: string): CoreOutput[] {
     this.#begin(nowMs)
     const state = this.#roster.table.get(id)
@@ -186,7 +188,7 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Notes that a frame for this member could not be delivered: it never left, so the member's silence proves nothing. */
+  /** Called when a frame for the member could not be sent. The missing response is then no evidence of failure. */
   unreachable(nowMs: number, id: string): CoreOutput[] {
     this.#begin(nowMs)
     this.counters.unreachable++
@@ -194,28 +196,31 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Ends the membership of those who may no longer be members. */
+  /** Removes all members that are no longer allowed. */
   expel(nowMs: number): CoreOutput[] {
     this.#begin(nowMs)
     this.#roster.expel(nowMs)
     return this.#end(nowMs)
   }
 
-  /** Forgets a member that is gone. */
+  /** Removes a dead or departed member. */
   forget(nowMs: number, id: string, incarnation: number): { outputs: CoreOutput[]; isForgotten: boolean } {
     this.#begin(nowMs)
     const isForgotten = this.#roster.dismiss(id, incarnation)
     return { outputs: this.#end(nowMs), isForgotten }
   }
 
-  /** Makes a member known again that was forgotten by `forget`; it counts as gone. */
+  /** Restores a member that `forget` removed, as dead or departed. */
   recall(nowMs: number, id: string): { outputs: CoreOutput[]; isRecalled: boolean } {
     this.#begin(nowMs)
     const isRecalled = this.#roster.recall(id, nowMs)
     return { outputs: this.#end(nowMs), isRecalled }
   }
 
-  /** Begins a life above this incarnation, with which somebody says that this node's life ended, unless it is past that. */
+  /**
+   * Raises this node's incarnation above the given one, to refute a claim that the node is gone. Does nothing if it is
+   * already higher.
+   */
   outlive(nowMs: number, incarnation: number): CoreOutput[] {
     this.#begin(nowMs)
     this.#roster.refutation.outlive(incarnation, nowMs)
@@ -233,8 +238,8 @@ export class GossipCore {
   }
 
   /**
-   * Says goodbye to all neighbours, again with every probe interval, until they have confirmed or are gone themselves.
-   * `farewellsPending` tells how many have not. All others hear of it from the neighbours.
+   * Sends a leave message to all neighbors and repeats it every probe interval until each has acknowledged it or is
+   * gone. `farewellsPending` counts the missing acknowledgments. The neighbors spread the leave to the other members.
    */
   leave(nowMs: number): CoreOutput[] {
     this.#begin(nowMs)
@@ -247,7 +252,7 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Writes a setting of the whole cluster, and tells everybody. @throws GossipError E_GOSSIP_SETTING */
+  /** Writes and broadcasts a cluster-wide setting. @throws GossipError E_GOSSIP_SETTING */
   writeSetting(nowMs: number, name: string, value: Uint8Array, wallMs: number): CoreOutput[] {
     this.#begin(nowMs)
     const setting = this.#settings.write(name, value, nowMs, wallMs)
@@ -257,9 +262,9 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  // -- questions ------------------------------------------------------------------------------------------------
+  // -- queries --------------------------------------------------------------------------------------------------------
 
-  /** Members to which this node keeps a connection. The same array until it changes. */
+  /** Members to which this node keeps a connection. Returns the same array until the set changes. */
   neighbours(): readonly string[] {
     return this.#roster.overlay.neighbours
   }
@@ -268,7 +273,7 @@ export class GossipCore {
     return this.#roster.overlay.has(id)
   }
 
-  /** This node's own record, as it tells it to others. */
+  /** This node's signed record, as sent to peers. */
   get ownRecord(): SignedRecord {
     return this.#own.state.signed
   }
@@ -277,29 +282,29 @@ export class GossipCore {
     return this.#farewells.size
   }
 
-  /** This node's view, itself included, ordered by name then id. Fresh objects. */
+  /** The member list including this node, sorted by name and then id. Returns new objects. */
   members(nowMs: number): Member[] {
     return this.#roster.members(nowMs)
   }
 
-  /** Shows the members of this node's view one by one, in no particular order: for callers that look at many and keep none. */
+  /** Calls `see` for each member in no particular order, without building a list. */
   eachMember(nowMs: number, see: (member: Member) => void): void {
     this.#roster.each(nowMs, see)
   }
 
-  /** Member of this node's view, if it is known. */
+  /** Returns the member, or undefined if it is unknown. */
   member(nowMs: number, id: string): Member | undefined {
     return this.#roster.member(id, nowMs)
   }
 
-  /** Records and rumours of members that are gone, and whose addresses nobody else lists: to be kept over a restart. */
+  /** Records and statuses of dead or departed members whose VIPs no other member lists, to be saved for a restart. */
   absent(nowMs: number): Delta {
     const { table, statuses } = this.#roster
     const gone = table.all.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
     return fillDelta(gone.map(owedInFull), ABSENT_BYTES_MAX, nowMs).delta
   }
 
-  /** Last records of members that `forget` made unknown; the latest forgotten is the last. */
+  /** The last records of members removed by `forget`, oldest first. */
   get dismissed(): SignedRecord[] {
     return this.#roster.dismissed
   }
@@ -316,7 +321,7 @@ export class GossipCore {
     return this.#stallDetector.isUnsure(nowMs)
   }
 
-  /** Number that grows with every event. */
+  /** Increases with every event. */
   get version(): number {
     return this.#version
   }
@@ -326,7 +331,7 @@ export class GossipCore {
     return this.#nextTickMs
   }
 
-  // -- around every input ---------------------------------------------------------------------------------------
+  // -- before and after every input -----------------------------------------------------------------------------------
 
   #begin(nowMs: number): void {
     this.#outputs = []
@@ -337,7 +342,8 @@ export class GossipCore {
       this.#nextProbeMs = Math.max(this.#nextProbeMs, nowMs)
     }
     if (stalled) {
-      // Answers to the probes under way may lie unread since before the stall: they prove nothing about now.
+      // Drop the pending probes. Their acks may have been queued since before the stall and prove nothing about the
+      // present.
       this.#failureDetector.clear()
       this.#awareness.stalled()
       this.counters.stalls++
@@ -345,7 +351,7 @@ export class GossipCore {
   }
 
   #end(nowMs: number): CoreOutput[] {
-    // While unsure, expired suspicions wait; the probes' ticks look after them.
+    // Suspicion timeouts are suspended after a stall. The regular probe ticks check them later.
     const suspicionMs = this.#stallDetector.isUnsure(nowMs) ? Infinity : this.#roster.suspicions.nextDueMs()
     this.#nextTickMs = Math.min(
       this.#nextProbeMs,
@@ -378,7 +384,7 @@ export class GossipCore {
     }
   }
 
-  // -- news -----------------------------------------------------------------------------------------------------
+  // -- broadcasts -----------------------------------------------------------------------------------------------------
 
   #noteNews(owed: Owed, heardFrom: string | undefined, nowMs: number): void {
     const { urgentFanout, forwardFanout } = this.#config
@@ -387,7 +393,10 @@ export class GossipCore {
     else this.counters.newsSuppressed++
   }
 
-  /** Tells news to neighbours in random order; the first few hear everything, the others only what is to be told more widely. */
+  /**
+   * Sends the queued updates to random neighbors. The first few get all updates, and the rest get only those with a
+   * higher fanout.
+   */
   #spread(nowMs: number): void {
     const news = this.#broadcasts.take()
     const widest = news[0]?.fanout ?? 0
@@ -442,7 +451,7 @@ export class GossipCore {
       const told = this.#someNeighbours(this.#config.forwardFanout).filter((id) => id !== from)
       this.#tellSettings(told, news)
     }
-    // An answer to a ping says all that its sender holds.
+    // An ack lists all of its sender's settings, so send back any that it lacks.
     if (message.type === 'ack') this.#tellSettings([from], this.#lackedBy(settings))
   }
 

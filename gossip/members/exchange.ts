@@ -1,7 +1,7 @@
 /**
- * Exchanges between two members (messages.ts draws one): pings are answered, views compared, and each is told what it lacks.
- * Under a size bound the order decides who starves: statuses first, because they are small and urgent, then records in random
- * order.
+ * State exchange (anti-entropy) between two members; see the diagram in messages.ts. Acks pings, compares views and
+ * sends each side what it lacks. If a message is full, status updates have priority because they are small and urgent.
+ * Records follow in random order, so that none is starved.
  */
 import type { GossipConfig } from '../config.ts'
 import {
@@ -37,7 +37,7 @@ export class Exchange {
   readonly #counters: CoreCounters
   readonly #random: () => number
   readonly #send: Send
-  /** Place among the members from which the next digest goes on. */
+  /** Position in the member list at which the next digest continues. */
   #digestCursor = 0
 
   constructor(
@@ -64,16 +64,16 @@ export class Exchange {
     this.#report.setLoad(report, nowMs)
   }
 
-  /** Sends a ping; a greeting tells everything that a stranger needs. */
+  /** Sends a ping. The initial ping on a connection (`greeting`) includes this node's full record. */
   ping(to: string, seq: number, greeting: boolean, nowMs: number): void {
     const target = this.#roster.table.get(to)
     const owed: Owed[] = greeting || this.#roster.hasLeft ? [owedInFull(this.#roster.own.state)] : []
-    // A suspect hears of the suspicion with the probe, and can refute it with the answer.
+    // Piggyback the suspicion on the probe, so that the suspect can refute it in the ack.
     if (target?.status === 'suspect') owed.push({ state: target, record: false, rumour: true })
     const { viewHash } = this.#roster.table
     const delta = owed.length > 0 ? fillDelta(owed, Infinity, nowMs).delta : EMPTY_DELTA
     const reports = this.#reports(nowMs, false)
-    // With many members, a digest names only a few, which is no use while the views may agree: the answer will tell.
+    // In a large cluster a digest covers only a few members. Omit it until the ack shows that the views differ.
     const { all } = this.#roster.table
     const names = greeting && !this.#roster.hasLeft && all.length <= this.#config.digestEntriesMax
     const digest = names ? { digest: this.#digest() } : {}
@@ -94,7 +94,7 @@ export class Exchange {
     this.#roster.merge(ping.delta, from, nowMs)
     this.#mergeReports(ping.reports, nowMs)
     const { owed, wants } = ping.digest === undefined ? noDifference() : this.#compare(ping.digest, nowMs)
-    // The ping accused us: the answer refutes that.
+    // The ping carried a suspicion of this node. Refute it in the ack.
     if (own.record.incarnation > incarnation && !owed.some(({ state }) => state === own)) owed.push(owedInFull(own))
     const now = fillDelta(owed, this.#config.probeDeltaBytesMax, nowMs)
     const differs = ping.digest === undefined && ping.view !== this.#roster.table.viewHash
@@ -106,7 +106,7 @@ export class Exchange {
       delta: now.delta,
       wants,
       ...(differs ? { digest: this.#digest() } : {}),
-      // An empty list is told as well: the other member may hold some settings, and will tell them.
+      // Send the list even if it is empty, so that the peer replies with the settings that it has.
       ...(this.#differs(ping.settingsHash) ? { settings: this.#settings.all().map(({ signed }) => signed) } : {}),
     })
     if (now.rest.length > 0) this.push(from, now.rest, [], nowMs)
@@ -123,7 +123,7 @@ export class Exchange {
     this.#answer(from, undefined, push.wants, nowMs)
   }
 
-  /** Tells a peer what it lacks and asked for, and asks it for what we lack. */
+  /** Sends a peer the entries that it lacks or requested, and requests the entries that this node lacks. */
   #answer(to: string, digest: Digest | undefined, wanted: readonly DigestEntry[], nowMs: number): void {
     if (digest === undefined && wanted.length === 0) return
     const { owed, wants } = digest === undefined ? noDifference() : this.#compare(digest, nowMs)
@@ -150,7 +150,7 @@ export class Exchange {
     return this.#loadReports.select(nowMs, answering)
   }
 
-  /** Whether a peer's settings differ from ours. An older version has no hash, and no use for settings. */
+  /** Whether the peer's settings differ from this node's. Older versions send no hash and do not support settings. */
   #differs(settingsHash: number | undefined): boolean {
     return settingsHash !== undefined && settingsHash !== this.#settings.hash
   }
@@ -160,7 +160,10 @@ export class Exchange {
     if (!this.#report.jumpPast(claimed)) this.#roster.refutation.refute(0, false, nowMs)
   }
 
-  /** Tells a peer what it lacks and asks for what we lack, if anything. What does not fit waits for another exchange. */
+  /**
+   * Sends a push message with updates and requests, unless both are empty. Updates that do not fit wait for a later
+   * exchange.
+   */
   push(to: string, owed: Owed[], wants: DigestEntry[], nowMs: number): void {
     const { delta, bytes } = fillDelta(owed, this.#config.bulkDeltaBytesMax, nowMs)
     if (isEmptyDelta(delta) && wants.length === 0) return
@@ -172,9 +175,9 @@ function noDifference(): Difference {
   return { owed: [], wants: [] }
 }
 
-// -- what the other lacks, and what we do ------------------------------------------------------------------------------
+// -- digest comparison ------------------------------------------------------------------------------------------------
 
-/** Record or rumour, or both, that a peer lacks about one member. */
+/** What a peer lacks about one member: the record, the status update, or both. */
 export interface Owed {
   state: MemberState
   record: boolean
@@ -187,8 +190,8 @@ interface Difference {
 }
 
 /**
- * Compares a peer's entries with what is held; of several about one member the first counts. Members that a complete
- * digest does not name are owed in full.
+ * Compares a peer's digest with the local member table. Only the first entry per member counts. Members missing from a
+ * complete digest are sent in full.
  */
 export function difference(table: MemberTable, { complete, entries }: Digest): Difference {
   const owed: Owed[] = []
@@ -240,8 +243,8 @@ function isBehind(mine: DigestEntry, theirs: DigestEntry): boolean {
 const RANK = { alive: 0, suspect: 1, dead: 2, left: 3 } as const
 
 /**
- * Whether `a` says worse of a member than `b`. Within one incarnation a status only ever gets worse, and suspicion only
- * gathers evidence. `left` is in the record.
+ * Whether `a` has a worse status, or different accusations, than `b`. Within one incarnation a status only gets worse
+ * and accusations only accumulate. `left` is ignored here because it is part of the signed record.
  */
 function knowsWorse(a: DigestEntry, b: DigestEntry): boolean {
   if (a.status === 'left' || b.status === 'left') return false
@@ -250,8 +253,8 @@ function knowsWorse(a: DigestEntry, b: DigestEntry): boolean {
 }
 
 /**
- * Digest of what is held, at most `max` entries: own, then the suspected, then what changed last, then the rest in turn, from
- * `cursor` on: so that what chance hides from one exchange after the other comes up all the same.
+ * Builds a digest of at most `max` entries, in priority order: this node, suspects, recently changed members, and then
+ * the rest in round-robin order from `cursor`. The round-robin ensures that every member is eventually compared.
  */
 function digestOf(
   table: MemberTable,
@@ -273,8 +276,8 @@ function digestOf(
 }
 
 /**
- * Fills a delta with as much of what is owed as fits, by bytes and by count, and returns the rest. A member's rumour always
- * travels with its record.
+ * Fills a delta up to the byte and count limits and returns the remaining updates. A member's status update and record
+ * are never split between messages.
  */
 export function fillDelta(
   owed: readonly Owed[],
@@ -302,7 +305,7 @@ export function fillDelta(
   return { delta, bytes, rest }
 }
 
-/** Upper estimates of the encoded sizes (headers, numbers of nine bytes). */
+/** Upper estimates of the encoded sizes, assuming headers and 9-byte numbers. */
 const NUMBERS_BYTES = 40
 const RUMOUR_BYTES = 2 * NUMBERS_BYTES + 54
 const ACCUSATION_BYTES = 54 + SIGNATURE_BYTES + NUMBERS_BYTES

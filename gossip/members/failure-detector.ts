@@ -1,24 +1,25 @@
 /**
- * SWIM's failure detector (Das, Gupta, Motivala 2002, sections 3.1 and 4.3): whom to probe now, whom to ask for help, when
- * to give up. Only neighbours in the overlay are probed in turn, which costs every member one probe per interval whatever
- * N; since each member has up to 2K neighbours, it is probed about once per interval as well, each time by another. The
- * order is that of a shuffled list, so that the time between two probes of one member is bounded by two rounds.
+ * The SWIM failure detector (Das, Gupta, Motivala 2002, sections 3.1 and 4.3): selects probe targets, sends indirect
+ * probes and decides when a probe has failed. A member probes only its overlay neighbors, one per interval, regardless
+ * of cluster size. Each member has up to 2K neighbors, so it is also probed about once per interval, each time by a
+ * different neighbor. Targets are probed in shuffled round-robin order, so at most two rounds pass between two probes
+ * of the same target.
  *
- *     started ──answer──▶ gone (alive)
+ *     ping sent ──ack──▶ done (alive)
  *        │ timeout
  *        ▼
- *     k helpers asked, who have a link to it ──answer, direct or relayed──▶ gone (alive)
- *        │ deadline: the target is asked again; if helpers are fewer than k, or still owe an answer a little later,
+ *     ping-req to k connected intermediaries ──direct or relayed ack──▶ done (alive)
+ *        │ deadline: second ping; continue if fewer than k were asked, or their replies are overdue
  *        ▼
- *     k more asked, any ──answer──▶ gone (alive)
+ *     ping-req to k more intermediaries, connected or not ──ack──▶ done (alive)
  *        │
  *        ▼
- *     failed: the target is accused (member-status.ts). At the deadline or later, as soon as k helpers have said that they
- *     did not reach it either (nack); without their word only at the end of all patience.
+ *     failed: the target is suspected (member-status.ts). This happens at the deadline or later, once k
+ *     intermediaries have sent a nack. Without enough nacks, it happens at the final timeout.
  *
- * The silence of helpers is no evidence against the target, as Lifeguard says (section IV-A); so whoever hears nothing
- * from them waits, for as long as a path takes that loses two segments in a row. A dead target costs no time by that: its
- * helpers say nack. An undue accusation needs all of k + 1 paths to fail at once.
+ * As in Lifeguard (section IV-A), a missing reply from an intermediary (helper) is no evidence against the target. The
+ * prober then waits long enough for two consecutive TCP retransmissions. This does not delay the detection of a dead
+ * target, because its intermediaries send nacks. A false suspicion requires all k + 1 paths to fail at once.
  */
 import type { GossipConfig } from '../config.ts'
 import type { Message } from './messages.ts'
@@ -29,9 +30,9 @@ import type { CoreCounters } from '../counters.ts'
 
 interface FailureDetectorActions {
   send(to: string, message: Message): void
-  /** Sends a ping; a greeting tells everything that a stranger needs. */
+  /** Sends a ping. The initial ping on a connection (`greeting`) includes this node's full record. */
   ping(to: string, seq: number, greeting: boolean, nowMs: number): void
-  /** Notes that an exchange that we began has succeeded. */
+  /** Called when an exchange initiated by this node succeeds. */
   succeeded(nowMs: number): void
 }
 
@@ -46,7 +47,7 @@ export class FailureDetector {
   readonly #probes = new Probes()
   readonly #errands = new Errands()
   readonly #doubts = new Doubts()
-  /** Peers with a connection to us, as far as we were told. */
+  /** Peers that are currently reported as connected. */
   readonly #linked = new Set<string>()
   #seq = 0
   #nowMs = 0
@@ -80,11 +81,11 @@ export class FailureDetector {
     if (this.#roster.overlay.has(id) && this.#roster.own.state.status !== 'left') this.probeAtOnce(id, nowMs)
   }
 
-  /** Probes the neighbour whose turn is next. */
+  /** Probes the next neighbor in round-robin order. */
   probeNext(nowMs: number): void {
     const neighbours = this.#roster.overlay.neighbours
     this.#nowMs = nowMs
-    // A neighbour that has spoken within half a round needs no probe yet: its own exchange was as good as one.
+    // Skip neighbors that sent a message within the last half round. That message is as good as an ack.
     this.#freshMs = nowMs - (neighbours.length * this.#config.probeIntervalMs) / 2
     const target = this.#order.next(neighbours, this.#isReady, this.#isFresh)
     if (target !== undefined) this.start(target, false, nowMs)
@@ -99,13 +100,13 @@ export class FailureDetector {
 
   readonly #isFresh = (id: string): boolean => (this.#roster.table.get(id)?.heardAtMs ?? -Infinity) > this.#freshMs
 
-  /** Notes that there is nothing to wait for any more before this newcomer is probed. */
+  /** Ends a new member's grace period, so that it can be probed. */
   #introduced(id: string): void {
     const state = this.#roster.table.get(id)
     if (state !== undefined) state.introducedMs = -Infinity
   }
 
-  /** Probes a member because there is reason for doubt. */
+  /** Probes a member immediately because it may have failed. */
   probeAtOnce(id: string, nowMs: number): void {
     const state = this.#roster.table.get(id)
     if (state === undefined || state === this.#roster.own.state || !isPresent(state)) return
@@ -113,8 +114,8 @@ export class FailureDetector {
   }
 
   /**
-   * Starts a probe. A greeting is sent on a new connection: its failure proves nothing. Returns the number of the probe, if
-   * one was sent.
+   * Starts a probe and returns its sequence number, or undefined if none was sent. `greeting` marks the initial ping on
+   * a new connection, whose failure causes no suspicion.
    */
   start(target: string, greeting: boolean, nowMs: number): number | undefined {
     if (!greeting && this.#probes.isProbing(target)) return undefined
@@ -128,7 +129,7 @@ export class FailureDetector {
       target,
       timeoutAtMs: nowMs + timeoutMs,
       deadlineAtMs: nowMs + deadlineMs,
-      // By then a nack is there, unless a segment was lost on its way.
+      // A nack arrives by this time unless a TCP segment was lost.
       askAgainAtMs: nowMs + deadlineMs + timeoutMs,
       finalAtMs: nowMs + deadlineMs + probeFinalMs - probeDeadlineMs,
       asked: 0,
@@ -145,14 +146,14 @@ export class FailureDetector {
     return seq
   }
 
-  /** Does what timeouts and deadlines demand. */
+  /** Processes expired timeouts and deadlines. */
   advance(nowMs: number): void {
     if (nowMs < this.nextDueMs()) return
     const { wantHelpers, repeats, failed, vouched } = this.#probes.due(nowMs)
     for (let left = vouched; left > 0; left--) this.#answeredIndirectly(nowMs)
     for (const probe of wantHelpers) this.#askForHelp(probe)
-    // A second ping helps where messages are lost one by one. It is sent no earlier, because a slow target is not helped by
-    // more to do.
+    // A second ping helps if single messages are lost. It is not sent earlier, because it would add load to a slow
+    // target.
     for (const { target, seq } of repeats) if (this.#linked.has(target)) this.#actions.ping(target, seq, false, nowMs)
     for (const probe of failed) {
       if (probe.greeting) continue
@@ -167,8 +168,8 @@ export class FailureDetector {
   }
 
   /**
-   * Asks helpers to reach the target. At first only those are asked to whom there is a link: most late answers are late by
-   * one lost segment, and no reason for handshakes.
+   * Sends indirect probe requests. The first round uses only connected intermediaries, because most late acks are due
+   * to one lost segment and do not justify new handshakes.
    */
   #askForHelp(probe: Probe): void {
     const { target, seq, helpers, pending, blaming } = probe
@@ -177,7 +178,7 @@ export class FailureDetector {
     for (const helper of candidates.filter((id) => !helpers.has(id)).slice(0, this.#config.indirectProbes)) {
       helpers.add(helper)
       pending.add(helper)
-      // The silence of a helper that must first be dialled may be the dial's, and says nothing about us.
+      // Only connected intermediaries affect local health. A missing reply from any other may be due to a slow dial.
       if (near.includes(helper)) blaming.add(helper)
       this.#counters.indirectProbesSent++
       this.#actions.send(helper, { type: 'ping-req', seq, target })
@@ -185,7 +186,7 @@ export class FailureDetector {
     probe.nacksWanted = Math.max(1, Math.min(this.#config.indirectProbes, near.length + far.length))
   }
 
-  /** Helpers for a target: its neighbours, which have a connection to it. Those that are near have one to us as well. */
+  /** Returns the possible intermediaries: the target's neighbors. Those in `near` are also connected to this node. */
   #helpersFor(target: string): { near: string[]; far: string[] } {
     const near: string[] = []
     const far: string[] = []
@@ -200,7 +201,7 @@ export class FailureDetector {
     return { near: shuffle(near, this.#random), far: shuffle(far, this.#random) }
   }
 
-  // -- answers --------------------------------------------------------------------------------------------------
+  // -- responses ------------------------------------------------------------------------------------------------------
 
   onAck(seq: number, from: string, nowMs: number): void {
     const errand = this.#errands.answered(seq, from)
@@ -219,12 +220,15 @@ export class FailureDetector {
     else if (this.#probes.answered(seq, from, true) !== undefined) this.#answeredIndirectly(nowMs)
   }
 
-  /** Whether a member has talked to us and has long been silent: then a link is broken, or a helper lies. */
+  /**
+   * Whether the member once communicated directly but has long been unresponsive. A relayed ack then means a broken
+   * link or a malicious intermediary.
+   */
   #isLongSilent(target: string, nowMs: number): boolean {
     const state = this.#roster.table.get(target)
     if (state === undefined || state.heardAtMs === -Infinity) return false
     const { suspicionMinMs, suspicionMaxFactor } = this.#config
-    // A slow node gets no more time, as it does elsewhere: somebody who accuses it all the time makes it a slow one.
+    // Do not scale this timeout by awareness. An attacker could raise this node's score by accusing it repeatedly.
     const patienceMs = suspicionMinMs * suspicionMaxFactor
     return nowMs - state.heardAtMs > patienceMs && !this.#doubts.isSettled(state, patienceMs, nowMs)
   }
@@ -253,7 +257,7 @@ export class FailureDetector {
     this.#actions.ping(target, seq, false, nowMs)
   }
 
-  /** Notes that a frame for this member never left. */
+  /** Called when a frame for the member could not be sent. */
   unreachable(id: string, nowMs: number): void {
     this.#probes.unreachable(id, nowMs)
     this.#introduced(id)
@@ -261,13 +265,13 @@ export class FailureDetector {
     this.advance(nowMs)
   }
 
-  // -- time -----------------------------------------------------------------------------------------------------
+  // -- timers ---------------------------------------------------------------------------------------------------------
 
   shift(ms: number): void {
     this.#probes.shift(ms)
   }
 
-  /** Drops what was under way when we stood still, or said goodbye: it proves nothing any more. */
+  /** Drops all pending probes after a local stall or a leave, because their results are no longer meaningful. */
   clear(): void {
     this.#probes.clear()
     this.#errands.clear()
@@ -293,8 +297,8 @@ export class FailureDetector {
 }
 
 /**
- * Share of the requester's patience that a helper has with the target: it, too, forgives one lost segment. The rest is for
- * the way of its nack.
+ * An intermediary's probe timeout as a share of `probeDeadlineMs`. It tolerates one lost segment and leaves time for
+ * the nack to arrive.
  */
 const HELPER_SHARE = 0.85
 
@@ -303,35 +307,35 @@ export interface Probe {
   target: string
   timeoutAtMs: number
   deadlineAtMs: number
-  /** When more helpers are asked, if the first ones still owe an answer. ≥ deadlineAtMs. */
+  /** Time at which more intermediaries are asked if the first ones have not replied. ≥ deadlineAtMs. */
   askAgainAtMs: number
   finalAtMs: number
-  /** How often helpers were asked: 0 to ASKED_MAX. */
+  /** Rounds of indirect probes so far: 0 to ASKED_MAX. */
   asked: number
-  /** Whether the target was asked a second time, at the deadline. */
+  /** Whether the second ping was sent at the deadline. */
   repeated: boolean
-  /** All helpers that were asked. */
+  /** All intermediaries that were asked. */
   helpers: Set<string>
-  /** Helpers that owe an answer. */
+  /** Intermediaries that have not replied yet. */
   pending: Set<string>
-  /** Helpers that owe an answer and whose silence may be our fault: we had a link to them. */
+  /** Connected intermediaries that have not replied yet. Their missing replies lower this node's local health. */
   blaming: Set<string>
-  /** Number of helpers that said nack, and how many must. */
+  /** Number of nacks received, and number required. */
   nacks: number
   nacksWanted: number
   /**
-   * Number of helpers that say they reached the target, while it has long been silent to us: whether they are believed is
-   * settled at the end.
+   * Number of intermediaries that relayed an ack from a target that has long been unresponsive to this node. These acks
+   * are evaluated when the probe ends.
    */
   vouchers: number
-  /** Whether the probe was sent on a new connection, to be acquainted: then its failure proves nothing. */
+  /** Whether this is the initial ping on a new connection. Its failure causes no suspicion. */
   greeting: boolean
 }
 
-/** Rounds of asking for help. */
+/** Maximum rounds of indirect probes. */
 const ASKED_MAX = 2
 
-/** Whether enough others did not reach the target either, and nobody else is expected to. */
+/** Whether enough intermediaries sent a nack and no replies are outstanding. */
 function isCorroborated({ pending, nacks, nacksWanted }: Probe): boolean {
   return pending.size === 0 && nacks >= nacksWanted
 }
@@ -341,7 +345,7 @@ function hasFailed(probe: Probe, nowMs: number): boolean {
   return nowMs >= probe.finalAtMs || (nowMs >= probe.deadlineAtMs && isCorroborated(probe))
 }
 
-/** When the next helpers are to be asked. */
+/** Time of the next round of indirect probes. */
 function helpAtMs({ greeting, asked, pending, timeoutAtMs, deadlineAtMs, askAgainAtMs }: Probe): number {
   if (greeting || asked === ASKED_MAX) return Infinity
   if (asked === 0) return timeoutAtMs
@@ -358,9 +362,9 @@ function dueMs(probe: Probe): number {
 }
 
 /**
- * Targets in shuffled order, newcomers at a random place of the current round. Everybody comes up once per round, and is
- * passed over if it is fresh; if all are, the order decides. (At five nodes this takes 0.2 s from the slowest tenth of
- * detections: what chance leaves unprobed for longest is probed first.)
+ * Shuffled round-robin order of probe targets. New members are inserted at a random position in the current round. A
+ * target that sent a message recently is skipped, unless all did. Probing the least recently seen members first cuts
+ * 0.2 s from the slowest 10 % of detections in a five-node cluster.
  */
 export class ProbeOrder {
   #order: string[] = []
@@ -372,7 +376,7 @@ export class ProbeOrder {
     this.#random = random
   }
 
-  /** The next target among those candidates that are ready to be probed, or undefined if there are none. */
+  /** Returns the next candidate that is ready to be probed, or undefined if there is none. */
   next(
     candidates: readonly string[],
     isReady: (id: string) => boolean,
@@ -404,7 +408,7 @@ export class ProbeOrder {
   }
 }
 
-/** The probes under way. */
+/** Pending probes. */
 export class Probes {
   readonly #bySeq = new Map<number, Probe>()
 
@@ -417,7 +421,7 @@ export class Probes {
     return false
   }
 
-  /** Ends a probe that the target, or a helper that reached it, has answered. Undefined if nobody waits for this answer. */
+  /** Completes a probe after a direct or relayed ack. Returns undefined if the ack matches no pending probe. */
   answered(seq: number, from: string, relayed: boolean): Probe | undefined {
     const probe = this.#bySeq.get(seq)
     if (probe === undefined) return undefined
@@ -430,7 +434,7 @@ export class Probes {
     return this.#bySeq.get(seq)?.target
   }
 
-  /** Notes that a helper says that it reached the target; others may know better. */
+  /** Records a relayed ack without completing the probe, because other intermediaries may contradict it. */
   vouch(seq: number, from: string): void {
     const probe = this.#bySeq.get(seq)
     if (probe?.pending.delete(from) !== true) return
@@ -438,7 +442,7 @@ export class Probes {
     probe.vouchers++
   }
 
-  /** Notes that a helper did not reach the target. */
+  /** Records a nack from an intermediary. */
   nack(seq: number, from: string): void {
     const probe = this.#bySeq.get(seq)
     if (probe?.pending.delete(from) !== true) return
@@ -446,7 +450,10 @@ export class Probes {
     probe.nacks++
   }
 
-  /** Notes that nothing sent to this member arrived: as a helper it owes nothing, as a target it waits for helpers now. */
+  /**
+   * Handles a member that cannot be sent to. If it is an intermediary, no reply is expected. If it is the target,
+   * indirect probes start now.
+   */
   unreachable(id: string, nowMs: number): void {
     for (const probe of this.#bySeq.values()) {
       probe.pending.delete(id)
@@ -456,8 +463,8 @@ export class Probes {
   }
 
   /**
-   * Probes that want helpers now, those whose target is to be asked again, and those that have failed (and are dropped); and
-   * how many have not failed, because more helpers reached the target than did not, and more than one.
+   * Returns the probes that need indirect probes, need a second ping, or have failed. Failed probes are removed.
+   * `vouched` counts expired probes that succeed because they have at least two relayed acks and more acks than nacks.
    */
   due(nowMs: number): { wantHelpers: Probe[]; repeats: Probe[]; failed: Probe[]; vouched: number } {
     let vouched = 0
@@ -483,7 +490,7 @@ export class Probes {
     return { wantHelpers, repeats, failed, vouched }
   }
 
-  /** Postpones everything by the time that we were late ourselves: everybody gets it as a bonus. */
+  /** Extends all probe deadlines by the length of a local delay. */
   shift(ms: number): void {
     for (const probe of this.#bySeq.values()) {
       probe.timeoutAtMs += ms
@@ -504,20 +511,21 @@ export class Probes {
   }
 }
 
-/** Most doublings of the time for which a member that keeps refuting is left in peace. */
+/** Maximum doublings of the trust period for a member that keeps refuting. */
 const DOUBLINGS_MAX = 4
 
 interface Doubt {
   /** Incarnation of the member when it was accused. */
   incarnation: number
   atMs: number
-  /** Number of accusations that the member has refuted since it spoke to us last. */
+  /** Number of accusations that the member has refuted since its last direct message. */
   refuted: number
 }
 
 /**
- * Members that were accused although a helper says that it reached them. If the helper spoke the truth they have refuted,
- * which nobody can do for them, and there is only a link that is broken: each time, they are believed for twice as long.
+ * Tracks members that were accused despite a relayed ack. If the ack was real, the member refutes the accusation, which
+ * no other node can forge. Then only the direct link is broken, and relayed acks are trusted for a period that doubles
+ * with each refutation.
  */
 export class Doubts {
   readonly #doubts = new Map<string, Doubt>()
@@ -525,7 +533,7 @@ export class Doubts {
   accused({ id, record, heardAtMs }: DoubtedMember, nowMs: number): void {
     const before = this.#doubts.get(id)
     const { incarnation } = record
-    // The member is still accused.
+    // The previous accusation has not been refuted yet.
     if (before?.incarnation === incarnation) return
     const refuted = before === undefined || before.atMs < heardAtMs ? 0 : before.refuted + 1
     this.#doubts.delete(id)
@@ -533,7 +541,7 @@ export class Doubts {
     if (this.#doubts.size > DOUBTS_MAX) this.#doubts.delete(this.#doubts.keys().next().value!)
   }
 
-  /** Whether a member has refuted lately: so it lives, and its silence is that of a link. */
+  /** Whether the member refuted recently, which proves that it is alive and only the direct link is broken. */
   isSettled({ id, record, heardAtMs }: DoubtedMember, patienceMs: number, nowMs: number): boolean {
     const doubt = this.#doubts.get(id)
     if (doubt === undefined || doubt.atMs < heardAtMs || doubt.incarnation >= record.incarnation) return false
@@ -542,10 +550,10 @@ export class Doubts {
 }
 
 type DoubtedMember = Pick<MemberState, 'id' | 'record' | 'heardAtMs'>
-/** Most doubts that are kept: a node has no more neighbours, so no more links to them can be broken. */
+/** Maximum tracked members. A node never has more neighbors than this. */
 const DOUBTS_MAX = 256
 
-/** A probe made for another member. It ends in a relayed answer or, at its deadline, in a nack. */
+/** An indirect probe performed for another member. It ends with a relayed ack, or with a nack at its deadline. */
 interface Errand {
   requester: string
   requesterSeq: number
@@ -553,7 +561,7 @@ interface Errand {
   deadlineAtMs: number
 }
 
-/** Errands under way at one time; more are declined with a nack at once. */
+/** Maximum concurrent indirect probes for other members. Further requests get an immediate nack. */
 const ERRANDS_MAX = 256
 
 export class Errands {
@@ -574,7 +582,7 @@ export class Errands {
     return errand
   }
 
-  /** Takes out the errands whose time is up, and those to a target that cannot be reached. */
+  /** Removes and returns the indirect probes that have timed out or whose target is unreachable. */
   expired(nowMs: number, unreachable?: string): Errand[] {
     const expired: Errand[] = []
     for (const [seq, errand] of this.#bySeq) {

@@ -1,7 +1,7 @@
 /**
- * A node's lasting identity: an Ed25519 key whose public half is spelled out in the peer id (libp2p peer id
- * specification: the id of an Ed25519 key is the identity multihash of the key), so that an id alone is enough to check
- * what its owner signed. Signing is synchronous (node:crypto): the core has no room for promises.
+ * A node's permanent identity: an Ed25519 key pair. The peer id embeds the public key (an identity multihash, see the
+ * libp2p peer id specification), so the id alone is enough to verify a signature. Signing uses the synchronous
+ * node:crypto API, because the protocol core is synchronous.
  */
 import { createPrivateKey, createPublicKey, sign, verify, type KeyObject } from 'node:crypto'
 import { generateKeyPair, privateKeyFromProtobuf, privateKeyToProtobuf } from '@libp2p/crypto/keys'
@@ -9,24 +9,27 @@ import type { Ed25519PrivateKey } from '@libp2p/interface'
 import { peerIdFromPrivateKey, peerIdFromString } from '@libp2p/peer-id'
 import { GossipError } from '../errors.ts'
 
-/** Signs in the name of one id. */
+/** Signs with the private key of one peer id. */
 export interface Signer {
   readonly id: string
   /** Returns a signature of 64 bytes (RFC 8032). */
   sign(bytes: Uint8Array): Uint8Array
 }
 
-/** Tells whether the owner of `id` signed `bytes`. Never throws, whatever the arguments hold. */
+/** Whether the owner of `id` signed `bytes`. Never throws, even for invalid arguments. */
 export type Verifier = (id: string, bytes: Uint8Array, signature: Uint8Array) => boolean
 
-/** A new identity, as libp2p's protobuf encoding of a private key (68 bytes). Keep it secret, keep it for ever. */
+/**
+ * Generates an identity in libp2p's protobuf encoding for private keys (68 bytes). Store it permanently and keep it
+ * secret.
+ */
 export async function generateIdentity(): Promise<Uint8Array> {
   return privateKeyToProtobuf(await generateKeyPair('Ed25519'))
 }
 
-/** Reads what `generateIdentity` made. Throws GossipError E_GOSSIP_IDENTITY. */
+/** Parses the output of `generateIdentity`. Throws GossipError E_GOSSIP_IDENTITY. */
 export function parseIdentity(bytes: Uint8Array): { id: string; privateKey: Ed25519PrivateKey } {
-  const remedy = 'Restore the identity file from a backup, or remove it: the node then starts with a new identity.'
+  const remedy = 'Restore the identity file from a backup, or delete it to start the node with a new identity.'
   try {
     const privateKey = privateKeyFromProtobuf(bytes)
     if (privateKey.type !== 'Ed25519') {
@@ -35,13 +38,18 @@ export function parseIdentity(bytes: Uint8Array): { id: string; privateKey: Ed25
     return { id: peerIdFromPrivateKey(privateKey).toString(), privateKey }
   } catch (error) {
     if (error instanceof GossipError) throw error
-    throw new GossipError('E_GOSSIP_IDENTITY', `the identity (${bytes.length} bytes) is no private key`, remedy, error)
+    throw new GossipError(
+      'E_GOSSIP_IDENTITY',
+      `the identity (${bytes.length} bytes) is not a valid private key`,
+      remedy,
+      error,
+    )
   }
 }
 
 export function createSigner(identity: Uint8Array): Signer {
   const { id, privateKey } = parseIdentity(identity)
-  // libp2p's raw form is seed ‖ public key (RFC 8032); JWK (RFC 8037) wants them apart.
+  // libp2p's raw form is seed ‖ public key (RFC 8032). JWK (RFC 8037) needs them as separate fields.
   const seed = privateKey.raw.subarray(0, 32)
   const key = createPrivateKey({
     format: 'jwk',
@@ -50,7 +58,7 @@ export function createSigner(identity: Uint8Array): Signer {
   return { id, sign: (bytes) => sign(null, bytes, key) }
 }
 
-/** Public keys kept parsed; above this the oldest is dropped. More than members we admit. */
+/** Size of the parsed public key cache, larger than the maximum cluster size. The oldest entry is evicted. */
 const KEYS_KEPT_MAX = 2_048
 const publicKeys = new Map<string, KeyObject | undefined>()
 

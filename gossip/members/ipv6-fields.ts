@@ -1,7 +1,7 @@
 /**
- * Published addresses of IPv6 in a member record. In memory the lists of a record hold both families as texts; on the wire
- * IPv6 has a field of its own, since versions without it refuse a record whose lists hold anything but IPv4. It holds bytes,
- * so that as many fit as of IPv4.
+ * Wire encoding of IPv6 VIPs in a member record. In memory, a record's lists hold IPv4 and IPv6 addresses as strings.
+ * On the wire, IPv6 has a separate field, because older versions reject records with non-IPv4 addresses in those lists.
+ * The field is binary, so a record fits as many IPv6 as IPv4 addresses.
  *
  *     ipv6:  map { homes: 16 bytes each, announces: 16 bytes and the epoch as uint64 each, accepts: 16 bytes each }
  */
@@ -13,12 +13,15 @@ const CLAIM_BYTES = 24
 
 type Lists = Pick<MemberRecord, 'homes' | 'announces' | 'accepts'>
 
-/** Whether a value is IPv6 as RFC 5952 writes it: other spellings would be other addresses to whoever compares texts. */
+/**
+ * Whether a value is an IPv6 address in canonical RFC 5952 form. Addresses are compared as strings, so only one
+ * spelling is allowed.
+ */
 export function isCanonicalIpv6(value: unknown): value is string {
   return typeof value === 'string' && /^[\da-f:]{2,39}$/u.test(value) && canonical(value) === value
 }
 
-/** Puts addresses of IPv6 apart. A record without any stays as it was. */
+/** Moves IPv6 addresses into the `ipv6` field. A record without IPv6 addresses is returned unchanged. */
 export function splitIpv6<Record extends Lists>(record: Record): Record | (Record & { ipv6: object }) {
   const { homes, announces, accepts } = record
   const isApart = (address: string): boolean => address.includes(':')
@@ -37,7 +40,7 @@ export function splitIpv6<Record extends Lists>(record: Record): Record | (Recor
   }
 }
 
-/** Joins the lists of both families of a record that has arrived; undefined if what is said of IPv6 makes no sense. */
+/** Merges the `ipv6` field of a received record into its address lists. Returns undefined if the field is malformed. */
 export function joinIpv6({ homes, announces, accepts }: Lists, ipv6: unknown): Lists | undefined {
   if (ipv6 === undefined) return { homes, announces, accepts }
   if (!isRecord(ipv6)) return undefined
@@ -61,11 +64,11 @@ function itemsOf<Item>(bytes: Uint8Array, each: number, read: (view: DataView, a
 }
 
 /**
- * Texts of addresses, by their bytes as characters. Every member accepts the same addresses, so most records say what others
- * have said.
+ * Cache of formatted addresses, keyed by their bytes as a latin1 string. All members accept the same VIPs, so most
+ * lookups hit.
  */
 const texts = new Map<string, string>()
-/** Most texts that are kept: four times what a cluster can publish. */
+/** Cache size: four times the maximum number of VIPs in a cluster. */
 const TEXTS_MAX = 4_096
 
 function textAt(view: DataView, at: number): string {
@@ -91,14 +94,14 @@ function claimBytes({ address, epoch }: Claim): Buffer {
   return bytes
 }
 
-/** Bytes of a text that `isCanonicalIpv6`. */
+/** Converts a canonical IPv6 string to bytes. */
 function bytesOf(text: string): Buffer {
   const [front = [], back = []] = text.split('::').map((half) => half.split(':').filter((group) => group !== ''))
   const zeros = Array<string>(8 - front.length - back.length).fill('0')
   return Buffer.from([...front, ...zeros, ...back].map((group) => group.padStart(4, '0')).join(''), 'hex')
 }
 
-/** Spelling of an address that RFC 5952 recommends, which URLs use. */
+/** Returns the RFC 5952 form of an address, using the URL parser. */
 function canonical(text: string): string | undefined {
   return URL.parse(`http://[${text}]`)?.hostname.slice(1, -1)
 }

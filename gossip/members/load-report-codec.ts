@@ -1,18 +1,20 @@
 /**
- * Load reports as bytes: a block of entries, one after the other, that is written from and read into member states
- * without an object in between, because a cluster of a thousand reads half a million a minute on every node. In MessagePack
- * the same would take twice the bytes and ten times the time.
+ * Binary format of load reports. A block is a sequence of entries. Entries are copied to and from the report table
+ * without intermediate objects, because in a cluster of a thousand each node reads half a million per minute.
+ * MessagePack would take twice the space and ten times the CPU time.
  *
- *     key      6 bytes   the member, big-endian (messages.ts, ShortId)
- *     life     1 byte    its incarnation, lowest 8 bits: a report counts only for the life it was made in
- *     version  varint    of the report
- *     age      varint    of the sample when sent, in units of 4 ms
+ *     key      6 bytes   member's short id, big-endian (ShortId in messages.ts)
+ *     life     1 byte    lowest 8 bits of its incarnation; a report is valid only for that incarnation
+ *     version  varint    report version
+ *     age      varint    age of the sample when sent, in units of 4 ms
  *     load     varint    in units of 0.0001
- *     kind     1 byte    bits 0…3: source (0 none, 1 flows, 2 cpu, 3 psi, 4 server; 15: in the tail); bit 7: tail follows
- *     tail     1 byte length, then: [1 byte length, UTF-8 text of the source, if 15], [request-fields.ts, if 1], anything a later
- *              version adds
+ *     kind     1 byte    bits 0…3: source (0 none, 1 flows, 2 cpu, 3 psi, 4 server; 15: named in the tail)
+ *                        bit 7: a tail follows
+ *     tail     1 byte length, then: [source 15: 1 byte length, UTF-8 source name], [source 1: request-fields.ts],
+ *              fields added by later versions
  *
- * varint: 7 bits a byte, lowest first, bit 7 set on all but the last (LEB128). Kind and tail are relayed as they came.
+ * A varint is LEB128: 7 bits per byte, lowest first, with bit 7 set on all but the last byte. Kind and tail are relayed
+ * unchanged.
  */
 import { VERSION_MAX } from '../checks.ts'
 import type { RequestFigures } from '../types.ts'
@@ -21,20 +23,22 @@ import { decodeRequests, encodeRequests, REQUEST_BYTES } from './request-fields.
 
 export const LOAD_UNIT = 0.0001
 const AGE_UNIT_MS = 4
-/** Largest load that is told; any above is told as this. */
+/** Maximum reported load. Higher values are clamped. */
 const LOAD_MAX = 200_000
 const LOAD_UNITS_MAX = LOAD_MAX / LOAD_UNIT
 const AGE_UNITS_MAX = 2 ** 32
-/** Bytes of what a later version may add to a report. */
+/** Maximum tail size in bytes, including fields added by later versions. */
 const TAIL_MAX = 127
 const SOURCE_CHARS_MAX = 32
-/** Names with a code of their own; all others travel as text. Nobody says `server`, but its code stays taken. */
+/**
+ * Load sources with a numeric code. Other sources are sent by name. `server` is unused, but its code stays reserved.
+ */
 const SOURCES = ['', 'flows', 'cpu', 'psi', 'server']
 const FLOWS = 1
 const SOURCE_IN_TAIL = 15
 const SOURCE_MASK = 0x0f
 const HAS_TAIL = 0x80
-/** Bytes of the longest entry: key, life, three varints (7, 5 and 5), kind, tail. */
+/** Maximum entry size: key, incarnation, three varints (7, 5 and 5 bytes), kind and tail. */
 const ENTRY_BYTES_MAX = 6 + 1 + 17 + 1 + 1 + TAIL_MAX
 
 const NO_TAIL = new Uint8Array(0)
@@ -43,7 +47,7 @@ export function loadUnits(load: number): number {
   return Number.isFinite(load) ? Math.round(Math.min(LOAD_MAX, Math.max(0, load)) / LOAD_UNIT) : 0
 }
 
-/** Kind and tail that name this source. Longer names are cut. */
+/** Encodes a load source as kind and tail. Long names are truncated. */
 export function sourceCode(source: string, requests?: RequestFigures): { kind: number; tail: Uint8Array | undefined } {
   const code = SOURCES.indexOf(source)
   if (code === FLOWS && requests !== undefined) return { kind: HAS_TAIL | code, tail: encodeRequests(requests) }
@@ -65,10 +69,10 @@ export function requestsOf(kind: number, tail: Uint8Array = NO_TAIL): RequestFig
   return (kind & SOURCE_MASK) === FLOWS && tail.length >= REQUEST_BYTES ? decodeRequests(tail) : undefined
 }
 
-/** Most entries that are read or written at a time. */
+/** Maximum entries per batch. */
 export const BATCH_MAX = 128
 
-/** Entries of a block, by columns: a loop over many needs no object for each. */
+/** A batch of entries stored as columns, so that loops allocate no object per entry. */
 export class ReportBatch {
   readonly keys = new Float64Array(BATCH_MAX)
   readonly versions = new Float64Array(BATCH_MAX)
@@ -76,7 +80,7 @@ export class ReportBatch {
   readonly loadUnits = new Uint32Array(BATCH_MAX)
   readonly lives = new Uint8Array(BATCH_MAX)
   readonly kinds = new Uint8Array(BATCH_MAX)
-  /** Where in the block that was read each entry has its tail; the same number twice: it has none. */
+  /** Start and end offsets of each entry's tail in the block. Equal offsets mean no tail. */
   readonly tailsAt = new Int32Array(BATCH_MAX)
   readonly tailsEnd = new Int32Array(BATCH_MAX)
 }
@@ -98,7 +102,7 @@ export class ReportWriter {
     return this.#count
   }
 
-  /** Adds one more entry of the batch, with this tail, if it fits. Returns whether it did. */
+  /** Appends a batch entry with the given tail. Returns false if it does not fit. */
   add(batch: ReportBatch, entry: number, tail: Uint8Array | undefined): boolean {
     const bytes = this.#bytes
     let at = this.#end
@@ -129,7 +133,7 @@ export class ReportWriter {
     return true
   }
 
-  /** Returns the block so far; the next one begins empty. */
+  /** Returns the current block and starts an empty one. */
   take(): ReportBlock {
     const end = this.#end
     this.#end = 0
@@ -145,14 +149,14 @@ export class ReportWriter {
   }
 }
 
-/** Size of the buffers in which finished blocks lie side by side: one for each block would cost more than what is written. */
+/** Size of the shared buffers for finished blocks. Allocating a buffer per block would cost more than writing it. */
 const SHELF_BYTES = 65_536
 let shelf = Buffer.alloc(0)
 let shelfUsed = 0
 
 function putVarint(bytes: Uint8Array, at: number, value: number): number {
   let rest = value
-  // Above 31 bits the operators on integers do not reach.
+  // Bitwise operators are limited to 31 bits, so use arithmetic for larger values.
   while (rest >= 2 ** 31) {
     bytes[at++] = (rest % 128) | 0x80
     rest = Math.floor(rest / 128)
@@ -165,16 +169,16 @@ function putVarint(bytes: Uint8Array, at: number, value: number): number {
   return at
 }
 
-/** Reads a block that others sent. One reader serves for all blocks of a node. */
+/** Parses received blocks. A node reuses one reader for all blocks. */
 export class ReportReader {
-  /** Fields of the entry that `next` found. */
+  /** Fields of the entry last read by `next`. */
   key = 0
   life = 0
   version = 0
   ageMs = 0
   loadUnits = 0
   kind = 0
-  /** Whether the rest of the block was garbage. */
+  /** Whether parsing stopped at a malformed entry. */
   malformed = false
   #block: ReportBlock = NO_TAIL
   #at = 0
@@ -237,13 +241,13 @@ export class ReportReader {
     return count
   }
 
-  /** Tail of an entry of the batch: a copy, because the block may be a window on a larger buffer. */
+  /** Returns a copy of a batch entry's tail, because the block may be a view into a larger buffer. */
   tailOf(batch: ReportBatch, entry: number): Uint8Array | undefined {
     const [from, to] = [batch.tailsAt[entry]!, batch.tailsEnd[entry]!]
     return from === to ? undefined : this.#block.slice(from, to)
   }
 
-  /** Tail of the entry that `next` found: a copy, because the block may be a window on a larger buffer. */
+  /** A copy of the current entry's tail, because the block may be a view into a larger buffer. */
   get tail(): Uint8Array | undefined {
     return this.#tailEnd === this.#tailAt ? undefined : this.#block.slice(this.#tailAt, this.#tailEnd)
   }
@@ -254,7 +258,7 @@ export class ReportReader {
     return false
   }
 
-  /** Reads a varint. NaN if the block ends within it, or it is longer than any number we use. */
+  /** Reads a varint. Returns NaN if it is truncated or too long. */
   #varint(): number {
     const bytes = this.#block
     let value = 0

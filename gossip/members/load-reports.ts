@@ -1,8 +1,8 @@
 /**
- * Load reports: this node's own, the latest of every other member, and which of them to tell. Told first is one's own, then
- * the youngest: a report that is young here is probably unknown there, and gains most where it is. So a report travels while
- * it is news and stops by itself when fresher ones crowd it out; no per-peer bookkeeping is needed. In an answer, whatever
- * the question showed to be known is left out. Their bytes are in load-report-codec.ts.
+ * Stores the latest load report of every member and selects the reports to piggyback on pings and acks. This node's
+ * report is sent first, then the freshest reports, because the peer is least likely to have them. A report therefore
+ * spreads until fresher reports displace it, without any per-peer state. An ack omits reports that the ping showed the
+ * peer already has. The wire format is in load-report-codec.ts.
  */
 import { VERSION_MAX } from '../checks.ts'
 import type { LoadReport } from '../types.ts'
@@ -12,7 +12,7 @@ import { loadUnits, sourceCode, BATCH_MAX, ReportBatch, ReportReader, ReportWrit
 /** Row of this node's own report. */
 const OWN = 0
 
-/** This node's own report: row 0 of the table, told as often as it is useful and no more often. */
+/** This node's load report, in row 0 of the table. New versions are rate-limited. */
 export class OwnReport {
   readonly #table: ReportTable
   readonly #intervalMs: number
@@ -35,14 +35,14 @@ export class OwnReport {
   }
 
   /**
-   * Gives a new load its version, at most once per interval: every version is told to everybody, so this bounds what one
-   * member costs all others. A sample in between goes out under the version of the one before. To be called before the report
-   * is told.
+   * Assigns a new version to a changed load, at most once per interval. Every version is gossiped to all members, so
+   * this limits the traffic that one member causes. A sample taken in between is sent with the previous version. Call
+   * this before sending the report.
    */
   refresh(nowMs: number): void {
     if (!this.#hasLoad) return
     const version = this.#table.version(OWN)
-    // At version zero, a new life has begun.
+    // Version 0 means a new incarnation, which gets its first version immediately.
     if (version > 0 && (!this.#isNews || nowMs - this.#versionedAtMs < this.#intervalMs)) return
     this.#isNews = false
     this.#versionedAtMs = nowMs
@@ -50,8 +50,8 @@ export class OwnReport {
   }
 
   /**
-   * Jumps past a later report of this life that somebody claims to hold. The claim is unsigned, so it may be a lie: it costs
-   * a number. False if only a new incarnation leads past it.
+   * Raises the report version above a version that a peer claims to have. The claim is unsigned and may be false, but
+   * that only wastes version numbers. Returns false if the claimed version is so high that a new incarnation is needed.
    */
   jumpPast(version: number): boolean {
     if (version <= this.#table.version(OWN)) return true
@@ -61,25 +61,25 @@ export class OwnReport {
   }
 }
 
-// -- telling ----------------------------------------------------------------------------------------------------------
+// -- report selection -------------------------------------------------------------------------------------------------
 
-/** Steps by which ages are told apart when the youngest reports are chosen; all older than the last step belong to the last. */
+/** Histogram buckets for selecting the freshest reports. The last bucket also holds all older reports. */
 const AGE_STEP_MS = 16
 const AGE_STEPS = 256
-/** Assumed length of a report in bytes, until some have been written. */
+/** Initial estimate of the size of a report, bytes. */
 const REPORT_BYTES = 14
-/** Spreads the places at which blocks start over all rows (the golden ratio, Knuth 6.4). */
+/** Multiplier that spreads the starting rows of blocks evenly (golden ratio hashing, Knuth 6.4). */
 const STRIDE = 0x9e3779b1
-/** Step of a report that is not to be told. */
+/** Bucket for reports that must not be sent. */
 const UNTOLD = AGE_STEPS
-// Scratch memory for merging and selecting blocks. All nodes of a process share it: a simulation of a thousand would else
-// fetch it from memory each time.
-/** Reports that are being merged or written, and the rows where they belong. */
+// Scratch memory for merging and selecting blocks. All nodes in a process share it, which avoids CPU cache misses in
+// simulations with a thousand nodes.
+/** Reports being merged or written, and their table rows. */
 const batch = new ReportBatch()
 const rows = new Int32Array(BATCH_MAX)
-/** Step of each row's age, or that it is not to be told. */
+/** Age bucket of each row, or `UNTOLD`. */
 let stepByRow = new Uint16Array(1_024)
-/** Number of rows of each step. */
+/** Number of rows per age bucket. */
 const rowsByStep = new Uint16Array(AGE_STEPS + 1)
 
 interface ReportCounters {
@@ -88,7 +88,7 @@ interface ReportCounters {
   reportsMalformed: number
 }
 
-/** Takes the reports that others tell, and chooses those to tell them. */
+/** Merges received load reports and selects reports to send. */
 export class LoadReports {
   readonly #table: ReportTable
   readonly #bytesMax: number
@@ -107,8 +107,8 @@ export class LoadReports {
   }
 
   /**
-   * Takes the reports of a block that are news. Returns the version of this node's own report that the block claims (0:
-   * none), for the owner to judge. What the block knew as well as we do is remembered: `select` then leaves it out.
+   * Merges the new reports in a block. Returns the version that the block has for this node's report (0 if none), for
+   * the caller to check. Marks the reports for which the sender is up to date, so that `select` can omit them.
    */
   merge(block: ReportBlock, nowMs: number): number {
     const reader = this.#reader
@@ -139,7 +139,10 @@ export class LoadReports {
     return ownVersion
   }
 
-  /** Selects reports for a block: our own, then the youngest. `answering`: the peer that gets them sent the block merged last. */
+  /**
+   * Builds a block with this node's report and the freshest other reports. `answering` is true if the recipient sent
+   * the block that was merged last.
+   */
   select(nowMs: number, answering: boolean): ReportBlock {
     const writer = this.#writer
     const table = this.#table
@@ -149,7 +152,7 @@ export class LoadReports {
     let chosen = 0
     let isFull = false
     if (steps[OWN] !== UNTOLD) rows[chosen++] = OWN
-    // The oldest step may not fit as a whole: start anywhere, so that it is not always the same reports that are left out.
+    // The oldest bucket may fit only in part. Vary the starting row, so that different reports are omitted each time.
     const others = length - 1
     const start = 1 + ((Math.imul(++this.#selections, STRIDE) >>> 0) % Math.max(1, others))
     for (let i = 0, row = start; i < others && !isFull; i++, row++) {
@@ -168,7 +171,7 @@ export class LoadReports {
     return block
   }
 
-  /** Writes the reports of the first `count` entries of `rows`. Returns whether all fitted. */
+  /** Writes the reports of the first `count` entries of `rows`. Returns whether all of them fit. */
   #write(count: number, nowMs: number): boolean {
     const table = this.#table
     table.gather(rows, count, nowMs, batch)
@@ -176,7 +179,7 @@ export class LoadReports {
     return true
   }
 
-  /** The oldest age, in steps, of which everything may fit into one block. */
+  /** Assigns each row to an age bucket and returns the oldest bucket needed to fill a block. */
   #youngest(nowMs: number, answering: boolean): number {
     const { length, sampledAtColumn, flagsColumn, knownColumn } = this.#table
     const countMax = this.#bytesMax / this.#bytesPerReport
@@ -192,7 +195,7 @@ export class LoadReports {
       histogram[step]!++
     }
     if (length <= countMax) return AGE_STEPS - 1
-    // Our own report goes in any case.
+    // This node's report is always sent.
     rowsByStep[stepByRow[OWN]!]!--
     let oldest = 0
     for (let count = histogram[0]!; count < countMax && oldest < AGE_STEPS - 1; count += histogram[++oldest]!);
@@ -205,9 +208,9 @@ function ageStep(ageMs: number): number {
   return step < AGE_STEPS ? (step < 0 ? 0 : step) : AGE_STEPS - 1
 }
 
-// -- the table --------------------------------------------------------------------------------------------------------
+// -- report table -----------------------------------------------------------------------------------------------------
 
-/** Size of a row in numbers of 8, 4 and 1 bytes; and where in it each number is. */
+/** Row size in units of 8, 4 and 1 bytes, followed by the field offsets. */
 const ROW_F64 = 4
 const ROW_U32 = 8
 const ROW_BYTES = 32
@@ -217,7 +220,10 @@ const LOAD_UNITS = 4
 const LIFE = 20
 const KIND = 21
 
-/** Flags of a row: it is to be told to others; there is a report of this life. Told are the rows that have both. */
+/**
+ * Row flags. WANTED: the member's reports should be gossiped. REPORTED: a report exists for this incarnation. A row is
+ * sent if it has both.
+ */
 const WANTED = 1
 const REPORTED = 2
 const TOLD = WANTED | REPORTED
@@ -225,10 +231,10 @@ const TOLD = WANTED | REPORTED
 const ROWS_MIN = 32
 
 /**
- * The latest report of every member, as numbers. What is looked up member by member is a row, half a cache line,
- * found by short id through a table of open addressing; what is asked of all members at once, for every message (how
- * old, whether to be told), stands in columns of its own. Hundreds of reports come in every message; as objects on the
- * heap they took ten times as long, nearly all of it waiting for memory.
+ * The latest load report of every member, in typed arrays. Per-member fields form a row of half a cache line, found by
+ * short id in an open-addressing hash table. Fields that are scanned for every message (age, flags) are separate
+ * columns. Each message carries hundreds of reports. Heap objects are ten times slower, almost entirely because of
+ * cache misses.
  *
  *     row, 32 bytes   key f64 │ version f64 │ load u32 │ life u8 │ kind u8 │ unused
  *     columns         sampledAtMs f64 │ flags u8 │ known u8
@@ -241,7 +247,7 @@ export class ReportTable {
   #sampledAtMs!: Float64Array
   #flags!: Uint8Array
   #known!: Uint8Array
-  /** Places of rows by their hashed keys: row + 1, 0 is empty. At most half full. */
+  /** Hash table from key to row + 1, where 0 means empty. The load factor is at most 0.5. */
   #index!: Int32Array
   /** Tails of reports by row. */
   readonly #tails = new Map<number, Uint8Array>()
@@ -255,22 +261,22 @@ export class ReportTable {
     return this.#length
   }
 
-  /** Times of the samples by row, valid until the next `append`: for callers that go through all of them. */
+  /** Sample times by row, for scanning all rows. Valid until the next `append`. */
   get sampledAtColumn(): Float64Array {
     return this.#sampledAtMs
   }
 
-  /** Flags by row: `TOLD` if there is something to tell. */
+  /** Flags by row. `TOLD` means that the row has a report to send. */
   get flagsColumn(): Uint8Array {
     return this.#flags
   }
 
-  /** Marks by row: 1 if the last block showed its sender to know as much. */
+  /** Marks by row: 1 if the sender of the last block already has this report or a newer one. */
   get knownColumn(): Uint8Array {
     return this.#known
   }
 
-  /** Adds a new last row. */
+  /** Appends a row. */
   append(key: number, incarnation: number, nowMs: number): void {
     const row = this.#length++
     if (row === this.#capacity) this.#reserve(2 * this.#capacity)
@@ -283,7 +289,7 @@ export class ReportTable {
     this.#put(row)
   }
 
-  /** Removes a row; the last one takes its place. */
+  /** Removes a row and moves the last row into its place. */
   remove(row: number): void {
     const last = --this.#length
     this.#bytes.copyWithin(row * ROW_BYTES, last * ROW_BYTES, (last + 1) * ROW_BYTES)
@@ -296,7 +302,7 @@ export class ReportTable {
     this.#reindex()
   }
 
-  /** Finds the row of a key; -1: there is none. */
+  /** Returns the row of a key, or -1. */
   find(key: number): number {
     const index = this.#index
     const mask = index.length - 1
@@ -307,8 +313,8 @@ export class ReportTable {
   }
 
   /**
-   * Finds the row of each key, -1 if there is none. Three short loops do that instead of one long one, so that the processor
-   * waits for the lines of many keys at a time, not for one after the other.
+   * Finds the row of each key, or -1. Uses three short loops instead of one long loop, so that the CPU can overlap the
+   * cache misses of many keys.
    */
   findAll(keys: Float64Array, rows: Int32Array, count: number): void {
     const index = this.#index
@@ -346,7 +352,7 @@ export class ReportTable {
     }
   }
 
-  /** Begins another life of a member, in which versions begin anew. */
+  /** Resets a member's report version when its incarnation changes. */
   beginLife(row: number, incarnation: number): void {
     const at = row * ROW_BYTES + LIFE
     if (this.#bytes[at] === incarnation % 256) return
@@ -377,7 +383,7 @@ export class ReportTable {
     else this.#flags[row]! &= ~WANTED
   }
 
-  /** Notes that a new block is read: nothing is known to its sender yet. */
+  /** Clears the `known` marks before a new block is merged. */
   beginBlock(): void {
     this.#known.fill(0, 0, this.#length)
   }
@@ -446,7 +452,7 @@ export class ReportTable {
   }
 }
 
-/** Hash of a short id, whose lower bits are its last digits: nearly random, yet anybody may choose them. */
+/** Hashes a short id. Its low bits are nearly random, but an attacker can choose them. */
 function scatter(key: number): number {
   const hash = Math.imul(key | 0, 0x9e3779b1)
   return hash ^ (hash >>> 15)

@@ -1,13 +1,13 @@
 /**
- * Whether it is this node that is at fault: one that is slow or stood still finds everybody else silent. There are two signs
- * of that (Lifeguard: Dadgar, Phillips, Currey 2017, sections III and IV-A): probes fail while the helpers stay silent too
- * (Awareness), and its own clock shows that it was late (StallDetector).
+ * Local health: detects when this node is the faulty one, because a slow or stalled node sees all its peers as
+ * unresponsive. There are two signals (Lifeguard: Dadgar, Phillips, Currey 2017, sections III and IV-A): probes fail
+ * without nacks from intermediaries (Awareness), and timers fire late (StallDetector).
  */
 
 /**
- * Awareness of one's own health. A node whose probes fail while its helpers stay silent too is probably slow itself, so it
- * gives everybody more time. The score multiplies probe timeouts by (score + 1). Our probe *interval* does not grow with it:
- * probes carry the gossip, and load reports must stay fresh.
+ * Lifeguard's awareness score. A node whose probes fail without nacks is probably slow itself, so it multiplies its
+ * probe timeouts by (score + 1). The probe interval is not scaled, because probes carry the load reports and those must
+ * stay fresh.
  */
 export class Awareness {
   #score = 0
@@ -17,30 +17,30 @@ export class Awareness {
     this.#max = max
   }
 
-  /** Score from 0, which is healthy, to `max`. */
+  /** The score, from 0 (healthy) to `max`. */
   get score(): number {
     return this.#score
   }
 
-  /** Notes that a probe was answered in time. */
+  /** Records a probe that was acked in time. */
   probeSucceeded(): void {
     this.#add(-1)
   }
 
   /**
-   * Notes that a probe failed. `missingNacks` helpers did not even say that they had failed; with no helper to ask (two
-   * nodes) nothing is learned about oneself.
+   * Records a failed probe. `missingNacks` is the number of intermediaries that did not reply. A two-node cluster has
+   * no intermediaries, so the score does not change there.
    */
   probeFailed(missingNacks: number): void {
     this.#add(missingNacks)
   }
 
-  /** Notes that somebody suspected us: our answers are late. */
+  /** Records that a peer suspected this node, which means that its acks are late. */
   hadToRefute(): void {
     this.#add(1)
   }
 
-  /** Notes that we stood still: whatever is late for the next while is late because of us. Each answer in time heals one step. */
+  /** Sets the score to the maximum after a local stall. Each successful probe then lowers it by one. */
   stalled(): void {
     this.#add(this.#max)
   }
@@ -54,17 +54,20 @@ export class Awareness {
   }
 }
 
-/** Time for which a proof counts that the identity is used twice, ms. While it is, the next proof comes within seconds. */
+/**
+ * How long evidence of a duplicate node id stays valid, ms. While the duplicate runs, new evidence arrives every few
+ * seconds.
+ */
 const RIVALLED_MS = 60_000
 
 /**
- * Detects stalls of this node. One that was stalled (stopped, starved, suspended) wakes with deadlines that passed while
- * answers lay unread, and would accuse everybody. Any input that comes later than the appointed tick reveals the stall: small
- * ones shift the deadlines, large ones make the node unsure until an exchange begun afterwards succeeds, or `unsureMs` found
- * nobody.
+ * Detects stalls of this process (stopped, starved of CPU, suspended). After a stall, deadlines have expired while acks
+ * were waiting unread, so the node would suspect all its peers. An input that arrives after the scheduled tick reveals
+ * the stall. A short stall extends the deadlines. A long stall marks the view as stale until a new exchange succeeds or
+ * `unsureMs` passes.
  *
- * Somebody else who lives under this node's identity takes its connections away, so that others seem to fall silent:
- * then too it is no witness.
+ * A node with a duplicate id displaces this node's connections, which also makes peers look unresponsive. This node
+ * then makes no accusations either.
  */
 export class StallDetector {
   readonly #toleranceMs: number
@@ -74,20 +77,20 @@ export class StallDetector {
   #unsureUntilMs = -Infinity
   #rivalledUntilMs = -Infinity
 
-  /** Calls it a stall when an input is later than half the minimum suspicion. */
+  /** An input that is late by more than half the minimum suspicion timeout counts as a stall. */
   constructor(config: { lateToleranceMs: number; suspicionMinMs: number; unsureMs: number }) {
     this.#toleranceMs = config.lateToleranceMs
     this.#stallMs = config.suspicionMinMs / 2
     this.#unsureMs = config.unsureMs
   }
 
-  /** Notes that the shell was asked to tick at this time. */
+  /** Records the time of the next scheduled tick. */
   appoint(atMs: number): void {
     this.#appointedMs = atMs
   }
 
   /**
-   * Returns how late an input is beyond the tolerance (0 if it is not), and whether that was a stall. Called with every
+   * Returns how late an input is (0 if within the tolerance) and whether the delay counts as a stall. Called for every
    * input.
    */
   observe(nowMs: number): { lateMs: number; stalled: boolean } {
@@ -108,12 +111,12 @@ export class StallDetector {
     return nowMs < this.#unsureUntilMs
   }
 
-  /** Notes that a record proves that somebody else signs with our key. */
+  /** Records evidence that another node signs with this node's identity key. */
   rivalled(nowMs: number): void {
     this.#rivalledUntilMs = nowMs + RIVALLED_MS
   }
 
-  /** Whether what this node fails to reach may be held against others. */
+  /** Whether this node's failed probes are reliable enough to accuse other members. */
   isWitness(nowMs: number): boolean {
     return !this.isUnsure(nowMs) && nowMs >= this.#rivalledUntilMs
   }

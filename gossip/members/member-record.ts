@@ -1,11 +1,13 @@
 /**
- * A member record as it travels: MessagePack bytes and the owner's Ed25519 signature over them. The bytes are relayed as they
- * came, so that a field which this version does not know survives the relay and the signature still holds. The signer must be
- * the id inside; nobody can speak for another.
+ * Wire format of a member record: MessagePack bytes with the owner's Ed25519 signature. The bytes are relayed
+ * unchanged, so fields unknown to this version survive and the signature stays valid. The signer must match the id in
+ * the record, so no member can forge another's record.
  *
  *     signed: "dpr-gossip-facts-1" 00 ‖ bytes
- *     bytes:  map { v: record version, left: boolean, …MemberRecord, its IPv6 addresses apart: ipv6-fields.ts,
- *                   its anycast ones in `anycast` alone, its own ones in `own`, and `unserved` as in unserved-fields.ts }
+ *     bytes:  map { v: record version, left: boolean, …MemberRecord }
+ *
+ * IPv6 VIPs are encoded as in ipv6-fields.ts and `unserved` as in unserved-fields.ts. Anycast VIPs and alias addresses
+ * appear in `anycast` and `own`, but not in `homes`.
  */
 import {
   asWord,
@@ -46,17 +48,17 @@ export interface SignedRecord {
 
 export interface ParsedRecord {
   record: MemberRecord
-  /** Number that grows with every change within one incarnation. */
+  /** Increases with every change within one incarnation. */
   version: number
-  /** Whether the owner said goodbye. */
+  /** Whether the member has left gracefully. */
   left: boolean
 }
 
 type RecordVerdict = { ok: true; parsed: ParsedRecord } | { ok: false; reason: string }
 
 /**
- * Reads a record that arrived. A process with many nodes may remember what it has read: `signed` is then the copy to
- * keep, equal to the one given.
+ * Parses a received record. The returned `signed` is an equal copy that is safe to keep. A process with many nodes may
+ * return a cached result.
  */
 export type RecordReader = (
   signed: SignedRecord,
@@ -65,31 +67,31 @@ export type RecordReader = (
 export const readRecord: RecordReader = (signed) => {
   const verdict = parseRecord(signed.bytes)
   if (!verdict.ok) return verdict
-  // The bytes that were decoded are windows on a received frame: kept as they are, each record would keep its frame alive.
+  // Copy the bytes. They are views into a received frame and would keep the whole frame in memory.
   return { ...verdict, signed: { bytes: new Uint8Array(signed.bytes), signature: new Uint8Array(signed.signature) } }
 }
 
-/** Most bytes of one record: as many addresses of each kind fit as are allowed. */
+/** Maximum record size, enough for the maximum number of addresses of each kind. */
 export const RECORD_BYTES_MAX = 40_960
 export const SIGNATURE_BYTES = 64
 const ADDRESSES_MAX = 256
-/** Most addresses that a member can say it announces. */
+/** Maximum VIPs that a member can claim. */
 export const CLAIMS_MAX = ADDRESSES_MAX
-/** Most published addresses of the whole cluster. */
+/** Maximum VIPs in the cluster. */
 const ACCEPTS_MAX = 1_024
 const ATTACHMENTS_MAX = 16
-/** Most own addresses: one of each family for each attachment. */
+/** Maximum node IPs in `own`: one IPv4 and one IPv6 address per interface. */
 const OWN_MAX = 2 * ATTACHMENTS_MAX
 const SERVICES_MAX = 64
 const NAME_MAX = 63
-/** Most tasks that a member tells of in `names`, and most characters of one. */
+/** Maximum DNS update tasks in `names`, and maximum length of a task identifier. */
 const NAME_TASKS_MAX = 8
 const NAME_TASK_CHARACTERS_MAX = 64
-/** Keys of a configuration that are repeated, and characters of a name and of a value. */
+/** Limits for `configured`: number of keys, key length and value length. */
 const CONFIGURED_MAX = 16
 const CONFIGURED_KEY_MAX = 32
 const CONFIGURED_VALUE_MAX = 160
-/** Longest time for which anybody waits for a daemon that said it would come back. */
+/** Maximum time that peers wait for a planned daemon restart. */
 const RESTART_LEASE_MS_MAX = 600_000
 const DOMAIN = Buffer.from('dpr-gossip-facts-1\0')
 
@@ -104,21 +106,21 @@ export function signRecord(parsed: ParsedRecord, signer: Signer): SignedRecord {
   return { bytes, signature: signer.sign(Buffer.concat([DOMAIN, bytes])) }
 }
 
-/** Addresses in the order in which readers of the record have them. */
+/** Sorts addresses as a decoded record lists them: IPv4 first, then IPv6. */
 function ipv4First(addresses: readonly string[]): string[] {
   return [...addresses.filter((address) => !isCanonicalIpv6(address)), ...addresses.filter(isCanonicalIpv6)]
 }
 
 /**
- * The record without the homes that have a field of their own. Versions that do not know these fields would find that nobody
- * answers ARP for such a home, and do so themselves.
+ * Removes anycast VIPs and alias addresses from `homes`. Older versions would treat them as floating VIPs without an
+ * owner and start answering ARP for them.
  */
 function withoutOthers(record: MemberRecord): MemberRecord {
   const others = apartFrom(record)
   return others.length === 0 ? record : { ...record, homes: record.homes.filter((home) => !others.includes(home)) }
 }
 
-/** Homes that have a field of their own. */
+/** Entries of `homes` that have a separate field: anycast VIPs and alias addresses. */
 function apartFrom({ anycast = [], own = [] }: Pick<MemberRecord, 'anycast' | 'own'>): string[] {
   return [...anycast.map(({ address }) => address), ...own.map(({ inner }) => inner)]
 }
@@ -127,7 +129,7 @@ export function isSignedBy(id: string, signed: SignedRecord, verify: Verifier): 
   return verify(id, Buffer.concat([DOMAIN, signed.bytes]), signed.signature)
 }
 
-/** Reads and checks every field. Says nothing about the signature. */
+/** Parses and validates all fields. Does not verify the signature. */
 export function parseRecord(bytes: Uint8Array): RecordVerdict {
   if (!isBytes(bytes, 1, RECORD_BYTES_MAX)) return { ok: false, reason: 'facts: size' }
   const map = unpackValue(bytes)
@@ -150,15 +152,15 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
   return { ok: true, parsed: { record: freezeRecord(whole), version, left } }
 }
 
-/** Whether the lists of a record are within their bounds; both families share the room. */
+/** Whether a record's lists are within their limits. IPv4 and IPv6 share each limit. */
 function areBounded({ homes, announces, accepts }: Pick<MemberRecord, 'homes' | 'announces' | 'accepts'>): boolean {
   const isRight = announces.every(({ epoch }) => isEpoch(epoch))
   return isRight && homes.length <= ADDRESSES_MAX && announces.length <= CLAIMS_MAX && accepts.length <= ACCEPTS_MAX
 }
 
 /**
- * The name of the first field that is out of range, or undefined. Unknown fields are nobody's fault.
- * @param isPublished whether something can be a published address: on the wire only IPv4 is in these fields
+ * Returns the name of the first invalid field, or undefined. Unknown fields are ignored.
+ * @param isPublished validator for VIPs; on the wire these fields contain only IPv4
  */
 export function wrongField(
   record: Record<string, unknown>,
@@ -199,7 +201,7 @@ export function wrongField(
   return (Object.keys(checks) as (keyof MemberRecord)[]).find((field) => !checks[field](record[field]))
 }
 
-/** Whether a value is an address of either family. */
+/** Whether a value is an IPv4 or canonical IPv6 address. */
 export function isIpAddress(value: unknown): value is string {
   return isIpv4(value) || isCanonicalIpv6(value)
 }
@@ -271,9 +273,9 @@ function isProtocolRange(value: unknown): boolean {
 }
 
 /**
- * Copy of a record with only the fields of the contract, deeply frozen: views share them with their callers. Names of others
- * are read by people and programs everywhere, so texts that are no names are replaced; the signed bytes are relayed as they
- * came.
+ * Returns a deeply frozen copy of a record with only the known fields, so that callers can share it. Names appear in
+ * all output for people and programs, so invalid ones are replaced or escaped. The signed bytes are still relayed
+ * unchanged.
  */
 function freezeRecord(map: MemberRecord): MemberRecord {
   return Object.freeze({
@@ -329,8 +331,9 @@ function freezeEncryption({ scope, publicKey, port }: Encryption): Encryption {
 }
 
 /**
- * Copy of a text that stands on its own. The decoder's texts are slices of one long string, which each of them keeps alive;
- * and they are compared character by character wherever they are looked up, as ids are with every message.
+ * Returns a flat copy of a string. The decoder returns V8 sliced strings, which keep their large parent string in
+ * memory. Sliced strings are also compared character by character on each lookup, and ids are looked up for every
+ * message.
  */
 function flat(text: string): string {
   return Buffer.from(text, 'latin1').toString('latin1')

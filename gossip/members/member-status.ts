@@ -1,22 +1,22 @@
 /**
- * Opinions of this node about each member, and when it changes its mind: how silence becomes `suspect`, and `suspect` `dead`.
+ * Member status transitions on this node: from `alive` to `suspect` to `dead`, and back.
  *
- *              accusation                  enough accusers, time
+ *              accusation                enough accusers, timeout
  *     alive ───────────────▶ suspect ─────────────────────────────▶ dead ──forgetAfterMs──▶ forgotten
  *       ▲                       │                                     │                        ▲
- *       └──── higher incarnation, signed by the member itself ────────┘     left: its record ──┘
- *                                                                                says so
+ *       └──── higher incarnation, signed by the member itself ────────┘     left (signed) ─────┘
  *
- * A member is `suspect` from the first genuine accusation against its incarnation, and `dead` when
- *   - enough members saw its port refuse (the host answers, its daemon is gone): at once, or
- *   - the suspicion timeout, which shrinks with every accuser, has passed without a higher incarnation of it. It is cut
- *     short by a rumour of death with enough accusers behind it: others have waited already.
- * "Enough" is min(accusersWanted, eligible); eligible is everybody who could accuse: alive or suspect, not the accused.
- * Suspects count as eligible on purpose: a node that suspects everybody at once is probably cut off itself, and waits
+ * A member becomes `suspect` with the first verified accusation against its incarnation. It becomes `dead`
+ *   - immediately, if enough members report that its gossip port refuses connections (host up, daemon down), or
+ *   - when the suspicion timeout expires without a refutation. The timeout shrinks with each accuser. It is also cut
+ *     short by a `dead` update with enough accusers, because other members have already waited.
+ *
+ * "Enough" is min(accusersWanted, eligible), where all alive and suspect members except the accused are eligible.
+ * Suspects count on purpose: a node that suspects all its peers is probably partitioned itself, so it should wait the
  * longest.
  *
- * A member whose published addresses nobody else lists is not forgotten, unless nobody else could have them: they are the
- * host's own.
+ * A member is not forgotten while it is the only one that lists a VIP. Node IPs are an exception, because they cannot
+ * fail over.
  */
 import {
   accuse,
@@ -38,18 +38,21 @@ import type { StallDetector } from './local-health.ts'
 import type { CoreCounters } from '../counters.ts'
 
 /**
- * Time for which a dead member is remembered for its own addresses, in multiples of `forgetAfterMs`: a day with the presets.
- * Its kernel may go on with connections that others serve, and they know it by these addresses.
+ * How long a dead member is kept for its node IPs, as a multiple of `forgetAfterMs` (one day with the presets). Its
+ * kernel may still forward connections to backend nodes, which identify the member by these addresses.
  */
 const OWN_REMEMBERED_FACTOR = 24
 
 export interface StatusActions {
   changed(state: MemberState, from: MemberStatus, nowMs: number): void
-  /** The member's record may go. */
+  /** Removes the member's record. */
   forget(state: MemberState, reason: ForgetReason): void
-  /** Something about a member is news. `heardFrom`: whose message it was in; undefined: our own. */
+  /**
+   * Broadcasts an update about a member. `heardFrom` is the sender of the update, or undefined if it originates on this
+   * node.
+   */
   news(owed: Owed, heardFrom: string | undefined, nowMs: number): void
-  /** The member is accused by us: it should hear of that at once. */
+  /** Notifies a member immediately that this node has accused it. */
   warn(state: MemberState, nowMs: number): void
 }
 
@@ -65,7 +68,7 @@ interface StatusParts {
   actions: StatusActions
 }
 
-/** What decides whether a member that is gone is still needed. */
+/** The fields that determine whether a dead or departed member must be kept. */
 type GoneMember = Pick<MemberState, 'record' | 'status' | 'statusSinceMs'>
 
 export class MemberStatuses {
@@ -77,9 +80,9 @@ export class MemberStatuses {
   readonly #actions: StatusActions
   /** Members that are dead or left. */
   readonly #gone = new Set<MemberState>()
-  /** Gone members that were needed past their time, and when last. */
+  /** Dead or departed members kept beyond `forgetAfterMs`, with the time at which each was last needed. */
   readonly #neededMs = new Map<MemberState, number>()
-  /** When the first gone member is to become quiet or to be forgotten. */
+  /** Earliest time at which a dead or departed member stops being gossiped or is forgotten. */
   #goneDueMs = Infinity
 
   constructor(parts: StatusParts) {
@@ -93,7 +96,7 @@ export class MemberStatuses {
 
   // -- suspect, dead -----------------------------------------------------------------------------------------------
 
-  /** Accuses a member, unless this node has nothing to add, or reason to doubt itself. */
+  /** Accuses a member, unless the accusation is redundant or this node's own view is unreliable. */
   accuse(state: MemberState, kind: AccusationKind, nowMs: number): void {
     const { signer, stallDetector } = this.#parts
     const own = this.#parts.own.state
@@ -113,7 +116,7 @@ export class MemberStatuses {
     this.#judge(state, undefined, nowMs)
   }
 
-  /** Makes a member suspect, if it was alive, because there is evidence against it. */
+  /** Marks an alive member as suspect. */
   suspect(state: MemberState, ageMs: number, nowMs: number): void {
     if (state.status !== 'alive') return
     this.#counters.suspicions++
@@ -121,12 +124,12 @@ export class MemberStatuses {
     this.become(state, 'suspect', undefined, nowMs)
   }
 
-  /** Calls a member dead if the evidence is enough by now, which came with a message from `heardFrom`. */
+  /** Declares a member dead if the accusations are now sufficient. `heardFrom` sent the latest update. */
   judge(state: MemberState, heardFrom: string, nowMs: number): void {
     if (!this.#parts.stallDetector.isUnsure(nowMs)) this.#judge(state, heardFrom, nowMs)
   }
 
-  /** Judges the suspects, once the time of a suspicion is up. */
+  /** Re-evaluates all suspects when a suspicion timeout expires. */
   judgeSuspects(nowMs: number): void {
     if (nowMs < this.#suspicions.nextDueMs() || this.#parts.stallDetector.isUnsure(nowMs)) return
     for (const state of this.#suspicions.suspects) this.#judge(state, undefined, nowMs)
@@ -156,7 +159,7 @@ export class MemberStatuses {
     this.#actions.changed(state, from, nowMs)
   }
 
-  /** Brings everything that hangs on a member's status in line with it. */
+  /** Updates the member table, removal timers and overlay after a status change. */
   settle(state: MemberState): void {
     const wasPresent = state.presentAt >= 0
     const isGone = !isPresent(state)
@@ -173,9 +176,9 @@ export class MemberStatuses {
     else if (!wasPresent && !isGone) this.#parts.overlay.joined(state)
   }
 
-  // -- the gone -------------------------------------------------------------------------------------------------
+  // -- dead and departed members --------------------------------------------------------------------------------------
 
-  /** Forgets a member at once, whatever its status, because it is none any more. */
+  /** Immediately removes a member that is no longer allowed, regardless of its status. */
   expel(state: MemberState, nowMs: number): void {
     this.become(state, 'left', undefined, nowMs)
     this.#forget(state, 'not allowed')
@@ -186,9 +189,9 @@ export class MemberStatuses {
   }
 
   /**
-   * Whether a member that is gone published what nobody present does, nor anybody who has gone later: its record is all that
-   * is left to say that clients may still ask for these addresses, and where. A host's own addresses end with it, since
-   * nobody can take them over.
+   * Whether a dead or departed member must be kept because it has a VIP that no live or more recently departed member
+   * lists. Its record is then the only source for that VIP and its segment, and clients may still use the VIP. Node IPs
+   * expire with their host, because they cannot fail over.
    */
   isNeeded({ record, status, statusSinceMs: sinceMs }: GoneMember, nowMs: number): boolean {
     const { id, homes, own = [] } = record
@@ -205,9 +208,9 @@ export class MemberStatuses {
   }
 
   /**
-   * Forgets the member that has been gone for the longest, so that there is room for one that lives. That matters more than
-   * the own addresses of the dead.
-   * @returns whether it could
+   * Evicts the member that has been dead or departed the longest, to make space for a live member. This takes priority
+   * over keeping a dead member's node IPs.
+   * @returns whether a member was evicted
    */
   makeRoom(): boolean {
     const gone = [...this.#gone].toSorted((a, b) => a.statusSinceMs - b.statusSinceMs)
@@ -216,7 +219,10 @@ export class MemberStatuses {
     return state !== undefined
   }
 
-  /** Forgets members that are long gone, unless they are needed. Those about to be forgotten are passed on no more. */
+  /**
+   * Removes members that have long been dead or departed, unless they are still needed. Stops gossiping a member
+   * shortly before its removal.
+   */
   forgetTheLongGone(nowMs: number): void {
     if (nowMs < this.#goneDueMs) return
     this.#goneDueMs = Infinity
@@ -257,18 +263,18 @@ export class MemberStatuses {
   }
 }
 
-/** Outcome for an accusation from the network. Only `taken` changed anything. */
+/** Result of processing a received accusation. Only `taken` changes any state. */
 export type Hearing = 'taken' | 'known' | 'stranger' | 'outdated' | 'forged' | 'replay' | 'too many'
 
-/** The suspicions there are: the accusations behind each, and when it is to end in death. */
+/** Active suspicions, with their accusations and timeouts. */
 export class Suspicions {
   readonly #config: GossipConfig
   readonly #table: MemberTable
   readonly #verify: Verifier
   readonly #limits: AccuserLimits
-  /** When each suspicion began, with the credit for the time it took to get here. */
+  /** Start time of each suspicion, backdated by its propagation delay. */
   readonly #sinceMs = new Map<MemberState, number>()
-  /** The earliest end of a suspicion; undefined: to be computed. */
+  /** Cached earliest suspicion timeout. Undefined if it must be recomputed. */
   #dueMs: number | undefined = Infinity
   /** Accusers required when `#dueMs` was computed. */
   #dueRequired = 0
@@ -281,8 +287,8 @@ export class Suspicions {
   }
 
   /**
-   * Judges an accusation from the network, and keeps it if it is genuine and new.
-   * @param mayCheck asked before its signature is checked
+   * Validates a received accusation and stores it if it is authentic and new.
+   * @param mayCheck rate limit, called before the signature is verified
    */
   hear(accusation: Accusation, nowMs: number, mayCheck: () => boolean): Hearing | 'unchecked' {
     const accused = this.#table.get(accusation.accused)
@@ -300,30 +306,30 @@ export class Suspicions {
     return 'taken'
   }
 
-  /** Keeps the accusations against a member. Whether there is new evidence that matters is for the caller to see (`evidence`). */
+  /** Stores the accusations against a member. The caller compares `evidence` to detect a relevant change. */
   keep(accused: MemberState, accusations: Accusation[]): void {
     accused.accusations = accusations
     accused.evidence = evidenceOf(accusations, this.#config.accusersWanted)
     this.#dueMs = undefined
   }
 
-  /** Begins the suspicion of a member, `ageMs` ago for those who heard of it late; how much of that counts is bounded. */
+  /** Starts a suspicion, backdated by `ageMs` but by no more than `suspicionCreditMs`. */
   begin(accused: MemberState, ageMs: number, nowMs: number): void {
     this.#sinceMs.set(accused, nowMs - Math.min(ageMs, this.#config.suspicionCreditMs))
     this.#dueMs = undefined
   }
 
-  /** Ends the suspicion, whatever came of it. */
+  /** Ends a suspicion, whether it was refuted or confirmed. */
   end(accused: MemberState): void {
     if (this.#sinceMs.delete(accused)) this.#dueMs = undefined
   }
 
-  /** Suspects at this moment: a list of its own, whatever becomes of them. */
+  /** A copy of the current list of suspects. */
   get suspects(): MemberState[] {
     return [...this.#sinceMs.keys()]
   }
 
-  /** Drops the accusations of a member that died or left. Returns whom it had accused. */
+  /** Drops the accusations made by a member that died or left. Returns the members that it had accused. */
   silence(accuser: MemberState): MemberState[] {
     this.#limits.forget(accuser.id)
     const accused: MemberState[] = []
@@ -337,9 +343,9 @@ export class Suspicions {
   }
 
   /**
-   * Shortens a suspicion, because others call the member dead and enough accusers agree. They may tell of the far side of a
-   * partition that has just healed, so there remains time for one probe of our own: its target hears of the suspicion and
-   * refutes.
+   * Shortens a suspicion after peers have declared the member dead with enough accusers. The update may come from a
+   * partition that has just healed, so time for one local probe remains. That probe lets a live member refute the
+   * suspicion.
    */
   hasten(accused: MemberState, nowMs: number): void {
     const since = this.#sinceMs.get(accused)
@@ -350,7 +356,7 @@ export class Suspicions {
     this.#dueMs = undefined
   }
 
-  /** The reason to call a suspect dead now, if there is one. */
+  /** Returns the reason to declare a suspect dead now, or undefined. */
   judge(accused: MemberState, nowMs: number): DeadReason | undefined {
     const since = this.#sinceMs.get(accused)
     if (since === undefined || accused.status !== 'suspect') return undefined
@@ -385,20 +391,21 @@ export class Suspicions {
     return suspicionTimeoutMs(confirmations, required - 1, suspicionMinMs, suspicionMinMs * suspicionMaxFactor)
   }
 
-  /** Number of accusers required: everybody present could accuse but the accused, and so could this node. */
+  /** Number of accusers required. Every live member except the accused is eligible, including this node. */
   #required(): number {
     return accusersRequired(this.#config.accusersWanted, this.#table.present.length)
   }
 }
 
 /**
- * How long a suspected member may take to refute: the arithmetic of Lifeguard's dynamic suspicion timeout (Dadgar,
- * Phillips, Currey 2017, section IV-B). It starts long, because a lone accuser may be the broken one, and shrinks with
- * every independent confirmation.
+ * Lifeguard's dynamic suspicion timeout (Dadgar, Phillips, Currey 2017, section IV-B): the time that a suspect has to
+ * refute. It starts at the maximum, because a single accuser may itself be faulty, and shrinks with each independent
+ * confirmation.
  *
  *     timeout(c) = max(min, max − (max − min) · ln(c + 1) ÷ ln(k + 1))
  *
- * c = confirmations beyond the first accuser, k = confirmations wanted. k = 0 (nobody else could confirm) is min.
+ * c is the number of confirmations after the first accuser, and k is the number wanted. If k = 0 (no other member can
+ * confirm), the timeout is min.
  */
 export function suspicionTimeoutMs(confirmations: number, wanted: number, minMs: number, maxMs: number): number {
   if (wanted <= 0 || confirmations >= wanted) return minMs
@@ -406,7 +413,10 @@ export function suspicionTimeoutMs(confirmations: number, wanted: number, minMs:
   return Math.max(minMs, maxMs - (maxMs - minMs) * shrink)
 }
 
-/** Accusers that must agree for a death before the maximum time: all who could accuse, at most `wanted`, at least one. */
+/**
+ * Number of accusers needed to declare a member dead before the maximum timeout: all eligible members, but at most
+ * `wanted` and at least one.
+ */
 export function accusersRequired(wanted: number, eligible: number): number {
   return Math.max(1, Math.min(wanted, eligible))
 }

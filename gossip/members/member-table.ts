@@ -1,9 +1,8 @@
 /**
- * Everything this node holds about every member: the signed record as it came, the latest report, and what it thinks
- * of the member. Records are ordered by (incarnation, version); older ones are ignored, so a replay changes nothing.
- * Besides the states themselves, what is asked about all of them with every message is kept
- * up to date here: the hash of the view, who is present, what changed last. A simulated cluster of a thousand holds a
- * million states, so a state is flat and shares what it can.
+ * The member table: each member's signed record, latest load report and status. Records are ordered by (incarnation,
+ * version) and older ones are ignored, so a replay has no effect. The table also maintains the aggregates needed for
+ * every message: the view hash, the live members and the recently changed members. A simulated cluster of a thousand
+ * nodes holds a million entries, so entries are flat and share data where possible.
  */
 import type { Accusation } from './accusations.ts'
 import { isSignedBy, type ParsedRecord, type SignedRecord } from './member-record.ts'
@@ -17,14 +16,17 @@ import { LOAD_UNIT, requestsOf, sourceName } from './load-report-codec.ts'
 export interface MemberState {
   readonly id: string
   readonly key: ShortId
-  /** Places of the member on the rings of the overlay. */
+  /** The member's position on each overlay ring. */
   readonly places: Uint32Array
   record: MemberRecord
   recordVersion: number
   signed: SignedRecord
-  /** When the member was first heard of; −∞ once a link to it was made or failed: then there is nothing to wait for. */
+  /**
+   * Start of the new member's probe grace period. −∞ once a connection has closed or failed, which ends the grace
+   * period.
+   */
   introducedMs: number
-  /** When the member last sent us anything itself. */
+  /** Time of the last message received directly from the member. */
   heardAtMs: number
   status: MemberStatus
   deadReason: DeadReason | undefined
@@ -33,11 +35,11 @@ export interface MemberState {
   accusations: Accusation[]
   /** Result of `evidenceOf` for the accusations. */
   evidence: number
-  /** Whether the member is about to be forgotten: those who have forgotten it already must not be reminded. */
+  /** True shortly before the member is forgotten. It is then no longer gossiped, so that peers do not re-add it. */
   quiet: boolean
-  /** The member's part of the view hash. */
+  /** The member's contribution to the view hash. */
   hash: number
-  /** Place in `all` and row in `reports`; place in `present` (-1: absent). */
+  /** `slot` is the index in `all` and the row in `reports`. `presentAt` is the index in `present`, or -1. */
   slot: number
   presentAt: number
 }
@@ -47,17 +49,17 @@ export type AdmitVerdict =
   | { change: 'refused'; reason: 'short id' | 'members' | 'signature' }
   | { change: 'new' | 'incarnation' | 'version'; state: MemberState }
 
-/** Most members that count as changed last, in record or status: digests name them first. */
+/** Length of the list of recently changed members, which have priority in digests. */
 const RECENT_MAX = 16
 
 export class MemberTable {
   /** All members, in no particular order. */
   readonly all: readonly MemberState[]
-  /** Members that are alive or suspect, this node left out; in no particular order. */
+  /** Alive and suspect members other than this node, in no particular order. */
   readonly present: readonly MemberState[]
   /** Latest report of each member; row = `slot`. This node's own is row 0. */
   readonly reports = new ReportTable()
-  /** Members that changed last, latest change first. */
+  /** Recently changed members, most recent first. */
   readonly recent: readonly MemberState[]
   readonly #all: MemberState[] = []
   readonly #present: MemberState[] = []
@@ -90,19 +92,19 @@ export class MemberTable {
     return this.#all.length >= this.#membersMax
   }
 
-  /** Hash of the view: of everything but reports, and of all members but those about to be forgotten. */
+  /** Hash of all records and statuses. Excludes load reports and members that are about to be forgotten. */
   get viewHash(): number {
     return this.#viewHash
   }
 
-  /** Whether a record says more than is held of its member, if it is genuine. */
+  /** Whether a record is newer than the stored one. Does not verify the signature. */
   isNews({ record, version }: ParsedRecord): boolean {
     const state = this.#byId.get(record.id)
     if (state === undefined) return true
     return isNewer(record.incarnation, version, state.record.incarnation, state.recordVersion)
   }
 
-  /** Takes in a record. Its signature is checked only if it is news, so once per (id, incarnation, version). */
+  /** Stores a record if it is newer. The signature is verified only then, so once per (id, incarnation, version). */
   admit(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): AdmitVerdict {
     if (!this.isNews(parsed)) return { change: 'none' }
     const { record, version } = parsed
@@ -135,7 +137,9 @@ export class MemberTable {
     if (recentAt >= 0) this.#recent.splice(recentAt, 1)
   }
 
-  /** Brings the table in line with a member. To be called after any change of its record, status, accusations or quietness. */
+  /**
+   * Updates the aggregates for a member. Call it after any change to its record, status, accusations or `quiet` flag.
+   */
   changed(state: MemberState): void {
     this.#rehash(state)
     this.reports.setTold(state.slot, isPresent(state))
@@ -219,7 +223,7 @@ export function isNewer(incarnation: number, version: number, heldIncarnation: n
   return incarnation > heldIncarnation || (incarnation === heldIncarnation && version > heldVersion)
 }
 
-/** Member as callers see it; made for each member in each control round. */
+/** Builds the public view of a member. Called for every member in every control loop iteration. */
 export function toMember(state: MemberState, reports: ReportTable, nowMs: number): Member {
   const { slot, deadReason, accusations } = state
   const member: Member = {
@@ -244,9 +248,9 @@ export function toMember(state: MemberState, reports: ReportTable, nowMs: number
 const STATUS_CODES = { alive: 0, suspect: 1, dead: 2, left: 3 } as const
 
 /**
- * A member's part of the view hash, which is one number for a whole view but its load reports, the sum (mod 2^32) of a hash
- * per member, so that it is kept up to date in O(1). Two nodes whose numbers agree hold the same records and statuses, but
- * for one chance in 2^32, which ends with the next change of anything.
+ * A member's contribution to the view hash. The view hash is the sum (mod 2^32) of these values, so it can be updated
+ * in O(1). Two nodes with equal view hashes have the same records and statuses. A collision has a probability of 2^-32
+ * and ends with the next change.
  */
 function entryHash({ key, incarnation, recordVersion, status, evidence }: DigestEntry): number {
   let hash = 0x811c9dc5
@@ -261,7 +265,7 @@ function entryHash({ key, incarnation, recordVersion, status, evidence }: Digest
   return (hash ^ (hash >>> 13)) >>> 0
 }
 
-/** One round of MurmurHash3 (32 bits); of larger numbers the lowest 32 bits count. */
+/** One round of 32-bit MurmurHash3. Only the lowest 32 bits of `word` are used. */
 function mix(hash: number, word: number): number {
   const k = Math.imul(word, 0xcc9e2d51)
   const h = hash ^ Math.imul((k << 15) | (k >>> 17), 0x1b873593)

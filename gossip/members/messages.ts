@@ -1,36 +1,36 @@
 /**
- * Messages between members, and their bytes. Load reports change all the time, and a report is hardly larger than its version
- * number: so they are not announced but simply told, freshest first. Member records and statuses change rarely: of them a
- * ping carries one hash over all (`view`), and only where two views differ follows scuttlebutt reconciliation (van Renesse et
- * al. 2008) on the back of the SWIM probe:
+ * Gossip messages and their wire format. Load reports change constantly and are barely larger than a version number, so
+ * they are piggybacked directly, freshest first. Member records and statuses change rarely, so a ping carries only one
+ * hash of them all (`view`). If the hashes differ, Scuttlebutt reconciliation (van Renesse et al. 2008) is piggybacked
+ * on the SWIM probe:
  *
  *     A ──ping (view hash, reports)────────────────▶ B
- *     A ◀──ack (what A seemed not to know)────────── B     the end, if the hashes agree; else the ack also has a digest
+ *     A ◀──ack (reports that A lacks)─────────────── B     done if the hashes match; else the ack has a digest
  *     A ──push (what B lacks; wants: what A lacks)─▶ B
- *     A ◀──push (what A wanted)───────────────────── B
+ *     A ◀──push (what A requested)────────────────── B
  *
- *     A ──ping-req (target)──▶ B ──ping──▶ target, then B answers A with a relayed ack or a nack under A's number
+ *     A ──ping-req (target)──▶ B ──ping──▶ target, then B sends A a relayed ack or a nack with A's sequence number
  *
- * Decoding never throws: whatever arrives ends in a message or in a reason to count.
+ * Decoding never throws: it returns a message or a rejection reason.
  *
- *     byte 0   protocol version (2); of another version nothing is read
+ *     byte 0   protocol version (2); messages of other versions are rejected
  *     byte 1…  MessagePack map
  *              t  type: 0 ping, 1 ack, 2 ping-req, 3 relayed-ack, 4 nack, 5 push
- *              n  number of the probe (absent in push)
- *              v  hash of the sender's view (ping)
- *              r  reports, packed as in load-report-codec.ts (ping, ack; absent: none)
+ *              n  probe sequence number (absent in push)
+ *              v  sender's view hash (ping)
+ *              r  load reports, packed as in load-report-codec.ts (ping, ack; optional)
  *              g  target's peer id (ping-req)
- *              d  digest:  entries (ping, ack; absent: none); c true: it is complete
- *              w  wants:   entries (ack, push; absent: none)
+ *              d  digest:  entries (ping, ack; optional); c is true if the digest is complete
+ *              w  wants:   entries (ack, push; optional)
  *                          entry: [key, incarnation, record version, status, evidence]
- *              f  records: [bytes, signature] (ping, ack, push; absent: none)
- *              h  hash of the sender's settings (ping; absent: it knows none)
- *              s  settings: [bytes, signature] (ack, push; absent: none)
- *              u  rumours: [key, incarnation, status, reason, age ms, accused id, accusations] (the same)
+ *              f  records: [bytes, signature] (ping, ack, push; optional)
+ *              h  sender's settings hash (ping; absent if the sender does not support settings)
+ *              s  settings: [bytes, signature] (ack, push; optional)
+ *              u  status updates: [key, incarnation, status, reason, age ms, accused id, accusations] (as for f)
  *                          accusation: [accuser, accuser's incarnation, bucket, kind, signature]
  *
  * Status: 0 alive, 1 suspect, 2 dead, 3 left. Reason: 0 none, 1 daemon-only, 2 silent. Kind: 0 silent, 1 refused.
- * Unknown map keys and trailing array items are ignored, so that a later minor version may add some.
+ * Unknown map keys and trailing array items are ignored, so that later minor versions can add fields.
  */
 import type { Accusation } from './accusations.ts'
 import { type SignedRecord, RECORD_BYTES_MAX, SIGNATURE_BYTES } from './member-record.ts'
@@ -39,7 +39,10 @@ import { packValue, unpackValue } from './bounded-msgpack.ts'
 import { AGE_MS_MAX, isAge, isBytes, isInteger, isPeerId, isRecord, isVersion } from '../checks.ts'
 import { SETTING_BYTES_MAX, SETTINGS_MAX } from './settings.ts'
 
-/** A member's name in digests and reports: the last 8 base58 digits of its peer id as a number, about 47 random bits. */
+/**
+ * A member's key in digests and load reports: the last 8 base58 digits of its peer id as a number (about 47 random
+ * bits).
+ */
 export type ShortId = number
 
 const SHORT_ID_DIGITS = 8
@@ -54,39 +57,45 @@ export function shortId(id: string): ShortId {
   return key
 }
 
-/** Summary of what one side holds about one member. All zero: "I have never heard of it, tell me". */
+/**
+ * Summary of the sender's state for one member. All zeros means that the sender does not know the member and requests
+ * its record.
+ */
 export interface DigestEntry {
   key: ShortId
   incarnation: number
   recordVersion: number
   status: MemberStatus
-  /** Result of `evidenceOf` for the accusations held. */
+  /** Result of `evidenceOf` for the stored accusations. */
   evidence: number
 }
 
-/** Most entries in one message. */
+/** Maximum digest entries per message. */
 export const DIGEST_MAX = 1_024
-/** Most records and most rumours in one message. */
+/** Maximum records and status updates per message. */
 export const RECORDS_MAX = 256
 export const RUMOURS_MAX = 256
 
 export interface Digest {
-  /** Whether the digest names all members. False if some were left out for size: then a missing one says nothing. */
+  /**
+   * Whether the digest lists all members. If false, it was truncated, and a missing member may still be known to the
+   * sender.
+   */
   complete: boolean
   entries: DigestEntry[]
 }
 
 /**
- * Opinion of one side about a member that is not `alive`. That a member left is proved by its signed record; the rumour only
- * adds since when, or newcomers would keep the name of the departed in circulation for ever.
+ * Status update about a member that is not `alive`. For `left`, the signed record is the proof and the update only adds
+ * the age. Without the age, new members would keep gossiping departed members forever.
  */
 export interface Rumour {
   key: ShortId
   incarnation: number
   status: Exclude<MemberStatus, 'alive'>
-  /** Reason for the death; only with `dead`. */
+  /** Set only for `dead`. */
   deadReason: DeadReason | null
-  /** Time since the sender began to think so of the member. */
+  /** Time since the member entered this status on the sender. */
   ageMs: number
   accusations: Accusation[]
 }
@@ -96,20 +105,23 @@ export interface Delta {
   rumours: Rumour[]
 }
 
-/** Load reports of several members, packed (load-report-codec.ts). Read where they are used: hundreds come in one message. */
+/**
+ * Packed load reports of several members (load-report-codec.ts). Decoded only where used, because a message carries
+ * hundreds.
+ */
 export type ReportBlock = Uint8Array
 
 export type Message =
   | {
       type: 'ping'
       seq: number
-      /** Hash of the sender's view, load reports left out. */
+      /** The sender's view hash, which excludes load reports. */
       view: number
       reports: ReportBlock
       delta: Delta
-      /** Digest that comes with a greeting: nobody need guess what a newcomer knows. */
+      /** Sent with the initial ping on a connection, so that the peer sees immediately what the sender lacks. */
       digest?: Digest
-      /** Hash of the settings that the sender holds; older versions have none. */
+      /** Hash of the sender's settings. Older versions omit it. */
       settingsHash?: number
     }
   | {
@@ -122,7 +134,7 @@ export type Message =
       settings?: SignedSetting[]
     }
   | { type: 'ping-req'; seq: number; target: string }
-  /** The target was reached on behalf of the receiver. */
+  /** An indirect probe on behalf of the receiver succeeded. */
   | { type: 'relayed-ack'; seq: number }
   | { type: 'nack'; seq: number }
   | { type: 'push'; delta: Delta; wants: DigestEntry[]; settings?: SignedSetting[] }
@@ -137,10 +149,10 @@ export function isEmptyDelta({ records, rumours }: Delta): boolean {
   return records.length === 0 && rumours.length === 0
 }
 
-// -- bytes ------------------------------------------------------------------------------------------------------------
+// -- wire format ------------------------------------------------------------------------------------------------------
 
 export const PROTOCOL_VERSION = 2
-/** Most accusations with one rumour, and most bytes of reports in one message. */
+/** Maximum accusations per status update, and maximum bytes of load reports per message. */
 const ACCUSATIONS_MAX = 8
 const REPORTS_BYTES_MAX = 65_536
 const SEQ_MAX = 0xffff_ffff
@@ -260,7 +272,7 @@ function toDigest(map: Record<string, unknown>): { digest: Digest } | undefined 
   return entries && typeof complete === 'boolean' ? { digest: { complete, entries } } : undefined
 }
 
-/** Parses a list: each item must parse, or the whole list is refused. An absent list is empty. */
+/** Parses a list. One invalid item rejects the whole list. An absent list is treated as empty. */
 function toList<T>(value: unknown, max: number, parse: (item: unknown[]) => T | undefined): T[] | undefined {
   if (value === undefined) return []
   if (!Array.isArray(value) || value.length > max) return undefined
@@ -293,7 +305,7 @@ function toEntry([key, incarnation, recordVersion, statusCode, evidence]: unknow
 
 function toRecord([bytes, signature]: unknown[]): SignedRecord | undefined {
   if (!isBytes(bytes, 1, RECORD_BYTES_MAX) || !isBytes(signature, SIGNATURE_BYTES, SIGNATURE_BYTES)) return undefined
-  // Windows on the frame: whoever keeps a record makes a copy of it (RecordReader).
+  // These are views into the frame. RecordReader copies them before a record is stored.
   return { bytes, signature }
 }
 

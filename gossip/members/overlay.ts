@@ -1,35 +1,36 @@
 /**
- * The overlay: which members keep a connection to each other. Up to `meshMembersMax` members, all do. Above that, there are K
- * rings as in Rapid (Suresh et al., USENIX ATC 2018, section 4.1): ring r orders the members by a hash of (r, id), and each
- * member is linked to its predecessor and successor on every ring. So all who see the same members see the same graph; it is
- * symmetric, of degree ≤ 2K, and an expander (a union of random cycles), which is why rumours cross it in a few hops. A join
- * or a departure moves two edges per ring.
+ * The overlay topology: which members keep connections to each other. Up to `meshMembersMax` members form a full mesh.
+ * Larger clusters use K rings as in Rapid (Suresh et al., USENIX ATC 2018, section 4.1). Ring r orders the members by a
+ * hash of (r, id), and each member connects to its predecessor and successor on every ring. Nodes with the same member
+ * list compute the same graph. The graph is symmetric, has degree ≤ 2K and is an expander (a union of random cycles),
+ * so updates cross it in a few hops. A join or leave changes two edges per ring.
  *
- * A node keeps only its own 2K places: a newcomer is compared with them in O(K); only when one of them goes is that
- * ring searched anew, in O(N).
+ * A node stores only its 2K neighbors. A join takes O(K). A ring is rescanned in O(N) only when a neighbor on it is
+ * gone.
  */
 
-/** A member, as far as the overlay needs to know it. */
+/** The member fields that the overlay needs. */
 export interface PlacedMember {
   readonly id: string
   /** Result of `placesOf(id)`. */
   readonly places: Uint32Array
 }
 
-/** Most rings that a configuration may ask for; places are computed for all of them once. */
+/** Maximum configurable number of rings. Positions are computed once for all of them. */
 export const RINGS_MAX = 16
 
-/** Places kept computed, because a process may hold many overlays; above this the oldest is dropped. */
+/** Size of the ring position cache, which all overlays in a process share. The oldest entry is evicted. */
 const PLACES_KEPT_MAX = 4_096
 const placesKept = new Map<string, Uint32Array>()
 
-/** Place of a member on each ring. Anybody computes the same from the id alone. */
+/** Returns a member's position on each ring. It depends only on the id, so all nodes compute the same positions. */
 export function placesOf(id: string): Uint32Array {
   const kept = placesKept.get(id)
   if (kept !== undefined) return kept
   const places = new Uint32Array(RINGS_MAX)
   for (let ring = 0; ring < RINGS_MAX; ring++) {
-    // FNV-1a with the ring as its first word, then MurmurHash3's finalizer: neighbours on one ring are strangers on the next.
+    // FNV-1a seeded with the ring number, then the MurmurHash3 finalizer, so that the orders on different rings are
+    // independent.
     let hash = Math.imul(0x811c9dc5 ^ ring, 0x01000193)
     for (let i = 0; i < id.length; i++) hash = Math.imul(hash ^ id.charCodeAt(i), 0x01000193)
     hash = Math.imul(hash ^ (hash >>> 16) ^ Math.imul(ring, 0x9e3779b1), 0x85ebca6b)
@@ -42,7 +43,7 @@ export function placesOf(id: string): Uint32Array {
   return places
 }
 
-/** Whether `a` comes before `b` on the ring, going up from `from`. Equal places are ordered by id. */
+/** Whether `a` comes before `b` on the ring, starting at `from`. Ties are broken by id. */
 function precedes(ring: number, from: PlacedMember, a: PlacedMember, b: PlacedMember): boolean {
   const toA = distance(ring, from, a)
   const toB = distance(ring, from, b)
@@ -54,10 +55,7 @@ function distance(ring: number, from: PlacedMember, to: PlacedMember): number {
   return steps === 0 && to.id < from.id ? 2 ** 32 : steps
 }
 
-/**
- * Neighbours of any member on the rings: those that it would call its own, if it saw these members. One pass through them
- * serves all rings.
- */
+/** Computes the ring neighbors of any member for the given member list. One pass over the list covers all rings. */
 export function ringNeighbours(of: PlacedMember, members: readonly PlacedMember[], rings: number): Set<string> {
   const firstSteps = new Float64Array(rings).fill(Infinity)
   const lastSteps = new Float64Array(rings).fill(-1)
@@ -86,7 +84,7 @@ export function ringNeighbours(of: PlacedMember, members: readonly PlacedMember[
   return found
 }
 
-/** The first (or last) member met when going up the ring from `of`. */
+/** Returns the successor of `of` on the ring if `first` is true, and its predecessor otherwise. */
 function extreme(
   ring: number,
   of: PlacedMember,
@@ -105,7 +103,7 @@ export class Overlay {
   readonly #self: PlacedMember
   readonly #rings: number
   readonly #meshMembersMax: number
-  /** Everybody else who is present; owned and kept up to date by the caller. */
+  /** All other live members. The caller owns and updates this array. */
   readonly #others: readonly PlacedMember[]
   readonly #successors: (PlacedMember | undefined)[]
   readonly #predecessors: (PlacedMember | undefined)[]
@@ -125,7 +123,7 @@ export class Overlay {
     this.#predecessors = Array.from<undefined>({ length: this.#rings })
   }
 
-  /** Notes that a member has joined. To be called after it was added to the others. */
+  /** Updates the neighbors after a join. Call it after adding the member to `others`. */
   joined(member: PlacedMember): void {
     let moved = this.#isMesh(this.#others.length) || this.#isMesh(this.#others.length - 1)
     for (let ring = 0; ring < this.#rings; ring++) {
@@ -143,7 +141,7 @@ export class Overlay {
     if (moved) this.#neighbours = undefined
   }
 
-  /** Notes that a member is gone. To be called after it was removed from the others. */
+  /** Updates the neighbors after a death or leave. Call it after removing the member from `others`. */
   gone(member: PlacedMember): void {
     let moved = this.#isMesh(this.#others.length)
     for (let ring = 0; ring < this.#rings; ring++) {
@@ -159,7 +157,7 @@ export class Overlay {
     if (moved) this.#neighbours = undefined
   }
 
-  /** Ids of the neighbours. The same array until they change. */
+  /** Neighbor ids. Returns the same array until the set changes. */
   get neighbours(): readonly string[] {
     if (this.#neighbours === undefined) {
       this.#neighbourSet = new Set(
@@ -176,7 +174,10 @@ export class Overlay {
     return this.neighbours.length > 0 && this.#neighbourSet.has(id)
   }
 
-  /** Neighbours of another member, as far as this view tells. O(K·N) above the mesh: not for every message. */
+  /**
+   * Another member's neighbors according to this node's view. Takes O(K·N) in the ring overlay, so do not call it for
+   * every message.
+   */
   neighboursOf(member: PlacedMember): Set<string> {
     if (!this.#isMesh(this.#others.length)) return ringNeighbours(member, [this.#self, ...this.#others], this.#rings)
     const ids = new Set(this.#others.map((other) => other.id))
@@ -184,7 +185,7 @@ export class Overlay {
     return ids.add(this.#self.id)
   }
 
-  /** Whether everybody is everybody's neighbour, with `others` members besides this one. */
+  /** Whether a cluster of this node and `others` other members uses a full mesh. */
   #isMesh(others: number): boolean {
     return others + 1 <= this.#meshMembersMax
   }

@@ -1,7 +1,7 @@
 /**
- * This node as a member: what it says about itself, and how it answers what others say about it. Only the node itself may
- * raise its incarnation. It does so to refute a suspicion (SWIM, section 4.2), and to jump past a record of its own that it
- * does not remember: it was restarted, or its clock went back.
+ * This node's own member record, and its reaction to gossip about itself. Only the node itself can raise its
+ * incarnation. It does so to refute a suspicion (SWIM, section 4.2), or to supersede a record from an earlier run after
+ * a restart or a clock step backwards.
  */
 import { VERSION_MAX } from '../checks.ts'
 import { GossipError } from '../errors.ts'
@@ -41,7 +41,7 @@ export class OwnMember {
     this.#replace(record, held.incarnation, this.state.recordVersion + 1, status === 'left')
   }
 
-  /** Takes a higher incarnation: whoever suspected the old one has to think again. */
+  /** Raises the incarnation, which invalidates all suspicions of the previous one. */
   raiseIncarnation(above: number): void {
     const incarnation = Math.min(VERSION_MAX, Math.max(above, this.state.record.incarnation) + 1)
     this.#replace(this.state.record, incarnation, 1, false)
@@ -54,8 +54,8 @@ export class OwnMember {
   }
 
   /**
-   * Whether a record of us that somebody holds is not older than ours, yet not ours: if it is genuine, it is from an earlier
-   * life, or from somebody who lives under our identity.
+   * Whether a received record for this node's id differs from the current record without being older. If its signature
+   * is valid, it comes from an earlier run or from a node with a duplicate id.
    */
   isRivalled(parsed: ParsedRecord, signed: SignedRecord): boolean {
     const { incarnation } = this.state.record
@@ -88,22 +88,26 @@ export class OwnMember {
     if (wrong !== undefined) {
       throw new GossipError(
         'E_GOSSIP_FACTS',
-        `this node cannot say that its ${wrong} is ${JSON.stringify(full[wrong])}`,
-        `Correct the configuration behind ${wrong}: the value is out of range or too long to be gossiped.`,
+        `invalid ${wrong} in this node's gossip record: ${JSON.stringify(full[wrong])}`,
+        `Correct the setting that determines ${wrong}: the value is out of range or too long for gossip.`,
       )
     }
     const signed = signRecord({ record: full, version, left }, this.#signer)
     const verdict = parseRecord(signed.bytes)
     if (!verdict.ok) {
-      throw new GossipError('E_GOSSIP_FACTS', `this node's record is refused (${verdict.reason})`, 'Shorten its lists.')
+      throw new GossipError(
+        'E_GOSSIP_FACTS',
+        `this node's gossip record is invalid (${verdict.reason})`,
+        'Configure fewer addresses or services on this node.',
+      )
     }
     return { parsed: verdict.parsed, signed }
   }
 }
 
-/** Most refutations per second. A suspicion lasts longer than a second; more often nobody can have reason to doubt us. */
+/** Maximum refutations per second. A suspicion lasts longer than a second, so a higher rate is never needed. */
 const REFUTATIONS_PER_SECOND = 10
-/** Jumps of our own incarnation past records that are ours but not from this life. */
+/** Burst and rate limit for raising the incarnation past records that this run did not create. */
 const JUMPS_AT_ONCE = 3
 const JUMPS_PER_SECOND = 0.2
 
@@ -114,15 +118,16 @@ interface RefutationParts {
   awareness: Awareness
   stallDetector: StallDetector
   counters: CoreCounters
-  /** Tells that our record has changed. */
+  /** Called when this node's record has changed. */
   changed: (nowMs: number) => void
-  /** Tells that somebody else lives under our identity; called seldom. */
+  /** Called, with a rate limit, when another node uses this node's identity. */
   twin: (address: string) => void
 }
 
 /**
- * Decides when this node raises its incarnation, to refute or to jump. What gives reason to may be a lie, so both are done at
- * a bounded rate; nothing true is lost by waiting, because one new incarnation refutes all that was said before it.
+ * Decides when this node raises its incarnation, either to refute a suspicion or to supersede an old record. The
+ * trigger may be forged, so both are rate-limited. The delay is harmless, because one new incarnation refutes all
+ * earlier claims.
  */
 export class Refutation {
   readonly #parts: RefutationParts
@@ -134,7 +139,10 @@ export class Refutation {
     this.#parts = parts
   }
 
-  /** Raises our incarnation. `isProven`: somebody did find us late. */
+  /**
+   * Refutes by raising the incarnation. `isProven` is true if a verified accusation shows that this node's acks were
+   * late.
+   */
   refute(above: number, isProven: boolean, nowMs: number): void {
     const { own, awareness, counters, changed } = this.#parts
     if (own.state.status === 'left' || !this.#refutations.take(nowMs)) return
@@ -145,8 +153,8 @@ export class Refutation {
   }
 
   /**
-   * Begins a life above this incarnation. A setting of the cluster asks for that, and these come at a bounded rate: nobody
-   * repeats one if it is not refuted now.
+   * Raises the incarnation above the given one. There is no rate limit here: the trigger is a cluster setting, which is
+   * already rate-limited and would not be repeated.
    */
   outlive(incarnation: number, nowMs: number): void {
     const { own, counters, changed } = this.#parts
@@ -156,7 +164,10 @@ export class Refutation {
     changed(nowMs)
   }
 
-  /** Hears somebody's versions of a member, unsigned; if it is us they are believed only as far as it costs nothing. */
+  /**
+   * Refutes a digest entry that lists this node as not alive. The entry is unsigned, so it does not affect local
+   * health.
+   */
   hear(entry: DigestEntry, nowMs: number): void {
     const own = this.#parts.own.state
     if (entry.key !== own.key || entry.incarnation !== own.record.incarnation) return
@@ -164,9 +175,10 @@ export class Refutation {
   }
 
   /**
-   * Judges a record of ourselves. After a restart others may hold one of an earlier life, which takes a jump or two. Beyond
-   * that, somebody else lives under our identity and jumps as we do: then we follow at a bounded rate, and say so.
-   * @returns false if it is forged
+   * Handles a received record for this node's id. After a restart, peers may have a record from an earlier run, which
+   * one or two incarnation jumps supersede. If more jumps are needed, another node has the same id and is jumping too.
+   * This node then continues at a limited rate and reports the duplicate.
+   * @returns false if the record is forged
    */
   meetOurselves(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): boolean {
     const { config, own, verify, stallDetector, changed, twin } = this.#parts

@@ -1,6 +1,6 @@
 /**
- * The request figures of a load report, in its tail (load-report-codec.ts). Releases without them relay the tail
- * unread and use the report's flow count.
+ * Request metrics in the tail of a load report (load-report-codec.ts). Older releases relay the tail unchanged and use
+ * the report's flow count.
  *
  *     inFlight 2 bytes │ responseMs 2 bytes │ rate 2 bytes │ precision 1 byte        each on a logarithmic scale
  */
@@ -17,7 +17,7 @@ export function encodeRequests({ inFlight, responseMs, rate, precision }: Reques
   return Uint8Array.of(...words.flatMap((word) => [word >> 8, word & 0xff]), encode(precision, COARSE))
 }
 
-/** Every value of the bytes is a finite number of at least 0. */
+/** Any byte values decode to finite, non-negative numbers. */
 export function decodeRequests(bytes: Uint8Array): RequestFigures {
   const word = (i: number): number => decode((bytes[i]! << 8) | bytes[i + 1]!, FINE)
   return { inFlight: word(0), responseMs: word(2), rate: word(4), precision: decode(bytes[6]!, COARSE) }

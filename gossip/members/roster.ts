@@ -1,7 +1,6 @@
 /**
- * The roster, who is a member: records and rumours come in, members and what is thought of them change, events go out. Two
- * things are kept apart: what this node thinks of the others (member-status.ts), and how it answers what is said about itself
- * (own-member.ts).
+ * The member list. Merges received records and status updates, and emits membership events. Status transitions of other
+ * members are in member-status.ts. This node's reaction to gossip about itself is in own-member.ts.
  */
 import { isGenuine } from './accusations.ts'
 import type { GossipConfig } from '../config.ts'
@@ -17,17 +16,23 @@ import { MemberStatuses, type StatusActions, Suspicions } from './member-status.
 import { HEARD, type CoreCounters } from '../counters.ts'
 import { SignatureLimits } from '../rate-limit.ts'
 
-/** Most records in one message that are spread further as news: more than this are reconciliation. */
+/** A message with more records than this is treated as bulk reconciliation, and its records are not rebroadcast. */
 const NEWS_RECORDS_MAX = 16
 
-/** Actions that the roster wants done. */
+/** Callbacks for the roster's side effects. */
 interface RosterActions extends Pick<StatusActions, 'news' | 'warn'> {
   emit(event: MembershipEvent): void
-  /** Tells a member that this incarnation of it is dead, and which was its last one: it begins a life after both. */
+  /**
+   * Sends a member a `dead` update for this incarnation and its last known record, so that it raises its incarnation
+   * past both.
+   */
   contradict(id: string, incarnation: number, last: SignedRecord): void
-  /** Probes a member that there is reason to probe now. */
+  /** Probes a member immediately. */
   probe(id: string, nowMs: number): void
-  /** Reports a peer that sent a wrong signature. Whoever relays has checked them, so it lies: no more is to be heard of it. */
+  /**
+   * Reports a peer that sent an invalid signature. Members verify signatures before relaying, so the peer is malicious
+   * and must be disconnected.
+   */
   forged(from: string): void
 }
 
@@ -37,7 +42,7 @@ interface RosterParts {
   verify: Verifier
   readRecord: RecordReader
   admits: (id: string) => boolean
-  /** Records of members that were dismissed in an earlier life. */
+  /** Records of members that `forget` removed in an earlier run. */
   dismissed: readonly SignedRecord[]
   own: OwnMember
   awareness: Awareness
@@ -47,7 +52,7 @@ interface RosterParts {
 }
 
 interface Dismissed {
-  /** Last incarnation of which nothing is believed. Below all: the member was dismissed in an earlier life of ours. */
+  /** Records up to this incarnation are ignored. -1 if the member was removed in an earlier run of this node. */
   incarnation: number
   /** Last record of the member. */
   signed: SignedRecord
@@ -67,11 +72,11 @@ export class Roster {
   #byName: MemberState[] | undefined
   readonly #limits: SignatureLimits
   /**
-   * Addresses where peers were met, by id; members or about to be. The latest comes first, then earlier ones that the peer
-   * itself names.
+   * Observed remote addresses of connected peers, by id. The latest address is first, followed by earlier ones that the
+   * peer also advertises.
    */
   readonly #metAt = new Map<string, readonly string[]>()
-  /** Members that were dismissed, by id. */
+  /** Members removed by `forget`, by id. */
   readonly #dismissed = new Map<string, Dismissed>()
 
   constructor(parts: RosterParts) {
@@ -121,7 +126,7 @@ export class Roster {
     return this.#byName.map((state) => this.#member(state, nowMs))
   }
 
-  /** Shows all members, in no particular order. */
+  /** Calls `see` for each member, in no particular order. */
   each(nowMs: number, see: (member: Member) => void): void {
     for (const state of this.table.all) see(this.#member(state, nowMs))
   }
@@ -132,8 +137,8 @@ export class Roster {
   }
 
   /**
-   * Notes where a peer is to which there is a link.
-   * @returns whether that is news
+   * Records the remote address of a connected peer.
+   * @returns whether the peer's observed address changed
    */
   met(id: string, address: string): boolean {
     const before = this.#metAt.get(id) ?? []
@@ -157,7 +162,7 @@ export class Roster {
     this.#ownChanged(nowMs)
   }
 
-  /** Forgets members that are not admitted any more, at once and whatever their status. */
+  /** Immediately removes all members that are no longer allowed, regardless of status. */
   expel(nowMs: number): void {
     const { own, admits } = this.#parts
     const expelled = this.table.all.filter(({ id }) => id !== own.state.id && !admits(id))
@@ -165,9 +170,9 @@ export class Roster {
   }
 
   /**
-   * Forgets a member that is gone, whatever speaks for remembering it, and believes in it only when it begins a new life:
-   * one after the latest that it has told of itself, whatever incarnation others may name.
-   * @returns false if it lives, or is not known
+   * Removes a dead or departed member, even if its VIPs would normally keep it listed. The member can rejoin only with
+   * a higher incarnation than in its last signed record, regardless of the `incarnation` argument.
+   * @returns false if the member is live or unknown
    */
   dismiss(id: string, incarnation: number): boolean {
     const state = this.table.get(id)
@@ -183,14 +188,14 @@ export class Roster {
     if (this.#dismissed.size > this.#config.membersMax) this.#dismissed.delete(this.#dismissed.keys().next().value!)
   }
 
-  /** Last records of members that were dismissed, and are unknown since; the latest dismissed is the last. */
+  /** The last records of members that `forget` removed and that have not rejoined, oldest first. */
   get dismissed(): SignedRecord[] {
     return [...this.#dismissed].filter(([id]) => this.table.get(id) === undefined).map(([, { signed }]) => signed)
   }
 
   /**
-   * Makes a member known again that was dismissed in error; it counts as gone from now on.
-   * @returns false if it is known, or nothing is left of it
+   * Restores a member that was removed by mistake. It counts as dead or departed from now on.
+   * @returns false if the member is already known or no record was kept
    */
   recall(id: string, nowMs: number): boolean {
     const dismissed = this.#dismissed.get(id)
@@ -213,17 +218,17 @@ export class Roster {
     const isNews = delta.records.length <= NEWS_RECORDS_MAX
     const held = delta.records.length === 0 ? undefined : this.table.get(from)?.signed
     for (const signed of delta.records) {
-      // A greeting repeats the record that the last one told.
+      // The initial ping on each connection repeats the sender's record. Skip it if it is unchanged.
       if (held !== undefined && isSame(held, signed)) continue
       if (!this.#mergeRecord(signed, delta.rumours, from, isNews, nowMs)) return
     }
-    // One rumour about each member is enough: to check what a sender repeats a thousand times would cost seconds.
+    // Process only one status update per member. Verifying a thousand duplicates would take seconds.
     for (const rumour of new Map(delta.rumours.map((one) => [one.key, one])).values()) {
       if (!this.#mergeRumour(rumour, from, nowMs)) return
     }
   }
 
-  /** Merges a record. False: nothing more is to be read of this message. */
+  /** Merges a record. Returns false if the rest of the message must be dropped. */
   #mergeRecord(
     signed: SignedRecord,
     rumours: readonly Rumour[],
@@ -248,7 +253,8 @@ export class Roster {
     const rumour = before === undefined ? rumours.find(({ key }) => key === shortId(id)) : undefined
     const dismissed = this.#dismissed.get(id)
     if (dismissed !== undefined && parsed.record.incarnation <= dismissed.incarnation) {
-      // The member was only cut off. It has to begin a new life, so that those believe in it whom it does not meet itself.
+      // The member was only partitioned. Make it raise its incarnation, so that members without a direct connection
+      // accept it too.
       if (from === id) this.#actions.contradict(id, parsed.record.incarnation, dismissed.signed)
       return true
     }
@@ -278,21 +284,21 @@ export class Roster {
     return true
   }
 
-  /** Whether one more signature is checked because of this peer. What comes from our own disk is not counted. */
+  /** Applies the peer's signature verification limit. Records loaded from the local disk are exempt. */
   #mayCheck(from: string, nowMs: number): boolean {
     if (from === this.own.state.id || this.#limits.take(from, nowMs)) return true
     this.#counters.signaturesLimited++
     return false
   }
 
-  /** Counts a forged signature, and reports its sender. Always false. */
+  /** Counts a forged signature and reports its sender. Always returns false. */
   #isForged(from: string): false {
     this.#counters.signaturesForged++
     if (from !== this.own.state.id) this.#actions.forged(from)
     return false
   }
 
-  /** Admits a record. A member that lives takes the place of one that is gone. */
+  /** Stores a record. If the table is full, a live member evicts a dead or departed one. */
   #admit(parsed: ParsedRecord, signed: SignedRecord, rumour: Rumour | undefined, nowMs: number): AdmitVerdict {
     const admitted = this.table.admit(parsed, signed, nowMs)
     if (admitted.change !== 'refused' || admitted.reason !== 'members') return admitted
@@ -308,7 +314,7 @@ export class Roster {
     this.statuses.become(state, 'left', undefined, nowMs)
   }
 
-  /** Introduces a member never heard of: for a start, the teller's opinion of it is as good as any. */
+  /** Adds a previously unknown member, initially with the status that the sender reports. */
   #introduce(state: MemberState, rumour: Rumour | undefined, nowMs: number): void {
     if (rumour !== undefined && rumour.incarnation === state.record.incarnation) {
       if (rumour.status === 'dead') {
@@ -322,7 +328,7 @@ export class Roster {
     this.#actions.emit({ type: 'joined', member: this.#member(state, nowMs) })
   }
 
-  /** Merges a rumour. False: nothing more is to be read of this message. */
+  /** Merges a status update. Returns false if the rest of the message must be dropped. */
   #mergeRumour(rumour: Rumour, from: string, nowMs: number): boolean {
     const own = this.own.state
     if (rumour.key === own.key) {
@@ -353,7 +359,10 @@ export class Roster {
     return true
   }
 
-  /** Refutes a rumour about ourselves. A genuine accusation says that our answers are late; anybody can say the rest. */
+  /**
+   * Refutes a status update about this node. Only a verified accusation affects local health, because the other fields
+   * are unsigned.
+   */
   #hearOfOurselves(rumour: Rumour, from: string, nowMs: number): boolean {
     const accusation = rumour.accusations.find((a) => a.accused === this.own.state.id && this.table.get(a.accuser))
     const isChecked = accusation !== undefined && this.#mayCheck(from, nowMs)
@@ -396,8 +405,8 @@ function isNamed(address: string, record: Places | undefined): boolean {
 }
 
 /**
- * Address of a peer, from those where it was met. A host with several may dial from any of them: the one that it names
- * counts, if it was ever met there.
+ * Selects a peer's address from its observed addresses. A multihomed host may dial from any of them, so its advertised
+ * address is used if it was ever observed.
  */
 function whereMet(addresses: readonly string[] = [], record: Places | undefined): string | undefined {
   return addresses.some((address) => isNamed(address, record)) ? record?.gossipAddress : addresses[0]

@@ -1,15 +1,17 @@
 /**
- * Settings of the whole cluster, the policy say: a few named values, each signed by the member that wrote it and relayed
- * as it came, so that a newcomer can have it from anybody. The last writer wins, the same one everywhere:
+ * Cluster-wide settings, such as the balancing policy. Each setting is a named value, signed by its writer and relayed
+ * unchanged, so a new member can get it from any peer. Conflicts are resolved by last-writer-wins, with the same order
+ * on every node:
  *
- *     a writer that may be a member ─▶ greater version ─▶ else the greater writer's id ─▶ else the greater bytes
+ *     writer is an allowed member ─▶ higher version ─▶ higher writer id ─▶ higher bytes
  *
- * A writer takes the version above the one it knows, so after a partition one of two sides wins, whole. What was written by
- * somebody who may no longer be a member holds until anybody else writes: so a version that nobody can exceed is got rid of
- * with its writer. What a value means is the node's affair. Pure: time comes in.
+ * A writer increments the version that it knows, so after a partition one side's value wins completely. A value from a
+ * writer that is no longer allowed stays until an allowed member overwrites it. Removing the writer from the allow-list
+ * is therefore the way to replace a setting at the maximum version. Values are opaque to gossip. This module does no
+ * I/O: the time is passed in.
  *
  *     signed: "dpr-gossip-setting-1" 00 ‖ bytes
- *     bytes:  map { n: name, v: version, w: writer's peer id, t: the writer's time of day, ms since 1970, x: value }
+ *     bytes:  map { n: name, v: version, w: writer's peer id, t: writer's wall clock, ms since 1970, x: value }
  */
 import { createHash } from 'node:crypto'
 import { isBytes, isInteger, isPeerId, isRecord, isVersion, VERSION_MAX } from '../checks.ts'
@@ -21,14 +23,14 @@ import type { Setting, SignedSetting } from '../types.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 export const SETTING_VALUE_BYTES_MAX = 1_024
-/** Most bytes of a setting: a value, and what stands around it. */
+/** Maximum encoded size of a setting: the value plus its metadata. */
 export const SETTING_BYTES_MAX = SETTING_VALUE_BYTES_MAX + 256
-/** Most settings of a cluster. This version has two; the others are for members of later versions, and relayed. */
+/** Maximum settings per cluster. This version uses two and relays the rest for later versions. */
 export const SETTINGS_MAX = 8
 /**
- * Most news about one name that are taken, per second and at once. People write settings, now and then; a member that writes
- * one version after the other must not keep disks and logs busy. What is not taken comes again with the next exchange, so the
- * last one arrives.
+ * Rate limit and burst for updates to one setting. Operators change settings rarely, and a member that writes
+ * continuously must not flood disks and logs. A skipped update is sent again in the next exchange, so the latest
+ * version always arrives.
  */
 const NEWS_PER_SECOND_MAX = 10
 const NEWS_BURST = 20
@@ -36,15 +38,19 @@ const OWN_NAMES: ReadonlySet<string> = new Set(['policy', 'forgotten'])
 const OTHERS_MAX = SETTINGS_MAX - OWN_NAMES.size
 const NAME = /^[a-z][a-z0-9-]{0,31}$/
 const DOMAIN = Buffer.from('dpr-gossip-setting-1\0')
-/** Latest time of day that is taken. It is for people; but see COUNTED_MAX. */
+/** Maximum accepted timestamp. The timestamp is for display only, except as described at COUNTED_MAX. */
 const TIME_MS_MAX = 8.64e15
 /**
- * Highest version that counting can reach: nobody counts that far. In place of a higher one whose writer is no member comes
- * the time of day in ms, which is above all that were counted, and above an earlier one that came about like this.
+ * Normal increments never reach this version. To replace a higher version from a writer that is no longer allowed, the
+ * wall clock in ms is used as the new version. That value exceeds all normal versions and any earlier clock-based
+ * version.
  */
 const COUNTED_MAX = 2 ** 32
 
-/** Verdict on a setting. `limited`: news, but too soon after others. `forged`: its sender lies, as whoever relays has checked. */
+/**
+ * Result of merging a setting. `limited`: new, but rate-limited. `forged`: invalid signature, so the sender is
+ * malicious, because members verify before relaying.
+ */
 type SettingVerdict = 'news' | 'known' | 'older' | 'limited' | 'refused' | 'forged'
 
 export class Settings {
@@ -52,18 +58,18 @@ export class Settings {
   readonly #verify: Verifier
   readonly #admits: (id: string) => boolean
   readonly #held = new Map<string, Setting>()
-  /** Rate of news for each name that is held. */
+  /** Update rate limit for each stored setting. */
   readonly #rates = new Map<string, TokenBucket>()
   #hash = 0
 
-  /** @param admits who may be a member; may answer otherwise later */
+  /** @param admits whether a peer is an allowed member; the result may change over time */
   constructor(signer: Signer, verify: Verifier, admits: (id: string) => boolean = () => true) {
     this.#signer = signer
     this.#verify = verify
     this.#admits = admits
   }
 
-  /** Hash of all settings that are held; 0: none. A member with another hash has something that we lack, or lacks something. */
+  /** Hash of all stored settings, or 0 if there are none. Members with different hashes need to sync their settings. */
   get hash(): number {
     return this.#hash
   }
@@ -72,11 +78,11 @@ export class Settings {
     return [...this.#held.values()]
   }
 
-  /** Takes in what somebody relayed, if it is newer than what is held. */
+  /** Stores a received setting if it is newer than the current one. */
   hear({ bytes, signature }: SignedSetting, nowMs: number): SettingVerdict {
     const held = [...this.#held.values()].find(({ signed }) => Buffer.compare(signed.bytes, bytes) === 0)
     if (held !== undefined) return 'known'
-    // The setting is copied: what came is a window on a frame.
+    // Copy the bytes, because they are views into a received frame.
     const signed = { bytes: new Uint8Array(bytes), signature: new Uint8Array(signature) }
     const setting = parse(signed, nowMs)
     if (setting === undefined || !this.#hasRoom(setting)) return 'refused'
@@ -85,7 +91,7 @@ export class Settings {
     const rate = this.#rates.get(setting.name) ?? new TokenBucket(NEWS_PER_SECOND_MAX, NEWS_BURST, nowMs)
     if (rate.readyAtMs(nowMs) > nowMs) return 'limited'
     if (!this.#verify(setting.writer, Buffer.concat([DOMAIN, signed.bytes]), signed.signature)) return 'forged'
-    // Only what is genuine counts, or anybody could use up what others are to have.
+    // Charge the rate limit only after verification, so that forged settings cannot exhaust it.
     rate.take(nowMs)
     this.#rates.set(setting.name, rate)
     this.#keep(setting)
@@ -93,7 +99,7 @@ export class Settings {
   }
 
   /**
-   * Writes a setting, with a version above whatever is known.
+   * Writes a setting with a version that supersedes the stored one.
    * @throws GossipError E_GOSSIP_SETTING
    */
   write(name: string, value: Uint8Array, nowMs: number, wallMs: number): Setting {
@@ -103,10 +109,11 @@ export class Settings {
     if (!NAME.test(name) || !isBytes(value, 0, SETTING_VALUE_BYTES_MAX) || version > VERSION_MAX) {
       throw new GossipError(
         'E_GOSSIP_SETTING',
-        `the setting ${name} cannot be written: ${value.length} bytes, version ${version}`,
+        `cannot write the cluster setting ${name} (${value.length} bytes, version ${version})`,
         version > VERSION_MAX
-          ? `Nobody counts that far: take its writer, ${held!.writer}, off gossip.allow on every node, and write it again.`
-          : `Names are short, and values have ${SETTING_VALUE_BYTES_MAX} bytes at most.`,
+          ? `Node ${held!.writer} set the version to the maximum. ` +
+              'Remove that node from gossip.allow on every node, then write the setting again.'
+          : `Use a short name and a value of at most ${SETTING_VALUE_BYTES_MAX} bytes.`,
       )
     }
     const writer = this.#signer.id
@@ -119,8 +126,8 @@ export class Settings {
   }
 
   /**
-   * Whether there is room for a setting. Nobody can crowd out what this version knows, and a writer that is no member cannot
-   * crowd out what others wrote.
+   * Whether there is space for a setting. The settings that this version uses always fit. A writer that is not an
+   * allowed member cannot evict other settings.
    */
   #hasRoom({ name, writer }: Setting): boolean {
     if (OWN_NAMES.has(name) || this.#held.has(name) || this.#others().length < OTHERS_MAX) return true

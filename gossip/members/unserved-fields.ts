@@ -1,18 +1,21 @@
 /**
- * Services that a member serves at some of its published addresses and not at others, in its record as it travels. Versions
- * that do not know this field go by `services` alone, where such a service counts as refused. A cluster may have a thousand
- * addresses, so a bit stands for each that the member accepts, in the order of the record: those of IPv4, then those of IPv6.
+ * Wire encoding of services that a member serves on only some VIPs. Older versions ignore this field and use
+ * `services`, where such a service is listed as refused. A cluster may have a thousand VIPs, so the field is a bitmap
+ * over the record's `accepts` list: IPv4 addresses first, then IPv6.
  *
  *     unserved:  list of maps { protocol, port, health, ipv6?, at: bit n of byte n >> 3 for address n }
  */
 import { isBytes, isRecord } from '../checks.ts'
 import type { ServiceRecord, UnservedRecord } from '../types.ts'
 
-/** Most services that are listed like this; others count as refused altogether. With a thousand addresses they take 2 KiB. */
+/**
+ * Maximum services in this field. Further services count as refused on all VIPs. With a thousand VIPs, the bitmaps take
+ * 2 KiB.
+ */
 export const UNSERVED_MAX = 16
 const AT_BYTES_MAX = 128
 
-/** @param accepts in the order in which readers will have it */
+/** @param accepts the accepted VIPs, in the order in which a decoded record lists them */
 export function packUnserved(unserved: readonly UnservedRecord[], accepts: readonly string[]): object[] {
   const places = new Map(accepts.map((address, place) => [address, place]))
   return unserved.map(({ addresses, ...service }) => {
@@ -23,7 +26,7 @@ export function packUnserved(unserved: readonly UnservedRecord[], accepts: reado
   })
 }
 
-/** Reads what `packUnserved` wrote; undefined if it makes no sense. */
+/** Parses the output of `packUnserved`. Returns undefined if it is malformed. */
 export function readUnserved(
   value: unknown,
   accepts: readonly string[],

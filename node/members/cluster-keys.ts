@@ -1,9 +1,9 @@
 /**
- * The cluster keys that this node accepts: the one it dials with, and others while the key is being changed. And what
- * follows from each: a fingerprint for people, the tag under which the cluster is announced by multicast DNS.
+ * Loads the cluster keys that this node accepts: the primary key, used for dialing, and other keys during a rotation.
+ * Derives each key's display fingerprint and mDNS tag.
  *
- * A key is a file that only its owner may read, the same on every node. Its text is the transport's
- * (gossip/links/cluster-key.ts); here are the file, its mode and the messages that name it.
+ * A key file is identical on every node and must be readable only by its owner. Its format is defined in
+ * gossip/links/cluster-key.ts. This file handles reading, permission checks and error messages.
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { Config } from '../config/keys.ts'
@@ -15,26 +15,29 @@ import { decodeText, seen } from '../text.ts'
 
 export { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 
-/** Length of a fingerprint: 32 bits tell a handful of keys apart and say nothing about any of them. */
+/** Fingerprint length. 32 bits distinguish a few keys without revealing anything useful about them. */
 const FINGERPRINT_DIGITS = 8
 const PROBE_KEY_BYTES = 16
 const FILE_BYTES_MAX = 1_024
 
 export interface ClusterKeys {
-  /** Keys as the transport wants them; the first is dialled with. */
+  /** Keys in the transport's format. The first is used for dialing. */
   contents: readonly Uint8Array[]
   /** Fingerprints and tags of the keys, in the same order. */
   fingerprints: readonly string[]
   tags: readonly string[]
-  /** Keys by which engines know each other's path probes, also those of the versions that had one key; of each key, 16 bytes. */
+  /**
+   * One 16-byte key per cluster key, for authenticating the datapath's path probes. Compatible with versions that
+   * supported only one key.
+   */
   probeKeys: readonly Uint8Array[]
   /** The 32 secret bytes of the first key. */
   secret: Uint8Array
 }
 
 /**
- * Reads every key file of the configuration, whoever owns it (judgeKeys of files/owners.ts). A key that two files hold
- * counts once.
+ * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`judgeKeys` in
+ * files/owners.ts).
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID
  */
 export function readClusterKeys(
@@ -65,7 +68,7 @@ function fingerprintOf(secret: Uint8Array): string {
 export interface ClusterKey {
   /** The file's text in canonical form, for the transport's private network. */
   swarmKey: Uint8Array
-  /** The 32 secret bytes themselves, from which other keys of the cluster may be derived. */
+  /** The 32 secret bytes, from which other cluster keys can be derived. */
   secret: Uint8Array
 }
 
@@ -88,7 +91,7 @@ export function readClusterKeyFile(path: string): ClusterKey {
 function readText(path: string): string {
   let descriptor: number
   try {
-    // A named pipe would hold up the whole daemon until somebody writes to it.
+    // Open without blocking, because a named pipe would stall the daemon until a writer opens it.
     descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
@@ -97,18 +100,21 @@ function readText(path: string): string {
     throw new NodeError('E_CLUSTER_KEY_MISSING', what, { cause: error, ...remedyForUnreadable(errno) })
   }
   try {
-    // The open file is examined, not the path, which might name another one by now.
+    // Check the open descriptor, because the path may point to a different file by now.
     const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new NodeError('E_CLUSTER_KEY_INVALID', `${path} is no file`)
+    if (!stats.isFile()) throw new NodeError('E_CLUSTER_KEY_INVALID', `${path} is not a regular file`)
     const { mode, size } = stats
     if ((mode & 0o077) !== 0) {
       const bits = (mode & 0o777).toString(8).padStart(4, '0')
-      throw new NodeError('E_CLUSTER_KEY_EXPOSED', `${path} has mode ${bits}: others than its owner can use it`, {
-        remedy: `chmod 600 ${path}; if strangers may have read it, give the cluster a new key`,
+      throw new NodeError('E_CLUSTER_KEY_EXPOSED', `${path} has mode ${bits} and is accessible to other users`, {
+        remedy: `chmod 600 ${path}; if untrusted users may have read the file, rotate the cluster key`,
       })
     }
     if (size > FILE_BYTES_MAX) {
-      throw new NodeError('E_CLUSTER_KEY_INVALID', `${path} has ${size} bytes, a cluster key fewer than 100`)
+      throw new NodeError(
+        'E_CLUSTER_KEY_INVALID',
+        `${path} is ${size} bytes, but a cluster key file is under 100 bytes`,
+      )
     }
     return decodeText(readFileSync(descriptor))
   } finally {

@@ -1,7 +1,7 @@
 /**
- * The policy of the running cluster: the one that was set last, anywhere, or else the one of this node's configuration.
- * A policy that gossip brings is kept on the disk and given to the control plane, and others who ask are told how far
- * it is. One that cannot be read, because a later version wrote it, changes nothing here and is relayed all the same.
+ * The cluster's active balancing policy: the one most recently set on any node, or else the one in this node's
+ * configuration. A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
+ * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
@@ -27,7 +27,10 @@ import {
 import type { SettingsFile } from './settings-file.ts'
 import type { Warnings } from '../warnings.ts'
 
-/** Question to a member about the policy by which it goes. The question has no words; those of a later version are ignored. */
+/**
+ * RPC that returns a member's active policy version. The request is empty, and any payload from a newer version is
+ * ignored.
+ */
 export const TOPIC_POLICY: Topic<true> = {
   name: 'policy.stand',
   questionBytes: 1_024,
@@ -35,12 +38,12 @@ export const TOPIC_POLICY: Topic<true> = {
   read: () => true,
 }
 const ASK_MS = 1_000
-/** Changes of the policy that are told, at once and per second: any member may set a policy, and people set few. */
+/** Burst and rate limit for policy change events. Any member can set the policy, but operators do so rarely. */
 const TOLD_BURST = 16
 const TOLD_PER_SECOND_MAX = 0.1
 
 export interface ClusterPolicyOptions {
-  /** Policy of the configuration. */
+  /** The policy from the configuration file. */
   initial: PolicyValue
   membership: Membership
   file: SettingsFile
@@ -49,14 +52,14 @@ export interface ClusterPolicyOptions {
   warnings: Warnings
 }
 
-/** Place where a policy takes effect: the control plane. */
+/** The consumer of the policy: the control plane. */
 export interface PolicyUser {
   setPolicy(policy: PolicyValue): void
-  /** Whether the engine follows what was made with the policy that was given last. */
+  /** Whether the datapath is running a snapshot built with the latest policy. */
   isInForce(): boolean
 }
 
-/** Reads a member's answer to TOPIC_POLICY; undefined: it is none. */
+/** Parses a member's response to TOPIC_POLICY. Returns undefined if it is invalid. */
 export function readStand(answer: Uint8Array): Stand | undefined {
   return policyStandSchema.safeParse(parseJson(answer, POLICY_JSON)).data
 }
@@ -66,14 +69,14 @@ type Stand = { version: number; writer: string | null; inForce: boolean }
 export class ClusterPolicy {
   readonly #options: ClusterPolicyOptions
   #policy: PolicyValue
-  /** Setting that counts; undefined: the policy is that of the configuration. */
+  /** The active cluster setting. Undefined while the configured policy applies. */
   #setting: Setting | undefined
   #user: PolicyUser | undefined
   readonly #saver: Saver
   readonly #telling = new TokenBucket(TOLD_PER_SECOND_MAX, TOLD_BURST, boottimeMs())
-  /** Changes that wait to be told as one: the policy before them, and how many there are. */
+  /** Rate-limited changes to be logged as one event: the policy before them, and their number. */
   #untold: { before: PolicyValue; count: number; timer: NodeJS.Timeout } | undefined
-  /** Latest write to the disk, as it ends. */
+  /** The most recent disk write. */
   #saving: Promise<void> = Promise.resolve()
 
   constructor(options: ClusterPolicyOptions) {
@@ -83,7 +86,7 @@ export class ClusterPolicy {
     this.#saver = new Saver({
       write: () => file.save(membership.settings()),
       about: 'settings-file',
-      harm: 'settings are not kept',
+      harm: 'cannot save the cluster settings',
       log,
       warnings,
     })
@@ -92,7 +95,7 @@ export class ClusterPolicy {
     membership.onAsk(TOPIC_POLICY, () => new TextEncoder().encode(JSON.stringify(this.#stand())))
   }
 
-  /** Takes over the policy of a configuration: it counts as long as nobody has set one. */
+  /** Sets the policy from the configuration file. It applies only until a cluster-wide policy is set. */
   setInitial(policy: PolicyValue): void {
     if (this.#setting !== undefined) return
     this.#policy = policy
@@ -103,34 +106,34 @@ export class ClusterPolicy {
     return this.#policy
   }
 
-  /** Whether somebody has set the policy for the whole cluster: what configurations say does not count then. */
+  /** Whether a cluster-wide policy is set. It overrides all configuration files. */
   get isSet(): boolean {
     return this.#setting !== undefined
   }
 
-  /** Stops at the daemon's end: what the disk does not have yet is tried a last time. */
+  /** Called at shutdown. Makes a last attempt to save unsaved settings. */
   async stop(): Promise<void> {
     clearTimeout(this.#untold?.timer)
     await this.#saver.stop({ once: true })
   }
 
-  /** Gives the policy to the user that follows it from then on. */
+  /** Registers the consumer and passes it the current policy and all later changes. */
   follow(user: PolicyUser): void {
     this.#user = user
     user.setPolicy(this.#policy)
   }
 
   /**
-   * Sets the policy for the whole cluster; resolves when this node's disk has it.
-   * @param force also where that takes connections from where they are
-   * @throws NodeError E_USAGE, E_POLICY_DISTURBS; E_FILE_UNWRITABLE: it is set, and this disk does not have it
+   * Sets the policy for the whole cluster. Resolves once it is saved on this node's disk.
+   * @param force apply the change even if it breaks existing connections
+   * @throws NodeError E_USAGE, E_POLICY_DISTURBS, or E_FILE_UNWRITABLE if the policy was set but not saved
    */
   async write(change: Readonly<Record<string, unknown>>, force: boolean): Promise<PolicyJson> {
     const policy = changedPolicy(this.#policy, change)
     if (this.#policy.name === 'hash' && policy.name !== 'hash' && !force) {
       throw new NodeError(
         'E_POLICY_DISTURBS',
-        `connections that hash has redirected would lose their way by ${policy.name}`,
+        `switching the policy from hash to ${policy.name} would break redirected connections`,
       )
     }
     this.#options.membership.writeSetting(POLICY_SETTING, policyBytes(policy))
@@ -138,12 +141,14 @@ export class ClusterPolicy {
       await this.#saving
     } catch (error) {
       const why = error instanceof Error ? error.message : String(error)
-      throw new NodeError('E_FILE_UNWRITABLE', `the policy is set, but not kept on this host: ${why}`, { cause: error })
+      throw new NodeError('E_FILE_UNWRITABLE', `the policy is set, but could not be saved on this node: ${why}`, {
+        cause: error,
+      })
     }
     return this.show()
   }
 
-  /** Policy, with the members that can be asked: which of them have it in force. */
+  /** Returns the policy and, for each member that can be queried, whether the policy is in effect there. */
   async show(): Promise<PolicyJson> {
     const { membership } = this.#options
     const members = membership.members().filter(({ status }) => status === 'alive' || status === 'suspect')
@@ -178,7 +183,7 @@ export class ClusterPolicy {
     }
   }
 
-  /** Whether a member has this node's policy in force; null: it does not say. */
+  /** Whether this node's policy is in effect on a member. Null if the member did not respond. */
   #isInStep(stand: Stand | undefined): boolean | null {
     if (stand === undefined) return null
     const own = this.#stand()
@@ -196,7 +201,9 @@ export class ClusterPolicy {
     const policy = policyFrom(setting.value)
     if (policy === undefined) {
       const by = this.#nameOf(setting) ?? setting.writer
-      const text = `the policy that ${by} has set (version ${setting.version}) is not understood here: ${this.#policy.name} stays`
+      const text =
+        `this node does not support the policy set by ${by} (version ${setting.version}) ` +
+        `and keeps using ${this.#policy.name}`
       if (warnings.raise('policy', text)) log.warn({ event: 'policy-unknown', version: setting.version }, text)
       return
     }
@@ -230,7 +237,7 @@ export class ClusterPolicy {
 
   #tell(before: PolicyValue, setting: Setting, count: number): void {
     const member = this.#nameOf(setting)
-    const others = count === 1 ? '' : `; ${count - 1} others in between`
+    const others = count === 1 ? '' : `; ${count - 1} intermediate changes not logged`
     const why = `${policyDifference(before, this.#policy)}, version ${setting.version}, set by ${member ?? setting.writer}${others}`
     this.#options.book.record({ type: 'policy', ...(member === undefined ? {} : { member }), why })
   }

@@ -1,6 +1,6 @@
 /**
- * The daemon's side of membership: which keys and nodes count, who was known before this start, who announces itself on
- * the segment, what is counted and told about all that. Who is alive is gossip's affair.
+ * Connects the daemon to gossip: cluster keys, the allow-list, saved members, mDNS discovery, and membership logs,
+ * events and metrics. Failure detection itself is in gossip/.
  */
 import { wanConfig, type GossipConfig } from '../../gossip/config.ts'
 import { createMembership } from '../../gossip/shell.ts'
@@ -25,10 +25,10 @@ import { bookedEvent, logMembershipEvent, MemberCounts } from './member-events.t
 import { MembersFile } from './members-file.ts'
 import { SettingsFile } from './settings-file.ts'
 
-/** Interval of looks whether the disk should know something new; and time after which it is written anyway. */
+/** Interval for checking whether the members file needs saving, and maximum time between saves. */
 const REMEMBER_MS = 5_000
 const REMEMBER_ANYWAY_MS = 3_600_000
-/** Time for which a twin is warned of: gossip tells about it once a minute. */
+/** How long the duplicate node id warning stays active. Gossip repeats the report once per minute. */
 const TWIN_WARNING_MS = 150_000
 
 export interface ClusterOptions {
@@ -39,7 +39,7 @@ export interface ClusterOptions {
   attachments: readonly HostAttachment[]
   log: Logger
   book: EventBook
-  /** Warnings of the whole daemon. */
+  /** The daemon's shared warning list. */
   warnings: Warnings
 }
 
@@ -55,7 +55,7 @@ export class Cluster {
   readonly #incarnations: Saver
   readonly #counts = new MemberCounts()
   readonly #mdns: Mdns | undefined
-  /** Fingerprint of the first key at the start, from which the hashes' key is derived. */
+  /** Fingerprint of the primary key at startup, from which the hash key is derived. */
   readonly #hashKey: string
   #config: Config
   #keys: ClusterKeys
@@ -64,24 +64,29 @@ export class Cluster {
   #notedMs = -Infinity
   #twinSeenMs = -Infinity
 
-  /** Prepares membership; nothing is open yet. @throws GossipError */
+  /** Creates the membership without opening sockets. @throws GossipError */
   static async create(options: ClusterOptions): Promise<Cluster> {
     const { config, keys, log, warnings } = options
     const [known, ignored] = await MembersFile.load(config.stateDirectory)
-    if (ignored !== undefined) log.warn({ event: 'members-file', reason: ignored }, 'members of before are not known')
+    if (ignored !== undefined) log.warn({ event: 'members-file', reason: ignored }, 'cannot load the saved member list')
     const { incarnation, trouble } = nextIncarnation(config.stateDirectory, Date.now())
-    if (trouble !== undefined) log.warn({ event: 'incarnation-file', reason: trouble }, 'the wall clock must do')
+    if (trouble !== undefined)
+      log.warn(
+        { event: 'incarnation-file', reason: trouble },
+        'cannot load the saved incarnation number; using the wall clock',
+      )
     const incarnations = new Saver({
       write: () => keepIncarnation(config.stateDirectory, incarnation),
       about: 'incarnation-file',
-      harm: 'the wall clock must do at the next start',
+      harm: 'the next start will take its incarnation number from the wall clock',
       log,
       warnings,
     })
     await incarnations.save().catch(() => undefined)
     const file = new SettingsFile(config.stateDirectory)
     const [settings, unread] = await file.load()
-    if (unread !== undefined) log.warn({ event: 'settings-file', reason: unread }, 'settings of before are not known')
+    if (unread !== undefined)
+      log.warn({ event: 'settings-file', reason: unread }, 'cannot load the saved cluster settings')
     const absent = known.absent(keys.fingerprints)
     const membership = await createMembership({
       incarnation,
@@ -98,7 +103,7 @@ export class Cluster {
       settings,
       software: VERSION,
       config: gossipConfig(config),
-      // The clock goes on while the host is suspended, so that a sleep is noticed as the stall that it is.
+      // This clock keeps running during suspend, so a suspend is detected as a stall.
       now: boottimeMs,
       processorMs: threadCpuMs,
     })
@@ -145,7 +150,10 @@ export class Cluster {
     this.#timer = setInterval(() => void this.#remember(), REMEMBER_MS)
   }
 
-  /** Stops, after the view was kept in which the others are alive. @param leave whether to say goodbye */
+  /**
+   * Saves the member list while the peers still count as alive, then stops. @param leave whether to announce a graceful
+   * leave
+   */
   async stop(leave: boolean): Promise<void> {
     clearInterval(this.#timer)
     await Promise.all([this.#remember(), this.policy.stop(), this.#incarnations.stop({ once: true })])
@@ -153,12 +161,12 @@ export class Cluster {
     await this.membership.stop(leave)
   }
 
-  /** Cluster keys in force. */
+  /** The active cluster keys. */
   get keys(): ClusterKeys {
     return this.#keys
   }
 
-  /** Takes over the cluster keys and allowed nodes of a configuration that was read anew. */
+  /** Applies the cluster keys and allow-list of a reloaded configuration. */
   adopt(config: Config, keys: ClusterKeys): void {
     this.membership.setKeys(keys.contents)
     this.membership.setAllowList(config.gossip.allow)
@@ -169,7 +177,7 @@ export class Cluster {
     this.#lookForSelf()
   }
 
-  /** Takes over other interfaces. */
+  /** Updates the interfaces used for mDNS. */
   setAttachments(attachments: readonly HostAttachment[]): void {
     this.#mdns?.setInterfaces(attachments)
   }
@@ -185,7 +193,7 @@ export class Cluster {
     }
   }
 
-  /** Figures for metrics. */
+  /** Values for metrics. */
   figures(): Pick<MetricSource, 'id' | 'members' | 'counts' | 'gossip' | 'lastExchangeAgeMs' | 'mdns'> {
     return {
       id: this.membership.id,
@@ -212,7 +220,8 @@ export class Cluster {
     if (told !== undefined) this.#book.note(told)
     if (event.type !== 'twin') return
     this.#twinSeenMs = boottimeMs()
-    const text = `another node uses this node's identity (${event.address}): was its state directory copied?`
+    const text =
+      `another node (${event.address}) uses this node's identity: ` + 'check whether the state directory was copied'
     this.#warnings.raise('twin', text)
   }
 
@@ -232,24 +241,24 @@ export class Cluster {
       this.#warnings.clear('members-file')
     } catch (error) {
       if (!this.#warnings.raise('members-file', error)) return
-      this.#log.warn({ event: 'members-file', error }, 'members cannot be kept for the next start')
+      this.#log.warn({ event: 'members-file', error }, 'cannot save the member list for the next start')
     }
   }
 }
 
-/** Settings of gossip, which the preset decides; the table of defaults is that of a local network. */
+/** Returns the gossip options for the configured preset. The defaults are those for a LAN. */
 function gossipConfig({ gossip }: Config): Partial<GossipConfig> {
   if (gossip.preset === 'wan') return wanConfig()
   return { probeIntervalMs: PROBE_INTERVAL_MS, suspicionMinMs: SUSPICION_MIN_MS }
 }
 
 /**
- * Looks for this node in its own allow list. The list is meant to be the same on every node, so a node that its own
- * list leaves out is refused by the others. That is not an error: a list may be reloaded here first, with this node's
- * successor on it.
- * @returns the warning, undefined if the node is listed or there is no list
+ * Checks that this node is on its own allow-list. The list should be identical on all nodes, so peers reject a node
+ * that is missing from it. This is only a warning, because a list that names this node's replacement may be reloaded
+ * here first.
+ * @returns the warning, or undefined if the node is listed or there is no list
  */
 export function missingSelf(allow: readonly string[] | undefined, id: string): string | undefined {
   if (allow === undefined || allow.includes(id)) return undefined
-  return `gossip.allow does not list this node itself (${id}): nodes with the same list refuse it`
+  return `gossip.allow does not include this node (${id}): peers with the same list will reject it`
 }

@@ -1,14 +1,13 @@
 /**
- * `dpr peers forget`: a member that will not come back is forgotten by everybody, and with it the published addresses
- * that nobody else lists. The list of members that were given up is a setting of the cluster, so that it also reaches
- * members that are away at the moment, and outlives restarts. It has the latest few, each with the life of which that
- * was said.
+ * Implements `dpr peers forget`: removes a dead or departed member from all nodes, along with any VIPs that no other
+ * member lists. The removal list is a cluster setting, so it reaches offline members and survives restarts. It holds
+ * the most recent removals, each with the incarnation that it applies to.
  *
- * Any member may give up any other, and may be wrong or lie. So that holds only until the other one says something
- * itself: a member that lives begins a new life after the one that was named, and one that returns does so anyway. For
- * one that does neither, because it is dead, anybody can take it back (`dpr peers forget --undo`): the member is on the
- * list as `RECALLED` then, since one that is missing there may only have made room. All members that forgot it have
- * kept its last record, and know it again as it was.
+ * Any member can remove any other, by mistake or maliciously. A removal therefore lasts only until the removed member
+ * has a higher incarnation. A live member raises its incarnation in response, and a restarted member has a new one
+ * anyway. For a dead member, `dpr peers forget --undo` reverts the removal. The member is then listed as `RECALLED`,
+ * because a missing entry could also have been evicted from the list. Each node that removed the member restores it
+ * from its last record.
  */
 import { isArrayOf, isPeerId, isRecord, isVersion, VERSION_MAX } from '../../gossip/checks.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
@@ -18,11 +17,17 @@ import { NodeError } from '../errors.ts'
 import type { RecordedEvent } from '../event-book.ts'
 
 const SETTING = 'forgotten'
-/** Length of the list, as many as a setting holds; who was forgotten before is so on all members that were there since. */
+/**
+ * Maximum list length, limited by the size of a setting. Older removals stay in effect on the members that applied
+ * them.
+ */
 const GIVEN_UP_MAX = 12
-/** Last life that can be named before it was lived: a member that passes it has as many left, and nobody can name its last. */
+/**
+ * Highest future incarnation that a removal may name. This leaves half the range free, so an attacker cannot exhaust a
+ * member's incarnations.
+ */
 const FORETOLD_MAX = VERSION_MAX / 2
-/** In place of a life: the member is not given up any more. Nobody lives this one, so older versions find nobody to forget. */
+/** Incarnation value that marks an undone removal. No member has incarnation 0, so older versions ignore the entry. */
 const RECALLED = 0
 
 interface GivenUp {
@@ -35,7 +40,7 @@ export interface ForgettingParts {
     Membership,
     'forget' | 'forgotten' | 'members' | 'onEvent' | 'onSetting' | 'outlive' | 'recall' | 'settings' | 'writeSetting'
   >
-  /** Ends claims that were made for this home, unless somebody lists their addresses. */
+  /** Releases the VIP claims made on behalf of this preferred owner, unless another member lists those VIPs. */
   retire: (home: string) => void
   tell: (event: RecordedEvent) => void
 }
@@ -44,7 +49,7 @@ export class Forgetting {
   readonly #parts: ForgettingParts
   readonly #ends: (() => void)[]
   #givenUp: readonly GivenUp[] = []
-  /** Id of the member that has signed the list. */
+  /** Id of the member that signed the list. */
   #writer = ''
   #soon: NodeJS.Immediate | undefined
 
@@ -61,8 +66,8 @@ export class Forgetting {
   }
 
   /**
-   * Has members forgotten by the whole cluster.
-   * @param name name of a member that is dead or has left, or its id; of several with one name all are meant
+   * Removes members from the whole cluster.
+   * @param name name or id of a dead or departed member; a name matches all such members that have it
    * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES
    */
   forget(name: string): ForgetJson {
@@ -73,7 +78,7 @@ export class Forgetting {
     if (named.length === 0) throw new NodeError('E_PEER_UNKNOWN', `no member is named ${JSON.stringify(name)}`)
     if (gone.length === 0) throw new NodeError('E_PEER_LIVES', `${name} is ${named[0]!.status}`)
     const more = gone.map(({ record: { id, incarnation } }) => ({ id, incarnation }))
-    // Entries about living members are refuted, and not to be said again.
+    // Drop entries for live members, which have already refuted their removal.
     const over = new Set([...more.map(({ id }) => id), ...members.filter((member) => !isGone(member)).map(idOf)])
     const others = this.#givenUp.filter(({ id }) => !over.has(id))
     membership.writeSetting(SETTING, packValue([...others, ...more].slice(-GIVEN_UP_MAX)))
@@ -81,8 +86,8 @@ export class Forgetting {
   }
 
   /**
-   * Takes back that members are forgotten, whoever has said it.
-   * @param name name of a member that was forgotten, or its id; of several with one name all are meant
+   * Undoes the removal of members, regardless of which node requested it.
+   * @param name name or id of a forgotten member; a name matches all such members that have it
    * @throws NodeError E_PEER_UNKNOWN
    */
   recall(name: string): RecallJson {
@@ -90,7 +95,7 @@ export class Forgetting {
     const forgotten: RecallJson['recalled'] = membership
       .forgotten()
       .map(({ record }) => ({ name: record.name, id: record.id }))
-    // The record of a forgotten member may be on other members only.
+    // Include listed ids without a local record, because other members may still have one.
     const ids = new Set(forgotten.map(({ id }) => id))
     for (const { id, incarnation } of this.#givenUp) {
       if (incarnation !== RECALLED && !ids.has(id)) forgotten.push({ name: null, id })
@@ -99,8 +104,10 @@ export class Forgetting {
     if (named.length === 0) {
       const known = membership.members().find(({ record }) => record.name === name || record.id === name)
       const text =
-        known === undefined ? `no member named ${name} is forgotten` : `${name} is not forgotten: it is ${known.status}`
-      const remedy = 'see `member-forgotten` in dpr events for names and ids'
+        known === undefined
+          ? `no forgotten member is named ${name}`
+          : `${name} has not been forgotten: its status is ${known.status}`
+      const remedy = 'see the `member-forgotten` entries in `dpr events` for names and ids'
       throw new NodeError('E_PEER_UNKNOWN', text, { remedy })
     }
     const others = this.#givenUp.filter(({ id }) => named.every((one) => one.id !== id))
@@ -116,13 +123,13 @@ export class Forgetting {
       return isRecord(one) && isPeerId(one['id']) && isVersion(one['incarnation'])
     })
     if (!isRight) return
-    // Each member counts once: two entries that disagree would be obeyed in turn for ever.
+    // Keep one entry per member. Two conflicting entries would be applied alternately forever.
     this.#givenUp = [...new Map(said.map(({ id, incarnation }) => [id, { id, incarnation }])).values()]
     this.#writer = writer
     this.#applySoon()
   }
 
-  /** Applies the list in a moment, not while gossip is telling. */
+  /** Defers applying the list, so that it does not run inside a gossip callback. */
   #applySoon(): void {
     if (this.#givenUp.length === 0) return
     this.#soon ??= setImmediate(() => {
@@ -141,14 +148,14 @@ export class Forgetting {
       if (incarnation === RECALLED) {
         if (member !== undefined || !membership.recall(id)) continue
         const name = membership.members().find((one) => idOf(one) === id)?.record.name ?? id
-        tell({ type: 'member-recalled', member: name, why: `${by} has taken back that ${id} is forgotten` })
+        tell({ type: 'member-recalled', member: name, why: `${by} restored the forgotten member ${id}` })
         continue
       }
       if (member === undefined || !isMeant(member, givenUp)) continue
       if (member.self) membership.outlive(incarnation)
       else if (membership.forget(id, incarnation)) {
         retire(id)
-        tell({ type: 'member-forgotten', member: member.record.name, why: `${by} says that ${id} will not come back` })
+        tell({ type: 'member-forgotten', member: member.record.name, why: `${by} removed ${id} from the cluster` })
       }
     }
   }

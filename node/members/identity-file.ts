@@ -1,6 +1,6 @@
 /**
- * The node's lasting identity: a private key that outlives restarts, since a member that came back under another id
- * would be a stranger to its peers. What the bytes mean is gossip's affair; here they are only kept.
+ * Stores the node's permanent identity key. With a new id after each restart, peers would treat the node as a new
+ * member. The key format is defined in gossip/.
  */
 import { join } from 'node:path'
 import { errnoOf, NodeError } from '../errors.ts'
@@ -11,25 +11,26 @@ import { readPrivateFile } from '../files/private-file.ts'
 
 const IDENTITY_FILE = 'identity.key'
 const IDENTITY_BYTES_MAX = 4_096
-/** Errors of a disk that may have room later. */
+/** Disk-full errors, which may be temporary. */
 const FULL: readonly (string | undefined)[] = ['ENOSPC', 'EDQUOT']
 
 export interface Identity {
   /** The private key, in the form in which `generate` returned it. */
   key: Uint8Array
   path: string
-  /** Whether the key was made just now: this node has never been a member under it. */
+  /** Whether the key was just generated, so that no peer knows this id yet. */
   created: boolean
-  /** Writes the key to the disk, if it is not there yet. @throws NodeError E_FILE_UNWRITABLE */
+  /** Writes the key to disk. Present only if the first write failed. @throws NodeError E_FILE_UNWRITABLE */
   save?: () => void
 }
 
 /**
- * Loads the key of the state directory, or has one made and keeps it (mode 0600, on the disk before this resolves). A
- * host that has served before goes on with a new key, whatever has become of its file.
- * @param isNamed whether the operator's configuration names the node of this key: then it counts, whoever owns the file
- * @throws NodeError E_IDENTITY_INVALID if the file is there but unusable: it is never replaced silently;
- *   E_FILE_UNWRITABLE if a new one can never be kept
+ * Loads the key from the state directory, or generates and saves a new one (mode 0600). If saving fails because the
+ * disk is full, or on a host that had a key file before, the node continues with the unsaved key.
+ * @param isNamed whether the configuration lists this key's node id; the key is then trusted regardless of the file's
+ * owner
+ * @throws NodeError E_IDENTITY_INVALID if the file exists but is unusable (it is never replaced silently), or
+ * E_FILE_UNWRITABLE if a new key cannot be saved
  */
 export async function loadOrCreateIdentity(
   stateDirectory: string,
@@ -42,7 +43,7 @@ export async function loadOrCreateIdentity(
     path,
     code: 'E_IDENTITY_INVALID',
     bytesMax: IDENTITY_BYTES_MAX,
-    harm: 'others could pose as this node',
+    harm: 'other users could impersonate this node',
     afterRemoval: 'the node then joins as a new member',
     isNamed,
   })

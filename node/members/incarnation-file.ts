@@ -1,7 +1,7 @@
 /**
- * The incarnation of this node's next life, above that of every earlier one. It is the wall clock in seconds, unless
- * that went back; so the last incarnation is kept (`incarnation.json` in the state directory) and counted up where the
- * clock is not enough. Gossip would jump past an older self that others remember, but only after they have told it.
+ * Chooses the initial SWIM incarnation number, which must exceed that of every earlier run. It is normally the wall
+ * clock in seconds. In case the clock goes back, the last incarnation is saved (`incarnation.json` in the state
+ * directory) and incremented. Gossip would also jump past an old incarnation, but only after a peer has reported it.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -12,7 +12,7 @@ import { errnoOf } from '../errors.ts'
 
 const FILE = 'incarnation.json'
 const BYTES_MAX = 4_096
-/** Largest incarnation, some 30,000 years in seconds: whatever is above has not been counted. */
+/** Maximum plausible incarnation: about 30,000 years in seconds. A higher saved value is treated as invalid. */
 const INCARNATION_MAX = 2 ** 40
 
 const REPORTED_LIVES = 256
@@ -21,9 +21,9 @@ const REFUTATIONS = 32
 const schema = z.object({ version: z.literal(1), incarnation: z.int().min(1).max(INCARNATION_MAX) })
 
 /**
- * Chooses the next incarnation. A start needs neither the last one nor a place for this one.
+ * Chooses the next incarnation. A missing or unwritable file does not prevent startup.
  * @param wallMs ms since 1970
- * @returns the incarnation, with what could not be read, if anything
+ * @returns the incarnation, and the read error if any
  */
 export function nextIncarnation(stateDirectory: string, wallMs: number): { incarnation: number; trouble?: string } {
   const { last, trouble } = readLast(join(stateDirectory, FILE))
@@ -31,7 +31,7 @@ export function nextIncarnation(stateDirectory: string, wallMs: number): { incar
   return trouble === undefined ? { incarnation } : { incarnation, trouble }
 }
 
-/** Keeps an incarnation, on the disk before this returns. @throws NodeError E_FILE_UNWRITABLE */
+/** Saves an incarnation to disk synchronously. @throws NodeError E_FILE_UNWRITABLE */
 export function keepIncarnation(stateDirectory: string, incarnation: number): void {
   makeDirectory(stateDirectory, 0o700)
   const text = `${JSON.stringify({ version: 1, incarnation })}\n`
@@ -39,8 +39,9 @@ export function keepIncarnation(stateDirectory: string, incarnation: number): vo
 }
 
 /**
- * Keeps an incarnation's lowest byte apart from the last one's, since load reports carry nothing else of it. What the
- * last life has said must not be taken for this one's, nor what it has said after it refuted some suspicions.
+ * Ensures that the incarnation's lowest byte differs enough from the previous run's, because load reports carry only
+ * that byte. Reports from the previous run must not be mistaken for current ones, even if that run refuted a few
+ * suspicions.
  */
 function apart(incarnation: number, last: number): number {
   const ahead = (incarnation - last) % REPORTED_LIVES
@@ -52,6 +53,6 @@ function readLast(path: string): { last: number; trouble?: string } {
     return { last: schema.parse(JSON.parse(readStored(path, BYTES_MAX).toString())).incarnation }
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return { last: 0 }
-    return { last: 0, trouble: `${path} is ignored: ${error instanceof Error ? error.message : String(error)}` }
+    return { last: 0, trouble: `ignoring ${path}: ${error instanceof Error ? error.message : String(error)}` }
   }
 }

@@ -1,14 +1,15 @@
 /**
- * Questions and answers by which a node finds its cluster on a segment: multicast DNS (RFC 6762), as DNS service
- * discovery (RFC 6763). Pure: packets and the time in, packets and hints out.
+ * Peer discovery on an L2 segment with multicast DNS (RFC 6762) and DNS service discovery (RFC 6763). This module does
+ * no I/O: it takes packets and the time, and returns packets and discovered addresses (hints).
  *
  *   question  <tag>._sub._dpr._tcp.local  PTR ?
  *   answer    <tag>._sub._dpr._tcp.local  PTR  <id>._dpr._tcp.local          one for each tag
  *             <id>._dpr._tcp.local        SRV  <port> dpr-<short>.local
  *             dpr-<short>.local           A    <node address>
  *
- * The tag follows from the cluster key (HKDF), so clusters on one segment do not see each other, and it says nothing
- * about the key. A hint is an address worth dialling, no more: whoever answers there must still hold the key.
+ * The tag is derived from the cluster key (HKDF), so clusters on the same segment do not discover each other, and the
+ * tag reveals nothing about the key. A hint is only an address to dial. The peer must still authenticate with the
+ * cluster key.
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { QueryOutgoingPacket, QueryPacket, ResponseOutgoingPacket, ResponsePacket } from 'multicast-dns'
@@ -18,27 +19,32 @@ import { isUnicast, parseAddress } from '../config/ipv4.ts'
 type Question = QueryOutgoingPacket['questions'][number]
 type Answer = ResponseOutgoingPacket['answers'][number]
 
-/** Port of multicast DNS. Questions from another port want an answer by unicast, which nobody gets. */
+/** The mDNS port. Queries from other source ports expect a unicast response and are ignored. */
 const MDNS_PORT = 5353
 const SERVICE = '_dpr._tcp.local'
 const TAG_BYTES = 8
 const TTL_SECONDS = 120
-/** Shortest time between answers: a record is not multicast again within a second (RFC 6762, section 6). */
+/** Minimum interval between responses: a record must not be multicast again within a second (RFC 6762, section 6). */
 const ANSWER_GAP_MS = 1_000
-/** Bounds of the random time for which answers of a shared name wait, so that they do not collide (RFC 6762, section 6), ms. */
+/** Range of the random response delay that avoids collisions for shared records (RFC 6762, section 6), ms. */
 const ANSWER_DELAY_MS = [20, 120] as const
-/** Times of the first questions after the start, ms; the others follow regularly. */
+/** Times of the first queries after startup, ms. Later queries are periodic. */
 const FIRST_QUESTIONS_MS: readonly number[] = [0, 1_000, 3_000]
 const QUESTION_EVERY_MS = 20_000
-/** Hints taken from one packet, and in one second from all. */
+/** Maximum discovered addresses accepted per packet and per second. */
 const HINTS_PER_PACKET_MAX = 32
 const HINTS_PER_SECOND_MAX = 64
 const HEADER_BYTES = 12
-/** Largest datagram, which fits into one frame; a node with all the keys that it may have says less than 1,000 bytes. */
+/**
+ * Maximum datagram size: one Ethernet frame. A response with the maximum number of cluster keys is under 1,000 bytes.
+ */
 const DATAGRAM_BYTES_MAX = 1_472
-/** Records of one datagram: a node has one for each tag and two more. By compression each may cost as much as two long names. */
+/**
+ * Maximum records per datagram. A node sends one per tag plus two. With name compression, each record can cost as much
+ * to decode as two long names.
+ */
 const RECORDS_MAX = 16
-/** Records that are decoded in a second, and at once: some 300 nodes answer within 0.1 s. */
+/** Rate limit and burst for decoded records. The burst allows about 300 nodes to respond within 0.1 s. */
 const RECORDS_PER_SECOND_MAX = 512
 const RECORDS_BURST = 1_024
 
@@ -49,7 +55,7 @@ export function mdnsTag(secret: Uint8Array): string {
 
 export interface MdnsIdentity {
   id: string
-  /** Node address. */
+  /** Node IP. */
   address: string
   port: number
 }
@@ -61,14 +67,14 @@ export class MdnsRecords {
   #startedMs: number
   #asked = 0
   #nextQuestionMs: number
-  /** Time when the pending answer goes out; Infinity if nobody waits for one. */
+  /** Send time of the pending response, or Infinity if there is none. */
   #answerAtMs = Infinity
   #answeredMs = -Infinity
   #hintSecond = 0
   #hints = 0
   readonly #decoded: TokenBucket
 
-  /** @param tags those of every key that this node accepts */
+  /** @param tags the tags of all cluster keys that this node accepts */
   constructor(self: MdnsIdentity, tags: readonly string[], nowMs: number, random: () => number) {
     this.#self = self
     this.#random = random
@@ -79,20 +85,20 @@ export class MdnsRecords {
   }
 
   /**
-   * Whether a datagram is to be decoded: anybody can send them, and a large one takes a third of a second. Most are of
-   * printers and the like, and lack our tag.
+   * Cheap check before decoding a datagram. Any host can send one, and decoding a large one takes a third of a second.
+   * Most datagrams come from printers and similar devices and lack the cluster's tag.
    */
   admits(datagram: Buffer, port: number, nowMs: number): 'yes' | 'foreign' | 'refused' {
     if (port !== MDNS_PORT || datagram.length < HEADER_BYTES) return 'foreign'
     const text = datagram.toString('latin1', HEADER_BYTES, DATAGRAM_BYTES_MAX).toLowerCase()
     if (!this.#names.some((name) => text.includes(name.slice(0, 2 * TAG_BYTES)))) return 'foreign'
-    // These are the counts of questions, answers, authorities and additional records (RFC 1035, section 4.1.1).
+    // The header counts of questions, answers, authority records and additional records (RFC 1035, section 4.1.1).
     const records = [4, 6, 8, 10].reduce((sum, offset) => sum + datagram.readUInt16BE(offset), 0)
     const isSmall = datagram.length <= DATAGRAM_BYTES_MAX && records <= RECORDS_MAX
     return isSmall && this.#decoded.take(nowMs, records) ? 'yes' : 'refused'
   }
 
-  /** Takes over the tags of other keys; new ones are asked for as at the start. */
+  /** Replaces the tags after a key change and restarts the initial query sequence. */
   setTags(tags: readonly string[], nowMs: number): void {
     this.#names = [...new Set(tags)].map((tag) => `${tag}._sub.${SERVICE}`)
     this.#startedMs = nowMs
@@ -100,12 +106,12 @@ export class MdnsRecords {
     this.#asked = 0
   }
 
-  /** Time when `due` has something to send. */
+  /** Next time at which `due` has something to send. */
   get nextMs(): number {
     return Math.min(this.#nextQuestionMs, this.#answerAtMs)
   }
 
-  /** Questions and answers that are to be sent at this time. */
+  /** Returns the questions and answers to send now. */
   due(nowMs: number): { questions?: Question[]; answers?: Answer[] } {
     const packets: { questions?: Question[]; answers?: Answer[] } = {}
     if (nowMs >= this.#nextQuestionMs) {
@@ -122,7 +128,7 @@ export class MdnsRecords {
     return packets
   }
 
-  /** Everything this node says about itself. @param ttlSeconds 0 takes it back (RFC 6762, section 10.1) */
+  /** Returns all of this node's mDNS records. @param ttlSeconds 0 withdraws them (RFC 6762, section 10.1) */
   answers(ttlSeconds: number): Answer[] {
     const { id, address, port } = this.#self
     const instance = `${id}.${SERVICE}`
@@ -138,7 +144,7 @@ export class MdnsRecords {
   question(packet: Partial<Pick<QueryPacket, 'questions'>>, nowMs: number): void {
     const questions = packet.questions ?? []
     if (!questions.some(({ name, type }) => isAsked(type) && this.#isOurs(name))) return
-    // A question of another node serves this one as well, since answers are multicast (RFC 6762, section 7.3).
+    // Responses are multicast, so another node's query replaces this node's next one (RFC 6762, section 7.3).
     if (this.#asked >= FIRST_QUESTIONS_MS.length) this.#nextQuestionMs = this.#nextRegular(nowMs)
     if (this.#answerAtMs !== Infinity) return
     const [least, most] = ANSWER_DELAY_MS
@@ -146,7 +152,7 @@ export class MdnsRecords {
     this.#answerAtMs = Math.max(delayedMs, this.#answeredMs + ANSWER_GAP_MS)
   }
 
-  /** Addresses, `a.b.c.d:port`, at which a node with a key of ours may listen. */
+  /** Extracts the addresses (`a.b.c.d:port`) of possible peers from a response. */
   response(packet: Partial<Pick<ResponsePacket, 'answers' | 'additionals'>>, nowMs: number): string[] {
     const records = [...(packet.answers ?? []), ...(packet.additionals ?? [])]
     const instances = new Set<string>()
@@ -190,7 +196,7 @@ export class MdnsRecords {
     return nowMs + QUESTION_EVERY_MS * (1 + this.#random() / 4)
   }
 
-  /** Whether a name has a tag of ours; DNS names are compared without regard to case. */
+  /** Whether a name has one of this node's tags. DNS names are case-insensitive. */
   #isOurs(name: unknown): boolean {
     return isText(name) && this.#names.includes(name.toLowerCase())
   }

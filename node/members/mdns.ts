@@ -1,7 +1,7 @@
 /**
- * Multicast DNS on each of the host's networks, so that the nodes of a cluster find each other without seeds. Questions
- * and answers are made and understood in mdns-records.ts; this file has sockets and a timer. Nothing that goes wrong
- * ends the daemon: a network that cannot be used is logged once and tried again.
+ * Runs multicast DNS on each of the host's interfaces, so that nodes discover each other without seeds. This file has
+ * the sockets and the timer, and mdns-records.ts has the protocol. Errors are never fatal: an unusable interface is
+ * logged once and retried.
  */
 import { createSocket, type RemoteInfo, type Socket } from 'node:dgram'
 import makeMdns from 'multicast-dns'
@@ -9,11 +9,11 @@ import type { MulticastDNS } from 'multicast-dns'
 import type { Logger } from '../log.ts'
 import { MdnsRecords, type MdnsIdentity } from './mdns-records.ts'
 
-/** Multicast group to which sockets are bound: one that is bound to the interface's own address hears no multicast on Linux. */
+/** Sockets bind to the multicast group, because on Linux a socket bound to a unicast address receives no multicast. */
 const GROUP = '224.0.0.251'
-/** Time after which a socket that failed is opened anew. */
+/** Delay before reopening a failed socket. */
 const REOPEN_MS = 30_000
-/** Time for the last packet to leave. */
+/** Timeout for sending the mDNS goodbye packet. */
 const GOODBYE_MS = 200
 
 export interface MdnsOptions {
@@ -25,18 +25,18 @@ export interface MdnsOptions {
   log: Logger
 }
 
-/** Network: own address there, and the interface's index, which tells it from a later one of the same address. */
+/** An interface's address and index. The index distinguishes it from a re-created interface with the same address. */
 export interface MdnsInterface {
   address: string
   ifindex: number
 }
 
-/** Counts since the start, for metrics. */
+/** Counters since startup, for metrics. */
 export interface MdnsCounters {
   questionsSent: number
   answersSent: number
   hints: number
-  /** Datagrams with a tag of ours that are too large or too many to be decoded. */
+  /** Datagrams with the cluster's tag that were dropped by the size or rate limit. */
   refused: number
   errors: number
 }
@@ -58,7 +58,10 @@ export class Mdns {
     this.setInterfaces(this.#options.interfaces)
   }
 
-  /** Listens on these networks from now on; a group is joined by interface, and an interface made anew has joined none. */
+  /**
+   * Sets the interfaces to listen on. Multicast membership is per interface, so a re-created interface must join the
+   * group again.
+   */
   setInterfaces(interfaces: readonly MdnsInterface[]): void {
     if (!this.#running) return
     const wanted = new Map(interfaces.map(({ address, ifindex }) => [`${address} ${ifindex}`, address]))
@@ -80,7 +83,7 @@ export class Mdns {
     for (const link of this.#links.values()) link.setTags(tags)
   }
 
-  /** Takes back what this node has said, and closes. */
+  /** Withdraws this node's records and closes the sockets. */
   async stop(): Promise<void> {
     this.#running = false
     await Promise.all([...this.#links.values()].map((link) => link.close()))
@@ -88,8 +91,8 @@ export class Mdns {
 }
 
 /**
- * Lets a socket's present listeners hear only datagrams that are admitted. One of them is the library, which decodes
- * whatever it hears.
+ * Wraps a socket's existing listeners so that they receive only admitted datagrams. The mDNS library would otherwise
+ * decode every datagram.
  */
 export function filterDatagrams(socket: Socket, admits: (datagram: Buffer, from: RemoteInfo) => boolean): void {
   const listeners = socket.listeners('message') as ((datagram: Buffer, from: RemoteInfo) => void)[]
@@ -127,7 +130,7 @@ class MdnsLink {
     })
     this.#socket = socket
     socket.on('error', (error: Error) => this.#failed(socket, error))
-    // Garbage that does not decode is a warning of the library, too, and no news.
+    // The library also emits warnings for undecodable packets. Report only system call errors.
     socket.on('warning', (error: NodeJS.ErrnoException) => {
       if (error.syscall !== undefined) this.#complain(error)
     })
@@ -202,7 +205,7 @@ class MdnsLink {
     this.#complained = true
     this.#options.log.warn(
       { event: 'mdns', address: this.#address, error },
-      'multicast DNS does not work there: nodes are found by seeds and by memory only',
+      'mDNS failed on this interface; peers are found only through seeds and saved addresses',
     )
   }
 }

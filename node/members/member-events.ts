@@ -1,12 +1,12 @@
-/** Records of what happens to members: a line in the log, an entry in the book of events, a count for metrics. */
+/** Turns membership events into log lines, event log entries and metrics. */
 import type { Member, MembershipEvent, DeadReason, MemberStatus } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-book.ts'
 import { memberAddress } from '../config/stand-in.ts'
 import type { Logger } from '../log.ts'
 
 /**
- * Logs one line for whatever changed about a member, and for strangers that were refused. Of members that were
- * dismissed forgetting.ts tells more, also to the book.
+ * Logs one line per member change or rejected peer. Members removed by `dpr peers forget` are logged in more detail by
+ * forgetting.ts.
  */
 export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
   switch (event.type) {
@@ -26,10 +26,10 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
       log.info({ event: 'member-forgotten', member: event.name, id: event.id, reason: event.reason }, 'forgotten')
       break
     case 'stranger':
-      log.warn({ event: 'stranger', address: event.address, reason: event.reason }, 'refused')
+      log.warn({ event: 'stranger', address: event.address, reason: event.reason }, 'gossip connection rejected')
       break
     case 'twin':
-      log.error({ event: 'twin', address: event.address }, 'another node uses this identity')
+      log.error({ event: 'twin', address: event.address }, 'duplicate node id: another node uses this identity')
       break
     case 'facts':
       log.debug({ event: 'member-facts', member: event.member.record.name }, 'changed')
@@ -37,14 +37,17 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
   }
 }
 
-/** Entry for the book of events. @returns undefined if the event is too common to be told, or told by somebody else */
+/** Builds the event log entry. @returns undefined if the event is too frequent to log or is logged elsewhere */
 export function bookedEvent(event: MembershipEvent): RecordedEvent | undefined {
   if (event.type === 'facts') return undefined
   if (event.type === 'stranger') return { type: 'stranger', why: `${event.address}: ${event.reason}` }
   if (event.type === 'twin') return { type: 'twin', why: `another node at ${event.address} uses this node's identity` }
   if (event.type === 'forgotten') {
     if (event.reason === 'dismissed') return undefined
-    const why = event.reason === 'long gone' ? 'was dead or had left for long' : 'is not on the allow-list any more'
+    const why =
+      event.reason === 'long gone'
+        ? 'expired after being dead or departed for a long time'
+        : 'is no longer on the allow-list'
     return { type: 'member-forgotten', member: event.name, why: `${event.id} ${why}` }
   }
   const { member } = event
@@ -55,24 +58,24 @@ export function bookedEvent(event: MembershipEvent): RecordedEvent | undefined {
 
 function joinedWhy({ record, status }: Member): string {
   const where = `at ${memberAddress(record)}, version ${record.software}`
-  return status === 'alive' ? where : `${where}, ${status} when it was first heard of`
+  return status === 'alive' ? where : `${where}, already ${status} when first seen`
 }
 
 function statusWhy({ record, status, deadReason }: Member, from: Member['status']): string {
-  if (status === 'alive') return from === 'suspect' ? 'it refuted the suspicion' : `it is back, it was ${from}`
-  if (status === 'suspect') return 'it does not answer probes'
-  // A member that gave up while it started took nothing new either.
+  if (status === 'alive') return from === 'suspect' ? 'refuted the suspicion' : `rejoined (previous status: ${from})`
+  if (status === 'suspect') return 'not responding to probes'
+  // A member that aborted its startup also has `draining` set, but with a restart lease.
   const isAfterDrain = record.draining && record.restartLeaseMs === 0
-  if (status === 'left') return `it said goodbye${isAfterDrain ? ' after draining' : ''}`
-  if (deadReason === 'daemon-only' && record.restartLeaseMs > 0) return 'it restarts, and its host goes on'
+  if (status === 'left') return `left gracefully${isAfterDrain ? ' after draining' : ''}`
+  if (deadReason === 'daemon-only' && record.restartLeaseMs > 0) return 'the daemon is restarting; the host is up'
   return deadReason === 'daemon-only'
-    ? 'its gossip port refuses: the daemon is gone, its host lives'
-    : `nothing was heard of it in time, it was ${from}`
+    ? 'gossip port refuses connections: the host is up but the daemon is not running'
+    : `no response before the timeout (previous status: ${from})`
 }
 
 export type MemberChange = 'joined' | 'alive' | 'suspect' | 'dead' | 'left' | 'facts' | 'forgotten'
 
-/** Counts of what has happened to members since the start, by kind. */
+/** Counts of membership events since startup, by type. */
 export class MemberCounts {
   readonly changes: Record<MemberChange, number> = {
     joined: 0,
@@ -84,7 +87,7 @@ export class MemberCounts {
     forgotten: 0,
   }
   readonly deaths: Record<DeadReason, number> = { 'daemon-only': 0, silent: 0 }
-  /** Connections refused, as far as they were reported. */
+  /** Rejected connections. Only those reported within the rate limit are counted. */
   strangers = 0
   /** Reports of another node with this node's identity. */
   twins = 0

@@ -1,14 +1,14 @@
 /**
- * The members that a node knows, kept over a restart: it then finds its cluster again though every seed of its
- * configuration is gone. `members.json` in the state directory, replaced atomically, never more often than every few
- * seconds and only when something has changed.
+ * Saves the known members across restarts, so that a node can rejoin its cluster even if all its seeds are gone. The
+ * file is `members.json` in the state directory. It is replaced atomically, only after a change and at most every few
+ * seconds.
  *
- * The records of members that are gone, and that published addresses, are kept as well: the only living node may be
- * this one, and it must not forget whose clients it stands in for. So are the last records of members that somebody has
- * made forgotten (forgetting.ts), to take that back.
+ * The file also holds the records of dead and departed members that had VIPs, because this node may be the only
+ * survivor and must keep serving those VIPs. The last records of forgotten members (forgetting.ts) are saved too, so
+ * that a removal can be undone.
  *
- * What is read is checked: a file that makes no sense costs a warning, not the start. An address is a hint and no more;
- * who answers there must prove that it holds the cluster's key.
+ * An invalid file causes a warning and does not prevent startup. A saved address is only a hint: the peer must still
+ * authenticate with the cluster key.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -28,15 +28,15 @@ type Signed = ForgottenMember['signed']
 
 interface RememberedMember {
   id: string
-  /** Endpoint of its gossip, `a.b.c.d:port`. */
+  /** Gossip endpoint, `a.b.c.d:port`. */
   address: string
-  /** Time when it was last seen alive, ms since 1970: the only clock that a restart survives. */
+  /** Time last seen alive, ms since 1970. Only the wall clock survives a reboot. */
   seenMs: number
 }
 
 /**
- * Time after a start for which members of before it may not have been heard of: they may be restarted at the same
- * moment, and take as long as they may.
+ * How long after startup to wait for previously known members. They may be restarting at the same time and may use
+ * their full restart lease.
  */
 export function awaitsMembersMs({ exits }: Pick<Config, 'exits'>): number {
   return Math.max(STARTUP_HOLD_MS, exits.restartLeaseMs)
@@ -49,16 +49,19 @@ const FILE_BYTES_MAX = 1_048_576
 const ID_CHARACTERS_MAX = 128
 const UNSEEN_MS_MAX = 30 * 86_400_000
 /**
- * Age up to which records of absent members count. A node that was away for longer hears from the others, or from the
- * homes themselves: an address may be somebody else's by now.
+ * Maximum age of the saved records of dead and departed members. After a longer downtime their VIPs may have been
+ * reassigned, so the node relies on gossip instead.
  */
 const ABSENT_MS_MAX = 86_400_000
-/** Bounds of the members that were made forgotten: as many as two settings name, and base64 that leaves room for all else. */
+/**
+ * Limits for saved forgotten members: twice the length of the removal list, and a base64 size that leaves space for the
+ * rest of the file.
+ */
 const FORGOTTEN_MAX = 24
 const FORGOTTEN_CHARACTERS_MAX = 196_608
-/** Least jump that means that somebody has set a clock: what it gains or loses by itself between two looks is far less. */
+/** Minimum offset change that counts as a clock step. Normal drift between two checks is far smaller. */
 const CLOCK_SET_MS = 60_000
-/** Interval at which a member that stays is written again, so that its time does not run out. */
+/** Interval for refreshing a live member's saved timestamp, so that its entry does not expire. */
 const REFRESH_MS = 86_400_000
 
 const fileSchema = z.object({
@@ -81,12 +84,12 @@ export class MembersFile {
   readonly #path: string
   readonly #wallMs: () => number
   readonly #steadyMs: () => number
-  /** Offset of the wall clock to the steady one, at the last look. */
+  /** Offset between the wall clock and the monotonic clock at the last check. */
   #offsetMs: number
   readonly #byId = new Map<string, RememberedMember>()
   #absent: KnownFile['absent']
   #forgotten: KnownFile['forgotten']
-  /** Text that the disk holds. */
+  /** The file contents last written. */
   #written = ''
   #writing: Promise<void> = Promise.resolve()
 
@@ -98,10 +101,10 @@ export class MembersFile {
   }
 
   /**
-   * Reads the file, if there is one.
-   * @param wallMs ms since 1970
-   * @param steadyMs ms of a clock that nobody sets
-   * @returns the members, with the reason why the file was ignored, if it was
+   * Loads the file if it exists.
+   * @param wallMs wall clock, ms since 1970
+   * @param steadyMs monotonic clock, ms
+   * @returns the members, and the reason if the file was ignored
    */
   static async load(
     stateDirectory: string,
@@ -118,13 +121,13 @@ export class MembersFile {
       return [known]
     } catch (error) {
       if (errnoOf(error) === 'ENOENT') return [known]
-      // A later version may have written it, and will want it again.
+      // Keep the file as a backup, because a newer version may have written it and may need it again.
       setAside(known.#path)
-      return [known, `${known.#path} is ignored: ${error instanceof Error ? error.message : String(error)}`]
+      return [known, `ignoring ${known.#path}: ${error instanceof Error ? error.message : String(error)}`]
     }
   }
 
-  /** Addresses worth dialling, last seen first. */
+  /** Addresses to dial, most recently seen first. */
   addresses(): string[] {
     return [...new Set([...this.#byId.values()].toSorted(latestFirst).map(({ address }) => address))]
   }
@@ -134,8 +137,9 @@ export class MembersFile {
   }
 
   /**
-   * Record of what gossip knew of members that were gone; undefined: it is empty, or too old to be true.
-   * @param keys fingerprints of the cluster's keys: those of another cluster are none of ours
+   * Returns the saved records of dead and departed members, or undefined if there are none or they are too old.
+   * @param keys fingerprints of the cluster keys; records saved under another key belong to another cluster and are
+   * ignored
    */
   absent(keys: readonly string[]): { record: Uint8Array; ageMs: number } | undefined {
     if (this.#absent === undefined || !keys.includes(this.#absent.key)) return undefined
@@ -144,8 +148,8 @@ export class MembersFile {
   }
 
   /**
-   * @param record what gossip knows of members that are gone; undefined: there are none
-   * @param key fingerprint of the cluster's key
+   * @param record encoded records of dead and departed members, or undefined if there are none
+   * @param key fingerprint of the cluster key
    */
   noteAbsent(record: Uint8Array | undefined, key: string): void {
     this.#absent = record && { record: Buffer.from(record).toString('base64'), savedMs: this.#nowMs(), key }
@@ -161,15 +165,15 @@ export class MembersFile {
   }
 
   /**
-   * @param records those of members that were made forgotten; the last ones are kept, and of these the smaller ones
-   * @param key fingerprint of the cluster's key
+   * @param records records of forgotten members; the most recent are kept, and smaller ones are preferred
+   * @param key fingerprint of the cluster key
    */
   noteForgotten(records: readonly Signed[], key: string): void {
     const kept = records.slice(-FORGOTTEN_MAX).map(({ bytes, signature }) => ({
       bytes: Buffer.from(bytes).toString('base64'),
       signature: Buffer.from(signature).toString('base64'),
     }))
-    // The largest record goes first: whoever says much about itself pushes nobody else out.
+    // Drop the largest records first, so that a member with a huge record cannot evict the others.
     const inOrder = kept.toSorted((one, other) => other.bytes.length - one.bytes.length)
     let characters = kept.reduce((sum, { bytes, signature }) => sum + bytes.length + signature.length, 0)
     for (const largest of inOrder) {
@@ -180,7 +184,7 @@ export class MembersFile {
     this.#forgotten = kept.length === 0 ? undefined : { records: kept, key }
   }
 
-  /** Takes in a view; members that are alive or suspect count as seen. */
+  /** Updates the saved members from the member list. Alive and suspect members count as seen. */
   note(members: readonly Member[]): void {
     const seenMs = this.#nowMs()
     for (const { record, status, self } of members) {
@@ -188,7 +192,7 @@ export class MembersFile {
       const address = endpointText({ address: memberAddress(record), port: record.gossipPort })
       const known = this.#byId.get(record.id)
       if (known?.address === address && seenMs - known.seenMs < REFRESH_MS) continue
-      // A host that was made anew has another identity at the same address.
+      // A reinstalled host has a new identity at the same address.
       for (const [id, other] of this.#byId) if (other.address === address) this.#byId.delete(id)
       this.#byId.set(record.id, { id: record.id, address, seenMs })
     }
@@ -196,7 +200,7 @@ export class MembersFile {
   }
 
   /**
-   * Writes the file if it would say something new. One write at a time.
+   * Writes the file if its contents have changed. Writes are serialized.
    * @throws NodeError E_FILE_UNWRITABLE
    */
   save(): Promise<void> {
@@ -214,8 +218,8 @@ export class MembersFile {
   }
 
   /**
-   * Wall clock, ms since 1970. When somebody sets it, the times that it has stamped move along, or every member that is
-   * away would be forgotten at once where a host starts with the date of its factory and hears the time later.
+   * Returns the wall clock, ms since 1970. After a clock step, the stored timestamps are shifted by the same amount.
+   * Otherwise a host that boots with a default date and syncs its clock later would expire all offline members at once.
    */
   #nowMs(): number {
     const wallMs = this.#wallMs()
@@ -228,7 +232,10 @@ export class MembersFile {
     return wallMs
   }
 
-  /** Drops members, the longest unseen first; a clock that was set back makes nobody younger than now. */
+  /**
+   * Drops expired members, and the least recently seen members over the limit. Timestamps in the future are clamped to
+   * now.
+   */
   #forget(): void {
     const nowMs = this.#nowMs()
     for (const member of this.#byId.values()) member.seenMs = Math.min(member.seenMs, nowMs)
@@ -247,10 +254,10 @@ function parseFile(text: string): KnownFile {
   try {
     value = JSON.parse(text)
   } catch {
-    throw new Error('it is no JSON')
+    throw new Error('invalid JSON')
   }
   const parsed = fileSchema.safeParse(value)
-  if (!parsed.success) throw new Error(`it is no list of members of format ${FORMAT}`)
+  if (!parsed.success) throw new Error(`not a member list in format version ${FORMAT}`)
   return parsed.data
 }
 

@@ -1,6 +1,6 @@
 /**
- * The policy as a setting of the whole cluster: what a value of it may hold, as bytes and as words of a command. It has
- * the schema of the configuration, so the same values are right, with the same sentences.
+ * Encodes, parses and validates the balancing policy as a cluster-wide setting and as command-line arguments. Uses the
+ * configuration schema, so the valid values and the error messages are the same.
  */
 import { z } from 'zod'
 import { parseJson, type JsonBounds } from '../bounded-json.ts'
@@ -9,21 +9,21 @@ import { NodeError } from '../errors.ts'
 
 export type PolicyValue = Config['policy']
 
-/** Bounds of a policy in JSON, whatever is said of it: ours has five values. */
+/** Size limits for policy JSON from any source. This version's policy has five values. */
 export const POLICY_JSON: JsonBounds = { bytes: 2_048, values: 256 }
 
-/** Name of the setting, in gossip. */
+/** Name of the gossip setting. */
 export const POLICY_SETTING = 'policy'
 
 /**
- * Largest cluster in which all members are asked whether they have the policy in force. In a larger one a node says so
- * of itself alone: beyond the mesh asking everybody would cost a connection each.
+ * Largest cluster in which all members are queried for their active policy. In a larger cluster a node reports only its
+ * own, because without a full mesh each query needs a new connection.
  */
 export const POLICY_ASKED_MAX = 64
 
 const KEYS = ['name', 'tolerance', 'z', 'minLoad', 'slowStartMs'] as const
 
-/** Keys of a change, with their names on the command line. */
+/** Policy keys and their command-line names. */
 const FLAGS: Readonly<Record<string, string>> = {
   name: 'NAME',
   tolerance: '--tolerance',
@@ -37,13 +37,13 @@ export function policyBytes(policy: PolicyValue): Uint8Array {
 }
 
 /**
- * Reads a policy; undefined: a later version wrote it, or a member that lies. Keys that this version does not know are
- * left out.
+ * Parses a policy and ignores unknown keys. Returns undefined for an invalid policy, which may come from a newer
+ * version or a malicious member.
  */
 export function policyFrom(bytes: Uint8Array): PolicyValue | undefined {
   try {
     const value = parseJson(bytes, POLICY_JSON) as Record<string, unknown>
-    // The schema would fill in what is missing, which is for files that people write.
+    // Require the name explicitly. The schema would fill in a default, which is meant only for configuration files.
     if (typeof value['name'] !== 'string') return undefined
     return policySchema.parse(Object.fromEntries(KEYS.map((key) => [key, value[key]])))
   } catch {
@@ -51,17 +51,17 @@ export function policyFrom(bytes: Uint8Array): PolicyValue | undefined {
   }
 }
 
-/** Words such as `ring → above-average, tolerance 0.05 → 0.1` */
+/** Describes a policy change, for example `ring → above-average, tolerance 0.05 → 0.1`. */
 export function policyDifference(before: PolicyValue, after: PolicyValue): string {
   const changed = KEYS.filter((key) => before[key] !== after[key])
   const texts = changed.map((key) => `${key === 'name' ? '' : `${key} `}${before[key]} → ${after[key]}`)
-  return texts.length === 0 ? `${after.name} as before` : texts.join(', ')
+  return texts.length === 0 ? `${after.name} unchanged` : texts.join(', ')
 }
 
 /**
- * Policy that follows from a change; what is not named stays.
- * @param change any of the keys, and no other
- * @throws NodeError E_USAGE with every problem
+ * Applies a partial change to a policy. Omitted keys keep their values.
+ * @param change any subset of the policy keys
+ * @throws NodeError E_USAGE with all problems
  */
 export function changedPolicy(policy: PolicyValue, change: Readonly<Record<string, unknown>>): PolicyValue {
   const parsed = policySchema.safeParse({ ...policy, ...change })
@@ -72,19 +72,19 @@ export function changedPolicy(policy: PolicyValue, change: Readonly<Record<strin
 
 function problemOf(issue: z.core.$ZodIssue, change: Readonly<Record<string, unknown>>) {
   if (issue.code === 'unrecognized_keys') {
-    return { message: `${issue.keys.join(', ')} is not understood`, remedy: `use ${KEYS.join(', ')}` }
+    return { message: `unknown policy setting: ${issue.keys.join(', ')}`, remedy: `use ${KEYS.join(', ')}` }
   }
   const key = String(issue.path[0])
   return { message: `${FLAGS[key] ?? key} is ${JSON.stringify(change[key])}`, remedy: issue.message }
 }
 
-/** A word of the command line as the number that it should be; else as it is, for the schema to judge. */
+/** Converts a command-line argument to a number if possible. Otherwise returns it unchanged for schema validation. */
 export function numberOrText(text: string): number | string {
   const number = Number(text)
   return text.trim() === '' || Number.isNaN(number) ? text : number
 }
 
-/** Stand of a member: version and writer of the policy that it has, and whether that is in force. */
+/** A member's policy state: the version, its writer, and whether the policy is in effect. */
 export const policyStandSchema = z.object({
   version: z.int().min(0),
   writer: z.string().max(128).nullable(),

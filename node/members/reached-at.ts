@@ -1,13 +1,13 @@
 /**
- * Address at which others reach this host. Where a provider translates addresses one to one, the host knows only its
- * private one, and other members know the public one. So it asks some of them, unless its configuration has the address
- * (`reachedAt`):
+ * Discovers this host's public IP, similar to STUN. Behind a provider's 1:1 NAT, the host knows only its private
+ * address while its peers see the public one. Unless `reachedAt` is configured, the node asks some peers:
  *
- *     this host ── where do you see me? ───▶ member: sees the link come from X, and tries whether this host answers there
- *               ◀── X, and whether it does ─╯
+ *     this node ── request observed address ───▶ peer: sees the connection come from X and dials back to X
+ *               ◀── X, and whether it is reachable ─╯
  *
- * A gateway for outgoing connections lends its address as well, but nobody answers there. One member among several is
- * not enough to be believed. The answer is kept for the next start, which needs it before anybody can be asked.
+ * An outbound-only NAT gateway also produces an observed address, but the dial-back fails there. If there are several
+ * peers, one peer's report is not trusted alone. The result is saved, because the next start needs it before any peer
+ * is connected.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -22,7 +22,10 @@ import { isStandIn } from '../config/stand-in.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 
-/** Question where a member sees the asker. It has no words; those of a later version are ignored. */
+/**
+ * RPC that returns the caller's observed address. The request is empty, and any payload from a newer version is
+ * ignored.
+ */
 export const TOPIC_REACH: Topic<true> = {
   name: 'reached-at',
   questionBytes: 1_024,
@@ -30,13 +33,13 @@ export const TOPIC_REACH: Topic<true> = {
   read: () => true,
 }
 const ANSWER_BOUNDS = { bytes: TOPIC_REACH.answerBytes, values: 64 }
-/** Longest wait for an answer: a link may have to be made, and the member tries this host. */
+/** Response timeout. Allows for connection setup and the peer's dial-back. */
 const ANSWER_MS = 5_000
-/** Largest number of members that are asked: enough to contradict one that is wrong. */
+/** Maximum peers to ask: enough to detect one wrong report. */
 const ASKED_MAX = 8
-/** Time in which a member may ask once, … */
+/** Each peer may send one request per interval of this length. */
 const EACH_MS = 500
-/** … and number of members that may ask within it: each may cost a handshake. */
+/** Maximum peers served per interval, because each request may cost a handshake. */
 const ASKERS_MAX = 8
 
 const address = z.string().refine((text) => {
@@ -45,18 +48,21 @@ const address = z.string().refine((text) => {
 })
 const sighting = z.object({ address, answers: z.boolean() })
 
-/** Reads an answer; undefined: it is none. */
+/** Parses a response. Returns undefined if it is invalid. */
 export function readSighting(answer: Uint8Array): Sighting | undefined {
   return sighting.safeParse(parseJson(answer, ANSWER_BOUNDS)).data
 }
 
-/** Least number of members that must have reached this host at an address, or one that lies could send its clients anywhere. */
+/**
+ * Minimum peers that must have reached this host at an address. With only one, a malicious peer could send this node's
+ * clients to any address.
+ */
 const WITNESSES_MIN = 2
 
 /**
- * Address that all members name who can tell, if two of them have reached this host there; or one, where there is
- * nobody else.
- * @param asked how many members were asked
+ * Returns the address if all responses agree and at least two peers reached this host there. One peer is enough if only
+ * one was asked.
+ * @param asked number of peers that were asked
  */
 export function agreedAddress(sightings: readonly Sighting[], asked: number): string | undefined {
   const [first] = sightings
@@ -66,9 +72,9 @@ export function agreedAddress(sightings: readonly Sighting[], asked: number): st
 }
 
 /**
- * Ids of the members that this one asks: those that follow it in the order of ids. They are always the same ones, or a
- * host that members see in different ways would get different answers; and each member is asked by a few only. Suspects
- * are among them: a member that accuses all others must not be the only one that is heard.
+ * Selects the peers to ask: those that follow this node in id order. A fixed selection keeps the result stable if peers
+ * see different addresses, and spreads the requests evenly. Suspects are included, so that a malicious member cannot
+ * become the only source by accusing all others.
  */
 export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): string[] {
   const living = membership
@@ -79,7 +85,7 @@ export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): st
   return [...inOrder.filter(isLater), ...inOrder.filter((id) => !isLater(id))].slice(0, ASKED_MAX)
 }
 
-/** Sightings, by the ids of the members that were asked. Members that cannot tell are left out, as are older versions. */
+/** Returns the observed addresses by peer id. Omits peers that fail to respond, including older versions. */
 export async function askSightings(
   ids: readonly string[],
   membership: Pick<Membership, 'ask'>,
@@ -94,41 +100,38 @@ export async function askSightings(
   return sightings
 }
 
-/** Answers members that ask. Returns a function that ends that. */
+/** Registers the handler for TOPIC_REACH. Returns a function that removes it. */
 export function answerSightings(membership: Pick<Membership, 'onAsk' | 'sight'>, now: () => number): () => void {
   const askers = new Map<string, number>()
   return membership.onAsk(TOPIC_REACH, async (from) => {
     const nowMs = now()
     for (const [id, atMs] of askers) if (nowMs - atMs >= EACH_MS) askers.delete(id)
-    if (askers.has(from) || askers.size >= ASKERS_MAX) throw new Error('it is asked too often')
+    if (askers.has(from) || askers.size >= ASKERS_MAX) throw new Error('too many requests')
     askers.set(from, nowMs)
     const seen = await membership.sight(from)
-    if (seen === undefined) throw new Error('there is no link to see')
+    if (seen === undefined) throw new Error('the caller has no IPv4 connection to this node')
     return Buffer.from(JSON.stringify(seen))
   })
 }
 
-// -- the configuration ------------------------------------------------------------------------------------------------
+// -- configuration ----------------------------------------------------------------------------------------------------
 
 type Keys = Pick<Config, 'nodeAddress' | 'reachedAt'>
 
-/**
- * Whether the address at which others reach this host is to be found out: nobody has said it, and clients are told an
- * address of IPv4.
- */
+/** Whether the public IP must be discovered: `reachedAt` is not set, and clients connect to an IPv4 node IP. */
 export function isReachOpen(config: Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'reachedAt'>): boolean {
   const { publishNodeAddress, nodeAddress, reachedAt } = config
   return publishNodeAddress === true && reachedAt === undefined && !isStandIn(nodeAddress)
 }
 
-/** Address at which members and clients reach this host, as far as a configuration tells. */
+/** The address at which peers and clients reach this host according to the configuration. */
 export function reachOf({ nodeAddress, reachedAt = nodeAddress }: Keys): string {
   return reachedAt
 }
 
 /**
- * Configuration with the address that was learned, if it leaves that open.
- * @returns undefined: the rest of the configuration does not go with it
+ * Returns the configuration with the discovered public IP, unless `reachedAt` does not need discovery.
+ * @returns undefined if the discovered address conflicts with the rest of the configuration
  */
 export function withReach(config: Config, learned: string | undefined): Config | undefined {
   if (learned === undefined || learned === config.nodeAddress || !isReachOpen(config)) return config
@@ -136,13 +139,13 @@ export function withReach(config: Config, learned: string | undefined): Config |
   return checkRules(changed as Sections).length === 0 ? changed : undefined
 }
 
-// -- the next start ---------------------------------------------------------------------------------------------------
+// -- persistence ------------------------------------------------------------------------------------------------------
 
 const FILE = 'reached-at.json'
 const FILE_BYTES_MAX = 4_096
 const fileSchema = z.object({ version: z.literal(1), nodeAddress: address, reachedAt: address })
 
-/** Address that was learned before this start; undefined: there is none, or it was learned at another node address. */
+/** Returns the public IP saved by an earlier run, or undefined if there is none or the node IP has changed. */
 export function readReach({
   stateDirectory,
   nodeAddress,
@@ -151,7 +154,7 @@ export function readReach({
     const kept = fileSchema.parse(JSON.parse(readStored(join(stateDirectory, FILE), FILE_BYTES_MAX).toString()))
     return kept.nodeAddress === nodeAddress ? kept.reachedAt : undefined
   } catch {
-    // The address is asked for again.
+    // The address will be discovered again.
     return undefined
   }
 }

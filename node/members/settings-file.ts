@@ -1,7 +1,7 @@
 /**
- * The cluster's settings, kept over a restart: a cluster whose daemons were all stopped comes back with the policy that
- * was set, not with that of its configurations. `settings.json` in the state directory, replaced atomically. What it
- * holds is signed, so a file that somebody changed is ignored piece by piece; one that makes no sense costs a warning.
+ * Saves the cluster-wide settings across restarts, so that a fully restarted cluster keeps the policy that was set at
+ * runtime. The file is `settings.json` in the state directory and is replaced atomically. Each setting is signed, so
+ * tampered entries are ignored. An invalid file causes a warning.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -28,17 +28,17 @@ export class SettingsFile {
     this.#path = join(stateDirectory, FILE)
   }
 
-  /** @returns the settings, with the reason why the file was ignored, if it was */
+  /** @returns the settings, and the reason if the file was ignored */
   async load(): Promise<[SignedSetting[], string?]> {
     try {
       const parsed = fileSchema.safeParse(jsonOf(readStored(this.#path, FILE_BYTES_MAX).toString()))
-      if (!parsed.success) throw new Error(`it holds no settings of format ${FORMAT}`)
+      if (!parsed.success) throw new Error(`not a settings file in format version ${FORMAT}`)
       return [parsed.data.settings]
     } catch (error) {
       if (errnoOf(error) === 'ENOENT') return [[]]
-      // A later version may have written it, and will want it again.
+      // Keep the file as a backup, because a newer version may have written it and may need it again.
       setAside(this.#path)
-      return [[], `${this.#path} is ignored: ${error instanceof Error ? error.message : String(error)}`]
+      return [[], `ignoring ${this.#path}: ${error instanceof Error ? error.message : String(error)}`]
     }
   }
 
@@ -61,6 +61,6 @@ function jsonOf(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch {
-    throw new Error('it is no JSON')
+    throw new Error('invalid JSON')
   }
 }

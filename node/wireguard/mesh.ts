@@ -1,7 +1,7 @@
 /**
- * This node's end of the WireGuard mesh: the device, a peer for each member that encrypts, and the inlet by which tunnels
- * come out of it. It follows the membership, and makes anew what is gone. Where it cannot, nothing is sent to those members,
- * and `status` says why; nothing ever falls back to clear text.
+ * This node's end of the WireGuard mesh: the WireGuard device, one peer per member with encryption, and the ingress
+ * device for decrypted packets. The mesh tracks the member list and re-creates missing devices. If that fails, no
+ * packets are sent to those members and `status` shows the reason. It never falls back to plaintext.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createCommands, type Commands } from '../../datapath/linux/command.ts'
@@ -32,22 +32,22 @@ import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from 
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 
-/** Pause before a device that cannot be made, or ends again and again, is tried again; twice as long each time. */
+/** Initial retry delay for a device that cannot be created or keeps disappearing. Doubles with each failure. */
 const RETRY_MS = 1_000
 const RETRY_MS_MAX = 30_000
-/** Time after which a device has lasted, so that its end counts as a first failure. */
+/** The failure count resets after a device has been up for this long. */
 const LASTING_MS = 60_000
 const HANDSHAKES_EVERY_MS = 15_000
-/** Time that a member that has come may need to know this node. */
+/** Time allowed for a newly alive member to add this node as a WireGuard peer. */
 const ACQUAINTANCE_MS = 30_000
-/** Time until every member has heard of a new key. */
+/** Time allowed for a new public key to reach all members. */
 const NEWS_MS = 500
-/** End of the inlet's name. */
+/** Name suffix of the WireGuard ingress device. */
 const INLET = '-in'
 
 export interface MeshSetup {
   config: Pick<Config, 'encryption' | 'stateDirectory' | 'wireguard'>
-  /** Whether nobody has known this node before: then nobody may know its key. */
+  /** Whether the node has a new identity. It then also gets a new WireGuard key. */
   isNewNode: boolean
   log: Logger
   warnings: Warnings
@@ -62,31 +62,31 @@ export interface MeshOptions extends MeshSetup {
   now: () => number
 }
 
-/** Surroundings that the mesh follows. */
+/** Current inputs for `tick`. */
 export interface MeshSurroundings {
   members: () => readonly Member[]
-  /** Version of the membership. */
+  /** Version of the member list. */
   version: number
   /** Smallest MTU of this host's interfaces, bytes. */
   mtu: number
 }
 
 /**
- * Makes the mesh; undefined for a node that encrypts nothing.
+ * Creates the mesh. Returns undefined if encryption is off.
  * @throws NodeError E_WIREGUARD_KEY
  */
 export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
   const { log, warnings } = setup
   const { encryption, stateDirectory } = setup.config
   if (encryption === 'none') return undefined
-  const told = { about: 'wireguard-key', harm: 'the next start has another key', log, warnings }
+  const told = { about: 'wireguard-key', harm: 'the WireGuard key will change at the next start', log, warnings }
   const keep = (write: () => void): void => void new Saver({ write, ...told }).save()
   const key = (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
   return new WireguardMesh({ ...setup, scope: encryption, key, commands: createCommands(), now: boottimeMs })
 }
 
 export class WireguardMesh {
-  /** Names of the interfaces that the mesh makes. */
+  /** Names of the interfaces that the mesh creates. */
   readonly devices: readonly string[]
   readonly #options: MeshOptions
   readonly #startedMs: number
@@ -96,19 +96,19 @@ export class WireguardMesh {
   #inlet: Inlet | undefined
   #snapshot: SnapshotWireguard | undefined
   #mtu = 0
-  /** Public keys that the device has, with what it was told of each. */
+  /** The peers configured on the device: endpoint and allowed IP by public key. */
   #has = new Map<string, string>()
-  /** Number of members that encrypt and live. */
+  /** Number of live members with encryption. */
   #living = 0
-  /** Membership that the device's peers follow. */
+  /** The member list version last applied to the device. */
   #followed = ''
-  /** Work that is under way; one thing at a time. */
+  /** The operation in progress. Only one runs at a time. */
   #doing: Promise<void> | undefined
-  /** Whether the devices may not be what they should be. */
+  /** Whether the devices may be out of sync and must be reopened. */
   #isDoubtful = false
   #isStopped = false
   #openedMs = -Infinity
-  /** Number of failures in a row. */
+  /** Number of consecutive failures. */
   #failures = 0
   #retryMs = -Infinity
   #handshakesMs: number
@@ -128,26 +128,26 @@ export class WireguardMesh {
   }
 
   /**
-   * Public key that others may know of from the beginning. This node's first one is told when everything is ready to
-   * take encrypted packets: until then the others go on in clear. Any later one is told at once, for nobody may go back
-   * to clear.
+   * The public key to advertise from startup. A node's first key is advertised only once it can receive encrypted
+   * packets, and peers send plaintext until then. Later keys are advertised immediately, because peers must never fall
+   * back to plaintext.
    */
   get publicKeyBefore(): string | undefined {
     return this.#options.key.isFirst ? undefined : this.publicKey
   }
 
-  /** Inlet of the mesh; undefined while there is none. */
+  /** The WireGuard ingress device, or undefined while it does not exist. */
   get inlet(): Inlet | undefined {
     return this.#inlet
   }
 
-  /** State of the mesh for the engine; the same object while nothing has changed. */
+  /** Mesh state for the datapath. Returns the same object until something changes. */
   get snapshot(): SnapshotWireguard | undefined {
     return this.#snapshot
   }
 
   /**
-   * Makes the devices, or takes over those of the daemon before.
+   * Creates the devices, or adopts those left by the previous daemon.
    * @param mtu as in MeshSurroundings
    * @throws DatapathError see openWireguard and openInlet
    */
@@ -173,12 +173,12 @@ export class WireguardMesh {
     return peersOf(members, this.#origins.note(members))
   }
 
-  /** Lets these members send here from now on; none is forgotten. @throws DatapathError E_HOST_COMMAND */
+  /** Adds these members as WireGuard peers without removing any. @throws DatapathError E_HOST_COMMAND */
   async meet(members: readonly Member[]): Promise<void> {
     await this.#follow(this.#peersOf(members), false)
   }
 
-  /** Notices that a device is gone. @param interfaces those of the host, as the kernel lists them; handed back */
+  /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
   see(interfaces: KernelLink[]): KernelLink[] {
     const snapshot = this.#snapshot
     const inlet = this.#inlet
@@ -186,13 +186,13 @@ export class WireguardMesh {
     const isThere = interfaces.some(({ ifindex, up }) => ifindex === snapshot.ifindex && up)
     const isInletThere = interfaces.some(({ ifindex, mac }) => ifindex === inlet.ifindex && mac === inlet.mac)
     if (isThere && isInletThere) return interfaces
-    // Work on the devices that is under way notices that itself, or leaves it to the next look.
+    // If an operation is in progress, only mark the devices for reopening on the next tick.
     if (this.#doing === undefined) this.#lost(isThere ? inlet.name : this.devices[0]!)
     else this.#isDoubtful = true
     return interfaces
   }
 
-  /** Follows the membership. Call it often: it costs nothing while nothing has changed. */
+  /** Syncs the device with the member list. Cheap if nothing has changed, so it can be called often. */
   tick({ members, version, mtu }: MeshSurroundings): void {
     const nowMs = this.#options.now()
     if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
@@ -203,7 +203,7 @@ export class WireguardMesh {
       })
       return
     }
-    // No member is forgotten because this daemon has not heard of it yet.
+    // Do not remove peers right after startup, because the member list may still be incomplete.
     const isComplete = nowMs - this.#startedMs > STARTUP_HOLD_MS
     const membership = `${version} ${isComplete}`
     if (membership !== this.#followed) {
@@ -218,10 +218,10 @@ export class WireguardMesh {
   }
 
   /**
-   * Gives this node another key pair. Tunnels pause for a moment: until all members know the new key, and have shaken
-   * hands with it.
-   * @param tell says the new public key to the cluster
-   * @returns the public keys
+   * Rotates this node's key pair. Tunnels pause briefly until all members have the new key and have completed a
+   * handshake.
+   * @param tell advertises the new public key to the cluster
+   * @returns the old and new public keys
    * @throws NodeError E_FILE_UNWRITABLE, DatapathError E_HOST_COMMAND
    */
   async rotate(tell: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
@@ -235,7 +235,8 @@ export class WireguardMesh {
       tell(key.publicKey)
       await sleep(NEWS_MS)
       await setPrivateKey(commands, device, key.privateKey)
-      // A peer that is new is greeted at once; one that is known would wait for its time.
+      // Remove and re-add all peers. A new peer gets a handshake immediately, but an existing one would wait for its
+      // timer.
       await setPeers(commands, device, { gone: [...this.#has.keys()], wanted: [] })
       this.#has.clear()
       this.#followed = ''
@@ -243,11 +244,11 @@ export class WireguardMesh {
     const changing = change()
     this.#doing = changing.catch(() => void (this.#isDoubtful = true)).finally(() => (this.#doing = undefined))
     await changing
-    note({ type: 'wireguard', why: 'it has another key pair, as it was told' })
+    note({ type: 'wireguard', why: 'key pair rotated on request' })
     return { before, publicKey: key.publicKey }
   }
 
-  /** Stops changing anything; the devices stay. */
+  /** Stops syncing. The devices stay in place. */
   async stop(): Promise<void> {
     this.#isStopped = true
     await this.#doing
@@ -270,16 +271,16 @@ export class WireguardMesh {
     const { note, warnings } = this.#options
     this.#retryLater()
     this.#snapshot = { ...this.#snapshot!, ifindex: 0 }
-    // A host cannot follow a plan that names what is not there.
+    // Remove the ingress device from the host plan, which cannot be applied with a missing interface.
     if (name === this.devices[1]) this.#inlet = undefined
     this.#has.clear()
     const isEnded = name === this.devices[0] && this.#kind === 'wireguard-go'
-    const why = `${name} is gone or down${isEnded ? ': wireguard-go may have ended' : ''}`
-    warnings.raise('wireguard', `${why}: nothing reaches members that take only encrypted packets`)
+    const why = `${name} is missing or down${isEnded ? ': wireguard-go may have exited' : ''}`
+    warnings.raise('wireguard', `${why}: peers that require encryption are unreachable`)
     note({ type: 'wireguard', why })
   }
 
-  /** Plans the next attempt, the first one at once. */
+  /** Schedules the next attempt with exponential backoff. The first retry is immediate. */
   #retryLater(): void {
     const nowMs = this.#options.now()
     if (nowMs - Math.max(this.#openedMs, this.#retryMs) > LASTING_MS) this.#failures = 0
@@ -288,7 +289,7 @@ export class WireguardMesh {
     this.#retryMs = nowMs + pauseMs
   }
 
-  /** Takes one step at a time; a failure is a warning, and tried again. */
+  /** Runs one operation. A failure raises a warning and schedules a retry. */
   #do(step: () => Promise<void>): void {
     const { log, warnings } = this.#options
     this.#doing = step()
@@ -296,7 +297,7 @@ export class WireguardMesh {
         this.#isDoubtful = true
         this.#retryLater()
         if (warnings.raise('wireguard', error))
-          log.warn({ event: 'wireguard', error }, 'encrypted tunnels do not follow')
+          log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
       })
       .finally(() => (this.#doing = undefined))
   }
@@ -309,7 +310,7 @@ export class WireguardMesh {
     if (gone.length + wanted.length === 0) return
     await setPeers(commands, this.devices[0]!, { gone, wanted })
     for (const key of gone) this.#has.delete(key)
-    // An address belongs to the peer that was given it last.
+    // WireGuard assigns an allowed IP to the peer that was configured with it last, so the previous peer loses it.
     const taken = new Set(wanted.map(textOf))
     for (const [key, text] of this.#has) if (taken.has(text)) this.#has.set(key, '')
     for (const peer of wanted) this.#has.set(peer.publicKey, textOf(peer))
@@ -317,9 +318,9 @@ export class WireguardMesh {
   }
 
   /**
-   * Looks for members that live, and with which no handshake succeeds. The port of such a member is blocked, or its
-   * clock was set back, since WireGuard takes no handshake that is older than the last one (section 5.1). A peer that
-   * is made anew takes it. Or the member names the key of another one, which gets its turn.
+   * Finds alive members without a successful handshake and re-adds them as peers. The member's UDP port may be blocked.
+   * Its clock may also have been set back: WireGuard rejects handshakes older than the last one (section 5.1) until the
+   * peer is re-added. Or the member advertises another member's key, in which case the other member is tried next.
    */
   async #lookAtPeers(members: readonly Member[], nowMs: number): Promise<void> {
     const { commands, log, warnings } = this.#options
@@ -337,7 +338,7 @@ export class WireguardMesh {
       return
     }
     const names = silent.map(({ name }) => name).join(', ')
-    const why = `no WireGuard handshake with ${names}: the UDP port may be blocked, or a clock was set back`
+    const why = `no WireGuard handshake with ${names}: check for a blocked UDP port or a clock that was set back`
     if (warnings.raise('wireguard-peers', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
     await setPeers(commands, device, { gone: silent.map(({ publicKey }) => publicKey), wanted: [] })
     await setPeers(commands, device, { gone: [], wanted: silent })
@@ -346,7 +347,7 @@ export class WireguardMesh {
   }
 }
 
-/** Text of a peer, as the device shows it once it has been told. */
+/** Formats a peer's endpoint and allowed IP as the device reports them. */
 function textOf({ address, endpoint }: WireguardPeer): string {
   return `${endpoint} ${address}/32`
 }

@@ -1,36 +1,36 @@
-/** Members that are peers of this node's WireGuard device, and those of them with which no handshake succeeds. Pure. */
+/** Selects the members to configure as WireGuard peers, and detects peers without a recent handshake. No I/O. */
 import type { PeerState, WireguardPeer } from '../../datapath/host/wireguard.ts'
 import type { Encryption, Member } from '../../gossip/types.ts'
 import { endpointOf, endpointText } from '../../gossip/endpoint.ts'
 import { isPreferred } from '../../gossip/preferred.ts'
 
 /**
- * Longest time between handshakes. A tunnel that is used has one every two minutes (WireGuard, section 6.1), and path
- * probes use every tunnel.
+ * Maximum expected time between handshakes. An active tunnel has one every two minutes (WireGuard, section 6.1), and
+ * path probes keep every tunnel active.
  */
 const HANDSHAKE_MS_MAX = 200_000
 
 export interface MemberPeer extends WireguardPeer {
-  /** Name of the member, for people. */
+  /** The member's display name. */
   name: string
   /**
-   * Time since when the member is alive, by this node's monotonic clock, ms; undefined: it is not, or takes no packets
-   * from others.
+   * Time since which the member has been alive, on this node's monotonic clock, ms. Undefined if it is not alive or
+   * accepts no redirected packets.
    */
   aliveSinceMs: number | undefined
   isLiving: boolean
 }
 
 /**
- * The members of other hosts that encrypt and have not left, by public key. The dead are among them: their daemon may
- * be gone and their kernel still serve.
- * @param origins node addresses by public key, as KeyOrigins knows them
+ * Returns the other hosts' members that use encryption and have not left, by public key. Dead members are included,
+ * because their kernel may still be serving without the daemon.
+ * @param origins node IPs by public key, from KeyOrigins
  */
 export function peersOf(
   members: readonly Member[],
   origins: ReadonlyMap<string, string> = new Map(),
 ): Map<string, MemberPeer> {
-  // A member at this node's own address was there before this node was set up anew.
+  // A member with this node's IP is this host's old identity from before a reinstall.
   const own = members.find(({ self }) => self)?.record
   const byAddress = new Map<string, EncryptingMember>()
   for (const member of members) {
@@ -39,7 +39,8 @@ export function peersOf(
     const other = byAddress.get(record.gossipAddress)
     if (other === undefined || isPreferred(member, other)) byAddress.set(record.gossipAddress, member)
   }
-  // WireGuard knows only one of two members with one key, a copied state directory say: the first, which a Map has last.
+  // Two members may share a key, for example from a copied state directory, but WireGuard allows one peer per key. Sort
+  // the original owner last, so that it wins in the Map.
   const isFirst = ({ record }: EncryptingMember): boolean =>
     origins.get(record.encryption.publicKey) === record.gossipAddress
   const inOrder = [...byAddress].toSorted(([, a], [, b]) => {
@@ -49,7 +50,7 @@ export function peersOf(
     inOrder.flatMap(([address, { record, status, statusSinceMs }]) => {
       const { publicKey, port } = record.encryption
       const place = own === undefined ? { address, port } : endpointOf({ ...record, gossipPort: port }, own)
-      // There is no way from this node to the member.
+      // The member has no address that this node can reach.
       if (place === undefined) return []
       const aliveSinceMs = status === 'alive' && record.accepts.length > 0 ? statusSinceMs : undefined
       const isLiving = status === 'alive' || status === 'suspect'
@@ -62,13 +63,13 @@ export function peersOf(
 type EncryptingMember = Member & { record: { encryption: Encryption } }
 
 /**
- * Node addresses at which each public key was first, as long as a member says so, gone ones included: anybody can name
- * the key of another as its own, and must not get its packets when that one restarts.
+ * Pins each public key to the node IP that advertised it first, as long as any member record (even a dead one) still
+ * does. An attacker can advertise another member's key, and must not receive that member's packets while it restarts.
  */
 export class KeyOrigins {
   readonly #addresses = new Map<string, string>()
 
-  /** @returns node addresses by public key */
+  /** @returns node IPs by public key */
   note(members: readonly Member[]): ReadonlyMap<string, string> {
     const encrypting = members.filter(isEncrypting).toSorted((a, b) => (isPreferred(a, b) ? -1 : 1))
     const isSaid = (key: string, address: string): boolean =>
@@ -82,9 +83,9 @@ export class KeyOrigins {
   }
 
   /**
-   * Gives the turn to another member, since no handshake succeeds with this key where it was first: whoever named it
-   * there may not have it.
-   * @returns whether another member names the key, whose turn it is then
+   * Pins the key to the next node IP that advertises it. Called when handshakes with the current one fail, because that
+   * member may not have the private key.
+   * @returns whether another member advertises the key
    */
   passOver(publicKey: string, members: readonly Member[]): boolean {
     const namedBy = members.filter(isEncrypting).filter(({ record }) => record.encryption.publicKey === publicKey)
@@ -101,19 +102,19 @@ function isEncrypting(member: Member): member is EncryptingMember {
 }
 
 /**
- * Peers whose last handshake is too long ago. The device tells the time of day of each handshake, and that clock may be
- * set, or a host sleep: so what counts is for how many looks in a row that time has stayed the same.
+ * Detects peers without a recent handshake. The device reports handshake times on the wall clock, which can be stepped
+ * or jump after a suspend. So this class counts the consecutive checks in which that time has not changed.
  */
 export class Handshakes {
   readonly #looksMax: number
   #last: ReadonlyMap<string, { at: number; looks: number }> = new Map()
 
-  /** @param everyMs time between two looks */
+  /** @param everyMs interval between checks */
   constructor(everyMs: number) {
     this.#looksMax = Math.ceil(HANDSHAKE_MS_MAX / everyMs)
   }
 
-  /** @returns public keys of such peers, also of those with which there has never been a handshake */
+  /** @returns the public keys of peers whose last handshake is too old or that never had one */
   look(peers: ReadonlyMap<string, PeerState>): ReadonlySet<string> {
     this.#last = new Map(
       Array.from(peers, ([key, { handshakeAt: at }]) => {

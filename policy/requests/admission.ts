@@ -1,14 +1,23 @@
 /**
- * Admission control (`load.refuseAboveMs`). Once every node in service is slower than the limit, each node may hold as many
- * requests as it answers within the limit (Little's law). New connections beyond that are refused.
+ * Admission control (`load.refuseAboveMs`). It starts when the response time of every node in service exceeds the
+ * limit. Each node may then have only as many requests in flight as it can complete within the limit (Little's law).
+ * Further new connections are refused.
  */
 import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
 
-/** Admission control keeps the response time at its limit, so it stays on until it has refused nobody for this long. */
+/**
+ * Admission control stays on until it has refused no connection for this long. The response time cannot signal the end
+ * of overload, because admission control holds it at the limit.
+ */
 const CALM_MS = 2_000
-/** Time constant with which the highest response rate is forgotten: a lull says nothing about capacity. */
+/**
+ * Decay time constant of the peak response rate. The peak is used because a brief lull does not mean lower capacity.
+ */
 const PEAK_MS = 10_000
-/** A response time with less precision is too old to start admission control. */
+/**
+ * Minimum precision for a response time to trigger admission control. A lower precision means that the samples are too
+ * old.
+ */
 const PRECISION_MIN = 8
 
 export class Admission {
@@ -18,8 +27,8 @@ export class Admission {
   #atMs = -Infinity
 
   /**
-   * @param refused connections that this node has refused so far
-   * @returns the score above which connections are refused; Infinity: none is
+   * @param refused total connections that this node has refused
+   * @returns the score above which connections are refused, or Infinity if admission control is off
    */
   limit(
     reporting: readonly ReportingNode[],
@@ -33,7 +42,7 @@ export class Admission {
     for (const node of serving) {
       if (node.rate === undefined) continue
       rate += node.rate
-      // Transfers and slow clients are in the load without being in the server's queue.
+      // Large transfers and slow clients count as load but are not in the server's queue.
       outside += Math.max(0, node.load - (node.rate * node.responseMs) / 1_000)
       capacity += node.capacity
     }

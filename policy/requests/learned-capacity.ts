@@ -1,12 +1,12 @@
 /**
- * Learns each node's capacity from the response times that the nodes report, and computes the cluster average
+ * Learns each node's capacity from the reported response times and computes the cluster's average load
  * (docs/design/requests.md).
  *
- *     usual      the response time of a healthy node that does not queue
+ *     usual      baseline response time of a healthy node without queueing
  *     capacity   configured capacity × usual ÷ max(usual, the node's response time)
- *     load       requests in flight; a node that is faster than usual counts as if each request took the usual time
+ *     load       requests in flight; on a node that is faster than the baseline, each request counts with the baseline time
  *
- * So a slow or queueing node gets less, and a node that fails fast gets no more than a healthy one.
+ * A slow or queueing node therefore gets fewer requests, and a node that fails fast gets no more than a healthy one.
  */
 import type { RequestLoad } from './request-load.ts'
 
@@ -25,33 +25,33 @@ export interface LearnedNode {
   inService: boolean
   /** Requests in flight. */
   load: number
-  /** The part of `load` that is added because the node responds faster than usual. */
+  /** The part of `load` that is added because the node responds faster than the baseline. */
   padding: number
   /** Relative capacity; the median node has 1. */
   capacity: number
-  /** The same without what was learned. */
+  /** Relative capacity from the configuration alone. */
   configured: number
   /** Expected response time; 0 if no node has reported one. */
   responseMs: number
 }
 
 export interface LearnedCluster {
-  /** In the order of the input. */
+  /** Nodes in input order. */
   nodes: LearnedNode[]
   /** Requests in flight per unit of capacity. */
   average: number
-  /** Response time of a healthy node that does not queue. */
+  /** Baseline response time of a healthy node without queueing. */
   usualMs: number
 }
 
-/** Precision at which a node's own response time and the cluster's median weigh the same. */
+/** Precision at which a node's own response time and the cluster median have equal weight. */
 const PRIOR_PRECISION = 8
-/** Precision that most nodes' response times need to change the long-term one: ±20 %. */
+/** The long-term response time is updated only if most nodes report at least this precision (±20 %). */
 const PRECISE = 25
 /** Time constants of the long-term response time. */
 const RISE_MS = 120_000
 const FALL_MS = 30_000
-/** A node that is this many times faster than usual is assumed to fail. */
+/** A node that responds this many times faster than the baseline is assumed to be returning errors. */
 const FAILURE_RATIO = 5
 const CAPACITY_MIN = 1 / 64
 const CAPACITY_MAX = 64
@@ -94,8 +94,8 @@ export class CapacityLearner {
   }
 
   /**
-   * Updates the long-term response time. It falls with the median, and rises only when even the fastest healthy node is slower.
-   * So neither a node that becomes fast nor a majority that queues changes it.
+   * Updates the long-term response time. It falls with the median and rises only when even the fastest healthy node is
+   * slower. It is therefore unaffected by a single fast node or by queueing on most nodes.
    */
   #follow(timesMs: readonly number[], elapsedMs: number): void {
     const medianMs = medianOf(timesMs)
@@ -107,19 +107,22 @@ export class CapacityLearner {
   }
 }
 
-/** The response time of the fastest node that is not assumed to fail. */
+/** Response time of the fastest node, excluding nodes that appear to fail fast. */
 function fastestOf(timesMs: readonly number[], medianMs: number, longTermMs: number): number {
   return Math.min(medianMs, ...timesMs.filter((timeMs) => timeMs * FAILURE_RATIO >= longTermMs))
 }
 
-/** A node's response time, moved towards the median as far as it is imprecise. An unused node so gets another chance. */
+/**
+ * A node's expected response time, shrunk toward the median in proportion to its uncertainty. This lets an unused node
+ * get traffic again.
+ */
 function expectedMs(requests: RequestLoad | undefined, medianMs: number): number {
   if (requests === undefined || requests.responseMs <= 0) return medianMs
   if (medianMs <= 0) return requests.responseMs
   return medianMs * (requests.responseMs / medianMs) ** (requests.precision / (requests.precision + PRIOR_PRECISION))
 }
 
-/** The median response time. Of two middle values it is the lower one, unless that looks like fast failures. */
+/** Median response time. With two middle values, returns the lower one unless it looks like fast failures. */
 function medianOf(timesMs: readonly number[]): number {
   const [lower, upper] = medians(timesMs)
   return lower * FAILURE_RATIO < upper ? upper : lower

@@ -1,10 +1,12 @@
 /**
- * The terms by which the datapath places each new connection with load source `requests` (docs/design/requests.md).
+ * Computes the score parameters that the datapath uses to place each new connection with load source `requests`
+ * (docs/design/requests.md).
  *
  *     score of a node = (base + live count + 1) ÷ capacity + penalty
  *
- * The datapath keeps the live counts: the requests in flight on this node, and those that it has redirected to each peer. A
- * connection stays while this node's score is at most `keepUpTo`. Otherwise the lowest score among a few candidates wins.
+ * The datapath maintains the live counts: requests in flight on this node, and requests redirected to each peer. A
+ * connection stays local while this node's score is at most `keepUpTo`. Otherwise it goes to the lowest-scoring of a
+ * few candidates.
  */
 import type { PolicySettings } from '../types.ts'
 import type { LearnedCluster, LearnedNode } from './learned-capacity.ts'
@@ -13,38 +15,46 @@ export interface NodeTerms {
   /** Requests in flight that the live count does not cover. May be negative. */
   base: number
   capacity: number
-  /** The cost of the distance to the node, in units of score. */
+  /** Score penalty for the round-trip time to the node. */
   penalty: number
 }
 
-/** What this node knows besides the reports. Nodes are named by their place in the cluster's `nodes`. */
+/**
+ * Local measurements that complement the load reports. Nodes are identified by their index in the cluster's `nodes`.
+ */
 export interface OwnFacts {
   self: number
-  /** Transfers on this node, less the usual number of half-open connections in its live count. */
+  /** Large transfers on this node, minus the typical number of half-open connections in its live count. */
   uncounted: number
-  /** This node's smoothed live count for a peer when the peer took its report. */
+  /** This node's smoothed live count for a peer at the time of the peer's report. */
   shareAtReport: (peer: number) => number
   rttMs: (peer: number) => number
 }
 
 type Margin = Pick<PolicySettings, 'tolerance' | 'z'>
 
-/** Round-trip time from which a peer is in another region. */
+/** A peer with at least this round-trip time is considered to be in another region. */
 export const DISTANT_MS = 10
 /** Margin above the average for each unit of `z`, in standard deviations. */
 const DEVIATIONS = 0.8
 /**
- * How much of a peer's reported distance below the average is believed. Other entry nodes have the same old report and fill the
- * same gap; with all of it believed, ten entry nodes overload the emptiest peers in turn.
+ * Share of a peer's reported spare capacity that this node assumes it can use. Other entry nodes see the same delayed
+ * report and fill the same gap. With a value of 1, ten entry nodes would overload the least loaded peers in turn.
  */
 const SPARE_BELIEVED = 0.3
-/** A node without any request in flight keeps a connection, however small it is, unless it is this much slower than the others. */
+/**
+ * An idle node serves a new connection locally regardless of its configured capacity, unless it is slower than its
+ * peers by this factor.
+ */
 const IDLE_SLOWNESS = 1.5
-/** Round-trip time that costs nothing. It covers the scheduling delay of the path probes. */
+/** Round-trip time that carries no penalty. It covers the scheduling delay of the path probes. */
 const LOCAL_RTT_MS = 0.5
 /** Extra round trips of a redirected connection before its first response: the handshake and the request. */
 const ROUND_TRIPS = 2
-/** A peer with a round trip of at least this share of its response time gets only connections that would queue here. */
+/**
+ * A peer whose round-trip time is at least this share of its response time gets only connections that would otherwise
+ * queue on this node.
+ */
 const DISTANT_SHARE = 1 / 8
 
 export function liveTerms(
@@ -69,7 +79,7 @@ export function liveTerms(
     const spare = Math.max(0, average * capacity - load)
     return { base: load + (1 - SPARE_BELIEVED) * spare - facts.shareAtReport(i), capacity, penalty }
   })
-  // An idle region lowers the cluster average. That is no reason to move connections around within this one.
+  // An idle remote region lowers the cluster average, which should not cause redirects within this region.
   const inRegion = region.capacity > 0 ? withMargin(region.load / region.capacity, margin) : 0
   const whileIdle = IDLE_SLOWNESS / self.configured
   return { terms, keepUpTo: Math.max(whileIdle, withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }

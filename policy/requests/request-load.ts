@@ -1,8 +1,8 @@
-/** Turns a node's measurements into the figures that it reports with load source `requests` (docs/design/requests.md). */
+/** Converts a node's measurements into its load report for load source `requests` (docs/design/requests.md). */
 
 /** A node's report. It covers all services of the node, because they share its CPUs and, usually, its workers. */
 export interface RequestLoad {
-  /** Clients that wait for a response, and large transfers; smoothed. */
+  /** Smoothed count of clients waiting for a response, plus large transfers. */
   inFlight: number
   /** Responses per second. */
   rate: number
@@ -12,21 +12,21 @@ export interface RequestLoad {
   precision: number
 }
 
-/** What was measured since the previous sample. */
+/** Measurements since the previous sample. */
 export interface RequestSample {
   inFlight: number
   responses: number
-  /** The responses that were timed: their number, and the sums of their times and of their squared times. */
+  /** Number of timed responses, followed by the sum and the sum of squares of their response times. */
   timed: number
   sumMs: number
   sumSquares: number
 }
 
-/** Time constant of `inFlight`. Entry nodes smooth their own share of it with the same constant. */
+/** Smoothing time constant of `inFlight`. Entry nodes smooth their per-peer counts with the same constant. */
 export const IN_FLIGHT_SMOOTHING_MS = 500
 /** Time constant of `responseMs` and `rate`. */
 const RESPONSE_SMOOTHING_MS = 2_000
-/** Lower limit for the squared coefficient of variation: a few equal samples do not prove that all are equal. */
+/** Minimum squared coefficient of variation, so that a few equal samples do not imply zero variance. */
 const VARIATION_MIN = 0.25
 
 export class RequestLoadEstimator {
