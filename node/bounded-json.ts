@@ -1,28 +1,27 @@
 /**
- * Parser for JSON that others sent. `JSON.parse` takes whatever it is given: four kilobytes that unpack to four
- * megabytes of brackets hold up a process for seconds, and ten thousand different names for tens of milliseconds
- * (name-orders.ts). So the bytes are walked first (size, depth, number of values, orders of names), and only then
- * parsed.
+ * JSON parser for untrusted input. `JSON.parse` has no limits: a 4 KB message that decompresses to 4 MB of brackets
+ * blocks the process for seconds, and 10,000 distinct keys block it for tens of milliseconds (name-orders.ts). This
+ * parser first scans the bytes to check size, depth, value count and key sequences, and only then parses them.
  */
 import { NameOrders, NO_NAMES } from '../gossip/members/name-orders.ts'
 
 export interface JsonBounds {
-  /** Length of the text in UTF-8. */
+  /** Maximum size in UTF-8 bytes. */
   bytes: number
-  /** Number of values of all kinds, those in lists and objects included. */
+  /** Maximum number of values of any type, including those nested in arrays and objects. */
   values: number
 }
 
-/** Deepest nesting of lists and objects; ours is 4. */
+/** Maximum nesting depth. DPR's own messages have a depth of 4. */
 const DEPTH_MAX = 16
-/** Length of a number: JavaScript writes none with more, and one of sixty digits takes fifty times as long to read. */
+/** Maximum length of a number. JavaScript never writes a longer one, and a 60-digit number parses 50 times slower. */
 const NUMBER_CHARACTERS_MAX = 32
 
 const [QUOTE, BACKSLASH, COMMA] = [0x22, 0x5c, 0x2c]
 const [PLUS, MINUS, ZERO, NINE, LETTER_E] = [0x2b, 0x2d, 0x30, 0x39, 0x65]
 const [LIST_BEGINS, LIST_ENDS, OBJECT_BEGINS, OBJECT_ENDS] = [0x5b, 0x5d, 0x7b, 0x7d]
 
-/** Returns the parsed value; undefined if it is no JSON or exceeds the bounds. */
+/** Returns the parsed value, or undefined if the input is invalid JSON or exceeds the limits. */
 export function parseJson(bytes: Uint8Array, bounds: JsonBounds): unknown {
   if (!isWithin(bytes, bounds)) return undefined
   try {
@@ -32,16 +31,16 @@ export function parseJson(bytes: Uint8Array, bounds: JsonBounds): unknown {
   }
 }
 
-/** Stands in the place of an order of names while a list is open. */
+/** Placeholder for the key sequence while inside an array. */
 const NONE = 0
 
-/** Whether the bytes keep the bounds. Says nothing of the grammar, but counts at least what a parser would make of it. */
+/** Checks the limits without validating the syntax. Never counts fewer values than a parser would create. */
 function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: JsonBounds): boolean {
   if (bytes.length > bytesMax) return false
-  /** Orders of names of the objects and lists around the one that is open. */
+  /** Key sequences of the enclosing objects and arrays. */
   const around: number[] = []
   const orders = new NameOrders()
-  /** Order of the names that the open object has so far. */
+  /** Sequence of keys seen so far in the current object. */
   let order = NONE
   let isName = false
   let values = 1
@@ -78,14 +77,14 @@ function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: Jso
   return true
 }
 
-/** Position of the quotation mark that ends the text. */
+/** Returns the offset of the string's closing quote. */
 function endOfText(bytes: Uint8Array, from: number): number {
   let at = from
   while (at < bytes.length && bytes[at] !== QUOTE) at += bytes[at] === BACKSLASH ? 2 : 1
   return at
 }
 
-/** Position after the number: digits, signs, points and the letter that stands for "ten to the power of". */
+/** Returns the offset after a number, which consists of digits, signs, decimal points and the exponent letter. */
 function endOfNumber(bytes: Uint8Array, from: number): number {
   let at = from
   for (; at < bytes.length; at++) {

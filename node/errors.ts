@@ -1,25 +1,25 @@
 /**
- * The error class of node/ and cli/, and how any error becomes what the operator sees: one line on stderr for each
- * problem, `dpr: E_CODE: what is wrong; what to do`, and an exit code.
+ * The error class of node/ and cli/, and error formatting. Any error is reported as an exit code and one stderr line
+ * per problem: `dpr: E_CODE: problem; remedy`.
  */
 import { ERROR_CODES, isErrorCode, type ErrorCode } from './error-codes.ts'
 
-/** One thing that is wrong, where an error reports several at once (configuration). */
+/** A single problem. One error can report several, as configuration validation does. */
 export interface Problem {
-  /** The problem and its place: a clause without a full stop. */
+  /** The problem and its location, as a clause without a final period. */
   message: string
   remedy: string
 }
 
 export interface NodeErrorOptions {
-  /** Remedy that replaces the table's. */
+  /** Overrides the default remedy from the error table. */
   remedy?: string | undefined
   cause?: unknown
-  /** Every problem, at least one; the error's own message then only sums them up. */
+  /** All problems (at least one). If set, the error's own message is only a summary. */
   problems?: readonly Problem[]
 }
 
-/** An operating fault. Its code, exit code and default remedy are those of the table in error-codes.ts. */
+/** An operational error. Its exit code and default remedy come from the table in error-codes.ts. */
 export class NodeError extends Error {
   readonly code: ErrorCode
   readonly remedy: string
@@ -36,18 +36,18 @@ export class NodeError extends Error {
   }
 }
 
-/** The exit code for any thrown value: by its code where the table knows it, whatever its class; else 1. */
+/** Returns the exit code for any thrown value: from the error table if its `code` is listed there, otherwise 1. */
 export function exitCodeOf(error: unknown): number {
   return ERROR_CODES[codeOf(error)].exitCode
 }
 
-/** The lines for stderr, one for each problem. */
+/** Formats an error for stderr, with one line per problem. */
 export function errorLines(error: unknown): string[] {
   const code = codeOf(error)
   return problemsOf(error).map(({ message, remedy }) => `dpr: ${code}: ${oneLine(message)}; ${oneLine(remedy)}`)
 }
 
-/** Error for programs, on one line: `error` with its code, exit code and problems. */
+/** Formats an error as one line of JSON, with its code, exit code and problems. */
 export function errorJson(error: unknown): string {
   const problems = problemsOf(error).map(({ message, remedy }) => ({
     message: oneLine(message),
@@ -56,18 +56,21 @@ export function errorJson(error: unknown): string {
   return JSON.stringify({ error: { code: codeOf(error), exitCode: exitCodeOf(error), problems } })
 }
 
-/** The `code` of a system error (ENOENT, EACCES, …), if it is one. */
+/** Returns the `code` of a system error (ENOENT, EACCES, …), or undefined. */
 export function errnoOf(error: unknown): string | undefined {
   const code = error instanceof Error && 'code' in error ? error.code : undefined
   return typeof code === 'string' ? code : undefined
 }
 
-/** Remedy for a file that is there and cannot be read: another one would not help. Empty if it is not there. */
+/**
+ * Returns the remedy for a file that exists but is unreadable, where creating a new file would not help. Returns `{}`
+ * for a missing file.
+ */
 export function remedyForUnreadable(errno: string): { remedy?: string } {
   if (['ENOENT', 'ENOTDIR', 'EISDIR'].includes(errno)) return {}
   const isDenied = errno === 'EACCES' || errno === 'EPERM'
   return {
-    remedy: isDenied ? 'run this as root, or as a user who may read the file' : 'look at its path and its file system',
+    remedy: isDenied ? 'run this as root, or as a user who may read the file' : 'check the path and the file system',
   }
 }
 
@@ -76,7 +79,10 @@ function codeOf(error: unknown): ErrorCode {
   return isErrorCode(code) ? code : 'E_INTERNAL'
 }
 
-/** Problems of an error, at least one; for an error of another room its message and its remedy, or the table's. */
+/**
+ * Returns an error's problems (at least one). Errors of other classes yield their message and their own or the default
+ * remedy.
+ */
 export function problemsOf(error: unknown): readonly Problem[] {
   if (error instanceof NodeError) return error.problems
   const message = error instanceof Error ? error.message || error.name : String(error)
@@ -84,19 +90,22 @@ export function problemsOf(error: unknown): readonly Problem[] {
   return [{ message, remedy: remedy || ERROR_CODES[codeOf(error)].remedy }]
 }
 
-/** An error and its remedy as one sentence, without the words of others below its first line. */
+/**
+ * Formats an error and its remedy as one sentence. Drops everything after the message's first line, such as command
+ * output.
+ */
 export function sentenceOf(error: unknown): string {
   return problemsOf(error)
     .map(({ message, remedy }) => `${message.split('\n', 1)[0]}; ${clause(remedy)}`)
     .join('; ')
 }
 
-/** Sentence as a clause: `Run it as root.` → `run it as root` */
+/** Converts a sentence to a clause: `Run it as root.` → `run it as root` */
 export function clause(sentence: string): string {
   return sentence.replace(/\.$/u, '').replace(/^[A-Z](?=[a-z ])/u, (letter) => letter.toLowerCase())
 }
 
-/** Text on one line: messages of other programs may span several; a log collector must still see one line per problem. */
+/** Joins multi-line text, such as command output, so that log collectors see one line per problem. */
 function oneLine(text: string): string {
   return text
     .split(/\s*[\r\n]+\s*/u)

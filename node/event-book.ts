@@ -1,19 +1,18 @@
 /**
- * Book of what happened on this node, when and why: the latest events, in memory, for `dpr events`. The log says the
- * same to whoever collects it; the book answers the operator who asks afterwards and has no log at hand. One book has
- * them all because announcements, handoffs and verdicts explain each other only side by side. Frequent events, as when
- * somebody tries keys from many addresses, drive out only their own kind: of the type that has most events the oldest
- * goes.
+ * In-memory log of this node's recent events, for `dpr events`. The same events go to the daemon's log, but this copy
+ * is available without a log collector. All event types share one log, because VIP changes, flow handoffs and
+ * membership changes are best read together. When the log is full, the oldest event of the most frequent type is
+ * evicted, so a flood of one type (such as failed authentications) does not push out the others.
  *
- *     book.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'h2, who announced it, is dead' })
+ *     book.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
  */
 import { TokenBucket } from '../gossip/rate-limit.ts'
 import type { EventJson } from './api/control-api.ts'
 import type { Logger } from './log.ts'
 
-/** Types of events: add what is worth knowing afterwards; docs/troubleshooting.md says what each one means. */
+/** Event types. Add one for anything that helps with a later diagnosis, and document it in docs/troubleshooting.md. */
 export const EVENT_TYPES = [
-  // Members, as gossip judges them.
+  // Gossip membership.
   'member-joined',
   'member-alive',
   'member-suspect',
@@ -23,11 +22,11 @@ export const EVENT_TYPES = [
   'member-recalled',
   'stranger',
   'twin',
-  // Ways to peers.
+  // Paths to peers.
   'path',
   'wireguard',
   'reached-at',
-  // Announcers of published addresses.
+  // VIP ownership.
   'claimed',
   'released',
   'announcer',
@@ -36,16 +35,16 @@ export const EVENT_TYPES = [
   'lapsed',
   'resumed',
   'address-conflict',
-  // Addresses that clients are told by DNS.
+  // DNS updates.
   'names',
-  // Flows of an address whose announcer has changed.
+  // Flow handoff after a VIP moves.
   'handoff-begun',
   'handoff-ended',
   'flow-disputed',
-  // Connections to members that are gone.
+  // Connections to failed nodes.
   'flows-held',
   'flows-reset',
-  // The life of this node.
+  // Lifecycle of this node.
   'started',
   'draining',
   'undrained',
@@ -54,12 +53,12 @@ export const EVENT_TYPES = [
   'reloaded',
   'unsure',
   'resources',
-  // Servers.
+  // Backend servers.
   'health',
   'ejected',
   'restored',
   'load-source',
-  // Settings of the whole cluster.
+  // Cluster-wide settings.
   'policy',
 ] as const
 export type EventType = (typeof EVENT_TYPES)[number]
@@ -68,25 +67,25 @@ export interface RecordedEvent {
   type: EventType
   /** Name of the member that the event is about. */
   member?: string
-  /** Published address. */
+  /** The VIP that the event is about. */
   address?: string
   epoch?: number
-  /** One line for people: what happened and why. */
+  /** One human-readable line that says what happened and why. */
   why: string
 }
 
 type Level = 'debug' | 'info' | 'warn' | 'error'
 
-/** Number of events that are kept: as many as a busy day has, some 200 KB. */
+/** Maximum number of stored events: enough for a busy day, about 200 KB. */
 export const EVENTS_MAX = 1_024
-/** Longest text of an event: a hostile peer's words must be bounded for whoever lists events. */
+/** Maximum length of an event text, which may contain input from a malicious peer. */
 const WHY_CHARACTERS_MAX = 512
 
-/** Log lines of one type, at once and per second: a member that causes events without end must not fill the disk. */
+/** Log rate limit per event type, so that a peer that keeps triggering events cannot fill the disk. */
 const LINES_BURST = 1_024
 const LINES_PER_SECOND_MAX = 0.2
 
-/** Event as it is kept: by the clock that goes on while the host is suspended and is never set. */
+/** A stored event. `keptMs` comes from a monotonic clock that keeps counting while the host is suspended. */
 interface Kept {
   readonly seq: number
   readonly keptMs: number
@@ -98,7 +97,7 @@ export interface EventBookOptions {
   log: Pick<Logger, Level>
   /** Monotonic clock, ms. */
   now: () => number
-  /** Wall clock, ms since 1970. */
+  /** Wall clock, in Unix milliseconds. */
   wall?: () => number
 }
 
@@ -106,7 +105,7 @@ export class EventBook {
   readonly #log: EventBookOptions['log']
   readonly #now: () => number
   readonly #wall: () => number
-  /** Events in order, oldest first. */
+  /** Stored events, oldest first. */
   readonly #kept: Kept[] = []
   readonly #counts = new Map<EventType, number>()
   readonly #lines = new Map<EventType, { rate: TokenBucket; unlogged: number }>()
@@ -118,7 +117,7 @@ export class EventBook {
     this.#wall = wall
   }
 
-  /** Keeps an event, and logs it as one line. Lines that would be too many are left out, and the next one says how many. */
+  /** Stores and logs an event. Log lines over the rate limit are suppressed, and the next line reports their count. */
   record(event: RecordedEvent, level: Level = 'info'): void {
     const { type, why, ...facts } = event
     this.note(event)
@@ -140,7 +139,7 @@ export class EventBook {
     return lines
   }
 
-  /** Keeps an event that has been logged already. */
+  /** Stores an event that the caller has already logged. */
   note(event: RecordedEvent): void {
     const why = event.why.slice(0, WHY_CHARACTERS_MAX)
     this.#kept.push({ seq: ++this.#seq, keptMs: this.#now(), wallMs: this.#wall(), event: { ...event, why } })
@@ -157,15 +156,12 @@ export class EventBook {
     )
   }
 
-  /** Number of the latest event; 0 before the first. */
+  /** Sequence number of the latest event, or 0 if there is none. */
   get last(): number {
     return this.#seq
   }
 
-  /**
-   * Events after number `afterSeq` and no older than `withinMs`, oldest first.
-   * @param withinMs Infinity: all that are kept
-   */
+  /** Returns the events after sequence number `afterSeq` that are no older than `withinMs`, oldest first. */
   list(afterSeq = 0, withinMs = Infinity): EventJson[] {
     const nowMs = this.#now()
     return this.#kept

@@ -1,34 +1,32 @@
 /**
- * Runs a program of the operator once. The program has a process group of its own: if it takes too long, it is killed
- * with everything that it has started. An API call that a dead script has left behind would change something at some
- * later time, when it is wrong.
+ * Runs an operator-supplied hook program. The hook gets its own process group, so a timeout also kills its children.
+ * Otherwise a leftover child, such as a cloud API call, could apply an outdated change later.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { closeSync, constants, openSync, readSync } from 'node:fs'
 import type { Readable } from 'node:stream'
 import { errnoOf } from './errors.ts'
 
-/** Part of a script's first line that the kernel looks at (BINPRM_BUF_SIZE). */
+/** Number of bytes of a shebang line that the kernel reads (BINPRM_BUF_SIZE). */
 const INTERPRETER_BYTES_MAX = 256
-/** Part of a failing hook's output that a log line has, in characters. */
+/** Maximum number of characters logged from a failed hook's output. */
 const OUTPUT_MAX = 500
-/** Time to read what a program wrote last, once it has ended. Something that it left running may hold the pipe for ever. */
+/** Time to wait for remaining output after the hook exits. A background child could keep the pipe open forever. */
 const OUTPUT_WAIT_MS = 50
 
 export interface HookProgram {
   path: string
   args: readonly string[]
-  /** Variables besides the daemon's own environment. */
+  /** Variables added to the daemon's environment. */
   env: Readonly<Record<string, string>>
   timeoutMs: number
-  /** Ends the program early, with all that it has started. */
+  /** Aborting kills the hook and its children. */
   signal?: AbortSignal
 }
 
 /**
- * Runs the program, and never rejects. An exit code other than 0, a signal, or too long a time is a failure, and so is
- * a host that has no room for another process.
- * @returns why it failed; undefined: it succeeded
+ * Runs the hook. Never rejects. A nonzero exit code, a signal, a timeout or a failure to spawn all count as failure.
+ * @returns the reason for the failure, or undefined on success
  */
 export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgram): Promise<string | undefined> {
   return new Promise((resolve) => {
@@ -37,7 +35,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       const all = { ...process.env, ...env }
       child = spawn(path, args, { env: all, cwd: '/', detached: true, stdio: ['ignore', 'pipe', 'pipe'] })
     } catch (error) {
-      // The program cannot be started, for want of memory or rights, say. Most causes are events instead.
+      // `spawn` throws for a few causes, such as lack of memory or permissions. It reports most as `error` events.
       resolve(error instanceof Error ? error.message : String(error))
       return
     }
@@ -61,7 +59,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       end(`${error.message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`)
     })
     child.once('exit', (code, signal) => {
-      const how = late ? `it took more than ${timeoutMs} ms` : howItEnded(code, signal)
+      const how = late ? `timed out after ${timeoutMs} ms` : howItEnded(code, signal)
       const patience = setTimeout(() => end(how), OUTPUT_WAIT_MS)
       child.once('close', () => {
         clearTimeout(patience)
@@ -71,7 +69,10 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
   })
 }
 
-/** Explains ENOENT although the script is there: what its first line names is not, as `/bin/sh\\r` is none. Else empty. */
+/**
+ * Explains an ENOENT for a script that exists: its interpreter is missing (for example `/bin/sh\\r`). Returns ''
+ * otherwise.
+ */
 function interpreterFault(path: string): string {
   let descriptor: number | undefined
   try {
@@ -79,7 +80,9 @@ function interpreterFault(path: string): string {
     const bytes = Buffer.alloc(INTERPRETER_BYTES_MAX)
     const [, interpreter] = /^#!([^\n]*)\n/u.exec(bytes.toString('latin1', 0, readSync(descriptor, bytes))) ?? []
     if (interpreter === undefined) return ''
-    return interpreter.endsWith('\r') ? ': its lines end as on Windows (CR LF)' : `: is there ${interpreter.trim()}?`
+    return interpreter.endsWith('\r')
+      ? ': the script has Windows line endings (CR LF)'
+      : `: check that the interpreter ${interpreter.trim()} exists`
   } catch {
     return ''
   } finally {
@@ -87,10 +90,12 @@ function interpreterFault(path: string): string {
   }
 }
 
-/** Keeps the beginning of what a stream says; the rest is read and forgotten, so that nobody has to wait. */
+/**
+ * Captures the start of a stream's output. The rest is read and discarded, so that the hook never blocks on a write.
+ */
 function heard(stream: Readable | null | undefined): () => string {
   let text = ''
-  // The stream is missing where no file descriptor was left for it.
+  // The stream is missing if the process ran out of file descriptors.
   stream?.setEncoding('utf8')
   stream?.on('data', (words: string) => (text = (text + words.slice(0, OUTPUT_MAX)).slice(0, OUTPUT_MAX)))
   stream?.on('error', () => undefined)
@@ -102,11 +107,11 @@ function killGroup(pid: number | undefined): void {
   try {
     process.kill(-pid, 'SIGKILL')
   } catch {
-    // The group has ended in this moment.
+    // The process group has just exited.
   }
 }
 
 function howItEnded(code: number | null, signal: NodeJS.Signals | null): string | undefined {
-  if (signal !== null) return `it ended by ${signal}`
-  return code === 0 ? undefined : `it ended with ${code}`
+  if (signal !== null) return `killed by ${signal}`
+  return code === 0 ? undefined : `exit code ${code}`
 }

@@ -1,30 +1,30 @@
 /**
- * Writes log lines to a descriptor without waiting for whoever reads them: a pager that is paused or a collector that
- * hangs must not stop the daemon, whose peers would take it for dead. The descriptor does not block; what it does not
- * take waits in a bounded queue, what exceeds that is dropped, and one line says how many were. (Node's own stream for
- * a pipe queues without end and loses the queue at exit; writes by its thread pool keep the process from exiting.)
+ * Non-blocking log writer. A paused pager or a hung log collector must not block the daemon, or its peers would declare
+ * it dead. Lines that cannot be written yet wait in a bounded queue. If the queue is full, lines are dropped, and one
+ * later line reports their count. Node.js's own streams are unsuitable: a pipe stream queues without limit and loses
+ * the queue at exit, and writes through the thread pool keep the process from exiting.
  */
 import { writeSync } from 'node:fs'
 import { errnoOf } from './errors.ts'
 
 const QUEUE_BYTES_MAX = 1_048_576
-/** Interval of attempts while the reader has no room. */
+/** Retry interval while the pipe is full. */
 const RETRY_MS = 20
-/** Times for which the end of the process waits for a reader that takes nothing, and for one that is merely slow. */
+/** How long to wait at exit for a reader that reads nothing, and for a reader that is only slow. */
 const STUCK_READER_MS = 200
 const SLOW_READER_MS = 3_000
 
-/** Receiver of whole lines, final newline included. */
+/** Accepts complete lines, including the trailing newline. */
 export interface LineSink {
   write(line: string): void
 }
 
 export interface LogOutput extends LineSink {
-  /** Writes what waits still, as long as somebody reads, and for a few seconds at most. For the process's `exit` event. */
+  /** Flushes the queue for up to a few seconds, as long as the reader makes progress. Call from the `exit` handler. */
   flushAtExit(): void
 }
 
-/** Clock for a thread that blocks while it waits. */
+/** A clock whose `wait` blocks the thread. */
 export interface BlockingClock {
   nowMs(): number
   wait(ms: number): void
@@ -37,8 +37,8 @@ const REAL_TIME: BlockingClock = {
 }
 
 /**
- * @param descriptor one that does not block; a file or terminal that does is written to all the same
- * @param describeLoss makes the line that stands in for the dropped ones
+ * @param descriptor a non-blocking descriptor; a blocking file or terminal also works
+ * @param describeLoss formats the line that reports dropped lines
  */
 export function createOutput(
   descriptor: number,
@@ -55,13 +55,13 @@ export function createOutput(
     queue.push(bytes)
     queuedBytes += bytes.length
   }
-  /** Writes until all is written or nothing more is taken; says whether anything is left. */
+  /** Writes until the queue is empty or the descriptor would block. */
   const pump = (): 'done' | 'waiting' => {
     for (let head = queue[0]; head !== undefined; head = queue[0]) {
       const written = tryWrite(descriptor, head)
-      if (written === 'no room') return 'waiting'
+      if (written === 'would block') return 'waiting'
       if (written === 'broken') {
-        // The reader is gone, or the disk is full: there is nobody to tell.
+        // The reader is gone or the disk is full, so the error cannot be reported anywhere.
         isBroken = true
         queue.length = 0
         return 'done'
@@ -81,7 +81,7 @@ export function createOutput(
       timer = undefined
       if (pump() === 'waiting') pumpLater()
     }, RETRY_MS)
-    // A reader that is stuck must not keep a process alive that has nothing else to do.
+    // A stuck reader must not keep an otherwise idle process alive.
     timer.unref()
   }
   return {
@@ -93,7 +93,7 @@ export function createOutput(
         return
       }
       enqueue(bytes)
-      // While older lines wait, the timer sees to all of them: one attempt a line would be one too many.
+      // If a retry is already scheduled, leave this line to the timer instead of attempting a write per line.
       if (timer === undefined && pump() === 'waiting') pumpLater()
     },
     flushAtExit() {
@@ -108,10 +108,10 @@ export function createOutput(
   }
 }
 
-function tryWrite(descriptor: number, bytes: Buffer): number | 'no room' | 'broken' {
+function tryWrite(descriptor: number, bytes: Buffer): number | 'would block' | 'broken' {
   try {
     return writeSync(descriptor, bytes)
   } catch (error) {
-    return errnoOf(error) === 'EAGAIN' ? 'no room' : 'broken'
+    return errnoOf(error) === 'EAGAIN' ? 'would block' : 'broken'
   }
 }

@@ -1,6 +1,6 @@
 /**
- * The daemon's log: one line an event, with the event's name in `event` and its facts in fields, as JSON for machines or
- * as one compact line for people.
+ * The daemon's logger. Each event is one line, with its name in `event` and its details in further fields. The format
+ * is either JSON or a compact human-readable line.
  *
  *     log.info({ event: 'member-joined', member: 'h2', address: '10.1.0.2' }, 'h2 joined')
  */
@@ -12,7 +12,7 @@ import { seen } from './text.ts'
 
 export type { Logger } from 'pino'
 
-/** @param sink where lines go; default: standard output, without ever blocking on it */
+/** @param sink destination of the lines; defaults to a non-blocking writer on stdout */
 export function createLogger({ level, format }: Config['log'], sink: LineSink = standardOutput(format)): Logger {
   const render = format === 'json' ? (line: string) => seen(line.trimEnd()) : prettyOf
   const target: LineSink = { write: (line) => sink.write(`${render(line)}\n`) }
@@ -40,13 +40,13 @@ function prettyOf(line: string): string {
   return prettyLine(JSON.parse(line) as LogRecord)
 }
 
-/** Line for people: `12:00:00.123 WARN  member-suspect  h2 is silent  member=h2 sinceMs=1200` */
+/** Formats a human-readable line: `12:00:00.123 WARN member-suspect h2 is suspect member=h2 sinceMs=1200` */
 export function prettyLine({ level, time, event, msg, ...fields }: LogRecord): string {
   const facts = Object.entries(fields).map(([key, value]) => `${key}=${prettyValue(value)}`)
   const line = [`${time.slice(11, 23)} ${level.toUpperCase().padEnd(5)}`, event, msg, facts.join(' ')]
     .filter((part) => part !== undefined && part !== '')
     .join('  ')
-  // Some of the line may be the words of others, and a terminal shows it.
+  // Escape control characters: the line may contain untrusted text and be shown in a terminal.
   return seen(line)
 }
 
@@ -57,7 +57,7 @@ function prettyValue(value: unknown): string {
 }
 
 function standardOutput(format: Config['log']['format']): LineSink {
-  // Looking at process.stdout makes Node set a pipe or socket there to non-blocking.
+  // Accessing `process.stdout` makes Node.js switch a pipe or socket to non-blocking mode.
   const output = createOutput(process.stdout.fd, (lines) => {
     const record = { level: 'warn', time: new Date().toISOString(), event: 'log-lines-dropped', lines }
     return `${format === 'json' ? JSON.stringify(record) : prettyLine(record)}\n`

@@ -1,9 +1,9 @@
 /**
- * The text of files that people write, as their editors save it: in UTF-8 with or without a byte-order mark, or in UTF-16,
- * which is what PowerShell and some Windows editors call Unicode.
+ * Decodes hand-edited text files and escapes invisible characters. Files may be UTF-8, with or without a byte order
+ * mark (BOM), or UTF-16, which PowerShell and some Windows editors write.
  */
 
-/** Text without the mark, and with `\n` where lines end by `\r` alone. Bytes that are no UTF-8 become U+FFFD. */
+/** Decodes a file, strips the BOM and converts CR-only line endings to `\n`. Invalid bytes become U+FFFD. */
 export function decodeText(bytes: Uint8Array): string {
   const text = new TextDecoder(encodingOf(bytes)).decode(bytes)
   return text.includes('\n') ? text : text.replaceAll('\r', '\n')
@@ -12,20 +12,20 @@ export function decodeText(bytes: Uint8Array): string {
 function encodingOf([first, second]: Uint8Array): string {
   if (first === 0xff && second === 0xfe) return 'utf-16le'
   if (first === 0xfe && second === 0xff) return 'utf-16be'
-  // UTF-16 without a mark: such a file begins with ASCII, of which UTF-16 leaves one half zero.
+  // Detect UTF-16 without a BOM: the file starts with an ASCII character, so one of the first two bytes is zero.
   if (second === 0 && first !== 0) return 'utf-16le'
   return first === 0 && second !== undefined && second !== 0 ? 'utf-16be' : 'utf-8'
 }
 
 /**
- * Characters that a terminal obeys or hides, or that change the order of the letters around them; all spaces but the
- * ordinary one, the blank of Braille among them; and the one that stands for bytes that were no text.
+ * Matches control, invisible and bidirectional formatting characters, all spaces except U+0020 (including the Braille
+ * blank), and the replacement character U+FFFD.
  */
 const UNSEEN = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffd]/gu
 
 /**
- * Line in which all characters can be seen, the others as `\u202e`: part of it may be what another member says, or a
- * file that was copied from somewhere. A line of JSON stays the same JSON.
+ * Escapes invisible characters, as in `\u202e`. Use it on text that may come from a peer or a copied file. A line of
+ * JSON still parses to the same value.
  */
 export function seen(line: string): string {
   return line.replaceAll(UNSEEN, (character) =>
@@ -36,7 +36,7 @@ export function seen(line: string): string {
   )
 }
 
-/** Text as the eye sees it: texts that look alike to people are one, as far as they differ by what cannot be seen. */
+/** Removes invisible characters and normalizes the rest, so that strings that look the same compare equal. */
 export function visible(text: string): string {
   return text.replaceAll(UNSEEN, '').normalize('NFKC').trim()
 }

@@ -1,7 +1,7 @@
 /**
- * The version of this program: that of its package.json, which lies beside the sources in a checkout, and one level
- * further up where the compiled files in dist/ run. A checkout is updated from commit to commit, so it names its own:
- * `0.1.0+2d37f33` (Semantic Versioning 2.0.0, build metadata).
+ * The program's version, read from package.json. That file is next to the sources in a checkout, and one level higher
+ * when running from dist/. A git checkout appends its commit as Semantic Versioning 2.0.0 build metadata:
+ * `0.1.0+2d37f33`.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -16,7 +16,7 @@ export function versionAt(root: string): string {
   return commit === undefined ? version : `${version}+${commit.slice(0, 7)}`
 }
 
-/** Commit as git keeps it: HEAD names a branch, whose commit is in a file of its own or in the list of all. */
+/** Resolves HEAD to a commit hash without running git, using the branch's ref file or packed-refs. */
 function commitAt(git: string): string | undefined {
   const head = textOf(join(git, 'HEAD'))
   const branch = /^ref: (\S+)$/mu.exec(head)?.[1]

@@ -1,6 +1,6 @@
 /**
- * Times since when things have been wrong, by the words in which they are said. Durations in the words grow from look
- * to look, and say nothing new.
+ * Tracks how long each warning has been active. Warnings are identified by their text with durations removed, because
+ * those change on every call.
  */
 const DURATION = /\d[\d.]* (?:ms|s|min|h|d)\b/gu
 
@@ -8,9 +8,9 @@ export class WarningTimes {
   #sinceMs: ReadonlyMap<string, number> = new Map()
 
   /**
-   * Takes all that is said at the moment, and has to be called again and again.
-   * @param nowMs monotonic
-   * @returns for how long each has been said, ms
+   * Records the currently active warnings. Must be called periodically.
+   * @param nowMs monotonic time
+   * @returns how long each warning has been active, in ms
    */
   note(texts: readonly string[], nowMs: number): number[] {
     const sinceMs = texts.map((text): [string, number] => {

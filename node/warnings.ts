@@ -1,7 +1,7 @@
-/** Warnings for `status` of what is wrong at the moment and goes on being wrong: one line for each thing that it is about. */
+/** Active warnings for `dpr status`, with one line per subject. */
 import { errorLines } from './errors.ts'
 
-// Exported here as well, since most warnings name members.
+// Re-exported because most warnings list nodes.
 export { someOf } from './words.ts'
 
 export class Warnings {
@@ -11,7 +11,7 @@ export class Warnings {
     return [...this.#texts.values()]
   }
 
-  /** @returns whether the warning is news, and worth a line in the log */
+  /** @returns whether the warning is new or changed, and should be logged */
   raise(about: string, error: unknown): boolean {
     const text = typeof error === 'string' ? error : (errorLines(error)[0] ?? String(error))
     if (this.#texts.get(about) === text) return false
@@ -19,7 +19,7 @@ export class Warnings {
     return true
   }
 
-  /** @returns whether there was something to clear */
+  /** @returns whether the warning was active */
   clear(about: string): boolean {
     return this.#texts.delete(about)
   }

@@ -1,6 +1,6 @@
 /**
- * Columns of tables about hosts: one list for `dpr peers`, `dpr status --cluster`, `dpr top` and the console. Each of
- * these chooses some columns and draws them in its own way. Pure, and run by browsers as well.
+ * Column definitions for the node tables in `dpr peers`, `dpr status --cluster`, `dpr top` and the console. Each view
+ * selects its own columns and renders them itself. Pure; also runs in the browser.
  */
 import type { RatesJson } from '../api/control-api.ts'
 import { shortCount, duration, type Tone } from '../words.ts'
@@ -9,45 +9,45 @@ import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './r
 import { isAboveFull, isGone, measuresRequests, rankOf, type KnownHost, statesText, type ToldHost } from './states.ts'
 
 export interface HostColumn {
-  /** Title of the column; terminals write it in capitals. */
+  /** Column title. Terminals print it in upper case. */
   title: string
-  /** Whether the cells stand at the right of the column, digit below digit. */
+  /** Numeric columns are right-aligned. */
   isNumber?: true
-  /** Value that hosts are sorted by: texts from A on, numbers from the highest on. */
+  /** Sort key. Strings sort in ascending order, numbers in descending order. */
   value: (host: ToldHost) => string | number
-  /** Text that is shown; `-` where there is nothing to say. */
+  /** Cell text, or `-` if there is no value. */
   words: (host: ToldHost) => string
-  /** Tone of the words, where they say more than a fact. */
+  /** Severity that determines the cell's color, if any. */
   tone?: (host: ToldHost) => Tone | undefined
 }
 
 const NONE = '-'
-/** Largest number of hosts that are named in the list of those to whom one sends flows. */
+/** Maximum number of backend nodes listed in the "Redirected" column. */
 const SENT_MAX = 3
 
 const STATUS = {
   title: 'Status',
-  // The worst status comes first.
+  // Sort the most severe status first.
   value: ({ states }: ToldHost) => -rankOf(states[0]),
   tone: ({ states }: ToldHost) => states[0].tone,
 }
 
 export const HOST_COLUMNS = {
-  host: { title: 'Host', value: ({ name }) => name, words: ({ name }) => name },
-  /** Name of the host, where the others are told apart from the node that is asked. */
+  host: { title: 'Node', value: ({ name }) => name, words: ({ name }) => name },
+  /** Node name, with a marker on the queried node. */
   member: {
-    title: 'Host',
+    title: 'Node',
     value: ({ name }) => name,
     words: ({ name, self }) => (self ? `${name} (this node)` : name),
   },
-  /** The worst state in a word. */
+  /** The most severe state only. */
   status: { ...STATUS, words: ({ states }) => states[0].word },
-  /** All states, with what there is to say of them. */
+  /** All states, with details. */
   states: { ...STATUS, words: statesText },
   load: {
     title: 'Load',
     isNumber: true,
-    // Loads are sorted as they are shown: what looks the same keeps its place.
+    // Sort by the rounded value, so that rows with the same displayed load do not swap places.
     value: (host) => (isGone(host) ? -1 : Math.round(host.load * 100)),
     words: (host) =>
       isGone(host) ? NONE : `${host.isRequestScale && !measuresRequests(host) ? '~' : ''}${host.load.toFixed(2)}`,
@@ -64,7 +64,7 @@ export const HOST_COLUMNS = {
   ),
   flows: number('Flows', ({ own }) => own?.activeFlows),
   sent: {
-    title: 'Sent on',
+    title: 'Redirected',
     value: sentFlows,
     words: ({ own }) => sentText(own?.sent ?? [], SENT_MAX) || NONE,
   },
@@ -78,7 +78,7 @@ export const HOST_COLUMNS = {
     words: (host) => announced(host).join(', ') || NONE,
   },
   up: {
-    title: 'Up',
+    title: 'Uptime',
     isNumber: true,
     value: ({ own }) => own?.uptimeMs ?? -1,
     words: ({ own }) => (own ? duration(own.uptimeMs) : NONE),
@@ -90,8 +90,8 @@ export const HOST_COLUMNS = {
   },
   warnings: number('Warnings', ({ own }) => own?.warnings.length),
   address: { title: 'Address', value: ({ address }) => address, words: ({ address }) => address },
-  // These columns say what the node that is asked has to do with the host.
-  fromHere: number('From here', ({ flows }) => flows),
+  // The following columns show each peer from the queried node's point of view.
+  fromHere: number('Flows sent', ({ flows }) => flows),
   mode: {
     title: 'Mode',
     value: ({ mode }) => mode ?? '',
@@ -101,17 +101,17 @@ export const HOST_COLUMNS = {
     },
   },
   eligible: {
-    title: 'New flows',
+    title: 'Eligible',
     value: ({ eligible }) => Number(eligible),
     words: ({ eligible }) => (eligible ? 'yes' : 'no'),
   },
   homes: {
-    title: 'Homes',
+    title: 'Preferred VIPs',
     value: ({ homes }) => homes.length,
     words: ({ homes }) => homes.join(', ') || NONE,
   },
   report: {
-    title: 'Report',
+    title: 'Updated',
     isNumber: true,
     value: ({ reportAgeMs }) => reportAgeMs,
     words: ({ self, reportAgeMs }) => (self ? NONE : `${duration(reportAgeMs)} ago`),
@@ -127,7 +127,7 @@ export function columnsFor<Name extends string>(names: readonly Name[], hosts: r
   return hasRequests(hosts) ? names : names.filter((name) => !REQUEST_COLUMNS.has(name))
 }
 
-/** @param read undefined: it is not known */
+/** @param read returns undefined if the value is unknown */
 function number(title: string, read: (host: ToldHost) => number | undefined, format = shortCount): HostColumn {
   return {
     title,
@@ -141,16 +141,16 @@ function number(title: string, read: (host: ToldHost) => number | undefined, for
 }
 
 /**
- * Addresses that a host announces, by its own account, or by what the node that is asked has heard: then with the epoch
- * of each claim.
+ * Lists the addresses that a node announces. Uses the node's own status report if available, otherwise its gossiped
+ * claims with their epochs.
  */
 function announced(host: ToldHost): readonly string[] {
   if (host.own) return host.own.announces
-  // The record of a host that is gone may still say what it announced when it was there.
+  // The gossip record of a node that is dead or has left may still contain its old claims.
   if (isGone(host)) return []
   const claims = host.announces.map(({ address, epoch }) => `${address} (epoch ${epoch})`)
   const routed = (host.anycast ?? []).map((address) => `${address} (anycast)`)
-  return [...claims, ...routed, ...(host.ownAddresses ?? []).map((address) => `${address} (its own)`)]
+  return [...claims, ...routed, ...(host.ownAddresses ?? []).map((address) => `${address} (node IP)`)]
 }
 
 function rate(title: string, name: keyof RatesJson): HostColumn {

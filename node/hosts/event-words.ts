@@ -1,6 +1,6 @@
 /**
- * Meaning of each type of event, in few words, and how bad it is. docs/troubleshooting.md has more. Pure, and run by
- * browsers as well.
+ * Short description and severity of each event type. docs/troubleshooting.md has details. Pure; also runs in the
+ * browser.
  */
 import type { HappeningJson } from '../api/control-api.ts'
 import type { EventType } from '../event-book.ts'
@@ -9,61 +9,61 @@ import type { Tone } from '../words.ts'
 type Told = Pick<HappeningJson, 'type' | 'why'>
 
 export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Exclude<Tone, 'good'> }>> = {
-  'member-joined': { says: 'a member is heard of for the first time' },
-  'member-alive': { says: 'a member answers again' },
+  'member-joined': { says: 'a new node joined the cluster' },
+  'member-alive': { says: 'a node is responding again' },
   'member-suspect': {
-    says: 'a member does not answer in time: in a moment it does again, or is dead',
+    says: 'a node missed its probes and will be declared dead unless it responds soon',
     tone: 'doubtful',
   },
-  'member-dead': { says: 'a member answers nobody: others get its clients', tone: 'bad' },
-  'member-left': { says: 'a member was stopped, and said goodbye' },
-  'member-forgotten': { says: 'a member that is gone is no longer listed' },
-  'member-recalled': { says: 'a forgotten member is listed again' },
-  stranger: { says: 'somebody without the cluster key, or without leave, wanted to join', tone: 'doubtful' },
-  twin: { says: 'two nodes have one identity: its files were copied', tone: 'bad' },
-  path: { says: 'how packets get from one host to another has changed' },
-  wireguard: { says: 'the encrypted tunnel was made anew' },
-  'reached-at': { says: 'others reach the host at another address than before' },
-  claimed: { says: 'the host has a published address from now on' },
-  released: { says: 'the host has a published address no more' },
-  announcer: { says: 'a published address is at another host' },
+  'member-dead': { says: 'a node was declared dead; other nodes take over its traffic', tone: 'bad' },
+  'member-left': { says: 'a node shut down gracefully' },
+  'member-forgotten': { says: 'a dead or stopped node was removed from the member list' },
+  'member-recalled': { says: 'a removed node was restored to the member list' },
+  stranger: { says: 'a peer with the wrong cluster key, or not in gossip.allow, tried to join', tone: 'doubtful' },
+  twin: { says: 'two nodes have the same node id because an identity file was copied', tone: 'bad' },
+  path: { says: 'the forwarding path between two nodes changed' },
+  wireguard: { says: 'the WireGuard device was re-created' },
+  'reached-at': { says: 'the address at which peers reach this node changed' },
+  claimed: { says: 'the node claimed a VIP' },
+  released: { says: 'the node released a VIP' },
+  announcer: { says: 'a VIP moved to another node' },
   'claim-refused': {
-    says: 'an address looks free, and the host does not take it: somebody may have it',
+    says: 'the node did not claim an unowned VIP because another host may be using it',
     tone: 'doubtful',
   },
-  'claim-doubted': { says: 'a member claims an address, and does not answer there', tone: 'doubtful' },
-  lapsed: { says: 'the host took itself for cut off, and announced nothing', tone: 'bad' },
-  resumed: { says: 'the host announces its addresses again' },
-  'address-conflict': { says: 'another machine claims a published address', tone: 'bad' },
-  names: { says: 'clients are told other addresses by DNS' },
-  'handoff-begun': { says: 'the new host of an address asks for its connections' },
-  'handoff-ended': { says: 'the new host of an address knows its connections' },
-  'flow-disputed': { says: 'two members say that they have the same connections', tone: 'doubtful' },
-  'flows-held': { says: 'connections of a silent member wait for it', tone: 'doubtful' },
-  'flows-reset': { says: 'clients of a dead member were told, and may connect anew', tone: 'bad' },
-  started: { says: 'the daemon of the host serves' },
-  draining: { says: 'the host takes no new connections', tone: 'doubtful' },
-  undrained: { says: 'the host takes new connections again' },
-  restarting: { says: 'the daemon of the host restarts: connections go on', tone: 'doubtful' },
-  stopping: { says: 'the daemon of the host stops', tone: 'doubtful' },
-  reloaded: { says: 'another configuration is in force' },
-  unsure: { says: 'the host stood still, and doubted what it knew', tone: 'doubtful' },
-  resources: { says: 'the host runs out of something', tone: 'doubtful' },
-  health: { says: 'a server is well, or not' },
-  ejected: { says: 'connections to a backend node fail, so other nodes get its new ones', tone: 'bad' },
-  restored: { says: 'an ejection has ended' },
-  'load-source': { says: 'the load is measured in another way' },
-  policy: { says: 'somebody set the policy of the cluster' },
+  'claim-doubted': { says: 'a node claims a VIP but does not respond on that address', tone: 'doubtful' },
+  lapsed: { says: 'the node detected that it was isolated and stopped announcing its VIPs', tone: 'bad' },
+  resumed: { says: 'the node resumed announcing its VIPs' },
+  'address-conflict': { says: 'another machine is using a VIP', tone: 'bad' },
+  names: { says: 'the DNS records were updated' },
+  'handoff-begun': { says: 'a new VIP owner started syncing flows from its peers' },
+  'handoff-ended': { says: 'a new VIP owner finished syncing flows' },
+  'flow-disputed': { says: 'two nodes claim the same flows', tone: 'doubtful' },
+  'flows-held': { says: 'packets for an unresponsive node are held instead of reset', tone: 'doubtful' },
+  'flows-reset': { says: 'connections to a dead node were reset so that clients can reconnect', tone: 'bad' },
+  started: { says: 'the daemon started serving' },
+  draining: { says: 'the node stopped accepting new connections', tone: 'doubtful' },
+  undrained: { says: 'the node accepts new connections again' },
+  restarting: { says: 'the daemon is restarting; existing connections continue', tone: 'doubtful' },
+  stopping: { says: 'the daemon is stopping', tone: 'doubtful' },
+  reloaded: { says: 'the configuration was reloaded' },
+  unsure: { says: 'the daemon stalled, so its cluster state may be stale', tone: 'doubtful' },
+  resources: { says: 'the host is running out of a resource', tone: 'doubtful' },
+  health: { says: 'the health of a backend server changed' },
+  ejected: { says: 'connections to a backend node fail, so new connections go to other nodes', tone: 'bad' },
+  restored: { says: 'an ejected node was restored' },
+  'load-source': { says: 'the load source changed, failed or recovered' },
+  policy: { says: "the cluster's balancing policy was changed" },
 }
 
-/** Tone of an event; undefined: nothing is wrong with it. */
+/** Returns an event's severity, or undefined for an informational event. */
 export function toneOfEvent({ type, why }: Told): Exclude<Tone, 'good'> | undefined {
   if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
-  // News that something is well again has the same type.
+  // A recovery has the same event type as the failure. Its text ends in "again".
   return why.endsWith('again') ? undefined : wordsOfEvent(type)?.tone
 }
 
-/** Words on a type of event; undefined: it is of a later version. */
+/** Describes an event type. Returns undefined for a type that only a newer version knows. */
 export function wordsOfEvent(type: string): (typeof EVENT_WORDS)[EventType] | undefined {
   return Object.hasOwn(EVENT_WORDS, type) ? EVENT_WORDS[type as EventType] : undefined
 }

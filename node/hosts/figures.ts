@@ -1,27 +1,27 @@
-/** Numbers of one host, and of all together, worked out in one way for all that show them. Pure, and run by browsers as well. */
+/** Per-node and cluster-wide statistics, computed the same way for every view. Pure; also runs in the browser. */
 import type { ClusterHostJson, RatesJson } from '../api/control-api.ts'
 import { shortCount } from '../words.ts'
 import { hasRequests, requestsOf } from './requests.ts'
 import type { KnownHost } from './states.ts'
 
-/** Number of flows whose packets come by a host and that others serve. */
+/** Number of flows that this entry node has redirected to peers. */
 export function sentFlows({ own }: KnownHost): number {
   return (own?.sent ?? []).reduce((sum, { flows }) => sum + flows, 0)
 }
 
-/** List such as `h3 12, h4 3, +2`: the first ones, then how many others there are. */
+/** Formats flow counts per node as `h3 12, h4 3, +2`, where `+2` is the number of nodes omitted. */
 export function sentText(sent: readonly { to: string; flows: number }[], most: number): string {
   const more = sent.length > most ? [`+${sent.length - most}`] : []
   return [...sent.slice(0, most).map(({ to, flows }) => `${to} ${shortCount(flows)}`), ...more].join(', ')
 }
 
-/** Number of new flows that a host serves, whoever sent them. */
+/** New flows per second that a node serves, both local and received from peers. */
 export function newPerSecond({ local, received }: Pick<RatesJson, 'local' | 'received'>): number {
   return local + received
 }
 
 export interface ClusterFigures {
-  /** Flows that are served at the moment, and those of them that come by another host. */
+  /** Active flows. `sentOn` is the number of those that were redirected. */
   flows: number
   sentOn: number
   newPerSecond: number
@@ -30,7 +30,7 @@ export interface ClusterFigures {
   inFlight: number | undefined
 }
 
-/** Sums of what the hosts say; of those that do not answer nothing is known. */
+/** Sums the statistics of all nodes that responded. */
 export function clusterFigures(hosts: readonly ClusterHostJson[]): ClusterFigures {
   const sum = (of: (host: ClusterHostJson) => number): number => hosts.reduce((total, host) => total + of(host), 0)
   return {

@@ -1,20 +1,20 @@
 /**
- * Headline: how the whole cluster is, in one sentence, what matters most first. It is the first line of
- * `dpr status --cluster`, `dpr top` and the console. Pure, and run by browsers as well.
+ * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
+ * --cluster`, `dpr top` and the console. Pure; also runs in the browser.
  */
 import type { ClusterHostJson } from '../api/control-api.ts'
 import { someOf, type Tone } from '../words.ts'
 import { isGone, rankOf, toldHosts, withoutNamesakes, type ToldHost } from './states.ts'
 
-/** Part of the headline; `; ` goes between two of them. */
+/** One part of the summary. Parts are joined with `; `. */
 export interface Phrase {
   text: string
   tone: Tone
 }
 
 /**
- * Phrases of the headline: `2 of 5 hosts serve`, `refusing tcp/80: h1, h2`, `overloaded: h5 (load 2.27)`. A host is
- * named once, by its worst state.
+ * Builds the summary: `2 of 5 nodes serving`, `refusing tcp/80: h1, h2`, `overloaded: h5 (load 2.27)`. Each node is
+ * listed once, under its most severe state.
  */
 export function headline(all: readonly ClusterHostJson[]): Phrase[] {
   const hosts = toldHosts(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
@@ -28,21 +28,21 @@ export function headline(all: readonly ClusterHostJson[]): Phrase[] {
   return [...isolation(hosts), serving(hosts), ...troubles, ...builds(hosts)]
 }
 
-/** Phrase on a node that hears nobody: it is more likely to be away itself than all others are. */
+/** Reports that the queried node reaches no peer. That node being isolated is more likely than all peers being down. */
 function isolation(hosts: readonly ToldHost[]): Phrase[] {
   const self = hosts.find((host) => host.self)
   const others = hosts.filter((host) => !host.self)
   if (self === undefined || others.length < 2) return []
   if (!others.every((host) => isGone(host) || host.status === 'suspect')) return []
-  return [{ text: `${self.name} hears none of the ${others.length} others`, tone: 'bad' }]
+  return [{ text: `${self.name} cannot reach any of its ${others.length} peers`, tone: 'bad' }]
 }
 
 function serving(hosts: readonly ToldHost[]): Phrase {
   const count = hosts.filter(({ states }) => states.every(({ serves }) => serves)).length
-  const [are, verb] = [hosts.length === 1 ? 'host' : 'hosts', count > 1 ? 'serve' : 'serves']
-  if (count === hosts.length) return { text: `${count > 1 ? 'all ' : ''}${count} ${are} ${verb}`, tone: 'good' }
+  const nodes = hosts.length === 1 ? 'node' : 'nodes'
+  if (count === hosts.length) return { text: `${count > 1 ? 'all ' : ''}${count} ${nodes} serving`, tone: 'good' }
   return {
-    text: `${count === 0 ? 'none' : count} of ${hosts.length} ${are} ${verb}`,
+    text: `${count} of ${hosts.length} ${nodes} serving`,
     tone: count === 0 ? 'bad' : 'doubtful',
   }
 }
@@ -56,9 +56,9 @@ function namesOf(hosts: readonly ToldHost[]): string {
   return someOf(busiest.map(({ name, states: [{ details }] }) => `${name} (${details})`))
 }
 
-/** Phrase on different versions, if nobody can say which is older. */
+/** Reports mixed versions when the version strings do not show which one is older. */
 function builds(hosts: readonly ToldHost[]): Phrase[] {
   const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
   const versions = [...new Set(hosts.flatMap(({ own }) => (own ? [own.version] : [])))]
-  return isOrdered || versions.length < 2 ? [] : [{ text: `different versions: ${someOf(versions)}`, tone: 'doubtful' }]
+  return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'doubtful' }]
 }

@@ -1,11 +1,16 @@
-/** Request figures of load source `requests`, as the command line and the console show them. Pure, and run by browsers as well. */
+/**
+ * Formats the request statistics of load source `requests` for the CLI and the console. Pure; also runs in the browser.
+ */
 import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
 import { duration, shortCount, someOf } from '../words.ts'
 import { isGone, measuresRequests, type KnownHost, type ToldHost } from './states.ts'
 
 const NONE = '-'
 
-/** A node's figures from gossip, which match its displayed load; otherwise from its own response. */
+/**
+ * Returns a node's request statistics. Prefers the gossiped values, which match the displayed load, over the node's own
+ * status report.
+ */
 export function requestsOf(host: KnownHost): NodeRequestsJson | undefined {
   return isGone(host) ? undefined : (host.requests ?? host.own?.requests)
 }
@@ -33,7 +38,7 @@ export function meanCount(value: number): string {
 /** A numeric column of a table with one row per node and service. */
 export interface ServiceColumn {
   title: string
-  /** Sort key; -1 without a figure. */
+  /** Sort key; -1 if there is no value. */
   value: (service: ServiceRequestsJson | undefined) => number
   text: (service: ServiceRequestsJson | undefined) => string
 }
@@ -63,15 +68,15 @@ function serviceColumn(
 type Fact = [name: string, text: string]
 
 /**
- * Rows about one node's requests, and one row for each of its services.
- * @param localLimit requests in flight; null: every new connection stays
+ * Returns rows with one node's request statistics, including a row for each service.
+ * @param localLimit requests in flight at which redirecting starts; null if the node never redirects
  */
 export function requestFacts(
   { inFlight, perSecond, meanMs, capacity }: NodeRequestsJson,
   services: readonly ServiceRequestsJson[],
   localLimit: number | null,
 ): Fact[] {
-  const limit = localLimit === null ? 'all new connections stay' : `redirecting starts at ${localLimit}`
+  const limit = localLimit === null ? 'not redirecting' : `redirecting starts at ${localLimit}`
   const mean = meanMs === null ? '' : `, mean ${responseTime(meanMs)}`
   return [
     ['requests', `${meanCount(inFlight)} in flight (${limit}); ${meanCount(perSecond)} responses/s${mean}`],
@@ -80,7 +85,7 @@ export function requestFacts(
   ]
 }
 
-/** `requestFacts` of a cluster member; none unless it has responded with request figures. */
+/** Returns `requestFacts` for a node, or no rows if its status report has no request statistics. */
 export function hostRequestFacts(host: KnownHost): Fact[] {
   const [figures, { own }] = [requestsOf(host), host]
   return figures && own?.requests ? requestFacts(figures, own.requests.services, own.localLimit) : []
@@ -92,7 +97,10 @@ function serviceText({ inFlight, responses, p50Ms, p99Ms }: ServiceRequestsJson)
   return `${meanCount(inFlight)} in flight; ${times}; ${shortCount(responses)} responses in total`
 }
 
-/** Names the source of a node's displayed load, which in a mixed cluster may differ from the source that the node uses. */
+/**
+ * Names the load source behind a node's displayed load. In a mixed cluster, the node itself may balance by a different
+ * source.
+ */
 export function loadSourceText(host: ToldHost, ownSource: string): string {
   if (host.isRequestScale === measuresRequests(host)) return `by ${ownSource}`
   return `${host.isRequestScale ? 'in estimated requests' : 'by flows'} (the node itself balances by ${ownSource})`

@@ -1,65 +1,98 @@
 /**
- * States of a host, each in one word: the same word, tone and explanation in `dpr peers`, `dpr status --cluster`,
- * `dpr top` and the console. Several states may hold at once; a table shows the worst. Pure, and run by browsers as
- * well.
+ * Node states, with the label, severity and explanation shared by `dpr peers`, `dpr status --cluster`, `dpr top` and
+ * the console. A node can be in several states at once; tables show the most severe one. Pure; also runs in the
+ * browser.
  */
 import type { ClusterHostJson, PeerJson } from '../api/control-api.ts'
 import { duration, TOO_OLD, type Tone } from '../words.ts'
 
-/** Host as the gossip of the node that is asked knows it, and by its own account where its daemon was asked as well. */
+/** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
 export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent' | 'perSecond'>>
 
 interface StateMeaning {
-  /** Urgency. `bad`: somebody has to mend it. `doubtful`: it passes, was wanted, or costs others no more than some load. */
+  /**
+   * Severity. `bad` (critical) needs an operator. `doubtful` (warning) is temporary, intentional, or only adds load to
+   * other nodes.
+   */
   tone: Tone
-  /** Whether the host takes new connections. */
+  /** Whether the node accepts new connections. */
   serves: boolean
   explanation: string
 }
 
-/** States, the worst first; docs/troubleshooting.md has them all. */
+/** All states, most severe first. Each one is documented in docs/troubleshooting.md. */
 export const HOST_STATES = {
-  dead: { tone: 'bad', serves: false, explanation: 'it answers no member' },
+  dead: { tone: 'bad', serves: false, explanation: 'the node does not respond to any peer' },
   refusing: {
     tone: 'bad',
     serves: false,
-    explanation: 'none of its services takes connections: others get its clients',
+    explanation: 'all backend servers on the node refuse connections, so its traffic goes to other nodes',
   },
-  failing: { tone: 'bad', serves: false, explanation: 'its services answer wrongly or late: others get its clients' },
+  failing: {
+    tone: 'bad',
+    serves: false,
+    explanation: 'all services on the node fail their health checks, so its traffic goes to other nodes',
+  },
   ejected: {
     tone: 'bad',
     serves: false,
-    explanation: 'connections that this node sends there fail, so other nodes get them until a retry succeeds',
+    explanation: 'connections redirected to the node fail, so they go to other nodes until a retry succeeds',
   },
-  'steering open': {
+  'fail-open': {
     tone: 'bad',
     serves: true,
-    explanation: 'it balances nothing: all that arrives goes to its own servers',
+    explanation: 'load balancing is off on the node; all incoming traffic goes to its local servers',
   },
-  overloaded: { tone: 'doubtful', serves: true, explanation: 'its load is above 1.00, which is full' },
-  'cut off': {
+  overloaded: { tone: 'doubtful', serves: true, explanation: "the node's load is above 1.00 (full capacity)" },
+  unreachable: {
     tone: 'doubtful',
     serves: false,
-    explanation: 'no new connections get there from here: packets do not reach it, or it does not accept all addresses',
+    explanation:
+      'no new connections are redirected to the node: the path to it is down, or it does not accept all VIPs',
   },
   suspect: {
     tone: 'doubtful',
     serves: false,
-    explanation: 'it did not answer other members in time; in a moment it is alive again, or dead',
+    explanation: 'the node missed its probes and will be declared dead unless it responds soon',
   },
-  'partly refusing': { tone: 'doubtful', serves: true, explanation: 'some of its services take no connections' },
-  'partly failing': { tone: 'doubtful', serves: true, explanation: 'some of its services answer wrongly or late' },
-  restarting: { tone: 'doubtful', serves: false, explanation: 'its daemon starts, and others wait for it' },
-  unsure: {
+  'partly refusing': {
     tone: 'doubtful',
     serves: true,
-    explanation: 'it stood still and doubts what it knows: it announces nothing, and new connections stay there',
+    explanation: 'some backend servers on the node refuse connections',
   },
-  'no answer': { tone: 'doubtful', serves: true, explanation: 'it is alive, but did not say how it is' },
-  draining: { tone: 'doubtful', serves: false, explanation: 'it takes no new connections; those that it has go on' },
-  'older version': { tone: 'doubtful', serves: true, explanation: 'the node that was asked runs a newer one' },
-  left: { tone: 'doubtful', serves: false, explanation: 'it was stopped, and took leave' },
-  alive: { tone: 'good', serves: true, explanation: 'all is well' },
+  'partly failing': {
+    tone: 'doubtful',
+    serves: true,
+    explanation: 'some services on the node fail their health checks',
+  },
+  restarting: {
+    tone: 'doubtful',
+    serves: false,
+    explanation: 'the daemon is restarting, and its peers are waiting for it',
+  },
+  stalled: {
+    tone: 'doubtful',
+    serves: true,
+    explanation:
+      'the daemon stalled and its cluster state may be stale, so it announces no VIPs and redirects no new connections',
+  },
+  unresponsive: {
+    tone: 'doubtful',
+    serves: true,
+    explanation: 'the node is alive in gossip but did not respond to the status request',
+  },
+  draining: {
+    tone: 'doubtful',
+    serves: false,
+    explanation: 'the node accepts no new connections; existing connections continue',
+  },
+  'older version': {
+    tone: 'doubtful',
+    serves: true,
+    explanation: 'the node runs an older version than the queried node',
+  },
+  left: { tone: 'doubtful', serves: false, explanation: 'the node shut down gracefully' },
+  alive: { tone: 'good', serves: true, explanation: 'the node is healthy' },
 } as const satisfies Readonly<Record<string, StateMeaning>>
 
 export type StateWord = keyof typeof HOST_STATES
@@ -67,24 +100,24 @@ const ORDER = Object.keys(HOST_STATES) as StateWord[]
 
 export interface HostState extends StateMeaning {
   word: StateWord
-  /** Names of the services that the state is about; else empty. */
+  /** Names of the affected services; empty if the state is not about services. */
   services: readonly string[]
-  /** Details of this host: for how long, how much, why. May be empty. */
+  /** Node-specific details, such as a duration, value or reason. May be empty. */
   details: string
 }
 
-/** A host with its states, the worst first. */
+/** A node with its states, most severe first. */
 export type ToldHost = KnownHost & {
   states: readonly [HostState, ...HostState[]]
-  /** Whether `load` is in requests. The queried node's load source decides that for all hosts. */
+  /** Whether `load` is measured in requests. The queried node's load source decides this for all nodes. */
   isRequestScale: boolean
 }
 
-/** @param hosts all that there are: versions and ways are seen from the one that was asked */
+/** @param hosts all nodes; versions and paths are judged from the queried node's point of view */
 export function toldHosts(hosts: readonly KnownHost[]): ToldHost[] {
   const asked = hosts.find(({ self }) => self)
   const version = asked?.own?.version ?? ''
-  // A daemon that starts has no way to anybody yet.
+  // A daemon that is still starting has no paths to its peers yet.
   const hasWays = asked?.restarting !== true
   const isRequestScale = asked?.requests !== undefined
   return hosts.map((known) => {
@@ -95,12 +128,15 @@ export function toldHosts(hosts: readonly KnownHost[]): ToldHost[] {
   })
 }
 
-/** Rank of a state; 0 is the worst. */
+/** Rank of a state; 0 is the most severe. */
 export function rankOf({ word }: Pick<HostState, 'word'>): number {
   return ORDER.indexOf(word)
 }
 
-/** States in words: `alive`, `dead (daemon-only)`, `overloaded (load 1.31), partly refusing (tcp/80 refused for 12.0 s)` */
+/**
+ * Formats a node's states: `alive`, `dead (daemon-only)`, `overloaded (load 1.31), partly refusing (tcp/80 refused for
+ * 12.0 s)`
+ */
 export function statesText({ states }: Pick<ToldHost, 'states'>): string {
   return states.map(({ word, details }) => (details === '' ? word : `${word} (${details})`)).join(', ')
 }
@@ -109,7 +145,7 @@ export function isGone({ status }: Pick<PeerJson, 'status'>): boolean {
   return status === 'dead' || status === 'left'
 }
 
-/** Whether a load is above 1.00 as it is shown: 1.004 is `1.00`. */
+/** Whether the load is above 1.00 after rounding for display. 1.004 is shown as `1.00` and does not count. */
 export function isOverloaded(load: number): boolean {
   return Math.round(load * 100) > 100
 }
@@ -126,8 +162,8 @@ export function measuresRequests(host: KnownHost): boolean {
 }
 
 /**
- * Hosts without dead namesakes: a host that was set up anew has another identity, and the old one is dead, but no
- * second host.
+ * Removes dead or departed nodes that have the same name as a live node. A reinstalled host gets a new node id, and its
+ * old id must not show up as a second node.
  */
 export function withoutNamesakes<Host extends PeerJson>(hosts: readonly Host[]): Host[] {
   const living = new Set(hosts.filter((host) => !isGone(host)).map(({ name }) => name))
@@ -140,14 +176,14 @@ function stateOf(word: StateWord, details = '', services: readonly string[] = []
 
 function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostState[] {
   const { status, own, silent } = host
-  // Load and servers of a host that is away or on its way are not worth a word.
+  // Load and service health are irrelevant for a node that is down or restarting.
   if (status === 'dead') return [stateOf('dead', host.deadReason)]
   if (status === 'left') return [stateOf('left')]
   if (host.restarting === true) return [stateOf('restarting')]
   const states = status === 'suspect' ? [stateOf('suspect')] : []
   const ill = illness(host)
   if (host.draining) {
-    // A server may well be stopped while its host is drained.
+    // Stopping the backend server during a drain is normal, so it is only shown as a detail.
     const { drainingForMs = null } = host
     const since = drainingForMs === null ? [] : [`for ${duration(drainingForMs)}`]
     states.push(stateOf('draining', [...since, ...(ill === undefined ? [] : [ill.details])].join(', ')))
@@ -156,17 +192,17 @@ function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostStat
     const details = host.ejections.map(({ service, family, stage }) => `${service} ${family}: ${stage}`)
     states.push({ ...stateOf('ejected', details.join(', ')), serves: host.eligible })
   }
-  // A host that is drained gets nothing more.
+  // A draining node gets no new connections, so overload is not reported.
   if (!host.draining) states.push(...overload(host))
   if (own) {
-    if (own.steering === 'open') states.push(stateOf('steering open'))
-    if (own.unsure) states.push(stateOf('unsure'))
+    if (own.steering === 'open') states.push(stateOf('fail-open'))
+    if (own.unsure) states.push(stateOf('stalled'))
     if (isOlder(own.version, version)) states.push(stateOf('older version', own.version))
-  } else if (silent) states.push(silent === TOO_OLD ? stateOf('older version') : stateOf('no answer', silent))
+  } else if (silent) states.push(silent === TOO_OLD ? stateOf('older version') : stateOf('unresponsive', silent))
   const isCutOff = hasWays && !host.self && !host.eligible && states.every(({ serves }) => serves)
-  // A host that is cut off serves its own clients all the same.
+  // In node-IP mode, an unreachable node still serves the clients that connect to its node IP.
   const hasClients = (host.ownAddresses?.length ?? 0) > 0
-  return isCutOff ? [...states, { ...stateOf('cut off'), serves: hasClients }] : states
+  return isCutOff ? [...states, { ...stateOf('unreachable'), serves: hasClients }] : states
 }
 
 function overload(host: ScaledHost): HostState[] {
@@ -178,7 +214,7 @@ function overload(host: ScaledHost): HostState[] {
   if (isAboveFull(host)) return [stateOf('overloaded', `load ${load.toFixed(2)}`)]
   // The displayed load is an estimate here, so only the node itself knows whether it is full.
   if (!host.isRequestScale || measuresRequests(host) || typeof own?.overloadedForMs !== 'number') return []
-  const explanation = 'its load is above 1.00 by its own load source'
+  const explanation = "the node's load is above 1.00 according to its own load source"
   return [{ ...stateOf('overloaded', `by ${own.loadSource}`), explanation }]
 }
 
@@ -187,7 +223,7 @@ function illness({ services }: KnownHost): HostState | undefined {
   if (ill.length === 0) return undefined
   const word = ill.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
   const details = ill.map((one) =>
-    one.missing === true ? `has no ${one.service}` : `${one.service} ${serviceState(one).text}`,
+    one.missing === true ? `${one.service} not configured` : `${one.service} ${serviceState(one).text}`,
   )
   return stateOf(
     ill.length === services.length ? word : `partly ${word}`,
@@ -196,7 +232,7 @@ function illness({ services }: KnownHost): HostState | undefined {
   )
 }
 
-/** State in words: `healthy`, `not checked`, `refused for 12.0 s` */
+/** Formats a service's health: `healthy`, `not checked`, `refused for 12.0 s` */
 export function serviceState({ health, sinceMs, checked = true }: ServiceFacts): { text: string; tone: Tone } {
   if (health === 'healthy') return { text: checked ? health : 'not checked', tone: 'good' }
   return { text: `${health}${sinceMs === null ? '' : ` for ${duration(sinceMs)}`}`, tone: 'bad' }
@@ -205,13 +241,13 @@ export function serviceState({ health, sinceMs, checked = true }: ServiceFacts):
 interface ServiceFacts {
   health: string
   sinceMs: number | null
-  /** Whether the service has a check; without one it counts as healthy while somebody listens. */
+  /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */
   checked?: boolean
 }
 
 /**
- * Whether a version has a lower number or, of packages, an earlier day: `0.1.0+20261220.2d37f33`. Commits alone do not
- * say which of them is older.
+ * Whether `version` is older than `than`. Compares version numbers, then the build dates of packaged builds
+ * (`0.1.0+20261220.2d37f33`). Commit hashes alone cannot be ordered.
  */
 function isOlder(version: string, than: string): boolean {
   const [one, other] = [version, than].map((text) => {

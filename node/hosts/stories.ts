@@ -1,10 +1,10 @@
 /**
- * Events as people tell them: a drain, a death or a move is one story with one sentence, though every member writes several lines
- * about it. Pure, and run by browsers as well.
+ * Groups related events into one-sentence summaries. A drain, node failure or VIP failover makes every node log several
+ * events, but is shown as a single line. Pure; also runs in the browser.
  *
  *   draining          h1            ┐
  *   handoff-begun     10.1.0.101 h2 │
- *   claimed           10.1.0.101 h2 ├─▶ h1 was drained; h2 has 10.1.0.101 now
+ *   claimed           10.1.0.101 h2 ├─▶ h1 was drained; h2 now owns 10.1.0.101
  *   released          10.1.0.101 h1 │
  *   announcer         10.1.0.101 h3 ┘
  */
@@ -13,21 +13,21 @@ import { someOf, type Tone } from '../words.ts'
 import { toneOfEvent } from './event-words.ts'
 
 export interface Story {
-  /** Time when the story began, ms since 1970. */
+  /** Time of the first event, in Unix milliseconds. */
   at: number
   text: string
-  /** Tone of the worst event; undefined: nothing is wrong. */
+  /** Highest severity among the events; undefined if all are informational. */
   tone: Exclude<Tone, 'good'> | undefined
-  /** Hosts that the story is about, and those that tell it. */
+  /** Nodes that the events are about, and nodes that reported them. */
   hosts: readonly string[]
-  /** Events of the story, oldest first. */
+  /** The summarized events, oldest first. */
   events: readonly HappeningJson[]
 }
 
-/** Longest pause within a story. */
+/** Maximum gap between two events of the same summary. */
 const PAUSE_MS = 10_000
 
-/** Turn of a host: what has befallen it. */
+/** A lifecycle transition of a node. */
 type Turn = 'down' | 'up' | 'restart' | 'stop' | 'drain' | 'undrain'
 
 const TURNS: Readonly<Record<string, Turn>> = {
@@ -42,9 +42,9 @@ const TURNS: Readonly<Record<string, Turn>> = {
   draining: 'drain',
   undrained: 'undrain',
 }
-/** Turns that go on as the same story, besides the same turn. */
+/** For each transition, the other transitions that may follow it within the same summary. */
 const GOES_ON: Partial<Record<Turn, readonly Turn[]>> = { restart: ['down', 'up'], stop: ['down'] }
-/** Events about a published address; they are part of a host's turn only if they are about that host. */
+/** VIP events. They join the summary of a node's transition only if they mention that node. */
 const OF_ADDRESSES: ReadonlySet<string> = new Set([
   'claimed',
   'released',
@@ -54,14 +54,14 @@ const OF_ADDRESSES: ReadonlySet<string> = new Set([
 ])
 
 interface Draft {
-  /** Host that has had the turn; undefined: an address has moved, or it is something else. */
+  /** The node that made the transition; undefined for a VIP move or any other event. */
   host: string | undefined
   turn: Turn | undefined
   addresses: Set<string>
   events: HappeningJson[]
 }
 
-/** @param events oldest first; @returns stories in the same order */
+/** Summarizes events. Both the input and the result are ordered oldest first. */
 export function storiesOf(events: readonly HappeningJson[]): Story[] {
   const drafts: Draft[] = []
   for (const event of events) {
@@ -75,7 +75,7 @@ export function storiesOf(events: readonly HappeningJson[]): Story[] {
   return drafts.map(told)
 }
 
-/** Host whose turn an event is about: others tell of a member, and a host of itself. */
+/** The node that an event is about: the named member, or else the reporting node. */
 function subjectOf({ member, host }: HappeningJson): string {
   return member ?? host
 }
@@ -100,14 +100,14 @@ function goesOn({ host, turn, addresses, events: [first] }: Draft, event: Happen
       return OF_ADDRESSES.has(first!.type) || turn !== undefined
     return host !== undefined && isNamed(host, event)
   }
-  // Such events are about ways to a host that is back, and connections to one that is gone.
+  // Covers path events for a node that came back, and flow events for a node that went down.
   if (host !== undefined && event.member === host) return true
   return event.type === first!.type && event.why === first!.why && event.member === first!.member
 }
 
-/** Whether an event about an address names a host: as who has or had the address, or by a word of the reason. */
+/** Whether a VIP event mentions a node, either as the old or new owner or in the event text. */
 function isNamed(name: string, { type, host, member, why }: HappeningJson): boolean {
-  // Every host tells who the announcer of others' addresses is.
+  // Every node reports `announcer` events for other nodes' VIPs, so the reporter is not necessarily involved.
   const isOwn = type !== 'announcer' && host === name
   return isOwn || member === name || why.split(/[^\w.-]+/u).includes(name)
 }
@@ -143,27 +143,23 @@ function turnText(host: string, turn: Turn, events: readonly HappeningJson[]): s
   const has = (type: string): boolean => events.some((event) => event.type === type)
   switch (turn) {
     case 'down':
-      return has('member-dead') ? `${host} is dead` : `${host} did not answer for a moment`
+      return has('member-dead') ? `${host} is dead` : `${host} was briefly unresponsive`
     case 'up':
-      return has('member-alive')
-        ? `${host} is back`
-        : has('member-joined')
-          ? `${host} has joined`
-          : `${host} has started`
+      return has('member-alive') ? `${host} is back up` : has('member-joined') ? `${host} joined` : `${host} started`
     case 'restart':
-      return has('started') || has('member-alive') ? `${host} was restarted` : `${host} restarts`
+      return has('started') || has('member-alive') ? `${host} was restarted` : `${host} is restarting`
     case 'stop':
       return `${host} was stopped`
     case 'drain':
       return `${host} was drained`
     case 'undrain':
   }
-  return `${host} takes new connections again`
+  return `${host} accepts new connections again`
 }
 
 /**
- * Sentences such as `h2 has 10.1.0.101 now`, for each host that has got some.
- * @param named the host that is called `it`
+ * Returns a clause such as `h2 now owns 10.1.0.101` for each node that gained VIPs.
+ * @param named the node already named in the sentence, which is referred to as `it`
  */
 function movesOf(events: readonly HappeningJson[], named: string | undefined): string[] {
   const holders = new Map<string, string>()
@@ -174,9 +170,9 @@ function movesOf(events: readonly HappeningJson[], named: string | undefined): s
   }
   return [...Map.groupBy(holders, ([, holder]) => holder)].map(
     ([holder, some]) =>
-      `${holder === named ? 'it' : holder} has ${someOf(
+      `${holder === named ? 'it' : holder} now owns ${someOf(
         some.map(([address]) => address),
         2,
-      )} now`,
+      )}`,
   )
 }

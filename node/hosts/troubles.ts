@@ -1,6 +1,6 @@
 /**
- * Troubles of the cluster, the worst first: which host, since when, and what to do. They are said in the same words on
- * the console's first page, in `dpr top` and in `dpr status --cluster`. Pure, and run by browsers as well.
+ * Lists the cluster's problems, most severe first, each with the affected nodes, its duration and a remedy. The
+ * console, `dpr top` and `dpr status --cluster` all show the same texts. Pure; also runs in the browser.
  */
 import type { ClusterJson } from '../api/control-api.ts'
 import { duration, someOf, type Tone } from '../words.ts'
@@ -9,19 +9,19 @@ import { rankOf, toldHosts, withoutNamesakes, type StateWord, type ToldHost } fr
 
 export interface Trouble {
   tone: Exclude<Tone, 'good'>
-  /** Names of hosts, or an address. */
+  /** Node names, or a VIP. */
   who: readonly string[]
-  /** Clause on what is wrong with them. */
+  /** Description of the problem, as a clause. */
   what: string
-  /** Time for which it has been wrong, ms; null: nobody knows. */
+  /** Duration of the problem in ms; null if unknown. */
   forMs: number | null
-  /** Advice, with commands between backticks. Empty: `what` says it. */
+  /** Suggested action, with commands in backticks. Empty if `what` already includes the action. */
   remedy: string
-  /** Kind of page on which the console says more. */
+  /** Type of console page that has the details. */
   about: 'host' | 'address'
 }
 
-/** @param by the node whose view of the others this is */
+/** @param by name of the queried node */
 export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Trouble[] {
   const hosts = toldHosts(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
@@ -32,9 +32,9 @@ export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
     .map(({ address, why, forMs }): Trouble => ({
       tone: 'bad',
       who: [address],
-      what: `nobody announces it (${why})`,
+      what: `no node announces this VIP (${why})`,
       forMs,
-      remedy: '`dpr events --cluster` says why',
+      remedy: 'run `dpr events --cluster` to see why',
       about: 'address',
     }))
   const found = [
@@ -48,28 +48,32 @@ export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
   return together(found).toSorted((a, b) => Number(b.tone === 'bad') - Number(a.tone === 'bad'))
 }
 
-/** Line for a terminal: `h2, h3, for 12.0 s: its daemon does not run; systemctl start dpr there` */
+/** Formats a problem for the terminal: `h2, h3, for 12.0 s: problem; remedy` */
 export function troubleText({ who, what, forMs, remedy }: Trouble): string {
   const since = forMs === null ? '' : `, for ${duration(forMs)}`
   return `${someOf(who)}${since}: ${what}${remedy === '' ? '' : `; ${remedy.replaceAll('`', '')}`}`
 }
 
-/** Words on a host in a state, and what to do about it. A state that is not here needs nobody. */
+/** Problem text and remedy for each node state. States that are not listed need no action. */
 const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => readonly [what: string, remedy: string]>> = {
   dead: ({ name, address, deadReason }) =>
     deadReason === 'daemon-only'
-      ? ['its daemon does not run; its open connections go on', 'start it there: `systemctl start dpr`']
+      ? ['the daemon is not running, but existing connections continue', 'run `systemctl start dpr` on that node']
       : [
-          'nothing is heard of it: it is off, or cut off',
-          `look whether it runs, and whether others reach ${address}; if it is gone for good, \`dpr peers forget ${name}\``,
+          'the host is down or unreachable',
+          `check that the host is running and that peers can reach ${address}; ` +
+            `if it was removed permanently, run \`dpr peers forget ${name}\``,
         ],
-  refusing: ({ states }) => [`it refuses connections: ${detailsOf(states, 'refusing')}`, LOOK_AT_SERVER],
-  'partly refusing': ({ states }) => [`it refuses some: ${detailsOf(states, 'partly refusing')}`, LOOK_AT_SERVER],
-  failing: (host) => [`its server fails: ${failureOf(host, 'failing')}`, LOOK_AT_SERVER],
-  'partly failing': (host) => [`a server fails: ${failureOf(host, 'partly failing')}`, LOOK_AT_SERVER],
-  'steering open': () => [
-    'it balances nothing: all that arrives goes to its own servers',
-    'there, `dpr doctor` says why',
+  refusing: ({ states }) => [`all services refuse connections: ${detailsOf(states, 'refusing')}`, LOOK_AT_SERVER],
+  'partly refusing': ({ states }) => [
+    `some services refuse connections: ${detailsOf(states, 'partly refusing')}`,
+    LOOK_AT_SERVER,
+  ],
+  failing: (host) => [`all services are unhealthy: ${failureOf(host, 'failing')}`, LOOK_AT_SERVER],
+  'partly failing': (host) => [`some services are unhealthy: ${failureOf(host, 'partly failing')}`, LOOK_AT_SERVER],
+  'fail-open': () => [
+    'load balancing is off, so all incoming traffic goes to the local servers',
+    'run `dpr doctor` on that node',
   ],
   overloaded: ({ own }) =>
     own?.requests?.refusing === true
@@ -77,23 +81,26 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
           'admission control is refusing excess new connections',
           'add a node, find out why the servers are slow, or raise load.refuseAboveMs',
         ]
-      : ['it has more load than it can carry', 'add a host, or look there at what takes the processor'],
-  'cut off': (_host, by) => [
-    `packets from ${by} do not get there, so it gets nothing new`,
-    `on ${by}, \`dpr status\` says why`,
+      : ['the node is overloaded', 'add a node, or check what is using the CPU on that node'],
+  unreachable: (_host, by) => [
+    `packets from ${by} do not reach this node, so no new connections are redirected to it`,
+    `run \`dpr status\` on ${by} to see why`,
   ],
-  suspect: () => ['it does not answer in time', 'wait a moment: it comes back, or is taken for dead'],
-  unsure: () => [
-    'it stood still, and doubts what it knows',
-    'if that comes again, look there at what takes the processor',
+  suspect: () => ['the node is missing its probes', 'it will recover or be declared dead shortly'],
+  stalled: () => [
+    'the daemon stalled, so its cluster state may be stale',
+    'if this recurs, check what is using the CPU on that node',
   ],
-  'no answer': ({ silent }) => [`it lives, and does not say how it is: ${silent}`, 'look there: `dpr status`'],
+  unresponsive: ({ silent }) => [
+    `the node is alive but did not report its status: ${silent}`,
+    'run `dpr status` on that node',
+  ],
   draining: () => [
-    'it takes no new connections, since somebody drained it',
-    'when it is to serve again, there: `dpr node undrain`',
+    'the node is drained and accepts no new connections',
+    'to return it to service, run `dpr node undrain` on that node',
   ],
 }
-const LOOK_AT_SERVER = 'look there at the server; `dpr status` says what its checks find'
+const LOOK_AT_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
 
 function detailsOf(states: ToldHost['states'], word: StateWord): string {
   return states.find((state) => state.word === word)!.details
@@ -111,11 +118,11 @@ function failureOf({ states, own }: ToldHost, word: StateWord): string {
 function stateTroubles(host: ToldHost, by: string, asked: ToldHost | undefined): Trouble[] {
   return host.states.flatMap(({ word, tone, services }): Trouble[] => {
     const say = OF_STATES[word]
-    // The host's own words about a service say more: they are among its warnings.
+    // Skip the state if the node's own warnings already describe the service in more detail.
     const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
-    // The node that cannot reach the host says more in its warnings, too.
+    // Likewise if the queried node already warns that it cannot reach this node.
     const isReported =
-      word === 'cut off' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
+      word === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
     if (say === undefined || isExplained || isReported === true) return []
     const [what, remedy] = say(host, by)
     const forMs = sinceOf(host, word, services)
@@ -138,17 +145,17 @@ function aloneTrouble(by: string, hosts: readonly ToldHost[]): Trouble {
   return {
     tone: 'bad',
     who: [by],
-    what: `it hears none of the ${hosts.length - 1} others, and is probably cut off itself`,
+    what: `the node cannot reach any of its ${hosts.length - 1} peers and is probably isolated`,
     forMs: Number.isFinite(forMs) ? forMs : null,
-    remedy: 'look at its network, and at the console of another host',
+    remedy: 'check its network, and view the cluster from another node',
     about: 'host',
   }
 }
 
-/** Warnings in which every host says which others differ from it. */
+/** Matches a node's warning that some peers run a different version. */
 const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 
-/** Troubles with versions: one sentence for each that is not the usual one, whoever tells of it, with the hosts that have it. */
+/** Reports one problem for each version other than the most common one, listing the nodes that run it. */
 function versionTroubles(hosts: readonly ToldHost[]): Trouble[] {
   const versionOf = ({ version, own }: ToldHost): string | undefined => version ?? own?.version
   const living = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
@@ -161,20 +168,20 @@ function versionTroubles(hosts: readonly ToldHost[]): Trouble[] {
   return others.map(([version, some]) => ({
     tone: 'doubtful',
     who: some.map(({ name }) => name),
-    what: `version ${version}, where most have ${usual}`,
+    what: `running version ${version}, while most nodes run ${usual}`,
     forMs: null,
-    remedy: 'let all have the same, one host after another',
+    remedy: 'bring all nodes to the same version, one node at a time',
     about: 'host',
   }))
 }
 
-/** Beginning of a warning that the state of the host says already. */
+/** Prefix of the drain warning, which duplicates the `draining` state. */
 const OF_DRAIN = 'draining since '
 /** Matches the warning about an ejected backend node (ejection/ejection-text.ts). */
 const OF_EJECTION = /^\S+ is ejected for /u
 const AS_WISHED = 'nothing needs to be done'
 
-/** Troubles that a host tells of itself. */
+/** Converts the warnings in a node's status report into problems. */
 function warningTroubles(host: ToldHost): Trouble[] {
   const { own } = host
   if (!own) return []
@@ -201,47 +208,49 @@ function warningTroubles(host: ToldHost): Trouble[] {
       },
     ]
   })
-  // Somebody may have wanted what only the slower engine can do.
+  // Using the TUN datapath is no problem if the configuration requests a feature that only it supports.
   if (!own.datapathReason || own.datapathReason.endsWith(AS_WISHED)) return warnings
-  const what = `it runs the slower engine: ${own.datapathReason}`
+  const what = `using the slower TUN datapath: ${own.datapathReason}`
   return [...warnings, { tone: 'doubtful', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
 }
 
-/** Warnings of a host that begin with one of these services. */
+/** Returns the node's warnings that start with one of these service names. */
 function warningsOf({ own }: ToldHost, services: readonly string[]): string[] {
   return (own?.warnings ?? []).filter((text) => services.some((service) => text.startsWith(`${service} `)))
 }
 
-/** Doubts about servers: checks must fail several times before a server counts as ill; whoever looks may know sooner. */
+/**
+ * Early warning for a service that failed its last health check but has not yet failed often enough to be unhealthy.
+ */
 function doubtTroubles({ name, own }: ToldHost): Trouble[] {
   return (own?.services ?? [])
     .filter(({ isDoubted }) => isDoubted === true)
     .map(({ service, answer }) => ({
       tone: 'doubtful',
       who: [name],
-      what: `${service} failed its latest check: ${answer}`,
+      what: `${service} failed its last health check: ${answer}`,
       forMs: null,
-      remedy: 'if that goes on, others get its clients; look there at the server',
+      remedy: 'check the backend server on that node; if the failures continue, its traffic goes to other nodes',
       about: 'host',
     }))
 }
 
-/** Services without a check: a server that hangs is noticed by checks alone. Of UDP there are none. */
+/** Warns about TCP services without a health check, because only a check detects a hung server. UDP has no checks. */
 function uncheckedTroubles({ name, own }: ToldHost): Trouble[] {
   return (own?.services ?? [])
     .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))
     .map(({ service }) => ({
       tone: 'doubtful',
       who: [name],
-      what: `${service} has no health check: if its server hangs, it goes on getting clients`,
+      what: `${service} has no health check, so a hung server would keep receiving connections`,
       forMs: null,
       remedy:
-        'add to the service in the configuration: `check: { type: tcp }`, or `check: { type: web }` for a web server',
+        'add `check: { type: tcp }` to the service in the configuration, or `check: { type: web }` for a web server',
       about: 'host',
     }))
 }
 
-/** Puts troubles together: what several hosts say, or what is said of several, stands there once. */
+/** Merges identical problems on several nodes into one entry. */
 function together(all: readonly Trouble[]): Trouble[] {
   const groups = Map.groupBy(all, ({ tone, what, remedy }) => JSON.stringify([tone, what, remedy]))
   return [...groups.values()].map((some) => {
@@ -251,7 +260,7 @@ function together(all: readonly Trouble[]): Trouble[] {
   })
 }
 
-/** Hosts sorted by their worst state, those that somebody has to see to first: for lists in which few are seen at once. */
+/** Sorts nodes by their most severe state, so that nodes that need attention are at the top of a long list. */
 export function worstFirst<Host extends Pick<ToldHost, 'states'>>(hosts: readonly Host[]): Host[] {
   return hosts.toSorted((a, b) => rankOf(a.states[0]) - rankOf(b.states[0]))
 }

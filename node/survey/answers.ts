@@ -1,6 +1,6 @@
 /**
- * Answers members that ask after this host (messages.ts): all that an operator asks one daemon, he can ask for the
- * whole cluster. Questions only read. They are bounded by member, since an answer costs more than a question.
+ * Serves cluster queries from peers (messages.ts), which let an operator inspect the whole cluster through one daemon.
+ * Queries are read-only. They are rate-limited per peer, because a response costs more than a request.
  */
 import { addAbortSignal } from 'node:stream'
 import { text } from 'node:stream/consumers'
@@ -13,12 +13,14 @@ import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../control/trace-words.ts'
 import { encodeAnswer, TEXT_CHARACTERS_MAX, TOPIC_SURVEY, type EventsRequest, type SurveyQuestion } from './messages.ts'
 
-/** Questions of one member, a second and at once: one a second is asked as long as somebody looks, and some for what he opens. */
+/**
+ * Rate limit per peer. An open live view sends one request per second, plus a few for each page that the user opens.
+ */
 const QUESTIONS_PER_SECOND_MAX = 10
 const QUESTIONS_BURST = 40
-/** Largest number of members whose rate is remembered; the oldest makes room. */
+/** Maximum number of peers with a rate limiter. The oldest limiter is evicted first. */
 const RATES_MAX = 1_024
-/** Time for which an account of this host holds: several members may ask at once. */
+/** How long this node's status report is cached, since several peers may request it at once. */
 const ACCOUNT_MS = 400
 const SENT_MAX = 256
 const WARNINGS_MAX = 16
@@ -26,12 +28,12 @@ const WARNINGS_MAX = 16
 export interface AnswerSources {
   membership: Pick<Membership, 'onAsk'>
   status: () => StatusJson
-  /** Number of packets that the engine has seen. */
+  /** Number of packets that the datapath has processed. */
   packets: () => number
   peers: () => PeerJson[]
-  /** Number of the latest event; and events after a number, no older than a time. */
+  /** The latest event's sequence number, and a function that lists events by sequence number and age. */
   events: { last: number; list: (afterSeq?: number, withinMs?: number) => EventJson[] }
-  /** Inquiry apart from the one that the operator of this host asks: others must not keep him waiting. */
+  /** A separate instance from the local control API's, so that peers' requests do not delay the local operator. */
   flows: Pick<FlowInquiry, 'flows' | 'trace'>
   history: () => Omit<HistoryJson, 'host'>
   /** Monotonic clock, ms. */
@@ -52,7 +54,7 @@ export class SurveyAnswers {
   }
 
   async #answer(from: string, question: SurveyQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
-    if (!this.#rateOf(from).take(this.#of.now())) throw new Error('it is asked too often')
+    if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
     return this.#tell(question, signal, bill)
   }
 
@@ -93,7 +95,7 @@ export class SurveyAnswers {
     return this.#account.json
   }
 
-  /** Latest events that have room in an answer. */
+  /** Returns as many of the latest events as fit in a response. */
   async #events({ after, within, latest }: EventsRequest, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
     const all = this.#of.events.list(after, within)
     for (let count = Math.min(all.length, latest); ; count = Math.floor(count / 2)) {
@@ -111,7 +113,7 @@ export class SurveyAnswers {
   }
 }
 
-/** Account that a member gives of itself, in short. */
+/** Builds the short status report that a node sends to its peers. */
 export function hostJson(
   status: StatusJson,
   peers: readonly PeerJson[],
@@ -157,7 +159,7 @@ export function hostJson(
 
 const ANSWER_CHARACTERS_MAX = 120
 
-/** Latest answer of a service at the address where that was worst; `why` is there if it was not right. */
+/** Returns a service's last health check result, preferring an address where it failed. `why` is set on failure. */
 function worstOf(checks: readonly CheckJson[]): { why?: string; answer?: string } {
   const wrong = checks.find(({ why }) => why !== null)
   const { answer } = wrong ?? checks[0] ?? {}

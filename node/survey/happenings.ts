@@ -1,16 +1,18 @@
-/** Things that happened, whoever tells of them: a death that nine hosts notice is one thing. Pure. */
+/** Deduplicates events across nodes: a node failure that nine peers report is shown once. Pure. */
 import type { ClusterEventJson, HappeningJson } from '../api/control-api.ts'
 
-/** Time within which several members tell of one thing: they notice a death within a second or two. */
+/** Reports within this window count as the same event. Peers detect a failure within a second or two of each other. */
 const SAME_MS = 5_000
 
-/** Things that happened, each once: with the host that noticed it first, and those that did as well. Oldest first. */
+/**
+ * Merges duplicate events, oldest first. `host` is the first node that reported the event, and `also` lists the others.
+ */
 export function happenings(events: readonly ClusterEventJson[]): HappeningJson[] {
   const found: HappeningJson[] = []
   const latest = new Map<string, HappeningJson>()
   for (const event of events) {
     const { type, member, address, epoch, host } = event
-    // Members say in their own words what has become of another one, so those do not count; of a server each speaks for itself.
+    // Ignore the text of events about a member, because each reporter words it differently.
     const key = JSON.stringify([type, member ?? event.why, address, epoch])
     const same = latest.get(key)
     const isTold = same === undefined || same.host === host || same.also.includes(host)
@@ -25,7 +27,7 @@ export function happenings(events: readonly ClusterEventJson[]): HappeningJson[]
   return found
 }
 
-/** Whether an event is about others than its host: `started` of two hosts is two things. */
+/** Whether an event is about a member or a VIP. Other events, such as `started`, are never merged across nodes. */
 function isAboutOthers({ member, address }: ClusterEventJson): boolean {
   return member !== null || address !== null
 }

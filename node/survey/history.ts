@@ -1,12 +1,12 @@
 /**
- * The last day of this host, a point a minute, so that "what happened at 03:12?" has an answer where nobody collects
- * metrics. It is kept in memory: a new daemon begins anew.
+ * This node's statistics for the last 24 hours, at one point per minute. They show what happened at a given time even
+ * if no metrics are collected. The history is kept in memory and is lost on restart.
  */
 import type { HistoryJson, RatesJson } from '../api/control-api.ts'
 
 export const HISTORY_STEP_MS = 60_000
 const POINTS = 1_440
-/** Interval at which somebody shall note a sample; means are made of them. */
+/** Interval at which the caller should record samples. Each point averages the samples of one minute. */
 export const SAMPLE_MS = 10_000
 
 const GAUGES = ['load', 'clusterLoad', 'activeFlows'] as const
@@ -16,21 +16,21 @@ export interface HistorySample {
   load: number
   clusterLoad: number
   activeFlows: number
-  /** Counts since the start of the daemon. */
+  /** Counters since the daemon started. */
   totals: RatesJson
 }
 
 export class HostHistory {
-  /** Rings with one value for each point; NaN where there is none. */
+  /** Ring buffers with one value per point. NaN marks a missing value. */
   readonly #gauges = new Map(GAUGES.map((name) => [name, new Float32Array(POINTS).fill(NaN)]))
   readonly #rates = new Map(COUNTERS.map((name) => [name, new Float32Array(POINTS).fill(NaN)]))
-  /** Number of points since the beginning, which is the place of the next one. */
+  /** Total number of points recorded, which also gives the next ring buffer index. */
   #points = 0
   #pointMs = 0
   #samples: HistorySample[] = []
   #before: RatesJson | undefined
 
-  /** @param nowMs monotonic */
+  /** @param nowMs monotonic time */
   note(sample: HistorySample, nowMs: number): void {
     if (this.#before === undefined) {
       this.#before = sample.totals
@@ -39,7 +39,7 @@ export class HostHistory {
     this.#samples.push(sample)
     const tookMs = nowMs - this.#pointMs
     if (tookMs < HISTORY_STEP_MS) return
-    // A host that slept has no points for that time.
+    // Leave a gap for the time during which the host was suspended.
     const missed = Math.min(POINTS, Math.floor(tookMs / HISTORY_STEP_MS) - 1)
     for (let i = 0; i < missed; i++)
       this.#point(
@@ -94,14 +94,14 @@ export class HostHistory {
 type Told = Omit<HistoryJson, 'host'>
 
 /**
- * Sum of the histories of several hosts: what they carry together, and the load that a host has on average. Their
- * points are not of the same moment, so each counts for the minute in which it was made.
+ * Aggregates the histories of several nodes: traffic is summed and load is averaged. Nodes record their points at
+ * different times, so each point is assigned to the nearest minute.
  */
 export class HistorySum {
   readonly #hosts: Told[] = []
 
   add(host: Told): void {
-    // Another version may have points of another kind.
+    // Skip nodes whose version uses a different step.
     if (host.stepMs === HISTORY_STEP_MS) this.#hosts.push(host)
   }
 
@@ -143,8 +143,8 @@ export class HistorySum {
 }
 
 /**
- * Rates per second between two counts of one daemon.
- * @param rounded rounds them for whoever shows them as they are
+ * Computes per-second rates from two counter readings of the same daemon.
+ * @param rounded optional rounding for display
  */
 export function ratesBetween(
   before: RatesJson,

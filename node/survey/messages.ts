@@ -1,8 +1,7 @@
 /**
- * Questions of one member to another about its host, and the answers, as bytes: JSON, because what is told is what the
- * control API tells. Answers are deflated, because a question may bring 64 KiB at most. What either side says is
- * checked like any input, its size before anything is made of it: another version may leave out what this one knows,
- * and say more.
+ * Wire format of cluster queries between nodes. Requests and responses are JSON, with the same content as the control
+ * API. Responses are deflated, because they are limited to 64 KiB. Both sides treat the input as untrusted and check
+ * its size before parsing. Other versions may omit or add fields.
  */
 import { promisify } from 'node:util'
 import { deflateRaw, inflateRaw } from 'node:zlib'
@@ -23,21 +22,21 @@ import { NO_BILL, type Topic } from '../../gossip/topic.ts'
 export const SUBJECTS = ['host', 'events', 'flows', 'history', 'trace'] as const
 export type Subject = (typeof SUBJECTS)[number]
 
-// -- questions --------------------------------------------------------------------------------------------------------
+// -- requests ---------------------------------------------------------------------------------------------------------
 
-/** Bounds of a question: ours have ten words. */
+/** Request size limits. DPR's own requests have about ten parameters. */
 const QUESTION_BOUNDS: JsonBounds = { bytes: 2_048, values: 256 }
 
-/** Largest numbers of events that one member keeps, and of flows that it lists. */
+/** Maximum numbers of events and flows in one node's response. */
 const EVENTS_EACH_MAX = 1_024
 export const FLOWS_EACH_MAX = 1_000
 
 export interface EventsRequest {
-  /** Number of the latest event that the asker knows. */
+  /** Sequence number of the latest event that the requester already has. */
   after: number
-  /** Greatest age of an event, ms. */
+  /** Maximum event age in ms. */
   within: number
-  /** Largest number of events in the answer. */
+  /** Maximum number of events in the response. */
   latest: number
 }
 
@@ -49,10 +48,10 @@ interface Asked {
   trace: TraceRequest
 }
 
-/** Subject of a question, and what its words ask for. */
+/** A decoded request: its subject and parsed parameters. */
 export type SurveyQuestion = { [About in Subject]: { about: About; asked: Asked[About] } }[Subject]
 
-/** Readers of each subject's words. All throw NodeError E_USAGE for one that is wrong. */
+/** Parameter parser for each subject. Each throws NodeError E_USAGE for an invalid parameter. */
 const READERS: { readonly [About in Subject]: (words: Words) => Asked[About] } = {
   host: () => ({}),
   events: (words) => ({
@@ -63,13 +62,13 @@ const READERS: { readonly [About in Subject]: (words: Words) => Asked[About] } =
   flows(words) {
     const request = flowsRequest(words)
     if (request.limit <= FLOWS_EACH_MAX) return request
-    throw new NodeError('E_USAGE', `limit is ${request.limit}`, { remedy: `give it ${FLOWS_EACH_MAX} at most` })
+    throw new NodeError('E_USAGE', `limit is ${request.limit}`, { remedy: `use at most ${FLOWS_EACH_MAX}` })
   },
   history: () => ({}),
   trace: (words) => traceRequest(words),
 }
 
-/** Words that each subject has. Others are of a later version, and ignored. */
+/** Known parameters of each subject. Unknown ones may come from a newer version and are ignored. */
 const WORDS: Readonly<Record<Subject, readonly string[]>> = {
   host: [],
   events: ['after', 'within', 'latest'],
@@ -78,7 +77,7 @@ const WORDS: Readonly<Record<Subject, readonly string[]>> = {
   trace: TRACE_WORDS,
 }
 
-/** Form of a whole number: as many digits as one can have that is exact. */
+/** A non-negative integer of up to 15 digits, which a double represents exactly. */
 const WHOLE = /^\d{1,15}$/u
 
 /** @throws NodeError E_USAGE */
@@ -86,7 +85,7 @@ export function readWhole(words: Words, name: string): number | undefined {
   const text = words[name]
   if (text === undefined) return undefined
   if (WHOLE.test(text)) return Number(text)
-  throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'give it a whole number' })
+  throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'use a whole number' })
 }
 
 const questionSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
@@ -96,8 +95,8 @@ export function encodeSurveyQuestion(about: Subject, words: Words): Uint8Array {
 }
 
 /**
- * Reads a question; undefined: it is none that this version understands.
- * @throws NodeError E_USAGE for a word that is wrong
+ * Decodes a request. Returns undefined if this version does not understand it.
+ * @throws NodeError E_USAGE for an invalid parameter
  */
 export function decodeSurveyQuestion(bytes: Uint8Array): SurveyQuestion | undefined {
   const question = questionSchema.safeParse(parseJson(bytes, QUESTION_BOUNDS)).data
@@ -107,13 +106,13 @@ export function decodeSurveyQuestion(bytes: Uint8Array): SurveyQuestion | undefi
   for (const name of WORDS[about]) {
     const word = question.words[name]
     if (word === undefined) continue
-    if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is no text`)
+    if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)
     words[name] = word
   }
   return { about, asked: READERS[about](words) } as SurveyQuestion
 }
 
-/** Question that an operator asks about one host. */
+/** RPC topic for cluster queries. */
 export const TOPIC_SURVEY: Topic<SurveyQuestion> = {
   name: 'survey',
   questionBytes: QUESTION_BOUNDS.bytes,
@@ -121,19 +120,21 @@ export const TOPIC_SURVEY: Topic<SurveyQuestion> = {
   read: decodeSurveyQuestion,
 }
 
-// -- answers ----------------------------------------------------------------------------------------------------------
+// -- responses --------------------------------------------------------------------------------------------------------
 
 /**
- * Bounds of an answer when it is unpacked: a few bytes can stand for very many. Members of other versions are held to
- * these bounds as well, so they may grow and never shrink. Each of them holds what the largest cluster tells: three
- * hundred members with the longest names, 1,024 published addresses.
+ * Limits for a decompressed response, as protection against decompression bombs. They also apply to responses from
+ * other versions, so they may be raised but never lowered. They are sized for the largest cluster: 300 nodes with
+ * maximum-length names and 1,024 VIPs.
  */
 const SHORT: JsonBounds = { bytes: 262_144, values: 8_192 }
-/** Bounds of a long answer: 1,024 events, or 1,000 flows, of 768 bytes and eleven values each; a day of eight series. */
+/**
+ * Limits for a long response: 1,024 events or 1,000 flows (768 bytes and 11 values each), or a day of 8 time series.
+ */
 const LONG: JsonBounds = { bytes: 786_432, values: 16_384 }
 
 const BOUNDS: Readonly<Record<Subject, JsonBounds>> = {
-  // Each member is asked about its host once a second.
+  // The tighter limits apply here because every node is polled once per second.
   host: SHORT,
   events: LONG,
   flows: LONG,
@@ -142,21 +143,21 @@ const BOUNDS: Readonly<Record<Subject, JsonBounds>> = {
 }
 
 const deflated = promisify<Uint8Array, { level: number }, Buffer>(deflateRaw)
-/** Level of compression: half the work of the usual one, for a tenth more bytes. */
+/** Compression level 1 takes half the CPU time of the default level and produces about 10 % more bytes. */
 const LEVEL = 1
-/** Time that a character costs, on whichever thread, ms. */
+/** Estimated CPU time to compress one character, in ms, including time in the thread pool. */
 const CHARACTER_MS = 5e-6
 const inflated = promisify<Uint8Array, { maxOutputLength: number; chunkSize: number }, Buffer>(inflateRaw)
-/** Size of the pieces that another thread inflates; this one is woken for each. */
+/** Chunk size for inflating in the thread pool. Each chunk wakes the main thread. */
 const INFLATED_AT_ONCE = 65_536
 
-/** @param json text of the value that is told */
+/** Compresses a JSON response and charges the CPU time to `bill`. */
 export async function encodeAnswer(json: string, bill = NO_BILL): Promise<Uint8Array> {
   bill.add(json.length * CHARACTER_MS)
   return deflated(Buffer.from(json), { level: LEVEL })
 }
 
-/** Reads an answer; undefined: it is none, or not about this subject, or too long. */
+/** Decodes a response. Returns undefined if it is malformed, too large or does not match the subject. */
 export async function decodeAnswer<About extends Subject>(
   about: About,
   bytes: Uint8Array,
@@ -166,30 +167,30 @@ export async function decodeAnswer<About extends Subject>(
   return unpacked === undefined ? undefined : readSurveyAnswer(about, unpacked)
 }
 
-/** @param json the answer as it was before it was deflated */
+/** @param json the decompressed response */
 export function readSurveyAnswer<About extends Subject>(about: About, json: Uint8Array): Answers[About] | undefined {
   return ANSWERS[about].safeParse(parseJson(json, BOUNDS[about])).data as Answers[About] | undefined
 }
 
-/** Length of one text in an answer. */
+/** Maximum length of a string in a response. */
 export const TEXT_CHARACTERS_MAX = 1_024
 const text = z.string().max(TEXT_CHARACTERS_MAX)
-/** Text that may name all members of a ring. */
+/** A string long enough to list all members of a ring. */
 const longText = z.string().max(32_768)
 const name = z.string().max(128)
-/** Largest number in an answer: sums and rates of such numbers are still numbers. */
+/** Maximum number in a response, low enough that sums and rates stay finite. */
 const NUMBER_MAX = 2 ** 53
 const count = z.number().min(0).max(NUMBER_MAX)
-/** Age, thirty years at most: what is so old still has a date. */
+/** An age of at most about 30 years, so that it always converts to a valid date. */
 const age = z.number().min(0).max(1e12)
 
-/** Number of items that are checked together. */
+/** Number of list items validated per batch. */
 const CHECKED_AT_ONCE = 64
 
 /**
- * List whose check ends soon after the first item that is wrong: to say of each of a thousand what is wrong with it
- * takes ten times as long as to read them.
- * @param most largest number of items, more than a member can have
+ * An array schema that stops at the first batch with an invalid item. Collecting errors for a thousand items would take
+ * ten times as long as parsing them.
+ * @param most maximum length, above what any node sends
  */
 function list<Item extends z.ZodType>(item: Item, most: number) {
   const some = z.array(item)
@@ -201,7 +202,7 @@ function list<Item extends z.ZodType>(item: Item, most: number) {
       for (let from = 0; from < given.length; from += CHECKED_AT_ONCE) {
         const { data } = some.safeParse(given.slice(from, from + CHECKED_AT_ONCE))
         if (data === undefined) {
-          context.addIssue('an item is wrong')
+          context.addIssue('invalid list item')
           return z.NEVER
         }
         items.push(...data)
@@ -277,7 +278,7 @@ const flow = z.object({
   here: z.boolean(),
   mode: name.nullable(),
   held: z.boolean(),
-  /** Whether the connection goes on; absent from answers of older versions. */
+  /** Whether the connection is still open. Older versions omit this field. */
   active: z.boolean().optional(),
   seenMs: count,
   ageMs: count,
@@ -291,7 +292,7 @@ const ANSWERS = {
   flows: z.object({
     flows: list(flow, FLOWS_EACH_MAX),
     matched: count,
-    /** Numbers of connections that go on; absent from answers of older versions. */
+    /** Counts of open connections. Older versions omit this field. */
     active: z.object({ here: count, elsewhere: count }).optional(),
   }),
   history: z.object({
@@ -302,7 +303,10 @@ const ANSWERS = {
     activeFlows: series,
     rates: z.object({ local: series, redirected: series, received: series, packets: series, dropped: series }),
   }),
-  /** Facts in words, so that a member can tell what the asker's version does not know. */
+  /**
+   * Preformatted label and text pairs, so that a newer node can report details that the requester's version does not
+   * know.
+   */
   trace: list(z.tuple([name, longText]), 2_048),
 } as const satisfies Record<Subject, z.ZodType>
 

@@ -1,4 +1,4 @@
-/** Answers of the control socket about the whole cluster, for which the other members are asked. */
+/** Control API routes under /v1/cluster, which query all nodes. */
 import { Readable } from 'node:stream'
 import type { Routes } from '../api/control-server.ts'
 import type { Words } from '../api/flow-request.ts'
@@ -17,7 +17,7 @@ export function surveyRoutes(survey: Survey, watch: ClusterWatch): Routes {
         const { within, follow } = only(words, 'within', 'follow')
         const withinMs = readWhole(words, 'within')
         if (follow !== undefined && follow !== 'true') {
-          throw new NodeError('E_USAGE', `follow is ${JSON.stringify(follow)}`, { remedy: 'give it true' })
+          throw new NodeError('E_USAGE', `follow is ${JSON.stringify(follow)}`, { remedy: 'use follow=true' })
         }
         if (follow === undefined) return survey.events({ within })
         reply.type(NDJSON)
@@ -30,7 +30,9 @@ export function surveyRoutes(survey: Survey, watch: ClusterWatch): Routes {
         const { host, of } = only(words, 'host', 'of')
         if (of === undefined) return survey.history(host)
         if (of === 'all' && host === undefined) return survey.wholeHistory()
-        throw new NodeError('E_USAGE', `of is ${JSON.stringify(of)}`, { remedy: 'give it all, or name a host' })
+        throw new NodeError('E_USAGE', `of is ${JSON.stringify(of)}`, {
+          remedy: 'use of=all, or specify a host parameter instead',
+        })
       },
     },
     '/v1/cluster/trace': { get: (words) => survey.trace(words) },
@@ -44,7 +46,7 @@ export function surveyRoutes(survey: Survey, watch: ClusterWatch): Routes {
   }
 }
 
-/** Texts of values, each made once: many may look at the same cluster. */
+/** Cache of serialized values, because many clients may be watching the same cluster state. */
 const texts = new WeakMap<object, string>()
 
 function jsonOf(value: object): string {
@@ -57,14 +59,14 @@ function jsonOf(value: object): string {
 function only(words: Words, ...known: readonly string[]): Words {
   const unknown = Object.keys(words).find((name) => !known.includes(name))
   if (unknown === undefined) return words
-  const remedy = known.length === 0 ? 'ask without words' : `there is ${known.join(', ')}`
-  throw new NodeError('E_USAGE', `${unknown} is not understood`, { remedy })
+  const remedy = known.length === 0 ? 'this route takes no parameters' : `valid parameters: ${known.join(', ')}`
+  throw new NodeError('E_USAGE', `unknown parameter ${unknown}`, { remedy })
 }
 
 /**
- * Stream of lines, one for each value, or for each of a list; an empty one keeps the connection open. Ends when nobody
- * reads any more.
- * @param put how a value stands in the answer
+ * Streams one line per value, or per element if the value is an array. An empty array produces a blank keepalive line.
+ * The stream ends when the client disconnects.
+ * @param put wraps one JSON value for the response
  */
 export function lines(
   follow: (signal: AbortSignal) => AsyncGenerator<object, void>,

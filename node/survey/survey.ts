@@ -1,6 +1,6 @@
 /**
- * One answer for the whole cluster: asks every member after its host, side by side, and puts together what they say within
- * a second or two. A member that is gone, too slow or too old is named with the reason; it holds nobody up.
+ * Cluster queries: sends a request to all nodes in parallel and merges the responses within a second or two. A node
+ * that is down, too slow or too old does not block the result, and is listed with the reason.
  */
 import type { Membership } from '../../gossip/types.ts'
 import type {
@@ -31,9 +31,9 @@ import {
   type Subject,
 } from './messages.ts'
 
-/** Longest wait for a member: people wait for the whole answer, and so does whoever looks every second. */
+/** Response timeout per node. It is short because a user is waiting for the merged result. */
 export const SURVEY_ANSWER_MS = 2_000
-/** Largest number of long answers that may be on their way at one time: each is some megabytes at worst. */
+/** Maximum number of concurrent requests with long responses, each of which may take a few megabytes. */
 const LONG_ANSWERS_MAX = 16
 export const CLUSTER_EVENTS_MAX = 4_096
 const WHOLE_HISTORY_MS = 20_000
@@ -44,7 +44,7 @@ export interface SurveySources {
   status: () => StatusJson
   /** Monotonic clock, ms. */
   now: () => number
-  /** Wall clock, ms since 1970. */
+  /** Wall clock, in Unix milliseconds. */
   wall: () => number
 }
 
@@ -69,7 +69,7 @@ export class Survey {
     return { by: name, at: this.#of.wall(), policy, clusterLoad, addresses, hosts }
   }
 
-  /** The latest events of all members, oldest first. */
+  /** Returns the latest events of all nodes, oldest first. */
   async events({ within }: { within?: string | undefined }): Promise<ClusterEventsJson> {
     const latest = new Best<ClusterEventJson>(CLUSTER_EVENTS_MAX, ({ at }) => [-at])
     const silent = await this.#each(this.#of.peers(), 'events', within === undefined ? {} : { within }, (host, told) =>
@@ -78,7 +78,7 @@ export class Survey {
     return { events: latest.take().toReversed(), silent }
   }
 
-  /** Events of one member after this number; none if it does not answer. */
+  /** Returns one node's events after sequence number `after`, or none if the node does not respond. */
   async eventsOf(
     peer: PeerJson,
     after: number,
@@ -89,23 +89,23 @@ export class Survey {
     return answer.ok ? this.dated(peer.name, answer.value.slice(-latest)) : []
   }
 
-  /** Events with times by our clock: those of others may be wrong, ages are not. */
+  /** Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong. */
   dated(host: string, events: Answers['events']): ClusterEventJson[] {
     const nowMs = this.#of.wall()
     return events.map((event) => ({ ...event, at: Math.round(nowMs - event.ageMs), host }))
   }
 
   /**
-   * @param words as one member understands them, and `on`: name of the member whose flow table alone is looked at
-   * @throws NodeError E_USAGE for words that are not understood
+   * @param words the filters of a single-node flow query, plus `on` to query only that node's flow table
+   * @throws NodeError E_USAGE for invalid parameters
    */
   async flows({ on, ...words }: Words): Promise<ClusterFlowsJson> {
     const request = flowsRequest(words)
     const { limit, to } = request
-    // Members know each other by name; a name that none of them knows is a slip, and gets no answer.
+    // Reject an unknown node name, which is probably a typo, instead of returning an empty list.
     if (to !== undefined && to !== 'here' && !this.#of.peers().some(({ id }) => id === to)) this.#peerOf(to)
     if (limit > FLOWS_EACH_MAX) {
-      const remedy = `give it ${FLOWS_EACH_MAX} at most for the whole cluster, or ask one node`
+      const remedy = `use at most ${FLOWS_EACH_MAX} for the whole cluster, or query a single node`
       throw new NodeError('E_USAGE', `limit is ${limit}`, { remedy })
     }
     const first = new Best<Row>(limit, placeOf(request), request.isReversed)
@@ -114,7 +114,7 @@ export class Survey {
     const asked = on === undefined ? this.#of.peers() : [this.#peerOf(on)]
     const silent = await this.#each(asked, 'flows', words, (host, told) => {
       matched += told.matched
-      // A flow that was sent on counts where it is served.
+      // Count a redirected flow only on its backend node.
       active = told.active === undefined || active === null ? null : active + told.active.here
       first.add((told.flows as FlowJson[]).map((flow) => ({ ...flow, host })))
     })
@@ -122,13 +122,13 @@ export class Survey {
     return { flows, matched, shown: flows.length, active, silent }
   }
 
-  /** @throws NodeError E_USAGE for an unknown host, E_CONTROL_FAILED if it does not answer */
+  /** @throws NodeError E_USAGE for an unknown node, E_CONTROL_FAILED if the node does not respond */
   async history(host: string | undefined): Promise<HistoryJson> {
     const peer = this.#peerOf(host)
     return { host: peer.name, ...(await this.#only(peer, 'history', {})) }
   }
 
-  /** History of all members together. Several may look at it: it changes once a minute. */
+  /** Returns the aggregated history of all nodes. The result is cached, since it changes only once per minute. */
   wholeHistory(): Promise<ClusterHistoryJson> {
     const nowMs = this.#of.now()
     if (this.#whole === undefined || nowMs - this.#whole.atMs > WHOLE_HISTORY_MS) {
@@ -143,13 +143,13 @@ export class Survey {
     return { ...sum.json(), silent }
   }
 
-  /** @throws NodeError as `history`, and E_USAGE for a wrong flow */
+  /** @throws NodeError like `history`, and E_USAGE for an invalid flow */
   async trace({ host, ...flow }: Words): Promise<ClusterTraceJson> {
     const { published } = traceRequest(flow)
     const address = published.ipv6 ?? formatAddress(published.address)
     const { addresses, name } = this.#of.status()
     const { announcer = null, anycast = [] } = addresses.find((one) => one.address === address) ?? {}
-    // Routers may send the flow to any member that announces an anycast address.
+    // With anycast, routers may send the flow to any node that announces the VIP.
     const peer = this.#peerOf(host ?? announcer ?? (anycast.includes(name) ? name : anycast[0]))
     return { host: peer.name, facts: await this.#only(peer, 'trace', flow) }
   }
@@ -157,24 +157,26 @@ export class Survey {
   #peerOf(name: string | undefined): PeerJson {
     const peers = this.#of.peers()
     const named = peers.filter((peer) => (name === undefined ? peer.self : peer.name === name))
-    // A member that is gone may have had the same name.
+    // Prefer a live node, because a dead one may have the same name.
     const found = named.find(({ status }) => status === 'alive' || status === 'suspect') ?? named[0]
     if (found !== undefined) return found
     const guess = nearest(
       name ?? '',
       peers.map((peer) => peer.name),
     )
-    const remedy = guess === undefined ? 'dpr peers lists the members' : `did you mean ${guess}?`
-    throw new NodeError('E_USAGE', `there is no member ${JSON.stringify(name)}`, { remedy })
+    const remedy = guess === undefined ? 'list the nodes with dpr peers' : `did you mean ${guess}?`
+    throw new NodeError('E_USAGE', `unknown node ${JSON.stringify(name)}`, { remedy })
   }
 
   async #only<About extends Subject>(peer: PeerJson, about: About, words: Words): Promise<Answers[About]> {
     const answer = await this.#ask(peer, about, words, SURVEY_ANSWER_MS)
     if (answer.ok) return answer.value
-    throw new NodeError('E_CONTROL_FAILED', `${peer.name}: ${answer.why}`, { remedy: 'ask another member, or later' })
+    throw new NodeError('E_CONTROL_FAILED', `${peer.name}: ${answer.why}`, {
+      remedy: 'try another node, or try again later',
+    })
   }
 
-  /** Asks members, and hands their answers on as they come, so that no more of them lie in memory than must. */
+  /** Queries the nodes and passes each response to `take` as it arrives, to keep few responses in memory. */
   async #each<About extends Subject>(
     peers: readonly PeerJson[],
     about: About,
@@ -189,7 +191,7 @@ export class Survey {
         const leftMs = endMs - this.#of.now()
         const answer =
           leftMs <= 0
-            ? { ok: false as const, why: 'there was no time left to ask it' }
+            ? { ok: false as const, why: 'the cluster query timed out before reaching this node' }
             : await this.#ask(peer, about, words, Math.min(SURVEY_ANSWER_MS, leftMs))
         if (answer.ok) take(peer.name, answer.value)
         else silent.push({ name: peer.name, why: answer.why })
@@ -205,12 +207,12 @@ export class Survey {
     words: Words,
     timeoutMs: number,
   ): Promise<Answer<About>> {
-    if (status === 'dead') return { ok: false, why: 'it is dead' }
-    if (status === 'left') return { ok: false, why: 'it has left' }
+    if (status === 'dead') return { ok: false, why: 'node is dead' }
+    if (status === 'left') return { ok: false, why: 'node has left the cluster' }
     try {
       const bytes = await this.#of.membership.ask(id, TOPIC_SURVEY, encodeSurveyQuestion(about, words), timeoutMs)
       const value = await decodeAnswer(about, bytes)
-      return value === undefined ? { ok: false, why: 'its answer is not understood' } : { ok: true, value }
+      return value === undefined ? { ok: false, why: 'invalid response' } : { ok: true, value }
     } catch (error) {
       return { ok: false, why: reason(error, timeoutMs) }
     }
@@ -219,31 +221,30 @@ export class Survey {
 
 function reason(error: unknown, timeoutMs: number): string {
   const code = errnoOf(error)
-  if (code === 'E_ASK_TOO_LATE') return `no answer within ${timeoutMs} ms`
+  if (code === 'E_ASK_TOO_LATE') return `no response within ${timeoutMs} ms`
   if (code === 'E_ASK_NO_HANDLER') return TOO_OLD
-  if (code === 'E_ASK_UNREACHABLE') return 'it cannot be reached'
-  // The text in front of the member's own words names it once more.
+  if (code === 'E_ASK_UNREACHABLE') return 'node is unreachable'
+  // Strip the error's prefix, which only repeats the node id.
   const text = error instanceof Error ? error.message : String(error)
   return text.replace(/^\S+ does not answer about survey: (?:\w*Error: )?/u, '')
 }
 
 /**
- * Items beyond the wanted ones that are kept before the worse ones are let go: sorting at each answer would hold up the
- * daemon.
+ * Number of extra items to collect before sorting and truncating. Sorting after every response would stall the daemon.
  */
 const SPARE = 8_192
 
-/** Place in an order: the key that decides, and the host, which does among items that are alike. */
+/** Sort key, with the node name as a tie-breaker. */
 type Place = readonly [key: string | number, host?: string]
 
-/** Collects the first of many items, in an order. */
+/** Keeps the first N items in sort order. */
 class Best<Item> {
   readonly #most: number
   readonly #placeOf: (item: Item) => Place
   readonly #sign: 1 | -1
   #items: { item: Item; place: Place }[] = []
 
-  /** @param isReversed the last come first; those that are alike stay in their order */
+  /** @param isReversed sort in descending order; ties keep their order */
   constructor(most: number, placeOf: (item: Item) => Place, isReversed = false) {
     this.#most = most
     this.#placeOf = placeOf
@@ -270,7 +271,7 @@ class Best<Item> {
 
 type Row = ClusterFlowsJson['flows'][number]
 
-/** Order of flows, as one node sorts its own. Without a key, by host. */
+/** Returns the same sort key that a single node uses for its flows. Without `sort`, flows are ordered by node. */
 function placeOf({ sort }: FlowsRequest): (row: Row) => Place {
   const key = sort === undefined ? () => 0 : KEYS[sort]
   return (row) => [key(row), natural(row.host)]
@@ -286,8 +287,8 @@ const KEYS: Readonly<Record<SortKey, (flow: Row) => string | number>> = {
 }
 
 /**
- * A text that sorts as people expect, `h9` before `h10`: each number begins with a sign for its length. Made once for each text,
- * and compared by its bytes: a thousand names of accents that somebody has made up take a collator ten seconds.
+ * Builds a natural sort key (`h9` before `h10`) by prefixing each number with its length. Keys are computed once and
+ * compared bytewise, because `Intl.Collator` takes ten seconds for a thousand maliciously accented names.
  */
 function natural(text: string): string {
   return text

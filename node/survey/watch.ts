@@ -1,6 +1,6 @@
 /**
- * The cluster as it goes on, for `dpr top` and the console: asks all members once a second as long as somebody looks, however
- * many look, and not at all when nobody does. New events are fetched from those who say that they have some.
+ * Live cluster view for `dpr top` and the console. Polls all nodes once per second while at least one client is
+ * subscribed, regardless of the number of clients. Fetches events only from nodes that report new ones.
  */
 import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../api/control-api.ts'
 import { NodeError } from '../errors.ts'
@@ -9,29 +9,29 @@ import { ratesBetween } from './history.ts'
 import type { Survey } from './survey.ts'
 
 const ROUND_MS = 1_000
-/** Longest wait for a member: what others have to tell must not come late because of it. */
+/** Response timeout per node, so that one slow node does not delay the update. */
 const ANSWER_MS = 700
-/** Time for which a member's last account counts if it does not answer. */
+/** How long the last status report of an unresponsive node stays in use. */
 const KEPT_MS = 5_000
 const WATCHERS_MAX = 32
-/** Events that are fetched of each member: when somebody begins to look, and afterwards each second. */
+/** Number of events fetched per node in the first poll, and in each later poll. */
 const FIRST_EVENTS = 100
 const MORE_EVENTS = 200
-/** Events that are kept while somebody looks, and things that happened that are shown. */
+/** Maximum numbers of raw events kept, and of deduplicated events sent to clients. */
 const EVENTS_MAX = 2_048
 const HAPPENINGS_MAX = 200
 
 interface Moment {
-  /** Cluster without events, and with them: one value each, however many look. */
+  /** The cluster state without events (`live`) and with them (`whole`). All subscribers share these objects. */
   live: LiveJson
   whole: LiveJson
-  /** Number of events that had come by then since somebody looks. */
+  /** Total number of events received since polling started. */
   eventsEver: number
-  /** Version of the list of events, which grows with each change. */
+  /** Incremented whenever the event list changes. */
   eventsVersion: number
 }
 
-/** Latest account that a member gave of itself. */
+/** A node's latest status report. */
 interface Account {
   own: HostJson
   heardMs: number
@@ -51,11 +51,11 @@ export class ClusterWatch {
   #running = false
   #moment: Moment | undefined
   #waiting: (() => void)[] = []
-  /** Events as they came, which is not always their order, and their number altogether. */
+  /** Events in order of arrival, which is not always chronological. */
   #events: ClusterEventJson[] = []
   #eventsEver = 0
   readonly #accounts = new Map<string, Account>()
-  /** Latest event that was fetched of a member, and the time for which its daemon had been up. */
+  /** Per node, the last fetched event number and the daemon's uptime at that time. */
   readonly #told = new Map<string, { seq: number; uptimeMs: number }>()
 
   constructor({ survey, now }: WatchOptions) {
@@ -64,8 +64,8 @@ export class ClusterWatch {
   }
 
   /**
-   * The cluster now, and again with each round; a slow reader misses rounds.
-   * @throws NodeError E_CONTROL_FAILED while too many look; so does `followEvents`
+   * Yields the cluster state now and after every poll. A slow reader skips updates.
+   * @throws NodeError E_CONTROL_FAILED if there are too many subscribers; so does `followEvents`
    */
   follow(signal: AbortSignal): AsyncGenerator<LiveJson, void> {
     this.#refuseCrowd()
@@ -80,7 +80,7 @@ export class ClusterWatch {
     }
   }
 
-  /** The latest events of all members, no older than `withinMs`, then those that come. */
+  /** Yields the events of all nodes from the last `withinMs`, then new events as they arrive. */
   followEvents(signal: AbortSignal, withinMs = Infinity): AsyncGenerator<ClusterEventJson[], void> {
     this.#refuseCrowd()
     return this.#followEvents(signal, withinMs)
@@ -98,8 +98,10 @@ export class ClusterWatch {
 
   #refuseCrowd(): void {
     if (this.#watchers < WATCHERS_MAX) return
-    const remedy = 'close one of them, or ask another node'
-    throw new NodeError('E_CONTROL_FAILED', `${WATCHERS_MAX} others look at the cluster already`, { remedy })
+    const remedy = 'close a console or dpr top session, or use another node'
+    throw new NodeError('E_CONTROL_FAILED', `${WATCHERS_MAX} clients are already watching the cluster on this node`, {
+      remedy,
+    })
   }
 
   async *#moments(signal: AbortSignal): AsyncGenerator<Moment, void> {
@@ -138,7 +140,7 @@ export class ClusterWatch {
   async #run(): Promise<void> {
     while (this.#watchers > 0) {
       const beganMs = this.#now()
-      // A daemon that is ending has no view any more; whoever looks keeps the last one.
+      // Polling fails while the daemon shuts down. Subscribers keep the last state.
       await this.#round().catch(() => undefined)
       for (const wake of this.#waiting.splice(0)) wake()
       const leftMs = Math.max(0, beganMs + ROUND_MS - this.#now())
@@ -167,7 +169,10 @@ export class ClusterWatch {
     }
   }
 
-  /** Host with its latest account. A busy member answers late now and then: what it said a moment ago still holds. */
+  /**
+   * Adds rates to a node's report. A busy node sometimes responds late, so a recent report is reused if there is no new
+   * one.
+   */
   #known(host: ClusterHostJson): ClusterHostJson {
     const nowMs = this.#now()
     const before = this.#accounts.get(host.id)
@@ -176,7 +181,7 @@ export class ClusterWatch {
       if (before === undefined || isGone || nowMs - before.heardMs > KEPT_MS) return { ...host, perSecond: null }
       return { ...host, own: before.own, silent: null, perSecond: before.perSecond }
     }
-    // Members keep an answer for a moment, and give it to several.
+    // Nodes cache their status report briefly, so the same report can arrive twice.
     const isSame = before?.own.uptimeMs === host.own.uptimeMs
     const perSecond = isSame ? before.perSecond : ratesOf(before?.own, host.own)
     this.#accounts.set(host.id, { own: host.own, heardMs: nowMs, perSecond })
@@ -189,7 +194,7 @@ export class ClusterWatch {
         const { id, own } = host
         if (own === null) return []
         const told = this.#told.get(id)
-        // The events of a new daemon count from one.
+        // Event numbers start at 1 again after a daemon restart.
         const isNew = told === undefined || own.uptimeMs < told.uptimeMs
         if (!isNew && own.lastEvent <= told.seq) return []
         const [after, latest] = isNew ? [0, FIRST_EVENTS] : [told.seq, MORE_EVENTS]
@@ -207,7 +212,10 @@ export class ClusterWatch {
   }
 }
 
-/** Rates by the member's own clock, so that a late answer is no burst; null at first, and after a restart. */
+/**
+ * Computes rates from the node's own uptime, so that a late response does not look like a burst. Returns null for the
+ * first report and after a restart.
+ */
 function ratesOf(before: HostJson | undefined, own: HostJson): RatesJson | null {
   if (before === undefined || own.uptimeMs <= before.uptimeMs) return null
   const totals = ({ counters, packets }: HostJson): RatesJson => ({ ...counters, packets })
