@@ -24,7 +24,7 @@ export function put32(bytes: Uint8Array, offset: number, value: number): void {
 export function parseIpv4(text: string): number {
   const match = /^(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})$/.exec(text)
   const parts = match?.slice(1).map(Number) ?? []
-  if (parts.length !== 4 || parts.some((part) => part > 255)) throw new RangeError(`"${text}" is no IPv4 address`)
+  if (parts.length !== 4 || parts.some((part) => part > 255)) throw new RangeError(`"${text}" is not an IPv4 address`)
   return ((parts[0]! << 24) | (parts[1]! << 16) | (parts[2]! << 8) | parts[3]!) >>> 0
 }
 
@@ -39,6 +39,6 @@ export function formatMac(mac: Uint8Array): string {
 
 /** "02:00:00:00:00:01" → 6 bytes. Throws RangeError on anything else. */
 export function parseMac(text: string): Uint8Array {
-  if (!/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i.test(text)) throw new RangeError(`"${text}" is no MAC address`)
+  if (!/^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i.test(text)) throw new RangeError(`"${text}" is not a MAC address`)
   return Uint8Array.from(text.split(':'), (part) => parseInt(part, 16))
 }

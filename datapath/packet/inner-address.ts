@@ -29,7 +29,7 @@ export const INNER_RANGE_IPV6 = 'a000::/3'
 export function innerAddressOf(own: string): string {
   if (!isIpv6Text(own)) return formatIpv4(innerIpv4Of(parseIpv4(own)))
   const bytes = parseIpv6(own)
-  if (bytes === undefined) throw new RangeError(`"${own}" is no IPv6 address`)
+  if (bytes === undefined) throw new RangeError(`"${own}" is not an IPv6 address`)
   bytes[0] = (bytes[0]! & 0x1f) | 0xa0
   return formatIpv6(bytes)
 }

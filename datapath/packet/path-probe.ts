@@ -1,19 +1,19 @@
 /**
- * The packet by which one engine asks another whether the way of redirected packets is open, and the answer. It is an IPv4
- * packet from a node address to a published address (by `nat`: to the other node address), so that steering, device and core
- * treat it as they treat a redirected one; its protocol is 253, set aside for experiments (RFC 3692, 2.1).
+ * Wire format of path probes and their replies, with which a node checks that redirected packets reach a peer. A probe
+ * is an IPv4 packet from the node IP to a VIP (in NAT mode, to the peer's node IP), so it passes the same filters,
+ * device and rules as a redirected packet. It uses the experimental IP protocol 253 (RFC 3692, 2.1).
  *
  *   0  IPv4 header, DF set                      20 bytes
  *  20  magic 0x6450 | version 1 | flags          4
- *  24  nonce of the asker's engine               4
- *  28  sequence                                  4
- *  32  bytes on the wire that this one fills     2   tunnelled: outer header included
+ *  24  nonce of the probing datapath             4
+ *  28  sequence number                           4
+ *  32  size of the probe on the wire             2   includes the outer header if tunneled
  *  34  zero                                      2
- *  36  tag: SipHash of the 16 bytes before and of the node addresses of sender and receiver, keyed by the cluster
- *  44  padding of size probes
+ *  36  tag: SipHash of the previous 16 bytes and of the sender's and receiver's node IPs, with a cluster key
+ *  44  padding (MTU probes only)
  *
- * An answer repeats its probe but for the flag. The tag binds both ends: nobody without the key can make an engine
- * answer or believe, and a probe that is replayed to a third host is nobody's.
+ * A reply repeats the probe with `PROBE_ANSWER` set. The tag authenticates both ends: probes and replies cannot be
+ * forged without the key, and a probe that is replayed to a third node is rejected.
  */
 import { sipHash4, sipHashHigh, type SipKey } from './siphash.ts'
 import { put16, put32, u16, u32 } from './bytes.ts'
@@ -23,13 +23,16 @@ import { PROTOCOL_PROBE, type IpView } from './ip-view.ts'
 
 export const PROBE_BYTES = 44
 export const PROBE_ANSWER = 1
-/** Flag of a probe that travelled in a tunnel, and of the answer to one. */
+/** Flag: the probe was tunneled. Its reply has the flag too. */
 export const PROBE_IPIP = 2
-/** Flag of an asker that doubts the way here: answer by every way, or loss on the way back would be taken for loss there. */
+/**
+ * Flag: reply on all paths. Set when the path is suspect, so that loss on the return path is not blamed on the forward
+ * path.
+ */
 export const PROBE_EVERY_WAY = 4
-/** Flag of a probe that asks for the size, not for the way. */
+/** Flag: this is a path MTU probe, not a reachability probe. */
 export const PROBE_SIZE = 8
-/** Flag of a probe that went to a node address, where the destination of redirected packets is put back. */
+/** Flag: this is a NAT mode probe, addressed to the peer's node IP. */
 export const PROBE_NAT = 16
 const FLAGS = PROBE_ANSWER | PROBE_IPIP | PROBE_EVERY_WAY | PROBE_SIZE | PROBE_NAT
 
@@ -38,7 +41,7 @@ const MAGIC = 0x6450
 const VERSION = 1
 const TTL = 64
 
-/** Content of a probe. Filled again for every packet that arrives, so that reading allocates nothing. */
+/** Fields of a probe. The object is reused for every received packet to avoid allocations. */
 export interface PathProbe {
   flags: number
   nonce: number
@@ -48,9 +51,10 @@ export interface PathProbe {
 }
 
 /**
- * Returns a probe or answer as an IPv4 packet.
- * @param source node address of the sender; @param receiver node address of the receiver
- * @param published address that the receiver steers, or its node address
+ * Builds a probe or reply as an IPv4 packet.
+ * @param source node IP of the sender
+ * @param receiver node IP of the receiver
+ * @param published destination address: a VIP that the receiver steers, or its node IP
  */
 export function writePathProbe(
   key: SipKey,
@@ -82,9 +86,9 @@ export function writePathProbe(
 }
 
 /**
- * Reads what somebody says is a probe.
- * @param receiver our node address
- * @returns false when the packet is no probe, or not of this cluster; `into` is valid only after true
+ * Parses and authenticates a probe or reply.
+ * @param receiver this node's IP
+ * @returns false if the packet is not a valid probe from this cluster; `into` is filled only on success
  */
 export function readPathProbe(
   key: SipKey,
@@ -106,7 +110,7 @@ export function readPathProbe(
   return true
 }
 
-/** Computes a tag. @returns its low half; the high one is what `sipHashHigh` gives */
+/** Computes the authentication tag. @returns its low 32 bits; `sipHashHigh` returns the high 32 bits */
 function tagOf(key: SipKey, bytes: Uint8Array, at: number, source: number, receiver: number): number {
   const low = sipHash4(key, u32(bytes, at), u32(bytes, at + 4), u32(bytes, at + 8), u32(bytes, at + 12))
   return sipHash4(key, low, sipHashHigh(), source, receiver)

@@ -1,12 +1,12 @@
 /**
- * Packets to a client whose connection has nobody at its other end any more.
+ * Builds the TCP segments that close a client's connection when its backend is gone. There are three kinds:
  *
- *   RST        no ACK, and as its sequence exactly what the client awaits next (RFC 9293, 3.5.2 and 3.10.7.4). Inside the
- *              window but not exact, the client asks back with an ACK (RFC 5961, 3.2), and the answer to that is exact
- *   question   where nobody knows what the client awaits: an empty segment with any sequence. Outside the window, as
- *              nearly every sequence is, it changes nothing, and the client's answer says what it awaits (RFC 9293,
- *              3.10.7.4: "an acknowledgment should be sent in reply")
- *   refusal    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1)
+ *   `reset`      a RST without ACK, with exactly the sequence number that the client expects (RFC 9293, 3.5.2 and 3.10.7.4).
+ *                If the number is only within the window, the client sends a challenge ACK (RFC 5961, 3.2), which gives the
+ *                exact number for the next RST.
+ *   `question`   an empty ACK with an arbitrary sequence number, used if the expected number is unknown. It is almost always
+ *                outside the window, so the client just replies with an ACK that reveals the number (RFC 9293, 3.10.7.4).
+ *   `refusal`    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1).
  */
 import { put16, put32 } from './bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
@@ -21,9 +21,9 @@ const FLAGS = { reset: TCP_RST, question: TCP_ACK, refusal: TCP_RST | TCP_ACK } 
 export type ResetKind = keyof typeof FLAGS
 
 /**
- * Writes a RST of IPv4, or a question.
- * @param ports of the flow: the client's in the upper half, the published one in the lower
- * @param sequence for a refusal, the acknowledgement number
+ * Writes an IPv4 segment of the given kind.
+ * @param ports client port in the upper 16 bits, service port in the lower 16 bits
+ * @param sequence sequence number; for a `refusal`, the acknowledgment number
  */
 export function writeReset(
   bytes: Uint8Array,
@@ -37,7 +37,7 @@ export function writeReset(
   bytes.fill(0, at, at + RESET_BYTES)
   bytes[at] = 0x45
   put16(bytes, at + 2, RESET_BYTES)
-  // The packet is never fragmented, hence it has no id (RFC 6864, 4.1).
+  // DF is set, so the IP ID can stay 0 (RFC 6864, 4.1).
   bytes[at + 6] = 0x40
   bytes[at + 8] = TTL
   bytes[at + 9] = PROTOCOL_TCP
@@ -47,7 +47,7 @@ export function writeReset(
   writeSegment(bytes, at, IP_BYTES, ports, sequence, kind)
 }
 
-/** Writes a RST of IPv6, or a question, around the addresses, which are in their places. */
+/** Writes an IPv6 segment of the given kind. The caller must already have written both addresses. */
 export function writeIpv6Reset(bytes: Uint8Array, at: number, ports: number, sequence: number, kind: ResetKind): void {
   bytes.fill(0, at, at + 8)
   bytes[at] = 0x60
@@ -71,7 +71,7 @@ function writeSegment(
   put16(bytes, tcpAt + 2, ports >>> 16)
   put32(bytes, tcpAt + (kind === 'refusal' ? 8 : 4), sequence)
   bytes[tcpAt + 12] = (TCP_BYTES / 4) << 4
-  // A segment without ACK would be dropped unseen.
+  // A `question` needs the ACK flag, or the client would drop it silently.
   bytes[tcpAt + 13] = FLAGS[kind]
   const sum = addWords(pseudoHeaderSum(bytes, at, PROTOCOL_TCP, TCP_BYTES), bytes, tcpAt, TCP_BYTES)
   put16(bytes, tcpAt + 16, ~fold(sum) & 0xffff)

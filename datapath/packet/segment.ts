@@ -1,7 +1,7 @@
 /**
- * Treatment of packets that do not fit a tunnel as they are: a super-packet is cut into TCP segments (the kernel's own TSO,
- * done by hand), a packet that may be fragmented is (RFC 791, 3.2), and a sender that forbade it, as all of IPv6 do, is told
- * the right size (RFC 1191, section 4; RFC 4443, 3.2).
+ * Handles packets that exceed the tunnel MTU. A GSO packet is split into TCP segments in software. A packet without DF
+ * is fragmented (RFC 791, 3.2). For a packet with DF, or an IPv6 packet, the sender gets an ICMP error with the MTU
+ * (RFC 1191, section 4; RFC 4443, 3.2).
  */
 import { put16, put32, u32 } from './bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
@@ -20,23 +20,24 @@ const TCP_PSH = 0x08
 const TCP_CWR = 0x80
 const ICMP_HEADER_BYTES = 8
 const IPV4_HEADER_BYTES = 20
-/** Largest ICMP error: it quotes as much as fits into 576 bytes (RFC 1812, 4.3.2.3). */
+/** Maximum size of an ICMP error, including the quoted packet (RFC 1812, 4.3.2.3). */
 const ICMP_BYTES_MAX = 576
 const ICMP_TTL = 64
-/** Size that every link carries (RFC 8200, 5), and the largest of an error. */
+/** Minimum IPv6 link MTU (RFC 8200, 5), and the maximum size of an ICMPv6 error. */
 export const IPV6_MTU_MIN = 1_280
 const PACKET_TOO_BIG = 2
 export const TOO_BIG_HEADER_BYTES = IPV6_HEADER_BYTES + ICMP_HEADER_BYTES
 
-/** Number of TCP segments of a super-packet. */
+/** Number of TCP segments in a GSO packet. */
 export function segmentCount(view: IpView, gsoBytes: number): number {
   return Math.max(1, Math.ceil(view.tcpPayloadBytes / gsoBytes))
 }
 
 /**
- * Writes IP and TCP header of one segment; its payload stays where it is (`view.offset` + headers + index × gsoBytes).
- * Sequence grows by what went before, IP id by one each, FIN and PSH only stay on the last segment, CWR on the first.
- * @returns bytes of header written
+ * Writes the IP and TCP headers of one segment. The payload is not copied; it stays at `view.offset` + headers + index
+ * × gsoBytes. The sequence number and IP ID advance with each segment. FIN and PSH are kept only on the last segment,
+ * and CWR only on the first.
+ * @returns number of header bytes written
  */
 export function writeSegmentHeader(
   bytes: Uint8Array,
@@ -73,25 +74,26 @@ export function writeSegmentHeader(
 }
 
 /**
- * Completes a partial checksum in place: the field already holds the pseudo-header's sum.
- * @param start where the sum begins, `field` where it is stored; both counted from the start of `bytes`
- * @param end behind the packet's last byte
+ * Completes a partial checksum in place. The checksum field must already hold the pseudo-header sum.
+ * @param start offset in `bytes` at which summing starts
+ * @param field offset of the checksum field
+ * @param end offset after the packet's last byte
  */
 export function completeChecksum(bytes: Uint8Array, start: number, field: number, end: number): void {
   const checksum = ~fold(addWords(0, bytes, start, end - start)) & 0xffff
   put16(bytes, field, checksum === 0 ? 0xffff : checksum)
 }
 
-/** Payload bytes per fragment: what fits, in units of 8 (RFC 791). */
+/** Maximum payload per fragment, rounded down to a multiple of 8 bytes (RFC 791). */
 export function fragmentPayloadBytes(view: IpView, mtu: number): number {
   return (mtu - view.headerBytes) & ~7
 }
 
 /**
- * Writes the IP header of one fragment; its payload stays where it is. Options are repeated in every fragment, which
- * RFC 791 demands for those with the copied bit and allows receivers to ignore for the rest. An IPv6 packet must be a fragment
- * already, with no other extension header.
- * @returns bytes of header written
+ * Writes the IP header of one fragment. The payload is not copied. All options are repeated in every fragment: RFC 791
+ * requires this for options with the copied bit, and receivers may ignore the others. An IPv6 packet must already be a
+ * fragment and have no other extension header.
+ * @returns number of header bytes written
  */
 export function writeFragmentHeader(
   bytes: Uint8Array,
@@ -118,10 +120,10 @@ export function writeFragmentHeader(
 }
 
 /**
- * Writes ICMP "fragmentation needed and DF set" (type 3, code 4) to the packet's source, quoting the packet.
- * @param mtu the largest packet that would have passed, bytes
- * @param from address of this host
- * @returns length of the ICMP packet, IP header included
+ * Writes an ICMP "fragmentation needed and DF set" error (type 3, code 4) to the packet's source, quoting the packet.
+ * @param mtu MTU to report, in bytes
+ * @param from source address of the error
+ * @returns length of the ICMP packet, including the IP header
  */
 export function writeFragmentationNeeded(
   bytes: Uint8Array,
@@ -152,10 +154,10 @@ export function writeFragmentationNeeded(
 }
 
 /**
- * Writes the headers of ICMPv6 "packet too big" to the packet's source, in the name of its destination, which is this host's:
- * it may have no other address of IPv6. The quoted packet follows as it is.
- * @param mtu the largest packet that would have passed, bytes
- * @returns how much of the packet is quoted
+ * Writes the headers of an ICMPv6 "packet too big" error to the packet's source. The error is sent from the packet's
+ * destination address, because this host may have no other IPv6 address. The caller appends the quoted packet.
+ * @param mtu MTU to report, in bytes
+ * @returns number of bytes to quote
  */
 export function writePacketTooBig(bytes: Uint8Array, view: IpView, mtu: number, out: Uint8Array, at: number): number {
   const quoted = Math.min(view.totalBytes, IPV6_MTU_MIN - TOO_BIG_HEADER_BYTES)

@@ -1,9 +1,9 @@
 /**
- * SipHash-2-4 (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012): the one keyed hash of the cluster.
+ * SipHash-2-4 (Aumasson and Bernstein, "SipHash: a fast short-input PRF", 2012), the cluster-wide keyed hash.
  *
- * The key comes from the cluster key, so clients cannot choose which host or which bucket their packets meet. 64-bit
- * words are kept as pairs of 32-bit integers, since BigInt would allocate for every packet. HalfSipHash, at the end, is for
- * tables that live in one process.
+ * Its key is derived from the cluster key, so clients cannot choose the node or bucket that their packets hash to.
+ * 64-bit words are stored as pairs of 32-bit integers, because BigInt would allocate for every packet. HalfSipHash, at
+ * the end of this file, is used for process-local tables.
  */
 
 /** A 128-bit key as four 32-bit words, little-endian: k0 low, k0 high, k1 low, k1 high. */
@@ -14,7 +14,7 @@ export interface HalfSipKey {
   readonly low: number
   readonly high: number
 }
-/** Second half of HalfSipHash's state before the key, and the last block of a message of 16 bytes, which is the length. */
+/** HalfSipHash constants: the initial values of v2 and v3, and the final (length) block of a 16-byte message. */
 const HALF_V2 = 0x6c796765
 const HALF_V3 = 0x74656462
 const HALF_LAST_BLOCK = 16 << 24
@@ -163,25 +163,25 @@ export function sipHashBytes(key: SipKey, bytes: Uint8Array): number {
   return end()
 }
 
-/** A key for one purpose, from a secret that serves others: SipHash is a pseudo-random function of its input. */
+/** Derives a key for one purpose from a shared secret, using SipHash as a PRF. */
 export function halfSipKey(secret: SipKey, purpose: number): HalfSipKey {
   const low = sipHash4(secret, purpose, 0, 0, 0)
   return { low, high: sipHashHigh() }
 }
 
 /**
- * HalfSipHash-1-3 (Aumasson and Bernstein's SipHash with 32-bit words; Linux' `hsiphash` on 32-bit machines): the keyed
- * hash of tables that live in one process. Its values never leave it, and its key comes from a secret, so nobody can aim
- * at a bucket; what several hosts must agree on uses SipHash, which costs six times as much in JavaScript.
+ * HalfSipHash-1-3 (SipHash with 32-bit words, as in Linux's `hsiphash` on 32-bit machines), the keyed hash for
+ * process-local tables. Its key is secret and its output never leaves the process, so an attacker cannot target a
+ * bucket. Hashes that nodes must agree on use SipHash, which is six times slower in JavaScript.
  *
- * @returns the hash of four 32-bit words as 16 little-endian bytes; a signed integer
+ * @returns the hash of four 32-bit words (16 little-endian bytes), as a signed integer
  */
 export function halfSipHash4({ low, high }: HalfSipKey, w0: number, w1: number, w2: number, w3: number): number {
   let a = low
   let b = high
   let c = HALF_V2 ^ low
   let d = HALF_V3 ^ high
-  // Five blocks of one round each, then three rounds to finish; a loop would cost as much again.
+  // Five blocks with one round each, then three finalization rounds. A separate loop would double the cost.
   for (let i = 0; i < 8; i++) {
     const word = i === 0 ? w0 : i === 1 ? w1 : i === 2 ? w2 : i === 3 ? w3 : i === 4 ? HALF_LAST_BLOCK : 0
     d ^= word

@@ -1,12 +1,12 @@
 /**
- * Says "this address is at my MAC" by ARP, when due and when asked (RFC 826; gratuitous forms RFC 5227, section 3). Pure:
- * ARP frames and the time in, ARP frames out.
+ * Announces VIPs with gratuitous ARP and answers ARP requests for them (RFC 826; RFC 5227, section 3). No I/O: it takes
+ * frames and the current time, and returns frames to send.
  *
- * The RFC wants two announcements, two seconds apart, and allows shorter times where the network is fast (section 2.2). This
- * host sends more, and faster, since clients wait for a takeover. None of them answers a claim of somebody else: that is a
- * defence, and has limits of its own.
+ * RFC 5227 specifies two announcements two seconds apart, and allows shorter intervals on fast networks (section 2.2).
+ * DPR sends more announcements at shorter intervals to speed up failover. Defending a VIP against a conflicting host
+ * has a separate rate limit.
  *
- * The kernel itself is silent about published addresses (arp_ignore); if daemon or worker dies, so do the answers.
+ * The kernel does not answer ARP for VIPs (arp_ignore), so the replies stop if the daemon or its worker dies.
  */
 import {
   ARP_REPLY,
@@ -19,39 +19,39 @@ import {
 } from '../packet/arp.ts'
 
 /**
- * DEFEND_INTERVAL of RFC 5227: a host that keeps its address whatever happens (section 2.4, c) answers a stranger's claim by
- * one announcement, and no other claim within this time. Two hosts that defended themselves each time would never end.
+ * DEFEND_INTERVAL from RFC 5227 (section 2.4, c). The VIP owner answers a conflicting announcement with at most one
+ * gratuitous ARP per interval. Otherwise two hosts would keep answering each other forever.
  */
 const DEFEND_INTERVAL_MS = 10_000
 
-/** A link on which addresses are announced. */
+/** An interface on which VIPs are announced. */
 export interface AnnouncerLink {
   mac: Uint8Array
-  /** MACs of this host's other links, which may be on the same wire. */
+  /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
-  /** On-link routers, which must learn an address first of all; looked up when they are to be told. */
+  /** On-link gateways, which most urgently need to learn the VIP's new MAC. Looked up at announcement time. */
   gateways: readonly number[]
 }
 
-/** Times at which an address is announced. */
+/** Gratuitous ARP schedule. */
 export interface AnnounceSchedule {
-  /** Times after an address was taken over, ms; the first is usually 0. */
+  /** Times of the initial announcements, in ms after taking over the VIP. The first is usually 0. */
   scheduleMs: readonly number[]
-  /** Interval of all later announcements, for ever, because switches age their tables, ms. */
+  /** Interval in ms of the periodic announcements that follow, which keep switch MAC tables from aging out. */
   everyMs: number
 }
 
 export interface ArpOutcome {
   /** Frame to send on the link, if any. */
   answer?: Uint8Array
-  /** An address of ours that somebody else claims, with that one's MAC. */
+  /** An address conflict: one of this node's VIPs, and the MAC of the other host that announces it. */
   conflict?: { address: number; mac: Uint8Array }
 }
 
-/** An address to be announced now. */
+/** A VIP whose announcement is due. */
 export interface DueAddress {
   address: number
-  /** Whether the address was taken over lately: routers are to be told in particular. */
+  /** True during the initial announcements after a takeover, when the gateways are also notified directly. */
   isEarly: boolean
 }
 
@@ -62,7 +62,7 @@ interface Announced {
   defendedMs: number
 }
 
-/** The addresses that this host announces on a link, and when: the same for ARP and for neighbour discovery. */
+/** The VIPs announced on one interface and their announcement schedule. Used for both ARP and NDP. */
 export class AnnouncedAddresses {
   readonly #scheduleMs: readonly number[]
   readonly #everyMs: number
@@ -77,7 +77,7 @@ export class AnnouncedAddresses {
     return this.#addresses.has(address)
   }
 
-  /** Takes the set of addresses that this host announces from now on. */
+  /** Sets the VIPs to announce. */
   update(addresses: ReadonlySet<number>, nowMs: number): void {
     for (const address of this.#addresses.keys()) if (!addresses.has(address)) this.#addresses.delete(address)
     for (const address of addresses) {
@@ -91,7 +91,7 @@ export class AnnouncedAddresses {
     }
   }
 
-  /** Makes everything due anew, after an interruption (a lapsed lease). */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
   restart(nowMs: number): void {
     for (const state of this.#addresses.values()) {
       state.sinceMs = nowMs
@@ -100,7 +100,7 @@ export class AnnouncedAddresses {
     }
   }
 
-  /** Returns the addresses that are due; they count as announced. */
+  /** Returns the VIPs whose announcement is due, and advances their schedule. */
   due(nowMs: number): DueAddress[] {
     const due: DueAddress[] = []
     for (const [address, state] of this.#addresses) {
@@ -113,14 +113,14 @@ export class AnnouncedAddresses {
     return due
   }
 
-  /** When something is due next; Infinity if nothing is announced. */
+  /** Time of the next announcement; Infinity if there are no VIPs. */
   nextMs(): number {
     let next = Infinity
     for (const state of this.#addresses.values()) next = Math.min(next, state.nextMs)
     return next
   }
 
-  /** Notes that a stranger claims an address. @returns whether it is to be announced once in defence */
+  /** Records an address conflict. @returns whether to defend the VIP with one announcement */
   defend(address: number, nowMs: number): boolean {
     const state = this.#addresses.get(address)
     if (state === undefined || nowMs - state.defendedMs < DEFEND_INTERVAL_MS) return false
@@ -138,17 +138,17 @@ export class Announcer {
     this.#addresses = new AnnouncedAddresses(schedule)
   }
 
-  /** Takes the set of addresses that this host announces from now on. */
+  /** Sets the VIPs to announce. */
   update(addresses: ReadonlySet<number>, nowMs: number): void {
     this.#addresses.update(addresses, nowMs)
   }
 
-  /** Makes everything due anew, after an interruption (a lapsed lease). */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
   restart(nowMs: number): void {
     this.#addresses.restart(nowMs)
   }
 
-  /** Frames that are due. */
+  /** Returns the announcement frames that are due. */
   due(nowMs: number): Uint8Array[] {
     const due = this.#addresses.due(nowMs)
     const { mac } = this.#link
@@ -160,12 +160,15 @@ export class Announcer {
     ])
   }
 
-  /** When frames are due next; Infinity if nothing is announced. */
+  /** Time of the next announcement; Infinity if there are no VIPs. */
   nextMs(): number {
     return this.#addresses.nextMs()
   }
 
-  /** Takes a frame that arrived on the link, and says what to do about it. Only for frames to our own MAC or to everybody. */
+  /**
+   * Handles a received ARP frame and returns any reply or conflict. Pass only broadcast frames and frames to this
+   * host's MAC.
+   */
   receive(frame: Uint8Array, nowMs: number): ArpOutcome {
     const { mac } = this.#link
     const message = parseArp(frame)

@@ -1,13 +1,14 @@
 /**
- * A greeting goes to an anycast address by way of the routers, so whoever gets it announces that address, too: clusters that
- * do so by mistake hear of each other. It is an ICMP message of a type for experiments (RFC 4727, section 4), which kernels
- * ignore.
+ * Detects another cluster that announces the same anycast VIP by mistake. A node sends a beacon (`greeting`) to the VIP
+ * through the routers, so any host that receives it must also be announcing the VIP. The beacon is an ICMP message with
+ * an experimental type (RFC 4727, section 4), which kernels ignore.
  *
  *   0  type 253, code 0, checksum     4
  *   4  magic "dpr1"                   4
- *   8  tag                            8   SipHash of the address, keyed by the cluster
+ *   8  tag                            8   SipHash of the VIP, with a cluster key
  *
- * It leaves with the highest TTL, and from more than a few routers away none is believed (RFC 5082): anybody could send it.
+ * Beacons from other clusters cannot be authenticated. They are therefore sent with TTL 255 and ignored if they come
+ * from more than a few hops away (GTSM, RFC 5082).
  */
 import { formatIpv4, parseIpv4, put16, put32, u16, u32 } from '../packet/bytes.ts'
 import { addWords, fold, setIpv4Checksum } from '../packet/checksum.ts'
@@ -26,23 +27,26 @@ const ROUTERS_MAX = 16
 const PACKET_BYTES_MAX = 256
 const PACKETS_PER_LOOK_MAX = 512
 const SOCKADDR_IN_BYTES = 16
-/** Nobody's address (RFC 5737): the way there is that to the routers. The kernel would find the anycast address on this host. */
+/**
+ * Documentation address (RFC 5737) used to route the beacon to the gateway. The VIP itself would be routed to this
+ * host.
+ */
 const BEYOND = parseIpv4('192.0.2.1')
 const SOL_RAW = 255
 const ICMP_FILTER = 1
-/** Filter of ICMP types: bits that are set are types that are not wanted, here all that have a bit. */
+/** ICMP type filter. A set bit blocks a type, so this blocks types 0 to 31. */
 const FILTER = 0xffff_ffff
 const CLOSED = -1
 
-/** Somebody who gets packets of an anycast address, and has no key of this cluster. */
+/** A host that uses the same anycast VIP but does not have this cluster's key. */
 export interface ForeignAnnouncer {
-  /** The anycast address. */
+  /** The anycast VIP. */
   address: string
-  /** Address from which the greeting came. */
+  /** Source address of the beacon. */
   from: string
 }
 
-/** Returns a greeting as an IPv4 packet. @param key of the cluster */
+/** Builds a beacon as an IPv4 packet. @param key the cluster's key */
 export function greeting(source: number, address: number, key: SipKey): Uint8Array {
   const bytes = new Uint8Array(HEADER_BYTES + GREETING_BYTES)
   bytes[0] = 0x45
@@ -61,10 +65,10 @@ export function greeting(source: number, address: number, key: SipKey): Uint8Arr
 }
 
 /**
- * Reads a greeting of another cluster.
+ * Parses a beacon from another cluster.
  * @param bytes an IPv4 packet
- * @param keys of this cluster
- * @returns undefined: no greeting, or one of our own cluster
+ * @param keys this cluster's keys
+ * @returns undefined if the packet is not a beacon or comes from this cluster
  */
 export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]): ForeignAnnouncer | undefined {
   const view = new IpView()
@@ -80,7 +84,7 @@ export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]):
   return isOurs ? undefined : { address: formatIpv4(view.destination), from: formatIpv4(view.source) }
 }
 
-/** Sends greetings, and hears those of others from the first one sent. Whatever fails is tried again with the next one. */
+/** Sends and receives beacons. The sockets are opened by the first send, and a failure is retried on the next send. */
 export class Greetings {
   readonly #memory = new libc.NativeMemory(PACKET_BYTES_MAX + SOCKADDR_IN_BYTES)
   readonly #nodeAddress: number
@@ -102,7 +106,7 @@ export class Greetings {
     libc.sendto(this.#sending, this.#memory.address, packet.length, libc.MSG_DONTWAIT, to, SOCKADDR_IN_BYTES)
   }
 
-  /** Returns the senders of other clusters' greetings that have come since the last look. */
+  /** Returns the senders of the beacons received from other clusters since the last call. */
   hear(keys: readonly SipKey[]): ForeignAnnouncer[] {
     const found: ForeignAnnouncer[] = []
     for (let i = 0; i < PACKETS_PER_LOOK_MAX && this.#hearing !== CLOSED; i++) {

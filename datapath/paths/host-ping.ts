@@ -1,7 +1,8 @@
 /**
- * Asks whether a host lives that is on no segment with us, from the main thread: by ICMP echo, and if that stays without
- * an answer, by a TCP connection to its gossip port. Accepted or refused, the host lives. ICMP "protocol unreachable",
- * the answer of its kernel to a tunnel that nobody takes, says so too.
+ * Checks whether a host outside the local L2 segments is up. It runs on the main thread. It sends an ICMP echo request
+ * and, if there is no reply, connects to the host's gossip port over TCP. An accepted or refused connection proves that
+ * the host is up. So does ICMP "protocol unreachable", which the host's kernel sends for tunnel packets when no daemon
+ * is running.
  */
 import { randomInt } from 'node:crypto'
 import { connect, isIPv4 } from 'node:net'
@@ -10,27 +11,30 @@ import { PROTOCOL_ICMP } from '../packet/ip-view.ts'
 import { ECHO_BYTES, readIcmpSign, writeEcho } from '../packet/icmp.ts'
 import * as libc from '../linux/libc.ts'
 
-/** Outcome of a ping. `refuses`: the host lives, its daemon does not. `failed`: the host could not be asked. */
+/** Result of a ping. `refuses`: the host is up but its daemon is not. `failed`: the probe could not be sent. */
 export type PingResult = 'answers' | 'refuses' | 'silent' | 'failed'
 
 export interface PingedHost {
-  /** Address of IPv4, or of IPv6, which is asked by TCP alone. */
+  /** IPv4 or IPv6 address. An IPv6 host is probed only over TCP. */
   address: string
-  /** Port of the host's gossip. */
+  /** The host's gossip port. */
   port: number
 }
 
 const LOOK_EVERY_MS = 10
 const PACKETS_PER_LOOK_MAX = 64
-/** Head start of the echo: most hosts answer it, and a TCP connection is a stranger to whoever accepts it. */
+/**
+ * Delay before the TCP probe. Most hosts answer the echo request, and the peer would see the TCP probe as an
+ * unauthenticated connection.
+ */
 const ECHO_FIRST_MS = 300
 const PACKET_BYTES_MAX = 256
 const SOCKADDR_IN_BYTES = 16
 const SOL_RAW = 255
 const ICMP_FILTER = 1
-/** Filter of ICMP types: set bits are types that are not wanted, all but echo reply (0) and destination unreachable (3). */
+/** ICMP type filter. A set bit blocks a type; only echo reply (0) and destination unreachable (3) pass. */
 const FILTER = ~((1 << 0) | (1 << 3))
-/** Errors by which we could not send, which says nothing about the host. */
+/** Local send errors, which say nothing about the remote host. */
 const NOT_ASKED = new Set([
   'ENETUNREACH',
   'ENETDOWN',
@@ -52,7 +56,7 @@ export class HostPing {
   #fd = -1
   #timer: NodeJS.Timeout | undefined
 
-  /** Asks whether a host lives. Never rejects. */
+  /** Checks whether a host is up. Never rejects. */
   async ask({ address: host, port }: PingedHost, timeoutMs: number): Promise<PingResult> {
     const address = isIPv4(host) ? parseIpv4(host) : undefined
     const tcp = new AbortController()
@@ -63,7 +67,7 @@ export class HostPing {
     const echoed = address !== undefined && this.#echo(address)
     const later = setTimeout(
       () => {
-        // A connection that fails at once leaves the echo the rest of its time.
+        // If the TCP probe fails immediately, keep waiting for the echo reply.
         tcpSign(host, port, tcp.signal, (sign) => {
           if (sign === 'answers' || sign === 'refuses' || (sign === 'failed' && !echoed)) end(sign)
         })
@@ -103,7 +107,7 @@ export class HostPing {
     this.#fd = -1
   }
 
-  /** Sends an echo request. @returns whether it left */
+  /** Sends an echo request. @returns whether it was sent */
   #echo(address: number): boolean {
     if (this.#fd < 0) return false
     const { bytes } = this.#memory
@@ -128,7 +132,7 @@ export class HostPing {
   }
 }
 
-/** Tries to connect, and says once what came of it. */
+/** Attempts a TCP connection and reports the result once. */
 function tcpSign(host: string, port: number, signal: AbortSignal, done: (result: PingResult) => void): void {
   if (signal.aborted) return
   const socket = connect({ host, port })

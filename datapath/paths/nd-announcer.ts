@@ -1,11 +1,12 @@
 /**
- * Says "this IPv6 address is at my MAC", when due and when asked (RFC 4861, 7.2.4 to 7.2.6): what announcer.ts is for ARP, on
- * the same schedule. Pure: frames and the time in, frames out.
+ * Announces IPv6 VIPs with unsolicited neighbor advertisements and answers solicitations for them (RFC 4861, 7.2.4 to
+ * 7.2.6). It is the NDP counterpart of announcer.ts and uses the same schedule. No I/O: it takes frames and the current
+ * time, and returns frames to send.
  *
- * An advertisement to everybody changes the entry of whoever has one, and makes none. So routers are asked something from the
- * address as well: that makes them learn it.
+ * An unsolicited advertisement updates existing neighbor cache entries but creates none. The gateways are therefore
+ * also sent a solicitation from the VIP, which makes them create an entry.
  *
- * The kernel itself is silent about addresses on `lo`.
+ * The kernel does not answer solicitations for addresses on `lo`.
  */
 import {
   advertisementTo,
@@ -18,12 +19,12 @@ import {
 import { ipv6Number } from '../packet/ipv6-number.ts'
 import { AnnouncedAddresses, isOneOf, type AnnounceSchedule, type ArpOutcome } from './announcer.ts'
 
-/** A link on which addresses are announced. */
+/** An interface on which VIPs are announced. */
 export interface NdAnnouncerLink {
   mac: Uint8Array
-  /** MACs of this host's other links, which may be on the same wire. */
+  /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
-  /** On-link routers, 16 bytes each, mostly link-local addresses; looked up when they are to be told. */
+  /** On-link gateways, 16 bytes each and usually link-local. Looked up at announcement time. */
   gateways: readonly Uint8Array[]
 }
 
@@ -37,18 +38,18 @@ export class NdAnnouncer {
     this.#schedule = new AnnouncedAddresses(schedule)
   }
 
-  /** Takes the addresses that this host announces from now on, by their numbers. */
+  /** Sets the VIPs to announce, keyed by `ipv6Number`. */
   update(addresses: ReadonlyMap<number, Uint8Array>, nowMs: number): void {
     this.#addresses = addresses
     this.#schedule.update(new Set(addresses.keys()), nowMs)
   }
 
-  /** Makes everything due anew, after an interruption (a lapsed lease). */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
   restart(nowMs: number): void {
     this.#schedule.restart(nowMs)
   }
 
-  /** Frames that are due. */
+  /** Returns the announcement frames that are due. */
   due(nowMs: number): Uint8Array[] {
     const due = this.#schedule.due(nowMs)
     const { mac } = this.#link
@@ -60,12 +61,12 @@ export class NdAnnouncer {
     })
   }
 
-  /** When frames are due next; Infinity if nothing is announced. */
+  /** Time of the next announcement; Infinity if there are no VIPs. */
   nextMs(): number {
     return this.#schedule.nextMs()
   }
 
-  /** Takes a frame that arrived on the link, and says what to do about it. */
+  /** Handles a received NDP frame and returns any reply or conflict. */
   receive(frame: Uint8Array, nowMs: number): ArpOutcome {
     const message = parseNd(frame)
     if (message === undefined) return {}
@@ -82,14 +83,14 @@ export class NdAnnouncer {
     return asked === undefined ? {} : { answer: advertisementTo(message, mac, asked) }
   }
 
-  /** Returns an address as it is announced here; undefined: it is not. */
+  /** Returns the matching VIP if this node announces the address, otherwise undefined. */
   #announced(address: Uint8Array | undefined): Uint8Array | undefined {
     const announced = address && this.#addresses.get(ipv6Number(address, 0))
     return announced?.every((byte, i) => byte === address![i]) === true ? announced : undefined
   }
 }
 
-/** The groups in which questions for these addresses arrive. */
+/** Returns the distinct solicited-node multicast groups of these addresses. */
 export function groupsOf(addresses: Iterable<Uint8Array>): Uint8Array[] {
   const groups = new Map(Array.from(addresses, (address) => [address.subarray(13).join('.'), solicitedNode(address)]))
   return [...groups.values()]

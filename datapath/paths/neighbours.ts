@@ -1,10 +1,11 @@
 /**
- * Asks the neighbours who has an address (ARP, RFC 826, and neighbour discovery, RFC 4861), from the main thread: `Neighbours`
- * sends and reads, `NeighbourQuestions` knows what is open and what answers it. A packet socket is open on a link only while a
- * question is, so it follows every change of index and MAC, and nothing is polled in quiet times.
+ * Sends ARP (RFC 826) and NDP (RFC 4861) queries from the main thread, to find out whether an address is in use and by
+ * which MAC. `Neighbours` does the I/O, and `NeighbourQuestions` matches replies to pending queries. A packet socket is
+ * open only while a query is pending, so it always has the current interface index and MAC, and nothing is polled when
+ * idle.
  *
- * Silence may cost a connection or an address, so it must not be mistaken for not having asked or not having heard: then `ask`
- * rejects.
+ * A missing reply can trigger a connection reset or a VIP failover. `ask` therefore rejects, instead of reporting a
+ * timeout, if the query could not be sent or the reply could not have been received.
  */
 import { DatapathError } from '../errors.ts'
 import { boottimeMs } from '../linux/libc.ts'
@@ -13,13 +14,13 @@ import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
 import { parseNd, SOLICITATION, solicitation, type NdMessage } from '../packet/nd.ts'
 
-/** How often answers are looked for while a question is open. */
+/** Polling interval while a query is pending. */
 const LOOK_EVERY_MS = 5
-/** Frames that are read at one look: a flood of ARP gets no more of the main thread. */
+/** Maximum frames read per poll, so that an ARP flood cannot monopolize the main thread. */
 const FRAMES_PER_LOOK_MAX = 256
 
 export interface NeighbourQuestion extends ArpQuestion {
-  /** Index of the link on which to ask. */
+  /** Index of the interface on which to send the query. */
   ifindex: number
 }
 
@@ -27,14 +28,14 @@ export interface NeighbourCounters {
   asked: number
   answered: number
   silent: number
-  /** Questions that could not be asked, or whose answers could not be heard. */
+  /** Queries that could not be sent, or whose reply could not have been received. */
   failed: number
-  /** Frames that answered nothing. */
+  /** Frames that matched no query. */
   ignored: number
 }
 
 interface OpenLink {
-  /** Sockets by the family that is asked about: 4, 6. */
+  /** Sockets by IP version. */
   sockets: Map<4 | 6, NeighbourSocket>
   questions: NeighbourQuestions
   timer: NodeJS.Timeout
@@ -45,11 +46,11 @@ export class Neighbours {
   readonly #counters = { asked: 0, answered: 0, silent: 0, failed: 0, ignored: 0 }
 
   /**
-   * Sends one ARP request, or a solicitation for an address of IPv6. Resolves with the MAC of the first answer; undefined:
-   * there was none within `timeoutMs`. With sender 0 the request is a probe (RFC 5227), which another one's probe for the
-   * same address answers as well.
-   * @throws DatapathError E_INTERFACE_GONE if the link cannot be asked on, or was down meanwhile: that is no silence;
-   *   E_NOT_ROOT; E_ENGINE when too many questions are open
+   * Sends one ARP request, or a neighbor solicitation for an IPv6 address. Resolves to the MAC in the first reply, or
+   * to undefined after `timeoutMs`. With sender 0, the request is an ARP probe (RFC 5227), and another host's probe for
+   * the same address also counts as a reply.
+   * @throws DatapathError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
+   * E_ENGINE if too many queries are pending
    */
   async ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> {
     this.#counters.asked++
@@ -68,7 +69,7 @@ export class Neighbours {
     return { ...this.#counters }
   }
 
-  /** Ends all questions: those that are open reject. Idempotent; a later question opens anew. */
+  /** Rejects all pending queries and closes the sockets. Idempotent; a later query reopens them. */
   close(): void {
     for (const [ifindex, { questions }] of this.#links) {
       questions.deafen()
@@ -82,11 +83,17 @@ export class Neighbours {
     const { questions, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
     return new Promise((resolve, reject) => {
       const isOpen = questions.ask(question, boottimeMs() + timeoutMs, (answer) => {
-        if (answer === 'deaf') reject(linkGone(ifindex, 'was down while a neighbour was asked'))
+        if (answer === 'deaf') reject(linkGone(ifindex, 'went down during an ARP or NDP query'))
         else resolve(answer === 'silent' ? undefined : answer)
       })
       if (!isOpen) {
-        reject(new DatapathError('E_ENGINE', 'too many neighbours are asked at a time', 'Nothing: it is asked again.'))
+        reject(
+          new DatapathError(
+            'E_ENGINE',
+            'too many ARP or NDP queries are pending',
+            'No action is needed; it is retried.',
+          ),
+        )
       } else if (!socket.send(isIpv6 ? solicitation(mac, undefined, target) : whoHas(mac, sender, target))) {
         questions.deafen()
         this.#end(ifindex)
@@ -103,7 +110,7 @@ export class Neighbours {
       socket = family === 6 ? new NdSocket(ifindex) : new ArpSocket(ifindex)
     } catch (error) {
       if (error instanceof DatapathError && error.code === 'E_NOT_ROOT') throw error
-      throw linkGone(ifindex, 'cannot be asked on', error)
+      throw linkGone(ifindex, 'cannot send ARP or NDP queries', error)
     }
     if (link !== undefined) {
       link.sockets.set(family, socket)
@@ -143,32 +150,37 @@ function linkGone(ifindex: number, what: string, cause?: unknown): DatapathError
   return new DatapathError(
     'E_INTERFACE_GONE',
     `interface ${ifindex} ${what}`,
-    'Nothing, if it comes back; else look why it went.',
+    'No action is needed if the interface comes back. Otherwise, check why it is down or missing.',
     cause,
   )
 }
 
-/** A question without an answer: `silent` when its time was over, `deaf` when the link was down at some time of it. */
+/** Outcome of a query without a reply: `silent` after a timeout, `deaf` if the link was down during the query. */
 export type Unanswered = 'silent' | 'deaf'
 
-/** A question who has an address. */
+/** An ARP or NDP query for an address. */
 export interface ArpQuestion {
-  /** MAC of the interface that asks: 6 bytes. */
+  /** MAC of the sending interface, 6 bytes. */
   mac: Uint8Array
-  /** Our address, IPv4 as an unsigned number; 0 = an RFC 5227 probe. An address of IPv6 is always probed for (RFC 4862, 5.4). */
+  /**
+   * Sender IPv4 address as an unsigned number; 0 for an RFC 5227 probe. IPv6 queries are always probes (RFC 4862, 5.4).
+   */
   sender: number
-  /** Address that we look for: IPv4 as an unsigned number, or the 16 bytes of one of IPv6. */
+  /** Address to resolve: an unsigned number for IPv4, or 16 bytes for IPv6. */
   target: number | Uint8Array
-  /** Whether another one's probe does not answer this one, by ARP. Members that want the same address settle that by claims. */
+  /**
+   * ARP only: ignore other hosts' probes for the same address. Nodes that want the same VIP resolve that through gossip
+   * claims.
+   */
   heedless?: boolean
   /**
-   * Whether only a reply to ourselves answers, by ARP: it proves that this host is heard. Whatever else comes from the target
-   * proves that the target lives, and reaches a host that cannot send, too.
+   * ARP only: accept only a reply addressed to this host, which proves that this host can send. Any other frame from
+   * the target only proves that the target is up.
    */
   mustHearUs?: boolean
 }
 
-/** Most open questions at a time, on one link: as many as there can be published addresses, asked for twice each. */
+/** Maximum pending queries per interface: two for each of the maximum number of VIPs. */
 export const QUESTIONS_MAX = 2_048
 
 type Settle = (answer: Uint8Array | Unanswered) => void
@@ -179,29 +191,31 @@ interface Open extends ArpQuestion {
 }
 
 /**
- * Questions that are open on one link: who has an address? They are asked by ARP, or by a probe that nobody learns from (RFC
- * 5227, 2.1.1; for IPv6 always). Pure: frames and the time in, answers out.
+ * The pending ARP and NDP queries of one interface. A query is either a normal ARP request or a probe, which updates no
+ * caches (RFC 5227, 2.1.1). IPv6 queries are always probes. No I/O: it takes frames and the current time, and settles
+ * queries.
  *
- *   frame                                          answers
- *   reply, sender = target                         the question, and the probe; if the target must hear us, only a reply to our
- *                                                  own MAC and address does
- *   request, sender = target                       both: whoever asks from an address uses it
- *   probe (sender 0) of another MAC for target     the probe only, unless it is heedless: two want the same address
- *   advertisement of target, or a solicitation     the probe: another one's probe says nothing here, since it goes to a group
- *   from there                                     to which we do not belong
- *   from our own MAC, or from no station's MAC     nothing
+ *   received frame                                 settles
+ *   ARP reply from the target                      requests and probes; with `mustHearUs`, only if sent to our MAC and IP
+ *   ARP request from the target                    requests and probes, because the address is evidently in use
+ *   another host's ARP probe for the target        probes without `heedless`: two hosts want the same address
+ *   NDP advertisement for the target,              probes. Other hosts' NDP probes are not seen, because they go to a
+ *   or solicitation from the target                multicast group that this host has not joined
+ *   frame from our own MAC or an invalid MAC       nothing
  */
 export class NeighbourQuestions {
   readonly #open = new Map<Key, Open[]>()
   #count = 0
-  /** Frames that were neither ARP nor neighbour discovery, came from no station, or answered nothing. */
+  /** Frames that were not ARP or NDP, had an invalid sender MAC, or matched no query. */
   ignored = 0
 
   get count(): number {
     return this.#count
   }
 
-  /** Opens a question. @returns false if too many are open; `settle` is not called then, else exactly once */
+  /**
+   * Adds a query. `settle` is called exactly once. @returns false, without calling `settle`, if too many are pending
+   */
   ask(question: ArpQuestion, untilMs: number, settle: Settle): boolean {
     if (this.#count >= QUESTIONS_MAX) return false
     const target = keyOf(question.target)
@@ -212,7 +226,7 @@ export class NeighbourQuestions {
     return true
   }
 
-  /** Takes a frame that came to our own MAC or to everybody. */
+  /** Handles a frame that was broadcast or sent to this host's MAC. */
   receive(frame: Uint8Array): void {
     const arp = parseArp(frame)
     const nd = arp === undefined ? parseNd(frame) : undefined
@@ -223,12 +237,12 @@ export class NeighbourQuestions {
     if (answered === 0) this.ignored++
   }
 
-  /** Ends the questions whose time is over. */
+  /** Settles the queries that have timed out. */
   expire(nowMs: number): void {
     for (const target of this.#open.keys()) this.#settle(target, ({ untilMs }) => untilMs <= nowMs, 'silent')
   }
 
-  /** Ends all questions: the link was down, and what was said meanwhile is not known. */
+  /** Fails all queries, because the link was down and replies may have been missed. */
   deafen(): void {
     for (const target of this.#open.keys()) this.#settle(target, () => true, 'deaf')
   }
@@ -247,7 +261,7 @@ export class NeighbourQuestions {
   }
 }
 
-/** The address that a frame says something about, and a test of which questions for that address it answers. */
+/** The address that a frame refers to, and a predicate for the queries that the frame settles. */
 interface Concerned {
   target: Key
   answers: (question: Open) => boolean
@@ -274,14 +288,14 @@ function isFromOther(sender: Uint8Array): (question: Open) => boolean {
   return ({ mac }) => sender.some((byte, i) => byte !== mac[i])
 }
 
-/** Key by which open questions are found. */
+/** Map key for a target address. */
 type Key = number | string
 
 function keyOf(address: number | Uint8Array): Key {
   return typeof address === 'number' ? address : address.join('.')
 }
 
-/** Whether a MAC is that of a station: no group's address, and not all zeros. */
+/** Whether a MAC is a valid unicast address: not multicast and not all zeros. */
 function isStation(mac: Uint8Array): boolean {
   return (mac[0]! & 1) === 0 && mac.some((byte) => byte !== 0)
 }

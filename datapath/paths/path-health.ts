@@ -1,37 +1,39 @@
 /**
- * Whether one way to one member is open. Pure: what was sent, what came back and the time in, a state out.
+ * Health state machine for one path to one peer. No I/O: it takes probe events and the current time.
  *
- *              an answer
+ *              a reply
  *   unknown ───────────────▶ up ◀──────────────┐
- *      │                     │                 │ 2 answers in a row; twice as many
- *      │ 3 missing in a row  │ 3 missing       │ each time that it falls again within a minute
- *      └───────────▶ down ◀──┘ in a row ───────┘
+ *      │                     │                 │ 2 consecutive replies; doubled each time
+ *      │ 3 consecutive       │ 3 consecutive   │ the path fails again within a minute
+ *      │ timeouts            │ timeouts        │
+ *      └───────────▶ down ◀──┴─────────────────┘
  *
- * While all is well one probe a second leaves, or fewer where no flow uses the ways; a miss is followed at once by the next. So a
- * way in use that breaks is found out after 1.1 + 3 × 0.5 s at most, and a member that stood still for less than 1.5 s keeps it.
+ * A healthy path is probed once per second, or less often if no flows are redirected. A timeout triggers the next probe
+ * immediately. A failure of a path in use is therefore detected within 1.1 + 3 × 0.5 s, and a peer that stalls for less
+ * than 1.5 s stays up.
  */
 import { PATH_DOWN, PATH_UNKNOWN, PATH_UP } from './path-states.ts'
 
-/** Time without an answer that is a miss; longer round trips do not occur on a network that such a cluster can use. */
+/** Probe timeout. Networks that are suitable for a cluster have shorter round-trip times. */
 export const PROBE_ANSWER_MS = 500
 export const MISSES_MAX = 3
 const ANSWERS_TO_RISE = 2
 const ANSWERS_TO_RISE_MAX = 16
 const FLAP_MS = 60_000
-/** Time after which a way that comes back is asked again. */
+/** Probe interval while a path is recovering. */
 const CONFIRM_MS = 500
-/** Probes whose answers are still taken, a power of two: those of the last second or so, however late they come. */
+/** Number of recent probes for which late replies are still accepted, about one second's worth. A power of two. */
 const OUTSTANDING = 4
-/** Weight of a new round trip in the smoothed one (RFC 6298, 2.3). */
+/** Weight of a new sample in the smoothed RTT (RFC 6298, 2.3). */
 const RTT_WEIGHT = 1 / 8
-/** Weight of a longer round trip, up to twice as long, in the least one. */
+/** Weight of a higher sample in the minimum RTT. The sample is capped at twice the current minimum. */
 const LEAST_RTT_WEIGHT = 1 / 32
 
 export class PathHealth {
   state = PATH_UNKNOWN
-  /** Smoothed round trip, ms; 0 before the first answer. */
+  /** Smoothed RTT in ms; 0 before the first reply. */
   rttMs = 0
-  /** Round trip without queueing and scheduling delays, ms: it falls at once and rises slowly. */
+  /** Minimum RTT in ms, which excludes queueing and scheduling delays. It falls immediately and rises slowly. */
   leastRttMs = 0
   lastAnswerMs = 0
   /** When the next probe is due. */
@@ -51,17 +53,17 @@ export class PathHealth {
     this.nextMs = nowMs
   }
 
-  /** Whether the way is in doubt, before it is certain: an answer is missing, or was. */
+  /** Whether the path is suspect: it is not up, or its last probe timed out. */
   get isDoubtful(): boolean {
     return this.state !== PATH_UP || this.#misses > 0
   }
 
-  /** When something has to be done: the next probe, or giving up on the last one. */
+  /** Time of the next event: the next probe, or the timeout of the last probe. */
   get dueMs(): number {
     return this.#isWaiting ? Math.min(this.#lastSentMs + PROBE_ANSWER_MS, this.nextMs) : this.nextMs
   }
 
-  /** Counts the last probe as missed if its time is over. */
+  /** Counts the last probe as lost if it has timed out. */
   giveUp(nowMs: number): void {
     if (!this.#isWaiting || nowMs - this.#lastSentMs < PROBE_ANSWER_MS) return
     this.#isWaiting = false
@@ -75,7 +77,7 @@ export class PathHealth {
     if (this.state !== PATH_DOWN) this.nextMs = nowMs
   }
 
-  /** Notes that a probe leaves; the next one is due after `intervalMs`. @returns its sequence, from 1 */
+  /** Records a sent probe and schedules the next one after `intervalMs`. @returns its sequence number, starting at 1 */
   sent(nowMs: number, intervalMs: number): number {
     this.#sequence++
     this.#sentMs[this.#sequence % OUTSTANDING] = nowMs
@@ -84,7 +86,7 @@ export class PathHealth {
     return this.#sequence
   }
 
-  /** Notes an answer. @returns whether it is to a probe that was not answered yet; anything else is old, or a replay */
+  /** Records a reply. @returns false if the reply is stale or replayed */
   answered(sequence: number, nowMs: number): boolean {
     if (sequence <= this.#answered || sequence > this.#sequence || sequence <= this.#sequence - OUTSTANDING)
       return false
@@ -108,12 +110,12 @@ export class PathHealth {
     return true
   }
 
-  /** Makes the next probe due at once, unless one has left a moment ago. Call it when something suggests a look. */
+  /** Schedules the next probe as soon as possible, but at least `CONFIRM_MS` after the previous one. */
   hurry(nowMs: number): void {
     this.nextMs = Math.min(this.nextMs, Math.max(nowMs, this.#lastSentMs + CONFIRM_MS))
   }
 
-  /** Makes the next probe due by `byMs`. */
+  /** Schedules the next probe no later than `byMs`. */
   hasten(byMs: number): void {
     this.nextMs = Math.min(this.nextMs, byMs)
   }

@@ -1,16 +1,17 @@
 /**
- * Asks, engine to engine, whether the ways to the members are open: gossip liveness is not datapath liveness (a stale
- * MAC, a cloud that drops foreign destinations, a firewall without protocol 4). Pure: packets and the time in, packets
- * and states out.
+ * Probes the forwarding paths to all peers, from datapath to datapath. A peer can be alive in gossip and still be
+ * unreachable for redirected packets, for example because of a stale MAC, a cloud's source/destination check, or a
+ * firewall that blocks IPIP. No I/O: it takes packets and the current time, and produces packets and path states.
  *
- *   a member that is new, or whose MAC or address changed ── asked at once, by every way that there is
- *   every second ── by `mac` or `nat`; by `ipip` where that is the only way or `mac` is in doubt, every ten seconds otherwise
- *   while this host passes nothing on ── less often in a cluster of more than six
- *   an answer goes back by a way that is up; by every way if the asker doubts, so that loss is charged to the
- *   direction that has it, and past all ways of redirected packets as well
- *   in node-IP mode replies return through the tunnel, so only a probe response that did the same counts
+ * - A new peer, or a peer whose MAC or IP has changed, is probed immediately on all paths.
+ * - The `mac` and `nat` paths are probed every second. So is `ipip` if it is the only path or `mac` is suspect; otherwise it is
+ *   probed every ten seconds.
+ * - While this node redirects no flows, a cluster of more than six nodes is probed less often.
+ * - A reply is sent on a path that is up. If the sender suspects its path, the reply is sent on all paths and also by normal
+ *   routing, so that loss is attributed to the right direction.
+ * - In node-IP mode, server replies return through the tunnel, so a probe reply counts only if it did the same.
  *
- * The control plane decides what follows from a state; only the tunnel's MTU acts in the engine, and at once.
+ * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.
  */
 import { COUNTER, MEMBERS_MAX } from '../counters.ts'
 import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
@@ -34,34 +35,36 @@ import { TunnelMtu } from './tunnel-mtu.ts'
 import type { UnansweredSyns } from '../rules/active-flows.ts'
 
 const INTERVAL_MS = 1_000
-/** Largest age of what is known of a way that is not needed; doubt about the other one asks anew at once. */
+/** Probe interval for a standby path. It is probed immediately when the primary path becomes suspect. */
 const SPARE_INTERVAL_MS = 10_000
-/** Share by which intervals vary, so that a cluster's probes do not march in step. */
+/** Relative jitter of the probe interval, so that the nodes' probes do not synchronize. */
 const JITTER = 0.1
 /**
- * Time by which probes may leave early, together with those that are due, and the most that do: each time that the engine's
- * thread wakes costs more than a probe, and their answers come together, too.
+ * Probe batching: how early a probe may be sent together with due probes, and the maximum batch size. Waking the packet
+ * thread costs more than a probe, and batched probes also get batched replies.
  */
 const TOGETHER_MS = 200
 const TOGETHER_MAX = 32
-/** Members above which the interval grows with their number. */
+/** Probe rate limit. With more peers than this, the interval grows in proportion. */
 const PROBES_PER_SECOND = 256
-/** Probes a second while no flow goes to any member. The first clients sent by a way that has closed since cause a look. */
+/** Probe rate while no flows are redirected. The first flows sent over a failed path trigger a probe. */
 const UNUSED_PROBES_PER_SECOND = 5
 const UNUSED_INTERVAL_MAX_MS = 10_000
-/** Most answers to one member: at once, as a look at sizes needs, and a second. Whoever replays probes gets no more. */
+/**
+ * Per-peer rate limit for replies, which also limits replay attacks. The burst is large enough for one MTU probe round.
+ */
 const ANSWERS_BURST = 16
 const ANSWERS_PER_SECOND = 8
-/** SYNs to a member, and time without an ACK that follows, that are enough for a look. Clients are up to 300 ms away. */
+/** A peer is probed after this many redirected SYNs get no client ACK within this time. Client RTT is up to 300 ms. */
 const SILENT_SYNS = 3
 const SILENT_MS = 300
-/** How often there is a look whether a tunnel's size is due. */
+/** Interval for checking whether an MTU probe is due. */
 const SIZES_LOOK_MS = 500
 const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
-/** Size that no packet exceeds. */
+/** MTU value that means no limit. */
 const UNLIMITED = 0xffff
 const NOTHING: readonly Departure[] = []
-/** Flags of probes, by way. */
+/** Probe flags, indexed by path. */
 const FLAG_OF_WAY = [0, PROBE_IPIP, PROBE_NAT] as const
 
 /** A packet to send. */
@@ -79,12 +82,12 @@ interface Peer {
   ifindex: number
   mac: Uint8Array
   published: number
-  /** Port that takes tunnels in UDP, if the member has them so. */
+  /** The peer's UDP tunnel port, if its tunnels use UDP. */
   tunnelPort: number | undefined
-  /** Health of each way; undefined where there is none. */
+  /** Health of each path; undefined if the path does not exist. */
   readonly ways: [PathHealth | undefined, PathHealth | undefined, PathHealth | undefined]
   readonly mtu: TunnelMtu
-  /** Sequence of the latest size probe. */
+  /** Sequence number of the latest MTU probe. */
   sizeSequence: number
   answerTokens: number
   refilledMs: number
@@ -92,21 +95,21 @@ interface Peer {
 }
 
 export interface PathProberOptions {
-  /** Keys of probes: the first one signs, all are accepted, since the cluster may be changing its key. */
+  /** Probe authentication keys. The first key signs and all keys are accepted, which allows key rotation. */
   keys: readonly SipKey[]
-  /** The routing's own address is the source of all probes. */
+  /** Provides this node's IP, the source address of all probes. */
   routing: { readonly ownAddress: number }
-  /** Random number that tells this engine's probes from those of one before it. */
+  /** Random number that distinguishes this datapath's probes from those sent before a restart. */
   nonce: number
   /** Returns a random number in [0, 1). */
   random: () => number
   values: Float64Array
   shared: SharedPaths
-  /** SYNs without an ACK, which the cores count. */
+  /** Redirected SYNs without a client ACK, as counted by the workers. */
   silent: UnansweredSyns
-  /** Flows by member index, of every worker. */
+  /** Flow counts by member index, one array per worker. */
   flowsByMember: readonly Uint32Array[]
-  /** By member index: largest packet that a tunnel there may carry, outer header included. The prober fills it. */
+  /** Tunnel MTU by member index, including the outer header. The prober writes it. */
   tunnelMtu: Int32Array
 }
 
@@ -122,7 +125,7 @@ export class PathProber {
   readonly #byAddress = new Map<number, Peer>()
   readonly #read: PathProbe = { flags: 0, nonce: 0, sequence: 0, wireBytes: 0 }
   #dueMs = Infinity
-  /** Whether flows of this host go to members. */
+  /** Whether this node currently redirects any flows. */
   #isUsed = false
   /** Whether backend nodes send replies back through the tunnel to this node (node-IP mode), as opposed to DSR. */
   #relaysReplies = false
@@ -132,7 +135,7 @@ export class PathProber {
     this.#options = options
     this.#shared = options.shared
     this.#values = options.values
-    // The findings of an engine before this one do not count any more.
+    // Invalidate the results of a previous datapath instance.
     this.#shared.generation.fill(0)
     this.tunnelMtu = options.tunnelMtu.fill(UNLIMITED)
   }
@@ -141,7 +144,7 @@ export class PathProber {
     this.#keys = keys
   }
 
-  /** Takes the members of a snapshot in force. */
+  /** Updates the peers from the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
     for (const [index, peer] of this.#peers) {
       const member = snapshot.members[index]
@@ -159,12 +162,12 @@ export class PathProber {
     this.#dueMs = nowMs
   }
 
-  /** Packets that are due. Cheap while none is. */
+  /** Returns the probes that are due. Cheap if there are none. */
   due(nowMs: number): readonly Departure[] {
     if (nowMs < this.#dueMs) return NOTHING
     const departures: Departure[] = []
     this.#dueMs = Infinity
-    // All probes that leave together have one jitter, or they would part again.
+    // Probes that are sent together share one jitter value, so that they stay batched.
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
     for (const peer of this.#peers.values()) {
       const mac = peer.ways[BY_MAC]
@@ -172,7 +175,7 @@ export class PathProber {
         const health = peer.ways[way]
         if (health === undefined) continue
         health.giveUp(nowMs)
-        // The spare way is looked at as soon as the first one is in doubt.
+        // Probe the standby path as soon as the primary path is suspect.
         if (way === BY_IPIP && mac?.isDoubtful === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
         const mayJoin = !health.isDoubtful && departures.length < TOGETHER_MAX
         if (nowMs >= health.nextMs - (mayJoin ? TOGETHER_MS : 0)) {
@@ -186,15 +189,15 @@ export class PathProber {
     return departures
   }
 
-  /** When `due` has something to do at the earliest. */
+  /** Earliest time at which `due` has work to do. */
   get nextMs(): number {
     return this.#dueMs
   }
 
   /**
-   * Receives a packet of protocol 253 that the core took for a probe, or that came for the node address itself.
-   * @param came way by which it came; the way that is asked about is the one that a probe took
-   * @returns answers to send
+   * Handles a received probe or probe reply (IP protocol 253).
+   * @param came path on which the packet arrived; a probe must arrive on the path that it tests
+   * @returns replies to send
    */
   receive(bytes: Uint8Array, view: IpView, came: Departure['way'], nowMs: number): readonly Departure[] {
     const read = this.#read
@@ -227,8 +230,9 @@ export class PathProber {
   }
 
   /**
-   * Looks after the flows of clients: members at which SYNs go unacknowledged are asked at once, each once a second at most;
-   * all are asked within a second when the first flow goes to one of them. Call it several times a second.
+   * Triggers probes based on client traffic. A peer whose redirected SYNs get no ACK is probed immediately, at most
+   * once per second. When the first flow is redirected, all peers are probed within a second. Call it several times a
+   * second.
    */
   followFlows(nowMs: number): void {
     const { silent } = this.#options
@@ -247,7 +251,7 @@ export class PathProber {
     if (this.#isUsed && !wasUsed) this.#hastenAll(nowMs)
   }
 
-  /** Brings the next probes forward of all ways that were to be asked about later. */
+  /** Reschedules all paths except standby paths to be probed within a second. */
   #hastenAll(nowMs: number): void {
     const soonMs = nowMs + INTERVAL_MS * this.#options.random()
     for (const { ways } of this.#peers.values()) {
@@ -257,8 +261,9 @@ export class PathProber {
   }
 
   /**
-   * Learns from ICMP that a packet of ours in an outer header to this node address was too big.
-   * @param port to which it was going, if it was in UDP; other programs' packets say nothing about tunnels
+   * Lowers a peer's tunnel MTU after an ICMP "fragmentation needed" error.
+   * @param port destination port if the dropped packet was UDP; errors about other ports are not about the tunnel and
+   * are ignored
    */
   tooBig(address: number, mtu: number, nowMs: number, port?: number): void {
     const peer = this.#byAddress.get(address)
@@ -269,7 +274,7 @@ export class PathProber {
     this.#noteMtu(peer)
   }
 
-  // ── members ────────────────────────────────────────────────────────────────────────────────────────────────────
+  // ── peers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
   #meet(index: number, { generation, address }: SnapshotMember, linkMtu: number, nowMs: number): Peer {
     const peer: Peer = {
@@ -293,7 +298,7 @@ export class PathProber {
     return peer
   }
 
-  /** Takes over what the member's record says. A way that leads elsewhere than before is not known. */
+  /** Applies a peer's snapshot entry. A path whose MAC, interface or IP has changed returns to the unknown state. */
   #follow(peer: Peer, member: SnapshotMember, linkMtu: number, nowMs: number): void {
     const { mac: byMac, ipip: byIpip, nat: byNat, address: published } = member.probe!
     const moved = member.address !== peer.address
@@ -318,7 +323,7 @@ export class PathProber {
     this.#clear(index, 0)
   }
 
-  // ── asking and answering ───────────────────────────────────────────────────────────────────────────────────────
+  // ── probes and replies ─────────────────────────────────────────────────────────────────────────────────────────
 
   #ask(peer: Peer, way: Way, health: PathHealth, jitter: number, nowMs: number): Departure {
     const isSpare = this.#isSpare(peer.ways, way)
@@ -342,7 +347,10 @@ export class PathProber {
     return this.#options.flowsByMember.some((flows) => flows[index]! > 0)
   }
 
-  /** Asks for sizes that are due, on ways through routers only: on a common segment packets travel as they came. */
+  /**
+   * Sends the MTU probes that are due, on routed paths only. On a shared L2 segment, packets are forwarded at their
+   * original size.
+   */
   #askSizes(peer: Peer, departures: Departure[], nowMs: number): void {
     const way = peer.ways[BY_NAT] === undefined ? BY_IPIP : BY_NAT
     if (peer.ways[way]?.state !== PATH_UP || (way === BY_NAT && peer.ifindex !== 0)) return
@@ -379,7 +387,7 @@ export class PathProber {
       way,
       packet: way === BY_NAT ? direct : writePathProbe(key, said, routing.ownAddress, peer.address, published),
     })
-    // The member can reach us, so it is there: a look at a way that we thought closed is worth while.
+    // The peer has just reached us, so probe again any path to it that is not up.
     for (const health of peer.ways) {
       if (health === undefined || health.state === PATH_UP) continue
       health.hurry(nowMs)
@@ -391,7 +399,7 @@ export class PathProber {
       return [byWay(best)]
     }
     const answers: Departure[] = WAYS.filter((way) => peer.ways[way] !== undefined).map(byWay)
-    // The way by `nat` to a member behind a router is direct already; and addresses of 0.0.0.0/8 stand for hosts without IPv4.
+    // Skip the direct reply for a routed `nat` path, which is already direct, and for hosts without IPv4 (0.0.0.0/8).
     if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
       answers.push({ member: peer.index, way: DIRECT, packet: direct })
     }
@@ -408,7 +416,7 @@ export class PathProber {
     return nowMs - lastAnswerMs < INTERVAL_MS
   }
 
-  // ── what others read ───────────────────────────────────────────────────────────────────────────────────────────
+  // ── state shared with the control plane ────────────────────────────────────────────────────────────────────────
 
   #note({ index }: Peer, way: Way, health: PathHealth | undefined): void {
     const slot = WAY_COUNT * index + way

@@ -1,10 +1,10 @@
 /**
- * States of an engine's ways to each member, in memory that it shares with the control plane: the prober writes, the
- * control plane reads, no message passes. They are by member index; an entry counts only with the generation of its holder.
+ * The state of the paths to each peer, in shared memory. The prober writes it and the control plane reads it, without
+ * message passing. Entries are indexed by member index and are valid only for the matching generation.
  */
 import { MEMBERS_MAX } from '../counters.ts'
 
-/** State of a way; `unknown`: nobody has answered yet. */
+/** State of a path. It is `unknown` until the first probe result. */
 export type PathState = 'unknown' | 'up' | 'down'
 
 export const PATH_UNKNOWN = 0
@@ -12,29 +12,29 @@ export const PATH_UP = 1
 export const PATH_DOWN = 2
 const NAMES: readonly PathState[] = ['unknown', 'up', 'down']
 
-/** The ways to a member, as slots of the arrays. */
+/** Path types, used as array offsets. */
 export const BY_MAC = 0
 export const BY_IPIP = 1
 export const BY_NAT = 2
 export type Way = typeof BY_MAC | typeof BY_IPIP | typeof BY_NAT
 /**
- * The way from node address to node address, as of any packet: no way of redirected packets, but answers take it too. Where
- * all ways to a member are cut in one direction, it is how that member learns that the other direction is not.
+ * Normal IP routing between node IPs. It carries probe replies but no redirected packets. If all paths to a peer fail
+ * in one direction, these replies show the peer that the other direction still works.
  */
 export const DIRECT = 3
-/** All ways of redirected packets, the better ones first. */
+/** All paths for redirected packets, in order of preference. */
 export const WAYS: readonly Way[] = [BY_MAC, BY_IPIP, BY_NAT]
-/** Slots of a member in the arrays that are by way. */
+/** Number of array slots per peer. */
 export const WAY_COUNT = 3
 
-/** One way to one member. */
+/** State and RTT of one path to one peer. */
 export interface PathFigures {
   state: PathState
-  /** CLOCK_BOOTTIME of the last answer, ms; 0: there was none. */
+  /** Time of the last reply (CLOCK_BOOTTIME, ms); 0 if there has been none. */
   lastAnswerMs: number
-  /** Smoothed round trip, µs; 0: none yet. */
+  /** Smoothed RTT in µs; 0 if not measured yet. */
   rttMicros: number
-  /** Round trip without queueing and scheduling delays, µs; 0: none yet. */
+  /** Minimum RTT in µs, which excludes queueing and scheduling delays; 0 if not measured yet. */
   leastRttMicros: number
 }
 
@@ -42,19 +42,19 @@ export interface MemberPaths {
   mac: PathFigures
   ipip: PathFigures
   nat: PathFigures
-  /** Largest packet that reaches the member by a tunnel (outer header included), or behind a router by `nat`, bytes. */
+  /** Path MTU in bytes of the tunnel (including the outer header), or of a routed `nat` path. */
   tunnelMtu: number
 }
 
-/** Reads the ways of an engine from shared memory, without a round trip. */
+/** Reads the path states directly from shared memory. */
 export interface EnginePaths {
-  /** Grows with every change of a state or of a tunnel's MTU. */
+  /** Incremented whenever a path state or tunnel MTU changes. */
   readonly version: number
-  /** The ways to a member; undefined: the engine does not know this holder of the index yet. */
+  /** The paths to a peer; undefined if the datapath does not know this generation of the index yet. */
   member(index: number, generation: number): MemberPaths | undefined
 }
 
-/** Arrays by member index; states, answers and round trips by WAY_COUNT × index + way. */
+/** Shared arrays. Per-peer arrays use the member index; per-path arrays use WAY_COUNT × index + path. */
 export interface SharedPaths {
   readonly version: Uint32Array
   readonly generation: Uint32Array

@@ -1,14 +1,15 @@
 /**
- * Whether the servers behind translations of addresses are still there. A container that is removed closes its connections
- * first, and connection tracking sees that. One whose network is taken away does not: its connections stay "established"
- * for five days, though nobody has the address any more.
+ * Tracks whether servers behind DNAT still exist. A container that is removed normally closes its connections, and
+ * conntrack sees that. If a container just loses its network, conntrack shows its connections as established for five
+ * days.
  *
- *   on a link of this host     asked by ARP now and then, which no firewall and no load keeps from being answered;
- *                              gone after SILENCES in a row
- *   behind a router            taken to be there: silence would prove nothing
- *   no longer on a link        gone, as the link is
+ *   server is on-link             probed periodically with ARP, which firewalls and load do not block;
+ *                                 gone after SILENCES consecutive timeouts
+ *   server is behind a router     assumed to exist, because a missing reply would prove nothing
+ *   server is no longer on-link   gone, together with its link
  *
- * A server that comes back, or another one with the address, is there: it resets connections that it does not know, as it should.
+ * If the server returns, or another server reuses its address, it counts as present and resets unknown connections
+ * itself.
  */
 import { DatapathError } from '../errors.ts'
 import { boottimeMs } from '../linux/libc.ts'
@@ -17,13 +18,13 @@ import type { NeighbourQuestion } from './neighbours.ts'
 import { LinkTable, type KernelLink } from '../linux/links.ts'
 import { routeTo, type KernelRoute } from '../linux/routes.ts'
 
-/** How often a server that answers is asked, ms; one that does not is asked at the next look. */
+/** Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next `look`. */
 const ASK_EVERY_MS = 10_000
 const ANSWER_MS = 500
 const SILENCES = 3
-/** Most questions at a look; the others wait for the next. */
+/** Maximum number of probes per `look`. */
 const ASKED_MAX = 64
-/** Most servers that are followed; others are taken to be there. */
+/** Maximum number of tracked servers. Further servers are assumed to exist. */
 const SERVERS_MAX = 4_096
 /** Time after which a server without connections is forgotten, ms. */
 const KEPT_MS = 120_000
@@ -38,11 +39,11 @@ export interface HostTables {
 interface Server {
   isGone: boolean
   silences: number
-  /** Whether the server was on a link of this host. */
+  /** Whether the server has been on-link. */
   wasBeside: boolean
   isAsked: boolean
   dueMs: number
-  /** Whether the server was in use since the last look. */
+  /** Whether the server has had a connection since the last `look`. */
   isUsed: boolean
   usedMs: number
 }
@@ -65,7 +66,7 @@ export class TranslatedServers {
     this.#now = now
   }
 
-  /** Whether the server at an address is gone; one of which nothing is known is taken to be there. Costs one look into a map. */
+  /** Whether the server at an address is gone. An unknown server is assumed to exist. Costs one map lookup. */
   isGone(address: number): boolean {
     let server = this.#servers.get(address)
     if (server === undefined) {
@@ -77,7 +78,7 @@ export class TranslatedServers {
     return server.isGone
   }
 
-  /** Asks for the servers that are due. To be called after each list of connections. */
+  /** Probes the servers that are due. Call it after each conntrack dump. */
   look(): void {
     const nowMs = this.#now()
     const due: [number, Server][] = []
@@ -92,7 +93,7 @@ export class TranslatedServers {
     try {
       tables = this.#tables()
     } catch (error) {
-      // The servers count as they did while nothing can be found out.
+      // Keep the current states if the interfaces cannot be read.
       if (error instanceof DatapathError) return
       throw error
     }
@@ -114,14 +115,14 @@ export class TranslatedServers {
       server.isGone = server.silences >= SILENCES
       if (mac === undefined) server.dueMs = 0
     } catch {
-      // The server was not asked, or not heard: that says nothing.
+      // A local send or receive failure says nothing about the server.
     } finally {
       server.isAsked = false
     }
   }
 }
 
-/** How to ask a server for a sign of life; undefined where it is this host itself, or not on a link that has ARP. */
+/** Builds the ARP query for a server. Returns undefined if the address is local or is not on an Ethernet link. */
 function questionTo(address: number, { links, routeTo }: HostTables): NeighbourQuestion | undefined {
   const dotted = formatIpv4(address)
   if (links.some(({ addresses }) => addresses.some((own) => own.address === dotted))) return undefined
@@ -129,7 +130,7 @@ function questionTo(address: number, { links, routeTo }: HostTables): NeighbourQ
   if (route === undefined || route.isOdd || route.gateway !== 0) return undefined
   const link = links.find(({ ifindex }) => ifindex === route.ifindex)
   if (link === undefined || link.mac === NO_MAC) return undefined
-  // The question is a probe: nobody learns from it, and it needs no address of ours.
+  // Use an ARP probe, which updates no caches and needs no sender address.
   return { ifindex: link.ifindex, mac: parseMac(link.mac), sender: 0, target: address, heedless: true }
 }
 

@@ -1,35 +1,36 @@
 /**
- * How large a packet the tunnel to one member may carry. Pure: time, answers and ICMP in, sizes to probe out.
+ * Path MTU discovery for the tunnel to one peer. No I/O: it takes the time, probe replies and ICMP errors, and returns
+ * the sizes to probe.
  *
- * Two sources. ICMP "fragmentation needed" that quotes our outer header (RFC 1191) lowers the figure at once. Where such
- * messages are filtered, packets vanish: probes of the size that is believed find that out, and smaller ones find what
- * does pass (RFC 8899, packetization layer path MTU discovery, with a few steps instead of a search: tunnels, mobile
- * and IPv6-minimum links, RFC 791's 576). What was lowered is tried again after ten minutes (RFC 8899, PMTU_RAISE_TIMER).
+ * An ICMP "fragmentation needed" error for the outer packet (RFC 1191) lowers the MTU immediately. If ICMP is filtered,
+ * probes of the current MTU detect the black hole, and smaller probes find a size that works (PLPMTUD, RFC 8899).
+ * Instead of a search, a few common sizes are tried: those of tunnels, mobile links, the IPv6 minimum and RFC 791's
+ * 576. Larger sizes are retried after ten minutes (RFC 8899, PMTU_RAISE_TIMER).
  */
 import { PROBE_ANSWER_MS } from './path-health.ts'
 
-/** Smallest size: every host accepts 576 bytes (RFC 791); ICMP that claims less is a mistake or an attack. */
+/** Minimum MTU. Every host accepts 576 bytes (RFC 791), so an ICMP error that reports less is a bug or an attack. */
 export const TUNNEL_MTU_MIN = 576
-/** Sizes that are tried. 1,300 is what IPv6 needs of every link, in an outer header. */
+/** Sizes to probe. 1,300 is the IPv6 minimum MTU plus the outer header. */
 const STEPS: readonly number[] = [1_500, 1_450, 1_400, 1_300, 1_280, TUNNEL_MTU_MIN]
-/** Times that a size is probed before it counts as lost (RFC 8899, MAX_PROBES). */
+/** Number of probes after which a size counts as failed (RFC 8899, MAX_PROBES). */
 const TRIES = 3
 const RAISE_MS = 600_000
-/** How often the believed size is confirmed while flows use the tunnel; by a full packet, so not more often than needed. */
+/** Interval for confirming the current MTU while the tunnel is in use. Each check costs a full-size packet. */
 const CHECK_IN_USE_MS = 5_000
 const CHECK_IDLE_MS = 120_000
 const NONE: readonly number[] = []
 
 export class TunnelMtu {
-  /** Largest packet, bytes, outer header included. */
+  /** Current MTU in bytes, including the outer header. */
   value: number
   #linkMtu: number
   #checkedMs = -Infinity
   #raiseMs = Infinity
-  /** When the sizes of the present look left; -Infinity: none is on. */
+  /** Send time of the current probe round; -Infinity if no round is in progress. */
   #askedMs = -Infinity
   #tries = 0
-  /** Largest size that was answered during the present look. */
+  /** Largest size acknowledged in the current probe round. */
   #largest = 0
 
   constructor(linkMtu: number) {
@@ -37,7 +38,7 @@ export class TunnelMtu {
     this.value = linkMtu
   }
 
-  /** Takes the snapshot's figure. A new one is believed until proved wrong. */
+  /** Sets the link MTU from the snapshot. A changed value becomes the current MTU until probes show otherwise. */
   setLink(linkMtu: number): void {
     if (linkMtu === this.#linkMtu) return
     this.#linkMtu = linkMtu
@@ -46,7 +47,7 @@ export class TunnelMtu {
     this.#finish(-Infinity)
   }
 
-  /** Sizes to probe now, bytes on the wire; call it only while the tunnel itself answers. */
+  /** Returns the wire sizes to probe now. Call it only while the tunnel is up. */
   due(nowMs: number, inUse: boolean): readonly number[] {
     if (this.#askedMs > -Infinity) {
       if (nowMs - this.#askedMs < PROBE_ANSWER_MS) return NONE
@@ -62,7 +63,7 @@ export class TunnelMtu {
     return [this.value]
   }
 
-  /** Notes that a probe of this size arrived at the member. */
+  /** Records that a probe of this size reached the peer. */
   answered(size: number, nowMs: number): void {
     this.#largest = Math.max(this.#largest, size)
     if (size < this.value || size > this.#linkMtu) return
@@ -71,7 +72,7 @@ export class TunnelMtu {
     this.#finish(nowMs)
   }
 
-  /** Notes that a router, or this host, says that our tunnelled packet was too big. */
+  /** Records a "fragmentation needed" error for a tunnel packet, from a router or from this host. */
   tooBig(mtu: number, nowMs: number): void {
     this.#lower(Math.max(TUNNEL_MTU_MIN, mtu), nowMs)
   }
@@ -80,7 +81,7 @@ export class TunnelMtu {
     this.#tries++
     if (this.#tries < TRIES) {
       this.#askedMs = nowMs
-      // Smaller probes go along from here on: which of them arrive tells a black hole from plain loss.
+      // Also send smaller probes from now on, to distinguish an MTU black hole from ordinary packet loss.
       return this.#sizes().filter((size) => size <= this.value)
     }
     if (this.#largest > 0) this.#lower(this.#largest, nowMs)
@@ -102,7 +103,7 @@ export class TunnelMtu {
     this.#largest = 0
   }
 
-  /** The believed size, what the interfaces carry, and the steps below that; largest first. */
+  /** Candidate sizes in descending order: the link MTU, the current MTU and the standard steps. */
   #sizes(): number[] {
     return [...new Set([this.#linkMtu, this.value, ...STEPS])]
       .filter((size) => size <= this.#linkMtu && size >= TUNNEL_MTU_MIN)

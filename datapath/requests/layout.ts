@@ -42,12 +42,12 @@ export const METER = {
   bytes: 845_952,
 } as const
 
-/** A time in the meter's unit. @param monotonicMs CLOCK_MONOTONIC */
+/** Converts CLOCK_MONOTONIC milliseconds to the request meter's time unit. */
 export function meterTime(monotonicMs: number): number {
   return Math.floor((monotonicMs * 1e6) / 2 ** CLOCK_SHIFT) % 2 ** 32
 }
 
-/** A duration in the meter's unit, in milliseconds. */
+/** Converts a duration from the request meter's time unit to milliseconds. */
 export function meterMs(units: number): number {
   return (units * 2 ** CLOCK_SHIFT) / 1e6
 }

@@ -1,10 +1,10 @@
 /**
- * Placement by live counts in user space. ../kernel/live-choice.h makes the same choice from the same memory, and
- * policy/requests/live-terms.ts explains the score.
+ * Least-requests backend selection in user space, based on live counts of requests in flight. ../kernel/live-choice.h
+ * makes the same choice from the same shared memory. policy/requests/live-terms.ts explains the score.
  */
 import { METER, METER_CANDIDATES, METER_MEMBERS, SCORE_ONE, TERMS } from './layout.ts'
 
-/** A node's terms; see `NodeTerms` in policy/requests/live-terms.ts. */
+/** The terms of a node's score; see `NodeTerms` in policy/requests/live-terms.ts. */
 export interface Terms {
   base: number
   capacity: number
@@ -60,16 +60,16 @@ export class LiveChoice {
     return this.#score(member) / SCORE_ONE
   }
 
-  /** Whether this node is at or below the cluster average. */
+  /** Whether this node should serve a new flow locally, because its score is at or below the cluster average. */
   keeps(self: number): boolean {
     return this.#score(self) <= this.#words[METER.keep_up_to / 4]!
   }
 
   /**
-   * The candidate with the lowest score, or REFUSED. This node wins a tie.
+   * Returns the candidate with the lowest score, or REFUSED. This node wins a tie.
    * @param selfServes whether this node is a candidate
-   * @param cursor the ring slot of the first candidate
-   * @param mayRefuse false for UDP, which has no way to refuse a client
+   * @param cursor ring slot of the first candidate
+   * @param mayRefuse false for UDP, which cannot reject a client
    */
   choose(self: number, selfServes: boolean, ring: ArrayLike<number>, cursor: number, mayRefuse: boolean): number {
     let best = self

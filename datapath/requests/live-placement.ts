@@ -1,4 +1,7 @@
-/** The worker's side of placement by live counts: the choice, and the meter's entries for the flows that it has redirected. */
+/**
+ * The TUN worker's part of least-requests balancing: selects the backend node and records redirected flows in the
+ * request meter.
+ */
 import {
   FLOW_REDIRECTED,
   FLOW_UDP,
@@ -29,8 +32,9 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Counts a redirected flow at its backend node, until `meter_redirected` in ../kernel/requests.h sees its first response.
-   * @param ports the client's in the upper half, the service's in the lower
+   * Counts a redirected flow against its backend node until `meter_redirected` in ../kernel/requests.h sees its first
+   * response.
+   * @param ports client port in the upper 16 bits, service port in the lower 16 bits
    */
   redirected(member: number, client: number, ports: number, isUdp: boolean): void {
     const view = this.#view
@@ -52,7 +56,10 @@ export class LivePlacement extends LiveChoice {
     this.addLive(member, 1)
   }
 
-  /** The flow's old way, else a free one, else an idle one, else any that holds no waiting client; −1: none. */
+  /**
+   * Picks a bucket slot, in order of preference: the flow's own, a free one, an idle one, or any without a waiting
+   * request. Returns -1 if there is none.
+   */
   #wayFor(bucket: number, hash: number): number {
     let best = -1
     let highest = 0
@@ -67,7 +74,9 @@ export class LivePlacement extends LiveChoice {
     return best
   }
 
-  /** As `meter_hash` in ../kernel/request-table.h, which reads address and ports in network order. */
+  /**
+   * Same hash as `meter_hash` in ../kernel/request-table.h, which reads the address and ports in network byte order.
+   */
   #hashOf(client: number, ports: number, isUdp: boolean): number {
     let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)
     hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)

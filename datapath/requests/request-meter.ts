@@ -1,7 +1,7 @@
 /**
- * The daemon's side of the request meter (../kernel/requests.h). `read` recounts the table of recently active flows, retires long
- * polls and half-open flows, and takes the new response times. The table has a fixed size, so the cost does not grow with the
- * number of connections.
+ * User-space side of the eBPF request meter (../kernel/requests.h). `read` recounts the table of recently active flows,
+ * stops counting long polls and stale half-open flows, and collects new response times. The table has a fixed size, so
+ * the cost does not grow with the number of connections.
  */
 import {
   FLOW_REDIRECTED,
@@ -37,31 +37,41 @@ export interface MeteredService {
 export interface ServiceReading {
   waiting: number
   transfers: number
-  /** Since the previous reading: responses, waits that were retired without one, and the times of the timed responses. */
+  /**
+   * Since the previous reading: the number of responses, requests that expired without a response, and response times.
+   */
   responses: number
   unanswered: number
   times: [timeMs: number, count: number][]
 }
 
 export interface MeterReading {
-  /** In the order of `configure`. */
+  /** In the order passed to `configure`. */
   services: ServiceReading[]
   /** Local connections whose clients have not sent a request yet. */
   opening: number
 }
 
-/** The longest time for which a request counts as load. */
+/** Maximum time that a request counts as load. */
 export const WAIT_MS_MAX = 5_000
-/** Time for which a connection counts before its request. Browsers open connections that they may never use. */
+/**
+ * How long a new connection counts as load before its first request. Browsers open connections that they may never use.
+ */
 const OPENING_MS = 500
-/** Time for which a redirected flow counts if its client acknowledges no response. Later the backend node's report covers it. */
+/**
+ * How long a redirected flow counts as load if no response is acknowledged. After that, the backend node's load report
+ * covers it.
+ */
 const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
-/** Local half-open connections above which a SYN flood is assumed. It would drown the live counts. */
+/**
+ * Number of local half-open connections above which a SYN flood is assumed, because a flood would distort the live
+ * counts.
+ */
 const HALF_OPEN_MAX = 256
 /** Time after which the entry of an idle flow is removed. */
 const IDLE_MS = 12_000
-/** TLS handshakes in which a new server is assumed to send session tickets, as OpenSSL does. */
+/** Number of TLS handshakes for which a new server is assumed to send session tickets, as OpenSSL does. */
 const TICKETS_ASSUMED = 4
 const BUCKETS = 2 ** METER_BUCKET_BITS
 const PORTS = 65_536
@@ -76,13 +86,16 @@ export class RequestMeter {
   readonly #responses = new Int32Array(METER_SERVICES)
   readonly #bins = new Int32Array(METER_SERVICES * TIME_BINS)
   #services = 0
-  /** Entries that the current pass has met. */
+  /** Entries counted in the current pass. */
   #halfOpen = 0
   #redirected = 0
   /** True after `close`: the memory must not be touched any more. */
   isClosed = false
 
-  /** @param words the meter's memory. @param seed secret, so that clients cannot aim at one bucket */
+  /**
+   * @param words the request meter's shared memory
+   * @param seed secret hash seed, so that clients cannot target one bucket
+   */
   constructor(words: Int32Array, seed: number) {
     this.#words = words
     this.#bytes = new Uint8Array(words.buffer)
@@ -91,7 +104,7 @@ export class RequestMeter {
     words[METER.seed / 4] = seed
   }
 
-  /** Starts to measure these services, or stops if there are none. Requests in flight are forgotten. */
+  /** Starts measuring these services, or stops if the list is empty. Requests in flight are discarded. */
   configure(services: readonly MeteredService[]): void {
     const measured = services.slice(0, METER_SERVICES - 1)
     this.#words[METER.is_on / 4] = 0
@@ -107,7 +120,7 @@ export class RequestMeter {
     this.#words[METER.is_on / 4] = Number(measured.length > 0)
   }
 
-  /** Stops measuring: the programs may outlive the daemon. */
+  /** Turns the meter off, because the eBPF programs may outlive the daemon. */
   close(): void {
     this.#words[METER.is_on / 4] = 0
     this.isClosed = true
@@ -119,8 +132,8 @@ export class RequestMeter {
   }
 
   /**
-   * @param patienceMs for each service: a waiting request is taken for a long poll when the server has answered one that came
-   *   this much later
+   * @param patienceMs per-service threshold: a waiting request counts as a long poll once the server has answered a
+   * request that arrived this much later
    */
   read(monotonicMs: number, patienceMs: readonly number[]): MeterReading {
     const now = meterTime(monotonicMs)
@@ -150,7 +163,7 @@ export class RequestMeter {
     return reading
   }
 
-  /** Counts one entry, and retires it if it is too old. @returns whether it stays in the table */
+  /** Counts one entry, or expires it if it is too old. @returns whether it stays in the table */
   #visit(
     at: number,
     slot: number,
@@ -210,7 +223,7 @@ export class RequestMeter {
     const responses = (total - this.#responses[number]!) | 0
     const times: ServiceReading['times'] = []
     this.#responses[number] = total
-    // Times wrap around, so the one of a service that has long been idle is moved along.
+    // Timestamps wrap around, so advance the last-response time of a long-idle service.
     const oldest = (now - meterTime(2 * WAIT_MS_MAX)) | 0
     const sinceOldest = (words[at + SERVICE_TIMES.answered / 4]! - oldest) >>> 0
     if (sinceOldest > meterTime(4 * WAIT_MS_MAX)) words[at + SERVICE_TIMES.answered / 4] = oldest

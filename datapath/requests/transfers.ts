@@ -1,8 +1,10 @@
-/** Tells running large transfers from finished ones and from trickles, by the bytes that their servers have sent. */
+/**
+ * Distinguishes running large transfers from finished or very slow ones, based on the bytes that the server has sent.
+ */
 
 /** Progress that a transfer must make within PAUSE_MS_MAX: about 20 kB/s. */
 const PROGRESS_BYTES = 32_768
-/** Rate limiters send a burst every second. */
+/** Maximum pause in a transfer. Rate limiters send a burst every second. */
 const PAUSE_MS_MAX = 1_500
 
 export class Transfers {
@@ -19,8 +21,9 @@ export class Transfers {
   }
 
   /**
-   * A transfer is running while its pause is no longer than it has lasted, so one large burst counts only once.
-   * @param request distinguishes the transfers that use a slot
+   * A transfer counts as running while its current pause is no longer than its duration so far. A single large burst
+   * therefore counts only once.
+   * @param request distinguishes successive transfers in the same slot
    */
   observe(slot: number, request: number, bytes: number, nowMs: number): 'running' | 'paused' | 'ended' {
     const isNew = this.#request[slot] !== request || this.#bytes[slot] === 0

@@ -1,7 +1,7 @@
 /**
- * The links on which the engine answers for addresses and announces them: by ARP, and while addresses of IPv6 are announced by
- * neighbour discovery. Each link has a socket and an announcer for either. A link that comes, comes back, or has another MAC or
- * address than before starts anew: everything is announced there at once.
+ * Manages the interfaces on which the datapath announces VIPs and answers ARP for them, plus NDP while there are IPv6
+ * VIPs. Each interface has one socket and one announcement schedule per protocol. When an interface appears, comes back
+ * up, or changes its MAC or IP, all VIPs are announced on it immediately.
  */
 import { COUNTER } from '../counters.ts'
 import type { EngineLink } from '../engine.ts'
@@ -14,9 +14,9 @@ import { Announcer, type AnnounceSchedule, type ArpOutcome } from '../paths/anno
 import { groupsOf, NdAnnouncer } from '../paths/nd-announcer.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
 
-/** Time after which a link whose socket could not be opened is tried again. */
+/** Retry interval after a socket could not be opened. */
 const RETRY_MS = 1_000
-/** Most frames of one link before others and the packets have their turn. */
+/** Maximum frames read from one socket at a time, so that other sockets and client packets are not starved. */
 const FRAMES_MAX = 64
 
 interface Speaker {
@@ -31,7 +31,7 @@ interface Speaker {
 
 interface OpenLink {
   link: EngineLink
-  /** Addresses about which the link's sockets hear messages. */
+  /** Addresses that the interface's socket filters currently accept. */
   heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
   arp: { socket: ArpSocket; announcer: Announcer }
   nd?: { socket: NdSocket; announcer: NdAnnouncer }
@@ -42,7 +42,7 @@ export class AnnouncerLinks {
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
   #open: OpenLink[] = []
-  /** Sockets and announcers of all links in `#open`. */
+  /** ARP and NDP handlers of all interfaces in `#open`. */
   #speakers: readonly Speaker[] = []
   #wanted: readonly EngineLink[] = []
   #retryMs = Infinity
@@ -50,10 +50,10 @@ export class AnnouncerLinks {
   #announced: ReadonlySet<number> = new Set()
   #ipv4: ReadonlySet<number> = new Set()
   #ipv6: ReadonlyMap<number, Uint8Array> = new Map()
-  /** End of the time in which there is nothing to announce, unless addresses or links change. */
+  /** Nothing needs to be announced before this time, unless the VIPs or interfaces change. */
   #idleUntilMs = -Infinity
 
-  /** @param known what stands behind the numbers of announced addresses of IPv6 */
+  /** @param known maps an `ipv6Number` back to the full IPv6 address */
   constructor(schedule: AnnounceSchedule, values: Float64Array, known: Pick<Ipv6Addresses, 'write'>) {
     this.#schedule = schedule
     this.#values = values
@@ -64,15 +64,15 @@ export class AnnouncerLinks {
     return this.#speakers.length
   }
 
-  /** Descriptors to wait for; `answer` takes an index into them. */
+  /** File descriptors to poll. `answer` takes an index into this list. */
   get fds(): number[] {
     return this.#speakers.map(({ socket }) => socket.fd)
   }
 
   /**
-   * Takes the links on which addresses are announced from now on.
-   * @throws DatapathError E_NOT_ROOT or E_ENGINE if a socket cannot be opened; the others are open then, and `retry` looks
-   *   after it
+   * Sets the interfaces on which VIPs are announced.
+   * @throws DatapathError E_NOT_ROOT or E_ENGINE if a socket cannot be opened; the other sockets stay open, and `retry`
+   * tries again
    */
   set(links: readonly EngineLink[], nowMs: number): void {
     this.#wanted = links
@@ -88,11 +88,11 @@ export class AnnouncerLinks {
       const announcer = new Announcer(
         {
           mac,
-          // Links come and go.
+          // Evaluated on each use, because interfaces come and go.
           get otherMacs() {
             return otherMacs()
           },
-          // Routes come back later than links do.
+          // Evaluated on each use, because routes reappear some time after the link does.
           get gateways() {
             return gatewaysOf(name)
           },
@@ -105,7 +105,10 @@ export class AnnouncerLinks {
     this.#ndRetryMs = -Infinity
   }
 
-  /** Opens what could not be opened; mostly the interface has gone in this moment, and other links are on their way. */
+  /**
+   * Retries opening sockets that failed. The usual cause is an interface that has just disappeared, and an update
+   * follows.
+   */
   retry(nowMs: number): boolean {
     if (nowMs < this.#retryMs) return false
     try {
@@ -116,7 +119,7 @@ export class AnnouncerLinks {
     return true
   }
 
-  /** Handles frames that wait at one descriptor, not more than a few: in a storm of them packets have their turn as well. */
+  /** Handles up to `FRAMES_MAX` frames from one socket, so that an ARP storm does not starve client packets. */
   answer(index: number, mayAnnounce: boolean, nowMs: number): void {
     const { socket, announcer } = this.#speakers[index]!
     for (let i = 0; i < FRAMES_MAX; i++) {
@@ -129,7 +132,7 @@ export class AnnouncerLinks {
     }
   }
 
-  /** Notes a conflict for the control plane, which finds out who that is. */
+  /** Records an address conflict for the control plane, which identifies the other host. */
   #noteConflict({ address, mac }: NonNullable<ArpOutcome['conflict']>, nowMs: number): void {
     this.#values[COUNTER.arpConflicts]!++
     this.#values[COUNTER.conflictAddress] = address
@@ -138,9 +141,9 @@ export class AnnouncerLinks {
   }
 
   /**
-   * Sends what is due.
-   * @param addresses numbers of both families; another set where they have changed
-   * @param anew after an interruption: everything is due
+   * Sends the announcements that are due.
+   * @param addresses IPv4 and IPv6 address numbers; pass a new set object when they change
+   * @param anew restart the announcement schedule, after an interruption
    * @returns whether `fds` has changed
    */
   announce(addresses: ReadonlySet<number>, anew: boolean, nowMs: number): boolean {
@@ -149,13 +152,13 @@ export class AnnouncerLinks {
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
       const { arp, nd } = open
-      // Questions about an address can be heard before anybody learns of it.
+      // Update the socket filters before announcing, so that no request for a new VIP is missed.
       this.#hearOwn(open)
       arp.announcer.update(this.#ipv4, nowMs)
       this.#send(arp, anew, nowMs)
       if (nd === undefined) continue
       nd.announcer.update(this.#ipv6, nowMs)
-      // The group comes first: whoever hears the announcement may ask at once.
+      // Join the multicast group first, because a solicitation may follow the announcement immediately.
       if (anew || nd.announcer.nextMs() <= nowMs) {
         this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
       }
@@ -166,7 +169,7 @@ export class AnnouncerLinks {
     return isChanged
   }
 
-  /** When something is due next; Infinity: nothing is. */
+  /** Time of the next announcement or retry; Infinity if there is none. */
   nextMs(): number {
     return this.#speakers.reduce((next, { announcer }) => Math.min(next, announcer.nextMs()), this.#retryMs)
   }
@@ -208,10 +211,7 @@ export class AnnouncerLinks {
     for (const frame of announcer.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 
-  /**
-   * Opens the sockets for neighbour discovery while there is an address of IPv6 to answer for. @returns whether one came or
-   * went
-   */
+  /** Keeps the NDP sockets open only while there are IPv6 VIPs. @returns whether a socket was opened or closed */
   #followIpv6(nowMs: number): boolean {
     const isWanted = this.#ipv6.size > 0
     const others = this.#open.filter(({ nd }) => (nd !== undefined) !== isWanted)

@@ -1,28 +1,28 @@
 /**
- * Frames that found a queue of the device full. The lead counts them; every worker whose own queue is short of room sheds
- * strangers (shedding.ts). The kernel counts for the device and not for its queues, so a worker that always caught up
- * takes no loss for its own.
+ * Monitors TUN device queue overflows. The lead worker counts the dropped frames, and each worker whose own queue is
+ * overloaded sheds new flows (shedding.ts). The kernel counts drops per device and not per queue, so a worker that
+ * keeps up with its queue ignores them.
  */
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { SHEDDING_WINDOW_MS, type Shedding } from '../rules/shedding.ts'
 import { BATCH_FRAMES } from './packet-loop.ts'
 import { droppedByDevice } from '../linux/links.ts'
 
-/** How often the kernel is asked in good times, while there is something to read. */
+/** Interval for reading the drop counter while there is traffic but no overload. */
 const DEVICE_DROPS_MS = 1_000
 /**
- * Time without a look at the queue after which what waits there is late: more than the longest sleep, less than a client
- * waits before it repeats a SYN (RFC 6298, 2.1: 1 s).
+ * Queued frames count as late if the worker has not polled the queue for this long. It is longer than the longest sleep
+ * and shorter than the client's SYN retransmission timeout (RFC 6298, 2.1: 1 s).
  */
 export const LATE_MS = 750
 
 export interface DeviceQueueOptions {
   device: string
   shedding: Shedding
-  /** Counters of all workers, this one's at `index`; the first worker counts the frames that the device dropped. */
+  /** Counters of all workers; this worker's are at `index`. Worker 0 counts the device's drops. */
   shared: readonly SharedCounters[]
   index: number
-  /** Asks the kernel how many frames the device has dropped; a test says it itself. */
+  /** Reads the device's drop counter. Tests override it. */
   dropped?: (device: string) => number
 }
 
@@ -32,10 +32,10 @@ export class DeviceQueue {
   #askedMs = 0
   #batchesThen = 0
   #droppedThen = 0
-  /** Frames read in this window, and whether more waited than a batch holds. */
+  /** Frames read in this window, and whether any batch was full. */
   #framesRead = 0
   #isBusy = false
-  /** When the worker looked last. */
+  /** Time of the worker's last poll. */
   #lookedMs = Infinity
 
   constructor(options: DeviceQueueOptions) {
@@ -43,13 +43,13 @@ export class DeviceQueue {
     this.#dropped = options.dropped ?? droppedByDevice
   }
 
-  /** Notes that the worker looks at its queue. @param isWaiting whether frames are in it: since when, nobody knows */
+  /** Records a poll of the queue. @param isWaiting whether the queue has frames, whose age is unknown */
   look(isWaiting: boolean, nowMs: number): void {
     if (nowMs - this.#lookedMs > LATE_MS) this.#options.shedding.isLate = isWaiting
     this.#lookedMs = nowMs
   }
 
-  /** Notes that a batch of so many frames was read. */
+  /** Records the size of a batch that was read. */
   read(frames: number): void {
     this.#framesRead += frames
     if (frames >= BATCH_FRAMES) this.#isBusy = true
@@ -62,7 +62,7 @@ export class DeviceQueue {
     if (nowMs - this.#askedMs < (isPressed ? SHEDDING_WINDOW_MS : DEVICE_DROPS_MS)) return
     const isLead = index === 0
     if (!isLead && !isPressed) {
-      // Frames that the lead has counted by now were lost to other queues, should this one run short of room later.
+      // Drops counted so far belong to other queues. Exclude them in case this queue overflows later.
       this.#droppedThen = Math.max(this.#droppedThen, shared[0]!.values[DROP['device-queue-full']]!)
       this.#begin(nowMs)
       shedding.adapt(0, 0)
@@ -71,7 +71,7 @@ export class DeviceQueue {
     let batches = 0
     for (const { values } of isLead ? shared : [shared[index]!]) batches += values[COUNTER.batches]!
     if (batches === this.#batchesThen) {
-      // Nothing was read, so nothing was lost: the share grows although the kernel is not asked.
+      // No frames were read, so none were dropped. Admit more new flows without reading the drop counter.
       if (shedding.isActive) {
         this.#begin(nowMs)
         shedding.adapt(0, 0)

@@ -1,7 +1,7 @@
 /**
- * Flows that move between hosts, on their way through this engine: the control side divides them among the workers to whom
- * their clients belong and joins the answers (`TunFlowTransfer`); each worker finds them in, or puts them into, its table
- * (`WorkerFlowTransfer`). What becomes of them there is said in rules/handed-flows.ts.
+ * The datapath's part of flow handoff between nodes. On the main thread, `TunFlowTransfer` partitions the flows by the
+ * worker that owns each client, and merges the results. In each worker, `WorkerFlowTransfer` looks up or inserts the
+ * flows in the flow table. See rules/handed-flows.ts for the semantics.
  */
 import type { WorkerLink } from './worker-link.ts'
 import type { RewritingCore } from '../rules/core.ts'
@@ -35,12 +35,14 @@ import {
 import { partPlaces } from './workers.ts'
 import type { QueueChoice } from '../kernel/queue.ts'
 
-/** Most flows in one message; the worker divides them further. One is answered before the next is sent: memory is bounded. */
+/**
+ * Maximum flows per message to a worker. Each message is acknowledged before the next is sent, which limits memory use.
+ */
 const TAKE_SLICE = 8_192
-/** Length of a slice, ms: packets wait for it, and for the piece of work begun last: flows taken, entries looked at. */
+/** Time slice for background work, in ms. Packets are delayed by at most one slice plus one unit of work. */
 export const SLICE_MS = 0.5
 const TAKE_PIECE = 32
-/** Largest age of a question when it comes, ms: it waits, and is sent again. */
+/** Maximum age of a peer's flow lookup request on arrival, in ms. Requests can be queued and retransmitted. */
 const QUESTION_MS_MAX = 5_000
 const FORGET_PIECE = 1_024
 
@@ -49,7 +51,7 @@ export class TunFlowTransfer implements FlowTransfer {
   readonly #choice: () => QueueChoice
   readonly #listeners: FlowsListener[] = []
 
-  /** @param worker throws if the engine is not open */
+  /** @param worker returns a worker's link; throws if the datapath is not open */
   constructor(worker: (index: number) => WorkerLink, choice: () => QueueChoice) {
     this.#worker = worker
     this.#choice = choice
@@ -59,7 +61,7 @@ export class TunFlowTransfer implements FlowTransfer {
     this.#listeners.push(listener)
   }
 
-  /** Tells the listeners a worker's news. */
+  /** Forwards a worker's flow event to the listeners. */
   tell(...news: Parameters<FlowsListener>): void {
     for (const listener of this.#listeners) listener(...news)
   }
@@ -158,14 +160,14 @@ function sumOf(a: Taken, b: Taken): Taken {
 }
 
 interface Task {
-  /** Does a piece of the task. @returns whether that was the last one */
+  /** Performs one unit of work. @returns whether the task is finished */
   piece(nowMs: number): boolean
 }
 
 /**
- * The worker's side, which finds flows in its table, and puts them into it. No I/O. Work that may be much is done in order,
- * in slices between batches of packets, and answered when it is done: a slice is bounded by the clock, since the first
- * entries of a large table cost many times what later ones do (memory that is touched for the first time).
+ * The worker's side of flow handoff: looks up and inserts flows in its flow table. No I/O. Large jobs run in order, in
+ * time slices between packet batches, and respond when they finish. Slices are limited by time and not by count,
+ * because the first entries of a large table cost much more (page faults on untouched memory).
  */
 export class WorkerFlowTransfer {
   readonly #core: RewritingCore
@@ -175,7 +177,7 @@ export class WorkerFlowTransfer {
   readonly #hashOf = (client: number, published: number, ports: number): number =>
     this.#core.flows.hashOf(client, published, ports, PROTOCOL_TCP)
 
-  /** @param clock ms, for the length of slices */
+  /** @param clock returns the time in ms, for measuring slices */
   constructor(core: RewritingCore, values: Float64Array, clock: () => number) {
     this.#core = core
     this.#values = values
@@ -187,7 +189,7 @@ export class WorkerFlowTransfer {
     return this.#tasks.length > 0
   }
 
-  /** Does a slice of the work. */
+  /** Runs one time slice of pending work. */
   step(nowMs: number): void {
     const untilMs = this.#clock() + SLICE_MS
     while (this.#tasks.length > 0) {
@@ -225,7 +227,7 @@ export class WorkerFlowTransfer {
     sum.refused += taken.refused
   }
 
-  /** Forgets redirected flows. @param done told how many entries were forgotten */
+  /** Removes stale redirected flows. @param done called with the number of removed entries */
   forget(stale: StaleFlows, done: (forgotten: number) => void): void {
     const { flows, routing } = this.#core
     const sinceMs = this.#clock()
@@ -239,9 +241,9 @@ export class WorkerFlowTransfer {
           if (flows.state[entry] === FREE || flows.destination[entry] === LOCAL) continue
           if (flows.protocol[entry] !== PROTOCOL_TCP || flows.published[entry] !== stale.published) continue
           const [destination, generation] = [flows.destination[entry]!, flows.generation[entry]!]
-          // Entries of gone hosts go, too: a client may use its port again, through whoever announced the address meanwhile.
+          // Also remove flows to dead hosts. The client may have reused the port through the interim VIP owner.
           if (generations.get(destination) !== generation && !routing.isGone(destination, generation)) continue
-          // An entry that was made here since is not stale.
+          // Entries created after the request are not stale.
           if (flows.createdAtMs(entry) >= sinceMs) continue
           this.#core.handOver(() => flows.remove(entry))
           forgotten++
@@ -254,7 +256,7 @@ export class WorkerFlowTransfer {
     })
   }
 
-  /** Notes when the last packet of each flow came. */
+  /** Refreshes the last-packet time of each flow. */
   noteSeen(done: () => void): void {
     let isFirst = true
     this.#tasks.push({
@@ -279,8 +281,8 @@ export class WorkerFlowTransfer {
       if (entry < 0) continue
       if (flows.destination[entry] !== LOCAL) {
         const isAskers = flows.destination[entry] === asker?.index && flows.generation[entry] === asker?.generation
-        // The flow's client uses the port for another connection by now, which routers have sent past this host. If the flow
-        // has just begun here, the question is older.
+        // Anycast: the client has reused the port for a new connection that the routers sent to another node. The
+        // exception is a flow that has just started here, because the lookup request may be older than the flow.
         const isFresh = flows.initialSequence[entry] !== 0 && nowMs - flows.createdAtMs(entry) < QUESTION_MS_MAX
         if (!routing.isAnycast(published)) continue
         if (!isAskers) this.#stray(entry, nowMs)
@@ -308,7 +310,9 @@ export class WorkerFlowTransfer {
     })
   }
 
-  /** Ends flows that were sent to a member. @param done told of how many flows it was news that they are over */
+  /**
+   * Ends flows that were redirected to a peer. @param done called with the number of flows that had not already ended
+   */
   end(ended: EndedFlows, member: MemberNumber, sinceMs: number, done: (count: number) => void): void {
     const all = ended.length / ENDED_WORDS
     let from = 0
@@ -325,7 +329,7 @@ export class WorkerFlowTransfer {
     })
   }
 
-  /** Notes that a flow's packets go to whoever asks for it. If that is not so any more, the next packet says it. */
+  /** Marks a flow whose packets now arrive at the requesting node. The next packet that arrives here undoes this. */
   #stray(entry: number, nowMs: number): void {
     const { flows } = this.#core
     const state = flows.state[entry]
@@ -340,7 +344,7 @@ export class WorkerFlowTransfer {
     this.#core.newFlows.watch(addresses)
   }
 
-  /** Tells of orphans to be asked about, flows that were watched for, and those that have ended here. */
+  /** Reports flow misses that need a lookup, new flows on watched VIPs, and local flows that have ended. */
   news(tell: FlowsListener, nowMs: number): void {
     const orphans = this.#core.orphans.asked.drain()
     if (orphans !== undefined) tell('orphans', orphans, nowMs)

@@ -1,6 +1,6 @@
 /**
- * Tasks of the first worker besides its share of the packets, because a host needs them done once: it answers for addresses
- * and announces them, probes the paths to members, and hears what routers say about tunnels.
+ * Per-host tasks that the first worker (the lead) performs in addition to its share of packets: ARP and NDP for the
+ * VIPs, path probes to peers, and ICMP errors about tunnel packets.
  */
 import { randomBytes } from 'node:crypto'
 import type { RewritingCore } from '../rules/core.ts'
@@ -24,11 +24,11 @@ import { SendBatch } from './send-batch.ts'
 import type { CommonMemory } from './workers.ts'
 import type { WorkerSetup } from './worker-link.ts'
 
-/** Descriptors in front of the links' among `watched`: ICMP, answers. */
+/** Number of fixed descriptors at the start of `watched`: the ICMP socket and the probe reply socket. */
 export const LEAD_FDS = 2
 
 const ETHERNET_BYTES = 14
-/** Room in front of a path probe: for headers of zeros and MACs, or an outer header. */
+/** Headroom before a path probe, for the vnet and Ethernet headers or for an outer IP header. */
 const HEADROOM_BYTES = 32
 const PACKET_BYTES_MAX = 65_535
 const SOCKADDR_LL_BYTES = 20
@@ -43,7 +43,7 @@ interface ProbeSenderOptions {
   rawFd: number
   /** Raw IP socket for encrypted tunnels; its descriptor changes. */
   wireguard: Pick<WireguardSocket, 'fd'>
-  /** Own MAC by interface index. */
+  /** Local MAC by interface index. */
   macOfInterface: ReadonlyMap<number, Uint8Array>
 }
 
@@ -52,7 +52,7 @@ export interface LeadOptions extends Omit<ProbeSenderOptions, 'routing' | 'value
   setup: WorkerSetup
   core: RewritingCore
   common: CommonMemory
-  /** Node addresses of this host; they follow its links. */
+  /** This host's node IPs, updated when its interfaces change. */
   ownAddresses: ReadonlySet<number>
 }
 
@@ -71,7 +71,7 @@ export class Lead {
   #wasFresh = false
 
   /**
-   * @param keep told of every descriptor that is opened for good; `close` closes the others
+   * @param keep called with each permanent descriptor, which the caller must close; `close` closes the others
    * @throws DatapathError E_NOT_ROOT or E_ENGINE
    */
   constructor({ setup, core, common, ownAddresses, ...sending }: LeadOptions, keep: (fd: number) => void) {
@@ -105,7 +105,7 @@ export class Lead {
     }
   }
 
-  /** Descriptors to wait for. Those of the links change with `setLinks`, and where `tick` says so. */
+  /** File descriptors to poll. The list changes after `setLinks` and whenever `tick` returns true. */
   get watched(): number[] {
     return [this.#icmp.fd, this.#answers.fd, ...this.#links.fds]
   }
@@ -114,7 +114,7 @@ export class Lead {
     this.#prober.setKeys(keys)
   }
 
-  /** Takes the links from now on; `tick` looks after one that cannot be opened yet. */
+  /** Sets the interfaces. If a socket cannot be opened yet, `tick` retries. */
   setLinks(links: readonly EngineLink[], nowMs: number): void {
     try {
       this.#links.set(links, nowMs)
@@ -128,7 +128,7 @@ export class Lead {
     this.#inletDrops.close()
   }
 
-  /** Reads what has come on the lead's sockets. @param ready by index of `watched` */
+  /** Reads the lead's readable sockets. @param ready whether the descriptor at an index of `watched` is readable */
   hear(ready: (index: number) => boolean, nowMs: number): void {
     const prober = this.#prober
     if (ready(0))
@@ -139,20 +139,20 @@ export class Lead {
     }
   }
 
-  /** Answers the packet, which the core took for a path probe, or learns from it. */
+  /** Handles the current packet, which the core has classified as a path probe or probe reply. */
   probed(bytes: Uint8Array, nowMs: number): void {
     const bare = this.#ownAddresses.has(this.#core.packet.destination) ? BY_NAT : BY_MAC
     const came = this.#core.packet.stripped > 0 ? BY_IPIP : bare
     for (const answer of this.#prober.receive(bytes, this.#core.packet, came, nowMs)) this.#probes.send(answer)
   }
 
-  /** Follows a snapshot that is in force. */
+  /** Applies the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
     this.#prober.update(snapshot, nowMs)
     this.#inletDrops.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 
-  /** Does what is due. @returns whether `watched` has changed */
+  /** Runs the periodic tasks. @returns whether `watched` has changed */
   tick(nowMs: number): boolean {
     const dropped = this.#inletDrops.grown()
     this.#values[DROP['change-failed']]! += dropped
@@ -169,7 +169,7 @@ export class Lead {
     return isChanged || isOtherwise
   }
 
-  /** When there is something to do at the earliest, if nothing comes. */
+  /** Time of the next scheduled probe or announcement. */
   get nextMs(): number {
     return Math.min(this.#prober.nextMs, this.#links.nextMs())
   }
@@ -180,8 +180,8 @@ export class Lead {
 }
 
 /**
- * Sends path probes the way redirected packets go: through the same sockets, with the same MACs and outer header. A few
- * a second, so each leaves by itself.
+ * Sends path probes exactly like redirected packets: through the same sockets, with the same MACs and outer header.
+ * There are only a few per second, so they are not batched.
  */
 class ProbeSender {
   readonly #options: ProbeSenderOptions
@@ -223,7 +223,7 @@ class ProbeSender {
     this.#flush(this.#frames, packetFd)
   }
 
-  /** Sends the packet to the member's node address, in an outer header, or as it is. */
+  /** Sends the packet to the peer's node IP, with or without IPIP encapsulation. */
   #raw(member: number, bytes: number, tunnelled: boolean): void {
     const { routing, rawFd, wireguard } = this.#options
     const to = routing.address[member]!
@@ -239,7 +239,7 @@ class ProbeSender {
     this.#flush(this.#packets, tunnelled && routing.encrypted[member] === 1 ? wireguard.fd : rawFd)
   }
 
-  /** Sends a probe. One that is not sent is not answered either: that is the finding, and the counter says where it was lost. */
+  /** Sends a probe. A failed send shows up as a probe timeout, and `sendsLost` shows that the loss was local. */
   #flush(batch: SendBatch, fd: number): void {
     batch.flush(fd)
     this.#options.values[COUNTER.sendsLost]! += batch.lost

@@ -1,12 +1,13 @@
 /**
- * Connects to a published address as clients do, from this host. What a host sends to itself passes other rules of the
- * firewall than what arrives: a port that is published for a container by a rule for arriving packets alone looks closed
- * from here. So a small TUN device hands back in what it gets, as if a neighbour had sent it:
+ * Lets this host connect to its own VIP as an external client would. Locally generated packets traverse different
+ * firewall chains than incoming packets, so a container port that is published only by a prerouting rule looks closed
+ * locally. A small TUN device therefore reflects packets back into the stack, as if a neighbor had sent them:
  *
- *   169.254.77.81 ─ to .82 ─▶ device ─▶ from .82, to the published address ─▶ rules, server
- *   169.254.77.81 ◀─ from .82 ─ device ◀─ to .82, from the published address ◀──────────┘
+ *   169.254.77.81 ─ to .82 ─▶ device ─▶ from .82, to the VIP ─▶ firewall, server
+ *   169.254.77.81 ◀─ from .82 ─ device ◀─ to .82, from the VIP ◀────────┘
  *
- * Each published address has a neighbour of its own, and one more knocks at ports (knock.ts). The device goes with this process.
+ * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (knock.ts). The
+ * device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
 import { createCommands } from '../linux/command.ts'
@@ -18,24 +19,24 @@ import { readKnockAnswer, writeKnock, writeKnockEnd } from '../packet/knock.ts'
 import { replaceDestination } from '../packet/nat.ts'
 import { openTun } from './tap.ts'
 
-/** Address of the host, in a network of 14 addresses; the neighbours have the others. */
+/** The host's address in the device's /28. The virtual neighbors use the other 13 addresses. */
 const OWN = parseIpv4('169.254.77.81')
 const PREFIX_LENGTH = 28
 const NEIGHBOURS = 12
-/** The last of the neighbours, from which is knocked. */
+/** Source address of port probes: the last address in the subnet. */
 const KNOCKER = OWN + NEIGHBOURS + 1
-/** Longest wait for the answer to a knock, ms: the host answers at once, a container in no time. */
+/** Port probe timeout in ms. The host and its containers normally reply immediately. */
 const KNOCK_MS = 300
-/** Ports from which is knocked, in turn: an old answer is none to the next question. */
+/** Source ports of port probes. They are used in rotation, so that a late reply does not match the next probe. */
 const KNOCK_PORT_MIN = 49_152
 const KNOCK_PORTS = 16_384
 const PACKET_BYTES_MAX = 1_500
-/** How often packets are looked for while a connection is open, and how long after its end, ms. */
+/** Polling interval while a connection is open, and how long polling continues after it closes, in ms. */
 const LOOK_EVERY_MS = 5
 const LINGER_MS = 500
 const PACKETS_PER_LOOK_MAX = 64
 
-/** Addresses to connect to, and from. */
+/** Destination and source address for a connection through the device. */
 export interface KnockWay {
   address: string
   localAddress: string
@@ -53,9 +54,9 @@ interface Knocking {
 export class OutsideView {
   readonly #packet = new libc.NativeMemory(PACKET_BYTES_MAX)
   readonly #view = new IpView()
-  /** Neighbours by published address, the latest last. */
+  /** Virtual neighbor address by VIP, least recently used first. */
   readonly #neighbours = new Map<number, number>()
-  /** Knocks without an answer yet, by the port from which was knocked. */
+  /** Pending port probes by source port. */
   readonly #knocks = new Map<number, Knocking>()
   #knocked = 0
   #device: Promise<number | undefined> | undefined
@@ -64,8 +65,8 @@ export class OutsideView {
   #quietMs = Infinity
 
   /**
-   * Lets `connect` use the way to a published address.
-   * @returns undefined where it would be no other than the host's own: nothing is translated, or there can be no device
+   * Calls `connect` with the addresses that reach a VIP through the device.
+   * @returns undefined if the device is unnecessary (conntrack is inactive, so there is no DNAT) or cannot be created
    */
   async use<T>(published: string, connect: (way: KnockWay) => Promise<T>): Promise<T | undefined> {
     if (this.#device === undefined && !(await isTracking())) return undefined
@@ -76,8 +77,9 @@ export class OutsideView {
   }
 
   /**
-   * Whether clients of a published address of IPv4 find a server, which does not notice that it is asked.
-   * @returns undefined if there is no answer: a firewall drops it, or there can be no device; of UDP, a server may have it
+   * Probes whether clients can reach a server on an IPv4 VIP and port. The server application does not see the probe.
+   * @returns undefined if there is no reply: a firewall dropped the probe, the device cannot be created, or a UDP
+   * socket accepted it
    */
   async knock({ protocol: name, address, port }: Door): Promise<'open' | 'closed' | undefined> {
     const fd = await this.#open()
@@ -103,7 +105,7 @@ export class OutsideView {
     return this.#device
   }
 
-  /** Looks for packets as long as somebody waits for them. */
+  /** Polls the device while `run` is in progress. */
   async #while<T>(fd: number, run: () => Promise<T>): Promise<T> {
     this.#users++
     this.#timer ??= setInterval(() => this.#look(fd), LOOK_EVERY_MS)
@@ -115,19 +117,22 @@ export class OutsideView {
     }
   }
 
-  /** Removes the device. Idempotent. Connections through it must have been closed before. */
+  /** Removes the device. Idempotent. Close all connections through it first. */
   async close(): Promise<void> {
     const fd = await this.#device
     this.#device = Promise.resolve(undefined)
     if (fd === undefined) return
-    // One more look lets the server hear of the end.
+    // Poll once more, so that the server sees the connections close.
     this.#look(fd)
     clearInterval(this.#timer)
     this.#timer = undefined
     libc.close(fd)
   }
 
-  /** The neighbour of a published address. The longest unused is taken from another one if there are too many. */
+  /**
+   * Returns the virtual neighbor address for a VIP. If all addresses are taken, the least recently used one is
+   * reassigned.
+   */
   #neighbourOf(published: number): number {
     const known = this.#neighbours.get(published)
     const [oldest] = this.#neighbours
@@ -152,7 +157,7 @@ export class OutsideView {
     this.#timer = undefined
   }
 
-  /** Sends a packet back where it belongs, in place. @returns the length of what is sent; 0: nothing */
+  /** Rewrites a packet in place for reflection. @returns the length of the packet to send, or 0 to send nothing */
   #turn(bytes: Uint8Array, length: number): number {
     const view = this.#view
     if (view.parse(bytes, 0, length) !== 0) return 0
@@ -160,14 +165,14 @@ export class OutsideView {
     if (neighbour === KNOCKER) return this.#answerKnock(bytes)
     const published = [...this.#neighbours].find(([, known]) => known === neighbour)?.[0]
     if (published === undefined) return 0
-    // The packet comes from the neighbour for either end. An exchange of both addresses leaves every sum as it is.
+    // Both sides see the virtual neighbor as the source. Swapping the addresses does not change any checksum.
     put32(bytes, 12, neighbour)
     put32(bytes, 16, source)
     replaceDestination(bytes, view, source === OWN ? published : OWN, false)
     return length
   }
 
-  /** Takes the answer to a knock. @returns the length of the answer to that; 0: there is none */
+  /** Handles the reply to a port probe. @returns the length of the RST to send, or 0 if none is needed */
   #answerKnock(bytes: Uint8Array): number {
     const answer = readKnockAnswer(bytes, this.#view)
     const knocking = answer === undefined ? undefined : this.#knocks.get(answer.sourcePort)
@@ -181,11 +186,11 @@ export class OutsideView {
   }
 }
 
-/** Makes the TUN device, and brings it up. @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_HOST_COMMAND */
+/** Creates the TUN device and brings it up. @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_HOST_COMMAND */
 async function makeDevice(): Promise<number> {
   const { fd, name } = openTun('dprcheck%d')
   try {
-    // A kernel without IPv6 has no such file.
+    // The file does not exist on a kernel without IPv6.
     await writeFile(`/proc/sys/net/ipv6/conf/${name}/disable_ipv6`, '1').catch(() => undefined)
     const lines = [`address add ${formatIpv4(OWN)}/${PREFIX_LENGTH} dev ${name} scope link`, `link set dev ${name} up`]
     await createCommands().run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)

@@ -1,12 +1,13 @@
 /**
- * The tun engine's packet loop: the whole way of a packet through the engine, in the order of this file.
+ * The packet loop of the TUN datapath. A packet passes these stages:
  *
- *   1. `run` reads a batch of frames from the engine's device, a TAP
- *   2. `#handle` asks the rules for the verdict on each (rules/core.ts)
- *   3. and sends it on its way: into the host's own stack at once, to a member with the batch (transmit.ts)
- *   4. `run` flushes the batch: system calls dominate. Only then its slots are used again
+ *   1. `run` reads a batch of frames from the TAP device.
+ *   2. `#handle` gets a verdict for each frame from the rules (rules/core.ts).
+ *   3. `#handle` delivers the frame to the local stack immediately, or queues it for a peer (transmit.ts).
+ *   4. `run` flushes the queued frames as one batch, because system calls dominate the cost. The slots can then be reused.
  *
- * A packet that had to wait, a fragment for the first one or an orphan for its flow, goes through 2 and 3 again later.
+ * A buffered packet (a fragment that arrived before the first fragment, or a flow miss during a flow lookup) repeats
+ * stages 2 and 3 later.
  */
 import { u16, u32 } from '../packet/bytes.ts'
 import {
@@ -42,18 +43,21 @@ import {
 export const BATCH_FRAMES = 64
 const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
-/** Number of separate slots, from which packets that waited leave. */
+/** Number of extra slots for replaying buffered packets. */
 const RELEASE_SLOTS = 16
-/** Kept packets that are decided again by one call of `replay`, and flows of theirs that are looked at: under 1 ms. */
+/** Limits per `replay` call on replayed packets and examined flows. They keep a call under 1 ms. */
 const REPLAYED_MAX = 128
 const REPLAY_LOOKS_MAX = 2_048
-/** Time after which kept packets are given up, ms: longer than any hold; that of orphans after a start is the longest. */
+/**
+ * Buffered packets are dropped after this time, in ms. It exceeds the longest hold, which applies to flow misses after
+ * startup.
+ */
 const KEPT_MS = 15_000
 
 export interface PacketLoopOptions extends Omit<TransmitterOptions, 'framesMax'> {
-  /** Programs that decide about packets before the loop does, and pass on some. */
+  /** Channel to the eBPF programs, which handle packets first and punt some of them to this loop. */
   kernel?: Pick<KernelChannel, 'drain'> | undefined
-  /** Called with a path probe, as the core's `packet` shows it. */
+  /** Called for each path probe. The parsed headers are in the core's `packet`. */
   probed: (bytes: Uint8Array, nowMs: number) => void
 }
 
@@ -71,7 +75,7 @@ export class PacketLoop {
   readonly #held = new HeldPackets()
   readonly #releaseMemory = new libc.NativeMemory(RELEASE_SLOTS * SLOT_BYTES)
   readonly #releaseSlots = slotsOf(this.#releaseMemory, RELEASE_SLOTS)
-  /** Release slots whose frames may not have left yet. */
+  /** Number of replay slots whose frames may not have been sent yet. */
   #released = 0
   readonly #waited = { source: 0, destination: 0, id: 0, protocol: 0 }
 
@@ -88,15 +92,15 @@ export class PacketLoop {
 
   /**
    * Reads and handles at most one batch.
-   * @returns frames handled; fewer than a batch means that none is left
+   * @returns number of frames handled; less than a full batch means that the queue is empty
    */
   run(nowMs: number): number {
     let frames = 0
     while (frames < BATCH_FRAMES) {
       const slotAddress = this.#memory.address + frames * SLOT_BYTES
       const length = libc.read(this.#tapFd, slotAddress + VNET_AT, READ_BYTES_MAX)
-      // The kernel may have opened the flow by this very packet. After the last one this is to find out what the kernel has
-      // decided meanwhile, for the flush must not replace that.
+      // Drain the eBPF events first, because the eBPF program may have created the flow for this very packet. Draining
+      // after the last read keeps the flush from overwriting newer eBPF decisions.
       this.#kernel?.drain(nowMs)
       if (length <= 0) break
       this.#handle(this.#slots[frames]!, slotAddress, length - vnet.VNET_HEADER_BYTES, nowMs)
@@ -108,7 +112,7 @@ export class PacketLoop {
     return frames
   }
 
-  /** Handles one frame, from its headers to the way out. */
+  /** Parses one frame, gets its verdict and dispatches it. */
   #handle(slot: Uint8Array, slotAddress: number, frameBytes: number, nowMs: number): void {
     const core = this.#core
     const { packet } = core
@@ -116,7 +120,7 @@ export class PacketLoop {
       this.#values[DROP['frame-short']]!++
       return
     }
-    // Other frames that the kernel sends to its own device (ARP, say) are no packets of clients.
+    // Other frames that the kernel sends to the device, such as ARP, are not client traffic.
     const type = u16(slot, FRAME_AT + 12)
     if (type !== ETHERTYPE_IPV4 && type !== ETHERTYPE_IPV6) {
       this.#values[COUNTER.packetsOther]!++
@@ -143,7 +147,7 @@ export class PacketLoop {
     if (packet.isFirstFragment && this.#early.waiting > 0) this.#release(nowMs)
   }
 
-  /** Keeps a packet that is held, if it is worth it. Such a packet is counted when it is decided again, or given up. */
+  /** Buffers a held packet if the core asked for that. The packet is counted later, when it is replayed or dropped. */
   #keep(slot: Uint8Array, frameBytes: number, nowMs: number): boolean {
     const { isKept, keptHash, keptClient, keptPorts, destination } = this.#core.packet
     if (!isKept) return false
@@ -151,7 +155,7 @@ export class PacketLoop {
     return this.#held.keep(keptHash, keptClient, destination, keptPorts, slot, VNET_AT, length, nowMs)
   }
 
-  /** Decides the fragments that waited for the first one, which has come, in the order in which they came. */
+  /** Replays the fragments that were waiting for this first fragment, in arrival order. */
   #release(nowMs: number): void {
     const { source, destination, id, protocol } = this.#core.packet
     this.#waited.source = source
@@ -172,18 +176,18 @@ export class PacketLoop {
     }
   }
 
-  /** Tells clients of flows whose destination is gone, a slice of them. */
+  /** Sends RSTs for one batch of flows whose backend node is gone. */
   resetDead(nowMs: number): void {
     this.#core.dead.step(nowMs, this.#transmit.reset)
     this.#transmit.flush()
   }
 
-  /** Whether packets of orphan flows are kept: then `replay` has something to look at. */
+  /** Whether any flow miss packets are buffered for `replay`. */
   get isKeeping(): boolean {
     return this.#held.waiting > 0
   }
 
-  /** Decides kept packets again whose flows are known by now, a bounded number of them. */
+  /** Replays a limited number of buffered packets whose flow lookup has finished. */
   replay(nowMs: number): void {
     if (this.#held.waiting === 0) return
     let packets = 0
@@ -217,7 +221,7 @@ export class PacketLoop {
     this.#released = 0
   }
 
-  /** Does the housekeeping: gives up packets that have waited too long. */
+  /** Periodic cleanup: drops buffered packets that have timed out. */
   tick(nowMs: number): void {
     const held = this.#held
     held.expire(nowMs - KEPT_MS)

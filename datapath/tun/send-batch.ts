@@ -1,11 +1,11 @@
 /**
- * Messages for one sendmmsg(2): the header structs live in one buffer whose pointers are written once, so that queueing
- * a packet stores a few numbers and allocates nothing.
+ * A batch of messages for one sendmmsg(2) call. All header structs are in one preallocated buffer whose pointers are
+ * written once, so queueing a packet only stores a few numbers and allocates nothing.
  *
  *   struct mmsghdr (64 bytes): name | namelen | iov | iovlen | control | controllen | flags | sent length
- *   struct iovec (16 bytes): base | length; two per message (headers and payload may lie apart)
- *   struct cmsghdr (16 bytes): length | level | type, and struct in_pktinfo: interface | source | unused. Only where each
- *   message has a source of its own, whose routes the kernel shall follow
+ *   struct iovec (16 bytes): base | length; two per message, so that headers and payload can be in separate buffers
+ *   struct cmsghdr (16 bytes): length | level | type, and struct in_pktinfo: interface | source | unused. Present only if each
+ *   message has its own source address for the route lookup
  */
 import * as libc from '../linux/libc.ts'
 
@@ -20,18 +20,24 @@ const PKTINFO_SOURCE = 20
 
 export class SendBatch {
   readonly capacity: number
-  /** Socket addresses, `addressBytes` per message, to be filled by the owner before `add`. */
+  /** Socket addresses, `addressBytes` per message. The caller fills in the address before `add`. */
   readonly addresses: Uint8Array
   readonly addressBytes: number
-  /** Packets that the kernel refused for want of space, and for any other reason; the owner resets them. */
+  /**
+   * Packets that the kernel rejected because its queue was full, and for other reasons. The caller resets these
+   * counters.
+   */
   queueFull = 0
   failed = 0
-  /** Messages that were taken, and refused ones that do not count for a packet (see `add`); the owner resets them, too. */
+  /**
+   * Packets sent, and rejected messages that do not count as a packet (see `add`). The caller resets these counters
+   * too.
+   */
   sent = 0
   lost = 0
   count = 0
 
-  /** 1 for each message that counts for a packet. */
+  /** 1 for each message that counts as a packet. */
   readonly #counts: Uint8Array
   #uncounted = 0
   readonly #words: Uint32Array
@@ -73,16 +79,16 @@ export class SendBatch {
     return this.count === this.capacity
   }
 
-  /** Has the next message leave by the routes of packets from this IPv4 address. */
+  /** Sets the IPv4 source address used for the next message's route lookup. */
   from(source: number): void {
     const swapped = ((source << 24) | ((source & 0xff00) << 8) | ((source >>> 8) & 0xff00) | (source >>> 24)) >>> 0
     this.#words[this.#controlWord + (this.count * CONTROL_BYTES + PKTINFO_SOURCE) / 4] = swapped
   }
 
   /**
-   * Queues one message of one or two pieces, given by memory address and length. The batch must not be full.
-   * @param counts 1 if its fate is that of a packet which the engine has read; 0 for the further pieces of one that was
-   *   cut, and for what the engine says itself
+   * Queues one message of one or two buffers, each given by address and length. The batch must not be full.
+   * @param counts 1 if the message represents a received packet in the counters; 0 for its further segments or
+   * fragments, and for packets that the datapath generates
    */
   add(base: number, bytes: number, base2 = 0, bytes2 = 0, counts: 0 | 1 = 1): void {
     const i = this.count++
@@ -96,7 +102,7 @@ export class SendBatch {
     this.#words[(i * MMSGHDR_BYTES) / 4 + 6] = bytes2 > 0 ? 2 : 1
   }
 
-  /** Sends all that is queued; what the kernel does not take is counted and dropped. */
+  /** Sends all queued messages. Messages that the kernel rejects are counted and dropped. */
   flush(fd: number): void {
     let sent = 0
     let refused = 0

@@ -1,6 +1,6 @@
 /**
- * The device to which tc hands frames: a TAP of the TUN/TAP driver with IFF_VNET_HDR, so that source MACs are visible
- * and super-packets of 64 KB pass whole (Linux, Documentation/networking/tuntap.rst).
+ * Creates the device to which the steering filters redirect frames. It is a TAP, so that source MACs are visible, with
+ * IFF_VNET_HDR, so that GSO packets of up to 64 KB pass unsegmented (Linux, Documentation/networking/tuntap.rst).
  */
 import { writeFileSync } from 'node:fs'
 import { DatapathError } from '../errors.ts'
@@ -20,22 +20,25 @@ const IFF_TAP = 0x0002
 const IFF_MULTI_QUEUE = 0x0100
 const IFF_NO_PI = 0x1000
 const IFF_VNET_HDR = 0x4000
-/** Flag by which a device that somebody made to last (`ip tuntap add`) is never taken over: its settings are his. */
+/** Fail instead of attaching to an existing persistent device (`ip tuntap add`), which belongs to another program. */
 const IFF_TUN_EXCL = 0x8000
 const IFF_UP = 1
 /**
- * Work that may be left to the reader: checksums and TCPv4/v6 segmentation, with ECN. Not that of UDP (TUN_F_USO4): the
- * kernel then cuts UDP super-packets on their way into the device, and a tunnel gets datagrams that it can carry.
+ * Offloads that the reader handles: checksums and TCP segmentation (IPv4 and IPv6, with ECN). UDP segmentation
+ * (TUN_F_USO4) is off, so the kernel splits UDP GSO packets into datagrams that fit a tunnel.
  */
 const TUN_F_CSUM_TSO = 1 | 2 | 4 | 8
 const EPERM = 1
 const EACCES = 13
 const EBUSY = 16
 const IFREQ_BYTES = 128
-/** Header in front of the packet in which the program that picks queues finds the client. */
+/** Length of the Ethernet header, which the queue selection program skips to find the client address. */
 const ETHERNET_BYTES = 14
 const IFREQ_DATA = 16
-/** Frames that may wait for the reader of a queue. The driver's 500 overflow within 10 ms of a garbage collection elsewhere. */
+/**
+ * Length of each device queue. The driver's default of 500 frames overflows within 10 ms during a garbage collection
+ * pause.
+ */
 export const QUEUE_FRAMES = 4_096
 
 export interface Tap {
@@ -45,10 +48,10 @@ export interface Tap {
 }
 
 /**
- * Creates the device, up and without IPv6. With more than one worker it has a queue for each, and the kernel picks
- * among them as `workerOf` does.
- * @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_ENGINE (name taken), E_NO_BPF, E_NO_LIBBPF (the kernel cannot be told how to
- * pick)
+ * Creates the device and brings it up with IPv6 disabled. With several workers it has one queue per worker, and an eBPF
+ * program selects the queue with the same hash as `workerOf`.
+ * @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_ENGINE (name in use), E_NO_BPF or E_NO_LIBBPF (queue selection
+ * unavailable)
  */
 export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_FRAMES): Tap {
   const object = choice.workers > 1 ? loadQueueProgram(choice, ETHERNET_BYTES) : undefined
@@ -61,14 +64,14 @@ export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_F
     for (const fd of fds) libc.close(fd)
     throw error
   } finally {
-    // The device keeps a reference of its own.
+    // The device holds its own reference to the program.
     object?.close()
   }
 }
 
 /**
- * Makes a TUN device of the driver, for whole IP packets, which is not up yet; reading does not wait.
- * @param pattern of its name: the kernel puts a number for %d
+ * Creates a non-blocking layer 3 TUN device. The device is left down.
+ * @param pattern device name; the kernel replaces %d with a number
  * @throws DatapathError E_NO_TUN, E_NOT_ROOT
  */
 export function openTun(pattern: string): { fd: number; name: string } {
@@ -83,7 +86,7 @@ function prepare(name: string): void {
   request.set(new TextEncoder().encode(name), 0)
 }
 
-/** Opens a queue of the device, which the first one makes. */
+/** Opens one queue of the device. Opening the first queue creates the device. */
 function openQueue(name: string, index: number, multiple: boolean): number {
   const flags = (multiple ? IFF_MULTI_QUEUE : 0) | (index === 0 ? IFF_TUN_EXCL : 0)
   return openDevice(name, IFF_TAP | IFF_NO_PI | IFF_VNET_HDR | flags)
@@ -105,7 +108,7 @@ function pickQueuesBy(program: number, fd: number): void {
   if (libc.ioctl(fd, TUNSETSTEERINGEBPF, address) >= 0) return
   throw new DatapathError(
     'E_NO_BPF',
-    `the TUN/TAP driver takes no program that picks queues: ${libc.describeErrno(libc.errno())}`,
+    `the TUN/TAP driver rejected the eBPF queue selection program: ${libc.describeErrno(libc.errno())}`,
     'Use Linux 4.16 or later, or `datapath.workers: 1`.',
   )
 }
@@ -118,9 +121,8 @@ function bringUp(name: string, fd: number, queueFrames: number): Uint8Array {
   prepare(name)
   check(libc.ioctl(fd, SIOCGIFHWADDR, address))
   const mac = request.slice(IFREQ_DATA + 2, IFREQ_DATA + 8)
-  // The device gets the MAC that it has: then that counts as set by somebody, and udev does not replace it by one of its own
-  // a moment later (systemd.link, MACAddressPolicy=persistent), to which nothing of what the engine delivers would be
-  // addressed.
+  // Set the MAC explicitly to its current value. Otherwise udev would soon replace it (systemd.link,
+  // MACAddressPolicy=persistent), and the datapath would address its frames to the wrong MAC.
   check(libc.ioctl(fd, SIOCSIFHWADDR, address))
   disableIpv6(name)
   const control = libc.socket(libc.AF_INET, 2 | libc.SOCK_CLOEXEC, 0)
@@ -139,12 +141,12 @@ function bringUp(name: string, fd: number, queueFrames: number): Uint8Array {
   return mac
 }
 
-/** Turns IPv6 off before the device goes up, or the kernel's router solicitations are the first frames we read. */
+/** Disables IPv6 before the device goes up, so that the kernel sends no router solicitations to it. */
 function disableIpv6(name: string): void {
   try {
     writeFileSync(`/proc/sys/net/ipv6/conf/${name}/disable_ipv6`, '1')
   } catch {
-    // A kernel without IPv6 has no such file.
+    // The file does not exist on a kernel without IPv6.
   }
 }
 
@@ -160,13 +162,13 @@ function tunError(name: string, code: number): DatapathError {
   if (code === EBUSY) {
     return new DatapathError(
       'E_ENGINE',
-      `there is a device ${name} on this host already`,
-      'Stop the program that made it, or choose another name under datapath.device.',
+      `a device named ${name} already exists on this host`,
+      'Stop the program that created it, or set another name in datapath.device.',
     )
   }
   return new DatapathError(
     'E_NO_TUN',
-    `the device ${name} cannot be created from /dev/net/tun: ${what}`,
-    'Load the driver (modprobe tun), or create the node (mknod /dev/net/tun c 10 200).',
+    `cannot create the device ${name} through /dev/net/tun: ${what}`,
+    'Load the driver (modprobe tun), or create the device node (mknod /dev/net/tun c 10 200).',
   )
 }

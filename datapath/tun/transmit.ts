@@ -1,7 +1,7 @@
 /**
- * The ways out of the engine: into the host's own stack through the TAP, to a member as a frame through the packet socket,
- * or as packets through a raw socket. Frames leave in batches (sendmmsg), and super-packets stay whole wherever the way
- * allows it. A packet is counted when it is known whether it left.
+ * The TUN datapath's transmit paths: to the local stack through the TAP, to a peer as an Ethernet frame through the
+ * packet socket, or as IP packets through a raw socket. Packets are sent in batches (sendmmsg), and GSO packets stay
+ * unsegmented where possible. A packet is counted once its send result is known.
  */
 import { type Packet, REASON, type RewritingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -39,12 +39,12 @@ import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '.
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 
 /**
- * Slot of a frame while the engine has it: native memory that is used again and again, so that nothing is allocated or
- * copied per packet: it is read here, changed here and sent from here.
+ * Layout of a slot: a reusable native buffer in which one frame is read, modified and sent without allocation or
+ * copying.
  *
  *   slot:  [ headroom 64 | vnet header 10 | Ethernet 14 | IP packet … 65,535 ]
  *
- * The headroom is for an outer header, which takes the place of what lies in front of the packet.
+ * The headroom leaves space for an outer header, which overwrites the bytes in front of the IP packet.
  */
 const HEADROOM_BYTES = 64
 export const ETHERNET_BYTES = 14
@@ -66,10 +66,12 @@ const MAC_BYTES = 6
 const ETHERTYPE_AT = 12
 const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
-/** Room for the headers of a cut piece: outer IP + inner IP with options + TCP with options, or a whole ICMP error. */
+/**
+ * Header buffer size per segment or fragment: outer IP, inner IP and TCP headers with options, or a whole ICMP error.
+ */
 const CUT_BYTES = 640
 const CUTS_MAX = 1_024
-/** Most packets in a batch that are sent in the name of an address: replies, resets, questions. */
+/** Maximum batch size for packets sent to clients from a service address: relayed replies, RSTs and ACK probes. */
 const NAMED_MAX = 128
 
 interface RawPiecesOptions {
@@ -79,30 +81,33 @@ interface RawPiecesOptions {
   tapMac: Uint8Array
   /** Source of ICMP errors. */
   nodeAddress: number
-  /** Where this worker begins in what all of them count through, 0 to 1. */
+  /** This worker's starting point in the IP ID space, as a fraction from 0 to 1. */
   share: number
-  /** Most ICMP errors a second (RFC 1812, 4.3.2.8). */
+  /** Maximum ICMP errors per second (RFC 1812, 4.3.2.8). */
   icmpPerSecond: number
 }
 
 export interface TransmitterOptions extends RawPiecesOptions {
-  /** Mirror of flows that is flushed before anything leaves: the answer to it may come at once. */
+  /**
+   * The eBPF copy of the flow table. It is flushed before any packet is sent, because a response may arrive
+   * immediately.
+   */
   mirror?: Pick<FlowMirror, 'correct' | 'flush'> | undefined
   /** Packet socket with PACKET_VNET_HDR. */
   packetFd: number
-  /** Raw IP socket with IP_HDRINCL, bound to the node address. */
+  /** Raw IP socket with IP_HDRINCL, bound to the node IP. */
   rawFd: number
-  /** Raw IP socket with IP_HDRINCL for clients, in the name of a published address; bound to none. */
+  /** Unbound raw IP socket with IP_HDRINCL, for packets from a service address to a client. */
   clientFd: number
-  /** A raw socket of IPv6 that takes headers, for what clients are told; −1 on a host without IPv6. */
+  /** Raw IPv6 socket with user-supplied headers, for packets to clients; -1 on a host without IPv6. */
   rawIpv6Fd: number
   /** Raw IP socket for encrypted tunnels; its descriptor changes. */
   wireguard: Pick<WireguardSocket, 'fd'>
-  /** Own MAC by interface index. */
+  /** Local MAC by interface index. */
   macOfInterface: ReadonlyMap<number, Uint8Array>
-  /** By member index: largest packet that a tunnel there has proved to carry, outer header included. */
+  /** Discovered tunnel MTU by member index, including the outer header. */
   tunnelMtu: Int32Array
-  /** Most frames between two calls of `flush`. */
+  /** Maximum number of frames between two calls of `flush`. */
   framesMax: number
 }
 
@@ -142,8 +147,8 @@ export class Transmitter {
   }
 
   /**
-   * Delivers the packet into the host's own stack through the TAP. The source MAC tells transparent delivery how the packet
-   * came (`dpr_from_tun` in delivery.bpf.c).
+   * Delivers the packet to the local stack through the TAP. The source MAC indicates to transparent delivery how the
+   * packet arrived (`dpr_from_tun` in delivery.bpf.c).
    */
   local(slot: Uint8Array, slotAddress: number, frameBytes: number): void {
     const { packet, routing } = this.#core
@@ -163,7 +168,7 @@ export class Transmitter {
     this.#values[isTaken ? COUNTER.packetsLocal : DROP['local-write-failed']]!++
   }
 
-  /** Sends the packet on with another Ethernet destination, and fewer hops to go. */
+  /** Forwards the packet by MAC rewriting and lowers its TTL. */
   mac(slot: Uint8Array, slotAddress: number, frameBytes: number): void {
     const ownMac = this.#macOfInterface.get(this.#core.routing.ifindex[this.#core.packet.member]!)
     if (ownMac === undefined) {
@@ -174,7 +179,10 @@ export class Transmitter {
     this.#queueFrame(slot, slotAddress, frameBytes, ownMac)
   }
 
-  /** Sends the packet in an outer header to the member's node address; cut or refused when it does not fit. */
+  /**
+   * Forwards the packet to the peer's node IP in an IPIP tunnel. An oversized packet is split, or dropped with an ICMP
+   * error.
+   */
   ipip(slot: Uint8Array, slotAddress: number, nowMs: number): void {
     const { packet, routing } = this.#core
     const { member } = packet
@@ -184,7 +192,7 @@ export class Transmitter {
     if (largest > innerMtu && packet.dontFragment) this.#raw.tooBig(slot, slotAddress, innerMtu, nowMs)
     else {
       decrementTtl(slot, packet.offset)
-      // Members know this host's own address by its inner one.
+      // Node-IP mode: replace this node's IP with its alias address, which the peers accept.
       if (packet.own !== undefined) {
         replaceAddress(slot, packet, 'destination', packet.own, isPartial(slot))
         if (isIcmp(packet)) replaceQuoted(slot, packet, 'source', packet.own)
@@ -193,7 +201,10 @@ export class Transmitter {
     }
   }
 
-  /** Sends a member's reply, from this host's own address to the client, by the host's routes. */
+  /**
+   * Node-IP mode: relays a backend node's reply to the client, from this node's IP and through the host's routing
+   * table.
+   */
   reply(slot: Uint8Array, slotAddress: number, nowMs: number): void {
     const { packet, routing } = this.#core
     const mtu = routing.mtu[routing.self]!
@@ -212,8 +223,9 @@ export class Transmitter {
   }
 
   /**
-   * Sends the packet to the member's node address, which replaces the destination. On a common segment it leaves as a frame
-   * that stays whole; behind a router, and where it does not fit, by the kernel's routes, cut or refused.
+   * NAT mode: rewrites the destination to the peer's node IP and forwards the packet. On a shared L2 segment it is sent
+   * as one frame. A routed or oversized packet goes through the kernel's routing, and is split or dropped with an ICMP
+   * error if needed.
    */
   nat(slot: Uint8Array, slotAddress: number, frameBytes: number, nowMs: number): void {
     const { packet, routing } = this.#core
@@ -228,7 +240,7 @@ export class Transmitter {
     }
     decrementTtl(slot, packet.offset)
     replaceDestination(slot, packet, routing.address[member]!, isPartial(slot))
-    // A router takes no packet that bears its own address, and it is routers that report errors.
+    // ICMP errors come from routers, and a router drops a packet that has its own address as the source.
     if (packet.protocol === PROTOCOL_ICMP) replaceIcmpSource(slot, packet, this.#nodeAddress)
     if (ownMac !== undefined && largest <= mtu) this.#queueFrame(slot, slotAddress, frameBytes, ownMac)
     else {
@@ -237,7 +249,10 @@ export class Transmitter {
     }
   }
 
-  /** Sends a client a RST, unasked, or a question. A value, since it is called for many flows in a row. */
+  /**
+   * Sends a client an unsolicited RST or an ACK probe. It is a bound function because it is passed as a callback for
+   * many flows.
+   */
   readonly reset: SendReset = (client, published, ports, sequence, isQuestion) => {
     this.#raw.reset(client, published, ports, sequence, isQuestion ? 'question' : 'reset')
   }
@@ -249,10 +264,10 @@ export class Transmitter {
     else this.#raw.reset(source, destination, ports, resetSequence, 'reset')
   }
 
-  /** Sends all packets that wait. The slots in which they were read are free then. */
+  /** Sends all queued packets, after which their slots can be reused. */
   flush(): void {
     this.#mirror?.flush()
-    // A cluster by `nat` knows no other way, and its packets leave through both sockets.
+    // In NAT mode, all forwarded packets count as NAT packets, whichever socket they use.
     const byNat = this.#core.routing.restores !== undefined
     const { clear, encrypted, named, ipv6 } = this.#raw
     if (this.#frames.count > 0) {
@@ -285,7 +300,10 @@ export class Transmitter {
     batch.add(slotAddress + VNET_AT, vnet.VNET_HEADER_BYTES + frameBytes)
   }
 
-  /** Largest packet of those that a frame stands for, bytes; 0 when its header says nonsense, which is counted. */
+  /**
+   * Size in bytes of the frame's largest packet after segmentation. Returns 0 and counts a drop if the vnet header is
+   * invalid.
+   */
   #largest(slot: Uint8Array): number {
     const { packet } = this.#core
     const isSuper = isSuperPacket(slot)
@@ -302,7 +320,7 @@ export class Transmitter {
     return Math.min(packet.totalBytes, packet.headerBytes + packet.tcpHeaderBytes + gsoBytes)
   }
 
-  /** Sends a batch, and counts its packets, since it is known then whether they left. */
+  /** Sends a batch and updates the counters with the results. */
   #send(batch: SendBatch, fd: number, counter: number): void {
     batch.flush(fd)
     this.#values[counter]! += batch.sent
@@ -317,9 +335,9 @@ export class Transmitter {
 }
 
 /**
- * Packets that leave through a raw IP socket, by the kernel's routes or into WireGuard: whole, in TCP segments, or in
- * fragments, with an outer header in front or without; and errors for the client when a packet may not be cut. Headers of
- * pieces are written into memory of their own, payloads leave from where they were read.
+ * Queues packets for the raw IP sockets, to be routed by the kernel or sent into WireGuard. It does TCP segmentation,
+ * fragmentation and encapsulation as needed, and generates ICMP errors for oversized packets with DF. New headers are
+ * written to a separate buffer; payloads are sent from the receive slot without copying.
  */
 class RawPieces {
   readonly #core: RewritingCore
@@ -340,7 +358,7 @@ class RawPieces {
   #icmpTokens: number
   #icmpRefilledMs = 0
 
-  /** @param flushAll sends everything that waits, these batches included, and calls `sent` */
+  /** @param flushAll sends all queued packets, including these batches, and then calls `sent` */
   constructor(options: RawPiecesOptions, flushAll: () => void) {
     const { core, values, nodeAddress, share, icmpPerSecond } = options
     this.#core = core
@@ -350,7 +368,7 @@ class RawPieces {
     this.#tap = options
     this.#icmpPerSecond = icmpPerSecond
     this.#icmpTokens = icmpPerSecond
-    // Workers in step would give two fragmentable packets for the same member the same id (RFC 6864, 4.3).
+    // Stagger the workers' IP IDs, so that two fragmentable packets to one peer do not get the same ID (RFC 6864, 4.3).
     this.#outerId = Math.floor(share * 0xffff) + 1
   }
 
@@ -358,27 +376,27 @@ class RawPieces {
     return this.#clear
   }
 
-  /** Batch for the socket of encrypted tunnels. */
+  /** Batch for the WireGuard socket. */
   get encrypted(): SendBatch {
     return this.#encrypted
   }
 
-  /** Batch of packets to clients in the name of a published address, by the routes of that. */
+  /** Batch of IPv4 packets from a service address to clients, routed by that source address. */
   get named(): SendBatch {
     return this.#named
   }
 
-  /** Batch of packets to clients of IPv6. */
+  /** Batch of packets to IPv6 clients. */
   get ipv6(): SendBatch {
     return this.#ipv6
   }
 
-  /** Frees the memory of cut pieces, since all batches have left. */
+  /** Releases the header buffers after all batches have been sent. */
   sent(): void {
     this.#cutCount = 0
   }
 
-  /** Queues the packet for a raw IP socket: with checksums complete, and in as many pieces as `innerMtu` demands. */
+  /** Queues the packet for a raw IP socket. Completes its checksum, and segments or fragments it to fit `innerMtu`. */
   fit(slot: Uint8Array, slotAddress: number, innerMtu: number, outerBytes: number): void {
     const { packet } = this.#core
     if (packet.totalBytes > innerMtu && isSuperPacket(slot)) {
@@ -424,7 +442,10 @@ class RawPieces {
     }
   }
 
-  /** Queues the packet in fragments, as DF is clear: inner ones, since nobody reassembles outer fragments for the receiver. */
+  /**
+   * Fragments a packet without DF. The inner packet is fragmented, because the receiving datapath does not reassemble
+   * outer fragments.
+   */
   #fragments(slot: Uint8Array, slotAddress: number, innerMtu: number, outerBytes: number): void {
     const { packet } = this.#core
     const payloadMax = fragmentPayloadBytes(packet, innerMtu)
@@ -444,7 +465,10 @@ class RawPieces {
     }
   }
 
-  /** Queues one cut piece: headers in the cut memory, payload where it was read. The first stands for its packet. */
+  /**
+   * Queues one segment or fragment, with its headers in the header buffer and its payload in the receive slot. Only the
+   * first counts as a packet.
+   */
   #cut(
     at: number,
     outerBytes: number,
@@ -458,7 +482,7 @@ class RawPieces {
     batch.add(this.#cutMemory.address + at, outerBytes + headerBytes, payloadAddress, payloadBytes, counts)
   }
 
-  /** Tells the packet's source which size would have passed. */
+  /** Drops an oversized packet and sends its source a rate-limited ICMP error with the MTU. */
   tooBig(slot: Uint8Array, slotAddress: number, mtu: number, nowMs: number): void {
     const { packet } = this.#core
     this.#values[DROP['mtu-exceeded']]!++
@@ -472,7 +496,8 @@ class RawPieces {
       this.#tooBigForOwnReply(slot, mtu)
       return
     }
-    // A client's member is told in the client's name, in a tunnel: nobody else but clients speaks to an inner address.
+    // For a relayed reply, tunnel the error to the backend node with the client's address as the source, because only
+    // clients send to an alias address.
     const outerBytes = packet.isReply ? OUTER_HEADER_BYTES : 0
     const outerAt = this.#nextCut()
     const at = outerAt + outerBytes
@@ -493,8 +518,8 @@ class RawPieces {
   }
 
   /**
-   * Tells this host's own server that a reply from an alias address does not fit the tunnel. The error is delivered like a
-   * tunnelled packet from the client, so that it is translated to the address of the server's socket.
+   * Sends an ICMP error to the local server when its reply from an alias address exceeds the tunnel MTU. The error is
+   * delivered like a tunneled client packet, so that it is translated to the address of the server's socket.
    */
   #tooBigForOwnReply(slot: Uint8Array, mtu: number): void {
     const { packet } = this.#core
@@ -512,7 +537,7 @@ class RawPieces {
     libc.write(tapFd, address + VNET_AT, IP_AT - VNET_AT + length)
   }
 
-  /** Queues a RST, or a question, from a published address to a client, by the host's routes. Ports as in the flow table. */
+  /** Queues a RST or an ACK probe from a service address to a client. `ports` is in the flow table's format. */
   reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind): void {
     const { addresses, routing } = this.#core
     const from = routing.ownOf(published)?.own.address ?? published
@@ -547,20 +572,23 @@ class RawPieces {
     )
   }
 
-  /** Room for one more cut piece; full batches leave first. */
+  /** Allocates a header buffer and returns its offset. Flushes first if a batch is full. */
   #nextCut(): number {
     const isFull = this.#clear.full || this.#encrypted.full || this.#named.full || this.#ipv6.full
     if (this.#cutCount === CUTS_MAX || isFull) this.#flushAll()
     return this.#cutCount++ * CUT_BYTES
   }
 
-  /** The batch for the next piece of the packet, whose header lies there: to its member, or as a reply to the client. */
+  /**
+   * Selects the batch for a packet whose IP header is at `at`: to the client for a relayed reply, otherwise to the
+   * peer.
+   */
   #batchFor(bytes: Uint8Array, at: number, outerBytes: number): SendBatch {
     const { packet } = this.#core
     return packet.isReply ? this.#toClient(bytes, at, packet.own!.own.address) : this.#toMember(outerBytes)
   }
 
-  /** The batch to the member of the verdict. A piece with an outer header may pass through WireGuard. */
+  /** Selects the batch for the peer in the verdict. Tunnel packets to an encrypted peer use the WireGuard batch. */
   #toMember(outerBytes: number): SendBatch {
     const { packet, routing } = this.#core
     const { member } = packet
@@ -568,7 +596,10 @@ class RawPieces {
     return this.#addressed(isEncrypted ? this.#encrypted : this.#clear, routing.address[member]!)
   }
 
-  /** The batch to the destination of the header there, by the routes of packets from an address; of IPv6 the header tells. */
+  /**
+   * Selects the batch for the client in the IP header at `at`. IPv4 packets are routed with `from` as the source
+   * address.
+   */
   #toClient(bytes: Uint8Array, at: number, from: number): SendBatch {
     if (!isIpv6Packet(bytes, at)) {
       const batch = this.#addressed(this.#named, u32(bytes, at + IPV4_DESTINATION))
@@ -593,7 +624,7 @@ class RawPieces {
   }
 }
 
-/** A view of each slot. */
+/** Returns a view of each slot. */
 export function slotsOf({ bytes }: NativeMemory, count: number): Uint8Array[] {
   return Array.from({ length: count }, (_, i) => bytes.subarray(i * SLOT_BYTES, (i + 1) * SLOT_BYTES))
 }
@@ -602,13 +633,13 @@ function isIcmp({ protocol }: Packet): boolean {
   return protocol === PROTOCOL_ICMP || protocol === PROTOCOL_ICMPV6
 }
 
-/** Whether the frame stands for several TCP segments. */
+/** Whether the frame is a TCP GSO packet. */
 function isSuperPacket(slot: Uint8Array): boolean {
   const type = vnet.vnetGsoType(slot, VNET_AT)
   return type === vnet.GSO_TCPV4 || type === vnet.GSO_TCPV6
 }
 
-/** Whether the transport checksum is still to be completed. */
+/** Whether the L4 checksum is partial (NEEDS_CSUM). */
 export function isPartial(slot: Uint8Array): boolean {
   return (vnet.vnetFlags(slot, VNET_AT) & vnet.NEEDS_CSUM) !== 0
 }

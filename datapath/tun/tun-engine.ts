@@ -1,6 +1,7 @@
 /**
- * The control side of the tun engine: makes the device, starts the workers, passes snapshots down, reads shared counters.
- * Each worker has the clients that are its own; this side puts their parts together, and divides what comes from above.
+ * The main thread's side of the datapath, used with and without the eBPF programs. It creates the TAP device, starts
+ * the workers, sends them snapshots and reads the shared counters. Clients are partitioned across the workers, so this
+ * class splits requests by worker and merges the results.
  */
 import { randomBytes } from 'node:crypto'
 import type { AnnounceSchedule } from '../paths/announcer.ts'
@@ -32,37 +33,46 @@ import * as libc from '../linux/libc.ts'
 export interface TunEngineOptions {
   /** Name of the TAP, at most 15 characters. */
   device: string
-  /** Interfaces, one to LINKS_MAX; the first one's address is the node address for as long as the engine is open. */
+  /** 1 to LINKS_MAX interfaces. The first interface's address is the node IP for as long as the datapath is open. */
   links: EngineLink[]
-  /** Flow entries of all workers together; each has an equal part. */
+  /** Total flow table capacity, divided equally among the workers. */
   flowTableEntries: number
   /** See `UNPROVEN_SHARE` in flow-table.ts. */
   unprovenShare?: number | undefined
-  /** Frames that may wait for the worker; see tap.ts. */
+  /** Length of each device queue in frames; see tap.ts. */
   queueFrames?: number | undefined
   announce: AnnounceSchedule
-  /** Key of the hashes, 16 bytes, the same on every node of the cluster. */
+  /** Hash key, 16 bytes. It must be the same on all nodes. */
   hashKey: Uint8Array
-  /** Keys of path probes, 16 bytes each; see `setProbeKeys`. The key of the hashes unless given. */
+  /** Path probe keys, 16 bytes each; see `setProbeKeys`. Defaults to `hashKey`. */
   probeKeys?: readonly Uint8Array[]
-  /** Maps of the bypass (kernel/bypass.ts), open as long as the engine is. Without them every packet comes by. */
+  /**
+   * eBPF maps of the bypass (kernel/bypass.ts). They must stay open while the datapath is. Without them, all packets
+   * reach a worker.
+   */
   bypass?: BypassMaps | undefined
-  /** Descriptor of the request meter's map, open as long as the engine is. Without it there is no placement by live counts. */
+  /**
+   * Descriptor of the request meter's map, which must stay open while the datapath is. Required for least-requests
+   * balancing.
+   */
   meter?: number | undefined
-  /** Maps of the programs in the kernel (kernel/programs.ts), open as long as the engine is; needs one worker. */
+  /**
+   * Maps of the eBPF datapath (kernel/programs.ts). They must stay open while the datapath is. Requires exactly one
+   * worker.
+   */
   kernel?: KernelMaps | undefined
-  /** Threads that handle packets, 1 to `WORKERS_MAX`; 1 if it is not said. */
+  /** Number of packet threads, 1 to `WORKERS_MAX`. Defaults to 1. */
   workers?: number | undefined
 }
 
-/** The number of workers, and why there are not as many as were wanted. */
+/** The number of running workers, and the reason if it is lower than configured. */
 export interface WorkersStatus {
   count: number
   reason?: string
 }
 
 const ENTRIES_MIN = 16
-/** Most entries in one message: packets wait while they are put into the table, some 1 ms. */
+/** Maximum flow entries per import message. Inserting them delays packets by about 1 ms. */
 const IMPORT_SLICE = 1_024
 const newCounters = (count: number): SharedArrayBuffer[] => Array.from({ length: count }, sharedCountersBuffer)
 
@@ -79,7 +89,7 @@ export class TunEngine implements Engine {
   readonly #failureListeners: ((error: Error) => void)[] = []
   readonly #handshakeListeners: ((counts: readonly HandshakeCounts[]) => void)[] = []
   #choice: QueueChoice = { seed: 0, workers: 1 }
-  /** Why there are fewer workers than were wanted. */
+  /** Why fewer workers are running than configured. */
   #reason: string | undefined
   #states = new WorkerStates(newCounters(1).map(sharedCounters))
   #tap: Tap | undefined
@@ -88,19 +98,21 @@ export class TunEngine implements Engine {
 
   constructor(options: TunEngineOptions) {
     const { links, workers = 1 } = options
-    if (links.length === 0) throw new RangeError('a tun engine needs at least one link')
+    if (links.length === 0) throw new RangeError('the datapath needs at least one interface')
     checkLinks(links)
     if (!Number.isInteger(workers) || workers < 1 || workers > WORKERS_MAX) {
-      throw new RangeError(`${workers} workers are not within 1 to ${WORKERS_MAX}`)
+      throw new RangeError(`the number of workers must be 1 to ${WORKERS_MAX}, not ${workers}`)
     }
     this.kind = options.kernel === undefined ? 'tun' : 'bpf'
     this.#options = options
     this.#wanted = workers
   }
 
-  /** Starts as many workers as the options say; one, if the kernel cannot divide clients among more. */
+  /**
+   * Starts the configured number of workers, or a single worker if the kernel cannot distribute clients across queues.
+   */
   async open(): Promise<void> {
-    if (this.#tap !== undefined) throw new Error('the engine is open already')
+    if (this.#tap !== undefined) throw new Error('the datapath is already open')
     this.#ending = undefined
     const tap = this.#openTap()
     this.#tap = tap
@@ -146,12 +158,12 @@ export class TunEngine implements Engine {
     this.#ending = undefined
   }
 
-  /** MAC of the device, while the engine is open; lower case, colons. */
+  /** MAC of the TAP device (lower case, colon-separated); undefined while the datapath is closed. */
   deviceMac(): string | undefined {
     return this.#tap && formatMac(this.#tap.mac)
   }
 
-  /** Workers of the engine that is open. */
+  /** Returns the worker status of the open datapath. */
   workers(): WorkersStatus {
     return { count: this.#choice.workers, ...(this.#reason !== undefined && { reason: this.#reason }) }
   }
@@ -161,15 +173,17 @@ export class TunEngine implements Engine {
     for (const worker of this.#workers) worker.tell({ type: 'publish', snapshot })
   }
 
-  /** Tells all workers the links: every one sends on them, the lead alone announces. */
+  /**
+   * Sends the interface list to all workers. All of them transmit on the interfaces, but only the lead announces VIPs.
+   */
   setLinks(links: readonly EngineLink[]): void {
     checkLinks(links)
     for (const worker of this.#workers) worker.tell({ type: 'links', links })
   }
 
   /**
-   * Sets the keys of probes, which are signed with the first, and accepted with any: ways stay open while the cluster's key
-   * changes.
+   * Sets the path probe keys. The first key signs and all keys are accepted, so that paths stay up during a key
+   * rotation.
    */
   setProbeKeys(keys: readonly Uint8Array[]): void {
     this.#options.probeKeys = keys
@@ -187,11 +201,11 @@ export class TunEngine implements Engine {
   }
 
   state(): EngineState {
-    // The state is not spread, which would read every counter.
+    // Avoid object spread, which would evaluate the lazy counter getters.
     return Object.assign(this.#states.state(), { paths: readPaths(this.#paths) })
   }
 
-  /** Returns a page of one worker's flows; after the last one of a worker comes the first one of the next. */
+  /** Returns one page of flows. Paging goes through the workers one after another. */
   async exportFlows(asked: FlowQuery): Promise<FlowPage> {
     const { worker, place } = workerPlace(asked.from)
     const query = { ...asked, from: place }
@@ -227,11 +241,11 @@ export class TunEngine implements Engine {
 
   #worker(index: number): WorkerLink {
     const worker = this.#workers[index]
-    if (worker === undefined) throw new Error('the engine is not open')
+    if (worker === undefined) throw new Error('the datapath is not open')
     return worker
   }
 
-  /** The worker to which the flow's client belongs. */
+  /** Returns the worker that owns the flow's client. */
   #workerFor({ clientAddress }: FlowTuple): WorkerLink {
     return this.#worker(workerOf(clientAddress, this.#choice))
   }
@@ -250,7 +264,7 @@ export class TunEngine implements Engine {
     return openTap(device, this.#choice, queueFrames)
   }
 
-  /** Ends the engine when a worker has failed: that one's clients would meet nobody, so the others end as well. */
+  /** Shuts down all workers when one fails, because the failed worker's clients would otherwise be blackholed. */
   #failed(error: Error): void {
     if (this.#ending !== undefined) return
     this.#ending = this.#end()
@@ -266,7 +280,7 @@ export class TunEngine implements Engine {
 }
 
 function checkLinks({ length }: readonly EngineLink[]): void {
-  if (length > LINKS_MAX) throw new RangeError(`${length} links are more than ${LINKS_MAX}`)
+  if (length > LINKS_MAX) throw new RangeError(`too many interfaces: ${length} (maximum ${LINKS_MAX})`)
 }
 
 async function importInSlices(worker: WorkerLink, flows: readonly FlowEntry[]): Promise<number> {

@@ -1,6 +1,6 @@
 /**
- * Messages between the engine's control side and its workers, and the control side's end of one worker thread (`WorkerLink`):
- * starts the thread, passes messages and waits for answers, notices its end.
+ * The messages between the main thread and the TUN workers, and `WorkerLink`, the main thread's handle for one worker.
+ * It starts the thread, sends requests, matches responses and detects the thread's exit.
  */
 import { Worker } from 'node:worker_threads'
 import { DatapathError, type DatapathErrorCode } from '../errors.ts'
@@ -28,35 +28,35 @@ import type { BypassMaps } from '../kernel/bypass.ts'
 
 export interface WorkerSetup {
   device: string
-  /** Interfaces; the first one's address is the node address, whatever links there are later. */
+  /** Initial interfaces. The first interface's address stays the node IP even if the interfaces change. */
   links: EngineLink[]
   /** Index of this worker; 0 is the lead. */
   index: number
-  /** The worker's queue of the device; the control side closes it. */
+  /** The worker's TAP queue. The main thread closes it. */
   tapFd: number
   tapMac: Uint8Array
-  /** Entries of this worker's own table. */
+  /** Capacity of this worker's flow table. */
   flowTableEntries: number
   unprovenShare?: number | undefined
   queueFrames?: number | undefined
   announce: AnnounceSchedule
-  /** Key of the hashes, 16 bytes. */
+  /** Hash key, 16 bytes. */
   hashKey: Uint8Array
-  /** Keys of path probes, 16 bytes each. */
+  /** Path probe keys, 16 bytes each. */
   probeKeys: readonly Uint8Array[]
   /** Counters of all workers, by index. */
   shared: readonly SharedArrayBuffer[]
-  /** Memory that all workers share, see workers.ts. */
+  /** Memory shared by all workers; see workers.ts. */
   common: SharedArrayBuffer
-  /** States of the paths, see path-states.ts. */
+  /** Path states; see path-states.ts. */
   paths: SharedArrayBuffer
-  /** Descriptors of the bypass's maps, which the worker does not close; undefined: there is no bypass. */
+  /** Descriptors of the bypass's eBPF maps, or undefined without a bypass. The worker does not close them. */
   bypass: BypassMaps | undefined
-  /** Descriptor of the request meter's map, which the worker does not close either. */
+  /** Descriptor of the request meter's map. The worker does not close it. */
   meter: number | undefined
-  /** Maps of the programs in the kernel, which the worker does not close; undefined: it decides about every packet. */
+  /** Maps of the eBPF datapath, or undefined if the worker handles every packet. The worker does not close them. */
   kernel: KernelMaps | undefined
-  /** eventfd that wakes the worker when a message waits. */
+  /** eventfd that wakes the worker when a message is queued. */
   wakeFd: number
 }
 
@@ -70,7 +70,7 @@ export type ToWorker =
   | { type: 'trace'; request: number; flow: FlowTuple }
   | { type: 'follow'; request: number; flow: FlowTuple; untilMs: number }
   | { type: 'import'; request: number; flows: FlowEntry[] }
-  /** Messages for the handoff of flows, see flow-transfer.ts, down to `watch`. */
+  /** The messages from here to `watch` are for flow handoff; see flow-transfer.ts. */
   | { type: 'take'; request: number; flows: HandedFlows }
   | { type: 'forget'; request: number; stale: StaleFlows }
   | { type: 'end-here'; request: number; flows: FlowTuples; asker: MemberNumber | undefined }
@@ -83,21 +83,21 @@ export type ToWorker =
 export type FromWorker =
   | { type: 'ready' }
   | { type: 'refused'; code: string; message: string; remedy: string }
-  /** Answer to an export, a trace, a look at a flow that is followed, an import (how many were taken), or to the handoff. */
+  /** Response to a request: a flow export, a trace, an import (number of accepted flows) or a flow handoff request. */
   | { type: 'answer'; request: number; value: FlowPage | FlowTrace | Sightings | number | HandoffAnswer }
-  /** Orphans to be asked about, flows that were watched for, or that have ended. */
+  /** Flow events: flow misses that need a lookup, new flows on watched VIPs, or ended flows. */
   | { type: 'flows'; kind: FlowsKind; flows: FlowTuples; nowMs: number }
   | { type: 'handshakes'; counts: HandshakeCounts[] }
 
 export type HandoffAnswer = Taken | Uint8Array<ArrayBuffer> | FlowSequences
 
-/** A worker that does not end within this time is ended by force. */
+/** A worker that has not exited within this time is terminated. */
 const CLOSE_MS = 2_000
 const REQUEST_MS = 5_000
-/** The worker's file. Type stripping does not touch URLs: in a checkout it is a .ts file, in a build a .js file. */
+/** The worker's entry file: .ts in a checkout and .js in a build. Type stripping does not rewrite URLs. */
 const WORKER_URL = new URL(import.meta.url.endsWith('.ts') ? './worker.ts' : './worker.js', import.meta.url)
 
-/** Value that an eventfd takes: 1 as 64 bits. */
+/** The 64-bit value 1, which is written to the eventfd. */
 const wakeValue = new libc.NativeMemory(8)
 wakeValue.view.setUint32(0, 1, true)
 
@@ -120,8 +120,8 @@ export class WorkerLink {
   #requests = 0
 
   /**
-   * @param failed called at most once, if the worker ends by itself after it has started
-   * @param told called with flows for the handoff
+   * @param failed called at most once, if the worker exits unexpectedly after startup
+   * @param told called with flow events for the handoff
    * @param counted called with the worker's handshake counts
    */
   constructor(
@@ -136,14 +136,14 @@ export class WorkerLink {
     this.#told = told
   }
 
-  /** Starts the worker. @throws DatapathError what it could not open; `close` is to be called then as well */
+  /** Starts the worker. @throws DatapathError if the worker cannot open a resource; call `close` in that case too */
   async start(): Promise<void> {
     this.#wakeFd = libc.eventfd(0, libc.O_NONBLOCK | libc.O_CLOEXEC)
     if (this.#wakeFd < 0) {
       throw new DatapathError(
         'E_ENGINE',
         `eventfd: ${libc.describeErrno(libc.errno())}`,
-        'Raise the limit of open files.',
+        'Raise the open file limit (ulimit -n, LimitNOFILE).',
       )
     }
     const { index } = this.#setup
@@ -156,10 +156,10 @@ export class WorkerLink {
     await this.#started(worker)
     worker.on('message', (message: FromWorker) => this.#receive(message))
     worker.on('error', (error) => this.#fail(error))
-    worker.on('exit', () => this.#fail(new Error('the worker ended by itself')))
+    worker.on('exit', () => this.#fail(new Error('the TUN worker exited unexpectedly')))
   }
 
-  /** Ends the worker. Idempotent. */
+  /** Stops the worker. Idempotent. */
   async close(): Promise<void> {
     this.#closing = true
     const worker = this.#worker
@@ -170,10 +170,10 @@ export class WorkerLink {
     clearTimeout(force)
     if (this.#wakeFd >= 0) libc.close(this.#wakeFd)
     this.#wakeFd = -1
-    this.#rejectPending(new Error('the engine was closed'))
+    this.#rejectPending(new Error('the datapath was closed'))
   }
 
-  /** Sends a message that has no answer. A worker that has ended hears nothing. */
+  /** Sends a message that has no response. Does nothing if the worker has exited. */
   tell(message: ToWorker, transfer: ArrayBuffer[] = []): void {
     if (this.#worker !== undefined) this.#post(this.#worker, message, transfer)
   }
@@ -183,10 +183,10 @@ export class WorkerLink {
     return new Promise((resolve, reject) => {
       const timer = setTimeout(() => {
         this.#pending.delete(request)
-        reject(new Error(`the worker did not answer within ${REQUEST_MS} ms`))
+        reject(new Error(`the TUN worker did not respond within ${REQUEST_MS} ms`))
       }, REQUEST_MS)
       this.#pending.set(request, { resolve, reject, timer })
-      if (this.#worker === undefined) this.#rejectPending(new Error('the engine is not open'))
+      if (this.#worker === undefined) this.#rejectPending(new Error('the datapath is not open'))
       else this.#post(this.#worker, build(request), transfer)
     })
   }
@@ -195,7 +195,7 @@ export class WorkerLink {
     const message = await new Promise<FromWorker>((resolve, reject) => {
       worker.once('message', resolve)
       worker.once('error', reject)
-      worker.once('exit', (code) => reject(new Error(`the worker ended at start, exit code ${code}`)))
+      worker.once('exit', (code) => reject(new Error(`the TUN worker exited during startup with code ${code}`)))
     })
     if (message.type === 'refused') throw refusalOf(message)
   }
@@ -227,7 +227,7 @@ export class WorkerLink {
     this.#pending.clear()
   }
 
-  /** Sends a message, and wakes the worker: it sleeps in poll(2), from which a message alone does not wake it. */
+  /** Sends a message and signals the eventfd, because a message alone does not wake the worker from poll(2). */
   #post(worker: Worker, message: ToWorker, transfer: ArrayBuffer[] = []): void {
     worker.postMessage(message, transfer)
     libc.write(this.#wakeFd, wakeValue.address, 8)

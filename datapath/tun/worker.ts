@@ -1,9 +1,10 @@
 /**
- * A worker thread of the tun engine. It blocks in poll(2) on its queue of the TAP, an eventfd and, if it is the lead, the
- * lead's sockets, and never returns to the event loop: the control plane's garbage and its callbacks delay no packet.
+ * A TUN worker (packet thread). It blocks in poll(2) on its TAP queue, an eventfd and, in the lead worker, the lead's
+ * sockets. It never returns to the event loop, so the control plane's callbacks and garbage collection do not delay
+ * packets.
  *
- * Several workers share nothing but a few counts (workers.ts): each has the flows of the clients that are its own
- * (kernel/queue.ts).
+ * Each worker owns the flows of its share of the clients (kernel/queue.ts). Workers share only a few counters
+ * (workers.ts).
  */
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { RewritingCore } from '../rules/core.ts'
@@ -32,22 +33,22 @@ import { METER } from '../requests/layout.ts'
 import { LivePlacement } from '../requests/live-placement.ts'
 import * as libc from '../linux/libc.ts'
 
-/** Longest sleep without a packet while something can fall due: flows that expire, a lease that may be renewed. */
+/** Poll timeout while flows may expire or the lease may be renewed. */
 const POLL_MS = 50
 /**
- * Longest sleep while nothing can fall due but an announcement or a path probe, whose times are known. The lease, which the
- * programs of the bpf engine hear of through us, is four times as long.
+ * Poll timeout while idle, when only scheduled announcements and path probes can become due. The worker relays the
+ * lease to the eBPF programs, and the lease lasts four times as long.
  */
 const IDLE_POLL_MS = 250
-/** Longest time between two rounds of housekeeping (expiry, counts) under load. */
+/** Maximum interval between housekeeping runs (expiry, counters) under load. */
 const TICK_MS = 5
 /** Interval between two reports of handshake counts. */
 const HANDSHAKES_EVERY_MS = 100
-/** Most ICMP errors a second, of all workers together. */
+/** Maximum ICMP errors per second for all workers together. */
 const ICMP_PER_SECOND = 100
 const SEND_BUFFER_BYTES = 8 * 1024 * 1024
 const POLLFD_BYTES = 8
-/** Descriptors in front of the lead's among those that are waited for: the queue and the eventfd. */
+/** Number of polled descriptors before the lead's: the TAP queue and the eventfd. */
 const OWN_FDS = 2
 
 interface Opened {
@@ -56,7 +57,7 @@ interface Opened {
   ownAddresses: Set<number>
   macOfInterface: Map<number, Uint8Array>
   loop: PacketLoop
-  /** Flows that the kernel sees to, wholly or in part. */
+  /** The eBPF copy of the flows that are handled fully or partly in the kernel. */
   mirror: Pick<FlowMirror, 'correct' | 'flush' | 'refused'> | undefined
   bypass: BypassFlows | undefined
   kernel: KernelChannel | undefined
@@ -87,7 +88,7 @@ function openSocket(domain: number, protocol: number, what: string): number {
   return fd
 }
 
-/** Opens the socket for packets to clients of IPv6. @returns −1 on a host without IPv6: it has no such clients */
+/** Opens the socket for packets to IPv6 clients. @returns -1 on a host without IPv6 */
 function openIpv6Socket(): number {
   const kind = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
   const fd = libc.socket(libc.AF_INET6, kind, libc.IPPROTO_RAW)
@@ -111,7 +112,7 @@ function openAll(): Opened {
     throw socketError('a packet socket with PACKET_VNET_HDR', libc.errno())
   }
   const rawFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
-  // The mark says that resets which we send ourselves are meant.
+  // The mark exempts the datapath's own RSTs from RST suppression.
   setOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
   const clientFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
   setOption(clientFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
@@ -176,7 +177,7 @@ function openAll(): Opened {
     share,
     icmpPerSecond: Math.ceil(ICMP_PER_SECOND / setup.shared.length),
     probed(bytes, nowMs) {
-      // The kernel gives all probes to the lead.
+      // The queue selection program sends all probes to the lead worker.
       if (lead === undefined) values[COUNTER.pathProbesRefused]!++
       else lead.probed(bytes, nowMs)
     },
@@ -216,7 +217,7 @@ function runUntilClosed(opened: Opened): void {
     for (const [i, fd] of fds.entries()) {
       pollFds.view.setInt32(i * POLLFD_BYTES, fd, true)
       pollFds.view.setInt16(i * POLLFD_BYTES + 4, libc.POLLIN, true)
-      // Readiness that was found of another link's socket is forgotten; that of the fixed descriptors still holds.
+      // Clear revents for the interface sockets, which may have changed. The fixed descriptors keep theirs.
       if (i >= OWN_FDS + LEAD_FDS) pollFds.view.setInt16(i * POLLFD_BYTES + 6, 0, true)
     }
     watched = fds.length
@@ -229,10 +230,10 @@ function runUntilClosed(opened: Opened): void {
   let reportedMs = 0
   /** Whether the last report had rows. Half-open flows in the kernel have no entries here, but their counts are urgent. */
   let hasHandshakes = false
-  /** Whether a message waits for the next tick to take effect. */
+  /** Whether a received message needs the next tick to take effect. */
   let isTickDue = false
   let sleepMs = 0
-  /** Time until flows whose destination is gone want another look, ms. */
+  /** Time in ms until the next batch of RSTs for flows whose backend node is gone. */
   let resetMs = POLL_MS
   for (;;) {
     libc.poll(pollFds.address, watched, core.reconciling || transfer.pending ? 0 : Math.min(sleepMs, resetMs))
@@ -244,7 +245,7 @@ function runUntilClosed(opened: Opened): void {
       libc.read(setup.wakeFd, wakeCount.address, 8)
       if (!handleMessages(opened, nowMs)) return
       watch()
-      // Flows that were imported may live elsewhere now.
+      // Imported flows may have changed their backend node.
       mirror?.flush()
       isTickDue = true
       // A snapshot may have come with a new lease.
@@ -255,7 +256,7 @@ function runUntilClosed(opened: Opened): void {
       values[COUNTER.batches]!++
       queue.read(loop.run(nowMs))
     }
-    // Long work is done slice by slice, so that packets do not wait.
+    // Run long tasks in slices, so that they do not delay packets.
     if (core.reconciling) {
       core.reconcileStep(nowMs)
       mirror?.flush()
@@ -296,7 +297,7 @@ function runUntilClosed(opened: Opened): void {
   }
 }
 
-/** Counts the packets that went past the engine. The kernel's count is of all workers' flows. */
+/** Counts the packets that took the eBPF bypass. The kernel's counter covers the flows of all workers. */
 function countBypassed(bypass: BypassFlows): void {
   const passed = bypass.passed()
   values[COUNTER.packetsBypassed]! += passed
@@ -308,7 +309,10 @@ function idleMs(lead: Lead | undefined, nowMs: number): number {
   return Math.max(1, Math.ceil(untilMs))
 }
 
-/** Takes other links. The node address stays: tunnels start there, and peers take them from there only. */
+/**
+ * Applies a new interface list. The node IP does not change, because peers accept tunnel packets only from that
+ * address.
+ */
 function followLinks(opened: Opened, links: readonly EngineLink[], nowMs: number): void {
   const { macOfInterface, lead } = opened
   macOfInterface.clear()
@@ -318,7 +322,10 @@ function followLinks(opened: Opened, links: readonly EngineLink[], nowMs: number
   lead?.setLinks(links, nowMs)
 }
 
-/** Tells the core this host's addresses, with that by which members know it, where its provider translates the node address. */
+/**
+ * Updates the core's list of local addresses. It includes the node IP that peers use, which differs behind a provider's
+ * NAT.
+ */
 function followAddresses({ core, links, ownAddresses }: Opened): void {
   ownAddresses.clear()
   for (const { address } of [setup.links[0]!, ...links]) ownAddresses.add(address)
@@ -326,7 +333,7 @@ function followAddresses({ core, links, ownAddresses }: Opened): void {
   core.setOwnAddresses([...ownAddresses])
 }
 
-/** Handles the messages that wait. @returns false when the worker shall end */
+/** Handles all queued messages. @returns false if the worker should exit */
 function handleMessages(opened: Opened, nowMs: number): boolean {
   const { core, transfer, lead, kernel } = opened
   const answer = (request: number, value: HandoffAnswer | number): void => reply({ type: 'answer', request, value })
@@ -409,7 +416,7 @@ function handleMessages(opened: Opened, nowMs: number): boolean {
 let opened: Opened | undefined
 try {
   opened = openAll()
-  // A worker that starts last must not look as if it hung.
+  // Set the heartbeat now, so that a worker that starts late does not appear hung.
   values[COUNTER.heartbeatMs] = libc.boottimeMs()
   reply({ type: 'ready' })
   runUntilClosed(opened)

@@ -1,7 +1,7 @@
 /**
- * Several workers as one engine. Each has the flows of the clients that are its own (kernel/queue.ts), so what the
- * control side knows about flows is divided among them, and their counters are read as one. They share the few counts that
- * concern the whole host.
+ * Makes several TUN workers act as one datapath. Each worker owns the flows of its share of the clients
+ * (kernel/queue.ts). This file partitions flows and socket lists by worker, merges the workers' counters, and defines
+ * the few host-wide values that they share.
  */
 import type { FlowEntry, EngineState } from '../engine.ts'
 import { socketArrays, TCP_ESTABLISHED, type LocalSockets } from '../rules/local-sockets.ts'
@@ -9,15 +9,12 @@ import { COUNTER, MEMBERS_MAX, readEngineState, type SharedCounters } from '../c
 import { type HostCounts, HOST_LOAD_CELLS, HostLoad, UnansweredSyns } from '../rules/active-flows.ts'
 import { workerOf, type QueueChoice } from '../kernel/queue.ts'
 
-/**
- * More places than any worker's table has. Whoever pages through the flows is told where the next page begins as one number,
- * the worker's and that of a place in its table: worker × PLACES + place.
- */
+/** Upper limit for a position in a worker's flow table. A paging cursor is encoded as worker × PLACES + position. */
 const PLACES = 2 ** 32
 
-/** Counters that hold only if they hold for all workers: the snapshot in force, and the last sign of life. */
+/** Counters that are merged by taking the minimum: the active snapshot version and the heartbeat. */
 const OLDEST = [COUNTER.snapshotVersion, COUNTER.heartbeatMs] as const
-/** Counters that every worker has of the whole host, or that the control plane gives to all. */
+/** Counters that have the same host-wide value in every worker, and are not summed. */
 const OF_ALL = [COUNTER.activeFlows, COUNTER.leaseUntilMs] as const
 
 /** Layout of `CommonMemory`. */
@@ -25,18 +22,18 @@ const SINCE_BYTES = MEMBERS_MAX * 8
 const COUNT_BYTES = MEMBERS_MAX * 4
 const MTU_BYTES = MEMBERS_MAX * 4
 
-/** The worker whose page begins at `from`, and where the page begins in that one's table. */
+/** Decodes a paging cursor into a worker index and a position in that worker's table. */
 export function workerPlace(from: number): { worker: number; place: number } {
   return { worker: Math.floor(from / PLACES), place: from % PLACES }
 }
 
-/** Where the page after one of this worker's begins. @param next as the worker says it: -1 after its last page */
+/** Returns the cursor of the next page. @param next the worker's next position, or -1 after its last page */
 export function nextPlace(worker: number, next: number, { workers }: QueueChoice): number {
   if (next >= 0) return worker * PLACES + next
   return worker + 1 < workers ? (worker + 1) * PLACES : -1
 }
 
-/** Divides flows among the workers. */
+/** Partitions flows by worker. */
 export function partFlows(flows: FlowEntry[], choice: QueueChoice): FlowEntry[][] {
   if (choice.workers === 1) return [flows]
   const parts: FlowEntry[][] = Array.from({ length: choice.workers }, () => [])
@@ -44,7 +41,7 @@ export function partFlows(flows: FlowEntry[], choice: QueueChoice): FlowEntry[][
   return parts
 }
 
-/** Divides places among the workers: each gets those of its clients. */
+/** Partitions the indices 0 to `count` - 1 by the worker that owns each client. */
 export function partPlaces(count: number, clientAt: (place: number) => number, choice: QueueChoice): number[][] {
   const parts: number[][] = Array.from({ length: choice.workers }, () => [])
   for (let i = 0; i < count; i++) parts[workerOf(clientAt(i), choice)]!.push(i)
@@ -52,8 +49,7 @@ export function partPlaces(count: number, clientAt: (place: number) => number, c
 }
 
 /**
- * Divides a list among the workers, into lists that together say what the one says. Each speaks for its worker's clients
- * only, but names the ports of which the whole list has a socket.
+ * Partitions a socket list by worker. Each part has only its worker's clients, but `shownPorts` covers the whole list.
  */
 export function partSockets(list: LocalSockets, choice: QueueChoice): LocalSockets[] {
   const { workers } = choice
@@ -91,7 +87,7 @@ export function partSockets(list: LocalSockets, choice: QueueChoice): LocalSocke
   return parts
 }
 
-/** The counters of several workers as those of one engine. */
+/** Merges the counters of all workers into one datapath state. */
 export class WorkerStates {
   readonly workers: readonly SharedCounters[]
   readonly #sum: SharedCounters
@@ -114,7 +110,10 @@ export class WorkerStates {
     return readEngineState(this.#read())
   }
 
-  /** Reads the counters of all workers as one's. The arrays are filled anew by each call, and for one worker they are its own. */
+  /**
+   * Merges the workers' counters into arrays that each call overwrites. With one worker, it returns that worker's
+   * arrays.
+   */
   #read(): SharedCounters {
     if (this.workers.length === 1) return this.#sum
     const { values, flowsByMember, movedByMember } = this.#sum
@@ -134,13 +133,10 @@ export class WorkerStates {
   }
 }
 
-/**
- * Knowledge that the workers of one engine have in common, in memory that all of them share. The lead writes what routers
- * and path probes say about tunnels; what each worker's flows say is written by all.
- */
+/** Memory shared by all workers. The lead writes the tunnel MTUs, and all workers write the flow counts. */
 export interface CommonMemory {
   host: HostCounts
-  /** By member index: largest packet that a tunnel there may carry, outer header included. */
+  /** Tunnel MTU by member index, including the outer header. */
   tunnelMtu: Int32Array
 }
 
