@@ -166,7 +166,7 @@ function parseKeys(contents: readonly Uint8Array[]): Uint8Array[] {
     throw new GossipError(
       'E_GOSSIP_CLUSTER_KEY',
       `invalid number of cluster keys: ${contents.length}`,
-      `Configure 1 to ${KEYS_MAX} keys: first the key for outbound connections, then any keys that peers may still use.`,
+      `Configure 1 to ${KEYS_MAX} keys: first the key to dial with, then any keys that peers may still use.`,
     )
   }
   return contents.map((content) => {

@@ -265,7 +265,7 @@ export class Links {
     if (link !== undefined) this.#ended(link, false)
   }
 
-  // -- links ------------------------------------------------------------------------------------------------------------
+  // -- links -----------------------------------------------------------------------------------------------------------
 
   #endAll(id: string, reason: string): void {
     for (const link of this.#peerings.get(id)?.links ?? []) this.#drop(link, reason)

@@ -31,7 +31,7 @@ export interface MemberState {
   status: MemberStatus
   deadReason: DeadReason | undefined
   statusSinceMs: number
-  /** Accusations against this incarnation; empty while alive. Never changed in place: `Suspicions.keep` replaces them. */
+  /** Accusations against this incarnation; empty while alive. Immutable: `Suspicions.keep` replaces the array. */
   accusations: Accusation[]
   /** Result of `evidenceOf` for the accusations. */
   evidence: number

@@ -78,7 +78,7 @@ export class Cluster {
     const incarnations = new Saver({
       write: () => keepIncarnation(config.stateDirectory, incarnation),
       about: 'incarnation-file',
-      harm: 'the next start will take its incarnation number from the wall clock',
+      harm: 'cannot save the incarnation number for the next start',
       log,
       warnings,
     })

@@ -79,7 +79,12 @@ export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
   const { log, warnings } = setup
   const { encryption, stateDirectory } = setup.config
   if (encryption === 'none') return undefined
-  const told = { about: 'wireguard-key', harm: 'the WireGuard key will change at the next start', log, warnings }
+  const told = {
+    about: 'wireguard-key',
+    harm: 'cannot save the WireGuard key, so it would change at the next start',
+    log,
+    warnings,
+  }
   const keep = (write: () => void): void => void new Saver({ write, ...told }).save()
   const key = (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
   return new WireguardMesh({ ...setup, scope: encryption, key, commands: createCommands(), now: boottimeMs })

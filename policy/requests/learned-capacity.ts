@@ -4,7 +4,7 @@
  *
  *     usual      baseline response time of a healthy node without queueing
  *     capacity   configured capacity × usual ÷ max(usual, the node's response time)
- *     load       requests in flight; on a node that is faster than the baseline, each request counts with the baseline time
+ *     load       requests in flight; on a faster node, each request counts as if it took the baseline time
  *
  * A slow or queueing node therefore gets fewer requests, and a node that fails fast gets no more than a healthy one.
  */

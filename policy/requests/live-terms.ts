@@ -90,8 +90,8 @@ function withMargin(average: number, { tolerance, z }: Margin): number {
 }
 
 /**
- * A redirect pays off when this node's queue takes longer than the round trips plus the peer's own response time. By Little's
- * law, one more unit of score here adds `responseMs ÷ score` to the response time.
+ * A redirect pays off when this node's queue takes longer than the round trips plus the peer's own response time.
+ * By Little's law, one more unit of score here adds `responseMs ÷ score` to the response time.
  */
 function penaltyOf(peer: LearnedNode, self: LearnedNode, rttMs: number): number {
   const distanceMs = Math.max(0, rttMs - LOCAL_RTT_MS)

@@ -1,4 +1,4 @@
-/** Promises of every engine, as one suite: it runs on the real ones and on the fake. */
+/** The compliance suite for datapath implementations, run against the real ones and the fake. */
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { DROP_REASONS } from '../../datapath/counters.ts'
 import type { Engine, FlowEntry } from '../../datapath/engine.ts'
@@ -61,7 +61,7 @@ async function exported(engine: Engine, filter: FlowFilter = {}): Promise<FlowEn
 }
 
 export function engineCompliance(name: string, make: () => Engine): void {
-  describe(`engine compliance: ${name}`, () => {
+  describe(`datapath compliance: ${name}`, () => {
     let engine: Engine
     const version = (wanted: number): Promise<void> =>
       untilPasses(() => expect(engine.state().snapshotVersion).toBe(wanted), DEADLINE)
@@ -81,7 +81,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       expect(state.counters.packetsDropped).toBe(0)
     })
 
-    it('echoes the version of the snapshot in force and ignores an older one', async () => {
+    it('reports the version of the active snapshot and ignores an older one', async () => {
       engine.publish(complianceSnapshot(3))
       await version(3)
       engine.publish(complianceSnapshot(2))
@@ -89,14 +89,14 @@ export function engineCompliance(name: string, make: () => Engine): void {
       await version(4)
     })
 
-    it('gives back the flows that it was given', async () => {
+    it('exports the flows that it imported', async () => {
       engine.publish(complianceSnapshot(1))
       const flows = [flowOf(1, SELF), flowOf(2, B), flowOf(3, C, 'half-open'), flowOf(4, B, 'fin'), flowOf(5, C, 'rst')]
       expect(await engine.importFlows(flows)).toBe(5)
       expect(await exported(engine)).toEqual(flows)
     })
 
-    it('gives pages that begin where the one before ended, and counts without giving', async () => {
+    it('exports consecutive pages, and can count without exporting', async () => {
       engine.publish(complianceSnapshot(1))
       const ports = Array.from({ length: 10 }, (_, i) => i + 1)
       await engine.importFlows(ports.map((port) => flowOf(port, B)))
@@ -110,7 +110,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       expect(counts.every(({ protocol }) => protocol.length === 0)).toBe(true)
     })
 
-    it('says when flows were made and last seen, and for which holder of an index', async () => {
+    it('reports when flows were created and last seen, and the generation of their member index', async () => {
       const before = boottimeMs()
       engine.publish(complianceSnapshot(1))
       await engine.importFlows([flowOf(1, B)])
@@ -130,8 +130,8 @@ export function engineCompliance(name: string, make: () => Engine): void {
       ['another client', { client: client('10.9.0.9', 32) }, []],
       ['the whole internet', { client: client('0.0.0.0', 0) }, [1, 2, 3, 4]],
       ['a block', { client: client('10.9.0.0', 24) }, [1, 2, 3, 4]],
-      ['a block of two', { client: client('10.9.0.2', 31) }, [2, 3]],
-      ['a block that it just misses', { client: client('10.9.0.6', 31) }, []],
+      ['a /31 client prefix', { client: client('10.9.0.2', 31) }, [2, 3]],
+      ['an adjacent client prefix', { client: client('10.9.0.6', 31) }, []],
       ['a client port', { clientPort: 3 }, [3]],
       ['a published address', { published: parseIpv4(P1) }, [1, 2, 3, 4]],
       ['another published address', { published: parseIpv4('10.1.0.102') }, []],
@@ -141,7 +141,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       ['states', { states: ['half-open', 'fin'] }, [3, 4]],
       ['here', { destination: { index: SELF, generation: 9 } }, [1]],
       ['a member', { destination: { index: B, generation: 1 } }, [2, 4]],
-      ['another holder of that index', { destination: { index: B, generation: 2 } }, []],
+      ['another generation of that member index', { destination: { index: B, generation: 2 } }, []],
       ['all at once', { protocol: 6, clientPort: 4, states: ['fin'], destination: { index: B, generation: 1 } }, [4]],
     ])('finds flows by %s', async (_name, filter, ports) => {
       engine.publish(complianceSnapshot(1))
@@ -149,7 +149,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       expect((await exported(engine, filter)).map(({ clientPort }) => clientPort)).toEqual(ports)
     })
 
-    it('says what would become of a packet, and that changes nothing', async () => {
+    it('predicts the decision for a packet without side effects', async () => {
       engine.publish(complianceSnapshot(1))
       await engine.importFlows([flowOf(1, B)])
       const before = await exported(engine)
@@ -164,12 +164,12 @@ export function engineCompliance(name: string, make: () => Engine): void {
       expect(await exported(engine)).toEqual(before)
     })
 
-    it('follows a flow without packets: nothing is seen', async () => {
+    it('traces a flow without packets and reports nothing', async () => {
       engine.publish(complianceSnapshot(1))
       expect(await engine.followFlow(flowOf(1, B), boottimeMs() + 1_000)).toEqual({ sightings: [], missed: 0 })
     })
 
-    it('has limits: what is in use, and how much there may be', async () => {
+    it('reports usage and limits', async () => {
       engine.publish(complianceSnapshot(1))
       await engine.importFlows([flowOf(1, B), flowOf(2, B, 'half-open')])
       await untilPasses(() => {
@@ -181,7 +181,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       }, DEADLINE)
     })
 
-    it('refuses flows of members that the snapshot does not hold', async () => {
+    it('rejects flows of members that are not in the snapshot', async () => {
       engine.publish(complianceSnapshot(1))
       expect(await engine.importFlows([flowOf(1, 7), flowOf(2, B)])).toBe(1)
     })
@@ -193,7 +193,7 @@ export function engineCompliance(name: string, make: () => Engine): void {
       expect(await exported(engine)).toEqual([flowOf(1, C)])
     })
 
-    it('counts established flows here and at each member', async () => {
+    it('counts established flows locally and per member', async () => {
       engine.publish(complianceSnapshot(1))
       await engine.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, B), flowOf(4, C), flowOf(5, C, 'fin')])
       await untilPasses(() => {
@@ -204,14 +204,14 @@ export function engineCompliance(name: string, make: () => Engine): void {
       }, DEADLINE)
     })
 
-    it('lets the kernel correct the count of local flows', async () => {
+    it('corrects the local flow count from the kernel', async () => {
       engine.publish(complianceSnapshot(1))
       const sockets = Array.from({ length: 42 }, (_, i) => socket(i + 1))
       engine.reconcileLocal(socketsOn(P1, [...sockets, socket(99, 'handshake')], boottimeMs()))
       await untilPasses(() => expect(engine.state().activeFlows).toBe(42), DEADLINE)
     })
 
-    it('lets the kernel correct its local entries: the missing come back, what two lists lack goes', async () => {
+    it("reconciles local flows with the kernel's sockets: restores missing ones, drops those absent from two lists", async () => {
       engine.publish(complianceSnapshot(1))
       await engine.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, SELF), flowOf(4, SELF, 'fin')])
       const ports = async (): Promise<string[]> =>
@@ -232,12 +232,12 @@ export function engineCompliance(name: string, make: () => Engine): void {
       }, DEADLINE)
     })
 
-    it('shows a sign of life', async () => {
+    it('reports a heartbeat', async () => {
       const before = engine.state().heartbeatMs
       await untilPasses(() => expect(engine.state().heartbeatMs).toBeGreaterThan(before), DEADLINE)
     })
 
-    it('closes twice, and opens again', async () => {
+    it('can be closed twice and reopened', async () => {
       await engine.close()
       await engine.close()
       await engine.open()

@@ -1,4 +1,7 @@
-/** An engine without packets: the real core and table behind the engine's seam, for tests of what publishes to it. */
+/**
+ * A fake datapath without packet I/O, using the real decision core and flow table. For testing the code that sends it
+ * snapshots.
+ */
 import { RewritingCore } from '../../datapath/rules/core.ts'
 import { COUNTER, readEngineState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
 import type { Engine, EngineLink, EngineState, FlowEntry } from '../../datapath/engine.ts'

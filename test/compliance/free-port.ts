@@ -1,4 +1,4 @@
-/** A port of 127.0.0.1 that was free a moment ago: for daemons that must be told theirs before they listen. */
+/** Finds a currently free port on 127.0.0.1, for daemons that need their port before they listen. */
 import { createServer, type AddressInfo } from 'node:net'
 
 export async function freePort(): Promise<number> {

@@ -1,6 +1,6 @@
 /**
- * The network seam over real libp2p on 127.0.0.1, where a cut is made in a wire between two nodes, which then holds everything
- * back.
+ * Runs the `Network` compliance suite over real libp2p on 127.0.0.1. A TCP proxy that holds all data simulates
+ * partitions.
  */
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { Libp2pNetwork } from '../../gossip/links/libp2p-network.ts'

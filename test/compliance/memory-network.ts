@@ -1,4 +1,6 @@
-/** The network seam in memory: hosts of one process, a constant latency, and still bytes, copied, in order, late. */
+/**
+ * An in-memory `Network` for hosts in one process. Frames are copied and delivered in order with a constant latency.
+ */
 import type { Clock, DialOutcome, Lane, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 
 /** Number of bytes that a lane holds before it refuses more. */

@@ -1,6 +1,6 @@
 /**
- * Promises of every implementation of the seam gossip/network.ts, as one suite. It knows no clock: a harness lets time pass, real
- * or virtual, and makes the faults.
+ * The compliance suite for implementations of gossip/network.ts. It uses no clock itself: a harness advances real or
+ * virtual time and injects the faults.
  */
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { DialOutcome, Lane, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
@@ -101,7 +101,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       return { near: outcome.connection, far: to.opened[before]! }
     }
 
-    it('proves to each end who the other is', async () => {
+    it('authenticates both ends', async () => {
       const [a, b] = [await start(), await start()]
       expect(a.network.id).not.toBe(b.network.id)
       const { near, far } = await connect(a, b)
@@ -111,7 +111,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect(a.opened, 'the dialler is called back instead').toEqual([])
     })
 
-    it('delivers whole frames, once and in order, on every lane in both directions', async () => {
+    it('delivers complete frames once and in order, on every channel in both directions', async () => {
       const [a, b] = [await start(), await start()]
       const { near, far } = await connect(a, b)
       const texts = Array.from({ length: FRAMES }, (_, i) => `${i} ${'x'.repeat(i % 7 === 0 ? 3_000 : i)}`)
@@ -133,7 +133,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       }
     })
 
-    it('takes a copy: the buffer may be used again', async () => {
+    it('copies frames, so the buffer can be reused', async () => {
       const [a, b] = [await start(), await start()]
       const { near } = await connect(a, b)
       const buffer = bytesOf('first')
@@ -143,22 +143,25 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect(b.frames[0]!.text).toBe('first')
     })
 
-    it.each(['bulk', 'ask'] as const)('refuses when the %s lane is full; probes pass by', async (lane) => {
-      const [a, b] = [await start({ cuttable: true }), await start({ cuttable: true })]
-      const { near } = await connect(a, b)
-      const big = new Uint8Array(FLOOD_FRAME_BYTES)
-      await harness.until('the lane works', () => near.send(lane, bytesOf('ready')))
-      await harness.until('and has been used', () => b.frames.length > 0)
-      harness.cut(a.address, b.address)
-      let taken = 0
-      while (taken < FLOOD_FRAMES && near.send(lane, big)) taken++
-      expect(taken, 'bounded').toBeLessThan(FLOOD_FRAMES)
-      expect(near.send('probe', bytesOf('probe'))).toBe(true)
-      harness.heal()
-      await harness.until('the probe arrives', () => b.frames.some((frame) => frame.text === 'probe'))
-    })
+    it.each(['bulk', 'ask'] as const)(
+      'rejects frames when the %s channel is full, without blocking probes',
+      async (lane) => {
+        const [a, b] = [await start({ cuttable: true }), await start({ cuttable: true })]
+        const { near } = await connect(a, b)
+        const big = new Uint8Array(FLOOD_FRAME_BYTES)
+        await harness.until('the lane works', () => near.send(lane, bytesOf('ready')))
+        await harness.until('and has been used', () => b.frames.length > 0)
+        harness.cut(a.address, b.address)
+        let taken = 0
+        while (taken < FLOOD_FRAMES && near.send(lane, big)) taken++
+        expect(taken, 'bounded').toBeLessThan(FLOOD_FRAMES)
+        expect(near.send('probe', bytesOf('probe'))).toBe(true)
+        harness.heal()
+        await harness.until('the probe arrives', () => b.frames.some((frame) => frame.text === 'probe'))
+      },
+    )
 
-    it('says that the other end does not know the lane of questions, and goes on', async () => {
+    it('reports a peer without the RPC channel and keeps the connection open', async () => {
       const [a, older] = [await start(), await start({ older: true })]
       const { near, far } = await connect(a, older)
       for (let times = 1; times <= 2; times++) {
@@ -173,7 +176,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect([a.closed, older.closed, older.strangers]).toEqual([[], [], []])
     })
 
-    it('keeps two connections of one pair apart', async () => {
+    it('keeps two connections between the same nodes separate', async () => {
       const [a, b] = [await start(), await start()]
       const [first, second] = [await connect(a, b), await connect(b, a)]
       first.near.send('probe', bytesOf('on the first'))
@@ -188,7 +191,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       await harness.until('the other goes on', () => b.frames.length === 2)
     })
 
-    it('tells both ends once that a connection is over, and takes nothing more', async () => {
+    it('reports a close once at both ends and accepts no further frames', async () => {
       const [a, b] = [await start(), await start()]
       const { near, far } = await connect(a, b)
       near.abort('enough')
@@ -202,7 +205,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect([a.frames, b.frames]).toEqual([[], []])
     })
 
-    it('ends as a killed process does: its peers see closed connections, its port refuses', async () => {
+    it('stops like a killed process: connections close and the port refuses', async () => {
       const [a, b] = [await start(), await start()]
       const { near } = await connect(a, b)
       await b.network.stop()
@@ -211,12 +214,12 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect(near.send('probe', bytesOf('late'))).toBe(false)
     })
 
-    it('knows its own address when it dials it', async () => {
+    it('detects a dial to its own address', async () => {
       const a = await start()
       expect(await dial(a, a.address)).toEqual({ ok: false, failure: 'self' })
     })
 
-    it('gives up a dial that nothing answers, in time', async () => {
+    it('times out a dial without a response', async () => {
       const [a, b] = [await start({ cuttable: true, impatient: true }), await start({ cuttable: true })]
       harness.cut(a.address, b.address)
       expect(await dial(a, b.address, UNANSWERED_MS)).toEqual({ ok: false, failure: 'unreachable' })
@@ -226,7 +229,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect(isOpen).toBe(true)
     })
 
-    it('a cut delays or ends a connection; it never loses a frame in between', async () => {
+    it('a partition delays or closes a connection but never drops a frame mid-stream', async () => {
       const [a, b] = [await start({ cuttable: true }), await start({ cuttable: true })]
       const { near } = await connect(a, b)
       harness.cut(a.address, b.address)
@@ -239,7 +242,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       expect(b.frames.map((frame) => frame.text)).toEqual(['first', 'second'].slice(0, b.frames.length))
     })
 
-    it('lets nobody in who has another key, and says so at both ends', async () => {
+    it('rejects a peer with a different key and reports it at both ends', async () => {
       const [inside, outside] = [await start({ key: 'one' }), await start({ key: 'another' })]
       expect(await dial(outside, inside.address)).toEqual({ ok: false, failure: 'key' })
       await harness.until('the stranger is noticed', () => inside.strangers.length > 0)

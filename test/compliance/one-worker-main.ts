@@ -1,6 +1,6 @@
 /**
- * Opens an engine with three workers where BPF is refused: started in a user namespace of its own, in which it may make devices
- * and nothing of BPF. Prints what became of the engine.
+ * Opens a datapath with three workers in a user namespace that can create devices but cannot load eBPF programs. Prints
+ * the resulting datapath state.
  */
 import { execFileSync } from 'node:child_process'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'

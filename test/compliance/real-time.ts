@@ -1,4 +1,4 @@
-/** Waiting of a suite when time is real: by polling, with a bounded patience. */
+/** Real-time waiting for the compliance suites: polling with a timeout. */
 import { eventually } from '../patience.ts'
 
 const POLL_MS = 5

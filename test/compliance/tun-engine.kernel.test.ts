@@ -50,7 +50,7 @@ it('removes its device when it closes', async () => {
   expect(hasDevice('dpr0')).toBe(false)
 })
 
-it('says that the device is taken, and leaves nothing behind', async () => {
+it('reports that the device is in use and leaves nothing behind', async () => {
   const first = new TunEngine(options())
   const second = new TunEngine(options())
   await first.open()
@@ -60,24 +60,24 @@ it('says that the device is taken, and leaves nothing behind', async () => {
   await second.close()
 })
 
-it('says which socket could not be opened when the interface is gone', async () => {
+it('reports which socket could not be opened when the interface is gone', async () => {
   const engine = new TunEngine(options({ links: [{ ...options().links[0]!, ifindex: 9_999 }] }))
   await expect(engine.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /interface 9999/ })
   expect(hasDevice('dpr0')).toBe(false)
 })
 
-it('says how many workers there are', async () => {
+it('reports the number of workers', async () => {
   const engine = new TunEngine(options({ workers: 3 }))
   await engine.open()
   expect(engine.workers()).toEqual({ count: 3 })
   await engine.close()
 })
 
-it.each([0, 65, 1.5])('%s workers are a mistake', (workers) => {
+it.each([0, 65, 1.5])('rejects %s workers', (workers) => {
   expect(() => new TunEngine(options({ workers }))).toThrow(RangeError)
 })
 
-it('does with one worker where the kernel takes no program, and says why', () => {
+it('falls back to one worker if the kernel rejects the eBPF program, and reports why', () => {
   const script = new URL('one-worker-main.ts', import.meta.url).pathname
   const withoutBpf = ['--bounding-set=-bpf,-sys_admin', process.execPath, script]
   const said: unknown = JSON.parse(execFileSync('setpriv', withoutBpf, { encoding: 'utf8' }))
@@ -87,7 +87,7 @@ it('does with one worker where the kernel takes no program, and says why', () =>
   })
 })
 
-it('fails as a whole, once, when one worker does', async () => {
+it('fails once, as a whole, when one worker fails', async () => {
   // A local flow is to be told to a map that is not there: fatal, and only the client's worker has it.
   const engine = new TunEngine(options({ workers: 3, bypass: { flows: 999_999, counter: 999_999 } }))
   const failures: Error[] = []

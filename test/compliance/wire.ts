@@ -1,4 +1,4 @@
-/** A wire in front of a TCP port on 127.0.0.1 that can be held without either end being told, as a cut is: nothing is lost, it is late. */
+/** A TCP proxy on 127.0.0.1 that can silently hold all data to simulate a partition. Data is delayed but never lost. */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
 
 const HOST = '127.0.0.1'

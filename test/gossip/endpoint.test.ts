@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { endpointOf, endpointText, hostOf, readEndpoint, type Place } from '../../gossip/endpoint.ts'
 
-describe('an endpoint as text', () => {
+describe('endpoint parsing', () => {
   it.each([
     ['10.1.0.1:7600', { address: '10.1.0.1', port: 7_600 }],
     ['[2001:db8::1]:7600', { address: '2001:db8::1', port: 7_600 }],
@@ -22,12 +22,12 @@ describe('an endpoint as text', () => {
     '[::1%lo]:7600',
     'h1:7600',
     '',
-  ])('%s is none', (text) => {
+  ])('rejects %s', (text) => {
     expect(readEndpoint(text)).toBeUndefined()
   })
 })
 
-describe('a member is dialled', () => {
+describe('choice of dial address', () => {
   const place = (gossipAddress: string, gossipIpv6?: string): Place => ({
     gossipAddress,
     gossipPort: 7_600,
@@ -38,15 +38,15 @@ describe('a member is dialled', () => {
   const ipv4 = place('10.1.0.4')
 
   it.each<[string, there: Place, here: Place, address: string | undefined]>([
-    ['by IPv4 where both have it', both, place('10.1.0.9', '2001:db8::9'), '10.1.0.1'],
-    ['by IPv6 where this host has no other', both, alone, '2001:db8::1'],
-    ['by IPv6 where it has no other', alone, both, '2001:db8::3'],
-    ['by IPv6 where neither has another', alone, place('0.7.7.7', '2001:db8::7'), '2001:db8::3'],
-    ['nowhere without a common family', alone, ipv4, undefined],
-    ['nowhere by IPv4 from a host without it', ipv4, alone, undefined],
-    ['nowhere at what means this host', place('0.1.2.3', '::1'), both, undefined],
-    ['nowhere at a link-local address', place('0.1.2.3', 'fe80::1'), both, undefined],
-    ['nowhere at a loopback address', place('127.0.0.1'), both, undefined],
+    ['IPv4 if both nodes have it', both, place('10.1.0.9', '2001:db8::9'), '10.1.0.1'],
+    ['IPv6 if this host is IPv6-only', both, alone, '2001:db8::1'],
+    ['IPv6 if the peer is IPv6-only', alone, both, '2001:db8::3'],
+    ['IPv6 if both are IPv6-only', alone, place('0.7.7.7', '2001:db8::7'), '2001:db8::3'],
+    ['none without a common address family', alone, ipv4, undefined],
+    ['no IPv4 address from an IPv6-only host', ipv4, alone, undefined],
+    ['no address that refers to this host', place('0.1.2.3', '::1'), both, undefined],
+    ['no link-local address', place('0.1.2.3', 'fe80::1'), both, undefined],
+    ['no loopback address', place('127.0.0.1'), both, undefined],
   ])('%s', (_, there, here, address) => {
     expect(endpointOf(there, here)).toEqual(address === undefined ? undefined : { address, port: 7_600 })
   })

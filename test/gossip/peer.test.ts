@@ -1,4 +1,4 @@
-/** Whole members on an in-memory network, in virtual time: what core, links and timers do together. */
+/** Complete members on an in-memory network in virtual time: the core, connections and timers together. */
 import { beforeEach, describe, expect, test, vi } from 'vitest'
 import { lanConfig, type GossipConfig } from '../../gossip/config.ts'
 import { verifySignature, type Signer } from '../../gossip/members/identity.ts'
@@ -104,7 +104,7 @@ function isolate(host: Host, others: readonly Host[]): void {
   for (const other of others) if (other !== host) world.cut(host.address, other.address)
 }
 
-test('the address of a dead member is dialled until the operator says that it is gone', async () => {
+test('the address of a dead member is dialed until the operator removes the member', async () => {
   const [viewer, , dead] = (await startAll(3)) as [Host, Host, Host]
   await kill(dead)
   clock.until('its death is noticed', () => statusOf(viewer, dead.id) === 'dead', 10_000)
@@ -115,7 +115,7 @@ test('the address of a dead member is dialled until the operator says that it is
 })
 
 describe('five members', () => {
-  test('meet through one seed, and keep one link a pair', async () => {
+  test('join through one seed and keep one connection per pair', async () => {
     const all = await startAll(5)
     clock.pass(5_000)
     expect(all.map(({ peer }) => peer.counters().links)).toEqual([4, 4, 4, 4, 4])
@@ -129,7 +129,7 @@ describe('five members', () => {
     expect(all.flatMap(statusChanges)).toEqual([])
   })
 
-  test('notice at once that one is killed, and that it is back', async () => {
+  test('immediately detect that one is killed and that it returns', async () => {
     const all = await startAll(5)
     clock.pass(2_000)
     const victim = all[3]!
@@ -144,7 +144,7 @@ describe('five members', () => {
     expect(back).toBeLessThan(3_500)
   })
 
-  test('find each other again after a cut, whoever is isolated', async () => {
+  test('reconnect after a partition, whichever member is isolated', async () => {
     const all = await startAll(5)
     clock.pass(2_000)
     const lone = all[0]!
@@ -158,7 +158,7 @@ describe('five members', () => {
     expect(took).toBeLessThan(3_500)
   })
 
-  test('a link whose frames are held up is replaced, and nobody is suspect', async () => {
+  test('a stuck connection is replaced without any suspicion', async () => {
     const all = await startAll(2)
     const [a, b] = all as [Host, Host]
     clock.pass(5_000)
@@ -172,7 +172,7 @@ describe('five members', () => {
     expect(seesAll(a, all) && seesAll(b, all)).toBe(true)
   })
 
-  test('one that leaves is not dialled any more', async () => {
+  test('a member that leaves is no longer dialed', async () => {
     const all = await startAll(5)
     clock.pass(2_000)
     const leaver = all[4]!
@@ -188,7 +188,7 @@ describe('five members', () => {
 })
 
 describe('addresses', () => {
-  test('known from before a restart take the place of seeds', async () => {
+  test('saved before a restart replace seeds', async () => {
     const all = await startAll(3)
     const known = all[1]!.peer.addresses()
     expect(known.map(({ address }) => address).sort()).toEqual([addressOf(0), addressOf(2)])
@@ -199,7 +199,7 @@ describe('addresses', () => {
     clock.until('found', () => statusOf(again, all[2]!.id) === 'alive')
   })
 
-  test('that were discovered are tried', async () => {
+  test('that were discovered are dialed', async () => {
     const a = await start(0)
     const b = await start(1, { seeds: [] })
     clock.pass(5_000)
@@ -210,7 +210,7 @@ describe('addresses', () => {
   })
 })
 
-test('a place that others name is dialled only if another host can be there', async () => {
+test('an advertised address is dialed only if it can belong to another host', async () => {
   const a = await start(0)
   const dial = vi.spyOn(a.network, 'dial')
   for (const place of ['169.254.9.9:80', '127.0.0.9:80', '10.9.9.9:80']) a.peer.discovered(place)
@@ -218,7 +218,7 @@ test('a place that others name is dialled only if another host can be there', as
   expect(new Set(dial.mock.calls.map(([place]) => place))).toEqual(new Set(['10.9.9.9:80']))
 })
 
-test('two nodes with one identity say so, and do not chase each other', async () => {
+test('two nodes with the same id report it and do not raise incarnations endlessly', async () => {
   const [first] = await startAll(3)
   clock.pass(2_000)
   const signer = await signerOf(1)
@@ -233,7 +233,7 @@ test('two nodes with one identity say so, and do not chase each other', async ()
   expect(member!.record.incarnation, 'bounded by time').toBeLessThan(100)
 })
 
-test('who is on no list is neither met nor believed', async () => {
+test('a peer that is not on the allow-list is rejected, and gossip about it is ignored', async () => {
   const ids = await Promise.all([0, 1].map(async (index) => (await signerOf(index)).id))
   const admits = (id: string): boolean => ids.includes(id)
   const a = await start(0, { admits })
@@ -248,7 +248,7 @@ test('who is on no list is neither met nor believed', async () => {
 test.each([
   ['IPv4', addressOf(0), addressOf(1)],
   ['IPv6', '[2001:db8::1]:7600', '[2001:db8::2]:7600'],
-])('whoever gives up in the middle of a handshake is a stranger, unless a member lives there: %s', async (_, ...at) => {
+])('an aborted handshake is reported unless it comes from the address of a member: %s', async (_, ...at) => {
   const a = await start(0, { address: at[0] })
   const b = await start(1, { address: at[1], seeds: [at[0]] })
   clock.until('both see both', () => [a, b].every((host) => seesAll(host, [a, b])))
@@ -256,7 +256,7 @@ test.each([
   a.peer.handlers.stranger(hostOf(b.address), INCOMPLETE_REASON)
   expect(strangers(), 'dialled while this node stood still, and gave up').toEqual([])
   a.peer.handlers.stranger('10.9.0.1', INCOMPLETE_REASON)
-  a.peer.handlers.stranger(hostOf(b.address), 'it has another cluster key')
+  a.peer.handlers.stranger(hostOf(b.address), 'the peer uses a different cluster key')
   expect(strangers()).toHaveLength(2)
 })
 
@@ -270,7 +270,7 @@ test('a member that left and hedges its dial when it returns is not reported as 
   expect(a.events.filter(({ type }) => type === 'stranger')).toEqual([])
 })
 
-test('garbage ends the connection and is reported', async () => {
+test('a malformed message closes the connection and is reported', async () => {
   const a = await start(0)
   const closed: PeerConnection[] = []
   const vandal = new MemoryNetwork(world, 'vandal', '10.9.0.1:1')
@@ -285,7 +285,7 @@ test('garbage ends the connection and is reported', async () => {
   expect(a.peer.counters().framesRefused).toBe(1)
 })
 
-test('a hundred members keep links to neighbours only, and close what they needed once', { tags: 'long' }, async () => {
+test('a hundred members keep connections only to neighbors and close temporary ones', { tags: 'long' }, async () => {
   const all = await startAll(100)
   clock.pass(30_000)
   for (const { peer } of all) {
@@ -306,7 +306,7 @@ test.each([
   { named: '10.9.0.1', own: '10.1.0.1', dialled: true },
   { named: '127.0.0.2', own: '127.0.0.1', dialled: true },
   { named: '169.254.0.2', own: '169.254.0.1', dialled: true },
-])('at $own a member that says it is at $named: dialled there $dialled', async ({ named, own, dialled }) => {
+])('from $own, a member that advertises $named: dialed $dialled', async ({ named, own, dialled }) => {
   const host = await start(0, { address: `${own}:7600` })
   const signer = await signerOf(1)
   const record = { ...recordOf(1, { gossipAddress: named }), id: signer.id, incarnation: 1, software: 't' }
@@ -317,7 +317,7 @@ test.each([
   expect(host.peer.counters().dials > 0).toBe(dialled)
 })
 
-test('a seed that turns out to be this node itself is not dialled any more', async () => {
+test('a seed that is this node itself is no longer dialed', async () => {
   const host = await start(0, { seeds: ['203.0.113.1:7600'] })
   const dials = () => host.peer.counters().dials
   clock.pass(60_000)
@@ -328,7 +328,7 @@ test('a seed that turns out to be this node itself is not dialled any more', asy
   expect(dials()).toBe(before)
 })
 
-test('it is known where a member was met, whatever it says about that', async () => {
+test("a member's observed address is recorded, whatever it advertises", async () => {
   const [a, b] = await startAll(2)
   const seen = () => a!.peer.core.member(clock.now(), b!.id)!
   const address = b!.address.split(':')[0]!
@@ -338,7 +338,7 @@ test('it is known where a member was met, whatever it says about that', async ()
   expect([seen().metAt, seen().record.gossipAddress]).toEqual([address, '10.9.0.1'])
 })
 
-test('a member that has moved was met where it is now, as soon as it says so', async () => {
+test("a moved member's new address counts as observed as soon as it is advertised", async () => {
   const [a, b] = await startAll(2)
   const seen = () => a!.peer.core.member(clock.now(), b!.id)!
   const before = b!.address.split(':')[0]!

@@ -1,4 +1,4 @@
-/** Token buckets, and how often a stranger is reported. */
+/** Token buckets, and the rate limit on reports about unauthenticated peers. */
 import { expect, test } from 'vitest'
 import { Strangers, TokenBucket } from '../../gossip/rate-limit.ts'
 
@@ -9,7 +9,7 @@ test('a token bucket allows a burst, then the rate', () => {
   expect([bucket.take(10_000, 4), bucket.take(10_000, 3)]).toEqual([false, true])
 })
 
-test('a token is there when the bucket said that it would be, whatever the fractions', () => {
+test('a token is available at the predicted time despite rounding errors', () => {
   // The bucket must keep its word: a timer that was set for that moment would else be set for it again and again.
   const late: string[] = []
   for (let i = 1; i <= 20_000; i++) {
@@ -22,7 +22,7 @@ test('a token is there when the bucket said that it would be, whatever the fract
   expect(late).toEqual([])
 })
 
-test('strangers are reported once per address and minute', () => {
+test('unauthenticated peers are reported once per address and minute', () => {
   const strangers = new Strangers(60_000)
   expect(strangers.shouldReport('10.0.0.9', 0)).toBe(true)
   expect(strangers.shouldReport('10.0.0.9', 59_999)).toBe(false)
@@ -30,7 +30,7 @@ test('strangers are reported once per address and minute', () => {
   expect(strangers.shouldReport('10.0.0.9', 60_000)).toBe(true)
 })
 
-test('of a whole network of strangers some are reported, and later others', () => {
+test('reports about many addresses are rate-limited in total', () => {
   const strangers = new Strangers(60_000)
   const reported = (nowMs: number) =>
     Array.from({ length: 254 }, (_, i) => strangers.shouldReport(`10.0.0.${i + 1}`, nowMs)).filter(Boolean).length

@@ -1,4 +1,4 @@
-/** Views as fast-check arbitraries: well-formed ones of every mood, and ones with absurd numbers in them. */
+/** fast-check arbitraries for policy views: well-formed ones, and ones with absurd numbers. */
 import * as fc from 'fast-check'
 import { memberWith } from './views.ts'
 import type { PolicyMember, PolicyView } from '../../policy/types.ts'

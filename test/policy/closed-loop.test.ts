@@ -1,10 +1,10 @@
 /**
- * above-average with its default settings in a closed loop: does it level a cluster from reports that are 200 to 500 ms
- * old, without sending everybody to the same member, and does it leave a balanced cluster alone?
+ * The `above-average` policy with default settings in a closed loop. It must balance a cluster without herding, using
+ * load reports that are 200 to 500 ms old, and must leave a balanced cluster alone.
  *
- * The measure is the time average of largest ÷ mean active flows per capacity. 1 cannot be reached: the host where all
- * flows arrive stays at its limit, (1 + tolerance) + z ÷ √(A·C) above the mean, which is 1.11 at 250 flows a host; and
- * flows that end while a report is under way are a disturbance that grows as flows become shorter.
+ * The metric is the time average of max ÷ mean active flows per capacity. It cannot reach 1. The entry node stays at
+ * its limit, (1 + tolerance) + z ÷ √(A·C) times the mean, which is 1.11 at 250 flows per node. Flows that end while a
+ * report is in transit add a disturbance that grows as flows get shorter.
  */
 import { describe, expect, it } from 'vitest'
 import { policies } from '../../policy/policies.ts'
@@ -45,7 +45,7 @@ const even = (capacities: readonly number[]) => {
   return capacities.map((capacity) => capacity / whole)
 }
 
-describe('levels the cluster when', () => {
+describe('balances the cluster when', () => {
   it.each([
     { when: 'all flows arrive at one of 2 hosts', capacities: [1, 1], arrivals: all(2) },
     { when: 'all flows arrive at one of 4 hosts', capacities: [1, 1, 1, 1], arrivals: all(4) },
@@ -79,7 +79,7 @@ describe('levels the cluster when', () => {
  * Reports are half a second old when they are used. In that time a quarter of flows of 1.8 s has been replaced, and all flows of
  * 0.2 s, several times: a ring that sent everything to whoever was below the average then would swap members for ever.
  */
-describe('levels as well when flows are short and', { tags: 'long' }, () => {
+describe('also balances when flows are short and', { tags: 'long' }, () => {
   it.each([
     { when: 'all arrive at one of 4 hosts', capacities: [1, 1, 1, 1], arrivals: all(4), shortestFlowMs: 500 },
     {
@@ -107,7 +107,7 @@ describe('levels as well when flows are short and', { tags: 'long' }, () => {
   })
 })
 
-describe('leaves alone what is balanced:', () => {
+describe('leaves a balanced cluster alone:', () => {
   it.each([
     { when: 'flows arrive evenly at 4 hosts', capacities: [1, 1, 1, 1] },
     { when: 'flows arrive at 4 unequal hosts by capacity', capacities: [1, 2, 1, 4] },
@@ -118,7 +118,7 @@ describe('leaves alone what is balanced:', () => {
   })
 })
 
-it('the loop itself shows imbalance where there is one: local, and all flows at one of 4 hosts', () => {
+it('control: the local policy is unbalanced when all flows arrive at one of 4 hosts', () => {
   const result = run('no redirecting', 'local', { capacities: [1, 1, 1, 1], arrivals: all(4) })
   expect(result.imbalance).toBeCloseTo(4, 6)
   expect(result.redirected).toBe(0)

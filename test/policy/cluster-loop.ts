@@ -1,7 +1,7 @@
 /**
- * A cluster in virtual time, closed through the policy: hosts whose flows arrive, last and end, loads that are reported
- * late, tables that are built from those reports, and the engine's rule (stay below the limit, else the next slot).
- * Steps of 10 ms; no packets, no gossip protocol, only its delays.
+ * A closed-loop cluster model in virtual time: flows arrive and end, loads are reported with a delay, the policy builds
+ * tables from the reports, and the datapath rule is applied (local below the limit, otherwise the next ring slot).
+ * Steps are 10 ms. Packets and the gossip protocol are modeled only by their delays.
  */
 import { mulberry32 } from '../../lab/load/load.ts'
 import { boundedPareto, boundedParetoMean, exponential, type Random } from '../../lab/simulate/random.ts'

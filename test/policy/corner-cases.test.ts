@@ -1,4 +1,4 @@
-/** Situations that operators ask about, one row each: what stays, who receives. */
+/** Policy corner cases, one per row: the local limit and each peer's share. */
 import { describe, expect, it } from 'vitest'
 import { policies } from '../../policy/policies.ts'
 import type { PolicyMember, PolicyName, PolicySettings, PolicyView } from '../../policy/types.ts'
@@ -40,9 +40,9 @@ const LIMIT_AT_0_2 = 225
 
 const rows: Row[] = [
   { when: 'it is alone', members: [none], limit: LIMIT_AT_0_2, shares: { 0: 100 } },
-  { when: 'it is alone and idle, minLoad is its limit', members: [idle], limit: 50, shares: { 0: 100 } },
-  { when: 'everybody else is dead or gone', members: [none, dead, left], limit: LIMIT_AT_0_2, shares: { 0: 100 } },
-  { when: 'nobody has any load', members: [idle, idle, idle], limit: 50, shares: { 0: 100 } },
+  { when: 'the node is alone and idle: minLoad is its limit', members: [idle], limit: 50, shares: { 0: 100 } },
+  { when: 'all peers are dead or have left', members: [none, dead, left], limit: LIMIT_AT_0_2, shares: { 0: 100 } },
+  { when: 'all nodes are idle', members: [idle, idle, idle], limit: 50, shares: { 0: 100 } },
   // The mean of these loads is 0.35000000000000003: nobody is below it for that.
   {
     when: 'all loads are equal',
@@ -88,21 +88,21 @@ const rows: Row[] = [
   // The reports say 0.1 and 0.1; since then 100 flows went to the first: 0.2, at the average of (0.4 + 0.1 + 0.1) ÷ 3. The flows
   // that replace the 140 there: 0.6·0.14 = 0.084, beside the deficit of 0.1.
   {
-    when: 'flows sent since the report have filled a member: those that end are replaced',
+    when: 'flows redirected since the report have filled a member: only ending flows are replaced',
     members: [{ load: 0.4 }, { load: 0.1, myFlows: 140, myFlowsAtReport: 40 }, { load: 0.1 }],
     limit: LIMIT_AT_0_2,
     shares: { 1: 46, 2: 54 },
   },
   // The member is 100 flows above the average, at 0.3: 0.084 is less than that.
   {
-    when: 'a member is further above the average than what is replaced there',
+    when: 'a member is too far above the average to get replacement flows',
     members: [{ load: 0.3 }, { load: 0.3, myFlows: 140, myFlowsAtReport: 140 }, { load: 0 }],
     limit: LIMIT_AT_0_2,
     shares: { 0: 33, 2: 67 },
   },
   // Neither report says more than 0.1: no more load than that can be from here, whatever the count says.
   {
-    when: 'more flows from here are counted at a member than it reports',
+    when: 'this node counts more flows at a member than the member reports',
     members: [{ load: 0.4 }, { load: 0.1, myFlows: 9_000, myFlowsAtReport: 9_000 }, { load: 0.1 }],
     limit: LIMIT_AT_0_2,
     shares: { 1: 62, 2: 38 },
@@ -116,7 +116,7 @@ const rows: Row[] = [
   // The report is half-way from 2 s to 5 s: half a share of one third whatever its load, and no part by load, being above the
   // average.
   {
-    when: 'a report is half faded',
+    when: 'a report is halfway to stale',
     members: [idle, idle, { load: 1.5, reportAgeMs: 3_500 }],
     limit: 333,
     shares: { 0: 17, 1: 67, 2: 17 },
@@ -182,17 +182,27 @@ const rows: Row[] = [
     shares: { 1: 100 },
   },
   {
-    when: 'it drains: by capacity, whatever the loads',
+    when: 'the node is draining: by capacity, regardless of load',
     members: [draining, { load: 3 }, { load: 0, capacity: 3 }],
     limit: 0,
     shares: { 1: 25, 2: 75 },
   },
-  { when: 'it drains and the only peer has just joined', members: [draining, justSeen], limit: 0, shares: { 1: 100 } },
-  { when: 'its own server is refused', members: [refused, none], limit: 0, shares: { 1: 100 } },
-  { when: 'its own server is failing and a peer is healthy', members: [failing, none], limit: 0, shares: { 1: 100 } },
-  { when: 'it drains and nobody else is there: empty, so local', members: [draining], limit: 0, shares: {} },
   {
-    when: 'it drains and all others are dead or refused: empty, so local',
+    when: 'the node is draining and the only peer has just joined',
+    members: [draining, justSeen],
+    limit: 0,
+    shares: { 1: 100 },
+  },
+  { when: 'the local server refuses connections', members: [refused, none], limit: 0, shares: { 1: 100 } },
+  { when: 'the local server is failing and a peer is healthy', members: [failing, none], limit: 0, shares: { 1: 100 } },
+  {
+    when: 'the node is draining and has no peers: empty ring, flows stay local',
+    members: [draining],
+    limit: 0,
+    shares: {},
+  },
+  {
+    when: 'the node is draining and all peers are dead or refused: empty ring, flows stay local',
     members: [draining, dead, refused],
     limit: 0,
     shares: {},
@@ -234,48 +244,48 @@ describe.each<{ name: PolicyName; members: Partial<PolicyMember>[]; ring: Record
   { name: 'hash', members: [refused, dead], ring: {}, limit: 0 },
   { name: 'local', members: [draining, none], ring: {}, limit: Infinity },
 ])('$name with $members', ({ name, members, ring, limit }) => {
-  it('deals as defined', () => {
+  it('distributes flows as defined', () => {
     const table = tableOf(name, viewOf(...members))
     expect({ limit: table.localLimit, ring: sharesOf(table.ring) }).toEqual({ limit, ring })
     expect(table.stateless).toBe(name === 'hash')
   })
 })
 
-it('hash gives every node of the cluster the same ring, whoever is self and whatever its seed', () => {
+it('hash builds the same ring on every node, regardless of the seed', () => {
   const { members } = uniformView(5)
   const seenFrom = (self: number) => ({ members: members.map((member, m) => ({ ...member, self: m === self })) })
   const settings = settingsWith({ name: 'hash' })
   expect(policies.hash(seenFrom(3), settings, 99)).toEqual(policies.hash(seenFrom(0), settings, 1))
 })
 
-describe('where routers spread flows, the stable table of a while ago', () => {
+describe('in anycast mode, the previous Maglev table', () => {
   const served = { served: true }
   const settledOf = (...members: Partial<PolicyMember>[]) => {
     const { settled } = tableOf('above-average', viewOf(...members))
     return settled && new Set(settled)
   }
 
-  it('is left out while it is the same, or would be empty', () => {
+  it('is omitted if it is unchanged or would be empty', () => {
     expect(settledOf(none, none)).toBeUndefined()
     expect(settledOf(served, served, { ...served, ...dead })).toBeUndefined()
     expect(settledOf({ served: false }, { served: false })).toBeUndefined()
   })
 
-  it('knows nobody who has joined since, and who has begun to drain', () => {
+  it('excludes newly joined members and includes those that just started draining', () => {
     expect(settledOf(served, served, { served: false })).toEqual(new Set([0, 1]))
     expect(settledOf(served, { ...served, ...draining }, served)).toEqual(new Set([0, 1, 2]))
     expect(settledOf({ ...served, ...draining }, served)).toEqual(new Set([0, 1]))
     expect(settledOf(served, { served: false, ...draining }, served)).toBeUndefined()
   })
 
-  it('is the very one that was in force then', () => {
+  it('equals the table that was in effect before the change', () => {
     const [before] = [tableOf('ring', viewOf(none, none, none)).fallback]
     expect(tableOf('ring', viewOf(served, served, served, { served: false })).settled).toEqual(before)
     expect(tableOf('ring', viewOf(served, served, { ...served, ...draining })).settled).toEqual(before)
   })
 })
 
-it('a view without self is a bug, and says so', () => {
+it('a view without this node throws', () => {
   const view = { members: [memberWith(1)] }
   expect(() => tableOf('ring', view)).toThrow(expect.objectContaining({ code: 'E_POLICY_VIEW' }))
 })

@@ -1,6 +1,7 @@
 /**
- * The integrator in a closed loop, in virtual time: hosts whose load is CPU, which is not proportional to flows, since a flow
- * costs each of them another share and one has other work to do. The question is whether the cluster levels, and stays level.
+ * The limit controller in a closed loop, in virtual time. The load source is CPU, which is not proportional to flows: a
+ * flow has a different cost on each host, and one host has other work. The cluster must become balanced and stay
+ * balanced.
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
@@ -19,7 +20,7 @@ describe('one step', () => {
   })
   const limits = fc.double({ min: LIMIT_MIN, max: LIMIT_MAX, noNaN: true })
 
-  it('never exceeds a quarter, never leaves the bounds, never goes the wrong way', () => {
+  it('changes by at most a quarter, within the limits and in the right direction', () => {
     fc.assert(
       fc.property(limits, sample, (limit, given) => {
         const next = nextLimit(limit, given)
@@ -33,24 +34,36 @@ describe('one step', () => {
   })
 
   const rows: { name: string; limit: number; load: number; activeFlows: number; next: number }[] = [
-    { name: 'at the target it stays', limit: 100, load: 0.5, activeFlows: 100, next: 100 },
+    { name: 'no change at the target', limit: 100, load: 0.5, activeFlows: 100, next: 100 },
     {
-      name: 'below the target it stays while it holds nothing back',
+      name: 'no change below the target while the limit restricts no flows',
       limit: 100,
       load: 0.1,
       activeFlows: 20,
       next: 100,
     },
     {
-      name: 'an idle host that is full of flows may take a quarter more',
+      name: 'an idle host at its flow limit raises it by a quarter',
       limit: 100,
       load: 0,
       activeFlows: 99,
       next: 125,
     },
-    { name: 'above the target, it first comes to where it binds', limit: 100, load: 0.6, activeFlows: 90, next: 90 },
-    { name: 'and no faster than a quarter a sample', limit: 100, load: 0.6, activeFlows: 10, next: 75 },
-    { name: 'not further below the flows than helps', limit: 50, load: 5, activeFlows: 100, next: 50 },
+    {
+      name: 'above the target, the limit first drops to the active flow count',
+      limit: 100,
+      load: 0.6,
+      activeFlows: 90,
+      next: 90,
+    },
+    { name: 'the limit drops by at most a quarter per sample', limit: 100, load: 0.6, activeFlows: 10, next: 75 },
+    {
+      name: 'the limit does not wind down far below the active flow count',
+      limit: 50,
+      load: 5,
+      activeFlows: 100,
+      next: 50,
+    },
   ]
   it.each(rows)('$name', ({ limit, load, activeFlows, next }) => {
     expect(nextLimit(limit, { load, target: 0.5, activeFlows, sinceMs: 500 })).toBeCloseTo(next, 9)
@@ -137,7 +150,7 @@ function run({ costs, other, arrivals, flowsPerSecond, flowMs }: Loop) {
 describe('in a closed loop', () => {
   const rows: (Loop & { name: string; levelled: number; quiet: number })[] = [
     {
-      name: 'one of four hosts has other work for half of its CPU, and a quarter of the clients',
+      name: 'one of four hosts spends half its CPU on other work and gets a quarter of the clients',
       costs: [0.002, 0.002, 0.002, 0.002],
       other: [0.4, 0, 0, 0],
       arrivals: [0.25, 0.25, 0.25, 0.25],
@@ -147,7 +160,7 @@ describe('in a closed loop', () => {
       quiet: 0.08,
     },
     {
-      name: 'all clients come to the slowest of three hosts',
+      name: 'all clients connect to the slowest of three hosts',
       costs: [0.006, 0.002, 0.002],
       other: [0, 0, 0],
       arrivals: [1, 0, 0],
@@ -157,7 +170,7 @@ describe('in a closed loop', () => {
       quiet: 0.08,
     },
     {
-      name: 'flows last for 20 s, so that no limit makes them fewer at once',
+      name: 'flows last 20 s, so a lower limit takes effect slowly',
       costs: [0.004, 0.002, 0.002, 0.002],
       other: [0.1, 0, 0, 0],
       arrivals: [0.7, 0.1, 0.1, 0.1],
@@ -167,7 +180,7 @@ describe('in a closed loop', () => {
       quiet: 0.08,
     },
     {
-      name: 'flows last for 200 ms, so that they follow every limit at once',
+      name: 'flows last 200 ms, so they follow the limit immediately',
       costs: [0.004, 0.002, 0.002, 0.002],
       other: [0.1, 0, 0, 0],
       arrivals: [0.7, 0.1, 0.1, 0.1],
@@ -178,7 +191,7 @@ describe('in a closed loop', () => {
       quiet: 0.05,
     },
     {
-      name: 'one of four hosts is busy with other work all the time, and clients come to all',
+      name: 'one of four hosts is always busy with other work, and clients connect to all',
       costs: [0.002, 0.002, 0.002, 0.002],
       other: [0.9, 0, 0, 0],
       arrivals: [0.25, 0.25, 0.25, 0.25],
@@ -189,7 +202,7 @@ describe('in a closed loop', () => {
       quiet: 0.05,
     },
   ]
-  it.each(rows)('$name: level, and quiet', ({ name, levelled, quiet, ...loop }) => {
+  it.each(rows)('$name: balanced and stable', ({ name, levelled, quiet, ...loop }) => {
     const { means, deviations, flows, limits } = run(loop)
     const average = means.reduce((sum, load) => sum + load, 0) / means.length
     const show = (values: number[], digits: number) => values.map((value) => value.toFixed(digits)).join(' ')

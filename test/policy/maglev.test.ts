@@ -1,4 +1,4 @@
-/** The Maglev table by itself: the paper's own example, the slow reference, evenness, and how little a change moves. */
+/** The Maglev table: the paper's example, the reference implementation, evenness and minimal disruption. */
 import { describe, expect, it } from 'vitest'
 import { maglevTable } from '../../policy/maglev.ts'
 import { readView } from '../../policy/readings.ts'
@@ -25,7 +25,7 @@ describe('the example of the paper (table 1): offsets 3, 0, 3 and skips 4, 2, 1 
     expect(tableOf(backends, 7)).toEqual([1, 0, 1, 0, 2, 2, 0])
   })
 
-  it('without backend 1, only slot 6 moves that need not', () => {
+  it('without backend 1, only slot 6 moves unnecessarily', () => {
     expect(tableOf([backends[0], backends[2]], 7)).toEqual([0, 0, 0, 0, 2, 2, 2])
   })
 })
@@ -43,18 +43,18 @@ describe.each(sizes)('$count members, capacities $capacities, $slots slots', ({ 
   const table = tableOf(members, slots)
   const whole = members.reduce((sum, { capacity }) => sum + capacity, 0)
 
-  it('is the table of the slow reference', () => {
+  it('matches the reference implementation', () => {
     expect(table).toEqual(naiveMaglev(members, slots))
   })
 
-  it('gives everybody its share to within two slots', () => {
+  it('gives every member its share to within two slots', () => {
     const owned = slotsOf(table)
     for (const { index, capacity } of members) {
       expect(Math.abs(owned.get(index)! - (slots * capacity) / whole)).toBeLessThanOrEqual(2)
     }
   })
 
-  it('is the same from a view in another order', () => {
+  it('does not depend on the order of the view', () => {
     expect(tableOf(members.toReversed(), slots)).toEqual(table)
   })
 })
@@ -67,8 +67,8 @@ describe.each([
   { count: 20, slots: 2_039, capacities: [1] },
   { count: 20, slots: 2_039, capacities: [1, 2, 3, 7] },
   { count: 300, slots: 32_771, capacities: [1, 2] },
-])('one of $count members goes, capacities $capacities, $slots slots', ({ count, slots, capacities }) => {
-  it('nearly all slots of the others stay where they are', () => {
+])('one of $count members leaves, capacities $capacities, $slots slots', ({ count, slots, capacities }) => {
+  it('nearly all slots of the other members are unchanged', () => {
     const members = cluster(count, capacities)
     const before = tableOf(members, slots)
     for (let gone = 0; gone < Math.min(count, 20); gone++) {
@@ -84,10 +84,10 @@ describe.each([
   })
 })
 
-it('nobody to place: empty', () => {
+it('is empty without members', () => {
   expect(tableOf([], 211)).toEqual([])
 })
 
-it.each([0, 1, 4, 2.5, NaN, 2_041 * 3])('%d slots are refused: no prime', (slots) => {
+it.each([0, 1, 4, 2.5, NaN, 2_041 * 3])('rejects %d slots, which is not prime', (slots) => {
   expect(() => tableOf(cluster(2), slots)).toThrow(expect.objectContaining({ code: 'E_POLICY_SETTINGS' }))
 })

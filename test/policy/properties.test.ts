@@ -1,5 +1,6 @@
 /**
- * Properties that hold for every view, good or absurd, whatever the numbers: who never receives, who never keeps, what is finite.
+ * Property tests for all views, including absurd ones: which members never get flows, when flows never stay local, and
+ * that results are finite.
  * @module-tag long
  */
 import * as fc from 'fast-check'
@@ -76,7 +77,7 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('gives the same table for the same view in another order, and leaves the view alone', () => {
+  it('does not depend on the order of the view and does not modify it', () => {
     forEveryView(views, (view, seed) => {
       const before = structuredClone(view)
       const table = tableFor(view, seed)
@@ -95,7 +96,7 @@ describe.each(redirecting)('%s', (name) => {
     })
   })
 
-  it('survives absurd numbers with a finite limit and indices of the view', () => {
+  it('returns a finite limit and valid indices for absurd numbers', () => {
     forEveryView(absurdViews, (view, seed) => {
       const { localLimit, ring, fallback } = tableFor(view, seed)
       expect(Number.isSafeInteger(localLimit)).toBe(true)
@@ -118,7 +119,7 @@ describe('above-average', () => {
     })
   })
 
-  it('gives no peer more than twice its capacity share, less while it is ramped up', () => {
+  it('gives no peer more than twice its capacity share, and less during slow start', () => {
     forEveryView(views, (view, seed) => {
       if (!mayReceive(selfOf(view), view, SETTINGS)) return
       const { ring } = tableFor(view, seed)
@@ -133,7 +134,7 @@ describe('above-average', () => {
     })
   })
 
-  it('sends nothing to a peer whose fresh report puts it at or above the average, but to replace flows from here', () => {
+  it('sends only replacement flows to a peer whose fresh report is at or above the average', () => {
     forEveryView(views, (view, seed) => {
       if (!mayReceive(selfOf(view), view, SETTINGS)) return
       const A = average(view, SETTINGS)

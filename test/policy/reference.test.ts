@@ -1,4 +1,4 @@
-/** Every policy against its slow reference, on seeded random views. */
+/** Compares every policy with its reference implementation on seeded random views. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { policies } from '../../policy/policies.ts'
@@ -11,7 +11,7 @@ import { settingsWith, slotsOf } from './views.ts'
 /** Number of slots: prime, and small, since the reference writes every permutation out. */
 const SLOTS = 211
 
-describe.each(Object.keys(policies) as PolicyName[])('%s is what its definition says', (name) => {
+describe.each(Object.keys(policies) as PolicyName[])('%s matches its reference implementation', (name) => {
   const settings = settingsWith({ name, maglevSlots: SLOTS })
 
   it('in its limit, its shares and its fallback', { tags: 'long' }, () => {

@@ -1,4 +1,4 @@
-/** Settings, which are checked at the door: each range by a row, each refusal with its code, its key and a remedy. */
+/** Validation of policy settings: one row per range, and the code, key and remedy of each error. */
 import { describe, expect, it } from 'vitest'
 import { validateSettings } from '../../policy/settings.ts'
 import type { PolicySettings } from '../../policy/types.ts'

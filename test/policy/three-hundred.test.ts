@@ -1,4 +1,4 @@
-/** A view of 300 members: every policy still answers well, and its time for one table is printed, not judged. */
+/** Every policy gives a valid result for 300 members. The time per table is printed but not asserted. */
 import { describe, expect, it } from 'vitest'
 import { policies } from '../../policy/policies.ts'
 import type { PolicyName } from '../../policy/types.ts'

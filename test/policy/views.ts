@@ -1,4 +1,4 @@
-/** Views and settings to test policies with: a healthy member under default settings unless a test says otherwise. */
+/** Test views and settings for policies. The defaults are a healthy member and default settings. */
 import { RING_SLOTS_MAX, REPORT_FRESH_MS, REPORT_STALE_MS } from '../../node/constants.ts'
 import { mulberry32 } from '../../lab/load/load.ts'
 import type { Random } from '../../lab/simulate/random.ts'

@@ -1,4 +1,4 @@
-/** The ring by itself: exact ratios, no clumps, rotation, bounds. */
+/** The weighted round-robin ring: exact ratios, even spacing, rotation and size limits. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { smoothOrder, weightedRing } from '../../policy/weighted-ring.ts'
@@ -36,12 +36,12 @@ describe('the number of slots', () => {
     expect(countsOf(weightedRing(members(weights), SLOTS_MAX, 5), weights.length)).toEqual(slots)
   })
 
-  it('is the most there may be when no number is exact', () => {
+  it('is the maximum if no size is exact', () => {
     const ring = weightedRing(members([1, Math.SQRT2]), 10, 0)
     expect(countsOf(ring, 2)).toEqual([4, 6])
   })
 
-  it('leaves nobody out for ever when there are more members than slots', () => {
+  it('starves no member if there are more members than slots', () => {
     const everybody = members(Array.from({ length: 50 }, () => 1))
     const served = new Set<number>()
     for (let seed = 0; seed < 200; seed++) {
@@ -54,7 +54,7 @@ describe('the number of slots', () => {
 })
 
 describe('for any weights and any seed', () => {
-  it('gives small members beside large ones their part on average', () => {
+  it('small members get their share on average next to large ones', () => {
     const large = Array.from({ length: 50 }, () => 100)
     const small = Array.from({ length: 50 }, () => 1)
     let slots = 0
@@ -80,7 +80,7 @@ describe('for any weights and any seed', () => {
     )
   })
 
-  it('in any window of the ring, a member has its part of it to within two slots', () => {
+  it('every member has its share of any section of the ring to within two slots', () => {
     fc.assert(
       fc.property(weights, seeds, fc.integer({ min: 1, max: 128 }), (weights, seed, slotsMax) => {
         const ring = weightedRing(members(weights), slotsMax, seed)
@@ -96,7 +96,7 @@ describe('for any weights and any seed', () => {
     expect(heavy.filter((isHeavy, slot) => isHeavy === heavy[(slot + 1) % ring.length])).toEqual([])
   })
 
-  it('another seed starts the same ring elsewhere', () => {
+  it('a different seed rotates the same ring', () => {
     const starts = new Set<string>()
     const doubled = weightedRing(members([1, 2, 3, 5]), SLOTS_MAX, 0)
       .join()
@@ -144,7 +144,7 @@ describe('the order of slots', () => {
     })
   }
 
-  it('is that of the slow rule for any counts', () => {
+  it('matches the reference implementation for any counts', () => {
     const counts = fc
       .array(fc.oneof(fc.nat(3), fc.nat(200)), { minLength: 1, maxLength: 60 })
       .filter((values) => sum(values) > 0)

@@ -1,6 +1,6 @@
 /**
- * Calm in spite of lost packets: nobody is suspected because of them, since a suspect gets no new flows, and all members talk
- * about it. And deaths are noticed all the same.
+ * Packet loss must not cause false suspicions, because a suspect gets no new flows and triggers cluster-wide gossip.
+ * Real failures must still be detected.
  */
 import { describe, expect, test } from 'vitest'
 import { wanConfig } from '../../gossip/config.ts'
@@ -18,7 +18,7 @@ function dials(cluster: SimulatedCluster): number {
   return cluster.up().reduce((sum, member) => sum + cluster.peer(member).counters().dials, 0)
 }
 
-describe('on a local network that loses 2 % of all packets', () => {
+describe('on a LAN with 2 % packet loss', () => {
   test.each([
     { members: 2, model: 'streams', minutes: 60, suspectedAtMost: 20 },
     { members: 3, model: 'streams', minutes: 120, suspectedAtMost: 3 },
@@ -38,7 +38,7 @@ describe('on a local network that loses 2 % of all packets', () => {
     60_000,
   )
 
-  test('members that lack common neighbours do not dial for help as long as a lost segment explains the silence', async () => {
+  test('members without common neighbors do not dial intermediaries for a single lost segment', async () => {
     // The overlay is as among a thousand: one neighbour in common, more or less.
     const config = { overlayRings: 4, meshMembersMax: 8 }
     const cluster = await settled(60, { network: { loss: 0.02 }, config })
@@ -52,21 +52,21 @@ describe('on a local network that loses 2 % of all packets', () => {
   })
 })
 
-describe('three sites, 80 ms from each other and more where it is busy, 1 % loss, the preset for such:', () => {
+describe('three sites 80 ms apart with queueing delay, 1 % loss and the wan preset:', () => {
   const sites = { siteOf: (member: number) => member % 3, latencyMs: 80, jitterMs: 20 }
   const spec = { sites, config: wanConfig() }
 
   describe.each([{ model: 'streams' }, { model: 'datagrams' }] as const)('$model:', ({ model }) => {
     const network = { model, loss: 0.01 }
 
-    test('nobody is suspected in an hour', async () => {
+    test('no member is suspected in an hour', async () => {
       const cluster = await settled(12, { ...spec, network })
       const before = accusations(cluster)
       cluster.run(60 * MINUTE_MS)
       expect(accusations(cluster)).toBe(before)
     })
 
-    test.each([6, 12, 66])('a host of %i that falls silent is noticed by all within 12 s', async (members) => {
+    test.each([6, 12, 66])('an unresponsive host among %i is detected by all within 12 s', async (members) => {
       const cluster = await settled(members, { ...spec, network })
       // A round of probes passes first: then everybody has heard from everybody.
       cluster.run(30_000)
@@ -76,13 +76,13 @@ describe('three sites, 80 ms from each other and more where it is busy, 1 % loss
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('a killed daemon is noticed by all within 1.5 s', async () => {
+    test('a killed daemon is detected by all within 1.5 s', async () => {
       const cluster = await settled(12, { ...spec, network })
       cluster.killDaemon(4)
       timeUntil(cluster, 'noticed by all', 1_500, () => cluster.allSee(4, 'dead'))
     })
 
-    test('a stall of two seconds kills nobody', async () => {
+    test('a two-second stall gets no member declared dead', async () => {
       const cluster = await settled(9, { ...spec, network })
       for (const member of range(9)) {
         cluster.pause(member, 2_000)
@@ -92,7 +92,7 @@ describe('three sites, 80 ms from each other and more where it is busy, 1 % loss
       timeUntil(cluster, 'all are alive', 5_000, () => cluster.converged())
     })
 
-    test('a site that is cut off takes nobody with it, and is back within 15 s of its return', async () => {
+    test('a partitioned site does not affect the others and rejoins within 15 s of healing', async () => {
       const cluster = await settled(9, { ...spec, network })
       const away = range(9).filter((member) => member % 3 === 2)
       cluster.partition([], away)

@@ -1,8 +1,8 @@
 /**
- * Whole members in virtual time, one of which lies: the liar takes part as any other does, holds the key and signs what it says,
- * and on top of that says whatever it can form: about itself (addresses, keys), about others (accusations, who is gone for good,
- * their records), and settings that nobody can exceed. Meanwhile an honest member crashes and comes back. What must hold all the
- * while is `Outage`.
+ * Complete members in virtual time, one of which is malicious. It participates normally with a valid cluster key and
+ * signatures. It also sends arbitrary claims about itself (addresses, keys) and about others (accusations, removals,
+ * records), and settings at the maximum version. Meanwhile an honest member crashes and returns. `Outage` describes the
+ * invariants.
  */
 import { hash } from 'node:crypto'
 import { lanConfig } from '../../gossip/config.ts'

@@ -1,9 +1,10 @@
 /**
- * A member that lies keeps no honest one out, and takes no published address from the cluster: liar-cluster.ts. Again:
+ * A malicious member cannot keep an honest member out or remove a VIP from the cluster (liar-cluster.ts). To replay a
+ * run:
  *
  *     LIAR_SEED=123 npx vitest run --project simulation test/sim/liar.test.ts
  *
- * LIAR_COUNT=1000 runs more histories, from LIAR_SEED on.
+ * LIAR_COUNT=1000 runs more cases, starting at LIAR_SEED.
  */
 import { expect, test } from 'vitest'
 import { liveWithLiar } from './liar-cluster.ts'
@@ -17,7 +18,7 @@ test.each([
   { size: 5, count: COUNT, ms: 40_000 },
   { size: 50, count: Math.ceil(COUNT / 10), ms: 20_000 },
 ])(
-  'one of $size members lies: all others are members to each other, with their addresses',
+  'one of $size members is malicious: all others keep each other and their VIPs in the member list',
   async ({ size, count, ms }) => {
     const total = { lies: 0, forged: 0 }
     for (let seed = SEED; seed < SEED + count; seed++) {

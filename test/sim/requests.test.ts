@@ -1,4 +1,4 @@
-/** Placement with load source `requests` against a central least-connections balancer, in virtual time. */
+/** Compares load source `requests` with a central least-connections balancer, in virtual time. */
 import { describe, expect, test } from 'vitest'
 import { type RequestSpec, type SimulatedHost, simulateRequests } from '../../lab/bench/balance/request-simulation.ts'
 
@@ -78,7 +78,7 @@ describe('two of four hosts are 80 ms away', () => {
       .shares.slice(2)
       .reduce((sum, share) => sum + share)
 
-  test('they get next to nothing while the near ones have spare capacity', () => {
+  test('they get almost no requests while the nearby hosts have spare capacity', () => {
     expect(farShare(150)).toBeLessThan(0.01)
     expect(run(150).redirected).toBeLessThan(0.25)
   })

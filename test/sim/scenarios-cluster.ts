@@ -1,4 +1,4 @@
-/** Common parts of the scenarios: a cluster that has formed, and questions about what its members said since. */
+/** Scenario helpers: a formed cluster, and queries about its membership events since then. */
 import { expect } from 'vitest'
 import type { MemberStatus } from '../../gossip/types.ts'
 import { SimulatedCluster, type ClusterSpec, type SimulatedEvent } from '../../lab/simulate/cluster.ts'

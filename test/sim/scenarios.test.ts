@@ -1,6 +1,6 @@
 /**
- * Cases that people discuss, each as a cluster in virtual time: whole members (core, links, dialling) over both models of the
- * network. Times are virtual; a bound in these tests is what an operator may rely on, not what is usual.
+ * Failure scenarios in virtual time, with complete members (core, connections, dialing) on both network models. The
+ * time limits in these tests are guarantees for operators, not typical values.
  */
 import { describe, expect, test } from 'vitest'
 import { SimulatedCluster } from '../../lab/simulate/cluster.ts'
@@ -10,7 +10,7 @@ import { changes, incarnationOf, range, runWithLiar, said, settled, timeUntil } 
 describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagrams' }])('$model:', ({ model }) => {
   const network = { model }
 
-  describe('a member that stands still', () => {
+  describe('a stalled member', () => {
     test('a paused member comes back and refutes', async () => {
       const cluster = await settled(5, { network })
       const [before, sinceMs] = [incarnationOf(cluster, 2), cluster.nowMs]
@@ -22,7 +22,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.converged()).toBe(true)
     })
 
-    test('a member that was paused until all thought it dead is alive again within two seconds', async () => {
+    test('a member that was paused until all declared it dead is alive again within two seconds', async () => {
       const cluster = await settled(5, { network })
       cluster.pause(2, 8_000)
       cluster.run(8_000)
@@ -42,7 +42,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths().filter(({ subject }) => subject !== 3)).toEqual([])
     })
 
-    test('when the whole cluster stands still for three seconds, nobody dies', async () => {
+    test('no member is declared dead when the whole cluster stalls for three seconds', async () => {
       const cluster = await settled(6, { network })
       for (const member of range(6)) cluster.pause(member, 3_000)
       cluster.run(10_000)
@@ -61,7 +61,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
     })
   })
 
-  describe('a network that fails in part', () => {
+  describe('partial network failures', () => {
     test('a one-way partition does not kill a healthy member', async () => {
       const cluster = await settled(5, { network })
       cluster.cut(0, 1)
@@ -71,7 +71,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       timeUntil(cluster, 'calm again', 5_000, () => cluster.converged())
     })
 
-    test('two members that cannot reach each other at all see each other alive through the others', async () => {
+    test('two members without a direct path see each other as alive through indirect probes', async () => {
       const cluster = await settled(5, { network })
       cluster.cut(0, 1)
       cluster.cut(1, 0)
@@ -79,7 +79,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('a path that loses half of its packets kills nobody', async () => {
+    test('50 % loss on one path gets no member declared dead', async () => {
       const cluster = await settled(5, { network })
       cluster.setPairLoss(0, 1, 0.5)
       cluster.setPairLoss(1, 0, 0.5)
@@ -87,14 +87,14 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('15 % loss everywhere kills nobody in five minutes', async () => {
+    test('15 % loss on all paths gets no member declared dead in five minutes', async () => {
       const cluster = await settled(5, { network })
       cluster.setLoss(0.15)
       cluster.run(300_000)
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('a member that was cut off learns everything again within seconds', async () => {
+    test('a partitioned member catches up within seconds', async () => {
       const cluster = await settled(8, { network, seeds: [0, 1] })
       cluster.leave(6)
       timeUntil(cluster, 'left', 3_000, () => cluster.allSee(6, 'left'))
@@ -114,7 +114,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       })
     })
 
-    test('two halves of a healed partition find each other though the seeds are gone', async () => {
+    test('the two sides of a healed partition merge even though the seeds are gone', async () => {
       const cluster = await settled(8, { network, seeds: [0, 1] })
       cluster.partition([0, 1, 2, 3], [4, 5, 6, 7])
       cluster.run(20_000)
@@ -129,15 +129,15 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
     })
   })
 
-  describe('members that end', () => {
-    test('a killed daemon is noticed at once and flagged daemon-only', async () => {
+  describe('members that die or leave', () => {
+    test('a killed daemon is detected immediately and flagged daemon-only', async () => {
       const cluster = await settled(5, { network })
       cluster.killDaemon(2)
       timeUntil(cluster, 'noticed by all', 300, () => cluster.allSee(2, 'dead'))
       for (const viewer of [0, 1, 3, 4]) expect(cluster.view(viewer, 2)?.deadReason).toBe('daemon-only')
     })
 
-    test('a host without power is noticed within 2.6 s and not flagged daemon-only', async () => {
+    test('a powered-off host is detected within 2.6 s and not flagged daemon-only', async () => {
       const cluster = await settled(5, { network })
       cluster.crash(2)
       timeUntil(cluster, 'noticed by all', 2_600, () => cluster.allSee(2, 'dead'))
@@ -155,7 +155,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       }
     })
 
-    test('a leaver is seen as left by everybody, not dead', async () => {
+    test('a member that leaves is marked left, not dead, by all', async () => {
       const cluster = await settled(6, { network })
       const sinceMs = cluster.nowMs
       cluster.leave(2)
@@ -191,7 +191,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
     })
   })
 
-  describe('members that come and come back', () => {
+  describe('members that join and rejoin', () => {
     test('half the cluster restarts at once', async () => {
       const cluster = await settled(10, { network })
       for (const member of range(5)) cluster.restart(member)
@@ -201,7 +201,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('all restart one after the other, as in an upgrade', async () => {
+    test('all members restart one by one, as in a rolling upgrade', async () => {
       const cluster = await settled(6, { network })
       for (const member of range(6)) {
         cluster.restart(member)
@@ -211,7 +211,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('a daemon that crashes again and again is alive when it runs, and nobody else is harmed', async () => {
+    test('a crash-looping daemon is alive while it runs and affects no other member', async () => {
       const cluster = await settled(5, { network })
       for (let times = 0; times < 8; times++) {
         cluster.killDaemon(2)
@@ -223,7 +223,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(cluster.wrongDeaths()).toEqual([])
     })
 
-    test('a member that comes back with its old identity and an older clock is believed', async () => {
+    test('a member that returns with its old identity and an earlier clock is accepted', async () => {
       const cluster = await settled(5, { network })
       runWithLiar(cluster, 0, 2, 10_000)
       const before = incarnationOf(cluster, 2)
@@ -262,8 +262,8 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
     })
   })
 
-  describe('what others say', () => {
-    test('one liar cannot kill a healthy member', async () => {
+  describe('malicious gossip', () => {
+    test('one malicious member cannot get a healthy member declared dead', async () => {
       const cluster = await settled(5, { network })
       const sinceMs = cluster.nowMs
       runWithLiar(cluster, 4, 2, 15_000)
@@ -272,7 +272,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       timeUntil(cluster, 'calm', 3_000, () => cluster.converged())
     })
 
-    test('a rumour about somebody unknown is harmless', async () => {
+    test('a status update about an unknown member is harmless', async () => {
       const cluster = await settled(6, { network, seeds: [0] })
       cluster.leave(5)
       cluster.run(3_000)
@@ -296,7 +296,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
 })
 
 // A thousand members take minutes to join; the benchmark `simulation` has the time.
-test('two hundred members, each with 32 neighbours at most, notice ten deaths', async () => {
+test('200 members with at most 32 neighbors each detect ten deaths', async () => {
   const cluster = await settled(200, { network: { loss: 0.01 }, seeds: range(3) })
   const victims = range(10, 100)
   for (const victim of victims) cluster.crash(victim)

@@ -1,13 +1,14 @@
 /**
- * Invariants of every history, whatever happens to members and network. Each bound is the sum of what the protocol
- * may take, one after the other, with the configuration's own numbers:
+ * Invariants that hold for every sequence of member and network faults. Each time limit is the sum of the protocol's
+ * worst-case steps, computed from the configuration:
  *
- *     noticed     a round of probes twice over (2 · (n − 1) · interval: SWIM's worst case) + a probe's last word at full
- *                 awareness + the longest suspicion + introduction, which a dial's failure ends + self-doubt + the spread
- *                 of a rumour
- *     recovered   two dials in a row that just missed (backoff at most + 20 %, and a timeout) + a round of probes
+ *     noticed     two probe rounds (2 · (n − 1) · interval, SWIM's worst case) + the final probe timeout at maximum
+ *                 awareness + the maximum suspicion timeout + the new-member grace period (ended by a failed dial)
+ *                 + the stale period after a stall + the propagation time of an update
+ *     recovered   two consecutive dials that just missed (maximum backoff + 20 %, plus a timeout) + one probe round
  *
- * They count from the last thing that could have brought old news: a healing, the end of somebody's pause, a start.
+ * The limits count from the last event that could have reintroduced stale state: a healed partition, a resume or a
+ * start.
  */
 import type { GossipConfig } from '../../gossip/config.ts'
 import type { SimulatedEvent, SimulatedCluster } from '../../lab/simulate/cluster.ts'

@@ -1,5 +1,5 @@
 /**
- * A share of the swarm, in a process of its own: so many histories from one seed on.
+ * Runs part of the swarm test in a separate process: COUNT random fault sequences, starting at SEED.
  *
  *     node test/sim/swarm-main.ts SEED COUNT
  *

@@ -1,4 +1,6 @@
-/** Runs one history, with the invariants checked after each step; and finds the shortest part of it that fails. */
+/**
+ * Runs one fault sequence and checks the invariants after each step. Also shrinks a failing sequence to a minimal one.
+ */
 import { SimulatedCluster } from '../../lab/simulate/cluster.ts'
 import { Invariants, Violation } from './swarm-invariants.ts'
 import type { Act, Schedule, Step } from './swarm-schedule.ts'

@@ -1,6 +1,6 @@
 /**
- * A random history of a cluster, as plain data made of a seed: what happens to whom, and how long until the next thing does. As
- * data, a history can be shortened (swarm-run.ts) and printed as a sentence a line.
+ * Generates a random fault sequence from a seed, as plain data: each step's action, target and delay. A sequence can be
+ * shrunk (swarm-run.ts) and printed with one line per step.
  */
 import type { NetworkModel } from '../../lab/simulate/connection.ts'
 import { seededRandom } from '../gossip/members/fixtures.ts'

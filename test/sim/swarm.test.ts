@@ -1,10 +1,11 @@
 /**
- * Hundreds of random histories: members stall, crash, leave and come back, the network is cut, heals and loses packets.
- * After each step and at the end the invariants of swarm-invariants.ts must hold. One command replays a failure:
+ * Swarm test with hundreds of random fault sequences: members stall, crash, leave and return, and the network
+ * partitions, heals and loses packets. The invariants in swarm-invariants.ts must hold after each step and at the end.
+ * To replay a failure:
  *
  *     SWARM_SEED=123 npx vitest run test/sim/swarm.test.ts
  *
- * SWARM_COUNT=5000 runs more of them, from SWARM_SEED on.
+ * SWARM_COUNT=5000 runs more sequences, starting at SWARM_SEED.
  */
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'
@@ -40,7 +41,7 @@ function swarm(seed: number, count: number): Promise<SwarmReport> {
 }
 
 test(
-  'whatever happens, the dead are noticed, the living recover, and views converge',
+  'dead members are detected, live members recover and views converge in every run',
   async () => {
     const share = Math.ceil(COUNT / PROCESSES)
     const reports = await Promise.all(
@@ -57,18 +58,18 @@ test(
   TIMEOUT_MS,
 )
 
-test('the bounds are what the configuration promises, not more', () => {
+test('the time limits match what the configuration guarantees', () => {
   expect(noticedMs(lanConfig(), 5)).toBeLessThan(15_000)
   expect(noticedMs(lanConfig(), 12)).toBeLessThan(18_000)
   expect(recoveredMs(lanConfig(), 12)).toBeLessThan(13_000)
 })
 
-test('a seed makes the same history every time', () => {
+test('a seed always generates the same fault sequence', () => {
   expect(told(scheduleOf(7))).toBe(told(scheduleOf(7)))
   expect(told(scheduleOf(7))).not.toBe(told(scheduleOf(8)))
 })
 
-test('of a history that fails, the steps remain that make it fail', async () => {
+test('a failing sequence shrinks to the steps that cause the failure', async () => {
   const { steps } = scheduleOf(3)
   const wrong = { act: { type: 'restart', member: 99 }, thenMs: 10 } as const
   const schedule = { ...scheduleOf(3), members: 3, steps: [...steps.slice(0, 2), wrong, ...steps.slice(2, 4)] }

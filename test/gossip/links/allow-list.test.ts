@@ -1,4 +1,4 @@
-/** Members by name: an allow-list over real libp2p, at the start and while the cluster runs. */
+/** The peer allow-list over real libp2p, set at startup and at runtime. */
 import { afterEach, describe, expect, test } from 'vitest'
 import { signerOf } from '../members/fixtures.ts'
 import { Cleanups, seesAll, statusOf, until, type Node } from './loopback-cluster.ts'
@@ -13,7 +13,7 @@ const strangers = (node: Node): string[] =>
 const known = (node: Node): number => node.membership.members().length
 
 describe('an allow-list', () => {
-  test('lets in who is on it; whoever else has the key stays a stranger', async () => {
+  test('admits listed peers and rejects others that have the cluster key', async () => {
     const allowList = await idsOf(0, 1)
     const first = await cleanups.startNode(0, { allowList })
     const second = await cleanups.startNode(1, { allowList, seeds: [first.port] })
@@ -24,14 +24,14 @@ describe('an allow-list', () => {
     expect([known(first), known(second), known(third)]).toEqual([2, 2, 1])
   })
 
-  test('refuses to be dialled into a connection with somebody else', async () => {
+  test('does not connect to an unlisted peer', async () => {
     const [stranger] = [await cleanups.startNode(2)]
     const first = await cleanups.startNode(0, { allowList: await idsOf(0, 1), seeds: [stranger.port] })
     await until('dialled', () => first.membership.counters().dialsFailed > 0)
     expect([known(first), known(stranger), first.membership.counters().connections]).toEqual([1, 1, 0])
   })
 
-  test('believes nothing that a member tells about somebody else', async () => {
+  test('ignores gossip about unlisted peers', async () => {
     const first = await cleanups.startNode(0, { allowList: await idsOf(0, 1) })
     const second = await cleanups.startNode(1, { seeds: [first.port] })
     const third = await cleanups.startNode(2, { seeds: [second.port] })
@@ -40,7 +40,7 @@ describe('an allow-list', () => {
     expect(known(first)).toBe(2)
   })
 
-  test('can be changed: who is taken off it is gone at once, and back when it is gone', async () => {
+  test('removes a delisted peer immediately and readmits it when the list is cleared', async () => {
     const nodes = await cleanups.startCluster(3)
     const [first, second, third] = nodes as [Node, Node, Node]
     for (const node of [first, second]) node.membership.setAllowList(await idsOf(0, 1))

@@ -1,4 +1,4 @@
-/** Questions between members: whole members on an in-memory network in virtual time, then over libp2p. */
+/** RPC between members: complete members on an in-memory network in virtual time, then over libp2p. */
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { ASK_BYTES_MAX, decodeAsk, encodeAsk, type AskMessage } from '../../../gossip/links/ask-codec.ts'
 import {
@@ -51,7 +51,7 @@ describe('in virtual time', () => {
     })
   }
 
-  test('an answer comes in one round trip, and says who asked', () => {
+  test('a response arrives in one round trip, and the handler sees the caller id', () => {
     serveEcho(b)
     const startMs = hosts.clock.now()
     let tookMs = 0
@@ -65,23 +65,23 @@ describe('in virtual time', () => {
     expect(b.peer.counters()).toMatchObject({ questionsReceived: 1, answersGiven: 1 })
   })
 
-  test('who asks or answers at greater length than a topic allows is cut off, and has its link back in a moment', () => {
+  test("a peer that exceeds a topic's size limit is disconnected and soon reconnects", () => {
     b.peer.serve('short', (_from, content, reply) => reply({ ok: true, content }), 4)
     expect(failure(ask(a, b.id, 'short', bytesOf('four')))).toBe('answered')
     expect(failure(ask(a, b.id, 'short', bytesOf('fives')))).toBe('unreachable')
     const outcomes: AskOutcome[] = []
     a.peer.ask(b.id, 'short', bytesOf('four'), 5_000, (outcome) => outcomes.push(outcome), 3)
     hosts.clock.until('an outcome', () => outcomes.length > 0)
-    expect(outcomes).toEqual([{ ok: false, failure: 'failed', text: 'the answer has 4 bytes, more than 3' }])
+    expect(outcomes).toEqual([{ ok: false, failure: 'failed', text: 'the response is 4 bytes, over the limit of 3' }])
     expect([a, b].map(({ peer }) => peer.counters().framesRefused)).toEqual([1, 1])
     expect(b.events.filter(({ type }) => type === 'stranger')).toEqual([
-      { type: 'stranger', address: '10.1.0.1', reason: 'the question about short has 5 bytes, more than 4' },
+      { type: 'stranger', address: '10.1.0.1', reason: 'the short request is 5 bytes, over the limit of 4' },
     ])
     hosts.clock.pass(5_000)
     expect(failure(ask(a, b.id, 'short', bytesOf('four')))).toBe('answered')
   })
 
-  test('a node answers itself without a network', () => {
+  test('a request to the local node bypasses the network', () => {
     serveEcho(a)
     const outcomes: AskOutcome[] = []
     const sent = a.peer.counters().framesSent
@@ -94,14 +94,14 @@ describe('in virtual time', () => {
   test.each([
     ['an empty question', 0],
     ['the longest', ASK_BYTES_MAX],
-  ])('%s is carried whole, and so is such an answer', (_name, length) => {
+  ])('%s arrives intact as a request and as a response', (_name, length) => {
     b.peer.serve('back', (_from, content, reply) => reply({ ok: true, content }))
     const content = new Uint8Array(length).map((_, i) => i % 251)
     expect(ask(a, b.id, 'back', content)).toEqual({ ok: true, content })
   })
 
   test.each<[string, (reply: Reply) => void, string, RegExp]>([
-    ['no handler', () => undefined, 'no handler', /nothing here answers/],
+    ['no handler', () => undefined, 'no handler', /no handler for topic/],
     [
       'a handler that throws',
       () => {
@@ -112,13 +112,13 @@ describe('in virtual time', () => {
     ],
     ['a handler that fails later', (reply) => reply({ ok: false, text: 'no luck' }), 'failed', /no luck/],
     [
-      'an answer that is too long',
+      'an oversized response',
       (reply) => reply({ ok: true, content: new Uint8Array(ASK_BYTES_MAX + 1) }),
       'failed',
       /65537 bytes/,
     ],
-    ['no answer in time', () => undefined, 'too late', /in time/],
-  ])('%s is an error of its own', (name, handle, expected, text) => {
+    ['a timeout', () => undefined, 'too late', /in time/],
+  ])('%s has a distinct error', (name, handle, expected, text) => {
     if (name !== 'no handler') b.peer.serve('topic', (_from, _content, reply) => handle(reply))
     const outcome = ask(a, b.id, 'topic', bytesOf('?'))
     expect(outcome).toEqual({ ok: false, failure: expected, text: expect.stringMatching(text) as string })
@@ -129,7 +129,7 @@ describe('in virtual time', () => {
     expect(a.peer.isLinked(b.id), 'the link is none the worse').toBe(true)
   })
 
-  test('an answer that comes too late is counted, no more', () => {
+  test('a late response is only counted', () => {
     const replies: Reply[] = []
     b.peer.serve('slow', (_from, _content, reply) => replies.push(reply))
     expect(failure(ask(a, b.id, 'slow', bytesOf('?'), 100))).toBe('too late')
@@ -142,9 +142,9 @@ describe('in virtual time', () => {
 
   test.each<{ when: string; end: () => unknown; withinMs: number }>([
     { when: 'its deadline has passed', end: () => undefined, withinMs: 1_000 },
-    { when: 'its asker is gone', end: () => hosts.kill(a), withinMs: 300 },
+    { when: 'the caller is gone', end: () => hosts.kill(a), withinMs: 300 },
     { when: 'this node stops', end: () => b.peer.stop(), withinMs: 0 },
-  ])('nobody works on a question once $when', async ({ end, withinMs }) => {
+  ])('the handler is canceled once $when', async ({ end, withinMs }) => {
     const signals: AbortSignal[] = []
     b.peer.serve('slow', (_from, _content, _reply, signal) => signals.push(signal))
     a.peer.ask(b.id, 'slow', bytesOf('?'), 1_000, () => undefined)
@@ -155,7 +155,7 @@ describe('in virtual time', () => {
     expect(signals.map(({ aborted }) => aborted)).toEqual([true])
   })
 
-  test('a question that was answered ends nobody who still tidies up', () => {
+  test('a handler is not aborted after it has responded', () => {
     const signals: AbortSignal[] = []
     for (const host of [a, b]) {
       host.peer.serve('quick', (_from, content, reply, signal) => {
@@ -168,7 +168,7 @@ describe('in virtual time', () => {
     expect(signals.map(({ aborted }) => aborted)).toEqual([false, false])
   })
 
-  test('a question that is too long, or of no topic, never leaves', () => {
+  test('a request that is oversized or has an invalid topic is not sent', () => {
     const sent = a.peer.counters().framesSent
     const outcomes: string[] = []
     const note = (outcome: AskOutcome): void => void outcomes.push(failure(outcome))
@@ -178,7 +178,7 @@ describe('in virtual time', () => {
     expect(a.peer.counters().framesSent).toBe(sent)
   })
 
-  test('so many questions may wait for one member, and no more', () => {
+  test('outstanding requests per member are limited', () => {
     b.peer.serve('slow', () => undefined)
     const outcomes: string[] = []
     for (let i = 0; i <= ASKED_PER_PEER_MAX; i++) {
@@ -191,7 +191,7 @@ describe('in virtual time', () => {
     expect(ask(a, b.id, 'echo', bytesOf('again')).ok, 'the places are free again').toBe(true)
   })
 
-  test('a hostile asker is refused beyond a bound and a rate, and others are served', () => {
+  test('a malicious caller hits the concurrency and rate limits while others are served', () => {
     b.peer.serve('slow', () => undefined)
     serveEcho(b)
     const errors: AskMessage[] = []
@@ -230,7 +230,7 @@ describe('in virtual time', () => {
     return connections[0]!
   }
 
-  test('garbage ends its connection; another version is left unread', () => {
+  test('a malformed message closes the connection, and an unknown format version is ignored', () => {
     const vandal = dialled(new MemoryNetwork(hosts.world, 'vandal', '10.9.0.1:1'), b, () => undefined)
     vandal.send('ask', Uint8Array.of(9, 0, 0, 0, 0, 0))
     hosts.clock.pass(10)
@@ -241,7 +241,7 @@ describe('in virtual time', () => {
     expect(vandal.send('ask', bytesOf('x')), 'hung up on').toBe(false)
   })
 
-  test('a member of an older version cannot be asked, and loses no link', () => {
+  test('a request to a version without RPC fails and keeps the connection open', () => {
     serveEcho(b)
     b.network.older = true
     const connections = a.peer.counters().connections
@@ -253,7 +253,7 @@ describe('in virtual time', () => {
     expect([a.peer.counters().connections, hosts.statusOf(a, b.id)]).toEqual([connections, 'alive'])
   })
 
-  test('nobody, a dead one, one that dies meanwhile: unreachable, at once where that is known', async () => {
+  test('unknown, dead and dying members are unreachable, immediately if that is known', async () => {
     expect(failure(ask(a, '12D3KooWnobody', 'echo', bytesOf('?')))).toBe('unreachable')
     b.peer.serve('slow', () => undefined)
     const outcomes: AskOutcome[] = []
@@ -266,7 +266,7 @@ describe('in virtual time', () => {
     expect(failure(ask(a, b.id, 'slow', bytesOf('?'), 9_000))).toBe('unreachable')
   })
 
-  test('a silent cut is a question without an answer; after it answers come again', () => {
+  test('requests time out during a silent partition and succeed after it', () => {
     serveEcho(b)
     hosts.cut([a], [b])
     expect(failure(ask(a, b.id, 'echo', bytesOf('?'), 500))).toBe('too late')
@@ -275,7 +275,7 @@ describe('in virtual time', () => {
   })
 })
 
-describe('members that ask and do not read', () => {
+describe('callers that never read responses', () => {
   const HOSTILE = Array.from({ length: 9 }, (_, i) => `hostile${i}`)
   let nowMs = 0
   let seq = 0
@@ -313,7 +313,7 @@ describe('members that ask and do not read', () => {
     }
   }
 
-  test.each(['unknown', 'echo'])('of %s: few answers wait for each, and no refusals beyond that', (topic) => {
+  test.each(['unknown', 'echo'])('%s: few responses are queued per caller, and no rejections beyond that', (topic) => {
     const asks = start()
     asks.serve('echo', (_from, content, reply) => reply({ ok: true, content }))
     flood(asks, topic, 4, 4_000)
@@ -331,7 +331,7 @@ describe('members that ask and do not read', () => {
     expect(asks.dueMs, 'nothing is left').toBe(Infinity)
   })
 
-  test('of the longest answers: this node can ask all the same, and answers again once they are late or gone', () => {
+  test('maximum-size responses: this node can still send requests, and responds again once they expire', () => {
     const asks = start()
     const page = new Uint8Array(ASK_BYTES_MAX)
     asks.serve('page', (_from, _content, reply) => reply({ ok: true, content: page }))
@@ -353,7 +353,7 @@ describe('members that ask and do not read', () => {
   })
 })
 
-test('all questions of one member share a twentieth of a core, also for what is done after a promise', () => {
+test("one member's requests share 5 % of a core, including asynchronous work", () => {
   let [nowMs, spentMs] = [0, 0]
   const asks = new Asks({
     ownId: 'own',
@@ -389,9 +389,9 @@ test('all questions of one member share a twentieth of a core, also for what is 
 })
 
 test.each([
-  { what: 'comes back at once is answered', backMs: 200, isOver: false },
-  { what: 'stays away is not worked for', backMs: 300, isOver: true },
-])('an asker that loses its link and $what', ({ backMs, isOver }) => {
+  { what: 'reconnects immediately gets its response', backMs: 200, isOver: false },
+  { what: 'stays away has its handler canceled', backMs: 300, isOver: true },
+])('a caller that disconnects and $what', ({ backMs, isOver }) => {
   let nowMs = 0
   const sent: Uint8Array[] = []
   const transmit = (_to: string, frame: Uint8Array) => (sent.push(frame), 'taken' as const)
@@ -409,34 +409,29 @@ test.each([
   expect(sent).toHaveLength(isOver ? 0 : 1)
 })
 
-test(
-  'beyond the mesh, a member without a link is dialled, and the link goes when it is idle',
-  { tags: 'long' },
-  async () => {
-    const hosts = new MemoryHosts()
-    const all = await hosts.startAll(100)
-    hosts.clock.pass(30_000)
-    const asker = all[0]!
-    const far = all.find(({ id }) => id !== asker.id && !asker.peer.isLinked(id))!
-    far.peer.serve('echo', (_from, content, reply) => reply({ ok: true, content }))
-    const outcomes: AskOutcome[] = []
-    asker.peer.ask(far.id, 'echo', bytesOf('far'), 1_000, (outcome) => outcomes.push(outcome))
-    hosts.clock.until('answered', () => outcomes.length > 0, 1_000)
-    expect(outcomes).toEqual([{ ok: true, content: bytesOf('far') }])
-    expect(asker.peer.isLinked(far.id)).toBe(true)
-    hosts.clock.pass(60_000)
-    expect(asker.peer.isLinked(far.id), 'idle').toBe(false)
+test('outside the full mesh, RPC opens a connection that closes when idle', { tags: 'long' }, async () => {
+  const hosts = new MemoryHosts()
+  const all = await hosts.startAll(100)
+  hosts.clock.pass(30_000)
+  const asker = all[0]!
+  const far = all.find(({ id }) => id !== asker.id && !asker.peer.isLinked(id))!
+  far.peer.serve('echo', (_from, content, reply) => reply({ ok: true, content }))
+  const outcomes: AskOutcome[] = []
+  asker.peer.ask(far.id, 'echo', bytesOf('far'), 1_000, (outcome) => outcomes.push(outcome))
+  hosts.clock.until('answered', () => outcomes.length > 0, 1_000)
+  expect(outcomes).toEqual([{ ok: true, content: bytesOf('far') }])
+  expect(asker.peer.isLinked(far.id)).toBe(true)
+  hosts.clock.pass(60_000)
+  expect(asker.peer.isLinked(far.id), 'idle').toBe(false)
 
-    let answered = 0
-    for (const { peer } of all)
-      peer.serve('name', (_from, _content, reply) => reply({ ok: true, content: bytesOf('n') }))
-    for (const { id } of all) asker.peer.ask(id, 'name', bytesOf(''), 3_000, ({ ok }) => (answered += ok ? 1 : 0))
-    const tookMs = hosts.clock.until('all have answered', () => answered === all.length, 3_000)
-    expect(tookMs).toBeLessThan(1_000)
-  },
-)
+  let answered = 0
+  for (const { peer } of all) peer.serve('name', (_from, _content, reply) => reply({ ok: true, content: bytesOf('n') }))
+  for (const { id } of all) asker.peer.ask(id, 'name', bytesOf(''), 3_000, ({ ok }) => (answered += ok ? 1 : 0))
+  const tookMs = hosts.clock.until('all have answered', () => answered === all.length, 3_000)
+  expect(tookMs).toBeLessThan(1_000)
+})
 
-describe('as bytes', () => {
+describe('wire format', () => {
   const MESSAGES: readonly (readonly [string, AskMessage])[] = [
     ['a question', { kind: 'question', seq: 7, timeoutMs: 250, topic: 'flows.page', content: bytesOf('abc') }],
     ['an empty question', { kind: 'question', seq: 0, timeoutMs: 0, topic: 'a', content: bytesOf('') }],
@@ -444,11 +439,11 @@ describe('as bytes', () => {
     ['an error', { kind: 'error', seq: 1, error: 'failed', text: 'größer als 64 KiB' }],
   ]
 
-  test.each(MESSAGES)('%s survives the wire', (_name, message) => {
+  test.each(MESSAGES)('%s round-trips', (_name, message) => {
     expect(decodeAsk(encodeAsk(message))).toEqual({ ok: true, message })
   })
 
-  test('an error says no more than it may, without control characters', () => {
+  test('error text is truncated and has no control characters', () => {
     const verdict = decodeAsk(
       encodeAsk({ kind: 'error', seq: 1, error: 'failed', text: `\u001b[1m${'ü'.repeat(500)}` }),
     )
@@ -462,7 +457,7 @@ describe('as bytes', () => {
     expect(Buffer.from(encodeAsk(MESSAGES[2]![1])).toString('hex')).toBe('0101ffffffff78797a')
   })
 
-  test('a hundred thousand mutations end in a message or in a reason', { tags: 'long' }, () => {
+  test('100,000 mutated messages are decoded or rejected without throwing', { tags: 'long' }, () => {
     const random = seededRandom(20_261)
     const corpus = MESSAGES.map(([, message]) => encodeAsk(message))
     const mutations = Object.values(BYTE_MUTATIONS)
@@ -485,7 +480,7 @@ describe('over libp2p', () => {
   const cleanups = new Cleanups()
   afterEach(cleanups.undoAll)
 
-  test('answers come, page after page, and errors have codes', async () => {
+  test('paginated responses arrive, and errors have codes', async () => {
     const [a, b] = await cleanups.startCluster(2)
     const topic: Topic<number> = {
       name: 'page',
@@ -509,9 +504,9 @@ describe('over libp2p', () => {
     })
     await expect(ask(new Uint8Array()), 'its reader finds nothing in it').rejects.toMatchObject({
       code: 'E_ASK_FAILED',
-      message: expect.stringContaining('does not know this question') as string,
+      message: expect.stringContaining('does not support this request') as string,
     })
-    expect(() => b!.membership.onAsk(topic, () => page)).toThrow('answered already')
+    expect(() => b!.membership.onAsk(topic, () => page)).toThrow('already has a handler')
     end()
     await expect(ask(Uint8Array.of(0))).rejects.toMatchObject({ code: 'E_ASK_NO_HANDLER' })
     await b!.membership.stop(false)

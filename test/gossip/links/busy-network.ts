@@ -1,7 +1,7 @@
 /**
- * The network seam among daemons that have too little CPU: whatever they do takes time, one thing after the other, and handshakes
- * most of all. Loops work as Node's do: a turn does what was ready when it began, and accepts one connection (libuv since 1.45),
- * also one whose dialler has gone; work for a connection that is given up halfway is work for nothing.
+ * A simulated `Network` for CPU-starved daemons: all work is serialized and takes time, handshakes most of all. The
+ * event loop behaves like Node's: each iteration handles what was ready at its start and accepts one connection (libuv
+ * since 1.45), even if the dialer has gone. Work on an aborted connection is wasted.
  */
 import type {
   Clock,

@@ -1,7 +1,4 @@
-/**
- * Contacts: addresses, who is there, and when each may be dialled again; and which end of a link counts as a failure of its
- * address.
- */
+/** The dial table: addresses, their members, redial backoff, and when a closed connection counts as a failure. */
 import { describe, expect, test } from 'vitest'
 import { ADDRESSES_MAX, DialBook, IDS_PER_ADDRESS_MAX, Contacts } from '../../../gossip/links/contacts.ts'
 import { lanConfig } from '../../../gossip/config.ts'
@@ -12,8 +9,8 @@ const A = '10.0.0.1:7600'
 const B = '10.0.0.2:7600'
 const newBook = (): DialBook => new DialBook(100, 2_000, () => 0.5)
 
-describe('dial book', () => {
-  test('backs off exponentially, bounded', () => {
+describe('dial table', () => {
+  test('backs off exponentially up to a maximum', () => {
     const book = newBook()
     const { entry } = book.note(A, 'member', 'x', 0)
     const delays = Array.from({ length: 8 }, () => {
@@ -25,7 +22,7 @@ describe('dial book', () => {
     expect(entry.nextAtMs).toBe(3_000)
   })
 
-  test('hurries when there is a new reason, but not to an address that keeps failing', () => {
+  test('redials immediately on demand, unless the address keeps failing', () => {
     const book = newBook()
     const { entry } = book.note(A, 'member', 'x', 0)
     book.failed(entry, 0)
@@ -39,7 +36,7 @@ describe('dial book', () => {
     expect(entry).toMatchObject({ nextAtMs: 30, failures: 0 })
   })
 
-  test('finds a member wherever it is said to be', () => {
+  test('finds all addresses of a member', () => {
     const book = newBook()
     book.note(A, 'seed', undefined, 0)
     book.note(B, 'member', 'x', 0)
@@ -49,7 +46,7 @@ describe('dial book', () => {
     expect(book.byId('x')).toHaveLength(2)
   })
 
-  test('who left is dropped; a seed stays, without its name', () => {
+  test('drops the address of a departed member, but keeps a seed', () => {
     const book = newBook()
     book.note(A, 'member', 'x', 0)
     book.note(B, 'seed', 'y', 0)
@@ -61,7 +58,7 @@ describe('dial book', () => {
     expect([book.get(A), book.get(B)?.ids.size]).toEqual([undefined, 0])
   })
 
-  test('one that claims the address of another does not take it away', () => {
+  test("a member that advertises another's address does not displace it", () => {
     const book = newBook()
     const { entry } = book.note(A, 'member', 'victim', 0)
     for (let i = 0; i < IDS_PER_ADDRESS_MAX - 1; i++) book.note(A, 'member', `liar-${i}`, 0)
@@ -70,7 +67,7 @@ describe('dial book', () => {
     expect(entry.ids.size).toBe(IDS_PER_ADDRESS_MAX)
   })
 
-  test('is bounded: found addresses go first, then the least needed; seeds and the living stay', () => {
+  test('evicts discovered addresses first, then unneeded ones, and keeps seeds and live members', () => {
     const book = newBook()
     const living = (id: string): boolean => id.startsWith('living')
     book.note('seed:1', 'seed', undefined, 0, living)
@@ -91,10 +88,15 @@ describe('dial book', () => {
 const ADDRESS = '10.0.0.1:7600'
 
 test.each([
-  { name: 'just short of a second is one more failure', lifetimeMs: 999, failures: 4, redialledAfterMs: 800 },
-  { name: 'of a second forgives all failures: redialled at once', lifetimeMs: 1_000, failures: 0, redialledAfterMs: 0 },
-  { name: 'of an hour does too', lifetimeMs: 3_600_000, failures: 0, redialledAfterMs: 0 },
-])('a life of a link $name', ({ lifetimeMs, failures, redialledAfterMs }) => {
+  { name: 'just under a second counts as a failure', lifetimeMs: 999, failures: 4, redialledAfterMs: 800 },
+  {
+    name: 'one second resets the failures and is redialed immediately',
+    lifetimeMs: 1_000,
+    failures: 0,
+    redialledAfterMs: 0,
+  },
+  { name: 'one hour also resets the failures', lifetimeMs: 3_600_000, failures: 0, redialledAfterMs: 0 },
+])('a connection that lasted $name', ({ lifetimeMs, failures, redialledAfterMs }) => {
   const nowMs = 50_000
   const [config, random, now] = [lanConfig(), (): number => 0.5, (): number => nowMs]
   const book = new DialBook(config.redialMinMs, config.redialMaxMs, random)

@@ -1,4 +1,4 @@
-/** Lessons of dials about how long others take, and that being late ourselves is noticed. */
+/** Adaptive dial timeouts, and detection of local delays. */
 import { expect, test, vi } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Dialler } from '../../../gossip/links/dialler.ts'
@@ -11,7 +11,7 @@ import { DialBook } from '../../../gossip/links/contacts.ts'
 
 const config = lanConfig()
 
-test('an address that accepts and never answers does not make the others wait', () => {
+test('an address that accepts but never responds does not delay other dials', () => {
   let nowMs = 0
   const due: { atMs: number; act: () => void }[] = []
   const after = (ms: number, act: () => void): number => due.push({ atMs: nowMs + ms, act })
@@ -56,7 +56,7 @@ test('an address that accepts and never answers does not make the others wait', 
   expect(linked.has('good')).toBe(true)
 })
 
-test('a process that stood still forgives its links, though it reads before its timer fires', async () => {
+test('a stalled process extends its response deadlines, even if it reads before its timer fires', async () => {
   const forgive = vi.spyOn(Links.prototype, 'forgive')
   try {
     let nowMs = 1_000

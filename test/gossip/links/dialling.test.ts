@@ -1,4 +1,4 @@
-/** One node's links, in virtual time: who is dialled, when, and how many at a time. */
+/** Dial scheduling in virtual time: which addresses are dialed, when, and how many concurrently. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
   HIGHER,
@@ -23,8 +23,8 @@ const DAY_MS = 86_400_000
 
 beforeEach(makeLinks)
 
-describe('who is dialled', () => {
-  test('of two that hear of each other, the lower id dials at once, the higher after a patience', () => {
+describe('dial scheduling', () => {
+  test('of two new members, the lower id dials immediately and the higher id after a delay', () => {
     meet(HIGHER, LOWER)
     pass(0)
     expect(addresses()).toEqual([addressOf(HIGHER)])
@@ -33,7 +33,7 @@ describe('who is dialled', () => {
     expect(dials[1]!.atMs).toBeGreaterThanOrEqual(2 * config.redialMinMs)
   })
 
-  test('nobody that is linked, and no living member that is no neighbour', () => {
+  test('does not dial connected members or live non-neighbors', () => {
     accept(LOWER)
     links.contacts.noteMember(LOWER, addressOf(LOWER), true)
     links.contacts.noteMember(HIGHER, addressOf(HIGHER), true)
@@ -42,7 +42,7 @@ describe('who is dialled', () => {
     expect(dials).toEqual([])
   })
 
-  test('a seed for ever, until it is the address of a living member', () => {
+  test('dials a seed indefinitely until a live member has its address', () => {
     links.contacts.noteAddress(addressOf(HIGHER), 'seed')
     for (let i = 0; i < 20; i++) {
       pass(5_000)
@@ -60,7 +60,7 @@ describe('who is dialled', () => {
     expect(dials).toHaveLength(before + 1)
   })
 
-  test('the dead at a bounded rate, in turn, whatever their number', () => {
+  test('dials any number of dead members round-robin at a limited rate', () => {
     const many = Array.from({ length: 500 }, (_, i) => `dead-${i}`)
     for (const [i, id] of many.entries()) links.contacts.noteMember(id, `10.9.${i >> 8}.${i & 255}:7600`, false)
     for (let i = 0; i < 600; i++) {
@@ -72,7 +72,7 @@ describe('who is dialled', () => {
     expect(links.counters.dialsHedged, 'once each at most: the first dial').toBeLessThanOrEqual(500)
   })
 
-  test('a neighbour is not kept waiting by the dead', () => {
+  test('dials to dead members do not delay a dial to a neighbor', () => {
     for (let i = 0; i < 500; i++) links.contacts.noteMember(`dead-${i}`, `10.9.${i >> 8}.${i & 255}:7600`, false)
     pass(0)
     meet(HIGHER)
@@ -80,7 +80,7 @@ describe('who is dialled', () => {
     expect(addresses()).toContain(addressOf(HIGHER))
   })
 
-  test('a few at first, more with every success, the others as soon as there is room', () => {
+  test('starts with a small window, grows it with each success, and fills free slots', () => {
     const ids = Array.from({ length: 100 }, (_, i) => `n${i}`)
     for (const [i, id] of ids.entries()) links.contacts.noteMember(id, `10.8.0.${i}:7600`, true)
     links.setNeighbours(ids)
@@ -99,7 +99,7 @@ describe('who is dialled', () => {
     expect(dials).toHaveLength(100)
   })
 
-  test('half as many at a time when this process is late, but not for those that wait for the network', () => {
+  test('halves the window when the event loop lags, not counting dials that wait for the network', () => {
     const ids = Array.from({ length: 60 }, (_, i) => `n${i}`)
     for (const [i, id] of ids.entries()) links.contacts.noteMember(id, `10.8.0.${i}:7600`, true)
     links.forgive(200)
@@ -114,7 +114,7 @@ describe('who is dialled', () => {
     expect([first.length, counts.size], 'four more addresses').toEqual([4, 8])
   })
 
-  test('no more at a time while they are answered and not done: all take the time of this process', () => {
+  test('handshakes in progress count against the window', () => {
     const ids = Array.from({ length: 60 }, (_, i) => `n${i}`)
     for (const [i, id] of ids.entries()) links.contacts.noteMember(id, `10.8.0.${i}:7600`, true)
     links.setNeighbours(ids)
@@ -127,7 +127,7 @@ describe('who is dialled', () => {
     expect(dials).toHaveLength(10)
   })
 
-  test('of two that hear of each other the higher id waits for longer where dials take longer', () => {
+  test('the higher id waits longer when dials are slow', () => {
     meet(HIGHER)
     pass(0)
     dials[0]!.progress('accepted')
@@ -140,7 +140,7 @@ describe('who is dialled', () => {
     expect(addresses()).toContain(addressOf(LOWER))
   })
 
-  test('a slow dial gets a second one beside it; the first to succeed counts, the other goes', () => {
+  test('hedges a slow dial, keeps the first connection and closes the other', () => {
     meet(HIGHER)
     pass(config.dialHedgeMs - 1)
     expect(dials).toHaveLength(1)
@@ -154,7 +154,7 @@ describe('who is dialled', () => {
     expect(dials, 'and never a third').toHaveLength(2)
   })
 
-  test('nobody is dialled twice where a kernel has accepted: no SYN was lost', () => {
+  test('does not hedge once the TCP connection is accepted', () => {
     meet(HIGHER)
     pass(0)
     dials[0]!.progress('accepted')
@@ -162,7 +162,7 @@ describe('who is dialled', () => {
     expect(dials).toHaveLength(1)
   })
 
-  test('silence of one of two dials is no failure while the other is under way; a reset is', () => {
+  test('a timeout of one hedged dial is not a failure while the other runs, but a TCP RST is', () => {
     meet(HIGHER)
     pass(config.dialHedgeMs)
     fail(dials[0]!, 'unreachable')
@@ -173,7 +173,7 @@ describe('who is dialled', () => {
     expect(dials).toHaveLength(3)
   })
 
-  test('second dials are limited: where all dials are slow they are no remedy', () => {
+  test('hedged dials are rate-limited', () => {
     const ids = Array.from({ length: 60 }, (_, i) => `n${i}`)
     for (const [i, id] of ids.entries()) links.contacts.noteMember(id, `10.8.0.${i}:7600`, true)
     links.setNeighbours(ids.slice(0, 24))
@@ -190,7 +190,7 @@ describe('who is dialled', () => {
     expect(links.counters.dialsHedged).toBe(config.hedgesPerSecondMax)
   })
 
-  test('an address where somebody else is met is not dialled without pause', () => {
+  test('backs off from an address where a different peer responds', () => {
     meet(HIGHER)
     for (let i = 0; i < 100; i++) {
       pass(100)
@@ -200,7 +200,7 @@ describe('who is dialled', () => {
     expect(dials.length).toBeLessThan(15)
   })
 
-  test.each(['denied', 'self'] as const)('a handshake that ends with "%s" is not repeated soon', (failure) => {
+  test.each(['denied', 'self'] as const)('a handshake that fails with "%s" is not retried soon', (failure) => {
     links.contacts.noteAddress(addressOf(HIGHER), 'seed')
     for (let i = 0; i < 600; i++) {
       pass(100)
@@ -212,9 +212,9 @@ describe('who is dialled', () => {
 
   test.each([
     { name: 'lives: dialled on', status: 'lives', addresses: 1 },
-    { name: 'is dead: dropped, if nobody was ever met there', status: 'dead', addresses: 0 },
-    { name: 'is dead, and was met there: dialled on', status: 'met', addresses: 1 },
-  ])('an address that a member named who $name', ({ status, addresses }) => {
+    { name: 'is dead is dropped if it was never reachable', status: 'dead', addresses: 0 },
+    { name: 'is dead is still dialed if it was once reachable', status: 'met', addresses: 1 },
+  ])('the advertised address of a member that $name', ({ status, addresses }) => {
     meet(HIGHER)
     if (status === 'met') {
       pass(1_000)
@@ -229,7 +229,7 @@ describe('who is dialled', () => {
     expect(links.gauges.addresses).toBe(addresses)
   })
 
-  describe('an address where somebody was met who is dead', () => {
+  describe('the verified address of a dead member', () => {
     /** Lets somebody live at the address for a year, and die. */
     const bury = (): void => {
       meet(HIGHER)
@@ -258,13 +258,13 @@ describe('who is dialled', () => {
       pass(ms)
     }
 
-    test('is dialled without pause for a day, or a healed partition would be found later', () => {
+    test('is dialed at the normal rate for a day, to detect a healed partition quickly', () => {
       bury()
       skip(DAY_MS - 120_000)
       expect(failFor(60_000)).toBeGreaterThanOrEqual(60_000 / (1.2 * config.redialMaxMs + 1_000))
     })
 
-    test('is dialled every ten minutes after that, but at once if the member lives again', () => {
+    test('is then dialed every ten minutes, or immediately if the member is alive again', () => {
       bury()
       skip(DAY_MS)
       const times = failFor(6 * 3_600_000)
@@ -279,7 +279,7 @@ describe('who is dialled', () => {
 
     test.each([
       { name: 'is dropped after 30 days', isSeed: false, addresses: 0 },
-      { name: 'is dialled for ever if it is a seed, without pause', isSeed: true, addresses: 1 },
+      { name: 'is dialed at the normal rate indefinitely if it is a seed', isSeed: true, addresses: 1 },
     ])('$name', ({ isSeed, addresses }) => {
       if (isSeed) links.contacts.noteAddress(addressOf(HIGHER), 'seed')
       bury()
@@ -292,7 +292,7 @@ describe('who is dialled', () => {
     })
   })
 
-  test('a found address that proves useless is dropped', () => {
+  test('drops a discovered address that keeps failing', () => {
     links.contacts.noteAddress('10.0.0.7:1', 'found')
     for (let i = 0; i < 60; i++) {
       pass(2_500)

@@ -1,4 +1,4 @@
-/** Streams that hand on at once, which do what the library's own do, whatever happens to them. */
+/** The stream fast path must behave like libp2p's own streams in every state. */
 import type { Logger } from '@libp2p/interface'
 import { AbstractMessageStream, type SendResult } from '@libp2p/utils'
 import * as fc from 'fast-check'
@@ -83,7 +83,7 @@ async function seenOf(stream: TestStream, steps: readonly Step[]): Promise<unkno
   return { heard, others, sent: stream.sent, answers }
 }
 
-it('as the library does, step by step', async () => {
+it('matches the library step by step', async () => {
   const property = fc.asyncProperty(
     fc.array(step, { maxLength: 20 }),
     fc.constantFrom(undefined, 5),
@@ -96,7 +96,7 @@ it('as the library does, step by step', async () => {
   await fc.assert(property, { seed: 1, numRuns: 500 })
 })
 
-it('no event is made for what one listener hears', () => {
+it('dispatches no event if there is a single listener', () => {
   const stream = new TestStream()
   handOnDirectly(stream)
   let heard = 0
@@ -106,7 +106,7 @@ it('no event is made for what one listener hears', () => {
   expect([heard, stream.sent, stream.events]).toEqual([3, [4], []])
 })
 
-it('what is no such stream is left as it is', () => {
+it('leaves an unrecognized stream unchanged', () => {
   const other = { send: () => true }
   const { send } = other
   expect(handOnDirectly(other)).toBe(false)

@@ -1,4 +1,4 @@
-/** Connections that are hung up on before libp2p sees them. */
+/** Rate limiting of inbound connections before libp2p sees them. */
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import type { Transport } from '@libp2p/interface'
 import { expect, test } from 'vitest'
@@ -15,7 +15,7 @@ function admitted(gate: InboundGate, hosts: readonly string[]): number {
 const same = (host: string, count: number): string[] => Array.from({ length: count }, () => host)
 const many = (count: number): string[] => Array.from({ length: count }, (_, i) => `10.9.${i >> 8}.${i & 255}`)
 
-test('a host has its share, and so have all strangers together; a peer of before is none of them', () => {
+test('limits each host and all unknown hosts together, exempting known peers from the shared limit', () => {
   let nowMs = 0
   const gate = new InboundGate(() => nowMs)
   expect(admitted(gate, same('10.9.0.9', 5_000)), 'one host').toBe(64)
@@ -27,7 +27,7 @@ test('a host has its share, and so have all strangers together; a peer of before
   expect(admitted(gate, same(MEMBER, 100))).toBe(64)
 })
 
-test('who is not admitted is reset, and the listener never hears of it', async () => {
+test('resets a rejected connection without notifying the listener', async () => {
   const taken: string[] = []
   const server: Server = createServer((socket) => {
     taken.push(socket.remoteAddress!)

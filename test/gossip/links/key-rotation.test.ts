@@ -1,4 +1,4 @@
-/** Several keys on one port: the wire protocol of @libp2p/pnet, and a key changed under a running cluster. */
+/** Several cluster keys on one port: compatibility with @libp2p/pnet, and key rotation in a running cluster. */
 import { connect, createServer, type Socket } from 'node:net'
 import { noise } from '@libp2p/noise'
 import { preSharedKey } from '@libp2p/pnet'
@@ -84,12 +84,12 @@ async function pnetNode(key: Uint8Array): Promise<{ node: Libp2p; address: strin
   return { node, address: `${HOST}:${port}` }
 }
 
-describe('the wire protocol is that of @libp2p/pnet', () => {
+describe('wire compatibility with @libp2p/pnet', () => {
   test.each([
-    { name: 'the key that we dial with', keys: [OLD, NEW], theirs: OLD },
-    { name: 'another of our keys', keys: [NEW, OLD], theirs: OLD },
+    { name: 'the primary key', keys: [OLD, NEW], theirs: OLD },
+    { name: 'a secondary key', keys: [NEW, OLD], theirs: OLD },
     { name: 'the last of four', keys: [newKey(), newKey(), newKey(), OLD], theirs: OLD },
-  ])('who listens there with $name is dialled', async ({ keys, theirs }) => {
+  ])('dials a pnet listener that uses $name', async ({ keys, theirs }) => {
     const [ours, { node, address }] = [await listenFor(2 * SHORT_HANDSHAKE_MS, keys), await pnetNode(theirs)]
     const got: string[] = []
     await node.handle('/dpr/probe/1', (stream) => {
@@ -108,7 +108,7 @@ describe('the wire protocol is that of @libp2p/pnet', () => {
   test.each([
     { name: 'our first key', keys: [OLD, NEW] },
     { name: 'our second key', keys: [NEW, OLD] },
-  ])('who dials from there with $name gets in', async ({ keys }) => {
+  ])('accepts a pnet dialer that uses $name', async ({ keys }) => {
     const [ours, { node }] = [await listen(...keys), await pnetNode(OLD)]
     const [host, port] = ours.address.split(':')
     const connection = await node.dial(multiaddr(`/ip4/${host}/tcp/${port}`))
@@ -119,7 +119,7 @@ describe('the wire protocol is that of @libp2p/pnet', () => {
     expect(ours.opened[0]!.peer).toBe(node.peerId.toString())
   })
 
-  test('who dials from there with another key is a stranger', async () => {
+  test('rejects a pnet dialer with an unknown key', async () => {
     const [ours, { node }] = [await listen(NEW, OTHER), await pnetNode(OLD)]
     const [host, port] = ours.address.split(':')
     await expect(node.dial(multiaddr(`/ip4/${host}/tcp/${port}`))).rejects.toThrow()
@@ -131,10 +131,10 @@ describe('the wire protocol is that of @libp2p/pnet', () => {
 describe('two key rings', () => {
   test.each([
     { name: 'the same key', near: [OLD], far: [OLD], outcome: 'ok' },
-    { name: 'step 1, we have not followed', near: [OLD], far: [OLD, NEW], outcome: 'ok' },
-    { name: 'step 2, they have not followed', near: [NEW, OLD], far: [OLD, NEW], outcome: 'ok' },
-    { name: 'step 3, they have not followed', near: [NEW], far: [NEW, OLD], outcome: 'ok' },
-    { name: 'we dial with one that they have dropped', near: [OLD, NEW], far: [NEW], outcome: 'ok' },
+    { name: 'step 1, only the listener has changed', near: [OLD], far: [OLD, NEW], outcome: 'ok' },
+    { name: 'step 2, only the dialer has changed', near: [NEW, OLD], far: [OLD, NEW], outcome: 'ok' },
+    { name: 'step 3, only the dialer has changed', near: [NEW], far: [NEW, OLD], outcome: 'ok' },
+    { name: 'the listener has dropped the primary key of the dialer', near: [OLD, NEW], far: [NEW], outcome: 'ok' },
     { name: 'nothing in common', near: [OLD, OTHER], far: [NEW], outcome: 'key' },
   ])('$name: $outcome', async ({ near, far, outcome }) => {
     const [a, b] = [await listen(...near), await listen(...far)]
@@ -146,7 +146,7 @@ describe('two key rings', () => {
     else await until('noticed', () => b.strangers.length > 0)
   })
 
-  test('a key that was met is tried first the next time, until the first key fits again', async () => {
+  test('the last matching key is tried first, until the primary key matches again', async () => {
     const [a, b] = [await listen(NEW, OLD), await listen(OLD)]
     for (let i = 0; i < 2; i++) expect((await dial(a, b.address)).ok).toBe(true)
     expect(b.strangers, 'one misunderstanding, not two').toHaveLength(1)
@@ -155,7 +155,7 @@ describe('two key rings', () => {
     expect(b.strangers).toHaveLength(2)
   })
 
-  test('name the connections whose key is gone, in both directions', async () => {
+  test('report inbound and outbound connections that use a removed key', async () => {
     const [a, b, c] = [await listen(OLD, NEW), await listen(OLD, NEW), await listen(NEW)]
     const first = await dial(a, b.address)
     const second = await dial(c, b.address)
@@ -167,7 +167,7 @@ describe('two key rings', () => {
     expect(second.ok).toBe(true)
   })
 
-  test('refuse none, too many, and what is no key', async () => {
+  test('reject zero keys, too many keys and invalid keys', async () => {
     const a = await listen(OLD)
     for (const keys of [[], Array.from({ length: KEYS_MAX + 1 }, newKey), [Buffer.from('secret')]]) {
       expect(() => a.network.setKeys(keys)).toThrow(expect.objectContaining({ code: 'E_GOSSIP_CLUSTER_KEY' }))
@@ -176,14 +176,14 @@ describe('two key rings', () => {
   })
 })
 
-describe('a dialler without a key', () => {
+describe('a dialer without a key', () => {
   test.each([
     { name: 'says nothing', bytes: 0 },
     { name: 'sends half a nonce', bytes: 12 },
     { name: 'sends a nonce', bytes: 24 },
-    { name: 'sends a nonce and some', bytes: 40 },
+    { name: 'sends a nonce and a few more bytes', bytes: 40 },
     { name: 'sends a nonce and garbage', bytes: 1_000 },
-  ])('that $name is hung up on in time', async ({ bytes }) => {
+  ])('that $name is disconnected in time', async ({ bytes }) => {
     const ours = await listenFor(SHORT_HANDSHAKE_MS, [OLD, NEW])
     const [host, port] = ours.address.split(':')
     const socket = connect(Number(port), host)
@@ -198,7 +198,7 @@ describe('a dialler without a key', () => {
   })
 })
 
-test('what a member has said to show its key is worth nothing when somebody else repeats it', async () => {
+test('a replayed key proof is rejected', async () => {
   const [ours, member] = [await listen(OLD, NEW), await listen(NEW)]
   const [host, port] = ours.address.split(':')
   const toOurs = (): Socket => {
@@ -220,11 +220,11 @@ test('what a member has said to show its key is worth nothing when somebody else
   const stranger = toOurs().on('data', (data) => answer.push(data))
   stranger.write(Buffer.concat(heard))
   await until('noticed', () => ours.strangers.length > 0)
-  expect(ours.strangers).toEqual(['it repeats what a member has said'])
+  expect(ours.strangers).toEqual(['the peer replayed an earlier handshake'])
   expect(Buffer.concat(answer).length, 'a nonce').toBeLessThanOrEqual(24)
 })
 
-test('one host without a key gets no more than a share of the places for handshakes', async () => {
+test('an unauthenticated host gets only a share of the handshake slots', async () => {
   // The time limit is so long that nobody is hung up on because of it.
   const [ours, member] = [await listenFor(60_000, [NEW]), await listen(NEW)]
   const [host, port] = ours.address.split(':')
@@ -239,51 +239,47 @@ test('one host without a key gets no more than a share of the places for handsha
   expect((await dial(member, ours.address)).ok).toBe(true)
 })
 
-test('seeds are asked with every key', async () => {
+test('seeds are tried with every key', async () => {
   const seed = await listen(NEW)
   const ask = (...clusterKeys: Uint8Array[]): Promise<unknown> => probeSeeds({ clusterKeys, seeds: [seed.address] })
   expect(await ask(OLD, NEW)).toEqual([{ seed: seed.address, outcome: 'joined' }])
   expect(await ask(OLD, OTHER)).toEqual([{ seed: seed.address, outcome: 'refused-key' }])
 })
 
-test(
-  'five members change their key one by one: no link is missing, and nobody ever suspect',
-  { tags: 'long' },
-  async () => {
-    // The limits are patient, so that a busy machine is not taken for a gap.
-    const config = {
-      probeTimeoutMs: 500,
-      probeDeadlineMs: 1_000,
-      probeFinalMs: 2_000,
-      suspicionMinMs: 4_000,
-      silentStreamMs: 3_000,
+test('five members rotate the key one by one without lost connections or suspicions', { tags: 'long' }, async () => {
+  // The limits are patient, so that a busy machine is not taken for a gap.
+  const config = {
+    probeTimeoutMs: 500,
+    probeDeadlineMs: 1_000,
+    probeFinalMs: 2_000,
+    suspicionMinMs: 4_000,
+    silentStreamMs: 3_000,
+  }
+  const nodes = await cleanups.startCluster(5, { keys: [OLD], config })
+  const fewestLinks = (): number => Math.min(...nodes.map(({ membership }) => membership.counters().links))
+  const mostConnections = (): number => Math.max(...nodes.map(({ membership }) => membership.counters().connections))
+  await until('one link a pair', () => fewestLinks() === 4 && mostConnections() === 4)
+  const before = nodes.map(({ events }) => events.length)
+  let fewest = 4
+  const settled = (): boolean => {
+    fewest = Math.min(fewest, fewestLinks())
+    return mostConnections() === 4
+  }
+  for (const keys of [[OLD, NEW], [NEW, OLD], [NEW]]) {
+    for (const { membership } of nodes) {
+      membership.setKeys(keys)
+      await until('settled', settled)
     }
-    const nodes = await cleanups.startCluster(5, { keys: [OLD], config })
-    const fewestLinks = (): number => Math.min(...nodes.map(({ membership }) => membership.counters().links))
-    const mostConnections = (): number => Math.max(...nodes.map(({ membership }) => membership.counters().connections))
-    await until('one link a pair', () => fewestLinks() === 4 && mostConnections() === 4)
-    const before = nodes.map(({ events }) => events.length)
-    let fewest = 4
-    const settled = (): boolean => {
-      fewest = Math.min(fewest, fewestLinks())
-      return mostConnections() === 4
-    }
-    for (const keys of [[OLD, NEW], [NEW, OLD], [NEW]]) {
-      for (const { membership } of nodes) {
-        membership.setKeys(keys)
-        await until('settled', settled)
-      }
-    }
-    const received = nodes.map(({ membership }) => membership.counters().framesReceived)
-    await until('they go on', () =>
-      nodes.every(({ membership }, i) => membership.counters().framesReceived > received[i]! + 20),
-    )
-    expect(fewest).toBe(4)
-    expect(nodes.map(({ events }, i) => events.slice(before[i]))).toEqual(nodes.map(() => []))
-    const dials = nodes.map(({ membership }) => membership.counters().dials)
-    expect(Math.max(...dials), 'each link was made anew').toBeGreaterThan(4)
-    // A node that has only the old key is a stranger by now.
-    const outcomes = await probeSeeds({ clusterKeys: [OLD], seeds: [`${HOST}:${nodes[0]!.port}`] })
-    expect(outcomes[0]!.outcome).toBe('refused-key')
-  },
-)
+  }
+  const received = nodes.map(({ membership }) => membership.counters().framesReceived)
+  await until('they go on', () =>
+    nodes.every(({ membership }, i) => membership.counters().framesReceived > received[i]! + 20),
+  )
+  expect(fewest).toBe(4)
+  expect(nodes.map(({ events }, i) => events.slice(before[i]))).toEqual(nodes.map(() => []))
+  const dials = nodes.map(({ membership }) => membership.counters().dials)
+  expect(Math.max(...dials), 'each link was made anew').toBeGreaterThan(4)
+  // A node that has only the old key is a stranger by now.
+  const outcomes = await probeSeeds({ clusterKeys: [OLD], seeds: [`${HOST}:${nodes[0]!.port}`] })
+  expect(outcomes[0]!.outcome).toBe('refused-key')
+})

@@ -1,4 +1,4 @@
-/** Places among the handshakes: how many of them one host can take. */
+/** Limits on concurrent inbound handshakes per host. */
 import type { Connection, MultiaddrConnection } from '@libp2p/interface'
 import { expect, test } from 'vitest'
 import type { KeyRing } from '../../../gossip/links/key-ring.ts'
@@ -39,7 +39,7 @@ async function admitted(
   return count
 }
 
-test('a host that has shown a key keeps no more than its share of the handshakes', async () => {
+test('an authenticated host gets only its share of the handshake slots', async () => {
   const watch = new HandshakeWatch(knowing, () => {})
   const sockets = Array.from({ length: 100 }, () => inbound('10.9.0.9'))
   expect(await admitted(watch, sockets)).toBe(64)
@@ -55,13 +55,13 @@ test('a host that has shown a key keeps no more than its share of the handshakes
   ).toBe(2)
 })
 
-test('a host that has shown none keeps fewer', async () => {
+test('an unauthenticated host gets fewer slots', async () => {
   const watch = new HandshakeWatch(silent, () => {})
   const sockets = Array.from({ length: 100 }, () => inbound('10.9.0.9'))
   expect(await admitted(watch, sockets)).toBe(32)
 })
 
-test('many hosts that have shown none leave places to those that were peers', async () => {
+test('many unauthenticated hosts leave slots for known peers', async () => {
   const watch = new HandshakeWatch(
     silent,
     () => {},

@@ -1,4 +1,4 @@
-/** One node's links, in virtual time, with a network whose every dial and frame the test decides. */
+/** Fixture: a connection manager in virtual time, on a network where the test controls every dial and frame. */
 import { lanConfig } from '../../../gossip/config.ts'
 import { Links } from '../../../gossip/links/links.ts'
 import type { DialFailure, DialOutcome, DialStage, Lane, Network, PeerConnection } from '../../../gossip/network.ts'

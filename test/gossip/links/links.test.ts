@@ -1,4 +1,4 @@
-/** One node's links, in virtual time: which of them counts, how they end, what is sent on them. */
+/** The connection manager in virtual time: choice of the active connection, closing and sending. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
   FakeConnection,
@@ -26,13 +26,13 @@ import { PENDING_FRAMES_MAX } from '../../../gossip/links/links.ts'
 
 beforeEach(makeLinks)
 
-describe('which link counts', () => {
+describe('choice of the active connection', () => {
   test.each([
-    { name: 'our dial to a higher id', id: HIGHER, dialFirst: true, kept: 'dialled' },
-    { name: 'our dial to a higher id that comes second', id: HIGHER, dialFirst: false, kept: 'dialled' },
-    { name: 'the dial of a lower id', id: LOWER, dialFirst: true, kept: 'accepted' },
-    { name: 'the dial of a lower id that comes first', id: LOWER, dialFirst: false, kept: 'accepted' },
-  ])("of two made at the same time, the lower id's: $name", ({ id, dialFirst, kept }) => {
+    { name: 'outbound to a higher id', id: HIGHER, dialFirst: true, kept: 'dialled' },
+    { name: 'outbound to a higher id, established second', id: HIGHER, dialFirst: false, kept: 'dialled' },
+    { name: 'inbound from a lower id', id: LOWER, dialFirst: true, kept: 'accepted' },
+    { name: 'inbound from a lower id, established first', id: LOWER, dialFirst: false, kept: 'accepted' },
+  ])("after simultaneous dials, the lower id's connection wins: $name", ({ id, dialFirst, kept }) => {
     meet(id)
     pass(250)
     let accepted = dialFirst ? undefined : accept(id)
@@ -47,7 +47,7 @@ describe('which link counts', () => {
     expect(told.filter((line) => line.startsWith('closed'))).toEqual([])
   })
 
-  test('the surplus one is still read for a while', () => {
+  test('the redundant connection is still read for a short time', () => {
     meet(HIGHER)
     pass(0)
     succeed(dials[0]!, HIGHER)
@@ -57,7 +57,7 @@ describe('which link counts', () => {
     expect(links.received(surplus, 'probe', 10)).toBe('ignored')
   })
 
-  test('otherwise the newer one: its dialler has lost the older', () => {
+  test('otherwise the newer connection wins', () => {
     const old = settled()
     const newer = accept(HIGHER)
     links.send(HIGHER, 'probe', FRAME, false)
@@ -65,7 +65,7 @@ describe('which link counts', () => {
     expect([old.ended, newer.ended, newer.sent.length]).toEqual(['surplus connection', undefined, 1])
   })
 
-  test('when the one that counts ends, the surplus one counts again', () => {
+  test('the redundant connection takes over when the active one closes', () => {
     const old = settled()
     const newer = accept(HIGHER)
     close(newer)
@@ -76,14 +76,14 @@ describe('which link counts', () => {
     expect(told).toEqual([`connected ${HIGHER}`, `connected ${HIGHER}`])
   })
 
-  test('a peer holds a few connections, no more', () => {
+  test('connections per peer are limited', () => {
     settled()
     const accepted = Array.from({ length: 20 }, () => accept(HIGHER))
     expect(accepted.filter(({ ended }) => ended === undefined).length).toBeLessThanOrEqual(4)
     expect(links.gauges).toMatchObject({ links: 1 })
   })
 
-  test('somebody with our own id is a twin, and does not get in', () => {
+  test("a peer with this node's id is rejected as a duplicate", () => {
     const twin = accept(SELF)
     expect(twin.ended).toBe('own identity')
     meet(HIGHER)
@@ -93,8 +93,8 @@ describe('which link counts', () => {
   })
 })
 
-describe('the end of a link', () => {
-  test('is told, and redialled at once if it had lasted', () => {
+describe('a closed connection', () => {
+  test('is reported, and redialed immediately if it was stable', () => {
     const connection = settled()
     close(connection)
     pass(0)
@@ -104,7 +104,7 @@ describe('the end of a link', () => {
     expect(told).toContain(`refused ${HIGHER}`)
   })
 
-  test('is redialled with backoff if it had not', () => {
+  test('is redialed with backoff if it was short-lived', () => {
     meet(HIGHER)
     for (let i = 0; i < 100; i++) {
       pass(100)
@@ -114,7 +114,7 @@ describe('the end of a link', () => {
     expect(dials.length).toBeLessThan(15)
   })
 
-  test('is not held against a host that refuses us while its own connection lives', () => {
+  test('a refused dial is not reported while an inbound connection from the peer is open', () => {
     meet(HIGHER)
     pass(0)
     accept(HIGHER)
@@ -122,7 +122,7 @@ describe('the end of a link', () => {
     expect(told).toEqual([`connected ${HIGHER}`])
   })
 
-  test('is told of unreachable ones, too', () => {
+  test('an unreachable peer is reported', () => {
     meet(HIGHER)
     pass(0)
     pass(config.dialHedgeMs)
@@ -131,8 +131,8 @@ describe('the end of a link', () => {
   })
 })
 
-describe('an idle link', () => {
-  test('to no neighbour is closed, quietly', () => {
+describe('an idle connection', () => {
+  test('to a non-neighbor is closed without an event', () => {
     const connection = accept(HIGHER)
     links.contacts.noteMember(HIGHER, addressOf(HIGHER), true)
     pass(10_000)
@@ -146,7 +146,7 @@ describe('an idle link', () => {
     expect([told, dials]).toEqual([[`connected ${HIGHER}`], []])
   })
 
-  test('to a neighbour stays, until it is none any more', () => {
+  test('stays open as long as the peer is a neighbor', () => {
     const connection = settled()
     pass(60_000)
     expect(connection.ended).toBe(undefined)
@@ -156,10 +156,10 @@ describe('an idle link', () => {
   })
 })
 
-describe('a message without a link', () => {
+describe('a message to an unconnected peer', () => {
   beforeEach(() => links.contacts.noteMember(HIGHER, addressOf(HIGHER), true))
 
-  test('waits for the link that is made because of it', () => {
+  test('triggers a dial and is queued until it completes', () => {
     links.send(HIGHER, 'probe', FRAME, true)
     links.send(HIGHER, 'bulk', FRAME, false)
     pass(0)
@@ -167,7 +167,7 @@ describe('a message without a link', () => {
     expect(connection.sent.map(({ lane }) => lane)).toEqual(['probe', 'bulk'])
   })
 
-  test('is dropped with the link, if that ends while the one before is sent', () => {
+  test('is dropped if the connection closes while the previous message is sent', () => {
     links.send(HIGHER, 'bulk', FRAME, false)
     links.send(HIGHER, 'probe', FRAME, true)
     pass(0)
@@ -183,7 +183,7 @@ describe('a message without a link', () => {
     pass(60_000)
   })
 
-  test('does not wait long', () => {
+  test('expires after a short time', () => {
     links.send(HIGHER, 'probe', FRAME, true)
     pass(config.pendingMs)
     expect(links.counters.framesDropped).toBe(1)
@@ -193,7 +193,7 @@ describe('a message without a link', () => {
     expect(connection.ended, 'nobody wanted it').toBe('idle')
   })
 
-  test('is dropped when the dial fails, when there are too many, or when nobody knows where to', () => {
+  test('is dropped if the dial fails, the queue is full or no address is known', () => {
     for (let i = 0; i < PENDING_FRAMES_MAX + 3; i++) links.send(HIGHER, 'probe', FRAME, false)
     expect(links.counters.framesDropped).toBe(3)
     pass(0)
@@ -205,7 +205,7 @@ describe('a message without a link', () => {
 })
 
 describe('a peer that sends too much', () => {
-  test('is not read beyond its rate', () => {
+  test('has frames over the rate limit dropped', () => {
     const connection = settled()
     const taken = Array.from({ length: 3 * config.peerFramesPerSecondMax }, () =>
       links.received(connection, 'probe', 10),
@@ -216,7 +216,7 @@ describe('a peer that sends too much', () => {
     expect(links.received(connection, 'probe', 10)).toBe('taken')
   })
 
-  test('has a budget of its own for questions: no probe is lost to them', () => {
+  test('has a separate RPC budget, so that no probe is dropped', () => {
     const connection = settled()
     const asked = Array.from({ length: 3 * config.peerAskFramesPerSecondMax }, () => {
       return links.received(connection, 'ask', 10)
@@ -225,24 +225,26 @@ describe('a peer that sends too much', () => {
     expect(links.received(connection, 'probe', 10)).toBe('taken')
   })
 
-  test('is not read beyond its bytes', () => {
+  test('has frames over the byte limit dropped', () => {
     const connection = settled()
     const taken = Array.from({ length: 200 }, () => links.received(connection, 'probe', 131_071))
     expect(taken.filter((verdict) => verdict === 'taken').length).toBeLessThan(40)
   })
 
-  test('is shut out for a while if it is far too much, and said so', () => {
+  test('is temporarily banned and reported for flooding', () => {
     const connection = settled()
     for (let i = 0; i < 30 * config.peerFramesPerSecondMax; i++) links.received(connection, 'probe', 10)
-    expect(connection.ended).toBe('it sends far too much')
-    expect(told.filter((line) => line.startsWith('stranger'))).toEqual(['stranger 10.0.0.122: it sends far too much'])
+    expect(connection.ended).toBe('the peer is flooding this node')
+    expect(told.filter((line) => line.startsWith('stranger'))).toEqual([
+      'stranger 10.0.0.122: the peer is flooding this node',
+    ])
     expect(accept(HIGHER).ended).toBe('shut out')
     pass(11_000)
     expect(accept(HIGHER).ended).toBe(undefined)
   })
 })
 
-test('who is not admitted gets no link; who is not any more loses it', () => {
+test('an unlisted peer is rejected, and a delisted peer is disconnected', () => {
   const connection = settled()
   banned.add(HIGHER).add(LOWER)
   expect(accept(LOWER).ended).toBe('not on the allow-list')
@@ -252,7 +254,7 @@ test('who is not admitted gets no link; who is not any more loses it', () => {
   expect(told).toContain(`stranger 10.0.0.97: ${LOWER} is not on the allow-list`)
 })
 
-test('a link that is to be renewed is replaced without a gap, or ended in time', () => {
+test('a renewed connection is replaced without interruption, or closed at its deadline', () => {
   const old = settled()
   links.renew(old, 2_000)
   pass(0)
@@ -270,7 +272,7 @@ test('a link that is to be renewed is replaced without a gap, or ended in time',
   expect(told.filter((line) => line.startsWith('closed'))).toEqual(['closed nobody knows its address'])
 })
 
-test('stops: every connection ends, late dials too, and nothing is told any more', () => {
+test('stop closes all connections, including late dials, and emits no further events', () => {
   const connection = settled()
   meet(HIGHER, 'y')
   pass(0)

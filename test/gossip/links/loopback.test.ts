@@ -13,7 +13,7 @@ const cleanups = new Cleanups()
 afterEach(cleanups.undoAll)
 
 describe('a cluster', () => {
-  test('joins through one seed, spreads reports and records, notices a kill at once, hears a leave', async () => {
+  test('joins through one seed, gossips reports and records, and detects a kill and a leave', async () => {
     const nodes = await cleanups.startCluster(4)
     const [first, second, third, fourth] = nodes as [Node, Node, Node, Node]
     expect(first.membership.members().map((member) => member.record.name)).toEqual(['h000', 'h001', 'h002', 'h003'])
@@ -43,7 +43,7 @@ describe('a cluster', () => {
     for (const node of [first, second]) expect(statusOf(node, third.membership.id)).toBe('left')
   })
 
-  test('takes a restarted node back, though nobody tells it where the others are', async () => {
+  test('readmits a restarted node that knows no peer addresses', async () => {
     const nodes = await cleanups.startCluster(3)
     const [first, second, third] = nodes as [Node, Node, Node]
     await third.membership.stop(false)
@@ -53,7 +53,7 @@ describe('a cluster', () => {
     await until('redialled and back', () => [first, second, again].every((node) => seesAll(node, nodes)))
   })
 
-  test('a node that was stopped knows who was gone, though nobody is left to tell', async () => {
+  test('a restarted node remembers dead members even if no peer is left', async () => {
     const [first, second] = (await cleanups.startCluster(2)) as [Node, Node]
     expect(first.membership.absent()).toBeUndefined()
     second.membership.setRecord(recordOf(1, { gossipAddress: HOST, gossipPort: second.port, homes: ['10.1.0.101'] }))
@@ -69,7 +69,7 @@ describe('a cluster', () => {
     expect(other.membership.members()).toHaveLength(1)
   })
 
-  test('sees where a member is, and whether it is that member who answers there', async () => {
+  test("observes a member's address and verifies it by dialing back", async () => {
     const [first, open] = (await cleanups.startCluster(2)) as [Node, Node]
     const sight = (node: Node) => first.membership.sight(node.membership.id)
     expect(await sight(open)).toEqual({ address: HOST, answers: true })
@@ -81,7 +81,7 @@ describe('a cluster', () => {
     expect(await first.membership.sight('nobody')).toBeUndefined()
   })
 
-  test('settles on one connection for each pair, and stays quiet', async () => {
+  test('converges on one stable connection per pair', async () => {
     const nodes = await cleanups.startCluster(3)
     const before = nodes.map((node) => node.events.length)
     await until('settled', () => nodes.every((node) => node.membership.counters().connections === 2))
@@ -95,7 +95,7 @@ describe('a cluster', () => {
 })
 
 describe('a wrong cluster key', () => {
-  test('is refused, reported once, and teaches neither side anything', async () => {
+  test('is rejected and reported once, and neither side learns anything', async () => {
     const inside = await cleanups.startNode(0)
     const outside = await cleanups.startNode(1, { seeds: [inside.port], keys: [Buffer.from(generateClusterKey())] })
     const strangers = (node: Node): MembershipEvent[] => node.events.filter(({ type }) => type === 'stranger')
@@ -106,13 +106,15 @@ describe('a wrong cluster key', () => {
       seeds: [`${HOST}:${inside.port}`, `${HOST}:${await freePort()}`],
     })
     expect(outcomes.map(({ outcome }) => outcome)).toEqual(['refused-key', 'unreachable'])
-    expect(strangers(inside)).toEqual([{ type: 'stranger', address: HOST, reason: 'it has another cluster key' }])
+    expect(strangers(inside)).toEqual([
+      { type: 'stranger', address: HOST, reason: 'the peer uses a different cluster key' },
+    ])
     expect(strangers(outside)).toHaveLength(1)
     expect(inside.membership.members()).toHaveLength(1)
     expect(outside.membership.members()).toHaveLength(1)
   })
 
-  test('is told from the right one before joining', async () => {
+  test('is detected before joining', async () => {
     const inside = await cleanups.startNode(0)
     const outcomes = await probeSeeds({ clusterKey: KEY, seeds: [`${HOST}:${inside.port}`] })
     expect(outcomes).toEqual([{ seed: `${HOST}:${inside.port}`, outcome: 'joined' }])
@@ -120,7 +122,7 @@ describe('a wrong cluster key', () => {
   })
 })
 
-test('a port in use is named, with what to do', async () => {
+test('a port in use is reported with a remedy', async () => {
   const first = await cleanups.startNode(0)
   const second = await createNode(1, { port: first.port })
   await expect(second.membership.start()).rejects.toMatchObject({
@@ -130,7 +132,7 @@ test('a port in use is named, with what to do', async () => {
   })
 })
 
-test('an address that is not ours is named', async () => {
+test('an address that is not on this host is reported', async () => {
   const membership = await createMembership({
     privateKey: await identityOf(0),
     clusterKey: KEY,
@@ -142,7 +144,7 @@ test('an address that is not ours is named', async () => {
   await expect(membership.start()).rejects.toMatchObject({ code: 'E_GOSSIP_ADDRESS_UNAVAILABLE' })
 })
 
-test('a silent cut: links are given up, members die of silence, and come back when it heals', async () => {
+test('in a silent partition, connections close and members are declared dead, then rejoin when it heals', async () => {
   const target = await freePort()
   const wire = await Wire.open(target)
   cleanups.add(() => wire.close())
@@ -158,14 +160,14 @@ test('a silent cut: links are given up, members die of silence, and come back wh
   await until('healed', () => seesAll(near, [far]) && seesAll(far, [near]))
 })
 
-test('a copied identity: the node that meets its double says so', async () => {
+test('a duplicate node id is reported', async () => {
   const [first, second] = await cleanups.startCluster(2)
   const twin = await cleanups.startNode(1, { seeds: [first!.port, second!.port] })
   await until('noticed', () => [second!, twin].every(({ events }) => events.some(({ type }) => type === 'twin')))
   expect([second!, twin].map(({ events }) => events.filter(({ type }) => type === 'twin').length)).toEqual([1, 1])
 })
 
-test('members known from before a restart take the place of seeds, and are to be had for the next one', async () => {
+test('saved member addresses replace seeds and are available for the next restart', async () => {
   const nodes = await cleanups.startCluster(3)
   const [first, second, third] = nodes as [Node, Node, Node]
   expect(

@@ -1,4 +1,4 @@
-/** A rack that is powered up: all daemons start at once on CPUs that have other things to do, too. In virtual time. */
+/** A rack powers up: all daemons start at once on busy CPUs. Runs in virtual time. */
 import { expect, test } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Peer } from '../../../gossip/peer.ts'
@@ -38,18 +38,14 @@ async function start(clock: VirtualClock, count: number, share: number): Promise
 test.each([
   { name: 'a whole core each', count: 40, share: 1, withinMs: 4_000 },
   { name: 'a seventh of a core each', count: 25, share: 0.15, withinMs: 20_000 },
-])(
-  '$count daemons that start at once are linked, with $name, and hardly a handshake is for nothing',
-  { tags: 'long' },
-  async (row) => {
-    const clock = new VirtualClock()
-    const peers = await start(clock, row.count, row.share)
-    const isMesh = (): boolean => peers.every((peer) => peer.counters().links === row.count - 1)
-    while (!isMesh() && clock.now() < row.withinMs) clock.run(100)
-    expect(peers.map((peer) => peer.counters().links)).toEqual(peers.map(() => row.count - 1))
-    const sum = (of: 'dials' | 'dialsFailed'): number => peers.reduce((all, peer) => all + peer.counters()[of], 0)
-    const pairs = (row.count * (row.count - 1)) / 2
-    expect(sum('dialsFailed')).toBeLessThan(0.05 * pairs)
-    expect(sum('dials')).toBeLessThan(2 * pairs)
-  },
-)
+])('$count daemons that start at once with $name connect with few wasted handshakes', { tags: 'long' }, async (row) => {
+  const clock = new VirtualClock()
+  const peers = await start(clock, row.count, row.share)
+  const isMesh = (): boolean => peers.every((peer) => peer.counters().links === row.count - 1)
+  while (!isMesh() && clock.now() < row.withinMs) clock.run(100)
+  expect(peers.map((peer) => peer.counters().links)).toEqual(peers.map(() => row.count - 1))
+  const sum = (of: 'dials' | 'dialsFailed'): number => peers.reduce((all, peer) => all + peer.counters()[of], 0)
+  const pairs = (row.count * (row.count - 1)) / 2
+  expect(sum('dialsFailed')).toBeLessThan(0.05 * pairs)
+  expect(sum('dials')).toBeLessThan(2 * pairs)
+})

@@ -1,4 +1,4 @@
-/** Whole members on an in-memory network, in virtual time, started and killed as a test likes. */
+/** Fixture: complete members on an in-memory network in virtual time, which tests can start and kill. */
 import { lanConfig, type GossipConfig } from '../../../gossip/config.ts'
 import { verifySignature } from '../../../gossip/members/identity.ts'
 import { Peer } from '../../../gossip/peer.ts'

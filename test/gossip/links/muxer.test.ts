@@ -1,6 +1,6 @@
 /**
- * Window updates that are held back; and, on the library's own connections, Noise's reader: if that changes, the test of what
- * it reads says so.
+ * Batching of Yamux window updates, and the patched Noise reader. The reader tests use real libp2p connections, so they
+ * fail if the library's internals change.
  */
 import { describe, expect, it, afterEach, vi } from 'vitest'
 import {
@@ -50,12 +50,12 @@ describe('yamux window updates', () => {
   it.each([
     { what: 'small ones are held back', frames: [few, few, few], left: [] },
     {
-      what: 'their sum leaves at a quarter of a window',
+      what: 'their sum is sent at a quarter of a window',
       frames: [enough, few, few],
       left: [[1, 0, 1, HELD_BYTES_MAX]],
     },
     {
-      what: 'and a new sum begins',
+      what: 'the sum then restarts',
       frames: [enough, few, enough, few],
       left: [
         [1, 0, 1, HELD_BYTES_MAX],
@@ -64,7 +64,7 @@ describe('yamux window updates', () => {
     },
     { what: 'each stream has its own sum', frames: [enough, frame(WINDOW_UPDATE, NONE, 3, 100)], left: [] },
     {
-      what: 'opening and answering a stream wait for nothing',
+      what: 'stream SYN and ACK are sent immediately',
       frames: [frame(WINDOW_UPDATE, SYN, 1, 0), frame(WINDOW_UPDATE, 2, 2, 0)],
       left: [
         [1, 1, 1, 0],
@@ -72,7 +72,7 @@ describe('yamux window updates', () => {
       ],
     },
     {
-      what: 'the end of a stream takes its sum along',
+      what: 'closing a stream discards its sum',
       frames: [enough, frame(WINDOW_UPDATE, FIN, 1, 0), few, frame(WINDOW_UPDATE, RST, 1, 0)],
       left: [
         [1, 4, 1, 0],
@@ -80,7 +80,7 @@ describe('yamux window updates', () => {
       ],
     },
     {
-      what: 'other frames pass as they are',
+      what: 'other frames pass unchanged',
       frames: [frame(PING, SYN, 0, 7), frame(GO_AWAY, NONE, 0, 0), frame(DATA, NONE, 1, 0)],
       left: [
         [2, 1, 0, 7],
@@ -88,12 +88,16 @@ describe('yamux window updates', () => {
         [0, 0, 1, 0],
       ],
     },
-    { what: 'those of one stream too many pass at once', frames: many, left: [[1, 0, 2 * HELD_STREAMS_MAX + 1, 50]] },
+    {
+      what: 'updates of streams over the limit are sent immediately',
+      frames: many,
+      left: [[1, 0, 2 * HELD_STREAMS_MAX + 1, 50]],
+    },
   ])('$what', ({ frames, left }) => {
     expect(passing(frames)).toEqual(left)
   })
 
-  it('a sender is never left without a window, however its data is cut', () => {
+  it('a sender never runs out of window, however its data is split', () => {
     let seed = 1
     const random = (): number => (seed = (seed * 48_271) % 0x7fffffff) / 0x7fffffff
     let window = 256 * 1_024
@@ -159,13 +163,13 @@ async function exchange(prepare: (connection: MessageStream) => void): Promise<{
   return { text, thrown }
 }
 
-it('reads the same, and throws no more', async () => {
+it('the patched reader reads the same data without throwing', async () => {
   const { text, thrown } = await exchange((connection) => expect(readWithoutThrowing(connection)).toBe(true))
   expect(text).toBe('one two three')
   expect(thrown).toBe(0)
 })
 
-it('is worth it: by itself the library throws', async () => {
+it('the unpatched reader throws', async () => {
   const { text, thrown } = await exchange(() => undefined)
   expect(text).toBe('one two three')
   expect(thrown).toBeGreaterThan(0)
@@ -174,8 +178,8 @@ it('is worth it: by itself the library throws', async () => {
 it.each([
   ['nothing known', {}],
   ['another kind of reader', { decoder: { decode: () => [] } }],
-  ['a number in its place', { decoder: { lengthDecoder: 2 } }],
-])('leaves alone: %s', (_what, connection) => {
+  ['a number instead of a reader', { decoder: { lengthDecoder: 2 } }],
+])('leaves unchanged: %s', (_what, connection) => {
   const before = JSON.stringify(connection)
   expect(readWithoutThrowing(connection)).toBe(false)
   expect(JSON.stringify(connection)).toBe(before)

@@ -1,4 +1,4 @@
-/** Several links to one peer: which of them counts, how long the others are kept, which comes after it. */
+/** Several connections to one peer: which is active, how long the others stay open, and which takes over. */
 import { beforeEach, expect, test } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { PeerLink, Peering } from '../../../gossip/links/peering.ts'
@@ -20,20 +20,20 @@ beforeEach(() => {
   peering = new Peering('m', first, config)
 })
 
-test('the surplus link is kept for 500 ms, for what is under way on it', () => {
+test('a redundant connection stays open for 500 ms for frames in flight', () => {
   expect(peering.settle(linkAt(100)).isNewer).toBe(true)
   expect(peering.dueMs(true)).toBe(600)
   expect([peering.over(599), peering.over(600)]).toEqual([[], [first]])
 })
 
-test('one that was replaced for its silence is not', () => {
+test('an unresponsive connection is closed as soon as it is replaced', () => {
   first.sent(true, 0)
   expect(peering.inspect(true, 2_001 + config.silentStreamMs)).toBe('silent')
   peering.settle(linkAt(5_000))
   expect(peering.over(5_000)).toEqual([first])
 })
 
-test('the current link ends: the sound surplus link counts again, and for good', () => {
+test('a healthy redundant connection takes over permanently when the active one closes', () => {
   const second = linkAt(100)
   peering.settle(second)
   expect(peering.end(second)).toBe(true)
@@ -41,19 +41,19 @@ test('the current link ends: the sound surplus link counts again, and for good',
   expect(peering.end(first), 'none is left').toBe(false)
 })
 
-test('a surplus link that is to be renewed inherits nothing', () => {
+test('a redundant connection that is due for renewal does not take over', () => {
   first.renew(50, 1_000)
   const second = linkAt(3_000)
   peering.settle(second)
   expect(peering.end(second)).toBe(false)
 })
 
-test('of too many links the oldest surplus one has to go', () => {
+test('the oldest redundant connection is closed at the limit', () => {
   const excess = [100, 200, 300, 400].map((atMs) => peering.settle(linkAt(atMs)).excess)
   expect(excess).toEqual([undefined, undefined, undefined, first])
 })
 
-test('each replacement that falls silent, too, gets twice as long, until one has been in order for 10 s', () => {
+test('the response timeout doubles for each unresponsive replacement, until one is healthy for 10 s', () => {
   const patience: number[] = []
   let nowMs = 0
   for (let turn = 0; turn < 6; turn++) {

@@ -1,4 +1,4 @@
-/** One node's links, in virtual time: the fate of a link that owes an answer. */
+/** The connection manager in virtual time: connections with an overdue response. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
   FRAME,
@@ -22,8 +22,8 @@ import {
 
 beforeEach(makeLinks)
 
-describe('a silent link', () => {
-  test('is kept until its replacement is there', () => {
+describe('an unresponsive connection', () => {
+  test('stays open until its replacement is ready', () => {
     const old = settled()
     links.send(HIGHER, 'probe', FRAME, true)
     pass(config.silentStreamMs - 1)
@@ -40,7 +40,7 @@ describe('a silent link', () => {
     expect(links.counters.silentLinks).toBe(1)
   })
 
-  test('is forgiven when it speaks again', () => {
+  test('recovers when a frame arrives', () => {
     const old = settled()
     links.send(HIGHER, 'probe', FRAME, true)
     pass(config.silentStreamMs)
@@ -52,7 +52,7 @@ describe('a silent link', () => {
     expect(told).toEqual([`connected ${HIGHER}`])
   })
 
-  test('is given up when no replacement comes', () => {
+  test('is closed if no replacement connects', () => {
     const old = settled()
     links.send(HIGHER, 'probe', FRAME, true)
     pass(3 * config.silentStreamMs)
@@ -60,7 +60,7 @@ describe('a silent link', () => {
     expect(told.at(-1)).toBe(`closed ${HIGHER}`)
   })
 
-  test('owes nothing for a message without an answer, nor for our own stall', () => {
+  test('is not caused by one-way messages or a local stall', () => {
     const old = settled()
     links.send(HIGHER, 'probe', FRAME, false)
     pass(10_000)
@@ -71,7 +71,7 @@ describe('a silent link', () => {
     expect([old.ended, dials.length]).toEqual([undefined, 1])
   })
 
-  test('that is young is replaced when it is old enough: earlier the replacement could lose against it', () => {
+  test('is replaced only once it is old enough not to win the tie-break', () => {
     meet(LOWER)
     const young = accept(LOWER)
     links.send(LOWER, 'probe', FRAME, true)
@@ -84,7 +84,7 @@ describe('a silent link', () => {
     expect(young.ended).toBe('surplus connection')
   })
 
-  test('of a peer that is merely slow is replaced less and less often', () => {
+  test('to a slow peer is replaced less and less often', () => {
     settled()
     const before = clock.now()
     while (clock.now() < before + 60_000) {

@@ -1,4 +1,4 @@
-/** One message of a member to another: never more than can be read, however much there is to tell. */
+/** Gossip messages stay within the receiver's limits, however many updates are pending. */
 import { beforeAll, describe, expect, test } from 'vitest'
 import {
   decodeMessage,
@@ -45,8 +45,8 @@ function lastOne(): MemberTable {
 
 const isReadable = (delta: Delta): boolean => decodeMessage(encodeMessage({ type: 'push', delta, wants: [] })).ok
 
-describe('what is told in one message', () => {
-  test('can be read, though hundreds have died; the rest comes later', () => {
+describe('a single message', () => {
+  test('stays decodable after hundreds of deaths, and the rest follows later', () => {
     let owed = lastOne().all.map((state) => ({ state, record: false, rumour: true }))
     let [messages, told] = [0, 0]
     while (owed.length > 0) {
@@ -60,13 +60,13 @@ describe('what is told in one message', () => {
     expect([messages, told]).toEqual([3, MEMBERS - 1])
   })
 
-  test('can be read, though somebody lacks everything', () => {
+  test('stays decodable if the peer lacks all records', () => {
     const { delta, rest } = fillDelta(lastOne().all.map(owedInFull), Infinity, 0)
     expect([delta.records.length, rest.length]).toEqual([RECORDS_MAX, MEMBERS - RECORDS_MAX])
     expect(isReadable(delta)).toBe(true)
   })
 
-  test('names a member once, however often it was asked for', () => {
+  test('includes a member once, however often it was requested', () => {
     const { key } = states[7]!
     const entries = Array.from({ length: 500 }, () => nothing(key))
     const { owed, wants } = difference(lastOne(), { complete: false, entries })
@@ -74,7 +74,7 @@ describe('what is told in one message', () => {
     expect(wants).toEqual([])
   })
 
-  test('asks for a stranger once', () => {
+  test('requests an unknown member once', () => {
     const entries = [nothing(5), nothing(6), nothing(5)]
     const table = new MemberTable(states[0]!, MEMBERS, () => true)
     expect(difference(table, { complete: false, entries }).wants.map(({ key }) => key)).toEqual([5, 6])

@@ -1,4 +1,4 @@
-/** The pure parts of failure detection: suspicion's arithmetic, local health, the order of probes, the stall detector. */
+/** Failure detection units: the suspicion timeout, local health, probe order and the stall detector. */
 import { describe, expect, test } from 'vitest'
 import { seededRandom } from './fixtures.ts'
 import { Awareness, StallDetector } from '../../../gossip/members/local-health.ts'
@@ -7,13 +7,13 @@ import { accusersRequired, suspicionTimeoutMs } from '../../../gossip/members/me
 
 describe('suspicion timeout', () => {
   test.each([
-    { name: 'nobody else could confirm: the minimum', confirmations: 0, wanted: 0, ms: 1200 },
-    { name: 'a lone accuser waits longest', confirmations: 0, wanted: 1, ms: 4800 },
+    { name: 'the minimum if no other member can confirm', confirmations: 0, wanted: 0, ms: 1200 },
+    { name: 'the maximum with a single accuser', confirmations: 0, wanted: 1, ms: 4800 },
     { name: 'all wanted confirmations: the minimum', confirmations: 1, wanted: 1, ms: 1200 },
     { name: 'more than wanted: not below the minimum', confirmations: 9, wanted: 1, ms: 1200 },
-    { name: 'one of three confirmations halves the surplus', confirmations: 1, wanted: 3, ms: 3000 },
+    { name: 'one of three confirmations halves the extra time', confirmations: 1, wanted: 3, ms: 3000 },
     { name: 'two of three', confirmations: 2, wanted: 3, ms: 4800 - 3600 * (Math.log(3) / Math.log(4)) },
-    { name: 'a withdrawn accuser is no negative time', confirmations: -1, wanted: 1, ms: 4800 },
+    { name: 'a negative confirmation count is treated as zero', confirmations: -1, wanted: 1, ms: 4800 },
   ])('$name', ({ confirmations, wanted, ms }) => {
     expect(suspicionTimeoutMs(confirmations, wanted, 1200, 4800)).toBeCloseTo(ms, 6)
   })
@@ -23,7 +23,7 @@ describe('suspicion timeout', () => {
     { wanted: 2, eligible: 1, required: 1 },
     { wanted: 2, eligible: 2, required: 2 },
     { wanted: 2, eligible: 63, required: 2 },
-  ])('of $eligible who could accuse, $required must', ({ wanted, eligible, required }) => {
+  ])('$eligible eligible accusers require $required', ({ wanted, eligible, required }) => {
     expect(accusersRequired(wanted, eligible)).toBe(required)
   })
 })
@@ -35,12 +35,12 @@ describe('awareness', () => {
   const refuted = (a: Awareness): void => a.hadToRefute()
   test.each([
     { name: 'starts healthy', acts: [], score: 0 },
-    { name: 'is never better than healthy', acts: [success, success], score: 0 },
-    { name: 'a failure that helpers confirm is the target’s', acts: [helped, helped], score: 0 },
-    { name: 'silent helpers are a bad sign', acts: [alone], score: 3 },
+    { name: 'never drops below zero', acts: [success, success], score: 0 },
+    { name: 'is not raised by a failure that nacks confirm', acts: [helped, helped], score: 0 },
+    { name: 'rises with missing nacks', acts: [alone], score: 3 },
     { name: 'is bounded', acts: [alone, alone, alone], score: 4 },
-    { name: 'having to refute is a bad sign', acts: [refuted], score: 1 },
-    { name: 'having stood still is the worst', acts: [(a: Awareness): void => a.stalled()], score: 4 },
+    { name: 'rises with a refutation', acts: [refuted], score: 1 },
+    { name: 'goes to the maximum after a stall', acts: [(a: Awareness): void => a.stalled()], score: 4 },
     { name: 'successes heal', acts: [alone, success, success], score: 1 },
   ])('$name', ({ acts, score }) => {
     const awareness = new Awareness(4)
@@ -54,7 +54,7 @@ describe('probe order', () => {
   const all = (): boolean => true
   const nobody = (): boolean => false
 
-  test('takes everybody once in each round', () => {
+  test('probes every member once per round', () => {
     const order = new ProbeOrder(seededRandom(1))
     const candidates = ['a', 'b', 'c', 'd']
     for (let round = 0; round < 20; round++) {
@@ -63,7 +63,7 @@ describe('probe order', () => {
     }
   })
 
-  test('a newcomer comes up within the current round, the gone do not', () => {
+  test('includes a new member in the current round and skips removed members', () => {
     const order = new ProbeOrder(seededRandom(2))
     order.next(['a', 'b', 'c'], all, nobody)
     const changed = ['a', 'b', 'new']
@@ -72,7 +72,7 @@ describe('probe order', () => {
     expect(taken).not.toContain('c')
   })
 
-  test('passes over the fresh, but not if all are', () => {
+  test('skips recently seen members, unless all are', () => {
     const order = new ProbeOrder(seededRandom(3))
     const candidates = ['a', 'b', 'c']
     for (let i = 0; i < 10; i++) expect(order.next(candidates, all, (id) => id !== 'b')).toBe('b')
@@ -80,7 +80,7 @@ describe('probe order', () => {
     expect(order.next([], all, nobody)).toBeUndefined()
   })
 
-  test('leaves out who is not ready, however stale', () => {
+  test('always skips members that are not ready', () => {
     const order = new ProbeOrder(seededRandom(4))
     const candidates = ['a', 'b']
     for (let i = 0; i < 10; i++) expect(order.next(candidates, (id) => id === 'a', all)).toBe('a')
@@ -124,7 +124,7 @@ describe('a probe', () => {
 
   const NOTHING = { wantHelpers: [], repeats: [], failed: [], vouched: 0 }
 
-  test('that nobody answers fails at the end of all patience, after asking the target again and twice for help', () => {
+  test('without replies fails at the final timeout, after a second ping and two rounds of indirect probes', () => {
     const { probes, probe } = helped(['y', 'z'])
     expect(probes.nextDueMs()).toBe(260)
     expect(probes.due(259)).toEqual(NOTHING)
@@ -140,14 +140,19 @@ describe('a probe', () => {
 
   test.each([
     {
-      name: 'all say nack before the deadline: at the deadline',
+      name: 'fails at the deadline if all send a nack before it',
       nacks: ['y', 'z'],
       asksAtMs: undefined,
       failsAtMs: 260,
     },
-    { name: 'one owes its answer: others are asked, and it fails last', nacks: ['y'], asksAtMs: 360, failsAtMs: 760 },
+    {
+      name: 'asks others and fails at the final timeout if one does not reply',
+      nacks: ['y'],
+      asksAtMs: 360,
+      failsAtMs: 760,
+    },
     { name: 'none answers', nacks: [], asksAtMs: 360, failsAtMs: 760 },
-  ])('of two helpers $name', ({ nacks, asksAtMs, failsAtMs }) => {
+  ])('with two intermediaries $name', ({ nacks, asksAtMs, failsAtMs }) => {
     const { probes } = helped(['y', 'z'])
     for (const helper of nacks) probes.nack(1, helper)
     let asked: number | undefined
@@ -160,7 +165,7 @@ describe('a probe', () => {
     expect([asked, failed]).toEqual([asksAtMs, failsAtMs])
   })
 
-  test('with fewer helpers than wanted asks for more at its deadline, and fails with the last nack', () => {
+  test('with too few intermediaries asks more at the deadline and fails with the last nack', () => {
     const { probes, probe } = helped(['y'])
     probes.nack(1, 'y')
     expect(probes.nextDueMs()).toBe(260)
@@ -172,7 +177,7 @@ describe('a probe', () => {
     expect(probes.due(500).failed).toEqual([probe])
   })
 
-  test('counts each helper once, and only those that were asked', () => {
+  test('counts each intermediary once, and only those that were asked', () => {
     const { probes, probe } = helped(['y', 'z'])
     for (const helper of ['y', 'y', 'stranger']) probes.nack(1, helper)
     expect(probe.nacks).toBe(1)
@@ -185,16 +190,19 @@ describe('a probe', () => {
     { reached: ['a'], not: ['b', 'c'], vouched: 0 },
     { reached: ['a', 'b'], not: [], vouched: 1 },
     { reached: ['a'], not: [], vouched: 0 },
-  ])('of one long silent that $reached reached and $not did not: answered $vouched', ({ reached, not, vouched }) => {
-    const { probes, probe } = started()
-    for (const helper of [...reached, ...not]) probe.pending.add(helper)
-    for (const helper of [...reached, ...reached]) probes.vouch(1, helper)
-    for (const helper of not) probes.nack(1, helper)
-    const end = probes.due(760)
-    expect([end.vouched, end.failed.length]).toEqual([vouched, 1 - vouched])
-  })
+  ])(
+    'of a long-unresponsive target with $reached relayed acks and $not nacks: succeeds $vouched',
+    ({ reached, not, vouched }) => {
+      const { probes, probe } = started()
+      for (const helper of [...reached, ...not]) probe.pending.add(helper)
+      for (const helper of [...reached, ...reached]) probes.vouch(1, helper)
+      for (const helper of not) probes.nack(1, helper)
+      const end = probes.due(760)
+      expect([end.vouched, end.failed.length]).toEqual([vouched, 1 - vouched])
+    },
+  )
 
-  test('of a greeting asks nobody and fails at its deadline', () => {
+  test('on a new connection uses no intermediaries and fails at its deadline', () => {
     const { probes, probe } = started({ greeting: true })
     expect(probes.nextDueMs()).toBe(260)
     expect(probes.due(259)).toEqual(NOTHING)
@@ -204,15 +212,15 @@ describe('a probe', () => {
   test.each([
     { name: 'its target answers', from: 'x', relayed: false, asked: false, ends: true },
     { name: 'somebody else answers', from: 'y', relayed: false, asked: false, ends: false },
-    { name: 'a helper answers that was asked', from: 'y', relayed: true, asked: true, ends: true },
-    { name: 'somebody relays who was not asked', from: 'w', relayed: true, asked: true, ends: false },
-    { name: 'a helper answers before any was asked', from: 'y', relayed: true, asked: false, ends: false },
+    { name: 'relayed ack from a requested intermediary', from: 'y', relayed: true, asked: true, ends: true },
+    { name: 'relayed ack from a member that was not asked', from: 'w', relayed: true, asked: true, ends: false },
+    { name: 'relayed ack before any ping-req', from: 'y', relayed: true, asked: false, ends: false },
   ])('$name: ends $ends', ({ from, relayed, asked, ends }) => {
     const { probes } = asked ? helped(['y']) : started()
     expect(probes.answered(1, from, relayed) !== undefined).toBe(ends)
   })
 
-  test('a helper that could not be reached owes no nack; a target that could not be, gets helpers at once', () => {
+  test('expects no nack from an unreachable intermediary, and goes indirect at once for an unreachable target', () => {
     const { probes, probe } = helped(['y', 'z'])
     probes.unreachable('y', 110)
     expect([[...probe.pending], [...probe.blaming], probe.nacks]).toEqual([['z'], ['z'], 0])
@@ -222,7 +230,7 @@ describe('a probe', () => {
     expect(others.due(30).wantHelpers).toHaveLength(1)
   })
 
-  test('gets what we were late as a bonus', () => {
+  test('is extended by the length of a local delay', () => {
     const { probes } = started()
     probes.shift(70)
     expect(probes.due(169).wantHelpers).toHaveLength(0)
@@ -231,7 +239,7 @@ describe('a probe', () => {
     expect(probes.due(830).failed).toHaveLength(1)
   })
 
-  test('for another ends in an answer of its target, or at its deadline', () => {
+  test("for another member ends with the target's ack or at its deadline", () => {
     const errands = new Errands()
     errands.start(7, { requester: 'r', requesterSeq: 70, target: 'x', deadlineAtMs: 80 })
     errands.start(8, { requester: 'r', requesterSeq: 71, target: 'x', deadlineAtMs: 80 })
@@ -265,7 +273,7 @@ describe('stall detector', () => {
     expect(stallDetector.isUnsure(atMs)).toBe(false)
   })
 
-  test('an identity that is used twice makes no witness, however well exchanges go', () => {
+  test('a duplicate node id suppresses accusations even if exchanges succeed', () => {
     const stallDetector = new StallDetector(config)
     expect(stallDetector.isWitness(0)).toBe(true)
     stallDetector.rivalled(0)

@@ -1,4 +1,4 @@
-/** Identities, records and random numbers for the tests of this room: the same in every run. */
+/** Deterministic identities, records and random numbers for the membership tests. */
 import { generateKeyPairFromSeed, privateKeyToProtobuf } from '@libp2p/crypto/keys'
 import { createSigner, type Signer } from '../../../gossip/members/identity.ts'
 import type { OwnRecord } from '../../../gossip/types.ts'

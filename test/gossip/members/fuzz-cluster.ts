@@ -1,7 +1,7 @@
 /**
- * A small cluster of cores in virtual time with a perfect network, one of whose members is compromised: the liar takes part as
- * any other does, and on top of that says whatever the fuzzer makes up. Every message passes the codec. Every input is checked
- * for things that may never happen: see `Harm`.
+ * A small cluster of protocol cores in virtual time on a perfect network. One member is compromised: it participates
+ * normally and also sends the fuzzer's messages. Every message passes through the codec, and the invariants in `Harm`
+ * are checked after every input.
  */
 import { hash } from 'node:crypto'
 import { lanConfig } from '../../../gossip/config.ts'

@@ -1,10 +1,10 @@
 /**
- * The fuzzer itself, in a process of its own for the sake of its heap: so many mutated messages from one seed, each
- * given to the decoder and, if that accepts it, to a member of a living cluster (fuzz-cluster.ts).
+ * The gossip fuzzer, in a separate process so that its heap can be measured. It mutates messages from a seed and passes
+ * each to the decoder and, if accepted, to a member of a running cluster (fuzz-cluster.ts).
  *
  *     FUZZ_SEED=7 FUZZ_COUNT=1000000 node --expose-gc test/gossip/members/fuzz-main.ts
  *
- * Prints one line of JSON, a `FuzzReport`; a failure is part of it, and the exit code is 1 then.
+ * Prints a `FuzzReport` as one line of JSON. On failure, the report includes the failure and the exit code is 1.
  */
 import type { Random } from '../../../lab/simulate/random.ts'
 import { BYTE_MUTATIONS, below, pick } from '../../../lab/harness/mutations.ts'

@@ -1,8 +1,8 @@
 /**
- * 200,000 messages that nobody should send, against the decoder and a living cluster: no throw, no growth, no
- * incarnation run up, no living member declared dead by what one compromised member says. The work is done in two
- * processes (fuzz-main.ts), so that each heap can be weighed. A message takes 0.13 ms of CPU, so millions are for whoever
- * has changed messages or the core:
+ * Sends 200,000 malformed and malicious messages to the decoder and a running cluster. Nothing may throw or leak,
+ * incarnations must stay bounded, and one compromised member must not get a live member declared dead. Two processes
+ * (fuzz-main.ts) do the work, so that each heap can be measured. A message takes 0.13 ms of CPU, so run millions only
+ * after changing the messages or the core:
  *
  *     FUZZ_SEED=7 FUZZ_COUNT=10000000 npx vitest run test/gossip/members/fuzz.test.ts
  */
@@ -39,7 +39,7 @@ beforeAll(async () => {
   reports = await Promise.all(Array.from({ length: PROCESSES }, (_, i) => fuzz(SEED + i)))
 }, TIMEOUT_MS)
 
-test('nothing that a compromised member says does harm', () => {
+test('no message from a compromised member violates an invariant', () => {
   for (const { seed, failure } of reports) {
     const replay = `FUZZ_SEED=${seed} FUZZ_COUNT=${failure?.after ?? 0} node --expose-gc test/gossip/members/fuzz-main.ts`
     expect(failure?.what, `after ${failure?.after} messages; again: ${replay}`).toBeUndefined()
@@ -52,12 +52,12 @@ test('the heap does not grow', () => {
   }
 })
 
-describe('the fuzzer fuzzes', () => {
-  test('as much as it says', () => {
+describe('fuzzer coverage', () => {
+  test('sends the requested number of messages', () => {
     expect(reports.reduce((sum, { messages }) => sum + messages, 0)).toBeGreaterThanOrEqual(COUNT)
   })
 
-  test('in every way it knows, and deep enough: what is well-formed is heard', () => {
+  test('uses every mutation, and well-formed messages reach the core', () => {
     for (const { seed, kinds, messages } of reports) {
       const tallies = Object.entries(kinds)
       for (const [kind, { made }] of tallies) expect(made, `seed ${seed}: ${kind}`).toBeGreaterThan(messages / 100)
@@ -67,7 +67,7 @@ describe('the fuzzer fuzzes', () => {
     }
   })
 
-  test('up to the bounds: the table of members was full', () => {
+  test('fills the member table', () => {
     for (const { seed, seen } of reports) expect(seen.members, `seed ${seed}`).toBe(MEMBERS_MAX)
   })
 })

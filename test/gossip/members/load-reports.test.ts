@@ -1,4 +1,4 @@
-/** Load reports as bytes: golden bytes, garbage, what is relayed, and who is told first. */
+/** Load report encoding: golden bytes, malformed input, relaying and selection order. */
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { LoadReports, ReportTable } from '../../../gossip/members/load-reports.ts'
@@ -57,7 +57,7 @@ describe('golden bytes', () => {
   test.each([
     { name: 'a known source takes one byte', report: BASE, hex: '0123456789ab 07 ac02 19 8827 01' },
     {
-      name: 'another travels as text',
+      name: 'an unknown source is sent by name',
       report: { ...BASE, source: 'gpu' },
       hex: '0123456789ab 07 ac02 19 8827 8f 04 03 677075',
     },
@@ -89,7 +89,7 @@ describe('golden bytes', () => {
   })
 })
 
-test('whatever the numbers, what is written is read', () => {
+test('any values round-trip', () => {
   const report = fc.record({
     key: fc.maxSafeNat().map((n) => n % 58 ** 8),
     incarnation: fc.nat(),
@@ -117,7 +117,7 @@ test('whatever the numbers, what is written is read', () => {
   )
 })
 
-test('garbage ends in a verdict, after whatever was sound before it', () => {
+test('malformed data is flagged, and the valid entries before it are read', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (garbage) => {
       const reader = new ReportReader()
@@ -131,7 +131,7 @@ test('garbage ends in a verdict, after whatever was sound before it', () => {
   )
 })
 
-describe('which reports are told', () => {
+describe('report selection', () => {
   const cluster = (count: number): Report[] =>
     Array.from({ length: count }, (_, index) => ({ ...BASE, key: index + 1, version: 5, ageMs: 40 * index }))
   const reportsOf = (table: ReportTable, bytesMax = 4_096): LoadReports =>
@@ -144,21 +144,21 @@ describe('which reports are told', () => {
     return keys
   }
 
-  test('tells its own report first, then the youngest', () => {
+  test("sends this node's report first, then the freshest", () => {
     const told = keysOf(reportsOf(tableOf(cluster(100)), 400).select(NOW_MS, false))
     expect(told[0]).toBe(1)
     expect(told.length).toBeGreaterThan(25)
     expect(Math.max(...told)).toBeLessThan(told.length + 10)
   })
 
-  test('leaves nobody out for ever among equals', () => {
+  test('does not starve any of several equally old reports', () => {
     const reports = reportsOf(tableOf(cluster(100).map((report) => ({ ...report, ageMs: 500 }))), 400)
     const told = new Set<number>()
     for (let round = 0; round < 40; round++) for (const key of keysOf(reports.select(NOW_MS, false))) told.add(key)
     expect(told.size).toBe(100)
   })
 
-  test('does not answer with what the question knew', () => {
+  test('omits from an ack the reports that the ping already had', () => {
     const [mine, theirs] = [cluster(20), cluster(20)]
     theirs[3]!.version = 4
     theirs[4]!.version = 6
@@ -169,7 +169,7 @@ describe('which reports are told', () => {
     expect(keysOf(reports.select(NOW_MS, false))).toHaveLength(20)
   })
 
-  test('takes news only, of the same life only, and nothing about itself', () => {
+  test('accepts only newer reports of the same incarnation, and none about this node', () => {
     const table = tableOf(cluster(4))
     const reports = reportsOf(table)
     const news = cluster(4).map((report) => ({ ...report, version: 9, load: 0.75 }))
@@ -180,7 +180,7 @@ describe('which reports are told', () => {
     expect(table.loadUnits(3)).toBe(7_500)
   })
 
-  test('takes in a block of any length, whatever is read at a time', () => {
+  test('merges a block of any length, regardless of batch size', () => {
     const counts = fc.constantFrom(0, 1, BATCH_MAX - 1, BATCH_MAX, BATCH_MAX + 1, 3 * BATCH_MAX)
     fc.assert(
       fc.property(counts, (count) => {
@@ -194,7 +194,7 @@ describe('which reports are told', () => {
     )
   })
 
-  test('relays what a later version adds, byte for byte', () => {
+  test('relays fields from later versions unchanged', () => {
     const table = tableOf(cluster(2))
     const reports = reportsOf(table)
     const later = Buffer.from('000000000002 07 06 05 64 c7 03 aabbcc'.replaceAll(' ', ''), 'hex')
@@ -203,7 +203,7 @@ describe('which reports are told', () => {
   })
 })
 
-test('a table finds its rows through any changes', () => {
+test('the table finds its rows after any sequence of changes', () => {
   const operations = fc.array(fc.tuple(fc.boolean(), fc.nat({ max: 200 })), { maxLength: 400 })
   fc.assert(
     fc.property(operations, (list) => {

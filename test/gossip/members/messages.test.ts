@@ -1,4 +1,4 @@
-/** Messages as bytes: golden vectors both ways, and garbage that must end in a verdict. */
+/** Gossip message encoding: golden vectors in both directions, and rejection of malformed input. */
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.ts'
@@ -75,7 +75,7 @@ const golden: { name: string; message: Message; hex: string }[] = [
     hex: `02 84 a174 00 a16e 05 a176 ce89abcdef a172 c40d 0123456789ab 07 ac02 19 8827 01`,
   },
   {
-    name: 'a greeting with one digest entry',
+    name: 'an initial ping with one digest entry',
     message: {
       type: 'ping',
       seq: 5,
@@ -87,7 +87,7 @@ const golden: { name: string; message: Message; hex: string }[] = [
     hex: `02 85 a174 00 a16e 05 a176 01 a163 c3 a164 91 ${entryHex}`,
   },
   {
-    name: 'an ack with everything',
+    name: 'an ack with all fields',
     message: FULL,
     hex: `02 88 a174 01 a16e ceee6b2800 a172 c40d 0123456789ab 07 ac02 19 8827 01
       a163 c2 a164 91 ${entryHex} a177 91 ${entryHex}
@@ -95,12 +95,12 @@ const golden: { name: string; message: Message; hex: string }[] = [
       a175 91 97 ${keyHex} 07 02 01 cd03e8 d934${idHex} 91 95 d934${otherHex} 09 0c 01 c440${'02'.repeat(64)}`,
   },
   {
-    name: 'a request to probe another',
+    name: 'a ping-req',
     message: { type: 'ping-req', seq: 6, target: ID },
     hex: `02 83 a174 02 a16e 06 a167 d934${idHex}`,
   },
   { name: 'a relayed answer', message: { type: 'relayed-ack', seq: 6 }, hex: '02 82 a174 03 a16e 06' },
-  { name: 'a helper that could not help', message: { type: 'nack', seq: 6 }, hex: '02 82 a174 04 a16e 06' },
+  { name: 'a nack', message: { type: 'nack', seq: 6 }, hex: '02 82 a174 04 a16e 06' },
   { name: 'an empty push', message: { type: 'push', delta: EMPTY_DELTA, wants: [] }, hex: '02 81 a174 05' },
 ]
 
@@ -130,22 +130,22 @@ describe('golden bytes', () => {
   })
 })
 
-describe('names in maps', () => {
+describe('map keys', () => {
   const maps = (count: number, namesOf: (i: number) => string[]) =>
     packValue(Array.from({ length: count }, (_, i) => Object.fromEntries(namesOf(i).map((name) => [name, 1]))))
   const rotated = (i: number) => Array.from({ length: 25 }, (_, place) => `n${(i + place) % 25}`)
 
   test.each([
-    { what: 'others in each map', bytes: maps(600, (i) => [`n${i}`]), isRead: false },
+    { what: 'different keys in each map', bytes: maps(600, (i) => [`n${i}`]), isRead: false },
     {
-      what: 'very many in one map',
+      what: 'very many keys in one map',
       bytes: maps(1, () => Array.from({ length: 600 }, (_, i) => `n${i}`)),
       isRead: false,
     },
-    { what: 'the same ones, in another order each time', bytes: maps(25, rotated), isRead: false },
-    { what: 'the same ones in very many maps', bytes: maps(3_000, () => ['address', 'epoch']), isRead: true },
+    { what: 'the same keys in a different order each time', bytes: maps(25, rotated), isRead: false },
+    { what: 'the same keys in very many maps', bytes: maps(3_000, () => ['address', 'epoch']), isRead: true },
     {
-      what: 'a hundred that a later version may have',
+      what: 'a hundred keys from a later version',
       bytes: maps(1, () => rotated(0).concat(rotated(1))),
       isRead: true,
     },
@@ -154,7 +154,7 @@ describe('names in maps', () => {
   })
 })
 
-describe('a message is refused', () => {
+describe('a message is rejected', () => {
   const change = (path: string, value: unknown): Uint8Array => {
     const map = unpackValue(encodeMessage(FULL).subarray(1)) as Record<string, unknown>
     const steps = path.split('.')
@@ -168,29 +168,29 @@ describe('a message is refused', () => {
   })
   test.each([
     { name: 'an unknown type', path: 't', value: 6 },
-    { name: 'a type that is no number', path: 't', value: 'ping' },
+    { name: 'a non-numeric type', path: 't', value: 'ping' },
     { name: 'a negative number', path: 'n', value: -1 },
-    { name: 'a digest that is no list', path: 'd', value: { length: 1 } },
-    { name: 'a key that is no number', path: 'd.0.0', value: 'short' },
+    { name: 'a digest that is not a list', path: 'd', value: { length: 1 } },
+    { name: 'a non-numeric key', path: 'd.0.0', value: 'short' },
     { name: 'a key out of range', path: 'd.0.0', value: 58 ** 8 },
     { name: 'an incarnation beyond the limit', path: 'd.0.1', value: 2 ** 49 },
-    { name: 'an incarnation that is no whole number', path: 'd.0.1', value: 1.5 },
+    { name: 'a non-integer incarnation', path: 'd.0.1', value: 1.5 },
     { name: 'an unknown status', path: 'd.0.3', value: 4 },
     { name: 'evidence beyond 32 bits', path: 'd.0.4', value: 2 ** 32 },
     { name: 'a digest that is too long', path: 'd', value: Array.from({ length: 1025 }, () => []) },
     { name: 'a signature that is too short', path: 'f.0.1', value: new Uint8Array(63) },
-    { name: 'a record that is no bytes', path: 'f.0.0', value: 'text' },
-    { name: 'reports that are no bytes', path: 'r', value: [1, 2] },
+    { name: 'a non-binary record', path: 'f.0.0', value: 'text' },
+    { name: 'non-binary reports', path: 'r', value: [1, 2] },
     { name: 'reports without end', path: 'r', value: new Uint8Array(65_537) },
-    { name: 'a digest that does not say whether it is complete', path: 'c', value: 1 },
-    { name: 'wants that are no list', path: 'w', value: 5 },
+    { name: 'a digest without the complete flag', path: 'c', value: 1 },
+    { name: 'wants that are not a list', path: 'w', value: 5 },
     { name: 'a negative age', path: 'u.0.4', value: -1 },
-    { name: 'an age that is no number', path: 'u.0.4', value: Number.NaN },
-    { name: 'a rumour of life', path: 'u.0.2', value: 0 },
+    { name: 'a non-numeric age', path: 'u.0.4', value: Number.NaN },
+    { name: 'a status update with status alive', path: 'u.0.2', value: 0 },
     { name: 'death without a reason', path: 'u.0.3', value: 0 },
-    { name: 'an accused that is no peer id', path: 'u.0.5', value: 'x'.repeat(52) },
+    { name: 'an invalid accused id', path: 'u.0.5', value: 'x'.repeat(52) },
     { name: 'too many accusations', path: 'u.0.6', value: Array.from({ length: 9 }, () => []) },
-    { name: 'an accuser that is no peer id', path: 'u.0.6.0.0', value: 'QmNotEd25519' },
+    { name: 'an invalid accuser id', path: 'u.0.6.0.0', value: 'QmNotEd25519' },
     { name: 'an unknown kind of accusation', path: 'u.0.6.0.3', value: 2 },
   ])('$name', ({ path, value }) => {
     expect(decodeMessage(change(path, value))).toEqual({ ok: false, reason: 'malformed' })
@@ -201,9 +201,9 @@ describe('a message is refused', () => {
     { name: 'another version', hex: '0180', reason: 'version' },
     { name: 'no map', hex: '0290', reason: 'malformed' },
     { name: 'bytes after the end', hex: '0281a17405c0', reason: 'malformed' },
-    { name: 'an array that announces 2^25 items', hex: '02dd02000000', reason: 'malformed' },
-    { name: 'a map that announces 2^32 - 1 pairs', hex: '02dfffffffff', reason: 'malformed' },
-    { name: 'a text longer than the message', hex: '02dbffffffff61', reason: 'malformed' },
+    { name: 'an array that declares 2^25 items', hex: '02dd02000000', reason: 'malformed' },
+    { name: 'a map that declares 2^32 - 1 pairs', hex: '02dfffffffff', reason: 'malformed' },
+    { name: 'a string longer than the message', hex: '02dbffffffff61', reason: 'malformed' },
     { name: 'nesting without end', hex: `02${'91'.repeat(500)}c0`, reason: 'malformed' },
     { name: 'an extension type', hex: '02d40000', reason: 'malformed' },
   ])('$name', ({ hex, reason }) => {
@@ -211,12 +211,12 @@ describe('a message is refused', () => {
   })
 })
 
-test('an unknown field is no fault', () => {
+test('an unknown field is ignored', () => {
   const bytes = Buffer.concat([Buffer.from([PROTOCOL_VERSION]), packValue({ t: 4, n: 1, later: ['more'] })])
   expect(decodeMessage(bytes)).toEqual({ ok: true, message: { type: 'nack', seq: 1 } })
 })
 
-test('mutated messages never throw, and what is accepted can be said again', () => {
+test('mutated messages never throw, and accepted ones can be re-encoded', () => {
   const originals = golden.map(({ message }) => encodeMessage(message))
   const mutation = fc.record({
     original: fc.constantFrom(...originals),
@@ -236,7 +236,7 @@ test('mutated messages never throw, and what is accepted can be said again', () 
 })
 
 describe('frames', () => {
-  test('however the stream is cut, the same frames come out', () => {
+  test('the frames are the same however the stream is split', () => {
     fc.assert(
       fc.property(fc.array(fc.uint8Array({ maxLength: 40 })), fc.integer({ min: 1, max: 17 }), (bodies, step) => {
         const stream = Buffer.concat(bodies.map(encodeFrame))
@@ -249,7 +249,7 @@ describe('frames', () => {
     )
   })
 
-  test('a frame beyond the bound is refused by its header alone', () => {
+  test('an oversized frame is rejected by its header alone', () => {
     const decoder = new FrameDecoder(40)
     expect(decoder.push(encodeFrame(new Uint8Array(40)))).toHaveLength(1)
     expect(decoder.push(Buffer.from('00000029', 'hex'))).toBeUndefined()

@@ -1,4 +1,4 @@
-/** The graph of neighbours: everybody draws the same one, it holds together, and a change moves few edges. */
+/** The overlay graph: identical on all nodes, connected, and stable under membership changes. */
 import { describe, expect, test } from 'vitest'
 import { Overlay, placesOf, ringNeighbours, type PlacedMember } from '../../../gossip/members/overlay.ts'
 import { seededRandom } from './fixtures.ts'
@@ -34,7 +34,7 @@ function depthFrom(graph: Map<string, ReadonlySet<string>>, start: string): numb
 }
 
 describe('the rings', () => {
-  test.each([65, 100, 300, 1_000])('link %i members: symmetric, of bounded degree, connected in few hops', (count) => {
+  test.each([65, 100, 300, 1_000])('connect %i members symmetrically, with limited degree and few hops', (count) => {
     const graph = graphOf(members(count))
     for (const [id, others] of graph) {
       expect(others.has(id)).toBe(false)
@@ -45,7 +45,7 @@ describe('the rings', () => {
     for (const start of ['member-0', `member-${count - 1}`]) expect(depthFrom(graph, start)).toBeLessThanOrEqual(4)
   })
 
-  test('hold together when a third of the members is gone at once, before anybody has noticed', () => {
+  test('stay connected when a third of the members fail undetected', () => {
     const graph = graphOf(members(1_000))
     const random = seededRandom(5)
     for (const id of graph.keys()) if (random() < 1 / 3) graph.delete(id)
@@ -53,7 +53,7 @@ describe('the rings', () => {
     expect(depthFrom(living, [...living.keys()][0]!)).toBeLessThan(6)
   })
 
-  test('change two edges per ring, seen from both ends, when one joins', () => {
+  test('change two edges per ring on a join, as seen from both ends', () => {
     const before = members(300)
     const [newcomer] = members(1, 'newcomer')
     const old = edgesOf(graphOf(before))
@@ -66,8 +66,8 @@ describe('the rings', () => {
   })
 })
 
-describe('an overlay kept up to date', () => {
-  test('is the one drawn anew, through any joins and departures', () => {
+describe('an incrementally updated overlay', () => {
+  test('matches a rebuilt one after any joins and leaves', () => {
     const random = seededRandom(7)
     const pool = members(400)
     const self = pool[0]!
@@ -91,7 +91,7 @@ describe('an overlay kept up to date', () => {
     }
   })
 
-  test('is the same list until it changes', () => {
+  test('returns the same array until it changes', () => {
     const others: PlacedMember[] = []
     const overlay = new Overlay('self', others, CONFIG)
     for (const member of members(500)) {
@@ -106,8 +106,8 @@ describe('an overlay kept up to date', () => {
   })
 
   test.each([
-    { name: 'up to the limit everybody', count: 63, neighbours: 63 },
-    { name: 'above it a few', count: 64, neighbours: 32 },
+    { name: 'full mesh up to the limit', count: 63, neighbours: 63 },
+    { name: 'few neighbors above the limit', count: 64, neighbours: 32 },
   ])('$name', ({ count, neighbours }) => {
     const others = members(count)
     const overlay = new Overlay('self', others, CONFIG)

@@ -1,4 +1,4 @@
-/** Records that are a node's own and not from this life, and rumours about the node: what it does about them. */
+/** How a node reacts to records with its own id that it did not create in this run. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { readRecord } from '../../../gossip/members/member-record.ts'
@@ -36,12 +36,12 @@ function meet(nowMs: number): boolean {
   return own.state.record.incarnation > incarnation
 }
 
-describe('a record of our own that is not from this life', () => {
-  test('is jumped past', () => {
+describe("a record with this node's id from another run", () => {
+  test('is superseded by a higher incarnation', () => {
     expect([meet(0), changed, own.state.record.incarnation, stallDetector.isWitness(0)]).toEqual([true, 1, 102, true])
   })
 
-  test('makes us doubt when three came at once, and then one in five seconds: somebody else lives under our identity', () => {
+  test('is reported as a duplicate node id after three jumps, and further jumps are limited to one per 5 s', () => {
     expect([meet(0), meet(0), meet(0), twins.length]).toEqual([true, true, true, 0])
     expect([meet(0), meet(0), stallDetector.isWitness(0)]).toEqual([false, false, false])
     expect(twins).toEqual(['10.1.0.1:7600'])

@@ -3,7 +3,7 @@ import { requestsOf, sourceCode, sourceName } from '../../../gossip/members/load
 
 const FIGURES = { inFlight: 7.25, rate: 123_456, responseMs: 0.35, precision: 400 }
 
-it('request figures travel in the tail of a report of flows', () => {
+it('request metrics are encoded in the tail of a flow report', () => {
   const { kind, tail } = sourceCode('flows', FIGURES)
   const read = requestsOf(kind, tail)!
   expect(sourceName(kind, tail)).toBe('flows')
@@ -16,7 +16,7 @@ it.each([Number.NaN, -1, Infinity])('%d is sent as a finite number', (value) => 
   expect(Object.values(requestsOf(kind, tail)!).every((one) => Number.isFinite(one) && one >= 0)).toBe(true)
 })
 
-it('a short tail, or the name of a source, is not read as figures', () => {
+it('a short tail or a source name is not parsed as request metrics', () => {
   const named = sourceCode('a long name')
   expect(requestsOf(named.kind, named.tail)).toBeUndefined()
   expect(requestsOf(sourceCode('flows', FIGURES).kind, new Uint8Array(6))).toBeUndefined()

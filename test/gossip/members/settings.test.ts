@@ -1,4 +1,4 @@
-/** Settings of the whole cluster: which of them are kept, who wins, and how fast everybody knows. */
+/** Cluster-wide settings: validation, conflict resolution and propagation time. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import { verifySignature, type Signer } from '../../../gossip/members/identity.ts'
 import { decodeMessage, encodeMessage, EMPTY_DELTA } from '../../../gossip/members/messages.ts'
@@ -12,7 +12,7 @@ import { MemoryHosts, type MemoryHost } from '../links/memory-hosts.ts'
 const bytesOf = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text))
 const DOMAIN = Buffer.from('dpr-gossip-setting-1\0')
 
-describe('which one counts', () => {
+describe('conflict resolution', () => {
   let [a, b]: [Signer, Signer] = [undefined as never, undefined as never]
   beforeEach(async () => {
     ;[a, b] = [await signerOf(0), await signerOf(1)]
@@ -25,7 +25,7 @@ describe('which one counts', () => {
     return { bytes, signature: signer.sign(Buffer.concat([DOMAIN, bytes])) }
   }
 
-  test('the latest, then the greater id, then the greater bytes: in any order the same', () => {
+  test('the higher version, then writer id, then bytes wins in any arrival order', () => {
     const writings = [
       signed(a, { v: 1 }),
       signed(b, { v: 2, x: bytesOf('p') }),
@@ -43,7 +43,7 @@ describe('which one counts', () => {
     expect([...results][0]).toMatch(a.id > b.id ? /^q / : /^r /)
   })
 
-  test('a writer goes above what it knows', () => {
+  test('a writer increments the known version', () => {
     const [one, other] = [book(a), book(b)]
     one.write('policy', bytesOf('first'), 1, 2)
     expect(other.hear(one.all()[0]!.signed, 5)).toBe('news')
@@ -56,12 +56,12 @@ describe('which one counts', () => {
   test.each<[string, (one: SignedSetting) => SignedSetting]>([
     ['no MessagePack', () => sealed(bytesOf('??'))],
     ['a version of 0', () => signed(a, { v: 0 })],
-    ['a version beyond the bound', () => signed(a, { v: 2 ** 49 })],
+    ['a version over the limit', () => signed(a, { v: 2 ** 49 })],
     ['a value that is too long', () => signed(a, { x: new Uint8Array(SETTING_VALUE_BYTES_MAX + 1) })],
-    ['a value that is no bytes', () => signed(a, { x: 'text' })],
-    ['a name that is none', () => signed(a, { n: 'Policy\n' })],
-    ['a writer that is none', () => signed(a, { w: 'somebody' })],
-  ])('%s is refused', (_name, spoil) => {
+    ['a non-binary value', () => signed(a, { x: 'text' })],
+    ['an invalid name', () => signed(a, { n: 'Policy\n' })],
+    ['an invalid writer id', () => signed(a, { w: 'somebody' })],
+  ])('%s is rejected', (_name, spoil) => {
     const held = book(b)
     expect(held.hear(spoil(signed(a, {})), 0)).toBe('refused')
     expect([held.all(), held.hash]).toEqual([[], 0])
@@ -76,16 +76,16 @@ describe('which one counts', () => {
     expect([held.all(), held.hash]).toEqual([[], 0])
   })
 
-  describe('of a writer who may no longer be a member', () => {
+  describe('from a writer that is no longer allowed', () => {
     const expelled = new Set<string>()
     const strict = (): Settings => new Settings(b, verifySignature, (id) => !expelled.has(id))
     beforeEach(() => expelled.clear())
 
     test.each([
       ['that was counted', 7, 8],
-      ['that nobody can exceed', 2 ** 48, 1.8e12],
-      ['that hardly anybody can', 2 ** 48 - 1, 1.8e12],
-    ])('a version %s holds until somebody else writes', (_name, version, next) => {
+      ['at the maximum', 2 ** 48, 1.8e12],
+      ['just below the maximum', 2 ** 48 - 1, 1.8e12],
+    ])('a version %s stays until an allowed member writes', (_name, version, next) => {
       const held = strict()
       const last = signed(a, { v: version, x: bytesOf('last') })
       held.hear(last, 0)
@@ -96,7 +96,7 @@ describe('which one counts', () => {
       expect(held.write('policy', bytesOf('again'), 0, 1.9e12).version).toBe(next + 1)
     })
 
-    test('what a member wrote before comes back from whoever kept it', () => {
+    test("an allowed member's earlier value is restored from any peer that kept it", () => {
       const held = strict()
       held.hear(signed(a, { v: 9 }), 0)
       const kept = signed(b, { v: 3, x: bytesOf('kept') })
@@ -105,7 +105,7 @@ describe('which one counts', () => {
       expect([held.hear(kept, 0), valueOf(held)]).toEqual(['news', 'kept'])
     })
 
-    test('names that it took are free', () => {
+    test('the setting names that it used can be reclaimed', () => {
       const held = strict()
       for (let i = 0; i < 6; i++) held.hear(signed(a, { n: `later-${i}` }), 0)
       expelled.add(a.id)
@@ -114,7 +114,7 @@ describe('which one counts', () => {
     })
   })
 
-  test('a version that nobody can exceed is refused with the name of its writer', () => {
+  test('a write over the maximum version fails and names the previous writer', () => {
     const held = book(b)
     held.hear(signed(a, { v: 2 ** 48 }), 0)
     expect(() => held.write('policy', bytesOf('x'), 0, 0)).toThrow(
@@ -126,7 +126,7 @@ describe('which one counts', () => {
     return { bytes, signature: a.sign(Buffer.concat([DOMAIN, bytes])) }
   }
 
-  test('names of later versions are kept, so many, and never crowd out ours', () => {
+  test('unknown setting names are kept up to a limit and never evict known ones', () => {
     const held = book(b)
     const verdicts = Array.from({ length: 10 }, (_, i) => held.hear(signed(a, { n: `later-${i}` }), 0))
     expect(verdicts).toEqual([
@@ -136,7 +136,7 @@ describe('which one counts', () => {
     expect(held.hear(signed(a, {}), 0)).toBe('news')
   })
 
-  test('whoever writes one after the other is heard ten times a second; others have their turn, the last one comes', () => {
+  test('updates are limited to ten per second and name, and the last one always arrives', () => {
     const held = book(b)
     const verdicts = { news: 0, limited: 0 }
     let version = 0
@@ -154,32 +154,28 @@ describe('which one counts', () => {
     expect(held.write('policy', bytesOf('mine'), 10_500, 0).version, 'our own are not counted').toBe(version + 1)
   })
 
-  test('what is too long is not written', () => {
+  test('an oversized value is not written', () => {
     expect(() => book(a).write('policy', new Uint8Array(SETTING_VALUE_BYTES_MAX + 1), 0, 0)).toThrow(
       'cannot be written',
     )
   })
 
-  test(
-    'fifty thousand mutations on the wire end in a message or a reason, and never in another value',
-    { tags: 'long' },
-    () => {
-      const random = seededRandom(7)
-      const setting = signed(a, {})
-      const frame = encodeMessage({ type: 'push', delta: EMPTY_DELTA, wants: [], settings: [setting] })
-      const mutations = Object.values(BYTE_MUTATIONS)
-      let heard = 0
-      for (let i = 0; i < 50_000; i++) {
-        const verdict = decodeMessage(mutations[i % mutations.length]!(frame, random, [frame]))
-        if (!verdict.ok || verdict.message.type !== 'push') continue
-        const held = book(b)
-        for (const one of verdict.message.settings ?? []) held.hear(one, 0)
-        heard++
-        if (held.all().length > 0) expect(valueOf(held)).toBe('x')
-      }
-      expect(heard).toBeGreaterThan(1_000)
-    },
-  )
+  test('50,000 mutated messages are decoded or rejected, and never change a value', { tags: 'long' }, () => {
+    const random = seededRandom(7)
+    const setting = signed(a, {})
+    const frame = encodeMessage({ type: 'push', delta: EMPTY_DELTA, wants: [], settings: [setting] })
+    const mutations = Object.values(BYTE_MUTATIONS)
+    let heard = 0
+    for (let i = 0; i < 50_000; i++) {
+      const verdict = decodeMessage(mutations[i % mutations.length]!(frame, random, [frame]))
+      if (!verdict.ok || verdict.message.type !== 'push') continue
+      const held = book(b)
+      for (const one of verdict.message.settings ?? []) held.hear(one, 0)
+      heard++
+      if (held.all().length > 0) expect(valueOf(held)).toBe('x')
+    }
+    expect(heard).toBeGreaterThan(1_000)
+  })
 })
 
 describe('in a cluster', () => {
@@ -191,7 +187,7 @@ describe('in a cluster', () => {
     host.peer.writeSetting('policy', bytesOf(value), hosts.clock.now())
   const allHold = (all: readonly MemoryHost[], value: string): boolean => all.every((host) => valueAt(host) === value)
 
-  test('everybody knows at once; a newcomer with its first exchange', async () => {
+  test('all members get a setting immediately, and a new member with its first exchange', async () => {
     const all = await hosts.startAll(5)
     hosts.clock.pass(3_000)
     write(all[2]!, 'ring')
@@ -203,7 +199,7 @@ describe('in a cluster', () => {
     hosts.clock.until('known', () => allHold([...all, newcomer], 'local'), 1_000)
   })
 
-  test('what was written on two sides of a partition becomes one value after it', async () => {
+  test('writes on both sides of a partition converge after it heals', async () => {
     const all = await hosts.startAll(6)
     hosts.clock.pass(3_000)
     const [left, right] = [all.slice(0, 3), all.slice(3)]
@@ -219,7 +215,7 @@ describe('in a cluster', () => {
     hosts.clock.until('one value', () => allHold(all, 'left 2'), 10_000)
   })
 
-  test('with equal versions one side wins, the same everywhere', async () => {
+  test('with equal versions, the same side wins on all nodes', async () => {
     const all = await hosts.startAll(4)
     hosts.clock.pass(3_000)
     hosts.cut(all.slice(0, 2), all.slice(2))

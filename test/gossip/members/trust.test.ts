@@ -1,7 +1,4 @@
-/**
- * Trust between members, and who may say what: keys, signatures, replays, accusations, and versions of oneself that one never
- * made.
- */
+/** Gossip security: keys, signatures, replays, accusations and forged claims about a node. */
 import { beforeAll, describe, expect, test } from 'vitest'
 import {
   AccuserLimits,
@@ -68,16 +65,16 @@ function codeOf(act: () => unknown): string | undefined {
 }
 
 describe('identity', () => {
-  test('survives the disk', async () => {
+  test('round-trips through its stored form', async () => {
     const bytes = await generateIdentity()
     expect(bytes).toHaveLength(68)
     expect(createSigner(bytes).id).toBe(parseIdentity(Buffer.from(bytes)).id)
     expect(createSigner(bytes).id).toMatch(/^12D3KooW/)
   })
-  test('garbage is refused by name', () => {
+  test('invalid bytes are rejected with an error code', () => {
     expect(codeOf(() => parseIdentity(Buffer.from('nonsense')))).toBe('E_GOSSIP_IDENTITY')
   })
-  test('an id is enough to check a signature, and only the right one', () => {
+  test('a signature verifies with the id of its signer and no other', () => {
     const bytes = Buffer.from('words')
     expect(verifySignature(a.id, bytes, a.sign(bytes))).toBe(true)
     expect(verifySignature(b.id, bytes, a.sign(bytes))).toBe(false)
@@ -88,7 +85,7 @@ describe('identity', () => {
 })
 
 describe('cluster key', () => {
-  test('what is generated is accepted, with any line end', () => {
+  test('a generated key is accepted with any line ending', () => {
     const key = generateClusterKey()
     expect(Buffer.from(parseClusterKey(key)).toString()).toBe(key.trim())
     expect(parseClusterKey(Buffer.from(key.replaceAll('\n', '\r\n')))).toEqual(parseClusterKey(key))
@@ -101,14 +98,14 @@ describe('cluster key', () => {
     { name: 'a truncated key', text: `/key/swarm/psk/1.0.0/\n/base16/\n${'a'.repeat(63)}`, says: '63 digits' },
     { name: 'a wrong digit', text: `/key/swarm/psk/1.0.0/\n/base16/\n${'g'.repeat(64)}`, says: 'hexadecimal' },
     { name: 'two keys', text: `/key/swarm/psk/1.0.0/\n/base16/\n${'a'.repeat(64)}\nmore`, says: 'three lines' },
-  ])('$name is refused precisely', ({ text, says }) => {
+  ])('$name is rejected with a specific message', ({ text, says }) => {
     expect(() => parseClusterKey(text)).toThrow(says)
     expect(codeOf(() => parseClusterKey(text))).toBe('E_GOSSIP_CLUSTER_KEY')
   })
 })
 
 test.each(['10.1.0.2', '10.1.0.2:0', '10.1.0.256:7600', 'host:7600', '10.1.0.2:7600:1', ''])(
-  'seed %j is refused',
+  'seed %j is rejected',
   (text) => {
     expect(codeOf(() => parseSeed(text))).toBe('E_GOSSIP_SEED')
   },
@@ -117,25 +114,25 @@ test.each(['10.1.0.2', '10.1.0.2:0', '10.1.0.256:7600', 'host:7600', '10.1.0.2:7
 describe('configuration', () => {
   test.each([
     { name: 'no number', config: { probeTimeoutMs: Number.NaN } },
-    { name: 'no time at all', config: { probeTimeoutMs: 0 } },
+    { name: 'a zero duration', config: { probeTimeoutMs: 0 } },
     { name: 'no time for indirect probes', config: { probeTimeoutMs: 150 } },
     { name: 'no time to refute', config: { suspicionMinMs: 300 } },
     { name: 'more accusers than are kept', config: { accusersWanted: 5 } },
     { name: 'half a helper', config: { indirectProbes: 1.5 } },
-    { name: 'nobody hears of news', config: { urgentFanout: 0 } },
-    { name: 'nobody passes news on', config: { forwardFanout: 0 } },
-    { name: 'more rings than there are', config: { overlayRings: 17 } },
-    { name: 'a digest that nobody reads', config: { digestEntriesMax: 1_025 } },
-    { name: 'no room for a report', config: { reportBytesMax: 10 } },
-    { name: 'quiet for longer than remembered', config: { forgetAfterMs: 1_000 } },
-  ])('refuses $name', ({ config }) => {
+    { name: 'a zero urgent fanout', config: { urgentFanout: 0 } },
+    { name: 'a zero forward fanout', config: { forwardFanout: 0 } },
+    { name: 'too many rings', config: { overlayRings: 17 } },
+    { name: 'an oversized digest', config: { digestEntriesMax: 1_025 } },
+    { name: 'no space for a load report', config: { reportBytesMax: 10 } },
+    { name: 'a quiet period longer than the retention time', config: { forgetAfterMs: 1_000 } },
+  ])('rejects $name', ({ config }) => {
     expect(codeOf(() => lanConfig(config))).toBe('E_GOSSIP_CONFIG')
   })
 
   test.each([
     { name: 'lan', preset: lanConfig },
     { name: 'wan', preset: wanConfig },
-  ])('$name: is frozen, and changes go over it', ({ preset }) => {
+  ])('$name: is frozen and accepts overrides', ({ preset }) => {
     expect(Object.isFrozen(preset())).toBe(true)
     expect(preset({ indirectProbes: 5 }).indirectProbes).toBe(5)
   })
@@ -155,7 +152,7 @@ describe('member records', () => {
   const admit = (table: MemberTable, parsed: ParsedRecord, signer: Signer): string =>
     table.admit(parsed, signRecord(parsed, signer), 0).change
 
-  test('what the owner signed is accepted, and only news of it', () => {
+  test('a record signed by its owner is accepted only if it is newer', () => {
     const table = tableOf(10)
     expect(admit(table, parsedRecord(a), a)).toBe('new')
     expect(admit(table, parsedRecord(a, { name: 'same version' }), a)).toBe('none')
@@ -165,7 +162,7 @@ describe('member records', () => {
     expect(admit(table, parsedRecord(a, { version: 9 }), a), 'a replay of another life').toBe('none')
   })
 
-  test('nobody speaks for another', () => {
+  test('a record signed by another member is rejected', () => {
     const table = tableOf(10)
     expect(admit(table, parsedRecord(a), b)).toBe('refused')
     expect(admit(table, parsedRecord(a), a)).toBe('new')
@@ -173,7 +170,7 @@ describe('member records', () => {
     expect(table.get(a.id)?.record.name).toBe('h')
   })
 
-  test('one flipped bit is noticed', () => {
+  test('one flipped bit is detected', () => {
     const signed = signRecord(parsedRecord(a), a)
     for (const at of [0, 20, signed.bytes.length - 1]) {
       const bytes = Buffer.from(signed.bytes)
@@ -191,13 +188,13 @@ describe('member records', () => {
     expect(verified).toBe(1)
   })
 
-  test('members beyond the bound are not admitted', () => {
+  test('members over the limit are rejected', () => {
     const table = tableOf(2)
     expect(admit(table, parsedRecord(a), a)).toBe('new')
     expect(admit(table, parsedRecord(b), b)).toBe('refused')
   })
 
-  test('a field of a later version survives the relay', () => {
+  test('a field from a later version is relayed intact', () => {
     const map = { ...(unpackValue(signRecord(parsedRecord(b), b).bytes) as object), restarting: { untilMs: 5 } }
     const bytes = packValue(map)
     const signature = b.sign(Buffer.concat([Buffer.from('dpr-gossip-facts-1\0'), bytes]))
@@ -218,12 +215,12 @@ describe('member records', () => {
     { name: '-h1', called: undefined },
     { name: '$(id)', called: undefined },
     { name: '12D3KooWJWoaqZhDaoEFshF7Rh1bpY9ohihFhzcW6d69Lr2NASuq', called: undefined },
-  ])('a member that calls itself $name is one, called $called (undefined: by its id)', ({ name, called }) => {
+  ])('a member named $name is accepted and displayed as $called (undefined: by its id)', ({ name, called }) => {
     const verdict = parseRecord(signRecord(parsedRecord(a, { name }), a).bytes)
     expect(verdict.ok && verdict.parsed.record.name).toBe(called ?? a.id)
   })
 
-  test('what a member says of its network and program is one word each', () => {
+  test('segment names and software versions are escaped to one word', () => {
     const own = parsedRecord(a)
     const attachments = [{ ...own.record.attachments[0]!, segment: 'lan  alive' }]
     const said = { ...own, record: { ...own.record, attachments, software: '0.1.0\u00a0(this node)' } }
@@ -233,14 +230,14 @@ describe('member records', () => {
     expect(record?.software).toBe(String.raw`0.1.0\u00a0(this\u0020node)`)
   })
 
-  test('says what its member can tell by DNS', () => {
+  test('carry DNS update tasks', () => {
     const names = [{ task: 'hook', works: false }]
     const parsed = parsedRecord(a)
     const { bytes } = signRecord({ ...parsed, record: { ...parsed.record, names } }, a)
     expect(parseRecord(bytes)).toMatchObject({ parsed: { record: { names } } })
   })
 
-  test('has published addresses of both families, and those of IPv6 apart on the wire', () => {
+  test('carry IPv4 and IPv6 VIPs, with IPv6 in a separate wire field', () => {
     const ipv6 = ['2001:db8::1', '2001:db8:0:1::', 'fd00:1:2:3:4:5:6:7']
     const lists = { homes: [ipv6[0]!, '10.1.0.101'], accepts: ['10.1.0.101', ...ipv6] }
     const announces = ipv6.map((address) => ({ address, epoch: VERSION_MAX }))
@@ -252,7 +249,7 @@ describe('member records', () => {
     expect(unpackValue(bytes)).toMatchObject({ homes: ['10.1.0.101'], accepts: ['10.1.0.101'], announces: [] })
   })
 
-  describe('services without a server at single addresses', () => {
+  describe('services that are unavailable on some VIPs', () => {
     const accepts = [
       '2001:db8::1',
       '10.1.0.101',
@@ -265,7 +262,7 @@ describe('member records', () => {
       return signRecord({ ...parsed, record: { ...parsed.record, accepts, unserved } }, a).bytes
     }
 
-    test.each([[[]], [['10.1.0.101', '10.2.0.199', '2001:db8::2']]])('are said: %j', (addresses) => {
+    test.each([[[]], [['10.1.0.101', '10.2.0.199', '2001:db8::2']]])('round-trip: %j', (addresses) => {
       const verdict = parseRecord(signedWith([{ ...service, addresses }]))
       expect(verdict).toMatchObject({ parsed: { record: { unserved: [{ ...service, addresses }] } } })
     })
@@ -279,13 +276,13 @@ describe('member records', () => {
         name: 'too many services',
         unserved: Array.from({ length: 17 }, () => ({ ...service, at: new Uint8Array(1) })),
       },
-    ])('$name is refused', ({ unserved }) => {
+    ])('$name is rejected', ({ unserved }) => {
       const map = unpackValue(signedWith([])) as object
       expect(parseRecord(packValue({ ...map, unserved }))).toEqual({ ok: false, reason: 'facts: unserved' })
     })
   })
 
-  test('names anycast addresses where versions without them do not look: these would claim them', () => {
+  test('hide anycast VIPs from older versions, which would claim them', () => {
     const anycast = ['10.1.0.110', '2001:db8::110'].map((address) => ({ address, announced: true }))
     const homes = ['10.1.0.101', '2001:db8::101', ...anycast.map(({ address }) => address)]
     const parsed = parsedRecord(a)
@@ -299,16 +296,16 @@ describe('member records', () => {
     { name: 'texts', ipv6: { homes: ['::1'], announces: [], accepts: [] } },
     { name: 'part of an address', ipv6: apart({ homes: 17 }) },
     { name: 'epoch 0', ipv6: apart({ announces: 24 }) },
-    { name: 'more than fit beside those of IPv4', ipv6: apart({ homes: 256 * 16 }) },
-    { name: 'more than a cluster has', ipv6: apart({ accepts: 1_025 * 16 }) },
-  ])('IPv6 addresses: $name is refused', ({ ipv6 }) => {
+    { name: 'more than fit alongside the IPv4 addresses', ipv6: apart({ homes: 256 * 16 }) },
+    { name: 'more than the cluster limit', ipv6: apart({ accepts: 1_025 * 16 }) },
+  ])('IPv6 addresses: $name is rejected', ({ ipv6 }) => {
     const record = { ...parsedRecord(a).record, homes: ['10.1.0.101'] }
     const map = unpackValue(signRecord({ record, version: 1, left: false }, a).bytes) as object
     expect(parseRecord(packValue({ ...map, ipv6 }))).toEqual({ ok: false, reason: 'facts: ipv6' })
     expect(parseRecord(packValue({ ...map, ipv6: apart({}) })).ok).toBe(true)
   })
 
-  test('source addresses of both families arrive as they were signed', () => {
+  test('IPv4 and IPv6 source addresses round-trip', () => {
     const record = { ...parsedRecord(a).record, sourceAddresses: ['2001:db8::aa', '10.1.0.22'] }
     const { bytes } = signRecord({ record, version: 1, left: false }, a)
     expect(parseRecord(bytes)).toMatchObject({ ok: true, parsed: { record } })
@@ -344,7 +341,7 @@ describe('member records', () => {
     { field: 'names', value: [{ task: 't'.repeat(65), works: true }] },
     { field: 'names', value: Array.from({ length: 9 }, () => ({ task: 'hook', works: true })) },
     { field: 'configured', value: Object.fromEntries(Array.from({ length: 17 }, (_, i) => [`k${i}`, 'v'])) },
-  ])('$field $value is refused', ({ field, value }) => {
+  ])('$field $value is rejected', ({ field, value }) => {
     const map = { ...(unpackValue(signRecord(parsedRecord(a), a).bytes) as object), [field]: value }
     expect(parseRecord(packValue(map))).toEqual({ ok: false, reason: `facts: ${field}` })
   })
@@ -353,7 +350,7 @@ describe('member records', () => {
 test.each([
   { family: 'IPv4', address: (i: number) => `210.111.${100 + (i >> 7)}.${100 + (i & 127)}` },
   { family: 'IPv6', address: (i: number) => `2001:db8:1111:1111:1111:1111:1111:${(4_096 + i).toString(16)}` },
-])('a record with as much of everything as is allowed can be said: $family', ({ address: addressOf }) => {
+])('a record with all lists at their limits is valid: $family', ({ address: addressOf }) => {
   const addresses = (count: number) => Array.from({ length: count }, (_, i) => addressOf(i))
   const full = {
     ...parsedRecord(a).record,
@@ -391,7 +388,7 @@ describe('accusations', () => {
   const against = (accuser: Signer, kind: 'silent' | 'refused' = 'silent', nowMs = 0): Accusation =>
     accuse({ id: c.id, incarnation: 1 }, 1, kind, nowMs, accuser)
 
-  test('count only with the accuser’s signature over every field', () => {
+  test("are valid only with the accuser's signature over every field", () => {
     const genuine = against(a)
     expect(isGenuine(genuine, verifySignature)).toBe(true)
     const changes: Partial<Accusation>[] = [
@@ -405,7 +402,7 @@ describe('accusations', () => {
     for (const change of changes) expect(isGenuine({ ...genuine, ...change }, verifySignature)).toBe(false)
   })
 
-  test('end as the same few in any order', async () => {
+  test('converge to the same set in any arrival order', async () => {
     const many = await Promise.all([3, 4, 5, 6, 7, 8].map(async (i) => against(await signerOf(i))))
     const gather = (accusations: Accusation[]): Accusation[] =>
       accusations.reduce<Accusation[]>((kept, accusation) => withAccusation(kept, accusation) ?? kept, [])
@@ -417,7 +414,7 @@ describe('accusations', () => {
     expect(evidenceOf(kept.slice(1), 9)).not.toBe(evidenceOf(kept, 9))
   })
 
-  test('are the same evidence, whoever made them, once there are enough', () => {
+  test('have the same evidence hash once there are enough, regardless of the accusers', () => {
     const [one, two, refusal] = [against(a), against(b), against(c, 'refused')]
     expect(evidenceOf([one], 2)).not.toBe(evidenceOf([two], 2))
     expect(evidenceOf([one, two], 2)).toBe(evidenceOf([two, against(c)], 2))
@@ -425,13 +422,13 @@ describe('accusations', () => {
     expect(evidenceOf([refusal, against(a, 'refused')], 2)).toBe(evidenceOf([refusal, against(b, 'refused'), one], 2))
   })
 
-  test('proof of refusal replaces mere silence, not the other way round', () => {
+  test('of kind refused replace those of kind silent, but not the reverse', () => {
     const proof = withAccusation([against(a)], against(a, 'refused'))
     expect(proof?.map((accusation) => accusation.kind)).toEqual(['refused'])
     expect(withAccusation(proof!, against(a))).toBeUndefined()
   })
 
-  test('are limited per accuser and second, and replays are refused', () => {
+  test('are rate-limited per accuser, and replays are rejected', () => {
     const limits = new AccuserLimits(2)
     expect([0, 1, 2].map(() => limits.admit(against(a, 'silent', 100_000), 500))).toEqual([
       'admitted',
@@ -457,7 +454,7 @@ function coreOf(signer: Signer, index = 0, verify: Verifier = verifySignature): 
   })
 }
 
-describe('what others say about a third', () => {
+describe('gossip about a third member', () => {
   /** Makes `a`, which knows b, c and d; `tell` says to it what others say about d. */
   async function scene(): Promise<{
     core: GossipCore
@@ -476,7 +473,7 @@ describe('what others say about a third', () => {
   const statusOf = (core: GossipCore, id: string): string | undefined =>
     core.members(1).find((member) => member.record.id === id)?.status
 
-  test('an accusation needs its accuser’s signature', async () => {
+  test("an accusation needs its accuser's signature", async () => {
     const { core, tell } = await scene()
     const d = await signerOf(3)
     const genuine = accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b)
@@ -488,7 +485,7 @@ describe('what others say about a third', () => {
     expect(statusOf(core, d.id)).toBe('suspect')
   })
 
-  test('a death that others pronounced leaves time for one probe', async () => {
+  test('a death declared by peers leaves time for one probe', async () => {
     const { core, tell } = await scene()
     const d = await signerOf(3)
     const two = [b, c].map((signer) => accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, signer))
@@ -503,7 +500,7 @@ describe('what others say about a third', () => {
     expect(nowMs).toBeLessThan(10 + 2 * lanConfig().probeDeadlineMs)
   })
 
-  test('two refusals are proof', async () => {
+  test('two refused accusations are sufficient', async () => {
     const { core, tell } = await scene()
     const d = await signerOf(3)
     const two = [b, c].map((signer) => accuse({ id: d.id, incarnation: 1 }, 1, 'refused', 0, signer))
@@ -514,7 +511,7 @@ describe('what others say about a third', () => {
   })
 })
 
-describe('a compromised member cannot make others shout', () => {
+describe('a compromised member cannot cause a broadcast storm', () => {
   /**
    * Makes `a`, which knows b, c and d, and lets `act` happen.
    * @returns also how many records it told others in the next 300 ms
@@ -538,13 +535,13 @@ describe('a compromised member cannot make others shout', () => {
     core.receive(300, b.id, { type: 'push', delta: { ...EMPTY_DELTA, ...delta }, wants: [] })
   }
 
-  test('(genuine news is passed on, to those who did not tell it)', async () => {
+  test('(control: a valid update is forwarded, except to its sender)', async () => {
     const { count } = await told((core) => push(core, { records: [signRecord(parsedRecord(b, { version: 2 }), b)] }))
     expect(count).toBe(2)
   })
 
   test.each([
-    { name: 'what is known already', record: () => signRecord(parsedRecord(b), b) },
+    { name: 'an already known update', record: () => signRecord(parsedRecord(b), b) },
     { name: 'what another signed', record: () => signRecord(parsedRecord(c, { version: 2 }), b) },
     { name: 'garbage', record: () => ({ bytes: Buffer.from('c0', 'hex'), signature: Buffer.alloc(64) }) },
   ])('with $name', async ({ record }) => {
@@ -563,19 +560,19 @@ describe('a compromised member cannot make others shout', () => {
   })
 
   test.each<[string, (d: Signer) => Partial<Extract<Message, { type: 'push' }>>]>([
-    ['a record of a third', () => records(signRecord(parsedRecord(c, { version: 2 }), b))],
-    ['a record of somebody unknown', () => records({ ...signRecord(parsedRecord(b), b), bytes: strangersRecord() })],
-    ['a record of the one it tells', () => records(signRecord(parsedRecord(a, { incarnation: 9 }), b))],
+    ['a record of a third member', () => records(signRecord(parsedRecord(c, { version: 2 }), b))],
+    ['a record of an unknown member', () => records({ ...signRecord(parsedRecord(b), b), bytes: strangersRecord() })],
+    ['a record of the recipient', () => records(signRecord(parsedRecord(a, { incarnation: 9 }), b))],
     [
-      'an accusation of a third',
+      'an accusation of a third member',
       (d) => rumours({ ...accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b), accuser: c.id }),
     ],
     [
-      'an accusation of the one it tells',
+      'an accusation of the recipient',
       () => rumours({ ...accuse({ id: a.id, incarnation: 5 }, 1, 'silent', 0, b), accuser: c.id }),
     ],
     ['a setting', () => ({ settings: [forgedSetting()] })],
-  ])('with %s that is forged: that ends its link, and one signature is checked', async (_name, lie) => {
+  ])('with %s that is forged: the sender is disconnected after one signature check', async (_name, lie) => {
     const forgers: string[] = []
     const { core } = await told((core, d) => {
       const said = lie(d)
@@ -589,7 +586,7 @@ describe('a compromised member cannot make others shout', () => {
     expect([forgers, core.counters.signaturesForged]).toEqual([[b.id], 1])
   })
 
-  test('with genuine records of its own without end: a bounded number is checked', () => {
+  test('with endless valid records of its own: signature checks are limited', () => {
     let checked = 0
     const core = coreOf(a, 0, (...args) => (checked++, verifySignature(...args)))
     const { membersMax, signaturesPerSecondMax } = lanConfig()
@@ -638,7 +635,7 @@ describe('a compromised member cannot make others shout', () => {
     expect(core.counters.accusationsForged).toBe(1)
   })
 
-  test('by doubting it a thousand times a second', async () => {
+  test('by suspecting the recipient a thousand times per second', async () => {
     const { core } = await told((core) => {
       for (let i = 0; i < 1_000; i++) {
         const stallDetector = { key: shortId(a.id), status: 'suspect', deadReason: null, ageMs: 0 } as const
@@ -688,18 +685,18 @@ function incarnationOf(core: GossipCore): number {
   return core.members(1).find((member) => member.self)!.record.incarnation
 }
 
-describe('a node that hears of itself', () => {
+describe('a node that receives gossip about itself', () => {
   test.each([
-    { name: 'its genuine later self: jumps past it', signer: () => a, incarnation: 9, expected: 10 },
-    { name: 'its genuine earlier self: nothing', signer: () => a, incarnation: 4, expected: 5 },
-    { name: 'another’s words in its name: nothing', signer: () => b, incarnation: 9, expected: 5 },
+    { name: 'supersedes a valid record with a higher incarnation', signer: () => a, incarnation: 9, expected: 10 },
+    { name: 'ignores a valid record with a lower incarnation', signer: () => a, incarnation: 4, expected: 5 },
+    { name: 'ignores a record signed by another member', signer: () => b, incarnation: 9, expected: 5 },
   ])('$name', ({ signer, incarnation, expected }) => {
     const core = coreOf(a)
     deliver(core, { ...EMPTY_DELTA, records: [signRecord(parsedRecord(a, { incarnation }), signer())] })
     expect(incarnationOf(core)).toBe(expected)
   })
 
-  test('suspected: refutes at once, and tells', () => {
+  test('refutes a suspicion immediately and broadcasts the refutation', () => {
     const core = coreOf(a)
     deliver(core, { ...EMPTY_DELTA, records: [signRecord(parsedRecord(b), b)] })
     const rumour = {
@@ -718,7 +715,7 @@ describe('a node that hears of itself', () => {
     expect(told.map(({ bytes }) => parseRecord(bytes))).toMatchObject([{ parsed: { record: { incarnation: 6 } } }])
   })
 
-  test('with a report that it never made: jumps past its version', () => {
+  test('jumps past the version of a load report that it never sent', () => {
     const core = coreOf(a)
     core.setLoad(1, { load: 0.5, source: 'flows', ageMs: 0 })
     const table = new ReportTable()
@@ -732,7 +729,7 @@ describe('a node that hears of itself', () => {
     expect(core.members(1)[0]?.reportVersion).toBeGreaterThan(700)
   })
 
-  test('a record that cannot be gossiped is refused by the name of the field', () => {
+  test('an invalid local record is rejected with the field name', () => {
     expect(codeOf(() => coreOf(a).setRecord(1, recordOf(0, { gossipPort: 0 })))).toBe('E_GOSSIP_FACTS')
   })
 })

@@ -1,4 +1,4 @@
-/** The simulator's clock, with what a test wants of it. */
+/** The simulator's clock, with test helpers. */
 import { VirtualClock as SimulatedClock } from '../../../lab/simulate/virtual-clock.ts'
 
 export class VirtualClock extends SimulatedClock {

@@ -1,4 +1,4 @@
-/** Scenarios that people discuss, in virtual time: who is believed dead, when, and who must not be. */
+/** Failure detection scenarios in virtual time: which members are declared dead, when, and which must stay alive. */
 import { describe, expect, test } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import type { OwnRecord } from '../../../gossip/types.ts'
@@ -28,7 +28,7 @@ function ownAddress(index: number): Partial<OwnRecord> {
   return { homes: [inner], own: [{ address: `10.1.0.${index + 1}`, inner }] }
 }
 
-describe('a silent host', () => {
+describe('an unresponsive host', () => {
   test('is dead in all views of five nodes within 1.9 s', async () => {
     const times: number[] = []
     for (let seed = 1; seed <= 40; seed++) {
@@ -59,7 +59,7 @@ describe('a silent host', () => {
     }
   })
 
-  test('is forgotten after a bounded time, and nobody hands its name back', async () => {
+  test('is forgotten after a limited time and not re-added by gossip', async () => {
     const cluster = await converged(3, 4, { forgetAfterMs: 10_000, forgetQuietMs: 3_000 })
     cluster.crash(3)
     // Member 2 learns of the death later, and so forgets later.
@@ -71,7 +71,7 @@ describe('a silent host', () => {
     }
   })
 
-  test('is remembered as long as nobody else publishes its addresses, by newcomers, too', async () => {
+  test('is kept while no other member lists its VIPs, also by new members', async () => {
     const config = { forgetAfterMs: 10_000, forgetQuietMs: 3_000 }
     const cluster = await converged(4, 4, config)
     const published = { homes: ['10.1.0.101'] }
@@ -103,9 +103,9 @@ describe('a silent host', () => {
   })
 
   test.each([
-    { name: 'that died is remembered 24 times as long as others', end: 'crash', factor: 24 },
-    { name: 'that was stopped is remembered no longer than others', end: 'leave', factor: 1 },
-  ] as const)('with an own address $name, and no longer', async ({ end, factor }) => {
+    { name: 'is kept 24 times longer if it died', end: 'crash', factor: 24 },
+    { name: 'is kept for the normal time if it was stopped', end: 'leave', factor: 1 },
+  ] as const)('with a node IP $name', async ({ end, factor }) => {
     const [forgetAfterMs, forgetQuietMs] = [10_000, 3_000]
     const cluster = await converged(4, 4, { forgetAfterMs, forgetQuietMs })
     cluster.setRecord(3, ownAddress(3))
@@ -119,30 +119,27 @@ describe('a silent host', () => {
     expect([0, 1, 2].map((viewer) => cluster.view(viewer, 3))).toEqual([undefined, undefined, undefined])
   })
 
-  test.each(['crash', 'leave'] as const)(
-    'with an own address makes room for the host that replaces it: %s',
-    async (end) => {
-      const [living, size] = [3, 16]
-      const cluster = await VirtualCluster.create(5, size, { membersMax: 8 })
-      const start = (index: number): void => {
-        cluster.start(index)
-        cluster.setRecord(index, ownAddress(index))
-        if (index > 0) cluster.connect(index, index - 1)
-      }
-      for (let index = 0; index < living; index++) start(index)
+  test.each(['crash', 'leave'] as const)('with a node IP is evicted for its replacement: %s', async (end) => {
+    const [living, size] = [3, 16]
+    const cluster = await VirtualCluster.create(5, size, { membersMax: 8 })
+    const start = (index: number): void => {
+      cluster.start(index)
+      cluster.setRecord(index, ownAddress(index))
+      if (index > 0) cluster.connect(index, index - 1)
+    }
+    for (let index = 0; index < living; index++) start(index)
+    cluster.run(5_000)
+    for (let index = living; index < size; index++) {
+      cluster[end](index - living)
       cluster.run(5_000)
-      for (let index = living; index < size; index++) {
-        cluster[end](index - living)
-        cluster.run(5_000)
-        cluster.crash(index - living)
-        start(index)
-        cluster.run(5_000)
-        expect(cluster.allSee(index, 'alive'), `host ${index} is known`).toBe(true)
-      }
-    },
-  )
+      cluster.crash(index - living)
+      start(index)
+      cluster.run(5_000)
+      expect(cluster.allSee(index, 'alive'), `host ${index} is known`).toBe(true)
+    }
+  })
 
-  test('is forgotten at once when it is dismissed, and not brought back by who was not told; but by itself', async () => {
+  test('is removed immediately by forget, and can be re-added only by itself', async () => {
     const cluster = await converged(6, 4)
     cluster.setRecord(3, { homes: ['10.1.0.101'] })
     cluster.run(2_000)
@@ -162,7 +159,7 @@ describe('a silent host', () => {
     expect(cluster.allSee(3, 'alive')).toBe(true)
   })
 
-  test('that was dismissed is dead again when it is recalled, with its addresses, also after a restart', async () => {
+  test('is restored as dead with its VIPs when forget is undone, also after a restart', async () => {
     const cluster = await converged(9, 4)
     const published = { homes: ['10.1.0.101'] }
     cluster.setRecord(3, published)
@@ -199,7 +196,7 @@ describe('a silent host', () => {
     expect(cluster.run(5_000, () => cluster.allSee(3, 'alive'))).toBe(true)
   })
 
-  test('is a member again though it was dismissed, if it was only cut off', async () => {
+  test('rejoins after forget if it was only partitioned', async () => {
     const cluster = await converged(7, 4)
     const { id } = cluster.host(3)
     const { incarnation } = cluster.view(0, 3)!.record
@@ -214,7 +211,7 @@ describe('a silent host', () => {
     expect(cluster.view(0, 3)!.record.incarnation).toBeGreaterThan(incarnation)
   })
 
-  test('comes back after it was dismissed, whatever was said of its next lives, and however its clock went', async () => {
+  test('rejoins after forget, regardless of the named incarnation and of clock changes', async () => {
     const cluster = await converged(8, 4)
     const { id } = cluster.host(3)
     cluster.host(3).core.outlive(cluster.nowMs, 1_000)
@@ -230,7 +227,7 @@ describe('a silent host', () => {
     expect(cluster.run(5_000, () => cluster.allSee(3, 'alive'))).toBe(true)
   })
 
-  test('gives way to a living one when no more are known', async () => {
+  test('is evicted for a live member when the table is full', async () => {
     const cluster = await VirtualCluster.create(5, 5, { membersMax: 4 })
     cluster.startAcquainted(4)
     cluster.run(2_000)
@@ -246,7 +243,7 @@ describe('a silent host', () => {
   })
 })
 
-describe('who must not die', () => {
+describe('members that must not be declared dead', () => {
   test('a paused member refutes', async () => {
     for (let seed = 1; seed <= 10; seed++) {
       const cluster = await converged(seed, 5)
@@ -274,9 +271,9 @@ describe('who must not die', () => {
   test.each([
     { name: 'ends', act: (cluster: VirtualCluster) => cluster.cut(0, 2) },
     { name: 'falls silent', act: (cluster: VirtualCluster) => [cluster.mute(0, 2), cluster.mute(2, 0)] },
-    { name: 'falls silent one way', act: (cluster: VirtualCluster) => cluster.mute(2, 0) },
+    { name: 'fails in one direction', act: (cluster: VirtualCluster) => cluster.mute(2, 0) },
   ])(
-    'one of three whose link to another $name: it is suspected once a minute, for a moment',
+    'one of three whose link to another $name is suspected briefly once per minute',
     { tags: 'long' },
     async ({ act, name }) => {
       let accusations = 0
@@ -310,7 +307,7 @@ describe('who must not die', () => {
     },
   )
 
-  test('anybody, while one of five at random stalls for 500 ms every 2 s', { tags: 'long' }, async () => {
+  test('any member, while a random one of five stalls for 500 ms every 2 s', { tags: 'long' }, async () => {
     for (let seed = 1; seed <= 10; seed++) {
       const cluster = await converged(seed, 5)
       for (let round = 0; round < 30; round++) {
@@ -321,7 +318,7 @@ describe('who must not die', () => {
     }
   })
 
-  test('the others, when one wakes from a stall of 5 s', async () => {
+  test('the peers of a member that resumes after a 5 s stall', async () => {
     for (let seed = 1; seed <= 10; seed++) {
       const cluster = await converged(seed, 5)
       cluster.pause(2, 5_000)
@@ -339,7 +336,7 @@ describe('who must not die', () => {
 })
 
 describe('a stalled member', () => {
-  test.each([500, 700, 1_000, 3_000, 30_000])('accuses nobody after %i ms', async (ms) => {
+  test.each([500, 700, 1_000, 3_000, 30_000])('accuses no member after %i ms', async (ms) => {
     for (let seed = 1; seed <= 5; seed++) {
       const cluster = await converged(seed, 5)
       cluster.run(seed * 37)
@@ -359,32 +356,39 @@ describe('a stalled member', () => {
   })
 })
 
-describe('loss, which TCP turns into delay', () => {
-  test('of 15 %: a silent host is dead in all views within 3 s, living members never', { tags: 'long' }, async () => {
-    for (let seed = 1; seed <= 5; seed++) {
-      const cluster = await converged(seed, 5)
-      cluster.loss = 0.15
-      cluster.run(60_000)
-      expect(cluster.wrongDeaths(), `seed ${seed}`).toEqual([])
-      cluster.crash(4)
-      timeUntil(cluster, 3_000, `seed ${seed}: noticed`, () => cluster.allSee(4, 'dead'))
-    }
-  })
+describe('packet loss, which TCP turns into delay', () => {
+  test(
+    'of 15 %: an unresponsive host is dead in all views within 3 s, and live members never',
+    { tags: 'long' },
+    async () => {
+      for (let seed = 1; seed <= 5; seed++) {
+        const cluster = await converged(seed, 5)
+        cluster.loss = 0.15
+        cluster.run(60_000)
+        expect(cluster.wrongDeaths(), `seed ${seed}`).toEqual([])
+        cluster.crash(4)
+        timeUntil(cluster, 3_000, `seed ${seed}: noticed`, () => cluster.allSee(4, 'dead'))
+      }
+    },
+  )
 })
 
 describe('a killed daemon', () => {
-  test.each([{ size: 2 }, { size: 3 }, { size: 5 }])('is daemon-only dead at once among $size', async ({ size }) => {
-    for (let seed = 1; seed <= 5; seed++) {
-      const cluster = await converged(seed, size)
-      cluster.killDaemon(size - 1)
-      timeUntil(cluster, 300, `seed ${seed}: noticed`, () => cluster.allSee(size - 1, 'dead'))
-      for (let viewer = 0; viewer < size - 1; viewer++) {
-        expect(cluster.view(viewer, size - 1)?.deadReason).toBe('daemon-only')
+  test.each([{ size: 2 }, { size: 3 }, { size: 5 }])(
+    'is immediately dead with reason daemon-only among $size',
+    async ({ size }) => {
+      for (let seed = 1; seed <= 5; seed++) {
+        const cluster = await converged(seed, size)
+        cluster.killDaemon(size - 1)
+        timeUntil(cluster, 300, `seed ${seed}: noticed`, () => cluster.allSee(size - 1, 'dead'))
+        for (let viewer = 0; viewer < size - 1; viewer++) {
+          expect(cluster.view(viewer, size - 1)?.deadReason).toBe('daemon-only')
+        }
       }
-    }
-  })
+    },
+  )
 
-  test('rejoins with its identity, above the incarnation that others hold', async () => {
+  test('rejoins with the same identity and a higher incarnation', async () => {
     const cluster = await converged(5, 5)
     cluster.pause(4, 900)
     cluster.run(4_000)
@@ -413,7 +417,7 @@ describe('a member that leaves', () => {
     timeUntil(cluster, 2_000, 'is back', () => cluster.converged())
   })
 
-  test('says goodbye until everybody has heard', async () => {
+  test('repeats its leave message until all neighbors acknowledge it', async () => {
     const cluster = await converged(7, 5)
     for (const other of [0, 1, 2, 3]) cluster.mute(4, other)
     cluster.leave(4)
@@ -431,7 +435,7 @@ describe('a member that leaves', () => {
   })
 })
 
-describe('with more members than a mesh holds', () => {
+describe('beyond the full mesh size', () => {
   async function acquainted(seed: number, size: number, config = {}): Promise<VirtualCluster> {
     const cluster = await VirtualCluster.create(seed, size, config)
     cluster.startAcquainted()
@@ -440,7 +444,7 @@ describe('with more members than a mesh holds', () => {
     return cluster
   }
 
-  test('news reaches everybody before the next exchange would have told all', { tags: 'long' }, async () => {
+  test('broadcasts reach all members faster than regular exchanges would', { tags: 'long' }, async () => {
     const cluster = await acquainted(1, 150)
     const took = (act: () => void, seen: (viewer: number) => boolean): number => {
       act()
@@ -460,17 +464,21 @@ describe('with more members than a mesh holds', () => {
     expect(Math.max(drained, left)).toBeLessThan(400)
   })
 
-  test('several silent at once are dead in all views within 2.6 s, and nobody else', { tags: 'long' }, async () => {
-    const cluster = await acquainted(2, 120)
-    cluster.loss = 0.01
-    const silent = [3, 50, 51, 99]
-    for (const index of silent) cluster.crash(index)
-    timeUntil(cluster, 2_600, 'noticed', () => silent.every((index) => cluster.allSee(index, 'dead')))
-    const names = new Set(cluster.wrongDeaths().map((death) => death.split(' ')[2]))
-    expect(names).toEqual(new Set(['h003', 'h050', 'h051', 'h099']))
-  })
+  test(
+    'several unresponsive members, and no others, are dead in all views within 2.6 s',
+    { tags: 'long' },
+    async () => {
+      const cluster = await acquainted(2, 120)
+      cluster.loss = 0.01
+      const silent = [3, 50, 51, 99]
+      for (const index of silent) cluster.crash(index)
+      timeUntil(cluster, 2_600, 'noticed', () => silent.every((index) => cluster.allSee(index, 'dead')))
+      const names = new Set(cluster.wrongDeaths().map((death) => death.split(' ')[2]))
+      expect(names).toEqual(new Set(['h003', 'h050', 'h051', 'h099']))
+    },
+  )
 
-  test('a newcomer that knows one of them knows all, and is known, within 2 s', { tags: 'long' }, async () => {
+  test('a new member with one seed is fully joined within 2 s', { tags: 'long' }, async () => {
     const cluster = await VirtualCluster.create(3, 120)
     cluster.startAcquainted(119)
     cluster.run(2_000)
@@ -483,7 +491,7 @@ describe('with more members than a mesh holds', () => {
     console.log(`a newcomer among 120: ${took.toFixed(0)} ms`)
   })
 
-  test('each keeps links to a bounded number of others, and all links are mutual', { tags: 'long' }, async () => {
+  test('each member has a limited number of neighbors, and all links are mutual', { tags: 'long' }, async () => {
     const cluster = await acquainted(4, 100)
     for (const host of cluster.hosts) {
       const neighbours = host.core.neighbours()
@@ -495,7 +503,7 @@ describe('with more members than a mesh holds', () => {
     }
   })
 
-  test('views that were made to differ agree again, though no flood tells', { tags: 'long' }, async () => {
+  test('diverged views converge without a broadcast', { tags: 'long' }, async () => {
     const cluster = await acquainted(5, 100, { urgentDelayMs: 1e6 })
     cluster.setRecord(40, { draining: true })
     const took = timeUntil(cluster, 5_000, 'agreed', () => {
@@ -505,7 +513,7 @@ describe('with more members than a mesh holds', () => {
   })
 })
 
-test('a partition heals: each side buries the other, then everybody is alive again', async () => {
+test('each side of a partition declares the other dead, and all are alive after it heals', async () => {
   for (let seed = 1; seed <= 5; seed++) {
     const cluster = await converged(seed, 5)
     for (const a of [0, 1]) {
@@ -530,7 +538,7 @@ test('a partition heals: each side buries the other, then everybody is alive aga
   }
 })
 
-describe('load reports that change all the time', () => {
+describe('constantly changing load reports', () => {
   const small = { size: 5, bytesPerSecondMax: 3_000, medianMs: 400, p99Ms: 1_000 }
   const larger = [
     { size: 20, bytesPerSecondMax: 6_000, medianMs: 600, p99Ms: 1_200 },
@@ -570,11 +578,11 @@ describe('load reports that change all the time', () => {
     expect(p99).toBeLessThanOrEqual(p99Ms)
     expect(rate).toBeLessThanOrEqual(bytesPerSecondMax)
   }
-  test('5 members: fresh and cheap', () => areFreshAndCheap(small))
-  test.each(larger)('$size members: fresh and cheap', { tags: 'long' }, areFreshAndCheap)
+  test('5 members: fresh reports with little traffic', () => areFreshAndCheap(small))
+  test.each(larger)('$size members: fresh reports with little traffic', { tags: 'long' }, areFreshAndCheap)
 })
 
-test('one seed, one history', async () => {
+test('the same seed gives the same run', async () => {
   const histories = await Promise.all(
     [11, 11, 12].map(async (seed) => {
       const cluster = await converged(seed, 5)

@@ -1,8 +1,8 @@
 /**
- * A whole cluster from one seed: real cores, real encoding, simulated clock and network. Every input of a node passes
- * through `run`, which delays it while the node is paused; every message is serialised. Connections are modelled as far
- * as the cores see them: neighbours that can talk are connected, others when they have something to say, a killed daemon
- * refuses, a cut pair falls silent. A lost segment delays everything behind it, as in TCP.
+ * A deterministic cluster: real protocol cores and encoding, with a simulated clock and network. Every input passes
+ * through `run`, which delays it while the node is paused, and every message is serialized. Connections are modeled
+ * only as far as the cores see them: reachable neighbors are connected, other members connect on demand, a killed
+ * daemon refuses connections, and a partition drops traffic silently. A lost segment delays all later data, as in TCP.
  */
 import { lanConfig, type GossipConfig } from '../../../gossip/config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from '../../../gossip/members/core.ts'

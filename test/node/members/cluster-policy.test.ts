@@ -1,4 +1,4 @@
-/** The policy of the running cluster: which values may be set, who wins against the configuration, and what the disk keeps. */
+/** The cluster-wide policy: validation, precedence over the configuration file, and persistence. */
 import { mkdirSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -52,8 +52,8 @@ function heard(value: Uint8Array, version = 1): Setting {
   return { name: 'policy', version, writer: 'id-h2', wallMs: 5, value, heardAtMs: 0, signed }
 }
 
-describe('what may be set', () => {
-  test('keys that are named change, the others stay', () => {
+describe('validation', () => {
+  test('only the given keys change', () => {
     expect(changedPolicy(INITIAL, { name: 'ring', z: 2 })).toEqual({ ...INITIAL, name: 'ring', z: 2 })
   })
 
@@ -73,14 +73,14 @@ describe('what may be set', () => {
     [{ z: -1 }, '--z is -1', 'use a number from 0 to 10'],
     [{ minLoad: numberOrText('') }, '--min-load is ""', 'use a number from 0 to 1'],
     [{ slowStartMs: 1.5 }, '--slow-start-ms is 1.5', 'use a whole number from 0 to 600000'],
-    [{ colour: 1 }, 'colour is not understood', 'use name, tolerance, z, minLoad, slowStartMs'],
-  ])('%j: says what would be right', (change, message, remedy) => {
+    [{ colour: 1 }, 'unknown policy setting: colour', 'use name, tolerance, z, minLoad, slowStartMs'],
+  ])('%j: is rejected with the valid values', (change, message, remedy) => {
     expect(() => changedPolicy(INITIAL, change)).toThrow(
       expect.objectContaining({ code: 'E_USAGE', message, remedy }) as NodeError,
     )
   })
 
-  test('a value survives the bytes; what a later version wrote is read as far as it is known', () => {
+  test('a policy round-trips, and unknown keys from a later version are ignored', () => {
     expect(policyFrom(policyBytes(INITIAL))).toEqual(INITIAL)
     const later = new TextEncoder().encode(JSON.stringify({ ...INITIAL, later: 1 }))
     expect(policyFrom(later)).toEqual(INITIAL)
@@ -90,8 +90,8 @@ describe('what may be set', () => {
   })
 })
 
-describe('which one counts', () => {
-  test('that of the configuration until one is set, then that, in every life', async () => {
+describe('precedence', () => {
+  test('the configured policy applies until one is set, which then survives restarts', async () => {
     const policy = policyOf()
     expect(await policy.show()).toMatchObject({ version: 0, setBy: null, policy: INITIAL })
     expect(policy.isSet).toBe(false)
@@ -110,7 +110,7 @@ describe('which one counts', () => {
     ).toEqual(['ring'])
   })
 
-  test('a configuration that is read anew counts only while none is set', async () => {
+  test('a reloaded configuration applies only while no policy is set', async () => {
     const policy = policyOf()
     policy.setInitial({ ...INITIAL, tolerance: 0.5 })
     expect(used.at(-1)!.tolerance).toBe(0.5)
@@ -119,7 +119,7 @@ describe('which one counts', () => {
     expect(used.at(-1)).toEqual({ ...INITIAL, name: 'ring', tolerance: 0.5 })
   })
 
-  test('what another member sets is followed; what is not understood warns and changes nothing', () => {
+  test('a policy set by a peer is applied, and an unsupported one only causes a warning', () => {
     const policy = policyOf()
     membership.hear(heard(policyBytes({ ...INITIAL, name: 'local' })))
     expect(policy.policy.name).toBe('local')
@@ -130,7 +130,7 @@ describe('which one counts', () => {
     expect([policy.policy.name, warnings.texts]).toEqual(['above-average', []])
   })
 
-  test('a member that sets one after the other is told of in few events, and the last one is among them', () => {
+  test('rapid changes are coalesced into few events that include the last change', () => {
     vi.useFakeTimers()
     try {
       const policy = policyOf()
@@ -143,13 +143,13 @@ describe('which one counts', () => {
           .list()
           .slice(16)
           .map(({ why }) => why),
-      ).toEqual(['local as before, version 1000, set by h2; 983 others in between'])
+      ).toEqual(['local unchanged, version 1000, set by h2; 983 intermediate changes not logged'])
     } finally {
       vi.useRealTimers()
     }
   })
 
-  test('leaving hash needs force: what it redirected has no entries', async () => {
+  test('switching away from hash requires force, because its flows have no flow entries', async () => {
     const policy = policyOf()
     await policy.write({ name: 'hash' }, false)
     await expect(policy.write({ name: 'ring' }, false)).rejects.toMatchObject({ code: 'E_POLICY_DISTURBS' })
@@ -157,7 +157,7 @@ describe('which one counts', () => {
     expect(policy.policy.name).toBe('ring')
   })
 
-  test('who is in step is asked, and said', async () => {
+  test('queries and reports which members have the policy in effect', async () => {
     const policy = policyOf()
     const stand = { version: 0, writer: null, inForce: true }
     const answer = (value: unknown) => () => new TextEncoder().encode(JSON.stringify(value))
@@ -177,10 +177,10 @@ describe('which one counts', () => {
   })
 })
 
-describe('the file', () => {
+describe('the settings file', () => {
   const path = () => join(dir, 'settings.json')
 
-  test('keeps what was set, with mode 0600, and gives it back byte for byte', async () => {
+  test('is saved with mode 0600 and loaded unchanged', async () => {
     const policy = policyOf()
     await policy.write({ name: 'ring' }, false)
     expect((statSync(path()).mode & 0o777).toString(8)).toBe('600')
@@ -190,26 +190,26 @@ describe('the file', () => {
 
   test.each([
     ['empty', ''],
-    ['cut in the middle', '{"version":1,"settings":[{"by'],
+    ['truncated', '{"version":1,"settings":[{"by'],
     ['of another format', '{"version":2,"settings":[]}'],
-    ['with something that is no base64', '{"version":1,"settings":[{"bytes":"?","signature":""}]}'],
+    ['with invalid base64', '{"version":1,"settings":[{"bytes":"?","signature":""}]}'],
     ['endless', 'x'.repeat(100_000)],
-  ])('%s: a reason, and nothing of it', async (_name, text) => {
+  ])('%s: is ignored with a reason', async (_name, text) => {
     writeFileSync(path(), text)
     const [settings, reason] = await new SettingsFile(dir).load()
     expect([settings, reason]).toEqual([[], expect.stringContaining('settings.json is ignored')])
   })
 
-  test('none is fine', async () => {
+  test('may be missing', async () => {
     expect(await new SettingsFile(dir).load()).toEqual([[]])
   })
 
-  test('a disk that does not take it: set all the same, warned of, and whoever set it is told', async () => {
+  test('a failed write still sets the policy, raises a warning and returns an error', async () => {
     const policy = policyOf()
     rmSync(dir, { recursive: true })
     await expect(policy.write({ name: 'ring' }, false)).rejects.toMatchObject({
       code: 'E_FILE_UNWRITABLE',
-      message: expect.stringMatching(/^the policy is set, but not kept on this host: .*settings\.json/u),
+      message: expect.stringMatching(/^the policy is set, but could not be saved on this node: .*settings\.json/u),
     })
     expect(policy.policy.name).toBe('ring')
     expect(warnings.texts).toEqual([expect.stringContaining('settings.json')])

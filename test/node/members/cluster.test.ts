@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
 import { missingSelf } from '../../../node/members/cluster.ts'
 
-test('a node that its own list leaves out is told; without a list nobody is', () => {
+test('warns if this node is missing from its own allow-list, but not if there is no list', () => {
   expect(missingSelf(undefined, 'a')).toBeUndefined()
   expect(missingSelf(['b', 'a'], 'a')).toBeUndefined()
-  expect(missingSelf(['b', 'c'], 'a')).toContain('does not list this node itself (a)')
+  expect(missingSelf(['b', 'c'], 'a')).toContain('does not include this node (a)')
 })

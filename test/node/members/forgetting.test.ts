@@ -26,11 +26,11 @@ describe('forgetting a member', () => {
     told = []
   })
 
-  it('is a setting of the cluster: it holds here, on every other node, and on one that comes back with its memory', async () => {
+  it('is a cluster setting that applies locally, on all peers and on a node that restarts with saved state', async () => {
     expect(make().forget('h3')).toEqual({ forgotten: [{ name: 'h3', id: ID }] })
     await soon()
     expect([names(), retired]).toEqual([['h1', 'h2'], [ID]])
-    expect(told).toEqual([`member-forgotten h3: h1 says that ${ID} will not come back`])
+    expect(told).toEqual([`member-forgotten h3: h1 removed ${ID} from the cluster`])
     membership.change([...membership.list, gone])
     make()
     await soon()
@@ -47,10 +47,10 @@ describe('forgetting a member', () => {
   })
 
   it.each([
-    ['a life that it lives', 1, 2],
-    ['one that it may have some day', 2 ** 47, 2 ** 47 + 1],
-    ['one after which there would be none', 2 ** 48, 1],
-  ])('a node that is said to be gone with %s begins one after it, if it has to', async (_name, said, expected) => {
+    ['its current incarnation', 1, 2],
+    ['a future incarnation', 2 ** 47, 2 ** 47 + 1],
+    ['the maximum incarnation', 2 ** 48, 1],
+  ])('a live node that is removed with %s raises its incarnation if needed', async (_name, said, expected) => {
     const self = memberOf('h1', { id: ID }, { self: true })
     membership = new FakeMembership([self, memberOf('h2')])
     make()
@@ -59,7 +59,7 @@ describe('forgetting a member', () => {
     expect(membership.list[0]!.record.incarnation).toBe(expected)
   })
 
-  it('who dies with a life that nobody can have named is not forgotten; nor is said again what the living have refuted', async () => {
+  it('an implausibly high incarnation removes no member, and refuted removals are not repeated', async () => {
     const lies = [{ id: ID, incarnation: 2 ** 48 }]
     make()
     membership.writeSetting('forgotten', packValue(lies))
@@ -75,18 +75,18 @@ describe('forgetting a member', () => {
     expect(unpackValue(membership.settings()[0]!.value)).toEqual([{ id: other, incarnation: 1 }])
   })
 
-  describe('is taken back', () => {
+  describe('is undone', () => {
     const OTHER = '12D3KooWLqLxEfJ9nDdEe8Kh8PFvNPQRYDQBwyL7CMM7HhVd5Lsb'
     const written = () => unpackValue(membership.settings()[0]!.value)
 
-    it.each([['h3'], [ID]])('by %s: it is dead again, on every node that forgot it', async (name) => {
+    it.each([['h3'], [ID]])('by %s: the member is restored as dead on every node that forgot it', async (name) => {
       const forgetting = make()
       forgetting.forget('h3')
       await soon()
       expect(forgetting.recall(name)).toEqual({ recalled: [{ name: 'h3', id: ID }] })
       await soon()
       expect(membership.list.at(-1)).toEqual(gone)
-      expect(told.at(-1)).toBe(`member-recalled h3: h1 has taken back that ${ID} is forgotten`)
+      expect(told.at(-1)).toBe(`member-recalled h3: h1 restored the forgotten member ${ID}`)
       // The member is not forgotten again either by a node that hears the same list later, or by an older version.
       make()
       await soon()
@@ -94,7 +94,7 @@ describe('forgetting a member', () => {
       expect(written()).toEqual([{ id: ID, incarnation: 0 }])
     })
 
-    it('of all who have that name; and can be said again', async () => {
+    it('for all members with that name, and can be repeated', async () => {
       membership.change([...membership.list, memberOf('h3', { id: OTHER }, { status: 'left' })])
       const forgetting = make()
       forgetting.forget('h3')
@@ -108,14 +108,14 @@ describe('forgetting a member', () => {
       expect(names()).toEqual(['h1', 'h2', 'h3'])
     })
 
-    it('where its record is on other members only, by its id', () => {
+    it('by id if only other members have the record', () => {
       const forgetting = make()
       membership.writeSetting('forgotten', packValue([{ id: OTHER, incarnation: 7 }]))
       expect(forgetting.recall(OTHER)).toEqual({ recalled: [{ name: null, id: OTHER }] })
       expect(written()).toEqual([{ id: OTHER, incarnation: 0 }])
     })
 
-    it('or not, once: a list that says both does not keep anybody busy', async () => {
+    it('or applied just once if the list has conflicting entries', async () => {
       make()
       membership.writeSetting('forgotten', packValue([1, 0, 1, 0, 1].map((incarnation) => ({ id: ID, incarnation }))))
       for (let turn = 0; turn < 10; turn++) {
@@ -127,16 +127,16 @@ describe('forgetting a member', () => {
     })
 
     it.each([
-      ['h9', 'no member named h9 is forgotten'],
-      ['h3', 'h3 is not forgotten: it is dead'],
-      ['h2', 'h2 is not forgotten: it is alive'],
-    ])('but not of %s, who is not forgotten', (name, message) => {
+      ['h9', 'no forgotten member is named h9'],
+      ['h3', 'h3 has not been forgotten: its status is dead'],
+      ['h2', 'h2 has not been forgotten: its status is alive'],
+    ])('but not for %s, which is not forgotten', (name, message) => {
       expect(() => make().recall(name)).toThrow(expect.objectContaining({ code: 'E_PEER_UNKNOWN', message }))
       expect(membership.settings()).toEqual([])
     })
   })
 
-  it('does not listen to nonsense', async () => {
+  it('ignores an invalid list', async () => {
     make()
     for (const value of [Uint8Array.of(1), packValue([{ id: 'x', incarnation: 1 }]), packValue([{ id: ID }])]) {
       membership.writeSetting('forgotten', value)

@@ -28,7 +28,7 @@ function asked(asker: MdnsRecords, answerer: MdnsRecords, nowMs: number): number
 }
 
 describe('the tag', () => {
-  test('is the same for the same key, another for another, and short', () => {
+  test('is short, stable for a key and different between keys', () => {
     expect(mdnsTag(new Uint8Array(32).fill(1))).toBe(OURS)
     expect(OTHERS).not.toBe(OURS)
     expect(OURS).toMatch(/^[0-9a-f]{16}$/u)
@@ -36,16 +36,16 @@ describe('the tag', () => {
 })
 
 describe('hints', () => {
-  test('a node of the cluster is found at its node address', () => {
+  test('a peer is discovered at its node IP', () => {
     expect(heard(node(1), node(2))).toEqual(['10.1.0.2:7600'])
   })
 
-  test('with two keys in use, nodes that share one find each other', () => {
+  test('during key rotation, nodes that share one key discover each other', () => {
     expect(heard(node(1, [OURS, OTHERS]), node(2, [OTHERS]))).toEqual(['10.1.0.2:7600'])
     expect(heard(node(2, [OTHERS]), node(1, [OURS, OTHERS]))).toEqual(['10.1.0.1:7600'])
   })
 
-  test('names are compared without regard to case', () => {
+  test('names are case-insensitive', () => {
     const answers = node(2)
       .answers(120)
       .map((answer) => ({ ...answer, name: answer.name.toUpperCase() }))
@@ -61,7 +61,7 @@ describe('hints', () => {
       hints: () => node(1).response({ answers: node(2).answers(1).slice(0, 2) }, 0),
     },
     {
-      name: 'an address that is none',
+      name: 'an invalid address',
       hints: () => node(1).response({ answers: forged('10.1.0.999') }, 0),
     },
     { name: 'a multicast address', hints: () => node(1).response({ answers: forged('224.0.0.1') }, 0) },
@@ -69,11 +69,11 @@ describe('hints', () => {
     { name: 'port 0', hints: () => node(1).response({ answers: forged('10.1.0.9', 0) }, 0) },
     { name: 'an empty packet', hints: () => node(1).response({}, 0) },
   ]
-  test.each(rows)('$name is none', ({ hints }) => {
+  test.each(rows)('$name yields no address', ({ hints }) => {
     expect(hints()).toEqual([])
   })
 
-  test('many in one packet, or in one second, are cut off', () => {
+  test('are limited per packet and per second', () => {
     const listener = node(1)
     const many = Array.from({ length: 40 }, (_, i) => forged(`10.2.0.${i + 1}`).slice(1)).flat()
     const answers = [...forged('10.2.0.1').slice(0, 1), ...many]
@@ -123,7 +123,7 @@ describe('a datagram', () => {
     },
     { name: 'of another cluster', datagram: STRANGERS, verdict: 'foreign' },
     {
-      name: 'from another port, which wants an answer by unicast',
+      name: 'from another port, which expects a unicast response',
       datagram: MEMBERS,
       port: 40_000,
       verdict: 'foreign',
@@ -146,7 +146,7 @@ describe('a datagram', () => {
     expect(node(1).admits(datagram, port, 0)).toBe(verdict)
   })
 
-  test('is one of so many in a second: all of 300 nodes are heard, no flood is', () => {
+  test('is rate-limited: responses from 300 nodes are decoded, but a flood is not', () => {
     const listener = node(1)
     const admitted = (count: number, nowMs: number) =>
       Array.from({ length: count }, () => listener.admits(MEMBERS, 5_353, nowMs)).filter((verdict) => verdict === 'yes')
@@ -157,7 +157,7 @@ describe('a datagram', () => {
 })
 
 describe('questions', () => {
-  test('are asked at 0, 1 and 3 seconds and then every 20 to 25', () => {
+  test('are sent at 0, 1 and 3 seconds and then every 20 to 25 seconds', () => {
     const one = node(1)
     const times: number[] = []
     for (let t = 0; t < 60_000; t += 100) if (one.due(t).questions !== undefined) times.push(t)
@@ -165,7 +165,7 @@ describe('questions', () => {
     expect(times.slice(3)).toEqual([25_500, 48_000])
   })
 
-  test('are left out while others ask, and asked anew when the keys change', () => {
+  test('are suppressed while other nodes query, and restart when the keys change', () => {
     const [one, two] = [node(1), node(2)]
     const times: number[] = []
     for (let t = 0; t < 40_000; t += 100) {
@@ -195,7 +195,7 @@ describe('questions', () => {
     expect(asked(node(1, [OTHERS]), node(2), 0)).toBe(-1)
   })
 
-  test('that make no sense are not answered', () => {
+  test('that are malformed are not answered', () => {
     const two = node(2)
     two.due(0)
     two.question({}, 0)

@@ -1,11 +1,11 @@
-/** Datagrams of multicast DNS, judged before the library decodes them; here on a socket of the test's own. */
+/** Filtering of mDNS datagrams before the library decodes them, on a private test socket. */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import makeMdns from 'multicast-dns'
 import { expect, test } from 'vitest'
 import { filterDatagrams } from '../../../node/members/mdns.ts'
 
-test('the library decodes nothing but what is admitted', async () => {
+test('the library decodes only admitted datagrams', async () => {
   const socket = createSocket('udp4')
   const mdns = makeMdns({ socket, port: 0, multicast: false })
   const heard: string[] = []

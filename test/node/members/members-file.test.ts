@@ -47,8 +47,8 @@ function numbered(number: number, changes: Parameters<typeof memberOf>[2] = {}) 
   return memberOf(`m${number}`, record, changes)
 }
 
-describe('what is kept', () => {
-  test('living members, not this node, not the dead; with mode 0600 and nothing beside it', async () => {
+describe('saved members', () => {
+  test('live peers only, with mode 0600 and no leftover files', async () => {
     const known = await load()
     known.note([
       numbered(1, { self: true }),
@@ -63,7 +63,7 @@ describe('what is kept', () => {
     expect(readdirSync(dir)).toEqual(['members.json'])
   })
 
-  test('a member that died or left since, for 30 days', async () => {
+  test('a member that later died or left, for 30 days', async () => {
     const known = await load()
     known.note([numbered(2), numbered(3)])
     nowMs += 29 * DAY_MS
@@ -74,7 +74,7 @@ describe('what is kept', () => {
     expect(await remembered()).toEqual(['10.1.0.2:7600'])
   })
 
-  test('however often the clock is set: who is away does not get older by that', async () => {
+  test('clock steps do not age offline members', async () => {
     setMs = -nowMs
     const known = await load()
     known.note([numbered(2)])
@@ -100,7 +100,7 @@ describe('what is kept', () => {
     expect(JSON.parse(readFileSync(file(), 'utf8'))).toMatchObject({ version: 1, members: [{ id: 'b' }] })
   })
 
-  test('at most 2,048, those seen last', async () => {
+  test('the 2,048 most recently seen at most', async () => {
     const known = await load()
     known.note(Array.from({ length: 1_500 }, (_, i) => numbered(i + 1)))
     nowMs += 1
@@ -113,7 +113,7 @@ describe('what is kept', () => {
   })
 })
 
-test('what gossip knows of those who are gone is kept for a day', async () => {
+test('records of dead and departed members are kept for a day', async () => {
   const known = await load()
   const record = Uint8Array.of(1, 2, 255)
   known.noteAbsent(record, 'k1')
@@ -130,7 +130,7 @@ test('what gossip knows of those who are gone is kept for a day', async () => {
   expect((await load()).absent(['k1'])).toBeUndefined()
 })
 
-test('the last records of members that somebody has made forgotten are kept, as far as there is room', async () => {
+test('the last records of forgotten members are kept up to a size limit', async () => {
   const recordOf = (fill: number, length: number) => ({
     bytes: Buffer.alloc(length, fill),
     signature: Buffer.alloc(64, fill),
@@ -151,8 +151,8 @@ test('the last records of members that somebody has made forgotten are kept, as 
   expect(JSON.parse(readFileSync(file(), 'utf8'))).toEqual({ version: 1, members: [] })
 })
 
-describe('the disk', () => {
-  test('is written only when there is news, or when a day has passed', async () => {
+describe('the members file', () => {
+  test('is written only after a change or once a day', async () => {
     const known = await load()
     known.note([numbered(2)])
     await known.save()
@@ -168,7 +168,7 @@ describe('the disk', () => {
     expect(inode()).not.toBe(first)
   })
 
-  test('two saves at once leave one whole file', async () => {
+  test('is intact after two concurrent saves', async () => {
     const known = await load()
     known.note([numbered(2)])
     const one = known.save()
@@ -177,7 +177,7 @@ describe('the disk', () => {
     expect(await remembered()).toHaveLength(2)
   })
 
-  test('that cannot be written is an error with a code, and is tried again', async () => {
+  test('returns an error code if it cannot be written, and is retried', async () => {
     const known = await load()
     known.note([numbered(2)])
     rmSync(dir, { recursive: true })
@@ -189,12 +189,12 @@ describe('the disk', () => {
 
   test.each([
     ['a pipe', () => execFileSync('mkfifo', [file()]), 'it is no file'],
-    ['a device without end', () => symlinkSync('/dev/zero', file()), 'it is a link'],
+    ['an endless device', () => symlinkSync('/dev/zero', file()), 'it is a link'],
     ['a directory', () => mkdirSync(file()), 'it is no file'],
-  ])('that has %s there instead: a reason, and the start goes on', async (_name, make, reason) => {
+  ])('is ignored with a reason if it is %s', async (_name, make, reason) => {
     make()
     const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
-    expect(ignored).toBe(`${file()} is ignored: ${reason}`)
+    expect(ignored).toBe(`ignoring ${file()}: ${reason}`)
     expect(known.addresses()).toEqual([])
   })
 
@@ -206,16 +206,16 @@ describe('the disk', () => {
     ['another format', JSON.stringify({ version: 2, members: [good] })],
     ['no list', JSON.stringify({ version: 1, members: 'all' })],
     ['a member without address', JSON.stringify({ version: 1, members: [{ id: 'x', seenMs: 1 }] })],
-    ['a name for an address', JSON.stringify({ version: 1, members: [{ ...good, address: 'h2:7600' }] })],
-    ['a port that is none', JSON.stringify({ version: 1, members: [{ ...good, address: '10.1.0.2:70000' }] })],
+    ['a hostname instead of an address', JSON.stringify({ version: 1, members: [{ ...good, address: 'h2:7600' }] })],
+    ['an invalid port', JSON.stringify({ version: 1, members: [{ ...good, address: '10.1.0.2:70000' }] })],
     ['a multicast address', JSON.stringify({ version: 1, members: [{ ...good, address: '224.0.0.1:7600' }] })],
-    ['a time that is none', JSON.stringify({ version: 1, members: [{ ...good, seenMs: 'today' }] })],
+    ['an invalid timestamp', JSON.stringify({ version: 1, members: [{ ...good, seenMs: 'today' }] })],
     ['far too much', ' '.repeat(1_048_577)],
   ]
-  test.each(rows)('that holds %s: a reason, nobody known, and the next save mends it', async (_name, text) => {
+  test.each(rows)('is ignored with a reason if it contains %s, and the next save repairs it', async (_name, text) => {
     writeFileSync(file(), text)
     const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
-    expect(ignored).toContain(`${file()} is ignored: `)
+    expect(ignored).toContain(`ignoring ${file()}: `)
     expect(known.addresses()).toEqual([])
     known.note([numbered(2)])
     await known.save()
@@ -224,7 +224,7 @@ describe('the disk', () => {
     expect(readFileSync(`${file()}.untrusted-1`, 'utf8')).toBe(text)
   })
 
-  test('a time in the future counts as now', async () => {
+  test('a future timestamp is clamped to now', async () => {
     writeFileSync(file(), JSON.stringify({ version: 1, members: [{ ...good, seenMs: nowMs + 999 * DAY_MS }] }))
     const known = await load()
     expect(known.addresses()).toEqual(['10.1.0.2:7600'])

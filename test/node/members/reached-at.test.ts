@@ -1,4 +1,4 @@
-/** The address at which others reach this host: what members say, what follows from it, and what is kept of it. */
+/** Public IP discovery: the peers' responses, the resulting address and its persistence. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -22,22 +22,27 @@ const TOPIC = 'reached-at'
 const [PUBLIC, GATEWAY, PRIVATE] = ['203.0.113.1', '198.51.100.1', '10.0.0.2']
 const at = (address: string, answers = true) => ({ address, answers })
 
-describe('what members say', () => {
+describe('agreement on the observed address', () => {
   test.each([
     ['nobody is there', 0, [], undefined],
     ['nobody can tell', 3, [], undefined],
-    ['the only other one has reached it there', 1, [at(PUBLIC)], PUBLIC],
-    ['the only other one sees it there, and has not reached it', 1, [at(PUBLIC, false)], undefined],
-    ['one of two can tell', 2, [at(PUBLIC)], undefined],
-    ['all see it there, and two have reached it', 4, [at(PUBLIC, false), at(PUBLIC), at(PUBLIC)], PUBLIC],
-    ['a gateway, where nobody answers', 2, [at(GATEWAY, false), at(GATEWAY, false)], undefined],
-    ['the same, and one says that it has', 3, [at(GATEWAY, false), at(GATEWAY), at(GATEWAY, false)], undefined],
+    ['the only peer has reached it', 1, [at(PUBLIC)], PUBLIC],
+    ['the only peer has observed it but not reached it', 1, [at(PUBLIC, false)], undefined],
+    ['one of two peers responds', 2, [at(PUBLIC)], undefined],
+    ['all peers observe it and two have reached it', 4, [at(PUBLIC, false), at(PUBLIC), at(PUBLIC)], PUBLIC],
+    ['an outbound-only NAT gateway', 2, [at(GATEWAY, false), at(GATEWAY, false)], undefined],
+    [
+      'the same, but one peer claims to have reached it',
+      3,
+      [at(GATEWAY, false), at(GATEWAY), at(GATEWAY, false)],
+      undefined,
+    ],
     ['one lies', 3, [at(PUBLIC), at('203.0.113.66'), at(PUBLIC)], undefined],
-    ['one has reached it at its own address', 2, [at(PUBLIC), at(PRIVATE)], undefined],
-    ['all have reached it at its own address', 2, [at(PRIVATE), at(PRIVATE)], PRIVATE],
+    ['one peer has reached the private address', 2, [at(PUBLIC), at(PRIVATE)], undefined],
+    ['all peers have reached the private address', 2, [at(PRIVATE), at(PRIVATE)], PRIVATE],
   ])('%s', (_, asked, sightings, agreed) => expect(agreedAddress(sightings, asked)).toBe(agreed))
 
-  test('those that cannot tell count for nothing, whatever they answer', async () => {
+  test('failed and invalid responses are ignored', async () => {
     const membership = new FakeMembership(
       ['h1', 'h2', 'h3', 'h4', 'h5', 'h6'].map((id) => memberOf(id, {}, { self: id === 'h1' })),
     )
@@ -53,7 +58,7 @@ describe('what members say', () => {
     expect(membership.asks.asked.map(({ to }) => to)).toEqual(['id-h2', 'id-h3', 'id-h4', 'id-h5', 'id-h6'])
   })
 
-  test('a member asks the eight that follow it, and no dead ones', () => {
+  test('a node asks the next eight live members in id order', () => {
     const STATUS: Record<string, MemberStatus> = { m12: 'dead', m13: 'suspect' }
     const ids = Array.from({ length: 20 }, (_, i) => `m${10 + i}`)
     const asked = (self: string) =>
@@ -68,8 +73,8 @@ describe('what members say', () => {
   })
 })
 
-describe('a member that is asked', () => {
-  test('says where it sees the asker, and nothing of others; not without end', async () => {
+describe('the responding peer', () => {
+  test("returns only the caller's observed address, with a rate limit", async () => {
     const membership = new FakeMembership()
     let nowMs = 0
     answerSightings(membership, () => nowMs)
@@ -86,7 +91,7 @@ describe('a member that is asked', () => {
   })
 })
 
-describe('what was learned', () => {
+describe('a discovered address', () => {
   let stateDirectory: string
   beforeEach(() => void (stateDirectory = mkdtempSync(join(tmpdir(), 'dpr-reach-'))))
   afterEach(() => rmSync(stateDirectory, { recursive: true, force: true }))
@@ -107,20 +112,16 @@ describe('what was learned', () => {
 
   test.each([
     ['is in force', {}, PUBLIC],
-    ['not where the configuration says it', { reachedAt: GATEWAY }, GATEWAY],
-    [
-      'not where clients are told other addresses',
-      { publishNodeAddress: false, publishedRanges: ['192.0.2.0/24'] },
-      undefined,
-    ],
+    ['is not used if reachedAt is configured', { reachedAt: GATEWAY }, GATEWAY],
+    ['is not used outside node-IP mode', { publishNodeAddress: false, publishedRanges: ['192.0.2.0/24'] }, undefined],
   ])('%s', (_, changes, reachedAt) => expect(withReach(configOf(changes), PUBLIC)?.reachedAt).toBe(reachedAt))
 
-  test('is refused where tunnels do not pass', () => {
+  test('is rejected if tunnels cannot cross the NAT', () => {
     expect(withReach(configOf({ encryption: 'none' }), PUBLIC)).toBeUndefined()
     expect(withReach(configOf({ encryption: 'none' }), PRIVATE)).toBeDefined()
   })
 
-  test('is kept for the next start of a host at this node address', () => {
+  test('is saved for the next start with the same node IP', () => {
     const config = configOf({})
     expect(readReach(config)).toBeUndefined()
     keepReach(config, PUBLIC)

@@ -1,4 +1,4 @@
-/** A wg(8) that may open as little as AppArmor leaves it on Ubuntu from 25.04 on. */
+/** A wg(8) wrapper with the restricted file access that AppArmor imposes on Ubuntu 25.04 and later. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 

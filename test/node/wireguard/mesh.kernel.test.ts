@@ -1,4 +1,4 @@
-/** One end of the mesh, with a real device, a wg(8) that may open hardly any file, and a member that never answers. */
+/** One end of the WireGuard mesh, with a real device, a confined wg(8) and a peer that never responds. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -58,7 +58,7 @@ async function ticking(look: () => Promise<void>): Promise<void> {
   })
 }
 
-it('makes a living member’s peer anew when no handshake succeeds, and names it', async () => {
+it('re-adds and reports the peer of a live member if no handshake succeeds', async () => {
   const keepalive = () => commands.run('wg', ['show', device, 'persistent-keepalive'])
   await commands.run('wg', ['set', device, 'peer', publicKey, 'persistent-keepalive', '25'])
   const mark = await keepalive()
@@ -71,7 +71,7 @@ it('makes a living member’s peer anew when no handshake succeeds, and names it
   expect(warnings.texts).toEqual([expect.stringContaining('no WireGuard handshake with h2: ')])
 })
 
-it('leaves peers alone when the clock is set: only handshakes that stay away count', async () => {
+it('leaves peers unchanged after a clock step, because only missing handshakes count', async () => {
   const far = `${device}f`
   await openWireguard(commands, far, { privateKey, publicKey, port: 51_821, mtu: 1_400 })
   onTestFinished(async () => void (await commands.run('ip', ['link', 'del', 'dev', far])))
@@ -95,7 +95,7 @@ it('leaves peers alone when the clock is set: only handshakes that stay away cou
   expect(await commands.run('wg', ['show', device, 'persistent-keepalive'])).toBe(`${publicKey}\t1\n`)
 })
 
-it('puts its filters back when somebody has removed them', async () => {
+it('restores its tc filters after they are removed', async () => {
   const filters = () => commands.run('tc', ['filter', 'show', 'dev', device, 'ingress'])
   expect(await filters()).toContain('dpr-inlet')
   await commands.run('tc', ['qdisc', 'del', 'dev', device, 'clsact'])
@@ -103,7 +103,7 @@ it('puts its filters back when somebody has removed them', async () => {
   await ticking(async () => expect(await filters()).toContain('dpr-inlet'))
 })
 
-it('takes another key when it is told to', async () => {
+it('rotates its key on request', async () => {
   const { before, publicKey: after } = await mesh.rotate(() => undefined)
   expect(after).not.toBe(before)
   expect(await commands.run('wg', ['show', device, 'public-key'])).toBe(`${after}\n`)

@@ -1,4 +1,4 @@
-/** This node's WireGuard key, and the members that become peers. */
+/** This node's WireGuard key, and the selection of WireGuard peers. */
 import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -18,7 +18,7 @@ describe('the key file', () => {
   })
   afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
-  test('is made once, for its owner alone, and replaced on demand', () => {
+  test('is created once with owner-only access, and replaced on demand', () => {
     expect(readWireguardKey(directory)).toBeUndefined()
     const first = loadOrCreateWireguardKey(directory)
     expect(statSync(path).mode & 0o777).toBe(0o600)
@@ -29,13 +29,13 @@ describe('the key file', () => {
     expect(loadOrCreateWireguardKey(directory)).toEqual({ ...second, isFirst: false })
   })
 
-  test('the public key is the one that wg(8) works out', () => {
+  test('the public key matches the one that wg(8) derives', () => {
     const { publicKey } = createWireguardKey(directory)
     expect(execFileSync('wg', ['pubkey'], { input: readFileSync(path), encoding: 'latin1' }).trim()).toBe(publicKey)
     expect(readWireguardKey(directory)!.publicKey).toBe(publicKey)
   })
 
-  test('only the very first one is kept from the others until this node is ready', () => {
+  test('only the first key is withheld from peers until this node is ready', () => {
     expect(loadOrCreateWireguardKey(directory).isFirst).toBe(true)
     rmSync(path)
     const { isFirst, publicKey } = loadOrCreateWireguardKey(directory)
@@ -46,15 +46,15 @@ describe('the key file', () => {
   test.each([
     ['words', 'open sesame\n'],
     ['a key that is too short', `${Buffer.alloc(31).toString('base64')}\n`],
-    ['base64 with something behind it', `${Buffer.alloc(32).toString('base64')}x\n`],
+    ['base64 with trailing data', `${Buffer.alloc(32).toString('base64')}x\n`],
     ['nothing', ''],
-  ])('%s: refused, and left as it is', (_, content) => {
+  ])('%s: is rejected and left unchanged', (_, content) => {
     writeFileSync(path, content, { mode: 0o600 })
     expect(() => loadOrCreateWireguardKey(directory)).toThrow(expect.objectContaining({ code: 'E_WIREGUARD_KEY' }))
     expect(readFileSync(path, 'latin1')).toBe(content)
   })
 
-  test('one that others may read is refused', () => {
+  test('is rejected if other users can read it', () => {
     createWireguardKey(directory)
     chmodSync(path, 0o640)
     expect(() => loadOrCreateWireguardKey(directory)).toThrow(/mode 0640/u)
@@ -69,7 +69,7 @@ describe('peers', () => {
   })
   const namesOf = (...members: Parameters<typeof peersOf>[0]) => [...peersOf(members).values()].map(({ name }) => name)
 
-  test('are the others that encrypt and have not left, dead ones too', () => {
+  test('are the other members that use encryption and have not left, including dead ones', () => {
     const members = [
       memberOf('h1', withKey('a'), { self: true }),
       memberOf('h2', withKey('b')),
@@ -91,7 +91,7 @@ describe('peers', () => {
     ])
   })
 
-  test('of two with one address it is the one that lives, else the one that was there first', () => {
+  test('of two members with one address, the live one wins, and otherwise the earlier one', () => {
     const at = { gossipAddress: '10.1.0.9' }
     const old = memberOf('old', withKey('a', at), { status: 'dead', statusSinceMs: 5 })
     const anew = memberOf('new', withKey('b', at), { statusSinceMs: 9 })
@@ -103,7 +103,7 @@ describe('peers', () => {
   })
 })
 
-describe('a member that names', () => {
+describe('a member that advertises', () => {
   const record = (address: string, publicKey: string): Partial<MemberRecord> => ({
     gossipAddress: address,
     encryption: { scope: 'all', publicKey, port: 51_820 },
@@ -115,12 +115,12 @@ describe('a member that names', () => {
   test.each([
     ['restarts', victim({ status: 'dead', statusSinceMs: 20, metAt: '10.1.0.5' })],
     ['is back', victim({ statusSinceMs: 30, metAt: '10.1.0.5' })],
-  ])('the address of another does not get its place when that one %s', (_name, other) => {
+  ])("another member's address does not replace it when that member %s", (_name, other) => {
     const thief = memberOf('thief', record('10.1.0.5', 't'), { statusSinceMs: 10, metAt: '10.1.0.6' })
     expect(places([thief, other], new KeyOrigins())).toEqual(['victim 10.1.0.5'])
   })
 
-  test('the key of another does not get its packets, whatever that one does meanwhile', () => {
+  test("another member's key never gets that member's packets", () => {
     const origins = new KeyOrigins()
     origins.note([victim()])
     const thief = memberOf('thief', record('10.1.0.6', 'v'), { statusSinceMs: 10 })
@@ -129,7 +129,7 @@ describe('a member that names', () => {
     expect(places([thief], origins), 'once nobody knows the other any more').toEqual(['thief 10.1.0.6'])
   })
 
-  test('the key of another before that one was known loses it, since no handshake succeeds', () => {
+  test("another member's key first loses the key when no handshake succeeds", () => {
     const origins = new KeyOrigins()
     const thief = memberOf('thief', record('10.1.0.6', 'v'), { metAt: '10.1.0.6' })
     const all = [thief, victim({ statusSinceMs: 30, metAt: '10.1.0.5' })]
@@ -148,14 +148,14 @@ describe('handshakes', () => {
       Object.entries(handshakes).map(([key, handshakeAt]) => [key, { endpoint: '', allowedIps: '', handshakeAt }]),
     )
 
-  test('are missing where there was none, or none that is new for 200 s of looks', () => {
+  test('are missing if there was none, or no new one in 200 s of checks', () => {
     const handshakes = new Handshakes(EVERY_MS)
     const missing = Array.from({ length: 6 }, (_, i) => [...handshakes.look(seen({ a: 5, b: 5 + i, c: 0 }))].join(''))
     expect(missing).toEqual(['c', 'c', 'c', 'c', 'ac', 'ac'])
     expect([...handshakes.look(seen({ a: 6, b: 10 }))]).toEqual([])
   })
 
-  test('the time of day does not matter: of tomorrow, or of a year ago', () => {
+  test('do not depend on the wall clock, whether it shows tomorrow or last year', () => {
     const handshakes = new Handshakes(EVERY_MS)
     for (const at of [1, 4e9, 2, 3e9]) expect([...handshakes.look(seen({ a: at }))]).toEqual([])
   })

@@ -1,6 +1,6 @@
 /**
- * The table of the Maglev paper, section 3.4, as slowly as it is told there: every member's whole permutation written
- * out, every turn taken from a written-out list of turns.
+ * Naive reference implementation of the Maglev table (section 3.4 of the paper), with all permutations and turns
+ * written out.
  */
 import type { PolicyMember } from '../../../policy/types.ts'
 

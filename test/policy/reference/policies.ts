@@ -1,6 +1,6 @@
 /**
- * Answers that each policy should give, straight from its definition: who gets which part of the new flows that do not stay.
- * Shares instead of rings, and a search for λ instead of a rule for it.
+ * Reference implementations of the policies, straight from their definitions. They return each member's share of the
+ * redirected flows instead of a ring, and find λ by numeric search.
  */
 import { asUsed, belief, isInService, isLasting, mayReceive, meanLoad, sum } from './service.ts'
 import { naiveMaglev } from './maglev.ts'

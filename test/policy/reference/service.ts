@@ -1,5 +1,6 @@
 /**
- * Rules about who may serve and who may receive, one member and one rule at a time. Slow, and without any bounding of numbers.
+ * Reference implementation of the eligibility rules, one member and one rule at a time. Slow, and does not clamp
+ * values.
  */
 import type { PolicyMember, PolicySettings, PolicyView } from '../../../policy/types.ts'
 

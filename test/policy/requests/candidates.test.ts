@@ -44,12 +44,12 @@ function tableOf(...changes: Partial<PolicyMember>[]): [number, number[]] {
 const FAR = { isDistant: true }
 
 it.each<[string, Partial<PolicyMember>[], [number, number[]]]>([
-  ['peers by capacity, whatever their load', [{}, { load: 0.9 }, { capacity: 3 }], [1, [0, 25, 75]]],
+  ['peers are weighted by capacity, regardless of load', [{}, { load: 0.9 }, { capacity: 3 }], [1, [0, 25, 75]]],
   ['no unhealthy peer', [{}, {}, { health: 'failing' }, { health: 'refused' }], [1, [0, 100, 0, 0]]],
   ['distant peers get a third at most', [{}, {}, FAR, FAR, FAR], [1, [0, 67, 11, 11, 11]]],
-  ['unless there are no others', [{}, FAR, FAR], [1, [0, 50, 50]]],
+  ['distant peers get everything if there are no nearby ones', [{}, FAR, FAR], [1, [0, 50, 50]]],
   ['the only peer ramps up', [{}, { eligibleForMs: 2_500 }], [1, [80, 20]]],
-  ['a draining node is no candidate', [{ draining: true }, {}, {}], [0, [0, 50, 50]]],
+  ['a draining node is not a candidate', [{ draining: true }, {}, {}], [0, [0, 50, 50]]],
   [
     'failing nodes stay candidates while the others queue',
     [{ load: 1 }, { load: 1 }, { load: 1, health: 'failing' }],

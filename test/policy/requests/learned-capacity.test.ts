@@ -20,7 +20,7 @@ describe('learned capacity', () => {
     expect(capacities(nodes)).toEqual(close([1, 1, 1, 0.25, 2]))
   })
 
-  it('trusts few samples little, so an unused node is tried again', () => {
+  it('gives little weight to few samples, so an unused node is tried again', () => {
     expect(capacities([node(100), node(100), node(4_000, {}, 0.01)])).toEqual(close([1, 1, 1]))
   })
 
@@ -32,27 +32,30 @@ describe('learned capacity', () => {
     },
   )
 
-  it('so does a node that begins to fail half of its requests', () => {
+  it('a node that starts to fail half of its requests looks like a healthy one', () => {
     const learner = new CapacityLearner()
     learn([node(100), node(100), node(100)], learner)
     for (let i = 0; i < 6_000; i++) learn([node(100), node(100), node(50)], learner)
     expect(learn([node(100), node(100), node(50)], learner).nodes[2]).toMatchObject({ load: 10, capacity: 1 })
   })
 
-  it.each([0.5, 10])('also one that fails in %d ms soon after a run of cheap requests', (failureMs) => {
-    const learner = new CapacityLearner()
-    const run = (ticks: number, times: number[]) =>
-      Array.from({ length: ticks }, () =>
-        learn(
-          times.map((timeMs) => node(timeMs)),
-          learner,
-        ),
-      ).at(-1)!
-    if (failureMs > 1) run(10, [100, 100, 100])
-    run(40, [10, 10, 10])
-    run(50, [100, 100, 100])
-    expect(run(50, [100, 100, failureMs]).nodes[2]!.load).toBeGreaterThan(8.5)
-  })
+  it.each([0.5, 10])(
+    'a node that fails in %d ms after a run of cheap requests looks like a healthy one',
+    (failureMs) => {
+      const learner = new CapacityLearner()
+      const run = (ticks: number, times: number[]) =>
+        Array.from({ length: ticks }, () =>
+          learn(
+            times.map((timeMs) => node(timeMs)),
+            learner,
+          ),
+        ).at(-1)!
+      if (failureMs > 1) run(10, [100, 100, 100])
+      run(40, [10, 10, 10])
+      run(50, [100, 100, 100])
+      expect(run(50, [100, 100, failureMs]).nodes[2]!.load).toBeGreaterThan(8.5)
+    },
+  )
 
   it('an idle node keeps a connection if it is small, but not if it is slow', () => {
     const keeps = (own: ReportingNode): boolean => {
@@ -74,14 +77,14 @@ describe('learned capacity', () => {
     expect(capacities([node(600), node(600), node(100)], learner)).toEqual(close([1, 1, 6]))
   })
 
-  it('the usual response time follows a site that becomes slower on all nodes', () => {
+  it('the baseline response time follows a site that slows down on all nodes', () => {
     const learner = new CapacityLearner()
     learn([node(10), node(10), node(10)], learner)
     for (let i = 0; i < 6_000; i++) learn([node(100), node(100), node(1)], learner)
     expect(learn([node(100), node(100), node(1)], learner).usualMs).toBeGreaterThan(95)
   })
 
-  it('estimates a node without request figures from its flows, and leaves nodes out of service out of the average', () => {
+  it('estimates a node without request metrics from its flows, and excludes out-of-service nodes from the average', () => {
     const cluster = learn([node(100), node(100, { requests: undefined, flows: 100 }), node(900, { inService: false })])
     expect(cluster.nodes[1]).toMatchObject({ load: 20, capacity: 1 })
     expect(cluster.average).toBeCloseTo(15)
@@ -92,7 +95,7 @@ describe('learned capacity', () => {
     expect(cluster.nodes[2]!.load).toBeCloseTo(20)
   })
 
-  it.each([0, 1e-3, 4e6])('stays finite for any figures: %d', (value) => {
+  it.each([0, 1e-3, 4e6])('stays finite for any input: %d', (value) => {
     const odd = { inFlight: value, rate: value, responseMs: value, precision: value }
     for (const others of [[], [node(100)], [node(0, { inService: false })]]) {
       const { nodes, average } = learn([node(1, { requests: odd }), ...others])
@@ -111,7 +114,7 @@ describe('admission control', () => {
     return admission.limit(nodes, learn(nodes), 500, refused, nowMs)
   }
 
-  it('starts only when every node is past the limit, and then allows what a node answers within it', () => {
+  it('starts only when every node exceeds the limit, then admits what a node completes within it', () => {
     expect(limitOf(new Admission(), [900, 900, 400], 0, 0)).toBe(Infinity)
     expect(limitOf(new Admission(), [900, 900, 900], 0, 0)).toBeCloseTo(51)
   })
@@ -124,7 +127,7 @@ describe('admission control', () => {
     expect(limitOf(admission, [450, 450], 7, 7_100)).toBe(Infinity)
   })
 
-  it('does not start without nodes in service, or by old response times', () => {
+  it('does not start without nodes in service, or on stale response times', () => {
     for (const nodes of [[node(900, { inService: false })], [node(900, {}, 1)]]) {
       const admission = new Admission()
       expect(admission.limit(nodes, learn(nodes), 500, 0, 0)).toBe(Infinity)
@@ -144,7 +147,7 @@ describe('admission control', () => {
   })
 })
 
-it('a report converges to the measured figures, and its precision fades without responses', () => {
+it('a report converges to the measured values, and its precision decays without responses', () => {
   const estimator = new RequestLoadEstimator()
   const after = (ticks: number, responses: number) =>
     Array.from({ length: ticks }, () =>
