@@ -1,53 +1,64 @@
-/** Answers of the control socket: HTTP over a Unix socket. Scripts may rely on these names (more may be added). */
+/**
+ * Response types of the control API (HTTP over a Unix socket). Field names are stable for scripts; new fields may be
+ * added.
+ */
 import type { DeadReason, MemberStatus } from '../../gossip/types.ts'
 
-/** `GET /v1/peers`: an array of these, self included. */
+/** One element of the `GET /v1/peers` response. The list includes this node. */
 export interface PeerJson {
   name: string
   id: string
   status: MemberStatus
-  /** Why the member is dead; absent while it is not. */
+  /** Why the node was declared dead. Absent unless it is dead. */
   deadReason?: DeadReason
-  /** Node address. */
+  /** Node IP. */
   address: string
   load: number
-  /** Present if both this node and the member measure requests. */
+  /** Present if both this node and the peer use load source `requests`. */
   requests?: NodeRequestsJson
-  /** Set if the member measures requests, even if this node does not. Its `load` above 1 then means no overload. */
+  /**
+   * Set if the peer uses load source `requests`, even if this node does not. A `load` above 1 then does not mean
+   * overload.
+   */
   measuresRequests?: true
-  /** Whether the member takes nothing new, since it was told so or stops. */
+  /** Whether the node accepts no new flows, because it was drained or is stopping. */
   draining: boolean
-  /** How long the member has drained, as seen from here, ms; null: for as long as it is known. Absent while it does not drain. */
+  /**
+   * Time since this node saw the drain begin, in ms. null if the peer was already draining when discovered; absent if
+   * it is not draining.
+   */
   drainingForMs?: number | null
-  /** Set while the member's daemon restarts, or starts: others wait for it. */
+  /** Set while the node's daemon is starting or restarting. Peers wait for it instead of failing over. */
   restarting?: true
-  /** Whether every service is healthy there that this node has as well. */
+  /** Whether all services that the peer shares with this node are healthy on the peer. */
   healthy: boolean
   services: ServiceJson[]
   self: boolean
   segments: string[]
   homes: string[]
-  /** Claims of the member; of one that is dead or has left, the last ones. */
+  /** VIPs that the node claims. For a node that is dead or has left, its last claims. */
   announces: { address: string; epoch: number }[]
-  /** Anycast addresses whose routes the member announces; absent: none. Of one that is dead or has left, the last ones. */
+  /**
+   * Anycast VIPs that the node announces; absent if none. For a node that is dead or has left, its last announcements.
+   */
   anycast?: string[]
-  /** The host's own addresses that clients are told; absent: none. */
+  /** Node IPs that clients connect to in node-IP mode; absent if none. */
   ownAddresses?: string[]
-  /** How flows get to the member from here; null: it gets none. */
+  /** Forwarding mode from this node to the peer; null if no flows can be forwarded to it. */
   mode: 'self' | 'mac' | 'ipip' | 'nat' | null
-  /** Whether these flows travel in WireGuard. */
+  /** Whether traffic to the peer is encrypted with WireGuard. */
   encrypted: boolean
-  /** Port to which these flows travel in UDP, in clear; absent: they do not. */
+  /** Destination port of the unencrypted UDP tunnel to the peer; absent if no UDP tunnel is used. */
   tunnelPort?: number
-  /** Whether the member may receive new flows from here. */
+  /** Whether this node may redirect new flows to the peer. */
   eligible: boolean
-  /** Services for which this node has ejected the member; absent: none. */
+  /** Services for which this node has ejected the peer; absent if none. */
   ejections?: EjectionJson[]
-  /** How long the member has had its status, as seen from here, ms. Absent from the answers of older daemons, as is `version`. */
+  /** Time since this node saw the peer's status change, in ms. Older daemons omit this field and `version`. */
   statusForMs?: number
-  /** Version of the member's daemon. */
+  /** DPR version of the node. */
   version?: string
-  /** Flows of this node that live at the member. */
+  /** Number of flows that this node has redirected to the peer. */
   flows: number
   reportAgeMs: number
 }
@@ -55,7 +66,9 @@ export interface PeerJson {
 /** Where the packets of failed handshakes were last seen. */
 export type EjectionStage = 'not-delivered' | 'no-reply' | 'reply-lost' | 'refused' | 'unknown'
 
-/** A backend node that gets no new flows of one service and address family from this node, because its handshakes fail. */
+/**
+ * An ejected backend node. Its handshakes fail, so this node sends it no new flows for one service and address family.
+ */
 export interface EjectionJson {
   /** Name and id of the backend node, which may be this node. */
   node: string
@@ -68,174 +81,180 @@ export interface EjectionJson {
   forMs: number
 }
 
-/** Answer to `POST /v1/peers/forget`. */
+/** Response to `POST /v1/peers/forget`. */
 export interface ForgetJson {
   forgotten: { name: string; id: string }[]
 }
 
-/** Answer to `POST /v1/peers/recall`. */
+/** Response to `POST /v1/peers/recall`. */
 export interface RecallJson {
-  /** Members that are recalled. `name` is null where this node has no record of one: it comes back once another member tells. */
+  /**
+   * Peers that are no longer forgotten. `name` is null if this node has no record of the peer; gossip restores the
+   * record later.
+   */
   recalled: { name: string | null; id: string }[]
 }
 
-/** `GET /v1/drain`, and the answer to `POST /v1/drain` and `/v1/undrain`. */
+/** Response to `GET /v1/drain`, `POST /v1/drain` and `POST /v1/undrain`. */
 export interface DrainJson {
-  /** Whether this node takes nothing new. */
+  /** Whether this node is draining and accepts no new flows. */
   draining: boolean
-  /** Time since the operator asked for the drain, ms; null: he did not. */
+  /** Time since the operator requested the drain, in ms; null if no drain was requested. */
   forMs: number | null
-  /** Whether the daemon ends when nothing is left, or its time is over. */
+  /** Whether the daemon exits when the drain completes or times out. */
   stopping: boolean
-  /** Whether the daemon has ceased to wait: then this is what was left. */
+  /** Whether the daemon has stopped waiting. If true, the counts are final. */
   ended: boolean
-  /** Connections that end on this host: the kernel's sockets, and UDP conversations that go on. */
+  /** Number of local flows: open TCP sockets plus active UDP sessions. */
   local: number
-  /** Flows of other members whose packets come by here. */
+  /** Number of redirected flows that this node still forwards to peers. */
   redirected: number
-  /** Published addresses that this node announces. */
+  /** VIPs that this node announces. */
   announces: string[]
-  /** Published addresses that this node still claims, and that another member could take over. */
+  /** VIPs that this node still claims although a peer could take them over. */
   untaken: string[]
-  /** Members that may take new flows from here. */
+  /** Peers that can accept new flows from this node. */
   takers: string[]
 }
 
-/** Answer to `POST /v1/stop`. */
+/** Response to `POST /v1/stop`. */
 export interface StopJson {
   pid: number
-  /** How long the daemon waits for connections to finish, at most, ms; if it is stopping already, how long it still does. */
+  /** Drain timeout in ms, or the remaining time if the daemon is already stopping. */
   drainMs: number
 }
 
-/** Answer to `POST /v1/reload`. */
+/** Response to `POST /v1/reload`. */
 export interface ReloadJson {
-  /** Keys that have changed and are in force now. */
+  /** Changed keys that were applied. */
   changed: string[]
-  /** Keys that have changed and count from the next start on. */
+  /** Changed keys that take effect only after a restart. */
   needRestart: string[]
 }
 
-/** A member's word about one of its services. */
+/** Service health as reported by the node that runs the service. */
 export interface ServiceJson {
   /** Protocol and port: `tcp/80`. */
   service: string
-  /** Health of the service; `refused` also where the member does not have it. */
+  /** Health of the service. Also `refused` if the service is not configured on the node. */
   health: 'healthy' | 'failing' | 'refused'
-  /** Set where the member does not have the service in its configuration. */
+  /** Set if the service is not configured on the node. */
   missing?: true
-  /** How long the service has had this health, as seen from here, ms; null: for as long as the member is known. */
+  /** Time since this node saw the health change, in ms; null if it has not changed since the peer was discovered. */
   sinceMs: number | null
 }
 
 /** A service of this node. */
 export interface OwnServiceJson extends ServiceJson {
-  /** Whether the service has a check; without one it is taken for healthy. */
+  /** Whether the service has a health check. A service without one counts as healthy. */
   checked: boolean
 }
 
-/** A health check of this node: one service on one published address. */
+/** A health check on this node, for one service on one service address. */
 export interface CheckJson {
   /** Protocol and port: `tcp/80`. */
   service: string
   address: string
   health: 'healthy' | 'failing' | 'refused'
-  /** Whether there was a result; before the first one the service counts as healthy. */
+  /** Whether the check has run yet. The service counts as healthy until the first result. */
   tested: boolean
-  /** How long the check has had this result, ms. */
+  /** Time since the check's health state changed, in ms. */
   sinceMs: number
-  /** Reason of the latest result that was not good; null while all is well. */
+  /** Reason for the most recent failure; null while the check passes. */
   why: string | null
-  /** Answer of the server to the latest check. Absent before the first, and from older daemons. */
+  /** The server's response to the latest check. Absent before the first check and in older versions. */
   answer?: string
 }
 
-/** Ways by which packets get to a peer from here, found out by probing. */
+/** Forwarding paths from this node to a peer, as determined by path probes. */
 export interface PathJson {
   name: string
-  /** The way in use, also for flows that live there while no way is open; null if there is none. */
+  /** Forwarding mode in use; null if there is none. Existing flows keep using it while all paths are down. */
   mode: 'mac' | 'ipip' | 'nat' | null
-  /** Whether packets go by `ipip`, and through WireGuard. */
+  /** Whether the `ipip` tunnel runs over WireGuard. */
   encrypted: boolean
-  /** Port to which packets go by `ipip` in UDP, in clear. Absent: they go as IP in IP. */
+  /** Destination port if the `ipip` tunnel uses unencrypted UDP encapsulation. Absent for plain IPIP. */
   tunnelPort?: number
-  /** Whether new flows may go there, as far as the way is concerned. */
+  /** Whether the path state allows new flows to the peer. */
   open: boolean
-  /** Reason in words: what was found, or why nothing is asked. */
+  /** Human-readable probe result, or the reason why the peer is not probed. */
   why: string
   mac: WayJson | null
   ipip: WayJson | null
   nat: WayJson | null
   /**
-   * Largest packet that a tunnel there may carry, bytes, outer header included; with `nat`, the largest that reaches the peer
-   * behind a router. null if not known.
+   * Path MTU of the tunnel in bytes, including the outer header. In NAT mode, the path MTU to a peer behind a router.
+   * null if unknown.
    */
   tunnelMtu: number | null
 }
 
-/** One way to a peer; null stands for a way that does not exist, or is not probed. */
+/** State of one forwarding mode to a peer. `PathJson` has null instead if the mode is unavailable or not probed. */
 export interface WayJson {
   state: 'up' | 'down' | 'unknown'
-  /** Time since the last answer, ms; null if there was none. */
+  /** Time since the last probe response, in ms; null if there was none. */
   answerAgeMs: number | null
-  /** Smoothed round trip from engine to engine, µs; null before the first answer. */
+  /** Smoothed round-trip time between the two datapaths, in µs; null before the first response. */
   rttMicros: number | null
 }
 
-/** A flow entry of the engine. */
+/** A flow table entry. */
 export interface FlowJson {
   protocol: 'tcp' | 'udp'
-  /** Client and published address, each as ADDRESS:PORT. */
+  /** Client address and service address, each as ADDRESS:PORT. */
   client: string
   published: string
   state: 'half-open' | 'established' | 'fin' | 'rst' | 'unconfirmed' | 'confirmed'
-  /** Name of the member that serves the flow; null: it has left. */
+  /** Name of the backend node; null if that node has left the cluster. */
   to: string | null
-  /** Whether that member is this node. */
+  /** Whether this node is the backend node. */
   here: boolean
-  /** How packets get to that member at the moment; null: by no way. */
+  /** Current forwarding mode to the backend node; null if there is no path. */
   mode: 'self' | 'mac' | 'ipip' | 'nat' | null
-  /** Whether the flow's destination is silent: packets are dropped silently until it is back. */
+  /** Whether the backend node is unresponsive. Packets are silently dropped until it recovers. */
   held: boolean
-  /** Whether the connection goes on, and its packets come by here. Absent from older members, as are counts in `FlowsJson`. */
+  /**
+   * Whether the connection is open and its packets pass through this node. Older versions omit this field and the
+   * counts in `FlowsJson`.
+   */
   active?: boolean
-  /** Time since the engine last saw a sign of life, ms: a packet, or the flow's socket in the kernel's list. */
+  /** Time in ms since the datapath last saw a packet of the flow, or found its socket in the kernel. */
   seenMs: number
-  /** Time since the entry was made, ms. */
+  /** Time since the entry was created, in ms. */
   ageMs: number
 }
 
-/** `GET /v1/flows`, a line for each flow. */
+/** Response to `GET /v1/flows`, formatted with one flow per line. */
 export interface FlowsJson {
   flows: FlowJson[]
-  /** Number of flows that match, and of those that are listed. */
+  /** Number of flows that match the filter (`matched`) and that are listed (`shown`). */
   matched: number
   shown: number
-  /** Number of matching flows whose connections go on, by where they are served: here, or by other members. */
+  /** Number of matching active flows, split into local (`here`) and redirected (`elsewhere`). */
   active?: { here: number; elsewhere: number }
-  /** Entries of the flow table, and those of them that one forged packet can make. */
+  /** Flow table usage. `unproven` counts the entries that a single spoofed packet can create. */
   entries: { used: number; max: number }
   unproven: { used: number; max: number }
 }
 
-/** Verdict about a packet. */
+/** The datapath's verdict for a packet. */
 export interface VerdictJson {
   verdict: 'local' | 'mac' | 'ipip' | 'nat' | 'hold' | 'drop' | 'wait' | 'probe' | 'reset'
-  /** Reason for the verdict, as a word of flow-trace.ts, for programs. */
+  /** Machine-readable reason for the verdict, as defined in flow-trace.ts. */
   reason: string
-  /** Name of the member to which the packet goes; null: to none. */
+  /** Name of the node that receives the packet; null if none. */
   to: string | null
 }
 
-/** A node's requests, over all its services; with load source `requests`. */
+/** Request statistics of a node, summed over its services. Only with load source `requests`. */
 export interface NodeRequestsJson {
-  /** Clients that wait for a response, and large transfers; smoothed. */
+  /** Smoothed number of requests in flight: clients waiting for a response, plus large transfers. */
   inFlight: number
   /** Responses per second. */
   perSecond: number
   /** Recent mean time to the first response byte; null without responses. */
   meanMs: number | null
-  /** Learned capacity, times the configured one, relative to the median node. */
+  /** Learned capacity multiplied by the configured `capacity`, relative to the median node. */
   capacity: number
 }
 
@@ -255,56 +274,63 @@ export interface ServiceRequestsJson {
   p99Ms: number | null
 }
 
-/** `GET /v1/trace`: what would become of a packet of a flow now, and why. */
+/** Response to `GET /v1/trace`: how the datapath would handle a packet of the flow now, and why. */
 export interface TraceJson {
   protocol: 'tcp' | 'udp'
   client: string
   published: string
   steering: 'on' | 'open'
   isPublished: boolean
-  /** Number of the picture of the cluster, as in `status`. */
+  /** Version of the cluster state, as in `StatusJson`. */
   picture: number
-  /** Name of the member that announces the address; null: nobody does, or several by routes. */
+  /** Name of the VIP owner; null if the VIP has no owner or is an anycast VIP. */
   announcer: string | null
-  /** Names of the members whose routes are out, for an anycast address. */
+  /** For an anycast VIP: names of the nodes that announce a route to it. */
   anycast?: string[]
-  /** Inner address that stands for a host's own address within the cluster. Replies of other hosts go through that host. */
+  /**
+   * In node-IP mode: the alias address that represents the node IP inside the cluster. Replies from backend nodes
+   * return through the entry node.
+   */
   inner?: string
   isService: boolean
-  /** Whether the control plane lives, as far as the engine knows. */
+  /** Whether the control plane has renewed the datapath's lease in time. */
   leaseFresh: boolean
   snapshotVersion: number
-  /** The highest MSS that this host's server may offer from the published address; null: any. */
+  /** MSS clamp for the local server's replies from this address; null if there is no clamp. */
   mssClamp: number | null
   entry: (Pick<FlowJson, 'state' | 'to' | 'here' | 'seenMs' | 'ageMs'> & { bypasses: boolean }) | null
-  /** Verdict about a client's packet from the middle of a connection; with UDP, about any packet. */
+  /** Verdict for a mid-stream TCP packet from the client, or for any UDP packet. */
   packet: VerdictJson
-  /** Verdicts about SYNs, for TCP: that of a new connection, and that of this one again, while it is half-open. */
+  /** TCP only: verdicts for a new SYN (`opening`) and for a retransmitted SYN of this half-open flow (`repeated`). */
   opening: VerdictJson | null
   repeated: VerdictJson | null
-  /** Verdict about the same packet if a member sent it here. */
+  /** Verdict for the same packet if a peer forwarded it to this node. */
   fromMember: VerdictJson
   table: {
     /**
-     * With load source `requests`: a node's score is its requests in flight per unit of learned capacity, plus the cost of its
-     * distance. The first score is this node's, the others are the next candidates'. A new flow stays up to `keepUpTo`.
+     * Only with load source `requests`. A node's score is its requests in flight per unit of learned capacity, plus a
+     * distance penalty. The first score is this node's; the rest belong to the next candidates. A new flow stays local
+     * while this node's score is at most `keepUpTo`.
      */
     live?: { keepUpTo: number; scores: { name: string | null; score: number }[] }
     stateless: boolean
     activeFlows: number
-    /** Active flows up to which a new one stays here; null: any number. */
+    /** Number of active flows at which redirecting starts; null if all new flows stay local. */
     localLimit: number | null
     ringSlots: number
-    /** Members whose slots come next, and how many slots each one has. null: a member that has left. */
+    /**
+     * Owners of the next ring slots, and the number of slots per node (`shares`). A null name means that the node has
+     * left.
+     */
     nextSlots: (string | null)[]
     shares: { name: string | null; slots: number }[]
-    /** Member to which the client's hash leads, with a stateless table. */
+    /** With a stateless policy: the node that the flow's hash selects. */
     slot: string | null
-    /** Member to which the stable table leads, if the flow table is full. */
+    /** The node that the Maglev table selects if the flow table is full. */
     stable: string | null
   } | null
   entries: { used: number; max: number }
-  /** Peers that are named above. */
+  /** Details of the peers named in the other fields. */
   members: TracedMemberJson[]
 }
 
@@ -312,169 +338,187 @@ export interface TracedMemberJson {
   name: string
   status: MemberStatus
   deadReason?: DeadReason
-  /** Whether the member may receive new flows from here, and if not, why. */
+  /** Whether this node may redirect new flows to the peer. If not, `why` gives the reason. */
   eligible: boolean
   why: string
-  /** Treatment of packets of flows that live there. */
+  /** How packets of existing flows to this peer are handled. */
   existing: 'forward' | 'hold' | 'reset'
   path: PathJson | null
-  /** Largest packet that gets there as it is, bytes, and the TCP payload of a full one without options. */
+  /** Largest packet that reaches the peer unfragmented, in bytes, and the corresponding TCP MSS. */
   mtu: number | null
   mss: number | null
   flows: number
 }
 
-/** `GET /v1/trace?follow=SECONDS`: one of these a line. */
+/** One line of the `GET /v1/trace?follow=SECONDS` stream: one observed packet. */
 export interface SightingJson {
-  /** Time of the packet, ms since 1970. */
+  /** Time of the packet, in ms since the Unix epoch. */
   at: number
   verdict: VerdictJson['verdict']
   to: string | null
-  /** Why the packet was dropped; null: it was not. */
+  /** Drop reason; null if the packet was not dropped. */
   reason: string | null
-  /** TCP flags of the packet, letters of S, A, F, R, P, U; empty for UDP. */
+  /** TCP flags as letters (S, A, F, R, P, U); empty for UDP. */
   flags: string
   bytes: number
   fromMember: boolean
   tunnelled: boolean
-  /** Packets after this one for which there was no room. */
+  /** Number of packets after this one that were not recorded because the buffer was full. */
   missed: number
 }
 
-/** `GET /v1/policy`, and the answer to `POST /v1/policy {change, force}`: the policy of the running cluster. */
+/** Response to `GET /v1/policy` and `POST /v1/policy {change, force}`: the cluster-wide load balancing policy. */
 export interface PolicyJson {
   policy: { name: string; tolerance: number; z: number; minLoad: number; slowStartMs: number }
-  /** Version of the setting; 0: nobody has set one, and the configuration counts. */
+  /** Version of the setting. 0 means that no policy was set at run time, so the configuration file applies. */
   version: number
-  /** The member that set the policy; its name while it is known. */
+  /** The node that set the policy. `name` is null if the node is no longer known. */
   setBy: { id: string; name: string | null } | null
-  /** When the policy was set, by that member's clock, ms since 1970. */
+  /** When the policy was set, in ms since the Unix epoch by that node's clock. */
   setAt: number | null
   heardAgeMs: number | null
-  /** Living members, and whether this policy is in force in their engines. null: one was not asked, or does not say. */
+  /**
+   * Live nodes, and whether each one's datapath has applied this policy. null if the node was not queried or did not
+   * report it.
+   */
   members: { name: string; inStep: boolean | null }[]
 }
 
-/** `GET /v1/events`: an array of these, oldest first; with `follow`, one a line. `within`: no older than so many ms. */
+/**
+ * One event from `GET /v1/events`. The response is an array, oldest first, or one event per line with `follow`.
+ * `within` sets the maximum age in ms.
+ */
 export interface EventJson {
-  /** Number that grows by one with each event of this daemon's life; a gap means that some events are no longer kept. */
+  /** Sequence number since the daemon started. A gap means that events were discarded. */
   seq: number
-  /** Time of the event by the host's clock, ms since 1970. */
+  /** Wall clock time of the event, in ms since the Unix epoch. */
   at: number
-  /** Age of the event by a clock that is never set, ms. */
+  /** Age of the event in ms, by a monotonic clock. */
   ageMs: number
-  /** Type of the event, a word of docs/troubleshooting.md, "Events". */
+  /** Event type, as listed in docs/troubleshooting.md, "Events". */
   type: string
-  /** Name of the member, published address and epoch that the event is about; null where it is about none. */
+  /** Node name, VIP and claim epoch that the event refers to; each is null if not applicable. */
   member: string | null
   address: string | null
   epoch: number | null
-  /** Reason, for people. */
+  /** Human-readable description. */
   why: string
 }
 
-/** One cluster key, by the first 8 hexadecimal digits of the SHA-256 of its 32 bytes. */
+/** A cluster key. The fingerprint is the first 8 hex digits of the SHA-256 of the 32-byte key. */
 export interface KeyJson {
   fingerprint: string
-  /** Number of connections that use the key. */
+  /** Number of gossip connections that use the key. */
   links: number
 }
 
-/** A published address, as this node sees it. */
+/** A service address (VIP or node IP), as seen by this node. */
 export interface AddressJson {
   address: string
-  /** Inner address that stands for a host's own address within the cluster. Other hosts' servers see it, and logs of packets. */
+  /**
+   * In node-IP mode: the alias address that represents the node IP inside the cluster. It can appear in packet logs and
+   * on the servers of backend nodes.
+   */
   inner?: string
-  /** Names of the members that list the address. */
+  /** Names of the preferred owners: the nodes whose configuration lists the address. */
   homes: string[]
-  /** Name of the member that announces the address; null: nobody does, or several by routes. */
+  /** Name of the VIP owner; null if the VIP has no owner or is an anycast VIP. */
   announcer: string | null
-  /** Names of the members whose routes are out, for an anycast address. */
+  /** For an anycast VIP: names of the nodes that announce a route to it. */
   anycast?: string[]
-  /** Whether the announcer is this node. */
+  /** Whether this node is the VIP owner. */
   here: boolean
-  /** Epoch of the claim that counts; 0: there is none. */
+  /** Epoch of the winning claim; 0 if there is no claim. */
   epoch: number
-  /** How long this node has seen the address announced like this, ms. */
+  /** Time since this node saw the ownership change, in ms. */
   forMs: number
-  /** Why the address is announced like this, in words. */
+  /** Human-readable reason for the current ownership. */
   why: string
 }
 
-/** How this node takes part in the WireGuard mesh. */
+/** This node's WireGuard state. */
 export interface EncryptionJson {
   scope: 'cross-segment' | 'all'
-  /** Part that encrypts, the kernel or a program; null: none at the moment, and nothing is sent then. */
+  /** WireGuard implementation in use. null if WireGuard is down, in which case nothing is sent through it. */
   by: 'kernel' | 'wireguard-go' | null
   device: string
   port: number
   publicKey: string
-  /** Living members that encrypt. */
+  /** Number of live peers with encryption enabled. */
   peers: number
 }
 
-/** The answer to `POST /v1/wireguard/rotate-key`: public keys, base64. */
+/** Response to `POST /v1/wireguard/rotate-key`: the old and new public keys in base64. */
 export interface RotateKeyJson {
   before: string
   publicKey: string
 }
 
-/** `GET /v1/status`. Counters are new flows, except `dropped`, which is packets. */
+/** Response to `GET /v1/status`. `counters` counts new flows, except for `dropped`, which counts packets. */
 export interface StatusJson {
-  /** Number of the picture of the cluster: answers with one number are of one moment. */
+  /** Version of the cluster state. Responses with the same version describe the same moment. */
   picture: number
   name: string
   id: string
   policy: string
-  /** The engine that runs. */
+  /** The datapath in use. */
   datapath: 'tun' | 'bpf'
-  /** Why the tun engine runs though nobody has asked for it, and what to do about that; else null. */
+  /** Why `datapath.engine: auto` selected the TUN datapath, and what to do about it; otherwise null. */
   datapathReason: string | null
-  /** Where packets meet the programs of the bpf engine; null with the tun engine. */
+  /** Attach point of the eBPF datapath; null with the TUN datapath. */
   hook: 'tc' | 'xdp' | null
-  /** Published addresses announced here. */
+  /** VIPs that this node announces. */
   announces: string[]
   homes: string[]
-  /** Address at which others reach this host, if that is not its own; `learned`: members have said so, not the configuration. */
+  /**
+   * Public IP of this node, if it differs from the node IP. `learned` is true if peers reported it, false if it is
+   * configured.
+   */
   reachedAt?: { address: string; nodeAddress: string; learned: boolean }
-  /** Every published address. */
+  /** All service addresses of the cluster. */
   addresses: AddressJson[]
   load: number
-  /** Source by which the load is measured at the moment. */
+  /** The load source currently in use. */
   loadSource: string
   /** Present while `loadSource` is `requests`. */
   requests?: RequestsJson
   clusterLoad: number
   activeFlows: number
-  /** Active flows at which redirecting starts, or requests in flight while `requests` is present; null: all new flows stay. */
+  /**
+   * Active flows (or requests in flight, if `requests` is present) at which redirecting starts; null if all new flows
+   * stay local.
+   */
   localLimit: number | null
   snapshotVersion: number
   steering: 'on' | 'open'
-  /** Whether packets of flows that end here may bypass the engine, on every interface, and if not, why. */
+  /** Whether packets of local flows bypass user space on all interfaces. If not, `reason` says why. */
   bypass: { active: boolean; reason?: string }
-  /** Threads of the engine that handle packets; why not as many as the configuration asks for, where that is so. */
+  /** Number of packet threads. `reason` is set if there are fewer than configured. */
   workers: { count: number; reason?: string }
-  /** State of encryption; null: this node encrypts nothing. */
+  /** Encryption state; null if encryption is off. */
   encryption: EncryptionJson | null
-  /** Whether this node was stalled and doubts what it believes: then nothing is announced, and new flows stay here. */
+  /**
+   * Whether the cluster state may be stale after a process stall. While true, the node announces no VIPs and keeps new
+   * flows local.
+   */
   unsure: boolean
-  /** Time since the last exchange with any member, ms; null if there was none. */
+  /** Time since the last gossip exchange with any peer, in ms; null if there was none. */
   lastExchangeAgeMs: number | null
   /** Paths to all peers that are alive or suspect. */
   paths: PathJson[]
-  /** Number of members by status, this node included. */
+  /** Number of nodes by membership status, including this node. */
   members: Record<MemberStatus, number>
-  /** The cluster keys that are accepted, the one that is dialled with first. */
+  /** Accepted cluster keys. The first is used for outgoing connections. */
   keys: KeyJson[]
-  /** Fingerprint of the cluster key from which this process derived the key of its hashes, at its start. */
+  /** Fingerprint of the cluster key from which the flow hash key was derived at startup. */
   hashKey: string
-  /** Number of ids that may join; null: whoever has a key may. */
+  /** Number of node ids on the allow list; null if any node with the cluster key may join. */
   allowed: number | null
-  /** Services in the order of the configuration. Absent from the answers of older daemons. */
+  /** Services in configuration order. Older daemons omit this field. */
   services?: OwnServiceJson[]
-  /** Backend nodes that this node has ejected. Absent from the answers of older daemons. */
+  /** Backend nodes that this node has ejected. Older daemons omit this field. */
   ejections?: EjectionJson[]
-  /** Checks of the services that have one. */
+  /** State of the configured health checks. */
   checks: CheckJson[]
   uptimeMs: number
   pid: number
@@ -486,48 +530,54 @@ export interface StatusJson {
     ipip: number
     nat: number
     decapsulated: number
-    /** Bytes sent to other hosts through tunnels. Absent from daemons of older versions. */
+    /** Bytes sent to peers through tunnels. Older daemons omit this field. */
     tunnelBytes?: number
     restored: number
     held: number
   }
   /** Dropped packets by reason. */
   drops: Record<string, number>
-  /** Other things that the engine did, by name: orphans, ICMP sent, table pressure, ARP. */
+  /** Other datapath counters by name, such as flow misses, ICMP errors sent, flow table pressure and ARP. */
   events: Record<string, number>
   warnings: string[]
-  /** How long each warning has held, ms. Absent from the answers of older daemons, as is `overloadedForMs`. */
+  /** Age of each warning in ms. Older daemons omit this field and `overloadedForMs`. */
   warningsForMs?: number[]
-  /** How long the load has been above 1, or with `requests` admission control has been active, ms; null: it is not. */
+  /**
+   * Duration of the current overload in ms; null if not overloaded. Overload means a load above 1 or, with load source
+   * `requests`, active admission control.
+   */
   overloadedForMs?: number | null
 }
 
 // -- the whole cluster ------------------------------------------------------------------------------------------------
 
-/** A member's word about itself. Counters are those of `StatusJson`. */
+/** A node's self-reported status. The counters are the same as in `StatusJson`. */
 export interface HostJson {
   version: string
   uptimeMs: number
   policy: string
   datapath: string
-  /** Reason for the engine, as in `StatusJson`. Absent from members of older versions, as are the other optional fields. */
+  /** See `StatusJson`. Older versions omit this and the other optional fields. */
   datapathReason?: string | null | undefined
   steering: string
-  /** Whether the member was stalled and doubts what it believes: then it announces nothing, and new flows stay there. */
+  /**
+   * Whether the node's cluster state may be stale after a process stall. While true, it announces no VIPs and keeps new
+   * flows local.
+   */
   unsure: boolean
-  /** Published addresses that the member announces. */
+  /** VIPs that the node announces. */
   announces: string[]
   loadSource: string
   /** Present while `loadSource` is `requests`. */
   requests?: RequestsJson | undefined
-  /** Flows that are served there. */
+  /** Number of active flows that the node serves. */
   activeFlows: number
   localLimit: number | null
-  /** Flows whose packets come by there and that others serve, by the name of the member that serves them; the most first. */
+  /** Number of flows that the node has redirected, per backend node, largest first. */
   sent: { to: string; flows: number }[]
   /**
-   * Services of the member. `answer`: what the server said to its latest check; `isDoubted`: that was not right, though the
-   * service still counts as healthy.
+   * The node's services. `answer` is the server's response to the latest health check. `isDoubted` means that this
+   * check failed but the service still counts as healthy.
    */
   services: {
     service: string
@@ -538,16 +588,16 @@ export interface HostJson {
     isDoubted?: boolean | undefined
   }[]
   counters: StatusJson['counters']
-  /** Packets that the engine has seen, whatever became of them. */
+  /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
   warnings: string[]
   warningsForMs?: number[] | undefined
   overloadedForMs?: number | null | undefined
-  /** Number of the member's latest event. */
+  /** Sequence number of the node's latest event. */
   lastEvent: number
 }
 
-/** Rates per second lately: new flows as `StatusJson` counts them, packets seen and dropped. */
+/** Recent per-second rates: new flows (as counted in `StatusJson`), packets seen and packets dropped. */
 export interface RatesJson {
   local: number
   redirected: number
@@ -557,75 +607,86 @@ export interface RatesJson {
 }
 
 export interface ClusterHostJson extends PeerJson {
-  /** The member's word about itself; null: it did not answer. */
+  /** The node's self-reported status; null if it did not respond. */
   own: HostJson | null
-  /** Why the member did not answer; null: it did. */
+  /** Why the node did not respond; null if it did. */
   silent: string | null
-  /** The member's rates; null: not known yet. Only in `GET /v1/cluster/live`. */
+  /** The node's rates; null if not yet known. Only in `GET /v1/cluster/live`. */
   perSecond?: RatesJson | null
 }
 
-/** `GET /v1/cluster/status`: every member, by its own word, and as the node sees it that was asked. */
+/** Response to `GET /v1/cluster/status`: each node's self-reported status, plus the queried node's view of it. */
 export interface ClusterJson {
-  /** Name of the node that was asked, and asked the others. */
+  /** Name of the node that received the request and queried its peers. */
   by: string
-  /** Time of the answer by that node's clock, ms since 1970. */
+  /** Time of the response, in ms since the Unix epoch by that node's clock. */
   at: number
   policy: string
-  /** Mean load of the members that serve, weighted by capacity. */
+  /** Mean load of the serving nodes, weighted by capacity. */
   clusterLoad: number
   addresses: AddressJson[]
   hosts: ClusterHostJson[]
 }
 
-/** A member that did not answer, and why. */
+/** A node that did not respond to a cluster query, and why. */
 export interface SilentJson {
   name: string
   why: string
 }
 
-/** An event with the member that tells of it. `at` is by the clock of the node that was asked, so that events can be compared. */
+/**
+ * An event and the node that reported it. `at` is converted to the queried node's clock, so that events are comparable.
+ */
 export interface ClusterEventJson extends EventJson {
   host: string
 }
 
-/** `GET /v1/cluster/events`: oldest first; with `follow`, a line each. */
+/** Response to `GET /v1/cluster/events`, oldest first. With `follow`, one event per line. */
 export interface ClusterEventsJson {
   events: ClusterEventJson[]
   silent: SilentJson[]
 }
 
-/** `GET /v1/cluster/flows`: entries of all flow tables. A flow has one where its packets arrive, and where it is served. */
+/**
+ * Response to `GET /v1/cluster/flows`: entries from all flow tables. A redirected flow has one entry on the entry node
+ * and one on the backend node.
+ */
 export interface ClusterFlowsJson {
   flows: (FlowJson & { host: string })[]
-  /** Entries that match in all tables: also those of connections that are over, and two for one that was sent on. */
+  /** Matching entries in all flow tables. Includes closed connections, and counts a redirected flow twice. */
   matched: number
   shown: number
-  /** Connections that go on, each counted by the member that serves it; null: a member is too old to tell. */
+  /**
+   * Number of active connections, each counted once by its backend node; null if a node's version is too old to report
+   * it.
+   */
   active?: number | null
   silent: SilentJson[]
 }
 
-/** One thing that happened, as several members tell it. */
+/** An event merged from matching reports of several nodes. */
 export interface HappeningJson extends ClusterEventJson {
-  /** Names of the other members that tell the same. */
+  /** Names of the other nodes that reported the same event. */
   also: string[]
 }
 
-/** `GET /v1/cluster/live`: one of these a line, once a second. */
+/** One line of the `GET /v1/cluster/live` stream, sent once per second. */
 export interface LiveJson {
   cluster: ClusterJson
-  /** The latest events, oldest first; absent if there are no others than before. */
+  /** The latest events, oldest first; absent if unchanged since the previous line. */
   events?: HappeningJson[]
 }
 
-/** `GET /v1/cluster/history?host=NAME`: a host's last hours, by its own records. A value each `stepMs`, the latest last. */
+/**
+ * Response to `GET /v1/cluster/history?host=NAME`: a node's own time series for the last few hours, with one value per
+ * `stepMs`, newest last.
+ */
 export interface HistoryJson {
   host: string
   stepMs: number
-  /** Time since the latest value, ms. */
+  /** Age of the newest value, in ms. */
   ageMs: number
-  /** Mean loads; null: the daemon did not run, or did not get to it. */
+  /** Mean load per step; null if the daemon was not running or missed the sample. */
   load: (number | null)[]
   clusterLoad: (number | null)[]
   activeFlows: (number | null)[]
@@ -633,38 +694,41 @@ export interface HistoryJson {
   rates: Record<keyof RatesJson, (number | null)[]>
 }
 
-/** `GET /v1/cluster/history?of=all`: sums over all members, and means of their loads. */
+/** Response to `GET /v1/cluster/history?of=all`. Loads are averaged over all nodes; the other values are summed. */
 export interface ClusterHistoryJson extends Omit<HistoryJson, 'host'> {
-  /** Members whose records are missing from the sums. */
+  /** Nodes that did not respond and are missing from the totals. */
   silent: SilentJson[]
 }
 
-/** `GET /v1/cluster/trace?host=NAME&…`: what that host would do; without `host`, the one that announces the address. */
+/**
+ * Response to `GET /v1/cluster/trace?host=NAME&…`: how that node would handle the flow. `host` defaults to the VIP
+ * owner.
+ */
 export interface ClusterTraceJson {
   host: string
-  /** Facts in words: what each is about, and what there is to say. */
+  /** Human-readable result as pairs of label and text. */
   facts: [name: string, text: string][]
 }
 
 // -- the console ------------------------------------------------------------------------------------------------------
 
-/** Facts about a daemon for the console's page that it serves. */
+/** Information about the daemon that serves the console. */
 export interface ConsoleJson {
   name: string
   version: string
-  /** Whether the page may drain this node. */
+  /** Whether the console may drain this node. */
   control: boolean
 }
 
-/** `GET /v1/console`: how to get to this node's console. */
+/** Response to `GET /v1/console`: how to reach this node's console. */
 export interface ConsoleAddressJson {
-  /** Address of the console, with the token if one is needed. */
+  /** Console URL, including the token if one is required. */
   url: string
   /** Address and port on which the console listens: `a.b.c.d:port`. */
   listen: string
   /**
-   * File to include in the configuration of the operator's proxy: it sends what the console wants before it does anything.
-   * Absent where nothing need be sent.
+   * File to include in the reverse proxy's configuration. It makes the proxy send the secret that the console requires
+   * for control actions. Absent if no secret is required.
    */
   proxyFile?: string
 }

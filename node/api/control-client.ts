@@ -1,7 +1,4 @@
-/**
- * Asks a daemon over its control socket. Every command that is not the daemon itself uses this; it loads nothing but Node's
- * own HTTP client.
- */
+/** Client for the daemon's control socket, used by the CLI commands. It loads only the built-in Node.js HTTP client. */
 import { closeSync, fstatSync, openSync, statSync } from 'node:fs'
 import { request, type IncomingMessage } from 'node:http'
 import { dirname } from 'node:path'
@@ -13,26 +10,28 @@ export const CONTROL_SOCKET = 'control.sock'
 export const CONTROL_SOCKET_DEFAULT = `/run/dpr/${CONTROL_SOCKET}`
 
 const TIMEOUT_MS_DEFAULT = 5_000
-/** Largest answer: a thousand members with their records are some 500 KB. */
+/** Maximum response size. The records of a thousand nodes take about 500 KB. */
 const ANSWER_BYTES_MAX = 64 * 1_048_576
 
-/** Longest line of an answer that comes line by line, unless the caller expects longer ones. */
+/** Default maximum line length in a streamed response. */
 const LINE_BYTES_MAX = 65_536
-/** Longest silence in an answer that comes line by line, which may take long as a whole. */
+/** Idle timeout of a streamed response. There is no limit on its total duration. */
 const SILENT_MS_MAX = 10_000
 
 /**
- * Returns the parsed answer to a GET. Its type is the caller's claim: both ends are of one version.
+ * Sends a GET request and returns the parsed response. The response is not validated against `T`, because client and
+ * daemon have the same version.
  * @param path such as `/v1/peers`
- * @throws NodeError E_SOCKET_UNREACHABLE, E_SOCKET_DENIED or E_CONTROL_FAILED; E_USAGE if the daemon says so
+ * @throws NodeError E_SOCKET_UNREACHABLE, E_SOCKET_DENIED or E_CONTROL_FAILED; E_USAGE if the daemon rejects the
+ * request
  */
 export async function controlGet<T>(socketPath: string, path: string, timeoutMs = TIMEOUT_MS_DEFAULT): Promise<T> {
   return answerTo<T>({ socketPath, method: 'GET', path, timeoutMs })
 }
 
 /**
- * Returns the parsed answer to a POST, by which the daemon does something.
- * @throws NodeError as `controlGet`, or the error with which the daemon refuses
+ * Sends a POST request and returns the parsed response.
+ * @throws NodeError as `controlGet`, or the error that the daemon returns
  */
 export async function controlPost<T>(
   socketPath: string,
@@ -58,7 +57,7 @@ async function answerTo<T>(question: Question): Promise<T> {
   try {
     value = JSON.parse(body)
   } catch (error) {
-    throw new NodeError('E_CONTROL_FAILED', `${socketPath} answered ${method} ${path} with something that is no JSON`, {
+    throw new NodeError('E_CONTROL_FAILED', `the response to ${method} ${path} on ${socketPath} is not valid JSON`, {
       cause: error,
     })
   }
@@ -67,8 +66,8 @@ async function answerTo<T>(question: Question): Promise<T> {
 }
 
 /**
- * Returns the lines of an answer to a GET, as they come; neither end holds all of them. The request ends when the caller
- * stops reading.
+ * Sends a GET request and yields the response line by line, without buffering all of it. The request is closed when the
+ * caller stops reading.
  * @throws NodeError as `controlGet`
  */
 export async function* controlLines(
@@ -93,10 +92,10 @@ export async function* controlLines(
     response.setEncoding('utf8')
     for await (const chunk of response as AsyncIterable<string>) {
       const lines = chunk.split('\n')
-      // Only the new piece is searched: a long line comes in many.
+      // Split only the new chunk, because a long line spans many chunks.
       lines[0] = rest + lines[0]!
       rest = lines.pop()!
-      if (rest.length > lineBytesMax) throw new Error(`a line of more than ${lineBytesMax} bytes`)
+      if (rest.length > lineBytesMax) throw new Error(`response line longer than ${lineBytesMax} bytes`)
       if (response.statusCode === 200) yield* lines
       else rest = [...lines, rest].join('\n')
     }
@@ -119,7 +118,7 @@ function parsed(text: string): unknown {
   }
 }
 
-/** Error for an answer that is not 200. If the daemon gives a code of its own, it is that error here as well. */
+/** Builds the error for a non-200 response, keeping the daemon's error code if it sent one. */
 function refusal(socketPath: string, what: string, statusCode: number, body: unknown): NodeError {
   const { code, message, remedy, problems } = (typeof body === 'object' && body !== null ? body : {}) as Record<
     string,
@@ -131,7 +130,7 @@ function refusal(socketPath: string, what: string, statusCode: number, body: unk
     return new NodeError(code, text, each === undefined ? { remedy } : { remedy, problems: each })
   }
   const text = typeof message === 'string' ? `: ${message}` : ''
-  const said = `${socketPath} answered ${what} with ${statusCode}${text}`
+  const said = `${what} on ${socketPath} returned status ${statusCode}${text}`
   return new NodeError('E_CONTROL_FAILED', said, typeof remedy === 'string' ? { remedy } : {})
 }
 
@@ -162,7 +161,7 @@ function ask({
       response.on('data', (chunk: Buffer) => {
         chunks.push(chunk)
         bytes += chunk.length
-        if (bytes > ANSWER_BYTES_MAX) response.destroy(new Error(`more than ${ANSWER_BYTES_MAX} bytes`))
+        if (bytes > ANSWER_BYTES_MAX) response.destroy(new Error(`response larger than ${ANSWER_BYTES_MAX} bytes`))
       })
       response.once('error', fail)
       response.once('end', () =>
@@ -175,13 +174,13 @@ function ask({
   })
 }
 
-/** Flag of <fcntl.h> that names a file without opening it, which a socket would refuse. */
+/** Flag from <fcntl.h> that obtains a descriptor without opening the file. A normal open fails on a socket. */
 const O_PATH = 0o10000000
 
 /**
- * Opens a control socket if it is a daemon's. Others may have put one of their own into the runtime directory, where they may
- * write to it. A daemon's belongs to root, to the user that asks, or to the one that runs the daemon and owns the directory.
- * @returns a path that leads to the socket that was looked at, whatever becomes of its name, until it is closed
+ * Checks the owner of the control socket before connecting, because a user with write access to the runtime directory
+ * could plant a fake socket. The socket must belong to root, the current user, or the owner of the directory.
+ * @returns a path that refers to the verified socket until `close` is called, even if the socket is renamed or replaced
  */
 function openSocket(socketPath: string, fail: (error: Error) => Error): { path: string; close: () => void } {
   let descriptor: number
@@ -195,11 +194,14 @@ function openSocket(socketPath: string, fail: (error: Error) => Error): { path: 
   if (uid === 0 || uid === process.geteuid!() || uid === statSync(dirname(socketPath)).uid)
     return { path: `/proc/self/fd/${descriptor}`, close }
   close()
-  throw new NodeError('E_SOCKET_UNREACHABLE', `${socketPath} belongs to user ${uid}: no daemon listens there`)
+  throw new NodeError(
+    'E_SOCKET_UNREACHABLE',
+    `${socketPath} belongs to user ${uid}, so it is not a trusted daemon socket`,
+  )
 }
 
 function transportError(error: Error, socketPath: string, what: string, timeoutMs: number, late: boolean): NodeError {
-  if (late) return new NodeError('E_CONTROL_FAILED', `${socketPath} did not answer ${what} within ${timeoutMs} ms`)
+  if (late) return new NodeError('E_CONTROL_FAILED', `${socketPath} did not respond to ${what} within ${timeoutMs} ms`)
   const [code, fault] = faultOf(errnoOf(error) ?? error.message)
   return new NodeError(code, `${what} on ${socketPath}: ${fault}`, { cause: error })
 }
@@ -207,13 +209,13 @@ function transportError(error: Error, socketPath: string, what: string, timeoutM
 function faultOf(errno: string): [ErrorCode, string] {
   switch (errno) {
     case 'ENOENT':
-      return ['E_SOCKET_UNREACHABLE', 'there is no such socket']
+      return ['E_SOCKET_UNREACHABLE', 'the socket does not exist']
     case 'ECONNREFUSED':
     case 'ENOTSOCK':
-      return ['E_SOCKET_UNREACHABLE', 'nobody listens there']
+      return ['E_SOCKET_UNREACHABLE', 'no daemon is listening']
     case 'EACCES':
     case 'EPERM':
-      return ['E_SOCKET_DENIED', `this user may not open it (${errno})`]
+      return ['E_SOCKET_DENIED', `permission denied (${errno})`]
     default:
       return ['E_CONTROL_FAILED', `the request failed (${errno})`]
   }

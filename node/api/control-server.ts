@@ -1,7 +1,7 @@
 /**
- * The control API: HTTP over a Unix socket that only the daemon's user may open. GET asks; POST acts, with its words in a
- * JSON object. The paths are in routes.ts, the shapes of the answers in control-api.ts. Nothing a client does may disturb the
- * daemon, hence limits on connections, sizes and times.
+ * The control API server: HTTP over a Unix socket that only the daemon's user may open. GET requests read state; POST
+ * requests perform actions and take a JSON object. routes.ts defines the routes, and control-api.ts the response types.
+ * Limits on connections, sizes and times protect the daemon from misbehaving clients.
  */
 import { lstatSync, rmSync, type BigIntStats } from 'node:fs'
 import { connect } from 'node:net'
@@ -22,13 +22,15 @@ const IDLE_MS_MAX = 1_000
 const CONNECTIONS_MAX = 64
 const BODY_BYTES_MAX = 1_024
 const METHODS = ['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE', 'OPTIONS']
-/** Paths without HEAD: their answers may go on and on, and nobody would read them, so nobody would end them. */
+/** Streaming routes do not support HEAD: the stream would never be read, and so never closed. */
 const WITHOUT_HEAD: readonly string[] = ['/v1/events', '/v1/trace', '/v1/cluster/events', '/v1/cluster/live', '/live']
 const HEADER_BYTES_MAX = 8_192
-/** How long the socket may take to accept: a daemon that lives does so at once, even if it then takes long to answer. */
+/**
+ * Connect timeout when probing an existing socket. A running daemon accepts immediately, even if it is slow to respond.
+ */
 const PROBE_MS = 1_000
 
-/** Errors that are the asker's, or of the moment, with the status of their answers; 500 for all others. */
+/** HTTP status codes for client errors and temporary errors. All other errors return 500. */
 const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
   E_USAGE: 400,
   E_CONFIG_MISSING: 400,
@@ -45,20 +47,20 @@ const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
   E_CONTROL_FAILED: 503,
 }
 
-/** Methods of a path. Both throw errors with a code of the table (error-codes.ts); whatever else they throw is a bug. */
+/** Handlers of one route. They throw errors with a code from error-codes.ts; any other exception is a bug. */
 export interface Route {
-  /** @param words of the query */
+  /** @param words the query parameters */
   get?: (words: Words, reply: FastifyReply) => unknown
-  /** @param body the JSON object that was sent; `{}` without one */
+  /** @param body the JSON request body; `{}` if there is none */
   post?: (body: Readonly<Record<string, unknown>>) => unknown
 }
 
 export type Routes = Readonly<Record<string, Route>>
 
 export interface ControlServer {
-  /** @throws NodeError E_ALREADY_RUNNING if somebody answers on the socket, E_FILE_UNWRITABLE, E_FILE_EXISTS */
+  /** @throws NodeError E_ALREADY_RUNNING if another process listens on the socket, E_FILE_UNWRITABLE, E_FILE_EXISTS */
   start(): Promise<void>
-  /** Ends open requests and removes the socket if it is still ours. Idempotent. */
+  /** Closes open requests and removes the socket file, unless another process has replaced it. Idempotent. */
   stop(): Promise<void>
 }
 
@@ -83,7 +85,10 @@ export function createControlServer(socketPath: string, routes: Routes): Control
   }
 }
 
-/** Makes the HTTP server for these routes. @param guard sees each request first; what it answers is the answer */
+/**
+ * Creates the HTTP server for the routes.
+ * @param guard runs first for each request; if it sends a response, the route is skipped
+ */
 export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): FastifyInstance {
   const app = fastify({
     logger: false,
@@ -111,7 +116,7 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
     app.route({
       method: METHODS.filter((method) => !understood.includes(method)),
       url,
-      // The refusal comes before the body is read: whatever that holds, the method is what is wrong.
+      // Reject in `onRequest`, so that the client gets a 405 even if the body is invalid too.
       onRequest: refuse,
       handler: refuse,
     })
@@ -119,13 +124,13 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
   app.setNotFoundHandler((request, reply) =>
     reply.code(404).send({
       error: 'not found',
-      message: `${request.method} ${request.url}: there is ${Object.keys(routes).join(', ')}`,
+      message: `${request.method} ${request.url}: unknown route; available routes: ${Object.keys(routes).join(', ')}`,
     }),
   )
   app.setErrorHandler((error, _request, reply) => {
     reply.type('application/json')
     const coded = errnoOf(error)
-    // Errors of the table, whatever they are about: the command line ends with the same code, and with what to do.
+    // Return the error code and remedy, so that the CLI can print the remedy and exit with the matching code.
     if (error instanceof Error && isErrorCode(coded) && coded !== 'E_INTERNAL') {
       const problems = problemsOf(error)
       const { message } = error
@@ -144,21 +149,24 @@ function hasHead(url: string): boolean {
   return !WITHOUT_HEAD.includes(url)
 }
 
-/** Reads the words of a query. One that is given twice is wrong, and not the last one right. */
+/** Reads the query parameters. A repeated parameter is an error. */
 function wordsOf(query: unknown): Words {
   const words: Record<string, string> = {}
   for (const [name, value] of Object.entries(query as Record<string, unknown>)) {
-    if (typeof value !== 'string') throw new NodeError('E_USAGE', `${name} is given twice`, { remedy: 'give it once' })
+    if (typeof value !== 'string')
+      throw new NodeError('E_USAGE', `${name} is given twice`, { remedy: 'specify it only once' })
     words[name] = value
   }
   return words
 }
 
-/** Reads the words of a body. No body at all stands for an object without words. */
+/** Reads the JSON request body. A missing body counts as an empty object. */
 function bodyOf(body: unknown): Readonly<Record<string, unknown>> {
   if (body === undefined || body === null) return {}
   if (typeof body === 'object' && !Array.isArray(body)) return { ...body }
-  throw new NodeError('E_USAGE', 'the body is no JSON object', { remedy: 'send an object, or nothing' })
+  throw new NodeError('E_USAGE', 'the request body is not a JSON object', {
+    remedy: 'send a JSON object or an empty body',
+  })
 }
 
 function refuseMethod(understood: readonly string[]) {
@@ -169,7 +177,7 @@ function refuseMethod(understood: readonly string[]) {
       .header('allow', understood.join(', '))
       .send({
         error: 'method not allowed',
-        message: `${request.method} ${request.url}: only ${named} is understood here`,
+        message: `${request.method} ${request.url}: this route supports only ${named}`,
       })
 }
 
@@ -185,23 +193,23 @@ async function bind(app: FastifyInstance, socketPath: string): Promise<PrivateSo
   }
 }
 
-/** Refuses to start beside a daemon: passes if there is nothing at the path, or a socket on which nobody listens any more. */
+/** Throws unless the path is unused or holds a stale socket, so that a second daemon cannot replace a live socket. */
 async function refuseLiveSocket(socketPath: string): Promise<void> {
   const present = statsOf(socketPath)
   if (present === undefined) return
   if (!present.isSocket()) {
-    throw new NodeError('E_FILE_EXISTS', `${socketPath} is there and is no socket`, {
+    throw new NodeError('E_FILE_EXISTS', `${socketPath} exists and is not a socket`, {
       remedy: 'move it away, or choose another runtimeDirectory',
     })
   }
   if (await answers(socketPath)) {
-    throw new NodeError('E_ALREADY_RUNNING', `a daemon answers on ${socketPath} already`, {
+    throw new NodeError('E_ALREADY_RUNNING', `a daemon is already listening on ${socketPath}`, {
       remedy: `use it (dpr status --socket ${socketPath}), stop it first, or choose another runtimeDirectory`,
     })
   }
 }
 
-/** Whether somebody holds the socket. A connection that is neither accepted nor refused counts as an answer. */
+/** Whether a process is listening on the socket. A connection attempt that times out counts as listening. */
 function answers(socketPath: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ path: socketPath })
@@ -215,7 +223,7 @@ function answers(socketPath: string): Promise<boolean> {
   })
 }
 
-/** Looks at a file. @returns undefined if there is nothing, or nothing that can be looked at: binding then says why */
+/** Calls lstat. @returns undefined on any error; binding the socket reports the cause later */
 function statsOf(path: string): BigIntStats | undefined {
   try {
     return lstatSync(path, { bigint: true })

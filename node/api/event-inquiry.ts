@@ -1,6 +1,6 @@
 /**
- * Answers the control socket's questions about events: all that are kept, or those that come, a line for each. For those who
- * follow, the book is looked at a few times a second; what they miss (it is a ring) shows as a gap in the numbers.
+ * Serves `GET /v1/events`: returns the stored events, or streams new events one per line. Streams poll the event log
+ * several times per second. The log is a ring buffer, so missed events appear as gaps in the sequence numbers.
  */
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -9,12 +9,12 @@ import { NodeError } from '../errors.ts'
 import type { EventBook } from '../event-book.ts'
 import type { Words } from './flow-request.ts'
 
-/** Questions that may follow the events at one time. */
+/** Maximum number of concurrent event streams. */
 const FOLLOWERS_MAX = 8
 const POLL_MS = 100
-/** Longest silence while somebody follows: a connection on which nothing is said ends. */
+/** Keepalive interval of a stream. Without keepalives the idle connection would time out. */
 const KEEP_ALIVE_MS = 1_000
-/** Longest `within`: a year. */
+/** Maximum value of `within`: one year. */
 const WITHIN_MS_MAX = 31_536_000_000
 
 export class EventInquiry {
@@ -26,15 +26,15 @@ export class EventInquiry {
   }
 
   /**
-   * Answers with the events that are kept, or with lines that go on.
-   * @throws NodeError E_USAGE for words that are not understood, E_CONTROL_FAILED while too many follow
+   * Returns the stored events, or a stream of events with `follow`.
+   * @throws NodeError E_USAGE for invalid parameters, E_CONTROL_FAILED if there are too many streams
    */
   answer(words: Words): EventJson[] | Readable {
     const { withinMs, isFollowing } = understood(words)
     if (!isFollowing) return this.#book.list(0, withinMs)
     if (this.#followers >= FOLLOWERS_MAX) {
-      const remedy = 'end one of them, or ask without --follow'
-      throw new NodeError('E_CONTROL_FAILED', `${FOLLOWERS_MAX} others follow the events already`, { remedy })
+      const remedy = 'stop one of them, or run the command without --follow'
+      throw new NodeError('E_CONTROL_FAILED', `${FOLLOWERS_MAX} clients are already following the events`, { remedy })
     }
     this.#followers++
     const stop = new AbortController()
@@ -65,12 +65,12 @@ export class EventInquiry {
 
 function understood({ within, follow, ...rest }: Words): { withinMs: number; isFollowing: boolean } {
   const [unknown] = Object.keys(rest)
-  if (unknown !== undefined) throw usage(`${unknown} is not understood`, 'ask with within and follow')
-  if (follow !== undefined && follow !== 'true') throw usage(`follow is ${JSON.stringify(follow)}`, 'give it true')
+  if (unknown !== undefined) throw usage(`unknown parameter ${unknown}`, 'the valid parameters are within and follow')
+  if (follow !== undefined && follow !== 'true') throw usage(`follow is ${JSON.stringify(follow)}`, 'use follow=true')
   if (within === undefined) return { withinMs: Infinity, isFollowing: follow === 'true' }
   const withinMs = Number(within)
   if (!/^\d{1,12}$/u.test(within) || withinMs > WITHIN_MS_MAX) {
-    throw usage(`within is ${JSON.stringify(within)}`, 'give it milliseconds, a year at most')
+    throw usage(`within is ${JSON.stringify(within)}`, 'use a number of milliseconds, at most one year')
   }
   return { withinMs, isFollowing: follow === 'true' }
 }

@@ -1,6 +1,7 @@
 /**
- * Has the running engine answer the control socket's questions about flows: lists in pages, traces, and packets as they pass.
- * Bounded are the lists that are made at the same time, the flows that are followed (one), and the time for each.
+ * Serves flow requests from the control API by querying the datapath: paged flow listings, traces and live packet
+ * traces. The number of concurrent listings is limited, and only one flow can be followed at a time, for a limited
+ * duration.
  */
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -19,21 +20,21 @@ import { type Bill, NO_BILL } from '../../gossip/topic.ts'
 import { flowEndText, sightingJson, traceJson, type TraceContext } from './trace-report.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
-/** Lists that are made at the same time, at most: each makes packets wait for 0.2 ms at a time. */
+/** Maximum number of concurrent listings. Each one delays packets by 0.2 ms at a time. */
 const LISTS_MAX = 2
-/** Largest age of the times of flows' last packets, since to ask the kernel for all of them costs it milliseconds. */
+/** How long last-seen timestamps are cached. Reading all of them from the kernel takes milliseconds. */
 const SEEN_MS = 500
-/** Time that a page costs the engine's thread: 3.4 ms for 20,000 flows in 72 of them. */
+/** Packet thread CPU time per page. Measured: 3.4 ms for 20,000 flows in 72 pages. */
 const PAGE_MS = 0.05
-/** Longest silence while a flow is followed: a connection on which nothing is said ends. */
+/** Keepalive interval while a flow is followed. Without keepalives the idle connection would time out. */
 const KEEP_ALIVE_MS = 1_000
-/** How often packets of a flow that is followed are fetched, and how long the engine goes on if nobody fetches. */
+/** Poll interval for a followed flow's packets, and how long the datapath keeps recording without a poll. */
 const FOLLOW_POLL_MS = 200
 const FOLLOW_KEPT_MS = 2_000
 
 export interface InquirySource {
   engine: Engine
-  /** Returns the members at the moment. */
+  /** Returns the current member table. */
   book: () => MemberBook
   context: () => TraceContext
 }
@@ -49,12 +50,12 @@ export class FlowInquiry {
   }
 
   /**
-   * Returns the text of a list, piece by piece; it ends when the caller stops reading.
-   * @param bill for the work that goes into the list
-   * @throws NodeError E_USAGE (unknown member), E_CONTROL_FAILED (too many lists)
+   * Streams a flow listing as JSON text. The listing stops when the caller stops reading.
+   * @param bill accounts for the CPU time of the listing
+   * @throws NodeError E_USAGE (unknown node), E_CONTROL_FAILED (too many listings)
    */
   async flows(request: FlowsRequest, bill: Bill = NO_BILL): Promise<Readable> {
-    if (this.#lists >= LISTS_MAX) throw busy(`${LISTS_MAX} lists of flows are being made already`)
+    if (this.#lists >= LISTS_MAX) throw busy(`${LISTS_MAX} flow listings are already in progress`)
     this.#lists++
     try {
       if (request.limit > 0) await this.#noteSeen()
@@ -66,7 +67,7 @@ export class FlowInquiry {
     return await begun(flowsText({ engine, book: book(), request, nowMs: boottimeMs, bill }), () => this.#lists--)
   }
 
-  /** Has the engine note flows' last packets. One walk through the kernel's flows serves all who ask at that time. */
+  /** Refreshes the last-seen timestamps of all flows. Concurrent requests share one scan of the kernel's flow table. */
   #noteSeen(): Promise<void> {
     const nowMs = boottimeMs()
     if (this.#seen === undefined || nowMs - this.#seen.atMs >= SEEN_MS) {
@@ -82,11 +83,11 @@ export class FlowInquiry {
   }
 
   /**
-   * Returns the packets of a flow as they pass, a line for each.
-   * @throws NodeError E_CONTROL_FAILED (another flow is followed)
+   * Streams the packets of a flow as they arrive, one per line.
+   * @throws NodeError E_CONTROL_FAILED if another flow is being followed
    */
   async follow(request: TraceRequest, seconds: number): Promise<Readable> {
-    if (this.#isFollowing) throw busy('another flow is being followed already')
+    if (this.#isFollowing) throw busy('another flow is already being followed')
     this.#isFollowing = true
     return await begun(
       this.#sightings(tupleOf(request, this.#source.book()), seconds),
@@ -97,7 +98,7 @@ export class FlowInquiry {
   async *#sightings(flow: FlowTuple, seconds: number): AsyncGenerator<string, void> {
     const { engine, book } = this.#source
     const endMs = boottimeMs() + seconds * 1_000
-    // The first call discards what was left of an earlier look at this flow.
+    // The first call discards packets left over from an earlier trace of this flow.
     await engine.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
     let saidMs = boottimeMs()
     yield '\n'
@@ -117,7 +118,10 @@ export class FlowInquiry {
   }
 }
 
-/** Begins a text: a failure before its first piece is still an error to be told. `ended` is called once, however it ends. */
+/**
+ * Wraps a generator in a stream. The first chunk is fetched here, so that an early failure still becomes an error
+ * response. `ended` is called exactly once.
+ */
 async function begun(source: AsyncGenerator<string, void>, ended: () => void): Promise<Readable> {
   let first: IteratorResult<string, void>
   try {
@@ -130,7 +134,7 @@ async function begun(source: AsyncGenerator<string, void>, ended: () => void): P
     if (first.done !== true) yield first.value
     yield* source
   }
-  // A generator that nobody has asked yet would not notice that it is given up.
+  // Use the stream's close event, because a generator that was never started does not run its cleanup code.
   return Readable.from(all(), { highWaterMark: 1 }).once('close', ended)
 }
 
@@ -159,8 +163,8 @@ interface FlowList {
 }
 
 /**
- * Writes flow entries as JSON, piece by piece while the engine's pages come, so that neither end holds more than it must.
- * Sorted lists are the exception and therefore bounded.
+ * Writes flow entries as JSON, page by page as the datapath returns them, to keep memory use low. Sorted listings must
+ * be buffered, so their size is limited.
  *
  *   {"flows":[
  *   {…},
@@ -170,7 +174,7 @@ interface FlowList {
 async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator<string, void> {
   const { engine, book, bill } = list
   const { sort } = request
-  // The filter is made before the first piece: a wrong word is still an error then.
+  // Build the filter before the first chunk, so that an invalid parameter still yields an error response.
   const filter = filterOf(request, book)
   const pages = sort === undefined ? unsorted(list, filter, request.limit) : sorted(list, filter, request, sort)
   let separator = '\n'
@@ -195,11 +199,11 @@ async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator
   yield `],\n${JSON.stringify(tail).slice(1)}\n`
 }
 
-/** A flow entry by itself: a page that is kept for one would keep two thousand others. */
+/** A flow entry copied out of its page. A reference to the page would keep two thousand other entries in memory. */
 interface Row {
   protocol: number
   client: number
-  /** Address of an IPv6 client; zeros: not known. */
+  /** Address of an IPv6 client; all zeros if unknown. */
   ipv6: Uint8Array | undefined
   published: number
   ports: number
@@ -215,7 +219,7 @@ interface Part extends Pick<FlowPage, 'matched' | 'active' | 'activeHere'> {
   rows: Row[]
 }
 
-/** Entries as they come; those beyond the limit are only counted. */
+/** Yields entries in table order. Entries beyond the limit are only counted. */
 async function* unsorted(
   { engine, bill }: Pick<FlowList, 'engine' | 'bill'>,
   filter: FlowFilter,
@@ -230,7 +234,10 @@ async function* unsorted(
   }
 }
 
-/** The first `limit` entries by a key. Of those that come, twice as many are kept before the worse half is let go. */
+/**
+ * Yields the first `limit` entries in sort order. Buffers up to twice the limit, then sorts and discards the second
+ * half.
+ */
 async function* sorted(
   { engine, book, bill }: Omit<FlowList, 'request' | 'nowMs'>,
   filter: FlowFilter,
@@ -285,7 +292,7 @@ function rowAt(page: FlowPage, i: number): Row {
 
 type KeyOf = (page: FlowPage, i: number) => number
 
-/** Numbers that sort as people expect: addresses with ports, the youngest and the latest seen first. */
+/** Numeric sort keys. Addresses sort by address and port; `seen` and `age` sort the most recent first. */
 const KEYS: Readonly<Record<SortKey, (book: MemberBook) => KeyOf>> = {
   client: () => (page, i) => page.client[i]! * 65_536 + (page.ports[i]! >>> 16),
   service: () => (page, i) => page.published[i]! * 65_536 + (page.ports[i]! & 0xffff),
@@ -317,7 +324,9 @@ function filterOf(request: FlowsRequest, book: MemberBook): FlowFilter {
   }
 }
 
-/** Stands for an IPv6 address that is not known: its client's flow was handed over, and the client has not spoken since. */
+/**
+ * Shown for an unknown IPv6 client address: the flow was synced from a peer, and the client has sent no packet since.
+ */
 const UNKNOWN = '::'
 
 function clientText({ client, ipv6 }: Row, { clientIpv6 }: FlowsRequest): string {

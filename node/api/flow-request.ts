@@ -1,6 +1,6 @@
 /**
- * Reads from words what `dpr flows` and `dpr trace` ask for: in the command, so that a slip is told at once, and in the
- * control socket. Loads nothing of the engine.
+ * Parses the parameters of `dpr flows` and `dpr trace`. Used by the control API, and by the CLI to report typos
+ * immediately. Imports nothing from the datapath's native code.
  */
 import { NodeError } from '../errors.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
@@ -12,37 +12,37 @@ import { FLOW_STATES } from '../words.ts'
 export const SORT_KEYS = ['client', 'service', 'state', 'to', 'seen', 'age'] as const
 export type SortKey = (typeof SORT_KEYS)[number]
 export const FLOWS_DEFAULT = 100
-/** Flows that may be sorted at most: they lie in memory together. */
+/** Maximum length of a sorted listing, which is held in memory. */
 export const SORTED_MAX = 10_000
-/** Flows that may be listed at most: as many as a flow table may have. */
+/** Maximum length of a listing: the maximum flow table size. */
 export const FLOWS_MAX = 2 ** 24
 export const FOLLOW_SECONDS_DEFAULT = 60
 export const FOLLOW_SECONDS_MAX = 3_600
 
-/** Words as they were given, by name; what is absent is undefined. */
+/** Raw parameter values by name; undefined if absent. */
 export type Words = Readonly<Record<string, string | undefined>>
 
 export interface FlowEnd {
   address: number
   port: number
-  /** The address itself, if it is of IPv6. */
+  /** The full address as text, for IPv6. */
   ipv6?: string
 }
 
 export interface FlowsRequest {
   protocol?: 6 | 17
   client?: Block
-  /** Block of IPv6 clients, without host bits. */
+  /** IPv6 client prefix, without host bits. */
   clientIpv6?: { address: string; prefixLength: number }
   clientPort?: number
   published?: number
   publishedPort?: number
   states?: (typeof FLOW_STATES)[number][]
-  /** Name or id of a member, or `here`. */
+  /** Name or id of the backend node, or `here`. */
   to?: string
   sort?: SortKey
   isReversed: boolean
-  /** Flows to list at most; 0: only count them. */
+  /** Maximum number of flows to list; 0 only counts them. */
   limit: number
 }
 
@@ -66,9 +66,9 @@ export const FLOWS_WORDS = [
 export const TRACE_WORDS = ['client', 'published', 'protocol'] as const
 
 /**
- * Reads what `dpr flows` asks for.
- * @param naming how a word is called where it was given, as `--client`
- * @throws NodeError E_USAGE that names word, value and what is right; so does `traceRequest`
+ * Parses the parameters of `dpr flows`.
+ * @param naming formats a parameter name for error messages, for example as `--client`
+ * @throws NodeError E_USAGE with the parameter, its value and a fix; `traceRequest` does the same
  */
 export function flowsRequest(words: Words, naming = (name: string): string => name): FlowsRequest {
   const read = new Reader(words, FLOWS_WORDS, naming)
@@ -76,14 +76,14 @@ export function flowsRequest(words: Words, naming = (name: string): string => na
   const sort = read.oneOf('sort', SORT_KEYS)
   const limit = isCount ? 0 : (read.number('limit', 1, FLOWS_MAX) ?? FLOWS_DEFAULT)
   if (sort !== undefined && limit > SORTED_MAX) {
-    throw read.wrong('limit', `${SORTED_MAX} at most together with ${naming('sort')}`)
+    throw read.wrong('limit', `at most ${SORTED_MAX} with ${naming('sort')}`)
   }
   const states = read.text('state')?.split(',')
   for (const state of states ?? []) read.check('state', state, FLOW_STATES)
   const service = read.service()
   const protocol = read.protocol() ?? service.protocol
   if (service.protocol !== undefined && protocol !== service.protocol) {
-    throw read.wrong('service', `a service of the protocol that ${naming('protocol')} names`)
+    throw read.wrong('service', `a service whose protocol matches ${naming('protocol')}`)
   }
   const to = read.text('to')
   return {
@@ -104,17 +104,20 @@ export function traceRequest(words: Words, naming = (name: string): string => na
   const client = read.endpoint('client', '10.9.0.9:40000')
   const published = read.endpoint('published', '10.1.0.101:80')
   if ((client.ipv6 === undefined) !== (published.ipv6 === undefined)) {
-    throw read.wrong('published', `an address of ${client.ipv6 === undefined ? 'IPv4' : 'IPv6'}, as the client has one`)
+    throw read.wrong(
+      'published',
+      `an ${client.ipv6 === undefined ? 'IPv4' : 'IPv6'} address, to match the client address`,
+    )
   }
   return { client, published, protocol: read.protocol() ?? 6 }
 }
 
-/** Reads how long a flow shall be followed, s. */
+/** Parses how long to follow a flow, in seconds. */
 export function followSeconds(text: string, naming = (name: string): string => name): number {
   return new Reader({ follow: text }, ['follow'], naming).number('follow', 1, FOLLOW_SECONDS_MAX)!
 }
 
-/** Writes a request as words again, for the control socket. */
+/** Encodes parameters as a query string for the control API. */
 export function queryOf(words: Words): string {
   const given = Object.entries(words).filter((pair): pair is [string, string] => pair[1] !== undefined)
   return new URLSearchParams(given).toString()
@@ -130,13 +133,13 @@ class Reader {
     const unknown = Object.keys(words).find((name) => !known.includes(name))
     if (unknown === undefined) return
     const guess = nearest(unknown, known)
-    const remedy = guess === undefined ? `there is ${known.join(', ')}` : `did you mean ${guess}?`
-    throw new NodeError('E_USAGE', `${naming(unknown)} is not understood`, { remedy })
+    const remedy = guess === undefined ? `use one of ${known.join(', ')}` : `did you mean ${guess}?`
+    throw new NodeError('E_USAGE', `unknown parameter ${naming(unknown)}`, { remedy })
   }
 
   text(name: string): string | undefined {
     const text = this.#words[name]
-    if (text === '') throw this.wrong(name, 'something')
+    if (text === '') throw this.wrong(name, 'a non-empty value')
     return text
   }
 
@@ -150,7 +153,7 @@ class Reader {
     const text = this.text(name)
     if (text === undefined) return undefined
     const value = /^\d{1,9}$/u.test(text) ? Number(text) : NaN
-    if (!(value >= least && value <= most)) throw this.wrong(name, `a whole number from ${least} to ${most}`)
+    if (!(value >= least && value <= most)) throw this.wrong(name, `an integer from ${least} to ${most}`)
     return value
   }
 
@@ -163,7 +166,7 @@ class Reader {
     const known = names.find((each) => each === text)
     if (known !== undefined) return known
     const guess = nearest(text, names)
-    throw this.#wrong(name, text, guess === undefined ? `give it one of ${names.join(', ')}` : `did you mean ${guess}?`)
+    throw this.#wrong(name, text, guess === undefined ? `use one of ${names.join(', ')}` : `did you mean ${guess}?`)
   }
 
   protocol(): 6 | 17 | undefined {
@@ -171,13 +174,13 @@ class Reader {
     return name === undefined ? undefined : name === 'tcp' ? 6 : 17
   }
 
-  /** Reads clients, given as ADDRESS[/PREFIX][:PORT]. */
+  /** Parses the client filter: ADDRESS[/PREFIX][:PORT]. */
   block(): Pick<FlowsRequest, 'client' | 'clientPort' | 'clientIpv6'> {
     const text = this.text('client')
     if (text === undefined) return {}
     const { address, prefix, port } = this.#parts('client', text)
     if (address === undefined) {
-      throw this.wrong('client', 'an address, as 10.9.0.9, 10.9.0.0/16, 10.9.0.9:40000 or [2001:db8::9]:40000')
+      throw this.wrong('client', 'an address such as 10.9.0.9, 10.9.0.0/16, 10.9.0.9:40000 or [2001:db8::9]:40000')
     }
     const bits = typeof address === 'number' ? 32 : 128
     const prefixLength = prefix === undefined ? bits : Number(prefix)
@@ -192,7 +195,7 @@ class Reader {
     }
   }
 
-  /** Reads a service, given as tcp/PORT, udp/PORT, ADDRESS, :PORT or ADDRESS:PORT. */
+  /** Parses the service filter: tcp/PORT, udp/PORT, ADDRESS, :PORT or ADDRESS:PORT. */
   service(): { protocol?: 6 | 17; address?: number; port?: number } {
     const text = this.text('service')
     if (text === undefined) return {}
@@ -202,7 +205,7 @@ class Reader {
     }
     const { address, prefix, port } = this.#parts('service', text)
     if (prefix !== undefined || (address === undefined && port === undefined)) {
-      throw this.wrong('service', 'a service, as tcp/80, 10.1.0.101, 10.1.0.101:80, [2001:db8::101]:80 or :80')
+      throw this.wrong('service', 'a service such as tcp/80, 10.1.0.101, 10.1.0.101:80, [2001:db8::101]:80 or :80')
     }
     return {
       ...(address !== undefined && { address: ipNumber(formatIp(address)) }),
@@ -213,16 +216,18 @@ class Reader {
   endpoint(name: string, example: string): FlowEnd {
     const text = this.text(name)
     if (text === undefined) {
-      throw new NodeError('E_USAGE', `${this.#naming(name)} is missing`, { remedy: `give it as ${example}` })
+      throw new NodeError('E_USAGE', `${this.#naming(name)} is missing`, {
+        remedy: `specify an address and a port, such as ${example}`,
+      })
     }
     const { address, prefix, port } = this.#parts(name, text)
     if (address === undefined || prefix !== undefined || port === undefined) {
       const meant = withBrackets(text)
       if (meant !== undefined) throw this.#wrong(name, text, `put the address in brackets: ${meant}`)
-      throw this.wrong(name, `an address and a port, as ${example} or [2001:db8::9]:40000`)
+      throw this.wrong(name, `an address and a port, such as ${example} or [2001:db8::9]:40000`)
     }
     if (typeof address === 'number' ? !isUnicast(address) : specialIpv6(address) !== undefined) {
-      throw this.wrong(name, `an address that others can send to, as ${example}`)
+      throw this.wrong(name, `a unicast address, such as ${example}`)
     }
     const ipv6 = typeof address === 'bigint' ? formatIp(address) : undefined
     return {
@@ -232,7 +237,10 @@ class Reader {
     }
   }
 
-  /** Splits `10.9.0.0/16:80`, `[2001:db8::]/32:80`, and without a port `2001:db8::/32`; any part may be missing. */
+  /**
+   * Splits `10.9.0.0/16:80`, `[2001:db8::]/32:80` or `2001:db8::/32` into address, prefix and port. Each part is
+   * optional.
+   */
   #parts(name: string, text: string): { address?: Ip; prefix?: string; port?: string } {
     const bare = /^(?<address>[\da-f.]*:[\da-f]*:[\da-f:.]*)(?:\/(?<prefix>\d+))?$/iu
     const whole = /^(?:\[(?<ipv6>[^\]]+)\]|(?<address>[\d.]+))?(?:\/(?<prefix>\d+))?(?::(?<port>\d+))?$/u
@@ -244,13 +252,13 @@ class Reader {
       if (meant !== undefined) throw this.#wrong(name, text, `put the address in brackets: ${meant}`)
       return {}
     }
-    // Dual-stack servers write the addresses of IPv4 clients as mapped ones in their logs.
+    // Dual-stack servers log IPv4 clients as IPv4-mapped IPv6 addresses.
     const ipv4 = typeof ip === 'bigint' && prefix === undefined ? mappedIpv4(ip) : undefined
     return { ...(ip !== undefined && { address: ipv4 ?? ip }), ...(prefix && { prefix }), ...(port && { port }) }
   }
 
   wrong(name: string, right: string): NodeError {
-    return this.#wrong(name, this.#words[name]!, `give it ${right}`)
+    return this.#wrong(name, this.#words[name]!, `use ${right}`)
   }
 
   #port(name: string, text: string): number {
@@ -264,7 +272,7 @@ class Reader {
   }
 }
 
-/** Puts the brackets around an IPv6 address with a port behind it, if the text may be one that has none. */
+/** If the text looks like an IPv6 address and port without brackets, returns it with brackets. */
 function withBrackets(text: string): string | undefined {
   const [, address = '', port = ''] = /^(.*):(\d+)$/u.exec(text) ?? []
   return typeof parseIp(address) === 'bigint' ? `[${address}]:${port}` : undefined

@@ -1,13 +1,13 @@
 /**
- * Meanings of labels' values where there are many of them: reasons and events that are counted by name. `npm run reference`
- * writes the tables of docs/reference/metrics.md from them.
+ * Descriptions of the label values of metrics that have many, such as drop reasons and event names. `npm run reference`
+ * generates the tables in docs/reference/metrics.md from them.
  */
 import type { DropReason } from '../../datapath/counters.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
 import type { PeerCounters } from '../../gossip/peer.ts'
 
 type Meanings = Readonly<Record<string, string>>
-/** Counters of gossip that have no metric of their own. */
+/** Gossip counters that have no dedicated metric. */
 type GossipEvent = Exclude<
   keyof PeerCounters,
   | 'dials'
@@ -23,266 +23,277 @@ type GossipEvent = Exclude<
   | 'addresses'
 >
 
-/** Why the engine dropped a packet. Each packet is counted once, by its verdict or by such a reason. */
+/** Datapath drop reasons. Each packet is counted once, under either a verdict or a drop reason. */
 export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
-  'frame-short': 'shorter than an Ethernet header',
-  'not-ipv4': 'neither IPv4 nor IPv6, or inside a tunnel another one than its outer header says',
-  'ip-truncated': 'shorter than an IP header',
-  'ip-header-length': 'header length below 20 bytes or beyond the packet',
-  'ip-total-length': 'total length below the header or beyond the packet',
-  'ip-checksum': 'wrong IPv4 header checksum',
-  'ip-source': 'a source that no client has: 0/8, loopback, multicast, broadcast',
-  'ip-ttl': 'it would have to go to another host, and has no hop left',
-  'tcp-truncated': 'fewer bytes than a TCP header',
-  'tcp-header-length': 'TCP header length below 20 bytes or beyond the packet',
-  'tcp-flags': 'more than one of SYN, FIN and RST, or none of SYN, RST and ACK',
-  'tcp-checksum': 'wrong TCP checksum of a SYN, FIN or RST; the destination’s kernel checks other segments',
+  'frame-short': 'frame shorter than an Ethernet header',
+  'not-ipv4': 'neither IPv4 nor IPv6, or the inner IP version of a tunneled packet does not match its outer header',
+  'ip-truncated': 'packet shorter than an IP header',
+  'ip-header-length': 'IP header length is below 20 bytes or exceeds the packet',
+  'ip-total-length': 'IP total length is shorter than the header or exceeds the packet',
+  'ip-checksum': 'bad IPv4 header checksum',
+  'ip-source': 'invalid source address: 0.0.0.0/8, loopback, multicast or broadcast',
+  'ip-ttl': 'the packet must be forwarded to a peer, but its TTL has expired',
+  'tcp-truncated': 'truncated TCP header',
+  'tcp-header-length': 'TCP header length is below 20 bytes or exceeds the packet',
+  'tcp-flags': 'invalid TCP flags: more than one of SYN, FIN and RST, or none of SYN, RST and ACK',
+  'tcp-checksum': "bad TCP checksum on a SYN, FIN or RST. The backend node's kernel verifies other segments",
   'fragment-early':
-    'a later fragment whose first one did not come within two seconds, or that gave way to others that waited',
-  'fragment-overlap': 'a fragment that would overlap the TCP header, or the first fragment',
-  'ipip-stranger': 'a tunnelled packet from an address that is no member’s, and was none in the last minute',
+    'non-first fragment whose first fragment did not arrive within 2 s, or that was evicted from the fragment queue',
+  'fragment-overlap': 'fragment that overlaps the TCP header or the first fragment',
+  'ipip-stranger': 'tunneled packet from an address that has not belonged to a cluster node in the last minute',
   'ipip-clear':
-    'an unencrypted tunnelled packet from the address of a member that encrypts: it is forged, or that member’s daemon ' +
-    'has stood still since before encryption was configured',
-  'ipip-fragment': 'a fragment of an outer packet; members fragment the inner one',
-  'ipip-inner-destination': 'tunnelled to an address that is not published',
-  'ipip-inner-source': 'tunnelled from loopback, multicast, a published address, this host or a member',
-  'ipip-inner-protocol': 'tunnelled, but not TCP or UDP to a service, an ICMP error about one, or a later fragment',
-  'ipip-ecn': 'congestion was marked on the way, and the inner packet cannot carry the mark (RFC 6040)',
-  'inner-outside': 'outside a tunnel, to or from the inner address of a host’s own published one: only members use it',
+    'unencrypted tunneled packet from a peer that has encryption enabled. Either the packet is spoofed, or the ' +
+    "peer's daemon has been stalled since before encryption was enabled",
+  'ipip-fragment': 'fragmented outer packet. Peers fragment only the inner packet',
+  'ipip-inner-destination': 'tunneled packet whose inner destination is not a service address',
+  'ipip-inner-source':
+    'tunneled packet whose inner source is loopback, multicast, a service address, this node or a peer',
+  'ipip-inner-protocol':
+    'tunneled packet that is not TCP or UDP to a service, a related ICMP error, or a non-first fragment',
+  'ipip-ecn': 'the outer header has an ECN congestion mark, but the inner packet is not ECN-capable (RFC 6040)',
+  'inner-outside': 'packet to or from an alias address outside a tunnel. Alias addresses are valid only between nodes',
   'inner-reply':
-    'a reply from an alias address of this host to a client that was not redirected to the sender, or a backend ' +
-    'node’s refusal of a first SYN',
-  'nat-source': 'to a service at a node address, from this host or a published address (`addressing: nat`)',
-  'icmp-truncated': 'fewer bytes than an ICMP header',
-  'destination-gone':
-    'its flow goes to a member that this node does not know any more, or by an interface that is gone',
+    "tunneled reply from this node's alias address to a client that was not redirected to the sending node, or a " +
+    "backend node's rejection of a first SYN",
+  'nat-source': 'NAT mode (`addressing: nat`): packet to a service on a node IP whose source is this node or a VIP',
+  'icmp-truncated': 'truncated ICMP header',
+  'destination-gone': "the flow's backend node is no longer known, or the interface to it no longer exists",
   'mtu-exceeded':
-    'too long for the tunnel, or for the path by `nat`, and may not be fragmented; the client is told by ICMP, at ' +
-    'a limited rate',
-  'send-queue-full': 'the kernel had no room to send',
-  'send-failed': 'the kernel refused to send, for another reason',
-  'local-write-failed': 'the kernel did not take a packet for this host’s own stack',
-  'change-failed': 'the kernel had no memory to put an outer header on or take it off',
+    'packet exceeds the tunnel MTU (or the path MTU in NAT mode) and must not be fragmented. The client gets a ' +
+    'rate-limited ICMP error',
+  'send-queue-full': "the kernel's send queue was full",
+  'send-failed': 'the kernel failed to send the packet for another reason',
+  'local-write-failed': 'the packet could not be delivered to the local network stack',
+  'change-failed': 'the kernel had no memory to encapsulate or decapsulate the packet',
   'destination-dead':
-    'of a flow whose host is proven to be gone, has restarted or was stopped: the client got a RST, unless the ' +
-    'packet was one, or too many came (`resetsLimited`)',
-  admission: 'a SYN that admission control refused with a RST (`load.refuseAboveMs`)',
+    "the flow's backend node is confirmed down, has rebooted or was stopped. The client gets a TCP RST, unless the " +
+    'packet was a RST itself or the rate limit was reached (`resetsLimited`)',
+  admission: 'SYN refused with a TCP RST by admission control (`load.refuseAboveMs`)',
   overload:
-    'a SYN, datagram or orphan of an unknown flow that came while there were too many, or while this host stood ' +
-    'still; served when the client repeats it. Established flows go first',
+    'SYN, UDP datagram or mid-stream packet without a flow entry, shed during overload or a stall to protect ' +
+    "established flows. The client's retransmission can still be served",
   loop:
-    'a packet that this host has just passed on, or one from a member although its flow goes elsewhere: it could ' +
-    'travel in a circle',
-  'device-queue-full': 'the kernel dropped the frame because the engine did not read its device in time',
-  'udp-truncated': 'fewer bytes than a UDP header',
-  'udp-length': 'UDP length below its header or beyond the packet',
-  'udp-checksum': 'wrong UDP checksum of a packet that opens a flow; the destination’s kernel checks others',
-  'fragment-tiny': 'a first fragment that does not hold the whole TCP header (RFC 3128)',
-  'fragment-flags': 'a SYN or RST in fragments: its checksum cannot be checked before it changes a flow',
-  'fragment-length': 'a fragment that would end beyond 65,535 bytes',
-  'fragment-refused': 'a later fragment of a datagram whose first one was dropped',
-  'probe-stranger': 'a path probe that does not come from a member',
-  'vnet-header': 'the kernel’s description of a super-packet or checksum makes no sense',
+    'forwarding loop prevention: this node has just forwarded the same packet, or a peer sent a packet whose flow ' +
+    'belongs to another node',
+  'device-queue-full': 'the kernel dropped the frame because the TUN queue was full',
+  'udp-truncated': 'truncated UDP header',
+  'udp-length': 'UDP length is shorter than the header or exceeds the packet',
+  'udp-checksum': "bad UDP checksum on the first packet of a flow. The backend node's kernel verifies later packets",
+  'fragment-tiny': 'first fragment that does not contain the complete TCP header (RFC 3128)',
+  'fragment-flags': "fragmented SYN or RST. Its checksum cannot be verified before it changes the flow's state",
+  'fragment-length': 'fragment that extends beyond 65,535 bytes',
+  'fragment-refused': 'non-first fragment of a datagram whose first fragment was dropped',
+  'probe-stranger': 'path probe from a host that is not a cluster node',
+  'vnet-header': 'invalid GSO or checksum offload metadata (virtio-net header) from the kernel',
 }
 
-/** Other things that the engine did. */
+/** Other datapath counters. A flow miss is a mid-stream packet without a flow table entry. */
 export const ENGINE_EVENT_MEANINGS: Meanings = {
-  orphansLocal: 'orphans that were given to this host’s own stack: after a restart, or scans',
-  orphansHeld: 'orphans held while the flows of their address are pulled, or because this node has just started',
+  orphansLocal:
+    'flow misses (mid-stream packets without a flow entry) delivered to the local stack. Typical after a restart ' +
+    'or during port scans',
+  orphansHeld: 'flow misses held while the flows of their VIP are being synced, or because this node has just started',
   orphansGuessed:
-    'orphans sent here by a member within 16 s of this daemon’s start, or of the end of a time in which it was ' +
-    'unsure. The member may have meant the kernel that ran without a daemon; they are held, because a RST could ' +
-    'hit a connection that lives elsewhere',
-  orphansPrevious: 'orphans sent to the host of the address’s previous announcer, of which only the daemon is dead',
-  orphansAsked: 'orphans held while the members are asked who has their connection',
-  orphansAbsent: 'of `orphansLocal`: no member has the connection',
-  orphansUnanswered: 'of `orphansLocal`: a member did not answer within 3 s, and no dead member was waited for',
-  orphansUnasked: 'orphans held because there are more than members may be asked about: a scan, or a flood of ACKs',
-  packetsReplayed: 'held packets that were decided again, once more was known of their flow',
-  flowsTaken: 'flows taken into the flow table from other hosts, or from this host’s own kernel',
+    'flow misses forwarded by a peer within 16 s after this daemon started or recovered from a stall. The peer may ' +
+    'have intended them for the kernel, which served traffic without the daemon. They are held, because a TCP RST ' +
+    'could kill a connection on another node',
+  orphansPrevious: 'flow misses forwarded to the previous VIP owner, whose daemon is dead but whose host is still up',
+  orphansAsked: 'flow misses held during a flow lookup, which asks the peers for the connection',
+  orphansAbsent: 'subset of `orphansLocal`: no node has the connection',
+  orphansUnanswered:
+    'subset of `orphansLocal`: a peer did not respond within 3 s, and the lookup was not waiting for a dead node',
+  orphansUnasked:
+    'flow misses held without a flow lookup because the lookup limit was reached. Indicates a scan or an ACK flood',
+  packetsReplayed: 'held packets that were processed again after more became known about their flow',
+  flowsTaken: 'flows imported into the flow table from peers or from the local kernel',
   flowsRefused:
-    'flows that were offered and refused: this host knows better, or has no room, or no such service, member or ' +
-    'address',
-  lateFlowsMissed:
-    'new flows here of which the new announcer of their address was not told, because they were too many',
-  icmpSent: 'ICMP "fragmentation needed" or, for IPv6, "packet too big" sent to clients',
+    'flows that were not imported: the local entry takes precedence, the flow table is full, or the service, node ' +
+    'or address is unknown',
+  lateFlowsMissed: 'new local flows that were not reported to the new VIP owner because there were too many',
+  icmpSent: 'ICMP "fragmentation needed" or ICMPv6 "packet too big" errors sent to clients',
   tablePressure:
-    'packets placed, or found again, by the stable table because the flow table is or was full, or a flood ' +
-    'displaced handshakes: raise `datapath.flowTableEntries`',
+    'packets routed by the Maglev table because the flow table is or was full, or because a flood evicted half-open ' +
+    'flows. Raise `datapath.flowTableEntries`',
   halfOpenEvicted:
-    'half-open and unconfirmed entries that gave way to newer ones: a SYN flood, or clients that never finish ' +
-    'their handshake',
-  endedEvicted: 'entries of ended connections that gave way because the table was full: many short connections',
+    'half-open and unconfirmed flow entries evicted by newer ones. Indicates a SYN flood, or clients that do not ' +
+    'complete the handshake',
+  endedEvicted:
+    'entries of closed connections evicted because the flow table was full. Indicates many short connections',
   openedEvicted:
-    'entries without a packet for a minute since their handshake that gave way because the table was full: a flood ' +
-    'of forged handshakes, or `datapath.flowTableEntries` is too small',
+    'entries evicted from a full flow table because they had no packet for a minute after the handshake. Indicates ' +
+    'a flood of spoofed handshakes, or that `datapath.flowTableEntries` is too small',
   toNewAnnouncer:
-    'new flows that arrived here although another member announces their address, and were sent to it: a router ' +
-    'has not heard of the takeover yet',
+    'new flows that arrived at this node after a VIP failover and were forwarded to the new VIP owner. A router has ' +
+    'not yet learned of the failover',
   flowsFollowed:
-    'clients of HTTP/3 or another protocol over QUIC that changed their port or address, and stay with the host ' +
-    'that has their connection',
-  leaseExpired: 'new flows kept here because the control plane had been silent for more than a second',
-  arpAnswers: 'neighbours’ questions answered: ARP requests and, for IPv6, solicitations',
-  arpAnnouncements: 'announcements sent by ARP and, for IPv6, by neighbour discovery',
-  arpConflicts: 'frames in which another machine claims an address that this node announces',
+    'QUIC (HTTP/3) connection migrations: the client changed its address or port and stayed on the same backend node',
+  leaseExpired: 'new flows kept local because the control plane had been unresponsive for more than a second',
+  arpAnswers: 'replies sent to ARP requests and IPv6 neighbor solicitations',
+  arpAnnouncements: 'gratuitous ARP packets and unsolicited IPv6 neighbor advertisements sent',
+  arpConflicts: 'address conflicts: frames in which another host claims a VIP that this node announces',
   groupsMissed:
-    'failed attempts to join a multicast group of IPv6 neighbour discovery: neighbours may not find an address ' +
+    'failed attempts to join an IPv6 neighbor discovery multicast group. Neighbors may be unable to resolve a VIP ' +
     'that this node announces',
   localRemoved:
-    'entries of flows that ended here without a FIN or RST of the client, removed because the kernel has no socket ' +
-    'for them',
+    'local flow entries removed because the kernel no longer has their socket, although the client sent no FIN or RST',
   localRestored:
-    'entries that were lost or looked closed, and were restored because the kernel has their socket: after a ' +
-    'restart, or blind RSTs',
+    'lost or seemingly closed flow entries restored because the kernel still has their socket. Typical after a ' +
+    'restart or spoofed RSTs',
   localElsewhere:
-    'sockets here whose flows go to another host, counted in each list: leftovers of clients that have used a port ' +
-    'again',
-  pathProbesSent: 'path probes sent to members, those of packet sizes included',
-  pathAnswersReceived: 'members’ answers to these probes',
-  pathAnswersSent: 'answers to members’ probes; several for one probe while either side doubts the way',
+    'local sockets whose flow entry points to another node, counted on every socket scan. They are left over when a ' +
+    'client reuses a port',
+  pathProbesSent: 'path probes sent to peers, including MTU probes',
+  pathAnswersReceived: 'path probe responses received from peers',
+  pathAnswersSent:
+    'path probe responses sent to peers. A probe gets several responses while either side has not confirmed the path',
   pathProbesRefused:
-    'packets of protocol 253 that were no probe or answer of a member, or came twice, too late or too often',
-  pathHints: 'times that a member was probed at once because clients’ SYNs sent there were not acknowledged',
-  pathTooBig: 'ICMP messages that a tunnelled packet, or a path probe by `nat`, was too big',
-  pathChanges: 'changes of the state of a way to a member, or of the packet size of its tunnel',
-  fragmentsWaited: 'later fragments that came before the first of their datagram and had to wait for it',
+    'IP protocol 253 packets rejected: not a valid path probe or response from a peer, duplicate, late or rate limited',
+  pathHints: 'immediate path probes triggered by unacknowledged client SYNs that were forwarded to a peer',
+  pathTooBig: 'ICMP "too big" errors received for tunneled packets, or for path probes in NAT mode',
+  pathChanges: 'changes in the state or tunnel MTU of a path to a peer',
+  fragmentsWaited: 'non-first fragments queued because they arrived before the first fragment',
   probesReceived:
-    'path probes and answers that came from members as redirected packets do; also counted as packets, with ' +
-    'verdict `probe`',
+    'path probes and responses received from peers over a forwarding path. Also counted as packets with verdict ' +
+    '`probe`',
   sendsLost:
-    'packets of the engine’s own (ICMP errors, RSTs, path probes), and pieces of cut packets after the first, that ' +
-    'the kernel did not send',
+    'packets that the kernel failed to send: packets generated by the datapath (ICMP errors, RSTs, path probes), and ' +
+    'non-first pieces of split packets',
   resetsSent:
-    'RSTs sent to clients whose connection was at a host that is proven to be gone, has restarted or was stopped; ' +
-    'unasked ones are repeated after one and three seconds',
-  resetsAnswered: 'of these, sent in answer to a packet',
-  resetsLimited: 'times that such a RST was not sent, or had to wait, because 10,000 a second are the limit',
+    'TCP RSTs sent to clients whose backend node is confirmed down, has rebooted or was stopped. Unsolicited RSTs ' +
+    'are repeated after 1 s and 3 s',
+  resetsAnswered: 'subset of `resetsSent`: sent in response to a client packet',
+  resetsLimited: 'TCP RSTs skipped or delayed by the limit of 10,000 per second',
   clientsAsked:
-    'clients of such connections that were first asked what they await, because they had been silent since their ' +
-    'flow was handed over: their answer gets the RST',
-  flowsGivenUp: 'flows given up with such a host, those included whose clients are not told: half-open ones and UDP',
-  bypassRefused: 'flows that the kernel did not take into the bypass; their packets pass through the engine',
+    'clients of a failed backend node that were probed for their TCP sequence number, because they had been idle ' +
+    'since the flow handoff. The RST is sent when they respond',
+  flowsGivenUp:
+    'flows abandoned because their backend node failed. Includes half-open and UDP flows, whose clients get no RST',
+  bypassRefused: 'flows that could not be added to the kernel bypass. Their packets are handled in user space',
   packetsBypassed:
-    'packets that the kernel handled without the engine’s worker: with the tun engine those of flows that end ' +
-    'here, with the bpf engine nearly all. They are also counted by verdict',
-  passedOptions: 'bpf engine: packets that the programs in the kernel left to the worker because of their IPv4 options',
-  passedFragment: 'left to the worker: fragments',
-  passedProtocol: 'left to the worker: anything but TCP and UDP to a service, such as ICMP and path probes',
-  passedUnknown: 'left to the worker: from the middle of a connection that the kernel does not know',
-  passedStale:
-    'left to the worker: of a connection that was over, or being opened, when this host took the address over',
+    'packets handled entirely in the kernel: packets of local flows with the TUN datapath, and nearly all packets ' +
+    'with the eBPF datapath. Also counted by verdict',
+  passedOptions: 'packets that the eBPF datapath punted to user space because they have IPv4 options',
+  passedFragment: 'punted to user space: IP fragments',
+  passedProtocol: 'punted to user space: anything other than TCP or UDP to a service, such as ICMP and path probes',
+  passedUnknown: "punted to user space: mid-stream packets without an entry in the kernel's flow table",
+  passedStale: 'punted to user space: the connection was closed or half-open when this node took over the VIP',
   passedDestination:
-    'left to the worker: their destination is gone, held, or reached in a way that the kernel does not handle',
-  passedSize: 'left to the worker: too large for the tunnel, or allowed to be fragmented on their way (DF clear)',
-  passedNews: 'left to the worker: it had to read news of other packets first, or to make room in the flow table',
+    'punted to user space: the backend node is gone or unresponsive, or its forwarding mode is not handled in the kernel',
+  passedSize: 'punted to user space: the packet exceeds the tunnel MTU, or may be fragmented in transit (DF not set)',
+  passedNews:
+    'punted to user space: the packet thread first had to process pending flow events or free flow table entries',
   passedTunnel:
-    'left to the worker: tunnelled packets that are not simply unpacked, such as refused ones, path probes, ' +
-    'those with ECN marks, and merged replies whose tunnel GSO type the kernel cannot clear',
-  passedOdd: 'left to the worker: a TTL of 1, odd TCP flags, lengths that do not fit, senders that are no client',
-  passedWatched: 'left to the worker: `dpr trace --follow` watches their flow',
-  passedQuic: 'left to the worker: QUIC handshakes, and packets that may be of a QUIC client whose port has changed',
+    'punted to user space: tunneled packets that need more than decapsulation, such as rejected packets, path ' +
+    'probes, ECN-marked packets, and coalesced replies whose tunnel GSO type the kernel cannot clear',
+  passedOdd: 'punted to user space: TTL of 1, unusual TCP flags, inconsistent lengths or an invalid client address',
+  passedWatched: 'punted to user space: `dpr trace --follow` is tracing the flow',
+  passedQuic:
+    'punted to user space: QUIC handshakes, and packets that may be from a QUIC client whose port has changed',
 }
 
-/** Kinds of lists of the kernel’s sockets. */
+/** Counters of kernel socket table scans. */
 export const SOCKET_LIST_MEANINGS: Readonly<Record<keyof SocketCounters, string>> = {
-  lists: 'all lists',
-  fromText: 'lists read from `/proc/net/tcp`, because the kernel does not offer sock_diag',
-  translated: 'lists with connections to servers in containers',
-  interrupted: 'lists made again, because the table changed meanwhile',
-  ignored: 'messages of the kernel that were of no use',
-  incomplete: 'lists cut off at 1,048,576 sockets',
+  lists: 'all socket table scans',
+  fromText: 'scans that read `/proc/net/tcp` because the kernel does not support sock_diag',
+  translated: 'scans that included connections to servers in containers',
+  interrupted: 'scans repeated because the socket table changed during the scan',
+  ignored: 'kernel messages that were ignored as unusable',
+  incomplete: 'scans truncated at 1,048,576 sockets',
 }
 
-/** Events of the handoff: what was handed over between hosts, and asked about. */
+/** Counters of flow sync, flow handoff and flow lookup between nodes. */
 export const HANDOFF_EVENT_MEANINGS: Meanings = {
-  pulls: 'pulls begun, each of one address from one member or from this host’s own kernel',
-  pullsAnswered: 'of these, answered by a member',
-  pullsGivenUp: 'of these, given up: the member did not answer within 15 s; orphans wait for 3 s at most',
-  flowsPulled: 'flows that were taken over by pulls',
-  flowsRefused: 'flows of other members that were refused: not believed, or known better here',
-  clientsAsked: 'connections here whose clients were asked, after a cut between hosts, whether they still have them',
-  lateHeard: 'flows that began while their address moved, as told by other members',
-  lateTold: 'such flows that this node told others',
-  lateMissed: 'such flows that this node did not tell',
-  endsTold:
-    'connections that ended here by a RST of the server, say, and of which the host that passes them on was told',
-  endsMissed: 'such connections of which that host was not told, or which its version does not understand',
-  endsHeard: 'such connections of which others told this node: they do not count here any more',
-  silentAsked: 'flows passed on without a packet for a minute, about which their hosts were asked',
-  silentEnded: 'of these, over',
-  orphansAsked: 'connections of orphans about which the members were asked',
-  orphansFound: 'of these, at a member',
-  orphansDenied: 'of these, at no member',
-  orphansUnanswered: 'of these, undecided: a member was silent, or is dead and its host not proven to be gone',
-  orphansInferred: 'of `orphansFound`: concluded to be at the only member whose version is too old to be asked',
-  orphansDropped: 'connections of orphans about which nobody was asked, because too many questions were open',
-  orphansHeard: 'connections of orphans about which others asked this node',
-  orphansDisputed: 'of `orphansFound`: claimed by two or more members; see the event `flow-disputed`',
-  orphansUnproven: 'of these, proven by none of them',
+  pulls: 'flow syncs started. Each one pulls the flows of one VIP from one peer or from the local kernel',
+  pullsAnswered: 'subset of `pulls`: the peer responded',
+  pullsGivenUp: 'subset of `pulls`: the peer did not respond within 15 s. Flow misses are held for at most 3 s',
+  flowsPulled: 'flows imported by flow syncs',
+  flowsRefused: 'flows from peers that were rejected as implausible, or because the local entry takes precedence',
+  clientsAsked:
+    'local connections whose clients were probed after a network partition, to check that they are still open',
+  lateHeard: 'late flows reported by peers: flows that started while their VIP was moving to another node',
+  lateTold: 'late flows that this node reported to peers',
+  lateMissed: 'late flows that this node failed to report',
+  endsTold: 'local connections whose close (for example by a server RST) this node reported to the entry node',
+  endsMissed:
+    'closed local connections that were not reported, or whose entry node is too old to understand the report',
+  endsHeard: 'closed connections reported by backend nodes. This node no longer counts them as active',
+  silentAsked:
+    'redirected flows that were idle for a minute, so this node asked the backend node whether they are still open',
+  silentEnded: 'subset of `silentAsked`: the connection was closed',
+  orphansAsked: 'flow lookups started: this node asked its peers for the connection of a flow miss',
+  orphansFound: 'subset of `orphansAsked`: a peer has the connection',
+  orphansDenied: 'subset of `orphansAsked`: no peer has the connection',
+  orphansUnanswered:
+    'subset of `orphansAsked`: inconclusive, because a peer did not respond, or is dead but its host may still be up',
+  orphansInferred:
+    'subset of `orphansFound`: attributed to the only peer whose version is too old to support flow lookups',
+  orphansDropped: 'flow lookups skipped because too many were pending',
+  orphansHeard: 'flow lookups received from peers',
+  orphansDisputed: 'subset of `orphansFound`: two or more peers claim the connection. See the event `flow-disputed`',
+  orphansUnproven: 'subset of `orphansDisputed`: none of the peers proved that it has the connection',
 }
 
-/** Events of gossip. */
+/** Gossip counters. An accusation is a signed report that a node failed a probe. */
 export const GOSSIP_EVENT_MEANINGS: Readonly<Record<GossipEvent, string>> = {
-  stalls: 'times that this node noticed that it had been stopped, starved or suspended',
-  probesSent: 'members probed directly',
-  probesAnswered: 'of these, answered',
-  probesAnsweredIndirectly: 'of these, only through a helper: the direct way is bad',
-  probesFailed: 'probes that nobody answered: their target is accused',
-  indirectProbesSent: 'requests to helpers to probe a member',
-  errands: 'probes made as a helper',
-  errandsDeclined: 'requests to help that were declined',
-  unreachable: 'messages for which there was no connection',
-  accusationsMade: 'members that this node accused',
-  accusationsTaken: 'accusations by others that were accepted',
-  accusationsKnown: 'accusations that were known already',
-  accusationsFromStrangers: 'accusations whose accuser or accused is unknown here, or whose accuser is gone',
-  accusationsOutdated: 'accusations that were refuted before they arrived, or whose accused is gone',
-  accusationsForged: 'accusations with a wrong signature: somebody lies or is broken',
-  accusationsReplayed: 'accusations that are too old',
-  accusationsTooMany: 'accusations beyond the rate that one accuser is allowed',
-  suspicions: 'members that became suspect here',
-  refutations: 'times that this node refuted a suspicion of itself',
-  deathsSilent: 'members declared dead here after silence',
-  deathsDaemonOnly: 'members declared dead here because their port refuses',
-  departures: 'members that left',
-  factsAdmitted: 'records of members that were news',
-  factsRefused: 'records that are forged, malformed or out of bounds',
-  signaturesForged: 'wrong signatures of any kind: whoever passes one on is shut out for ten seconds',
-  signaturesLimited: 'messages read only in part, because too many signatures had been checked for their sender',
-  reportsAdmitted: 'load reports that were news',
-  reportsStale: 'load reports that were no newer than what was known',
-  reportsMalformed: 'blocks of load reports that made no sense',
-  newsForwarded: 'news of other members passed on at once',
-  newsSuppressed: 'news left to the regular exchange, because there was too much of it',
-  viewsDiffered: 'exchanges that showed different views of the cluster',
-  pingsReceived: 'messages received: pings',
-  acksReceived: 'messages received: answers to pings',
-  pingReqsReceived: 'messages received: requests to help',
-  relayedAcksReceived: 'messages received: answers that came through a helper',
-  nacksReceived: 'messages received: helpers that got no answer, or declined',
-  pushesReceived: 'messages received: news',
-  dialsHedged: 'second connections tried because the first attempt took long',
-  framesDropped: 'messages not sent: too much was waiting, or there was no way to the member',
-  framesRefused: 'messages that made no sense: the connection was ended',
-  framesLimited: 'messages left unread because their sender exceeded its rate',
-  silentLinks: 'links replaced because an answer was owed for too long',
-  idleLinks: 'links closed because nobody needed them',
-  settingsTaken: 'cluster-wide settings that were news, those written here included',
-  settingsRefused: 'cluster-wide settings that are forged, malformed, or one name too many',
+  stalls: 'process stalls detected: the daemon was stopped, suspended or starved of CPU',
+  probesSent: 'direct probes sent to peers',
+  probesAnswered: 'subset of `probesSent`: acknowledged',
+  probesAnsweredIndirectly:
+    'subset of `probesAnswered`: acknowledged only through an indirect probe, so the direct path is faulty',
+  probesFailed: 'probes without any acknowledgment. This node then accuses the peer of having failed',
+  indirectProbesSent: 'indirect probe requests sent to peers',
+  errands: 'indirect probes performed for peers',
+  errandsDeclined: 'indirect probe requests declined',
+  unreachable: 'messages that could not be sent because there was no connection to the peer',
+  accusationsMade: 'accusations (signed reports of a failed probe) made by this node',
+  accusationsTaken: 'accusations accepted from peers',
+  accusationsKnown: 'duplicate accusations',
+  accusationsFromStrangers: 'accusations ignored because the accuser or the accused is unknown, or the accuser is gone',
+  accusationsOutdated: 'accusations ignored because they were already refuted, or the accused is gone',
+  accusationsForged: 'accusations with an invalid signature. A peer is compromised or faulty',
+  accusationsReplayed: 'accusations ignored because they are too old',
+  accusationsTooMany: 'accusations ignored because the accuser exceeded its rate limit',
+  suspicions: 'peers that this node marked as suspect',
+  refutations: 'times that this node refuted a suspicion about itself',
+  deathsSilent: 'peers declared dead because they were unresponsive',
+  deathsDaemonOnly: 'peers declared dead because their gossip port refused connections',
+  departures: 'peers that left the cluster',
+  factsAdmitted: 'new or updated member records accepted',
+  factsRefused: 'member records rejected as forged, malformed or over a limit',
+  signaturesForged: 'invalid signatures of any kind. The peer that relayed one is blocked for 10 s',
+  signaturesLimited: 'messages only partly processed because the sender exceeded its signature verification limit',
+  reportsAdmitted: 'new load reports accepted',
+  reportsStale: 'load reports ignored because they were not newer than the known report',
+  reportsMalformed: 'malformed blocks of load reports',
+  newsForwarded: 'updates about other nodes that were relayed immediately',
+  newsSuppressed: 'updates deferred to the regular gossip exchange because there were too many',
+  viewsDiffered: 'gossip exchanges in which the two nodes had different views of the cluster',
+  pingsReceived: 'pings received',
+  acksReceived: 'ping acknowledgments (acks) received',
+  pingReqsReceived: 'indirect probe requests (ping-reqs) received',
+  relayedAcksReceived: 'acks received through an indirect probe',
+  nacksReceived: 'nacks received: a peer declined an indirect probe, or got no response to it',
+  pushesReceived: 'pushed updates received',
+  dialsHedged: 'second connection attempts started because the first was slow',
+  framesDropped: 'messages not sent because the send queue was full or the peer was unreachable',
+  framesRefused: 'malformed messages. The connection is closed',
+  framesLimited: 'messages ignored because the sender exceeded its rate limit',
+  silentLinks: 'gossip connections replaced because a response was overdue',
+  idleLinks: 'gossip connections closed because they were idle',
+  settingsTaken: 'new cluster-wide settings accepted, including those set on this node',
+  settingsRefused: 'cluster-wide settings rejected as forged, malformed or over the limit on the number of settings',
   settingsLimited:
-    'cluster-wide settings left for the next exchange, because one name had changed more than ten times a second',
-  questionsAsked: 'questions of this node to members, itself included',
-  questionsAnswered: 'of these, answered',
-  questionsUnanswered: 'of `questionsAsked`: unreachable, refused, failed or too late',
-  questionsReceived: 'questions of members to this node',
-  answersGiven: 'of these, answered in time',
-  questionsUnknown: 'of `questionsReceived`: not known here, because the asker’s version is newer',
-  questionsRefused: 'of `questionsReceived`: beyond a limit or rate',
-  answersDropped:
-    'answers and refusals that were not sent, because too much was waiting for the asker, or for all askers',
-  questionsFailed: 'of `questionsReceived` and those to itself: the answer could not be worked out',
-  answersUnmatched: 'answers for which nobody was waiting',
-  asksOfOtherVersions: 'questions and answers in a newer format, left unread',
+    'cluster-wide settings deferred to the next exchange because one setting changed more than ten times per second',
+  questionsAsked: 'RPC requests sent by this node, including requests to itself',
+  questionsAnswered: 'subset of `questionsAsked`: a response arrived',
+  questionsUnanswered:
+    'subset of `questionsAsked`: the peer was unreachable, or the request was refused, failed or timed out',
+  questionsReceived: 'RPC requests received from peers',
+  answersGiven: 'subset of `questionsReceived`: responded to in time',
+  questionsUnknown: 'subset of `questionsReceived`: unknown request type, because the sender runs a newer version',
+  questionsRefused: 'subset of `questionsReceived`: refused because of a size or rate limit',
+  answersDropped: 'RPC responses and refusals not sent because the per-peer or total send queue was full',
+  questionsFailed: 'RPC requests, from peers or from this node itself, whose handler failed',
+  answersUnmatched: 'RPC responses that matched no pending request',
+  asksOfOtherVersions: 'RPC requests and responses ignored because they use a newer format',
 }

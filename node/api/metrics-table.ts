@@ -1,7 +1,7 @@
 /**
- * Every metric, as one table: name, type, labels, what the metric says, and how it is read. metrics.ts makes Prometheus' text
- * of it, and `npm run reference` the tables of docs/reference/metrics.md. Base units (seconds, bytes, ratios), `_total` for
- * what only grows, as Prometheus' own conventions have it.
+ * Defines every metric: name, type, labels, help text and how to read its value. metrics.ts renders this table in the
+ * Prometheus text format, and `npm run reference` generates docs/reference/metrics.md from it. Names follow the
+ * Prometheus conventions: base units (seconds, bytes, ratios) and `_total` for counters.
  */
 import type { EngineState } from '../../datapath/engine.ts'
 import type { Member } from '../../gossip/types.ts'
@@ -22,21 +22,21 @@ import { type MemberCounts, countStatuses } from '../members/member-events.ts'
 import type { RequestMetrics } from '../control/request-status.ts'
 import type { ControlFigures } from '../control/status.ts'
 
-/** Facts that are looked at when somebody scrapes. */
+/** The daemon state that is read on each scrape. */
 export interface MetricSource {
   version: string
   name: string
   id: string
   policy: string
   isSteering: boolean
-  /** Warnings of `dpr status` about this host; `control` has the others. */
+  /** Host and drain warnings of `dpr status`. The other warnings are in `control`. */
   warnings: Record<'host' | 'drain', string[]>
   control: ControlFigures
-  /** Counters of the handoff, by name. */
+  /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>
   members: readonly Member[]
   counts: MemberCounts
-  /** Counters and gauges of gossip, by name. */
+  /** Gossip counters and gauges by name. */
   gossip: Readonly<Record<string, number>>
   lastExchangeAgeMs: number
   mdns: MdnsCounters | undefined
@@ -45,12 +45,12 @@ export interface MetricSource {
   names: NamesFigures
   process: ProcessFigures
   health: {
-    /** Health by service that is checked. */
+    /** Health of each service that has a health check. */
     services: ReadonlyMap<string, Health>
     /** Number of check results by outcome. */
     results: Readonly<Record<string, number>>
   }
-  /** State of encryption; null: this node encrypts nothing. */
+  /** Encryption state; null if encryption is off. */
   encryption: EncryptionJson | null
 }
 
@@ -64,7 +64,7 @@ export interface ProcessFigures {
   startedSeconds: number
 }
 
-/** A value with its labels in the order of the row's label names. */
+/** A value followed by its label values, in the order of the metric's label names. */
 export type Sample = readonly [value: number, ...labels: string[]]
 
 export interface MetricRow {
@@ -73,9 +73,9 @@ export interface MetricRow {
   help: string
   labels: readonly string[]
   read: (source: MetricSource) => readonly Sample[]
-  /** Meanings of the label's values, where there are many of them. */
+  /** Descriptions of the label values, for metrics that have many. */
   values?: Readonly<Record<string, string>>
-  /** Set for a gauge without labels that is absent, not 0, while it has no sample. */
+  /** Set for an unlabeled gauge that is omitted, rather than 0, when it has no sample. */
   isOptional?: true
 }
 
@@ -87,7 +87,7 @@ const LIMITS: Readonly<Record<keyof Limits, string>> = {
   heldPackets: 'held_packets',
 }
 
-/** Counters of gossip that have a metric of their own; all others are events by name. */
+/** Gossip counters that have a dedicated metric. All others are reported in `dpr_gossip_events_total`. */
 const GOSSIP_FRAMES = { framesSent: 'out', framesReceived: 'in' } as const
 const GOSSIP_BYTES = { bytesSent: 'out', bytesReceived: 'in' } as const
 const GOSSIP_GAUGES = { links: 'links', connections: 'connections', addresses: 'addresses' } as const
@@ -103,7 +103,7 @@ function counter(name: string, help: string, labels: string[], read: MetricRow['
   return { name: `dpr_${name}`, type: 'counter', help, labels, read }
 }
 
-/** A counter of many things by name, each with its meaning. */
+/** Defines a counter with one label whose values are described in `values`. */
 function countedByName(
   name: string,
   help: string,
@@ -126,7 +126,7 @@ function requestGauge(name: string, help: string, read: (requests: RequestMetric
   }
 }
 
-/** One sample for each name that gossip counts. */
+/** Builds a reader that returns one sample per listed gossip counter, with the mapped label value. */
 function named(names: Readonly<Record<string, string>>): MetricRow['read'] {
   return ({ gossip }) =>
     Object.entries(names).flatMap(([counted, label]): Sample[] => {
@@ -135,31 +135,34 @@ function named(names: Readonly<Record<string, string>>): MetricRow['read'] {
     })
 }
 
-/** One sample for each name; the names are those that `dpr status` and the operating guide use. */
+/** Converts a record to samples, with each key as the label value. `dpr status` and the manual use the same names. */
 function byName(values: Readonly<Record<string, number>>): Sample[] {
   return Object.entries(values).map(([name, value]) => [value, name])
 }
 
-/** All metrics, in the groups of the manual. */
+/** All metrics, grouped as in the manual. */
 export const METRIC_GROUPS = {
   node: [
-    gauge('build_info', 'Always 1; the labels say what runs.', ['version', 'name', 'id', 'policy'], (s) => [
-      [1, s.version, s.name, s.id, s.policy],
-    ]),
+    gauge(
+      'build_info',
+      'Always 1. The labels give the DPR version, node name, node id and policy.',
+      ['version', 'name', 'id', 'policy'],
+      (s) => [[1, s.version, s.name, s.id, s.policy]],
+    ),
     gauge('uptime_seconds', 'Time since the daemon started.', [], (s) => [[s.control.uptimeMs / 1_000]]),
-    gauge('start_time_seconds', 'When the process started, in seconds since 1970.', [], (s) => [
+    gauge('start_time_seconds', 'Start time of the process in seconds since the Unix epoch.', [], (s) => [
       [s.process.startedSeconds],
     ]),
-    counter('process_cpu_seconds_total', 'CPU time of the whole process.', ['mode'], (s) => [
+    counter('process_cpu_seconds_total', 'CPU time used by the daemon process.', ['mode'], (s) => [
       [s.process.userSeconds, 'user'],
       [s.process.systemSeconds, 'system'],
     ]),
-    gauge('process_resident_memory_bytes', 'Resident memory of the whole process.', [], (s) => [
+    gauge('process_resident_memory_bytes', 'Resident memory of the daemon process.', [], (s) => [
       [s.process.residentBytes],
     ]),
     gauge(
       'process_heap_bytes',
-      'Heap of the main thread; external: memory that it holds outside the heap.',
+      'JavaScript heap size of the main thread. `external` is memory that the thread holds outside the heap.',
       ['part'],
       (s) => [
         [s.process.heapUsedBytes, 'used'],
@@ -167,38 +170,42 @@ export const METRIC_GROUPS = {
         [s.process.externalBytes, 'external'],
       ],
     ),
-    gauge('unsure', '1 while this node doubts what it believes: it announces nothing and keeps new flows.', [], (s) => [
-      [s.control.unsure ? 1 : 0],
+    gauge(
+      'unsure',
+      '1 while the cluster state may be stale after a process stall. The node then announces no VIPs and keeps new ' +
+        'flows local.',
+      [],
+      (s) => [[s.control.unsure ? 1 : 0]],
+    ),
+    gauge('draining', '1 while this node is draining or stopping and accepts no new flows.', [], (s) => [
+      [s.control.draining ? 1 : 0],
     ]),
     gauge(
-      'draining',
-      '1 while this node drains: it takes nothing new, because it was told to drain or to stop.',
+      'steering',
+      '1 while the tc steering filters send service traffic through the datapath, 0 while they are removed.',
       [],
-      (s) => [[s.control.draining ? 1 : 0]],
+      (s) => [[s.isSteering ? 1 : 0]],
     ),
-    gauge('steering', '1 while packets for published addresses pass the engine, 0 while they do not.', [], (s) => [
-      [s.isSteering ? 1 : 0],
-    ]),
-    gauge('warnings', 'Number of warnings in `dpr status`, by subject.', ['about'], (s) =>
+    gauge('warnings', 'Number of warnings in `dpr status`, by category.', ['about'], (s) =>
       Object.entries({ ...s.warnings, ...s.control.warnings }).map(([about, texts]) => [texts.length, about]),
     ),
   ],
   requests: [
     gauge(
       'requests_in_flight',
-      'Clients that wait for a response from this node, and running large transfers; smoothed.',
+      'Smoothed number of requests in flight on this node: clients waiting for a response, plus large transfers.',
       ['service'],
       (s) => s.control.requests?.services.map(({ inFlight, service }) => [inFlight, service]) ?? [],
     ),
     counter(
       'responses_total',
-      'Responses that this node’s servers have sent.',
+      'Responses sent by the local servers.',
       ['service'],
       (s) => s.control.requests?.services.map(({ responses, service }) => [responses, service]) ?? [],
     ),
     requestGauge(
       'learned_capacity_ratio',
-      'Capacity of this node, learned from its response time and multiplied by `capacity`; the median node has 1.',
+      'Capacity of this node, learned from its response time and multiplied by `capacity`. The median node has 1.',
       ({ capacity }) => capacity,
     ),
     requestGauge(
@@ -210,73 +217,79 @@ export const METRIC_GROUPS = {
   flows: [
     gauge(
       'backend_ejected',
-      '1 for each backend node that this node has ejected; `stage` is where its packets were last seen.',
+      '1 for each backend node that this node has ejected. `stage` is where the failed handshakes were last seen.',
       ['backend', 'service', 'family', 'stage'],
       (s) => s.control.ejections.ejected.map(({ node, service, family, stage }) => [1, node, service, family, stage]),
     ),
-    counter('ejections_total', 'Times that this node ejected a backend node.', [], (s) => [
-      [s.control.ejections.total],
-    ]),
+    counter('ejections_total', 'Backend node ejections by this node.', [], (s) => [[s.control.ejections.total]]),
     gauge(
       'service_health',
-      '1 for the state in which the checks of a service here have found it, 0 for the other states.',
+      'Health check state of each local service: 1 for the current state, 0 for the other states.',
       ['service', 'health'],
       (s) =>
         [...s.health.services].flatMap(([service, found]) =>
           (['healthy', 'failing', 'refused'] as const).map((one): Sample => [found === one ? 1 : 0, service, one]),
         ),
     ),
-    gauge(
-      'wireguard_up',
-      '1 while encrypted packets can pass; absent where nothing is encrypted.',
-      [],
-      ({ encryption }) => (encryption === null ? [] : [[encryption.by === null ? 0 : 1]]),
+    gauge('wireguard_up', '1 while WireGuard is up. Absent if encryption is off.', [], ({ encryption }) =>
+      encryption === null ? [] : [[encryption.by === null ? 0 : 1]],
     ),
-    counter('health_checks_total', 'Checks of servers here, by outcome.', ['outcome'], (s) => byName(s.health.results)),
+    counter('health_checks_total', 'Health checks of local servers, by outcome.', ['outcome'], (s) =>
+      byName(s.health.results),
+    ),
     gauge(
       'load_ratio',
-      'Load of this node; 1 is full, but only a display scale with load source `requests`.',
+      'Load of this node, where 1 is full load. With load source `requests`, 1 is only a display scale.',
       [],
       (s) => [[s.control.load]],
     ),
     gauge(
       'cluster_load_ratio',
-      'Mean load of the members that take new flows, weighted by capacity, as this node sees it.',
+      'Capacity-weighted mean load of the nodes that accept new flows, as seen by this node.',
       [],
       (s) => [[s.control.clusterLoad]],
     ),
     gauge(
       'local_limit_flows',
-      'Number of active flows below which a new flow stays here (requests in flight with load source `requests`); +Inf: all stay.',
+      'Number of active flows (requests in flight with load source `requests`) at which this node starts redirecting. ' +
+        '+Inf if all new flows stay local.',
       [],
       (s) => [[s.control.localLimit]],
     ),
-    gauge('active_flows', 'Flows that end here and count as active.', [], (s) => [[s.control.engine.activeFlows]]),
-    gauge('active_flows_elsewhere', 'Active flows that this node passes on to other members.', [], (s) => [
+    gauge('active_flows', 'Active flows served by this node.', [], (s) => [[s.control.engine.activeFlows]]),
+    gauge('active_flows_elsewhere', 'Active flows that this node has redirected to peers.', [], (s) => [
       [s.control.engine.flowsByMember.reduce((sum, flows) => sum + flows, 0)],
     ]),
-    gauge('flow_entries', 'Entries of the flow table.', [], (s) => [[s.control.engine.flowEntries]]),
-    gauge('engine_limit_used', 'How much of a limited resource the engine uses.', ['of'], (s) =>
+    gauge('flow_entries', 'Number of entries in the flow table.', [], (s) => [[s.control.engine.flowEntries]]),
+    gauge('engine_limit_used', 'Current usage of a limited datapath resource.', ['of'], (s) =>
       Object.entries(s.control.engine.limits).map(([of, { used }]): Sample => [used, LIMITS[of as keyof Limits]]),
     ),
-    gauge('engine_limit_max', 'How much of it there is.', ['of'], (s) =>
-      Object.entries(s.control.engine.limits).map(([of, { max }]): Sample => [max, LIMITS[of as keyof Limits]]),
+    gauge(
+      'engine_limit_max',
+      'Limit of the datapath resource whose usage `dpr_engine_limit_used` reports.',
+      ['of'],
+      (s) => Object.entries(s.control.engine.limits).map(([of, { max }]): Sample => [max, LIMITS[of as keyof Limits]]),
     ),
-    counter('flows_total', 'New flows of clients, by where they went.', ['placement'], (s) => {
-      const { flowsLocal, flowsRedirected, flowsReceived } = s.control.engine.counters
-      return [
-        [flowsLocal, 'local'],
-        [flowsRedirected, 'redirected'],
-        [flowsReceived, 'received'],
-      ]
-    }),
+    counter(
+      'flows_total',
+      'New client flows, by placement: served locally, redirected to a peer, or received from a peer.',
+      ['placement'],
+      (s) => {
+        const { flowsLocal, flowsRedirected, flowsReceived } = s.control.engine.counters
+        return [
+          [flowsLocal, 'local'],
+          [flowsRedirected, 'redirected'],
+          [flowsReceived, 'received'],
+        ]
+      },
+    ),
     counter(
       'packets_in_total',
-      'Packets that were steered to the engine, those included that bypass its worker.',
+      'Packets received by the datapath, including packets handled entirely in the kernel.',
       [],
       (s) => [[s.control.engine.counters.packetsIn]],
     ),
-    counter('packets_total', 'These packets, by verdict.', ['verdict'], (s) => {
+    counter('packets_total', 'Packets received by the datapath, by verdict.', ['verdict'], (s) => {
       const { packetsLocal, packetsMac, packetsIpip, packetsNat, packetsHeld, packetsDropped } =
         s.control.engine.counters
       const { packetsProbe, packetsOther } = s.control.engine.counters
@@ -291,18 +304,18 @@ export const METRIC_GROUPS = {
         [packetsOther, 'other'],
       ]
     }),
-    counter('packets_decapsulated_total', 'Packets taken out of tunnels.', [], (s) => [
+    counter('packets_decapsulated_total', 'Tunneled packets that were decapsulated.', [], (s) => [
       [s.control.engine.counters.packetsDecapsulated],
     ]),
     counter(
       'tunnel_bytes_total',
-      'Bytes sent to other hosts through tunnels, with IP headers, without what UDP or encryption adds.',
+      'Bytes sent to peers through tunnels, including IP headers but excluding UDP and WireGuard overhead.',
       [],
       (s) => [[s.control.engine.counters.tunnelBytes]],
     ),
     counter(
       'packets_restored_total',
-      'Packets to a node address in which the published address was put back (`addressing: nat`).',
+      'Packets whose destination was translated from the node IP back to the VIP (`addressing: nat`).',
       [],
       (s) => [[s.control.engine.counters.packetsRestored]],
     ),
@@ -315,41 +328,41 @@ export const METRIC_GROUPS = {
     ),
     countedByName(
       'engine_events_total',
-      'Other events in the engine, by name.',
+      'Other datapath events, by name.',
       'event',
       ENGINE_EVENT_MEANINGS,
       (s) => s.control.engine.counters.events,
     ),
     countedByName(
       'socket_lists_total',
-      'Lists made of the kernel’s sockets, and what was odd about them.',
+      'Scans of the kernel socket table, and anomalies during the scans.',
       'event',
       SOCKET_LIST_MEANINGS,
       (s) => ({ ...s.control.sockets }),
     ),
     countedByName(
       'handoff_events_total',
-      'Flows that hosts handed over to each other or asked about, by event.',
+      'Flow sync, flow handoff and flow lookup events, by name.',
       'event',
       HANDOFF_EVENT_MEANINGS,
       (s) => s.handoff,
     ),
-    gauge('snapshot_version', 'Version of the snapshot that the engine follows.', [], (s) => [
+    gauge('snapshot_version', 'Version of the configuration snapshot that the datapath is using.', [], (s) => [
       [s.control.engine.snapshotVersion],
     ]),
   ],
   addresses: [
-    counter('claims_total', 'Published addresses that this node began to announce, by reason.', ['reason'], (s) =>
+    counter('claims_total', 'VIPs claimed by this node, by reason.', ['reason'], (s) =>
       Object.entries(s.claims.claims).map(([reason, count]) => [count, reason]),
     ),
-    counter('claims_ended_total', 'Published addresses that this node ceased to announce, by cause.', ['how'], (s) => [
+    counter('claims_ended_total', 'VIP claims of this node that ended, by cause.', ['how'], (s) => [
       [s.claims.lost, 'lost'],
       [s.claims.released, 'released'],
       [s.claims.givenUp, 'given-up'],
     ]),
     counter(
       'claim_probes_total',
-      'Probes for published addresses: all that were sent, and answers to those for claims of this node.',
+      'Address probes (ARP or NDP) sent for VIPs, and replies to the probes for VIPs that this node tried to claim.',
       ['outcome'],
       (s) => [
         [s.claims.probesSent, 'sent'],
@@ -358,34 +371,39 @@ export const METRIC_GROUPS = {
     ),
     counter(
       'neighbour_questions_total',
-      'Questions to neighbours by ARP or neighbour discovery, and their outcomes; ignored: frames that answered none.',
+      'ARP and NDP requests to neighbors, and their outcomes. `ignored` counts frames that matched no request.',
       ['event'],
       (s) => byName({ ...s.neighbours }),
     ),
-    counter('lapses_total', 'Times that this host took itself for cut off and announced nothing.', [], (s) => [
+    counter('lapses_total', 'Times that this node considered itself isolated and stopped announcing VIPs.', [], (s) => [
       [s.claims.lapses],
     ]),
-    gauge('published_addresses', 'Published addresses, by role.', ['role'], (s) => [
-      [s.control.published, 'accepted'],
-      [s.control.announced, 'announced'],
-      [s.control.anycast, 'anycast'],
-      [s.control.unannounced, 'unannounced'],
-    ]),
+    gauge(
+      'published_addresses',
+      'Number of service addresses (VIPs and published node IPs), by role.',
+      ['role'],
+      (s) => [
+        [s.control.published, 'accepted'],
+        [s.control.announced, 'announced'],
+        [s.control.anycast, 'anycast'],
+        [s.control.unannounced, 'unannounced'],
+      ],
+    ),
     gauge(
       'named_addresses',
-      'Published addresses that DNS is to give to clients; absent if neither `names` nor `hooks.names` is set.',
+      'Number of service addresses that DNS should return. Absent if neither `names` nor `hooks.names` is set.',
       [],
       ({ names }) => (names.addresses === undefined ? [] : [[names.addresses]]),
     ),
     gauge(
       'names_teller',
-      '1 while this node is the one that tells the name server, or the hook.',
+      '1 while this node is the DNS updater, which updates the DNS server or runs `hooks.names`.',
       ['to'],
       ({ names }) => Object.entries(names.tells).map(([to, isOurs]) => [isOurs ? 1 : 0, to]),
     ),
     counter(
       'names_told_total',
-      'Times that this node told the name server, or the hook, by outcome.',
+      'DNS updates and `hooks.names` runs by this node, by outcome.',
       ['to', 'outcome'],
       ({ names }) =>
         Object.entries(names.results).flatMap(([to, counts]) =>
@@ -394,92 +412,94 @@ export const METRIC_GROUPS = {
     ),
   ],
   paths: [
-    gauge('path_ways', 'Ways to living peers, by what the engine’s probes found.', ['way', 'state'], (s) =>
+    gauge('path_ways', 'Paths to live peers, by forwarding mode and probed state.', ['way', 'state'], (s) =>
       Object.entries(s.control.paths.ways).flatMap(([way, states]) =>
         Object.entries(states).map(([state, count]): Sample => [count, way, state]),
       ),
     ),
-    gauge('path_peers', 'Living peers, by the way that new flows take to them; closed: none.', ['way'], (s) =>
-      byName(s.control.paths.peers),
-    ),
-    gauge('path_rtt_seconds', 'Round trip from engine to engine on the ways in use.', ['of'], (s) => {
-      const { rttMicros } = s.control.paths
-      if (rttMicros.length === 0) return []
-      return [
-        [rttMicros.reduce((a, b) => Math.max(a, b)) / 1e6, 'longest'],
-        [rttMicros.reduce((a, b) => a + b) / rttMicros.length / 1e6, 'mean'],
-      ]
-    }),
-  ],
-  members: [
-    gauge('members', 'Members in this node’s view, itself included, by status.', ['status'], (s) =>
-      byName(countStatuses(s.members.map(({ status }) => status))),
+    gauge(
+      'path_peers',
+      'Live peers, by the forwarding mode that new flows use. `closed` means that no path is usable.',
+      ['way'],
+      (s) => byName(s.control.paths.peers),
     ),
     gauge(
-      'report_age_seconds',
-      'Age of the other living members’ load reports: the oldest, and the mean.',
+      'path_rtt_seconds',
+      'Round-trip time between datapaths on the paths in use: longest and mean.',
       ['of'],
       (s) => {
-        const ages = s.members.filter((m) => !m.self && m.status === 'alive').map(({ report }) => report.ageMs / 1_000)
-        if (ages.length === 0) return []
+        const { rttMicros } = s.control.paths
+        if (rttMicros.length === 0) return []
         return [
-          [ages.reduce((a, b) => Math.max(a, b)), 'oldest'],
-          [ages.reduce((a, b) => a + b) / ages.length, 'mean'],
+          [rttMicros.reduce((a, b) => Math.max(a, b)) / 1e6, 'longest'],
+          [rttMicros.reduce((a, b) => a + b) / rttMicros.length / 1e6, 'mean'],
         ]
       },
     ),
-    gauge('last_exchange_age_seconds', 'Time since a member last answered; +Inf before the first answer.', [], (s) => [
+  ],
+  members: [
+    gauge('members', 'Cluster nodes known to this node, including itself, by membership status.', ['status'], (s) =>
+      byName(countStatuses(s.members.map(({ status }) => status))),
+    ),
+    gauge('report_age_seconds', 'Age of the load reports from live peers: oldest and mean.', ['of'], (s) => {
+      const ages = s.members.filter((m) => !m.self && m.status === 'alive').map(({ report }) => report.ageMs / 1_000)
+      if (ages.length === 0) return []
+      return [
+        [ages.reduce((a, b) => Math.max(a, b)), 'oldest'],
+        [ages.reduce((a, b) => a + b) / ages.length, 'mean'],
+      ]
+    }),
+    gauge('last_exchange_age_seconds', 'Time since a peer last responded. +Inf before the first response.', [], (s) => [
       [s.lastExchangeAgeMs / 1_000],
     ]),
-    counter('member_changes_total', 'Changes of members in this node’s view, by kind.', ['change'], (s) =>
+    counter('member_changes_total', 'Membership changes seen by this node, by type.', ['change'], (s) =>
       byName(s.counts.changes),
     ),
-    counter('member_deaths_total', 'Members declared dead, by reason.', ['reason'], (s) => byName(s.counts.deaths)),
-    counter('strangers_total', 'Connections refused by gossip, as far as they were logged.', [], (s) => [
-      [s.counts.strangers],
-    ]),
-    counter('twins_total', 'Times that another node was found to use this node’s identity.', [], (s) => [
-      [s.counts.twins],
-    ]),
-    counter('gossip_frames_total', 'Messages exchanged with peers.', ['direction'], named(GOSSIP_FRAMES)),
+    counter('member_deaths_total', 'Peers declared dead, by reason.', ['reason'], (s) => byName(s.counts.deaths)),
+    counter(
+      'strangers_total',
+      'Gossip connections rejected from unauthorized peers. Counts only the rejections that were logged.',
+      [],
+      (s) => [[s.counts.strangers]],
+    ),
+    counter('twins_total', "Times that another node was detected using this node's id.", [], (s) => [[s.counts.twins]]),
+    counter('gossip_frames_total', 'Gossip messages exchanged with peers.', ['direction'], named(GOSSIP_FRAMES)),
     counter(
       'gossip_bytes_total',
-      'Bytes of these messages, without what the transport adds.',
+      'Bytes of gossip messages exchanged with peers, excluding transport overhead.',
       ['direction'],
       named(GOSSIP_BYTES),
     ),
-    counter('gossip_dials_total', 'Attempts to connect to a peer.', [], ({ gossip }) => [[gossip['dials'] ?? 0]]),
-    counter('gossip_dials_failed_total', 'Attempts to connect that failed.', [], ({ gossip }) => [
+    counter('gossip_dials_total', 'Gossip connection attempts.', [], ({ gossip }) => [[gossip['dials'] ?? 0]]),
+    counter('gossip_dials_failed_total', 'Failed gossip connection attempts.', [], ({ gossip }) => [
       [gossip['dialsFailed'] ?? 0],
     ]),
-    counter(
-      'gossip_questions_seconds_total',
-      'Processor time spent on questions of other members.',
-      [],
-      ({ gossip }) => [[(gossip['questionsProcessorMs'] ?? 0) / 1_000]],
-    ),
+    counter('gossip_questions_seconds_total', 'CPU time spent handling RPC requests from peers.', [], ({ gossip }) => [
+      [(gossip['questionsProcessorMs'] ?? 0) / 1_000],
+    ]),
     gauge(
       'gossip_question_max_seconds',
-      'Processor time spent on the most expensive question of a member.',
+      'CPU time spent on the most expensive RPC request from a peer.',
       [],
       ({ gossip }) => [[(gossip['dearestQuestionMs'] ?? 0) / 1_000]],
     ),
     gauge(
       'gossip_connections',
-      'Peers with a link, open connections, and known addresses of peers.',
+      'Number of connected peers (`links`), open gossip connections and known peer addresses.',
       ['of'],
       named(GOSSIP_GAUGES),
     ),
     countedByName(
       'gossip_events_total',
-      'Other events in gossip, by name.',
+      'Other gossip events, by name.',
       'event',
       GOSSIP_EVENT_MEANINGS,
       ({ gossip }) => Object.fromEntries(Object.entries(gossip).filter(([name]) => !GOSSIP_NAMED.has(name))),
     ),
     counter(
       'mdns_events_total',
-      'Multicast DNS: questions and answers sent, hints taken, datagrams refused, errors.',
+      'Multicast DNS discovery events: queries and responses sent, peer addresses learned (`hints`), datagrams ' +
+        'rejected, and errors.',
       ['event'],
       ({ mdns }) => (mdns === undefined ? [] : byName({ ...mdns })),
     ),
@@ -488,7 +508,7 @@ export const METRIC_GROUPS = {
 
 export const METRICS: readonly MetricRow[] = Object.values(METRIC_GROUPS).flat()
 
-/** A histogram whose buckets the request meter has counted already, so metrics.ts writes its text directly. */
+/** The request meter already counts this histogram's buckets, so metrics.ts renders it directly. */
 export const RESPONSE_TIME = {
   name: 'dpr_response_time_seconds',
   type: 'histogram',
@@ -496,9 +516,12 @@ export const RESPONSE_TIME = {
   help: 'Time from the last byte of a request to the first byte of its response, without network time.',
 } as const
 
-/** Lateness of the control loop, by which a starved or stalled process shows; a histogram, so it is kept, not read. */
+/**
+ * Histogram of control loop delay, which reveals a CPU-starved or stalled process. It is recorded continuously, not
+ * read at scrape time.
+ */
 export const LOOP_LATE = {
   name: 'dpr_control_loop_late_seconds',
-  help: 'How late the rounds of the control loop began, which are due every 0.1 s: shows a starved or stalled process.',
+  help: 'Delay of control loop iterations, which are due every 0.1 s. High values mean a CPU-starved or stalled process.',
   buckets: [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5],
 } as const

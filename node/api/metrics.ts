@@ -1,7 +1,7 @@
 /**
- * Metrics in Prometheus' text format, out of the table in metrics-table.ts, and a server for those who scrape from another host;
- * the control socket serves them too. Everything is read when somebody scrapes; between two scrapes nothing is computed, but for
- * one number per round of the control loop.
+ * Renders the metrics defined in metrics-table.ts in the Prometheus text format, and serves them over TCP for remote
+ * scrapers. The control socket serves them too. Values are read at scrape time; between scrapes, only the control loop
+ * delay is recorded.
  */
 import { createServer, type ServerResponse } from 'node:http'
 import { Counter, Gauge, Histogram, Registry } from 'prom-client'
@@ -17,17 +17,19 @@ import {
 } from './metrics-table.ts'
 
 const MICROSECONDS = 1e-6
-/** Rounds that wait to be counted together: one by one, each would cost a cold path through the library. */
+/**
+ * Batch size for control loop delay samples. Recording each sample separately would run cold library code every time.
+ */
 const LATE_WAITING_MAX = 1_024
 
 const CONNECTIONS_MAX = 16
 const REQUEST_MS_MAX = 5_000
 const IDLE_MS_MAX = 5_000
 const HEADER_BYTES_MAX = 8_192
-/** How long scrapes get the same text as the one before: reading a large membership costs some milliseconds. */
+/** How long the rendered text is cached. Rendering takes several milliseconds in a large cluster. */
 const CACHE_MS = 500
 
-const RETREAT = 'choose another port for metrics.listen, or leave it out: the control socket serves metrics too'
+const RETREAT = 'change the port in metrics.listen, or remove the key (the control socket also serves metrics)'
 
 export class Metrics {
   readonly contentType: string
@@ -45,7 +47,7 @@ export class Metrics {
     for (const row of METRICS) this.#register(row)
   }
 
-  /** Notes how late a round of the control loop began. */
+  /** Records how late a control loop iteration started. */
   observeLate(seconds: number): void {
     this.#lateWaiting.push(Math.max(0, seconds))
     if (this.#lateWaiting.length >= LATE_WAITING_MAX) this.#countLate()
@@ -133,9 +135,9 @@ export interface MetricsText {
 }
 
 /**
- * Serves `GET /metrics` over TCP. Nothing else is answered there, and whoever connects may read: connections, sizes and times
- * are bounded, so that a scraper gone wild disturbs neither the daemon nor other scrapers.
- * @param listen address and port, as `endpointText` writes them
+ * Serves only `GET /metrics` over TCP, without authentication. Limits on connections, sizes and times keep a
+ * misbehaving scraper from affecting the daemon or other scrapers.
+ * @param listen address and port in the format of `endpointText`
  */
 export function createMetricsServer(listen: string, metrics: MetricsText): MetricsServer {
   const { address: host, port } = readEndpoint(listen)!
@@ -150,15 +152,15 @@ export function createMetricsServer(listen: string, metrics: MetricsText): Metri
     },
     (request, response) => {
       const path = request.url?.split('?', 1)[0]
-      if (path !== '/metrics') return refuse(response, 404, 'there is /metrics')
-      if (request.method !== 'GET' && request.method !== 'HEAD') return refuse(response, 405, 'only GET is understood')
+      if (path !== '/metrics') return refuse(response, 404, 'not found; use /metrics')
+      if (request.method !== 'GET' && request.method !== 'HEAD') return refuse(response, 405, 'only GET is supported')
       fresh().then(
         (text) => response.writeHead(200, { 'content-type': metrics.contentType }).end(text),
         () => refuse(response, 500, 'internal error'),
       )
     },
   )
-  // No limit of Node's own ends a connection whose client asks and does not read.
+  // The Node.js request timeouts do not close a connection whose client never reads the response.
   server.setTimeout(IDLE_MS_MAX)
   limitConnections(server, CONNECTIONS_MAX)
   return {

@@ -1,6 +1,6 @@
 /**
- * Routes of the control socket: GET answers questions, POST does what an operator wants of the running daemon. The shapes of
- * the answers are in control-api.ts.
+ * Routes of the control API. GET routes read state, and POST routes perform operator actions. The response types are in
+ * control-api.ts.
  */
 import { z } from 'zod'
 import type { Drain } from '../daemon/drain.ts'
@@ -19,7 +19,7 @@ const DRAIN_MS_MAX = 86_400_000
 
 const drainWords = z.strictObject({ force: z.boolean().default(false) })
 const stopWords = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).optional() })
-/** Words of a change of policy. The values are judged where the policy is (policy-setting.ts). */
+/** Request body of a policy change. policy-setting.ts validates the values. */
 const policyWords = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
 const forgetWords = z.strictObject({ name: z.string().max(128) })
 const noWords = z.strictObject({})
@@ -32,7 +32,7 @@ export interface Questions {
   metrics: MetricsText
 }
 
-/** Routes for questions, in the order in which a wrong path is told what there is. Questions that are left out have none. */
+/** Builds the read-only routes, in the order in which a 404 response lists them. An omitted handler gets no route. */
 export function questionRoutes({ peers, status, flows, events, metrics }: Partial<Questions>): Routes {
   return {
     ...(peers && { '/v1/peers': { get: () => peers() } }),
@@ -75,12 +75,12 @@ export function questionRoutes({ peers, status, flows, events, metrics }: Partia
 export interface RouteActions {
   drain: Drain
   exits: ExitRequests
-  /** How long a stop waits for connections, by the configuration. */
+  /** Returns the configured drain timeout of a stop. */
   drainTimeoutMs: () => number
-  /** Reads the configuration anew. @throws NodeError, GossipError for a configuration that is wrong */
+  /** Reloads the configuration. @throws NodeError, GossipError if the configuration is invalid */
   reload: () => ReloadJson
   policy: Pick<ClusterPolicy, 'show' | 'write'>
-  /** Replaces the WireGuard key. @throws NodeError E_USAGE if this node encrypts nothing */
+  /** Rotates the WireGuard key. @throws NodeError E_USAGE if encryption is off */
   rotateKey: () => Promise<RotateKeyJson>
   forgetting: Pick<Forgetting, 'forget' | 'recall'>
 }
@@ -119,10 +119,10 @@ export function actionRoutes({
       post: (body): StopJson => {
         const words = understood(stopWords, body)
         if (exits.request?.exit === 'restart') {
-          const remedy = 'stop the next one, once it is there'
-          throw new NodeError('E_STOPPING', 'this daemon is ending to let another one take over', { remedy })
+          const remedy = 'wait for the restart to finish, then stop the new daemon'
+          throw new NodeError('E_STOPPING', 'the daemon is restarting', { remedy })
         }
-        // A command that is repeated waits as before, unless it asks for less waiting, or none.
+        // A repeated stop command keeps the current drain timeout, unless it requests a shorter one.
         exits.ask({ exit: 'stop', by: 'dpr node stop', ...words }, words.drainMs === 0 ? 'hurry' : 'same')
         return { pid: process.pid, drainMs: exits.leftMs(drainTimeoutMs()) }
       },
@@ -140,12 +140,12 @@ export function actionRoutes({
   }
 }
 
-/** Reads the words of a request. @throws NodeError E_USAGE */
+/** Validates a request body. @throws NodeError E_USAGE */
 function understood<T extends z.ZodType>(schema: T, body: unknown): z.output<T> {
   const parsed = schema.safeParse(body)
   if (parsed.success) return parsed.data
   const issue = parsed.error.issues[0]
-  throw new NodeError('E_USAGE', `${issue?.path.join('.') || 'the body'}: ${issue?.message ?? 'wrong'}`, {
-    remedy: 'see docs/reference/cli.md; both ends must be of one version',
+  throw new NodeError('E_USAGE', `${issue?.path.join('.') || 'request body'}: ${issue?.message ?? 'invalid'}`, {
+    remedy: 'see docs/reference/cli.md; the client and the daemon must have the same version',
   })
 }

@@ -1,10 +1,16 @@
-/** Limits and errors of all servers over TCP: they are open to a network, and the daemon is worth more than they are. */
+/**
+ * Connection limits and listen error handling for the daemon's TCP servers. These servers are exposed to the network
+ * and must not endanger the daemon.
+ */
 import type { Server, Socket } from 'node:net'
 import { guardServer, InboundGate } from '../../gossip/links/inbound-gate.ts'
 import type { ErrorCode } from '../error-codes.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 
-/** Limits connections: when there is no room, the oldest of the host that has most is closed, so that it keeps no others out. */
+/**
+ * Limits the number of connections. At the limit, closes the oldest connection of the client address that has the most,
+ * so that one client cannot lock out the others.
+ */
 export function limitConnections(server: Server, most: number): void {
   const open = new Set<Socket>()
   server.on('connection', (socket: Socket) => {
@@ -24,30 +30,35 @@ export interface Listening {
   host: string
   port: number
   code: ErrorCode
-  /** Name of what is served: `metrics`. */
+  /** Name of the server for error messages, such as `metrics`. */
   what: string
-  /** Remedy other than to free the port. */
+  /** Alternative fix to suggest if the port is in use. */
   retreat: string
 }
 
-/** Begins to listen. @throws NodeError with the code given */
+/** Starts listening. @throws NodeError with the given code */
 export function listening(server: Server, { host, port, code, what, retreat }: Listening): Promise<void> {
   return new Promise((resolve, reject) => {
     server.once('error', (error) => {
       const why = errnoOf(error) ?? 'error'
-      const text = why === 'EADDRINUSE' ? 'the port is taken' : why === 'EADDRNOTAVAIL' ? 'no such address here' : why
+      const text =
+        why === 'EADDRINUSE'
+          ? 'the port is already in use'
+          : why === 'EADDRNOTAVAIL'
+            ? 'the address is not configured on this host'
+            : why
       reject(
         new NodeError(code, `cannot serve ${what} at ${host}:${port}: ${text}`, {
           cause: error,
           ...(why === 'EADDRINUSE'
-            ? { remedy: `ss -ltnp 'sport = :${port}' names the other process; or ${retreat}` }
+            ? { remedy: `find the other process with ss -ltnp 'sport = :${port}', or ${retreat}` }
             : {}),
         }),
       )
     })
     server.listen({ host, port }, () => {
       server.removeAllListeners('error')
-      // Past the start nothing but a broken kernel speaks here.
+      // After a successful listen, only a kernel failure can raise an error here.
       server.on('error', () => undefined)
       resolve()
     })

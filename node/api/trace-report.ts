@@ -1,4 +1,7 @@
-/** Answer to `GET /v1/trace`: the engine's, in names, with what the picture of the cluster says of the members. Pure. */
+/**
+ * Builds the response to `GET /v1/trace` from the datapath's trace, adding node names and peer details from the cluster
+ * state. Does no I/O.
+ */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { FlowTrace, PacketSighting, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
 import type { PathJson, SightingJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
@@ -10,7 +13,7 @@ import type { FlowEnd, TraceRequest } from './flow-request.ts'
 const OUTER_HEADER_BYTES = 20
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
-/** Letters of TCP's flags from the lowest bit on, of those that people look for. */
+/** Letters of the common TCP flags, starting at the least significant bit. */
 const FLAG_LETTERS = ['F', 'S', 'R', 'P', 'A', 'U']
 
 export interface TraceContext {
@@ -95,7 +98,7 @@ function endpointOf({ address, port, ipv6 }: FlowEnd): string {
   return flowEndText(ipv6 ?? formatAddress(address), port)
 }
 
-/** Writes an address and a port: `10.9.0.9:40000`, `[2001:db8::9]:40000`. */
+/** Formats an address and port: `10.9.0.9:40000` or `[2001:db8::9]:40000`. */
 export function flowEndText(address: string, port: number): string {
   return isIpv6Text(address) ? `[${address}]:${port}` : `${address}:${port}`
 }
@@ -125,7 +128,10 @@ function memberJson(
   }
 }
 
-/** Largest packet of a client that gets there whole, bytes; a longer one is cut, or answered with ICMP. null: by no way. */
+/**
+ * Returns the largest client packet, in bytes, that reaches the peer unfragmented, or null if there is no path. A
+ * larger packet is split or rejected with an ICMP error.
+ */
 function largest({ mtu }: TracedMember, path: PathJson | null): number | null {
   if (path === null || path.mode === null) return null
   return path.mode === 'ipip' ? Math.min(mtu, path.tunnelMtu ?? mtu) - OUTER_HEADER_BYTES : mtu
@@ -133,18 +139,18 @@ function largest({ mtu }: TracedMember, path: PathJson | null): number | null {
 
 function whyNot({ known }: BookedMember, path: PathJson | null, isIpv6: boolean): string {
   const { member, policy, health, mode, acceptsOurs } = known
-  if (member.status !== 'alive') return `it is ${member.status}`
-  if (known.drains) return 'it is draining'
-  if (policy.draining) return 'it is starting'
-  if (health.every((one) => one === 'refused')) return 'its server refuses'
-  if (mode === undefined) return 'there is no way to it'
-  if (isIpv6 && member.record.routesIpv6 !== true) return 'it has no route to clients of IPv6'
-  if (isIpv6 && known.ipv6Health?.every((one) => one === 'refused')) return 'its server refuses clients of IPv6'
-  if (isIpv6 && known.isNarrow) return 'the tunnel to it is too small for IPv6'
+  if (member.status !== 'alive') return `the node is ${member.status}`
+  if (known.drains) return 'the node is draining'
+  if (policy.draining) return 'the node is starting'
+  if (health.every((one) => one === 'refused')) return "the node's server refuses connections"
+  if (mode === undefined) return 'there is no forwarding path to the node'
+  if (isIpv6 && member.record.routesIpv6 !== true) return 'the node has no route to IPv6 clients'
+  if (isIpv6 && known.ipv6Health?.every((one) => one === 'refused')) return "the node's server refuses IPv6 connections"
+  if (isIpv6 && known.isNarrow) return 'the tunnel MTU to the node is too small for IPv6'
   if (!acceptsOurs || (isIpv6 && known.ipv6Health === undefined))
-    return 'it does not accept all addresses that are announced here'
+    return 'the node does not accept all VIPs that the entry node announces'
   if (path !== null && !path.open) return path.why
-  return 'the engine has not heard of it yet'
+  return "the node is not yet in the datapath's configuration"
 }
 
 export function sightingJson(

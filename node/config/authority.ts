@@ -1,12 +1,12 @@
-/** The authority that a check of type https trusts: a PEM file that the configuration names. */
+/** Reads the CA certificate (PEM file) that an `https` health check trusts. */
 import { readFileSync } from 'node:fs'
 import { NodeError, errnoOf } from '../errors.ts'
 import { decodeText } from '../text.ts'
 
-/** Largest file that is read: a bundle of every authority there is has some 220 KB. */
+/** Maximum file size. A bundle of all public CAs is about 220 KB. */
 const BYTES_MAX = 1_048_576
 
-/** @throws NodeError E_CONFIG_INVALID for a certificate that cannot be read */
+/** @throws NodeError E_CONFIG_INVALID if the file is unreadable or contains no certificate */
 export function readAuthority(path: string): string {
   let text: string
   try {
@@ -15,12 +15,12 @@ export function readAuthority(path: string): string {
     throw unusable(path, `cannot be read (${errnoOf(error) ?? 'error'})`, error)
   }
   if (text.length <= BYTES_MAX && text.includes('-----BEGIN CERTIFICATE-----')) return text
-  throw unusable(path, 'holds no certificate')
+  throw unusable(path, 'contains no PEM certificate')
 }
 
 function unusable(path: string, why: string, cause?: unknown): NodeError {
-  return new NodeError('E_CONFIG_INVALID', `${path}, the ca of a check, ${why}`, {
-    remedy: 'name the PEM file of the authority that signed the server’s certificate',
+  return new NodeError('E_CONFIG_INVALID', `health check CA file ${path} ${why}`, {
+    remedy: "set check.ca to the PEM file of the CA that signed the server's certificate",
     cause,
   })
 }

@@ -1,7 +1,7 @@
 /**
- * The daemon's configuration: one YAML file, environment variables over it, flags over both, checked once and frozen. A
- * problem names its place (file:line:column, variable or flag), the key, the value and what would be right; all
- * problems are reported together. The keys themselves are in keys.ts.
+ * Loads the daemon's configuration from one YAML file. Environment variables override the file, and flags override
+ * both. The result is validated once and frozen. All errors are reported together, each with its location
+ * (file:line:column, variable or flag), key, value and a suggested fix. keys.ts defines the keys.
  */
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { isAlias, isMap, isScalar, isSeq, parseDocument, visit, type Document, type Node } from 'yaml'
@@ -16,12 +16,12 @@ import { withStandIn } from './stand-in.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, nameSlips, type Mended, type Verdict } from './slips.ts'
 
-/** Largest file that is read: a configuration is a few dozen lines; whatever is larger is another file. */
+/** Maximum file size. A configuration has a few dozen lines, so a larger file is the wrong file. */
 const CONFIG_BYTES_MAX = 1_048_576
-/** Largest number of problems that are shown: more are one problem, the wrong file. */
+/** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
 const PROBLEMS_SHOWN_MAX = 50
 const VALUE_CHARACTERS_MAX = 60
-/** Deepest chain of aliases that stand for aliases: a hand-written file has one or two levels. */
+/** Maximum depth of nested YAML aliases. A hand-written file has one or two levels. */
 const ALIAS_DEPTH_MAX = 16
 
 export type Environment = Readonly<Record<string, string | undefined>>
@@ -36,23 +36,23 @@ export interface LoadConfigInput {
 }
 
 /**
- * Reads and checks the configuration.
- * @throws NodeError E_CONFIG_MISSING if there is no readable file, E_CONFIG_INVALID with every problem
+ * Reads and validates the configuration.
+ * @throws NodeError E_CONFIG_MISSING if the file is missing or unreadable, E_CONFIG_INVALID with all errors
  */
 export function loadConfig({ file, env, flags }: LoadConfigInput): Config {
   const path = file ?? configFileOf(env)
   return parseConfig(readText(path), path, env, flags)
 }
 
-/** File that is read where no other is named. */
+/** Returns the configuration path to use when `--config` is not given. */
 export function configFileOf(env: Environment): string {
   return env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT
 }
 
 /**
- * Checks the text of a configuration. Only the default of `wireguard.device` depends on the host.
- * @param name how messages call the text: its path
- * @throws NodeError E_CONFIG_INVALID with every problem
+ * Parses and validates configuration text. Only the default of `wireguard.device` depends on the host.
+ * @param name the file path to show in error messages
+ * @throws NodeError E_CONFIG_INVALID with all errors
  */
 export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): Config {
   const at = (offset: number): string => {
@@ -62,15 +62,15 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
   const look = (written: Mended): Examined => examine(written, at, env, flags)
   const found = look(asWritten(text))
   if (found.config !== undefined) return found.config
-  // Zeros are what a crash leaves of a file that was being written.
+  // A crash during a write can leave a file full of NUL bytes.
   if (/^[\s\0]*$/u.test(text)) {
-    throw invalid(name, [{ message: `${name} is empty`, remedy: 'write another one with dpr init --force' }])
+    throw invalid(name, [{ message: `${name} is empty`, remedy: 'create a new configuration with dpr init --force' }])
   }
   throw invalid(name, nameSlips(text, found, look, at))
 }
 
 interface Examined extends Verdict {
-  /** Complete configuration, if there is no problem. */
+  /** The complete configuration, if validation found no errors. */
   config?: Config
 }
 
@@ -94,14 +94,20 @@ function examine({ text, origin }: Mended, at: At, env: Environment, flags: Flag
   }
 }
 
-/** Lets the host's rules decide the name of the WireGuard device, if the node has one and the configuration does not name it. */
+/**
+ * If encryption is on and `wireguard.device` is not set, uses the device name that the host's firewall or routing rules
+ * expect.
+ */
 function withAdaptedDevice(config: Config, given: unknown): Config {
   const isNamed = (given as { wireguard?: { device?: string } | null }).wireguard?.device !== undefined
   if (isNamed || config.encryption === 'none') return config
   return { ...config, wireguard: { ...config.wireguard, device: adaptedWireguardDevice() } }
 }
 
-/** First issue at each place: a value of the wrong type may break further checks, which were meant for the right one. */
+/**
+ * Keeps only the first issue for each key path. A value of the wrong type also fails later checks, which adds only
+ * noise.
+ */
 function firstAtEachPlace(issues: readonly z.core.$ZodIssue[]): z.core.$ZodIssue[] {
   const places = new Map<string, z.core.$ZodIssue>()
   for (const issue of issues) {
@@ -111,7 +117,7 @@ function firstAtEachPlace(issues: readonly z.core.$ZodIssue[]): z.core.$ZodIssue
   return [...places.values()]
 }
 
-/** Every top-level key that is right by itself, defaults included: what the rules can be asked about. */
+/** Returns the top-level keys that are valid on their own, with defaults applied. The cross-key rules run on these. */
 function wellFormedSections(value: unknown): Sections {
   const given: Record<string, unknown> = typeof value === 'object' && value !== null ? { ...value } : {}
   const sections: Record<string, unknown> = {}
@@ -136,15 +142,17 @@ function deepFreeze<T>(value: T): T {
 function readText(path: string): string {
   let descriptor: number | undefined
   try {
-    // A named pipe would hold up a start until somebody writes to it, and a running daemon for ever.
+    // Without O_NONBLOCK, opening a named pipe blocks until a writer opens it, which would hang a start or reload.
     descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
     const stats = fstatSync(descriptor)
     if (!stats.isFile() && !stats.isDirectory()) {
-      throw new NodeError('E_CONFIG_MISSING', `${path} is no file`, { remedy: 'name the configuration file' })
+      throw new NodeError('E_CONFIG_MISSING', `${path} is not a regular file`, {
+        remedy: 'give the path of the configuration file',
+      })
     }
     if (stats.size > CONFIG_BYTES_MAX) {
-      throw new NodeError('E_CONFIG_INVALID', `${path} has ${stats.size} bytes, more than ${CONFIG_BYTES_MAX}`, {
-        remedy: 'name the configuration file',
+      throw new NodeError('E_CONFIG_INVALID', `${path} is too large (${stats.size} bytes, limit ${CONFIG_BYTES_MAX})`, {
+        remedy: 'give the path of the configuration file',
       })
     }
     return decodeText(readFileSync(descriptor))
@@ -158,32 +166,32 @@ function readText(path: string): string {
   }
 }
 
-// -- the file, and where in it each value stands ---------------------------------------------------------------------
+// -- YAML parsing and source locations --------------------------------------------------------------------------------
 
 interface Place {
-  /** Place of a value: `FILE:LINE:COLUMN`, or `from DPR_NAME`, or `from --name`. */
+  /** Returns the location of a value: `FILE:LINE:COLUMN`, `from DPR_NAME` or `from --name`. */
   where(at: KeyPath): string
-  /** Place of a key itself instead of its value; the unknown key of a mapping is shown where it stands. */
+  /** Returns the location of the key rather than its value. Used to report unknown keys. */
   whereKey(at: KeyPath): string
-  /** Number that was meant where a comma parts keys: `0.05` for the key 5 in `{ tolerance: 0,05 }`. */
+  /** Detects a decimal comma that YAML parsed as a separator: returns `0.05` for key 5 in `{ tolerance: 0,05 }`. */
   decimal(at: KeyPath): string | undefined
 }
 
-/** Reads YAML. A text that is none has only problems: nothing else can be checked then. */
+/** Parses YAML. On a syntax error, returns only the errors, because nothing else can be validated. */
 function parseYaml(text: string, at: At): { value: unknown; place: Place } | { problems: Problem[] } {
   const document = parseDocument(text, { prettyErrors: false })
   const broken = (offset: number, why: string): Problem => ({
-    message: `${at(offset)}: this is no valid YAML (${why})`,
-    remedy: 'correct the syntax there: spaces for indentation, one colon and a space after each key',
+    message: `${at(offset)}: this is not valid YAML (${why})`,
+    remedy: 'fix the syntax: indent with spaces, and put a colon and a space after each key',
   })
   const problems = document.errors.map((error): Problem => {
     const offset = error.pos[0]
     if (error.code !== 'DUPLICATE_KEY') return broken(offset, error.message.replace(/; please use .*$/u, ''))
     const key = /^[\w.-]+/u.exec(text.slice(offset))?.[0] ?? 'this key'
-    return { message: `${at(offset)}: ${key} is there a second time`, remedy: 'remove one of the two' }
+    return { message: `${at(offset)}: ${key} is a duplicate key`, remedy: 'remove one of the two' }
   })
   const syntax = problems.find((_problem, index) => document.errors[index]!.code !== 'DUPLICATE_KEY')
-  // Later mistakes of syntax mostly follow from the first one.
+  // Report only the first syntax error. Later ones usually follow from it.
   if (problems.length > 0) return { problems: syntax === undefined ? problems : [syntax] }
   const place: Place = {
     where: (path) => at(offsetOf(document, path, 'value')),
@@ -193,7 +201,7 @@ function parseYaml(text: string, at: At): { value: unknown; place: Place } | { p
   try {
     return { value: document.toJS() ?? {}, place }
   } catch (error) {
-    // There is an alias without an anchor, or aliases that would expand without end.
+    // An alias has no anchor, or aliases expand without limit.
     return { problems: [broken(danglingAlias(document), error instanceof Error ? error.message : 'aliases')] }
   }
 }
@@ -205,7 +213,9 @@ function decimalAt(text: string, offset: number): string | undefined {
   return whole === undefined || fraction === undefined ? undefined : `${whole}.${fraction}`
 }
 
-/** Offset of the deepest part of the path that exists: a missing key is shown at the mapping that lacks it. */
+/**
+ * Returns the text offset of the deepest existing part of the path. A missing key is reported at its parent mapping.
+ */
 function offsetOf(document: Document, path: KeyPath, wanted: 'key' | 'value'): number {
   let node: unknown = document.contents
   let offset = startOf(node) ?? 0
@@ -228,7 +238,7 @@ function offsetOf(document: Document, path: KeyPath, wanted: 'key' | 'value'): n
   return offset
 }
 
-/** Offset of the first alias without an anchor, else of the beginning. */
+/** Returns the text offset of the first alias without an anchor, or 0. */
 function danglingAlias(document: Document): number {
   let offset: number | undefined
   visit(document, {
@@ -251,12 +261,12 @@ function startOf(node: unknown): number | undefined {
   return (node as Node | null | undefined)?.range?.[0]
 }
 
-// -- variables and flags over the file --------------------------------------------------------------------------------
+// -- overrides from environment variables and flags -------------------------------------------------------------------
 
 /**
- * Lays variables and flags over the file's tree, which is left as it is. An empty variable counts as unset, an empty
- * flag does not. Returns the new tree, a `Place` that knows which values came from where, and what is wrong with values
- * that were left out of the tree.
+ * Applies environment variables and flags to a copy of the parsed file. An empty variable counts as unset; an empty
+ * flag does not. Returns the new tree, a `Place` that reports the origin of each value, and errors for overrides that
+ * could not be applied.
  */
 function applyOverrides(value: unknown, place: Place, env: Environment, flags: FlagValues) {
   const origins = new Map<string, string>()
@@ -292,15 +302,17 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
   return { value: tree, place: combined, unread }
 }
 
-/** Problems of services that can be told in the words of the flag; of others the schema says what is wrong. */
+/** Reports malformed services with a fix in flag syntax. The schema reports all other service errors. */
 function misspeltServices(given: string, where: string): Problem[] {
   return items(given).flatMap((item) => {
     const remedy = /^(?:tcp|udp)\/\d+$/u.test(item) ? undefined : remedyForService(item, serviceWord)
-    return remedy === undefined ? [] : [{ message: `${where}: ${shown(item)} is no service`, remedy }]
+    return remedy === undefined ? [] : [{ message: `${where}: ${shown(item)} is not a valid service`, remedy }]
   })
 }
 
-/** A copy of the tree with one value replaced; undefined if something on the way is no mapping (reported elsewhere). */
+/**
+ * Returns a copy of the tree with one value replaced, or undefined if a parent is not a mapping (reported elsewhere).
+ */
 function withValue(tree: unknown, key: readonly string[], value: unknown): unknown {
   const [step, ...rest] = key
   if (step === undefined) return value
@@ -313,7 +325,7 @@ function withValue(tree: unknown, key: readonly string[], value: unknown): unkno
 
 const convert = {
   text: (given: string): unknown => given,
-  // Text that is no number stays text, so that the schema's message shows it as it was given.
+  // Non-numeric text stays a string, so that the schema error shows the original input.
   number: (given: string): unknown => (/^\s*-?\d+(?:\.\d+)?\s*$/u.test(given) ? Number(given) : given),
   list: (given: string): unknown => items(given),
   services: (given: string): unknown =>
@@ -323,14 +335,14 @@ const convert = {
     }),
 } satisfies Record<KeyFlag['kind'], (given: string) => unknown>
 
-/** Items of a list that a flag or variable gives: none of them can hold a space or a semicolon. */
+/** Splits a list given in a flag or variable at commas, semicolons and whitespace. No item can contain these. */
 export function items(given: string): string[] {
   return given.split(/[\s,;]+/u).filter((item) => item !== '')
 }
 
-// -- messages: PLACE: KEY is VALUE; WHAT WOULD BE RIGHT -----------------------------------------------------------------
+// -- error messages, formatted as LOCATION: KEY is VALUE; FIX ---------------------------------------------------------
 
-/** Problems of one issue: an issue about unknown keys may name several. */
+/** Converts one schema issue to errors. An issue about unknown keys yields one error per key. */
 function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, place: Place): Problem[] {
   if (issue.code === 'unrecognized_keys') {
     return issue.keys.map((key) => unknownKeyProblem(key, path, place))
@@ -339,11 +351,15 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
   const key = keyText(path)
   if (value === null) {
     const isSection = knownKeys(path).length > 0
-    const message = `${place.whereKey(path)}: ${key} has ${isSection ? 'nothing below it' : 'no value'}`
+    const message = `${place.whereKey(path)}: ${key} has ${isSection ? 'no nested keys' : 'no value'}`
     return [{ message, remedy: isSection ? 'indent its keys below it, or remove the line' : issue.message }]
   }
   const what =
-    value === undefined ? `${key} is missing` : path.length === 0 ? 'this is no mapping' : `${key} is ${shown(value)}`
+    value === undefined
+      ? `${key} is missing`
+      : path.length === 0
+        ? 'this is not a YAML mapping'
+        : `${key} is ${shown(value)}`
   return [{ message: `${place.where(path)}: ${what}`, remedy: issue.message }]
 }
 
@@ -359,20 +375,20 @@ function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem 
   const path = [...parent, key]
   const decimal = place.decimal(path)
   if (decimal !== undefined) {
-    const message = `${place.whereKey(path)}: ${key} is taken for another key, since a comma stands before it`
-    return { message, remedy: `write a number with a point: ${decimal}` }
+    const message = `${place.whereKey(path)}: ${key} is parsed as a separate key because it follows a comma`
+    return { message, remedy: `use a decimal point: ${decimal}` }
   }
   const sections = parent.length > 0 ? [] : known.filter((section) => knownKeys([section]).includes(key))
   const [section, ...inner] = key.split('.')
   let remedy = `use one of ${known.join(', ')}`
-  // The key is written as messages and documents name keys.
-  if (inner.length > 0 && known.includes(section!)) remedy = `write ${inner.join('.')} within ${section}`
-  else if (sections.length > 0) remedy = `indent it below ${sections.join(' or ')}, where it belongs`
+  // The user wrote a dotted key, as messages and the manual do.
+  if (inner.length > 0 && known.includes(section!)) remedy = `nest ${inner.join('.')} under ${section}`
+  else if (sections.length > 0) remedy = `indent it under ${sections.join(' or ')}`
   else if (guess !== undefined) remedy = `did you mean ${keyText([...parent, guess])}?`
-  return { message: `${place.whereKey(path)}: ${keyText(path)} is no known key`, remedy }
+  return { message: `${place.whereKey(path)}: ${keyText(path)} is not a known key`, remedy }
 }
 
-/** Key as messages name it: `gossip.seeds[0]` */
+/** Formats a key path for messages, such as `gossip.seeds[0]`. */
 function keyText(path: KeyPath): string {
   return path
     .map((step, index) => (typeof step === 'number' ? `[${step}]` : `${index === 0 ? '' : '.'}${String(step)}`))

@@ -1,17 +1,18 @@
 /**
- * "Did you mean …": the candidate with the smallest edit distance, where it is small enough to be a slip. Distance is
- * optimal string alignment (Levenshtein plus transposition of neighbours), so `tolreance` is one slip from `tolerance`.
+ * "Did you mean" suggestions: finds the candidate with the smallest edit distance, if the distance is small enough for
+ * a typo. The metric is optimal string alignment (Levenshtein plus transposition of adjacent characters), so
+ * `tolreance` is one edit from `tolerance`.
  */
 
-/** Words longer than this are compared by their beginning: the distance takes time proportional to the product. */
+/** Longer words are truncated before comparison, because the cost is the product of the two lengths. */
 const WORD_CHARACTERS_MAX = 64
 
-/** The nearest candidate within a third of the word's length (at least 1, at most 3), or undefined. */
+/** Returns the nearest candidate whose distance is at most a third of the word's length (limited to 1 to 3), if any. */
 export function nearest(word: string, candidates: readonly string[]): string | undefined {
   let best: string | undefined
   let bestDistance = Math.max(1, Math.min(3, Math.floor(word.length / 3))) + 1
   for (const candidate of candidates) {
-    // The distance is never less than the difference in length, which tells apart most of hundreds of names.
+    // The length difference is a lower bound on the distance. It cheaply rules out most candidates.
     if (Math.abs(compared(word) - compared(candidate)) >= bestDistance) continue
     const distance = editDistance(word.toLowerCase(), candidate.toLowerCase())
     if (distance < bestDistance) {
@@ -22,12 +23,12 @@ export function nearest(word: string, candidates: readonly string[]): string | u
   return best
 }
 
-/** Number of characters that count. */
+/** Length of a word after truncation. */
 function compared({ length }: string): number {
   return Math.min(length, WORD_CHARACTERS_MAX)
 }
 
-/** Insertions, deletions, substitutions and swaps of neighbours that turn one word into the other. */
+/** Counts the insertions, deletions, substitutions and adjacent swaps needed to turn one word into the other. */
 export function editDistance(from: string, to: string): number {
   const a = from.slice(0, WORD_CHARACTERS_MAX)
   const b = to.slice(0, WORD_CHARACTERS_MAX)

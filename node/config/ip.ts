@@ -1,6 +1,6 @@
 /**
- * Addresses and blocks of both families, for published addresses and their clients. IPv4 is a number as in ipv4.ts,
- * IPv6 a bigint, so that the type says the family and `<` puts IPv4 first. Text of IPv6 is that of RFC 5952.
+ * IPv4 and IPv6 addresses and CIDR blocks, for VIPs and client addresses. IPv4 is a number as in ipv4.ts and IPv6 is a
+ * bigint, so the type identifies the address family and `<` sorts IPv4 first. IPv6 text follows RFC 5952.
  */
 import { formatIpv6, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import { blockOf as ipv4BlockOf, coveringBlock, formatAddress, parseAddress, type Block } from './ipv4.ts'
@@ -18,7 +18,7 @@ interface Ipv6Block {
 
 const IPV6_BITS = 128
 
-/** Reads an address; undefined if the text is none, or has a zone. */
+/** Parses an IP address. Returns undefined if the text is invalid or has a zone ID. */
 export function parseIp(text: string): Ip | undefined {
   if (!text.includes(':')) return parseAddress(text)
   const bytes = parseIpv6(text)
@@ -30,7 +30,7 @@ export function formatIp(address: Ip): string {
   return formatIpv6(Buffer.from(address.toString(16).padStart(IPV6_BITS / 4, '0'), 'hex'))
 }
 
-/** Reads ADDRESS/LENGTH; the address may have host bits. */
+/** Parses ADDRESS/LENGTH. Host bits may be set. */
 export function parseIpPrefix(text: string): { address: Ip; prefixLength: number } | undefined {
   const [, addressText, prefixText] = /^([^/]+)\/(0|[1-9]\d{0,2})$/u.exec(text) ?? []
   const address = addressText === undefined ? undefined : parseIp(addressText)
@@ -39,7 +39,7 @@ export function parseIpPrefix(text: string): { address: Ip; prefixLength: number
   return { address, prefixLength }
 }
 
-/** Reads ADDRESS/LENGTH; undefined if the address has host bits. */
+/** Parses ADDRESS/LENGTH. Returns undefined if host bits are set. */
 export function parseIpBlock(text: string): IpBlock | undefined {
   const prefix = parseIpPrefix(text)
   if (prefix === undefined) return undefined
@@ -57,12 +57,12 @@ export function formatIpBlock({ base, prefixLength }: IpBlock): string {
   return `${formatIp(base)}/${prefixLength}`
 }
 
-/** Whether the block holds the address. No address of one family is in a block of the other. */
+/** Whether the block contains the address. Always false if the address families differ. */
 export function isIn(block: IpBlock, address: Ip): boolean {
   return typeof block.base === typeof address && ipBlockOf(address, block.prefixLength).base === block.base
 }
 
-/** Smallest block that holds all addresses of a family, for each family that is there. */
+/** Returns, for each address family present, the smallest block that contains all addresses of that family. */
 export function coveringBlocks(addresses: readonly Ip[]): IpBlock[] {
   const ipv4 = addresses.filter((address) => typeof address === 'number')
   const ipv6 = addresses.filter((address) => typeof address === 'bigint')
@@ -78,7 +78,7 @@ function bitsOf(address: Ip): number {
   return typeof address === 'number' ? 32 : IPV6_BITS
 }
 
-/** Address or block in canonical spelling; any other text stays as it is. */
+/** Returns an address or block in canonical form. Other text is returned unchanged. */
 export function canonicalIp(text: string): string {
   const [address, ...prefix] = text.split('/')
   const ip = parseIp(address!)
@@ -86,8 +86,8 @@ export function canonicalIp(text: string): string {
 }
 
 /**
- * IPv6 addresses at which no client finds a host (RFC 4291, 2.4). Addresses of documentation, 2001:db8::/32, are as
- * good as private ones: labs use them.
+ * IPv6 ranges that clients cannot connect to (RFC 4291, 2.4). The documentation range 2001:db8::/32 is allowed, because
+ * labs use it.
  */
 const SPECIAL = [
   ['::/128', 'the unspecified address'],
@@ -98,12 +98,12 @@ const SPECIAL = [
 ].map(([block, name]) => ({ block: parseIpBlock(block!)!, name: name! }))
 const MAPPED = parseIpBlock('::ffff:0:0/96')!
 
-/** Kind of an IPv6 address that no host can publish; undefined: it is an ordinary one. */
+/** Returns the type of a special-purpose IPv6 address, or undefined for an ordinary unicast address. */
 export function specialIpv6(address: bigint): string | undefined {
   return SPECIAL.find(({ block }) => isIn(block, address))?.name
 }
 
-/** The IPv4 address that an IPv6 address stands for (RFC 4291, 2.5.5.2). */
+/** Returns the IPv4 address inside an IPv4-mapped IPv6 address (RFC 4291, 2.5.5.2). */
 export function mappedIpv4(address: bigint): number | undefined {
   return isIn(MAPPED, address) ? Number(address & 0xffff_ffffn) : undefined
 }

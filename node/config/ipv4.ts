@@ -1,6 +1,6 @@
 /**
- * IPv4 addresses and blocks as an operator writes them: dotted quads and CIDR (RFC 4632). Strict: no leading zeros (some
- * tools read 010 as octal 8), no shorthand, no host bits in a block.
+ * Parses and formats IPv4 addresses and CIDR blocks (RFC 4632). Parsing is strict: no leading zeros (some tools read
+ * 010 as octal 8), no shorthand, and no host bits in a block.
  */
 
 export interface Block {
@@ -12,7 +12,7 @@ export interface Block {
 
 const DECIMAL = /^(?:0|[1-9]\d{0,2})$/u
 
-/** Address as an unsigned 32-bit number, or undefined if the text is no dotted quad. */
+/** Parses a dotted quad into an unsigned 32-bit number. Returns undefined if the text is invalid. */
 export function parseAddress(text: string): number | undefined {
   const parts = text.split('.')
   if (parts.length !== 4) return undefined
@@ -28,7 +28,7 @@ export function formatAddress(address: number): string {
   return [address >>> 24, (address >>> 16) & 255, (address >>> 8) & 255, address & 255].join('.')
 }
 
-/** Reads ADDRESS/LENGTH of an interface: the address may have host bits. */
+/** Parses an interface address in ADDRESS/LENGTH form. Host bits may be set. */
 export function parsePrefix(text: string): { address: number; prefixLength: number } | undefined {
   const [addressText, prefixText, ...rest] = text.split('/')
   if (addressText === undefined || prefixText === undefined || rest.length > 0) return undefined
@@ -37,7 +37,7 @@ export function parsePrefix(text: string): { address: number; prefixLength: numb
   return { address, prefixLength: Number(prefixText) }
 }
 
-/** Reads ADDRESS/LENGTH of a block; undefined if the address has host bits. */
+/** Parses a CIDR block. Returns undefined if host bits are set. */
 export function parseBlock(text: string): Block | undefined {
   const prefix = parsePrefix(text)
   if (prefix === undefined) return undefined
@@ -58,14 +58,14 @@ export function contains(block: Block, address: number): boolean {
   return blockOf(address, block.prefixLength).base === block.base
 }
 
-/** The smallest block that holds all of the addresses; there must be at least one. */
+/** Returns the smallest block that contains all the addresses. The list must not be empty. */
 export function coveringBlock(addresses: readonly number[]): Block {
   let prefixLength = 32
   while (!addresses.every((address) => contains(blockOf(addresses[0]!, prefixLength), address))) prefixLength--
   return blockOf(addresses[0]!, prefixLength)
 }
 
-/** An address that one host can have and others can send to: not 0/8, loopback, multicast or broadcast. */
+/** Whether the address is an ordinary unicast address: not in 0.0.0.0/8, loopback, multicast or broadcast. */
 export function isUnicast(address: number): boolean {
   const first = address >>> 24
   return first !== 0 && first !== 127 && first >>> 4 !== 14 && address !== 0xffff_ffff

@@ -1,6 +1,6 @@
 /**
- * The rules that need more than one value: duplicates, and addresses that must or must not lie within each other. Each
- * rule sees only sections that are well-formed by themselves, so one typo does not hide the problems of other keys.
+ * Validation rules that involve several values, such as duplicates and address ranges. Each rule sees only the sections
+ * that passed schema validation, so one typo does not hide errors in other keys.
  */
 import type { z } from 'zod'
 import type { configSchema } from './keys.ts'
@@ -10,21 +10,21 @@ import { parseBlock } from './ipv4.ts'
 
 const SSH_PORT = 22
 
-/** Steps from the top of a configuration to a value: `gossip`, `seeds`, 0. */
+/** Path to a configuration value, such as `gossip`, `seeds`, 0. */
 export type KeyPath = readonly PropertyKey[]
 
 export type Sections = Partial<z.output<typeof configSchema>>
 
 export interface RuleProblem {
   path: KeyPath
-  /** Reason, which follows `KEY is VALUE`; empty if the value alone says it. */
+  /** Explanation that follows `KEY is VALUE, ` in the message; empty if the value needs none. */
   because: string
   remedy: string
 }
 
 type Rule = (sections: Sections) => RuleProblem[]
 
-/** Addresses that a node publishes, whichever way they are announced, each with its place in the configuration. */
+/** Returns this node's floating and anycast VIPs, each with its configuration path. */
 function publishedHere({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
   const listed = { published, anycast }
   return Object.entries(listed).flatMap(([key, texts]) =>
@@ -32,14 +32,14 @@ function publishedHere({ published, anycast }: Sections): { text: string; path: 
   )
 }
 
-/** Some block must be published, except where clients are told the hosts' own addresses. */
+/** At least one VIP range is required, except in node-IP mode. */
 const somethingIsPublished: Rule = ({ publishedRanges, publishNodeAddress }) => {
   if (publishedRanges === undefined || publishedRanges.length > 0 || publishNodeAddress === true) return []
-  const remedy = 'use at least one block, such as ["10.1.0.96/28"], or publishNodeAddress: true'
-  return [{ path: ['publishedRanges'], because: 'and publishNodeAddress is not true', remedy }]
+  const remedy = 'list at least one CIDR block, such as ["10.1.0.96/28"], or set publishNodeAddress: true'
+  return [{ path: ['publishedRanges'], because: 'but publishNodeAddress is not true', remedy }]
 }
 
-/** Ports that a host needs for itself at its own address must not be given to the others. */
+/** In node-IP mode, a service must not use a port that the host itself needs on the node IP. */
 const ownPortsStay: Rule = (sections) => {
   const { publishNodeAddress, services, gossip, tunnels, wireguard, metrics, console, nodeAddress, nodeAddressIpv6 } =
     sections
@@ -49,18 +49,18 @@ const ownPortsStay: Rule = (sections) => {
     return [nodeAddress, nodeAddressIpv6, ...EVERYWHERE].includes(address) ? port : undefined
   }
   const taken = [
-    { protocol: 'tcp', port: SSH_PORT, by: 'SSH listens: you would be logged in to any host' },
-    { protocol: 'tcp', port: gossip?.port, by: 'gossip listens' },
-    { protocol: 'udp', port: wireguard?.port, by: 'WireGuard listens' },
-    { protocol: 'udp', port: tunnels === 'udp' ? gossip?.port : undefined, by: 'tunnels arrive' },
-    { protocol: 'tcp', port: portOf(metrics?.listen), by: 'metrics are served' },
-    { protocol: 'tcp', port: portOf(console?.listen), by: 'the console is' },
+    { protocol: 'tcp', port: SSH_PORT, by: 'SSH (logins would be load balanced across nodes)' },
+    { protocol: 'tcp', port: gossip?.port, by: 'gossip' },
+    { protocol: 'udp', port: wireguard?.port, by: 'WireGuard' },
+    { protocol: 'udp', port: tunnels === 'udp' ? gossip?.port : undefined, by: 'UDP tunnels' },
+    { protocol: 'tcp', port: portOf(metrics?.listen), by: 'the metrics endpoint' },
+    { protocol: 'tcp', port: portOf(console?.listen), by: 'the console' },
   ]
   return (services ?? []).flatMap(({ protocol, port }, index): RuleProblem[] => {
     const other = taken.find((one) => one.protocol === protocol && one.port === port)
     if (other === undefined) return []
-    const because = `where ${other.by}, and publishNodeAddress is true`
-    return [{ path: ['services', index, 'port'], because, remedy: 'use another port for one of the two' }]
+    const because = `which is used by ${other.by}, and publishNodeAddress is true`
+    return [{ path: ['services', index, 'port'], because, remedy: 'change one of the two ports' }]
   })
 }
 
@@ -68,29 +68,35 @@ const ownIpv6IsPublished: Rule = ({ publishNodeAddress, nodeAddressIpv6, publish
   if (nodeAddressIpv6 === undefined) return []
   const path = ['nodeAddressIpv6']
   if (publishNodeAddress !== true) {
-    return [{ path, because: 'and publishNodeAddress is not true', remedy: 'remove it, or publish both' }]
+    return [
+      {
+        path,
+        because: 'but publishNodeAddress is not true',
+        remedy: 'remove nodeAddressIpv6, or set publishNodeAddress: true',
+      },
+    ]
   }
   const range = publishedRanges?.find((range) => blockContains(range, nodeAddressIpv6))
   if (range === undefined) return []
-  const because = `inside publishedRanges (${range}), where any node of the cluster may announce it`
-  return [{ path, because, remedy: 'narrow publishedRanges so that it holds published addresses only' }]
+  const because = `inside publishedRanges (${range}), so any node may claim it as a VIP`
+  return [{ path, because, remedy: 'narrow publishedRanges so that it contains only VIPs' }]
 }
 
-/** Own addresses need tunnels: nothing else carries their packets to another host. */
+/** Node-IP mode needs tunnels: packets addressed to a node IP cannot be forwarded to a peer in any other way. */
 const ownNeedsTunnels: Rule = ({ publishNodeAddress, addressing }) => {
   if (publishNodeAddress !== true || (addressing !== 'nat' && addressing !== 'mac')) return []
-  const because = `and addressing ${addressing} has no tunnels, by which alone others can serve clients of that address`
+  const because = `but node-IP mode needs tunnels, which addressing ${addressing} does not use`
   return [{ path: ['publishNodeAddress'], because, remedy: 'use addressing auto or ipip on every node' }]
 }
 
 /**
- * Hosts with IPv6 alone need WireGuard, which alone carries tunnels between hosts without a common IPv4. They cannot
- * publish IPv4, since they have no such address to answer from.
+ * IPv6-only hosts need WireGuard, because the other tunnels require IPv4. They cannot be the preferred owner of an IPv4
+ * VIP, because they have no IPv4 address of their own.
  */
 const ipv6Alone: Rule = (sections) => {
   const { nodeAddress, nodeAddressIpv6, reachedAt, encryption } = sections
   if (nodeAddress?.includes(':') !== true) return []
-  const because = 'and nodeAddress is of IPv6'
+  const because = 'but nodeAddress is an IPv6 address'
   const surplus = { nodeAddressIpv6, reachedAt }
   return [
     ...(encryption === 'all' || encryption === undefined
@@ -98,8 +104,8 @@ const ipv6Alone: Rule = (sections) => {
       : [
           {
             path: ['nodeAddress'],
-            because: `of IPv6, and encryption is ${encryption}, while only WireGuard carries connections between hosts by IPv6`,
-            remedy: 'use encryption: all on every node',
+            because: `an IPv6 address, but encryption is ${encryption} and IPv6-only nodes need WireGuard`,
+            remedy: 'set encryption: all on every node',
           },
         ]),
     ...Object.entries(surplus).flatMap(([key, value]) =>
@@ -107,18 +113,18 @@ const ipv6Alone: Rule = (sections) => {
     ),
     ...publishedHere(sections)
       .filter(({ text }) => !text.includes(':'))
-      .map(({ path }) => ({ path, because, remedy: 'let a host publish it that has IPv4 itself' })),
+      .map(({ path }) => ({ path, because, remedy: 'move this VIP to a node that has an IPv4 address' })),
   ]
 }
 
 /**
- * Hosts with a translated address need tunnels that are encrypted or in UDP. In clear, a tunnel's outer header would
- * bear an address that the network takes from nobody.
+ * A node behind NAT needs WireGuard or UDP tunnels. The network would drop a plain IPIP packet because of the address
+ * in its outer header.
  */
 const translatedNeedsUdp: Rule = ({ reachedAt, nodeAddress, encryption, tunnels }) => {
   if (reachedAt === undefined || reachedAt === nodeAddress || encryption === 'all' || tunnels === 'udp') return []
-  const because = `and encryption is ${encryption}, while tunnels pass such a network only in UDP`
-  return [{ path: ['reachedAt'], because, remedy: 'use encryption: all, or tunnels: udp, on every node' }]
+  const because = `but encryption is ${encryption}, and only WireGuard and UDP tunnels work through NAT`
+  return [{ path: ['reachedAt'], because, remedy: 'set encryption: all or tunnels: udp on every node' }]
 }
 
 const publishedWithinRanges: Rule = (sections) => {
@@ -132,8 +138,8 @@ const publishedWithinRanges: Rule = (sections) => {
       remedy:
         text.includes(':') && !publishedRanges.some((range) => range.includes(':'))
           ? addressing === 'nat'
-            ? 'remove it: addressing nat is for IPv4 alone'
-            : 'add a block of IPv6 to publishedRanges on every node'
+            ? 'remove it: addressing nat supports only IPv4'
+            : 'add an IPv6 block to publishedRanges on every node'
           : 'correct the address, or widen publishedRanges on every node',
     }))
 }
@@ -144,19 +150,19 @@ const publishedIsNotNodeAddress: Rule = (sections) =>
     .map(({ path }) => ({
       path,
       because: 'the nodeAddress of this node',
-      remedy: 'publish another address: the node address is where peers reach this host itself',
+      remedy: 'use another address as the VIP: peers need the node IP to reach this node',
     }))
 
-/** An address is announced in one way: either the host answers ARP for it, or routers spread it. */
+/** A VIP is either floating (announced with ARP) or anycast (announced with routes), never both. */
 const announcedOneWay: Rule = ({ published, anycast, addressing }) => {
   if (anycast === undefined || anycast.length === 0) return []
   if (addressing === 'nat') {
-    const because = 'and addressing is nat, where one host announces the one address that there is'
-    return [{ path: ['anycast', 0], because, remedy: 'remove it, or use another addressing on every node' }]
+    const because = 'but addressing nat supports only a single floating VIP'
+    return [{ path: ['anycast', 0], because, remedy: 'remove it, or use another addressing mode on every node' }]
   }
   return anycast.flatMap((text, index) =>
     published?.includes(text) === true
-      ? [{ path: ['anycast', index], because: 'in published as well', remedy: 'remove one of the two' }]
+      ? [{ path: ['anycast', index], because: 'which is also listed in published', remedy: 'remove one of the two' }]
       : [],
   )
 }
@@ -169,8 +175,8 @@ const nodeAddressOutsideRanges: Rule = (sections) => {
   return [
     {
       path: ['nodeAddress'],
-      because: `inside publishedRanges (${range}), where any node of the cluster may announce it`,
-      remedy: 'narrow publishedRanges so that it holds published addresses only',
+      because: `inside publishedRanges (${range}), so any node may claim it as a VIP`,
+      remedy: 'narrow publishedRanges so that it contains only VIPs',
     },
   ]
 }
@@ -186,8 +192,8 @@ const keyFilesOnce: Rule = ({ gossip, clusterKeyFile }) => {
   if (same === -1) return twice
   const problem: RuleProblem = {
     path: ['gossip', 'otherClusterKeyFiles', same],
-    because: 'the clusterKeyFile itself',
-    remedy: 'name the files of other keys here: the one to come, or the one before',
+    because: 'the same file as clusterKeyFile',
+    remedy: 'list only other keys here, such as the next or the previous cluster key',
   }
   return [problem, ...twice]
 }
@@ -198,7 +204,7 @@ function placeOfGossip(nodeAddress: string, gossip: Sections['gossip']): string 
   return endpointText({ address: nodeAddress, port: gossip?.port ?? 0 })
 }
 
-/** Whether two endpoints meet, so that only one of them can be listened on. */
+/** Whether two listen addresses conflict: same port, and the same address or a wildcard. */
 function meet(one: string, other: string): boolean {
   const [a, b] = [readEndpoint(one), readEndpoint(other)]
   if (a === undefined || b === undefined || a.port !== b.port) return false
@@ -206,8 +212,8 @@ function meet(one: string, other: string): boolean {
 }
 
 /**
- * The console listens on loopback or the node address: whoever reaches it sees the whole cluster. Behind a proxy nobody
- * else may reach it, so it listens on loopback alone.
+ * The console exposes the whole cluster's state, so it may listen only on loopback or the node IP. With proxy
+ * authentication it must listen on loopback, so that clients cannot bypass the proxy.
  */
 const consoleAtHome: Rule = ({ console: { listen, auth } = {}, nodeAddress = '', metrics, gossip }) => {
   if (listen === undefined) return []
@@ -215,29 +221,35 @@ const consoleAtHome: Rule = ({ console: { listen, auth } = {}, nodeAddress = '',
   const address = hostOf(listen)
   const isLoopback = address.startsWith('127.') || address === '::1'
   if (auth === 'proxy' && !isLoopback) {
-    const because = 'an address where others can come past the proxy, with auth: proxy'
-    return [{ path, because, remedy: 'use 127.0.0.1, and let the proxy run on this host' }]
+    const because = 'which lets clients bypass the proxy that auth: proxy relies on'
+    return [{ path, because, remedy: 'use 127.0.0.1, and run the proxy on this host' }]
   }
   if (!isLoopback && address !== nodeAddress) {
-    return [{ path, because: 'neither a loopback address nor the node address', remedy: 'use one of these' }]
+    return [
+      {
+        path,
+        because: 'neither a loopback address nor the node IP',
+        remedy: 'use 127.0.0.1 or the address in nodeAddress',
+      },
+    ]
   }
   const isTaken = meet(listen, metrics?.listen ?? '') || meet(listen, placeOfGossip(nodeAddress, gossip))
   if (!isTaken) return []
-  return [{ path, because: 'where metrics or gossip listen', remedy: 'use another port' }]
+  return [{ path, because: 'which conflicts with the metrics or gossip port', remedy: 'use another port' }]
 }
 
-/** Metrics are on no published address: there the figures of some other host would answer, or this one's to every client. */
+/** Metrics must not be served on a VIP: a scrape could reach another node, and every client could read the metrics. */
 const metricsApart: Rule = ({ metrics, gossip, nodeAddress = '', publishedRanges }) => {
   const listen = metrics?.listen
   if (listen === undefined) return []
   const address = hostOf(listen)
   const range = publishedRanges?.find((range) => blockContains(range, address))
-  const remedy = 'use the node address, 127.0.0.1 or another address of this host alone'
+  const remedy = 'use the node IP, 127.0.0.1 or another address that only this host has'
   if (range !== undefined) {
     return [{ path: ['metrics', 'listen'], because: `inside publishedRanges (${range})`, remedy }]
   }
   if (!meet(listen, placeOfGossip(nodeAddress, gossip))) return []
-  return [{ path: ['metrics', 'listen'], because: 'where gossip listens', remedy: 'use another port' }]
+  return [{ path: ['metrics', 'listen'], because: 'which conflicts with the gossip port', remedy: 'use another port' }]
 }
 
 const servicesOnce: Rule = ({ services }) =>
@@ -247,7 +259,10 @@ const servicesOnce: Rule = ({ services }) =>
     (path) => ['services', path],
   )
 
-/** Keys of a check, with the types that have a use for them. A key that does nothing is a mistake about what is checked. */
+/**
+ * Health check keys and the check types that use them. An unused key is an error, because the user expects it to have
+ * an effect.
+ */
 const CHECK_KEYS = [
   { key: 'path', types: ['web', 'http', 'https'] },
   { key: 'host', types: ['web', 'http', 'https'] },
@@ -264,7 +279,7 @@ const checksFit: Rule = ({ services }) =>
       return [
         {
           path: at('type'),
-          because: 'and the service is UDP, which has no checks: silence proves nothing there',
+          because: 'but UDP services have no health checks, because a healthy UDP server need not reply',
           remedy: 'remove the check, or check a TCP service of the same server',
         },
       ]
@@ -273,11 +288,11 @@ const checksFit: Rule = ({ services }) =>
     const idle = CHECK_KEYS.filter(({ key, types }) => check[key] !== undefined && !types.some((one) => one === type))
     const problems = idle.map(({ key, types }) => ({
       path: at(key),
-      because: `and a check of type ${type} has no use for it`,
+      because: `but check type ${type} does not use this key`,
       remedy: `remove it, or use type ${types.join(', ').replace(/, (?=\w+$)/u, ' or ')}`,
     }))
     if (check.insecure !== true || check.ca === undefined) return problems
-    const because = 'and insecure is true, so that no authority is asked'
+    const because = 'but insecure is true, so the certificate is not verified'
     return [...problems, { path: at('ca'), because, remedy: 'remove one of the two' }]
   })
 
@@ -306,18 +321,21 @@ const loadFits: Rule = ({ load }) => {
   return [
     ...missing.map((key) => ({
       path: ['load', 'source'],
-      because: `and load.${key} is missing`,
-      remedy: key === 'fullAt' ? 'say at which value this host is full' : `say where the value is, by load.${key}`,
+      because: `but load.${key} is missing`,
+      remedy:
+        key === 'fullAt'
+          ? 'set load.fullAt to the value that means full load'
+          : `set load.${key} to the location of the load value`,
     })),
     ...idle.map(([key, sources]) => ({
       path: ['load', key],
-      because: `and source ${source} has no use for it`,
+      because: `but load source ${source} does not use this key`,
       remedy: `remove it, or use source ${sources.join(' or ')}`,
     })),
   ]
 }
 
-/** Records must be in the zone: a name server refuses to change what its zone does not have. */
+/** Records must be inside the zone, or the DNS server rejects the update. */
 const recordsInZone: Rule = ({ names }) =>
   (names?.records ?? []).flatMap((record, index) =>
     names === undefined || record === names.zone || record.endsWith(`.${names.zone}`)
@@ -351,79 +369,89 @@ const deviceIsNoAttachment: Rule = ({ attachments, datapath }) => {
   return [
     {
       path: ['attachments', index, 'interface'],
-      because: 'the name of datapath.device, which dpr creates itself',
-      remedy: 'name the interface of the network here, and another datapath.device',
+      because: 'the same as datapath.device, which DPR creates itself',
+      remedy: 'name a network interface of this host here, or change datapath.device',
     },
   ]
 }
 
-/** Addressing nat needs one published address: what was replaced in packets can be put back only if it can have been no other. */
+/**
+ * NAT mode needs exactly one VIP. The backend node must restore the original destination address, which is possible
+ * only if there is a single candidate.
+ */
 const natHasOneAddress: Rule = ({ addressing, publishedRanges }) => {
   if (addressing !== 'nat' || publishedRanges === undefined) return []
   const ipv6 = publishedRanges.findIndex((range) => range.includes(':'))
   if (ipv6 >= 0) {
-    const because = 'IPv6, and addressing is nat, which is for IPv4 alone'
-    return [{ path: ['publishedRanges', ipv6], because, remedy: 'remove it, or use another addressing on every node' }]
+    const because = 'an IPv6 block, but addressing nat supports only IPv4'
+    return [
+      { path: ['publishedRanges', ipv6], because, remedy: 'remove it, or use another addressing mode on every node' },
+    ]
   }
   const [range, another] = publishedRanges
   if (another === undefined && parseBlock(range ?? '')?.prefixLength === 32) return []
   const [path, because] =
     another === undefined
-      ? [['publishedRanges', 0], 'more than one address, and addressing is nat']
-      : [['publishedRanges', 1], 'a second block, and addressing is nat']
+      ? [['publishedRanges', 0], 'more than one address, but addressing nat supports only one VIP']
+      : [['publishedRanges', 1], 'a second block, but addressing nat supports only one VIP']
   return [
     {
       path,
       because,
-      remedy: 'use one block of one address, such as ["10.1.0.101/32"], on every node, or another addressing',
+      remedy: 'use a single /32 block, such as ["10.1.0.101/32"], on every node, or use another addressing mode',
     },
   ]
 }
 
-/** The engine bpf refuses settings for what the programs in the kernel do not do, or do by themselves. */
+/** Rejects settings that the eBPF datapath does not support or does not need. */
 const bpfGoesAlone: Rule = ({ addressing, datapath }) => {
   if (datapath?.engine !== 'bpf') return []
   const problems: RuleProblem[] = []
   if (addressing === 'nat') {
     problems.push({
       path: ['datapath', 'engine'],
-      because: 'an engine without addressing nat',
-      remedy: 'use the engine tun, or another addressing',
+      because: 'which does not support addressing nat',
+      remedy: 'set datapath.engine: tun, or use another addressing mode',
     })
   }
   if (datapath.workers !== 1 && datapath.workers !== 'auto') {
     problems.push({
       path: ['datapath', 'workers'],
-      because: 'for the engine tun; the programs of bpf run on every processor as it is',
+      because: 'but only the TUN datapath has workers; the eBPF datapath already runs on every CPU',
       remedy: 'remove the key',
     })
   }
   return problems
 }
 
-/** Encryption needs an addressing with tunnels: they are encrypted, and nothing else. */
+/** Only tunnels are encrypted, so encryption needs a forwarding mode that uses tunnels. */
 const encryptionFits: Rule = ({ addressing, encryption }) => {
   if (encryption === undefined || encryption === 'none') return []
   if (addressing !== 'nat' && addressing !== 'mac') return []
-  const because = `more than addressing ${addressing} can do, which has no tunnels`
-  return [{ path: ['encryption'], because, remedy: 'use addressing auto or ipip on every node, or encryption none' }]
+  const because = `but addressing ${addressing} has no tunnels to encrypt`
+  return [
+    { path: ['encryption'], because, remedy: 'use addressing auto or ipip on every node, or set encryption: none' },
+  ]
 }
 
-/** Tunnels in UDP need an addressing that has tunnels. While a cluster begins to encrypt, some tunnels are in clear still. */
+/**
+ * `tunnels: udp` needs a forwarding mode that uses tunnels. It may be combined with encryption, because some tunnels
+ * stay unencrypted while encryption is being rolled out.
+ */
 const tunnelsFit: Rule = ({ addressing, tunnels }) => {
   if (tunnels !== 'udp' || (addressing !== 'nat' && addressing !== 'mac')) return []
-  const because = `and addressing is ${addressing}, which has no tunnels`
+  const because = `but addressing ${addressing} has no tunnels`
   return [{ path: ['tunnels'], because, remedy: 'remove the key, or use addressing auto or ipip on every node' }]
 }
 
-/** WireGuard's devices need names of their own: the kernel would give one device two masters. */
+/** The WireGuard device and its ingress device must not share a name with any other configured interface. */
 const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments }) => {
   const names = [datapath?.device, ...(attachments ?? []).map((own) => own.interface)]
   const taken = [wireguard?.device, `${wireguard?.device}-in`].find((name) => names.includes(name))
   if (wireguard === undefined || taken === undefined) return []
-  const other = 'another interface of this configuration'
-  const because = taken === wireguard.device ? other : `and ${taken}, which it makes as well, is ${other}`
-  return [{ path: ['wireguard', 'device'], because, remedy: 'use a name of its own' }]
+  const other = 'the name of another interface in this configuration'
+  const because = taken === wireguard.device ? other : `but its ingress device ${taken} has ${other}`
+  return [{ path: ['wireguard', 'device'], because, remedy: 'choose an unused name' }]
 }
 
 const RULES: readonly Rule[] = [
@@ -470,7 +498,7 @@ function blockContains(range: string, address: string): boolean {
   return block !== undefined && ip !== undefined && isIn(block, ip)
 }
 
-/** Rule that no text of a list is there twice. */
+/** Builds a rule that rejects duplicates in a list. */
 function once(list: KeyPath, textsOf: (sections: Sections) => readonly string[] | undefined): Rule {
   return (sections) =>
     repeated(
@@ -480,7 +508,7 @@ function once(list: KeyPath, textsOf: (sections: Sections) => readonly string[] 
     )
 }
 
-/** Problems of items that an earlier one equals; items without a key are never equal. */
+/** Returns an error for each item whose key equals an earlier item's key. Items without a key are skipped. */
 function repeated<Item>(
   items: readonly Item[] | undefined,
   keyOf: (item: Item) => string | undefined,

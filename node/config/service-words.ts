@@ -1,11 +1,13 @@
-/** Services as people write them, such as `80/tcp`, `http` or `tcp/80-90`, and what would be right there. */
+/**
+ * Recognizes common misspellings of a service, such as `80/tcp`, `http` or `tcp/80-90`, and suggests the correct form.
+ */
 
 interface Service {
   protocol: string
   port: number
 }
 
-/** Services that are offered to clients most often, by the names that people have for them. */
+/** Well-known service names. */
 const NAMED: ReadonlyMap<string, Service> = new Map([
   ['http', { protocol: 'tcp', port: 80 }],
   ['https', { protocol: 'tcp', port: 443 }],
@@ -21,29 +23,29 @@ const NAMED: ReadonlyMap<string, Service> = new Map([
 ])
 export const PORT_MAX = 65_535
 
-/** Service as it is written on a command line. */
+/** Formats a service in command-line syntax. */
 export function serviceWord({ protocol, port }: Service): string {
   return `${protocol}/${port}`
 }
 
-/** Service as it is written in the file. */
+/** Formats a service in configuration file syntax. */
 export function asMapping({ protocol, port }: Service): string {
   return `{ protocol: ${protocol}, port: ${port} }`
 }
 
 /**
- * @param written one service as somebody gave it, wrongly
- * @returns what to write instead; undefined if nobody can tell what was meant
+ * @param written the invalid service as the user wrote it
+ * @returns the suggested fix; undefined if the intended service cannot be guessed
  */
 export function remedyForService(written: unknown, as: (service: Service) => string): string | undefined {
   const { protocol, port, last } = meantBy(written) ?? {}
   if (protocol === undefined || port === undefined) return undefined
   const first = as({ protocol, port })
   if (last === undefined) return `write ${first}`
-  return `write each port by itself: ${first}, ${as({ protocol, port: port + 1 })}${last > port + 1 ? ' and so on' : ''}`
+  return `list each port separately: ${first}, ${as({ protocol, port: port + 1 })}${last > port + 1 ? ' and so on' : ''}`
 }
 
-/** Service that somebody meant, with the last port if it is a range. */
+/** Guesses the intended service. `last` is the end of a port range. */
 export function meantBy(written: unknown): (Service & { last?: number }) | undefined {
   if (typeof written !== 'string' && typeof written !== 'number') return undefined
   const words = String(written)

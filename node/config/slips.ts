@@ -1,18 +1,19 @@
 /**
- * Slips that come from wikis, chats and word processors, when a configuration is copied through them: curly quotes,
- * spaces that are none, letters of another alphabet, a Markdown fence. YAML takes most of it for text, and complains
- * elsewhere or fifty times. So where a text has problems, it is mended and looked at again: a problem that has gone by
- * then was a slip's doing, and the slip is named in its place. A text without problems is nobody's business, whatever
- * characters its paths have.
+ * Detects copy-and-paste artifacts from wikis, chats and word processors in a configuration: curly quotes, non-breaking
+ * spaces, lookalike letters and Markdown code fences. YAML accepts most of them as text, so the resulting errors are
+ * misleading or numerous.
+ *
+ * If a configuration has errors, the artifacts are removed and the text is validated again. Errors that disappear were
+ * caused by an artifact, so the artifact is reported instead. A valid configuration is never searched for artifacts.
  */
 import type { Problem } from '../errors.ts'
 
 /**
- * Longest text in which slips are looked for. Each slip costs two more looks at the whole text, and a running daemon
- * that reads it anew stands still meanwhile.
+ * Maximum text length to search. Each artifact costs two more validations of the whole text, which block the daemon
+ * during a reload.
  */
 const TEXT_CHARACTERS_MAX = 16_384
-/** Largest number of slips that are named at once; the next ones are when these are mended. */
+/** Maximum number of artifacts reported at once. */
 const SLIPS_MAX = 20
 
 interface Cut {
@@ -21,14 +22,14 @@ interface Cut {
   instead: string
 }
 
-/** One thing to be told, though it may take several cuts to mend it. */
+/** One reported artifact. Removing it may take several edits. */
 interface Slip extends Problem {
   cuts: readonly Cut[]
 }
 
 export interface Mended {
   text: string
-  /** Offset in the text as it was written, for an offset in the mended one. */
+  /** Maps an offset in the repaired text to the offset in the original text. */
   origin: (offset: number) => number
 }
 
@@ -50,7 +51,7 @@ const KINDS: readonly Kind[] = [
   { characters: /\u00a0|\u202f|&nbsp;/u, is: 'a non-breaking space', instead: ' ', remedy: 'type an ordinary space' },
   {
     characters: /[\u1680\u2000-\u200a\u205f\u3000]/u,
-    is: 'a space of a special width',
+    is: 'a special-width space',
     instead: ' ',
     remedy: 'type an ordinary space',
   },
@@ -58,35 +59,35 @@ const KINDS: readonly Kind[] = [
     characters: /[\u00ad\u180e\u200b-\u200f\u202a-\u202e\u2060-\u206f\ufeff]/u,
     is: 'an invisible character',
     instead: '',
-    remedy: 'delete it, or type the line anew',
+    remedy: 'delete it, or retype the line',
   },
   {
     characters: /[\u0085\u2028\u2029\v\f]/u,
-    is: 'a line break that is none',
+    is: 'a nonstandard line break',
     instead: '\n',
-    remedy: 'press Enter there',
+    remedy: 'replace it with an ordinary line break',
   },
-  { characters: /[“”„‟«»″]|&quot;/u, is: 'a typographic quotation mark', instead: '"', remedy: 'type " there' },
-  { characters: /[‘’‚‛‹›′´`]|&#39;/u, is: 'a typographic quotation mark', instead: "'", remedy: "type ' there" },
+  { characters: /[“”„‟«»″]|&quot;/u, is: 'a typographic quotation mark', instead: '"', remedy: 'replace it with "' },
+  { characters: /[‘’‚‛‹›′´`]|&#39;/u, is: 'a typographic quotation mark', instead: "'", remedy: "replace it with '" },
   { characters: /[‐‑‒–—―−]/u, is: 'a typographic dash', instead: '-', remedy: 'type an ordinary hyphen' },
   {
-    // decodeText puts this character where bytes are no UTF-8.
+    // `decodeText` substitutes this character for invalid UTF-8.
     characters: /\ufffd/u,
-    is: 'a character that was not saved in UTF-8',
+    is: 'a character that is not valid UTF-8',
     instead: 'x',
-    remedy: 'save the file in UTF-8, or do without that character',
+    remedy: 'save the file as UTF-8, or remove the character',
   },
   {
     characters: /[\uff01-\uff5e]/u,
-    is: 'a character of full width',
+    is: 'a full-width character',
     instead: (character) => String.fromCharCode(character.charCodeAt(0) - 0xfee0),
-    remedy: 'type it with an English keyboard',
+    remedy: 'retype it with an English keyboard layout',
   },
   {
     characters: new RegExp(`[${[...LOOKALIKES.keys()].join('')}]`, 'u'),
-    is: 'a letter of another alphabet that looks like one of ours',
+    is: 'a non-Latin letter that looks like a Latin one',
     instead: (letter) => LOOKALIKES.get(letter)!,
-    remedy: 'type the word anew with an English keyboard',
+    remedy: 'retype the word with an English keyboard layout',
   },
 ]
 const ANY = new RegExp(KINDS.map(({ characters }) => characters.source).join('|'), 'gu')
@@ -98,15 +99,15 @@ export function asWritten(text: string): Mended {
 
 export interface Verdict {
   problems: readonly Problem[]
-  /** Whether the text is YAML; if not, there is nothing but a complaint about its syntax. */
+  /** Whether the text is valid YAML. If not, `problems` contains only syntax errors. */
   isYaml: boolean
 }
 
 /**
- * Puts slips before the problems that are not theirs.
- * @param before the verdict on the text as it was written, with at least one problem
- * @param look judges a mended text; the places that it names are those in the text as it was written
- * @param at how messages name a place of that text
+ * Returns errors for the paste artifacts, followed by the errors that the artifacts did not cause.
+ * @param before the validation result for the original text, with at least one error
+ * @param look validates a repaired text, and reports locations in the original text
+ * @param at formats an offset in the original text for messages
  */
 export function nameSlips(
   text: string,
@@ -119,7 +120,7 @@ export function nameSlips(
   let slips: readonly Slip[] = found
   let after = look(mend(text, slips))
   if (before.isYaml && !after.isYaml) {
-    // A curly quotation mark between straight ones is part of a value, and a straight one in its place would end that.
+    // A curly quote inside straight quotes is part of the value. Replacing it would end the string early.
     slips = found.filter((slip, index) => index < SLIPS_MAX && look(mend(text, [slip])).isYaml)
     after = look(mend(text, slips))
   }
@@ -130,13 +131,13 @@ export function nameSlips(
   const first = slips.slice(0, SLIPS_MAX)
   const guilty = first.filter((slip) => differs(look(mend(text, without(slip)))))
   const named = (guilty.length > 0 ? guilty : first).map(({ message, remedy }) => ({ message, remedy }))
-  // Problems keep the values as they were written.
+  // Show the original values in the remaining errors.
   const written = (problem: Problem): Problem =>
     before.problems.find((one) => identity([one]) === identity([problem])) ?? problem
   return [...named, ...left.map(written)]
 }
 
-/** Place and key of each problem: a value that is wrong with curly quotes and without is one problem. */
+/** Identifies errors by location and key, so that a value that is invalid both before and after repair counts once. */
 function identity(problems: readonly Problem[]): string {
   return problems.map(({ message }) => message.split(' is ', 1)[0]).join('\n')
 }
@@ -157,28 +158,28 @@ function slipsOf(text: string, at: (offset: number) => string): Slip[] {
       const found = text.slice(first.from, first.to)
       const { is, remedy } = kindOf(found)
       const others = cuts.length > 1 ? `, the first of ${cuts.length} such characters in this line` : ''
-      slips.push({ cuts, message: `${at(first.from)}: here is ${is} (${nameOf(found)})${others}`, remedy })
+      slips.push({ cuts, message: `${at(first.from)}: found ${is} (${nameOf(found)})${others}`, remedy })
     }
     start += line.length + 1
   }
   return slips
 }
 
-/** Markdown fence around the configuration; of two fences, the text between them is meant. */
+/** Finds a Markdown code fence. With two fences, the configuration is the text between them. */
 function fenceOf(text: string, at: (offset: number) => string): Slip | undefined {
   const [first, second] = [...text.matchAll(FENCE)].map(({ 0: line, index }) => ({
     from: index,
     to: index + line.length,
   }))
   if (first === undefined) return undefined
-  const message = `${at(first.from)}: this line belongs to Markdown, not to the configuration`
+  const message = `${at(first.from)}: this line is a Markdown code fence`
   if (second === undefined) return { cuts: [{ ...first, instead: '' }], message, remedy: 'remove it' }
   const cuts = [
     { from: 0, to: first.to, instead: '' },
     { from: second.from, to: text.length, instead: '' },
   ]
   const last = text.slice(0, second.from).split('\n').length
-  return { cuts, message, remedy: `remove it and line ${last}, and what is outside of them` }
+  return { cuts, message, remedy: `remove this line, line ${last}, and any text outside the two` }
 }
 
 function kindOf(found: string): Kind {
@@ -190,7 +191,7 @@ function insteadOf(found: string): string {
   return typeof instead === 'string' ? instead : instead(found)
 }
 
-/** Name of a character, such as `U+201C`; an entity of HTML stands for itself. */
+/** Returns the code point of a character, such as `U+201C`. An HTML entity is returned unchanged. */
 function nameOf(found: string): string {
   return found.length > 1 ? found : `U+${found.charCodeAt(0).toString(16).toUpperCase().padStart(4, '0')}`
 }
@@ -198,7 +199,7 @@ function nameOf(found: string): string {
 function mend(text: string, slips: readonly Slip[]): Mended {
   const cuts = slips.flatMap((slip) => slip.cuts).toSorted((one, other) => one.from - other.from)
   const parts: string[] = []
-  /** Beginning of each part, in the mended text and in the one that was written. */
+  /** Start offset of each part in the repaired text and in the original text. */
   const begins: { mended: number; written: number }[] = []
   let length = 0
   const add = (part: string, written: number): void => {

@@ -1,18 +1,17 @@
 /**
- * Stand-in addresses for hosts with IPv6 alone. Members know each other by node addresses of IPv4, and tunnels bear
- * them. So such a host has one that is worked out from its IPv6 address, in a range that is nobody's (RFC 1122,
- * 3.2.1.3): 2001:db8::7 → 0.241.173.63. A stand-in is found in the headers inside WireGuard, which carries them by
- * IPv6, and on no wire.
+ * Placeholder IPv4 addresses for IPv6-only hosts. Gossip and tunnel headers identify nodes by IPv4 node IP, so an
+ * IPv6-only host derives one from its IPv6 address, in the reserved range 0.0.0.0/8 (RFC 1122, 3.2.1.3): 2001:db8::7 →
+ * 0.241.173.63. The placeholder appears only in IP headers inside WireGuard, never on the physical network.
  */
 import { createHash } from 'node:crypto'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import type { Config } from './keys.ts'
 
-/** @param ipv6 as RFC 5952 writes it */
+/** @param ipv6 address in canonical form (RFC 5952) */
 export function standInFor(ipv6: string): string {
   const [first, second, third] = createHash('sha256').update(ipv6).digest()
-  // The last byte is never zero: 0.0.0.0 is no address.
+  // Keep the last byte nonzero, so that the result is never 0.0.0.0.
   return `0.${first}.${second}.${third! | 1}`
 }
 
@@ -20,7 +19,7 @@ export function isStandIn(address: string): boolean {
   return address.startsWith('0.')
 }
 
-/** Configuration as the daemon has it: with a stand-in as the node address of a host without IPv4. */
+/** Converts a configuration to its internal form: an IPv6-only host gets a placeholder as `nodeAddress`. */
 export function withStandIn(config: Config): Config {
   const { nodeAddress } = config
   return isIpv6Text(nodeAddress)
@@ -28,18 +27,18 @@ export function withStandIn(config: Config): Config {
     : config
 }
 
-/** Configuration as people write it. */
+/** Converts a configuration back to the form that users write, without the placeholder address. */
 export function withoutStandIn(config: Config): Config {
   const { nodeAddress, nodeAddressIpv6, ...others } = config
   return isStandIn(nodeAddress) ? { ...others, nodeAddress: nodeAddressIpv6! } : config
 }
 
-/** Address that this host has, as people know it. */
+/** Returns this host's real node IP, never the placeholder. */
 export function hostAddress({ nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>): string {
   return isStandIn(nodeAddress) ? nodeAddressIpv6! : nodeAddress
 }
 
-/** Address of a member, as people know it. */
+/** Returns a peer's real node IP instead of its placeholder, if known. */
 export function memberAddress({
   gossipAddress,
   gossipIpv6,

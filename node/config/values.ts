@@ -1,6 +1,6 @@
 /**
- * The kinds of value that a configuration holds. Each has two descriptions: one for the manual, and one for whoever
- * wrote something else, of what would be right; messages are built from the latter.
+ * Schemas for configuration value types. Each type has two texts: a description of the accepted values for the manual,
+ * and a suggested fix for error messages.
  */
 import { z } from 'zod'
 import { seen } from '../text.ts'
@@ -20,7 +20,7 @@ import { asMapping, meantBy, PORT_MAX, remedyForService } from './service-words.
 import { NODE_NAME } from '../../gossip/checks.ts'
 import { endpointText } from '../../gossip/endpoint.ts'
 
-/** Name of an interface; the kernel's IFNAMSIZ is 16 with the final zero. */
+/** Interface name. The kernel's IFNAMSIZ is 16, including the terminating NUL. */
 const INTERFACE_NAME = /^(?!\.{1,2}$)[^\s/:]{1,15}$/u
 const WIREGUARD_DEVICE = /^[A-Za-z0-9_][A-Za-z0-9_-]{0,11}$/u
 const SEGMENT_NAME = /^[\x21-\x7e]{1,64}$/u
@@ -28,34 +28,36 @@ const ABSOLUTE_PATH = /^\/[^\0]*$/u
 const JSON_KEY = /^[^\s.]{1,64}(?:\.[^\s.]{1,64}){0,7}$/u
 const HTTP_PATH = /^\/[\x21-\x7e]{0,1023}$/u
 const HOST_NAME = /^[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?(?::[1-9]\d{0,4})?$/u
-/** Domain name in ASCII, as name servers have it: at least one label, 253 characters at most, and no address. */
+/** ASCII domain name: at least one label, at most 253 characters, and not an IP address. */
 const DOMAIN_NAME =
   /^(?!(?:.*\.)?\d+$)(?=.{1,253}$)(?:[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)(?:\.[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?)*$/u
-/** Id of an Ed25519 key: 52 characters, the first ones always the same (libp2p peer id specification). */
+/** Peer id of an Ed25519 key: 52 characters with a fixed prefix (libp2p peer id specification). */
 const PEER_ID = /^12D3KooW[1-9A-HJ-NP-Za-km-z]{44}$/u
-/** Longest runtime directory: a socket's path holds 107 bytes (unix(7)) and `/control.sock` takes 13 of them. */
+/**
+ * Maximum length of the runtime directory. A Unix socket path has 107 bytes (unix(7)), and `/control.sock` takes 13.
+ */
 const RUNTIME_DIRECTORY_BYTES_MAX = 94
-/** Largest number of workers, as many as the engine can have (WORKERS_MAX of datapath/kernel/queue.ts). */
+/** Maximum number of TUN workers. Must match `WORKERS_MAX` in datapath/kernel/queue.ts. */
 export const WORKERS_MAX = 64
 
 function text(accepted: string, right: string, test: (value: string) => boolean) {
   return z.string({ error: right }).refine(test, { error: right }).describe(accepted)
 }
 
-/** Text of ASCII. The message names a foreign character: to whoever writes ü it is a letter, and printable. */
+/** ASCII-only text. The error names the first non-ASCII character, because a user may consider ü a printable letter. */
 function ascii(accepted: string, right: string, test: (value: string) => boolean) {
   const error = ({ input }: { input?: unknown }): string => {
     const foreign = typeof input === 'string' ? /\P{ASCII}/u.exec(input)?.[0] : undefined
-    return foreign === undefined ? right : `${right} (of ASCII, so not ${seen(foreign)})`
+    return foreign === undefined ? right : `${right} (ASCII only, so not ${seen(foreign)})`
   }
   return z.string({ error: right }).refine(test, { error }).describe(accepted)
 }
 
-/** IPv4 address that a host has for itself. Whoever writes IPv6 hears that it is not the spelling that is wrong. */
+/** IPv4 address of a host. For a valid IPv6 address, the error says that the address family is wrong. */
 function ipv4Text(accepted: string, right: string, test: (value: string) => boolean) {
   const error = ({ input }: { input?: unknown }): string => {
     const address = typeof input === 'string' ? input.replace(/^\[([^\]]+)\](?::\d+)?$/u, '$1') : ''
-    return typeof parseIp(address) === 'bigint' ? `${right} (this one is never of IPv6)` : right
+    return typeof parseIp(address) === 'bigint' ? `${right} (this key does not accept IPv6)` : right
   }
   return z.string({ error }).refine(test, { error }).describe(accepted)
 }
@@ -66,7 +68,10 @@ export function oneOf<const Names extends readonly string[]>(names: Names) {
     .describe(names.map((name) => `\`${name}\``).join(', '))
 }
 
-/** Error for what is written without quotes: whoever has put some there, or a comma as half of the world does, sees a number. */
+/**
+ * Error for numbers and booleans. Adds a hint if the value was quoted or contains a comma, since it looks valid to the
+ * user.
+ */
 function bareError(right: string) {
   return ({ input }: { input?: unknown }): string => {
     if (typeof input !== 'string') return right
@@ -78,7 +83,7 @@ function bareError(right: string) {
 }
 
 export function whole(min: number, max: number) {
-  const error = bareError(`use a whole number from ${min} to ${max}`)
+  const error = bareError(`use an integer from ${min} to ${max}`)
   return z.int({ error }).min(min, { error }).max(max, { error }).describe(`${min} to ${max}`)
 }
 
@@ -92,7 +97,7 @@ export function positive(max: number) {
   return z.number({ error }).gt(0, { error }).max(max, { error }).describe(`above 0, at most ${max}`)
 }
 
-/** @param example how such a list is written */
+/** @param example sample list to show in the error message */
 export function list<Item extends z.ZodType>(accepted: string, item: Item, example: string) {
   return z.array(item, { error: `use a list: ${example}` }).describe(accepted)
 }
@@ -101,7 +106,7 @@ export function section<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
   return z.strictObject(shape, { error: `use a mapping with the keys ${Object.keys(shape).join(', ')}` })
 }
 
-/** Service: whoever writes it as on a command line hears how it looks in the file. */
+/** A service entry. If the user wrote it in command-line syntax, the error shows the file syntax. */
 export function service<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
   const right = 'use a mapping such as { protocol: tcp, port: 80 }'
   return z.strictObject(shape, { error: ({ input }) => remedyForService(input, asMapping) ?? right })
@@ -116,11 +121,11 @@ export const protocol = z
   .enum(PROTOCOLS, { error: protocolError })
   .describe(PROTOCOLS.map((name) => `\`${name}\``).join(', '))
 
-const portRight = bareError(`use a whole number from 1 to ${PORT_MAX}`)
+const portRight = bareError(`use an integer from 1 to ${PORT_MAX}`)
 const portError = ({ input }: { input?: unknown }): string => {
   const meant = typeof input === 'string' && !/^\d+$/u.test(input) ? meantBy(input) : undefined
   if (meant === undefined) return portRight({ input })
-  return meant.last === undefined ? `write ${meant.port}` : 'write a service for each port'
+  return meant.last === undefined ? `write ${meant.port}` : 'list a separate service for each port'
 }
 export const servicePort = z
   .int({ error: portError })
@@ -130,7 +135,7 @@ export const servicePort = z
 
 export const flag = z.boolean({ error: bareError('use true or false') }).describe('`true`, `false`')
 
-const workersRight = { error: bareError(`use auto or a whole number from 1 to ${WORKERS_MAX}`) }
+const workersRight = { error: bareError(`use auto or an integer from 1 to ${WORKERS_MAX}`) }
 export const workers = z
   .union(
     [z.literal('auto', workersRight), z.int(workersRight).min(1, workersRight).max(WORKERS_MAX, workersRight)],
@@ -143,11 +148,11 @@ const PUBLISHED_RIGHT = 'use a unicast address such as 10.1.0.101 or 2001:db8::1
 const BLOCK_RIGHT = 'use an IPv4 block in CIDR form without host bits, such as 10.1.0.96/28'
 const IPV6_BLOCK_RIGHT = 'use a block in CIDR form without host bits, such as 2001:db8:0:1::/64'
 
-/** An address or a block of either family, from then on in canonical spelling: two spellings of one are one. */
+/** An IPv4 or IPv6 address or block. The value is normalized, so that different spellings compare equal. */
 function ip(accepted: string, right: string, remedyFor: (text: string) => string | undefined) {
   const error = ({ input }: { input?: unknown }): string => {
     if (typeof input === 'string') return remedyFor(input) ?? right
-    // YAML makes a list of `[2001:db8::1]`, and a mapping of `2001:db8::`.
+    // YAML parses `[2001:db8::1]` as a list and `2001:db8::` as a mapping.
     const [item, ...others] = Array.isArray(input) ? (input as unknown[]) : []
     if (others.length === 0 && typeof item === 'string' && parseIp(item) !== undefined) {
       return `write it without brackets: ${canonicalIp(item)}`
@@ -168,7 +173,7 @@ export const published = ip('unicast address', PUBLISHED_RIGHT, (text) => {
   return address === undefined ? remedyForNone(text) : remedyForIpv6(address)
 })
 
-/** Address of a host itself. */
+/** A node IP. */
 export const host = ip('unicast address', 'use a unicast IPv4 address such as 10.1.0.1', (text) => {
   const address = parseIp(text)
   if (typeof address === 'bigint') return remedyForIpv6(address, HOST_IPV6_RIGHT)
@@ -184,11 +189,14 @@ export const unicastIpv6 = ip('unicast IPv6 address', UNICAST_IPV6_RIGHT, (text)
   return address === undefined ? remedyForNone(text) : remedyForIpv6(address)
 })
 
-/** Shortest prefix: nobody has a larger network, and in none that is as small are there addresses of two kinds. */
+/** Minimum IPv6 prefix length. No real network is larger, and a /16 or smaller block never mixes address types. */
 const IPV6_PREFIX_MIN = 16
 
-/** Block in CIDR form. The whole of IPv4 is none: a range is there to keep a typo from taking the gateway's address. */
-export const block = ip('block in CIDR form', BLOCK_RIGHT, (text) => {
+/**
+ * CIDR block. 0.0.0.0/0 is rejected, because the range exists to stop a mistyped VIP from taking over an address such
+ * as the gateway's.
+ */
+export const block = ip('CIDR block', BLOCK_RIGHT, (text) => {
   if (!text.includes(':')) return (parseBlock(text)?.prefixLength ?? 0) > 0 ? undefined : BLOCK_RIGHT
   const bare = text.replace(/^\[([^\]]+)\]/u, '$1')
   const prefix = parseIpPrefix(bare)
@@ -197,19 +205,19 @@ export const block = ip('block in CIDR form', BLOCK_RIGHT, (text) => {
     return parseIp(text) === undefined ? IPV6_BLOCK_RIGHT : `write ${text}/128 for one address, or /64 for a network`
   const { address, prefixLength } = prefix
   const range = ipBlockOf(address, prefixLength)
-  if (prefixLength < IPV6_PREFIX_MIN) return `${IPV6_BLOCK_RIGHT}: this one is so wide that it keeps no typo out`
+  if (prefixLength < IPV6_PREFIX_MIN) return `${IPV6_BLOCK_RIGHT}: this block is too wide to catch a mistyped VIP`
   if (range.base !== address) return `write it without host bits: ${formatIpBlock(range)}`
   return mappedIpv4(address as bigint) === undefined ? remedyForIpv6(address as bigint, IPV6_BLOCK_RIGHT) : BLOCK_RIGHT
 })
 
 function remedyForIpv6(address: bigint, right = PUBLISHED_RIGHT): string | undefined {
   const ipv4 = mappedIpv4(address)
-  if (ipv4 !== undefined) return `write the IPv4 address that it stands for: ${formatIp(ipv4)}`
+  if (ipv4 !== undefined) return `write it as an IPv4 address: ${formatIp(ipv4)}`
   const name = specialIpv6(address)
-  return name === undefined ? undefined : `${right}: clients reach nobody at one that is ${name}`
+  return name === undefined ? undefined : `${right}: this address is ${name}, so clients cannot reach it`
 }
 
-/** Remedy for a text that is no address, but may have one in it. */
+/** Suggests a fix for text that is not a valid address but may contain one. */
 function remedyForNone(text: string): string {
   const [, inBrackets, port] = /^\[([^\]]+)\](:\d+)?$/u.exec(text) ?? []
   const [address, rest = ''] = (inBrackets ?? text).split(/(?=[%/])/u)
@@ -218,7 +226,7 @@ function remedyForNone(text: string): string {
   const other = typeof found === 'bigint' ? remedyForIpv6(found) : undefined
   if (other !== undefined) return other
   let without = 'a prefix length'
-  if (port !== undefined) without = 'a port, which services have'
+  if (port !== undefined) without = 'a port (ports belong in services)'
   else if (inBrackets !== undefined) without = 'brackets'
   else if (rest.startsWith('%')) without = 'a zone'
   return `write it without ${without}: ${formatIp(found)}`
@@ -235,8 +243,8 @@ export const seed = z
   .describe('`ADDRESS` or `ADDRESS:PORT`')
 
 /**
- * Seed with the port that it names, else with this one: hosts mostly gossip at the same port.
- * @param seed what `seed` takes
+ * Adds the default port to a seed that has none. Nodes usually share the same gossip port.
+ * @param seed a value that the `seed` schema accepts
  */
 export function withPort(seed: string, port: number): string {
   return seedAt(seed, port)!
@@ -252,7 +260,7 @@ const listenError = ({ input }: { input?: unknown }): string => {
   const isIpv6 = typeof input === 'string' && /:.*:/u.test(input)
   return `use ADDRESS:PORT of this host, such as "${isIpv6 ? '[::1]' : '127.0.0.1'}:9600"`
 }
-/** Endpoint where a host can listen: an address of its own, loopback, or all of them. */
+/** Listen address: a unicast, loopback or wildcard address with a port. */
 export const listen = z
   .string({ error: listenError })
   .refine(
@@ -270,7 +278,7 @@ export const listen = z
   })
   .describe('`ADDRESS:PORT`')
 
-/** Reads `10.1.0.2`, `10.1.0.2:7600`, `2001:db8::2`, `[2001:db8::2]:7600`; undefined for anything else. */
+/** Parses `10.1.0.2`, `10.1.0.2:7600`, `2001:db8::2` or `[2001:db8::2]:7600`. Returns undefined for anything else. */
 export function splitEndpoint(text: string): { ip: Ip; port?: number } | undefined {
   const [, inBrackets, ipv4, digits] = /^(?:\[([^\]]+)\]|([\d.]+))(?::([1-9]\d{0,4}))?$/u.exec(text) ?? []
   const ip = parseIp(inBrackets ?? ipv4 ?? text)
@@ -279,7 +287,7 @@ export function splitEndpoint(text: string): { ip: Ip; port?: number } | undefin
   return { ip, ...(port !== undefined && { port }) }
 }
 
-export const url = text('http or https URL', 'use an URL such as http://127.0.0.1:8080/load', isHttpUrl)
+export const url = text('http or https URL', 'use a URL such as http://127.0.0.1:8080/load', isHttpUrl)
 
 export const nodeName = ascii(
   '1 to 63 letters, digits, `.`, `-`, `_`',
@@ -288,7 +296,7 @@ export const nodeName = ascii(
 )
 export const peerId = text(
   'node id',
-  'use the id of a node, 52 characters from 12D3KooW on, as dpr peers --json shows it',
+  'use a node id as shown by dpr peers --json: 52 characters that start with 12D3KooW',
   (value) => PEER_ID.test(value),
 )
 export const segmentNameValue = ascii(
@@ -303,41 +311,43 @@ export const interfaceName = text(
 )
 export const wireguardDevice = ascii(
   '1 to 12 letters, digits, `-`, `_`',
-  'use 1 to 12 letters, digits, dashes and underscores: a second device has the same name and -in behind it',
+  'use 1 to 12 letters, digits, dashes and underscores: DPR appends -in to name the ingress device',
   (value) => WIREGUARD_DEVICE.test(value),
 )
 
 export const path = text('absolute path', 'use an absolute path', (value) => ABSOLUTE_PATH.test(value))
 export const runtimePath = text(
   `absolute path, at most ${RUNTIME_DIRECTORY_BYTES_MAX} bytes`,
-  `use an absolute path of at most ${RUNTIME_DIRECTORY_BYTES_MAX} bytes: it holds a Unix socket`,
+  `use an absolute path of at most ${RUNTIME_DIRECTORY_BYTES_MAX} bytes, because Unix socket paths are limited`,
   (value) => ABSOLUTE_PATH.test(value) && Buffer.byteLength(value) <= RUNTIME_DIRECTORY_BYTES_MAX,
 )
 export const httpPath = ascii(
-  'path from `/` on',
-  'use a path that begins with /, of printable characters without spaces',
+  'path that starts with `/`',
+  'use a path that starts with / and has only printable characters and no spaces',
   (value) => HTTP_PATH.test(value),
 )
 export const hostName = ascii('host name, with or without port', 'use a host name, with or without a port', (value) =>
   HOST_NAME.test(value),
 )
-/** Domain name, from then on in small letters, without the dot at the end: two spellings of one are one. */
-export const domainName = ascii('domain name', 'use a whole domain name such as www.example.org', (value) =>
+/** Domain name, normalized to lower case without a trailing dot so that different spellings compare equal. */
+export const domainName = ascii('domain name', 'use a fully qualified domain name such as www.example.org', (value) =>
   DOMAIN_NAME.test(canonicalName(value)),
 ).overwrite(canonicalName)
 const DNS_PORT = 53
 export const nameServer = text(
   '`ADDRESS` or `ADDRESS:PORT`',
-  'use the address of the zone’s primary name server, such as 10.1.0.53 or "10.1.0.53:5353", "[2001:db8::53]:5353" with IPv6',
+  'use the address of the zone\'s primary DNS server, such as 10.1.0.53, "10.1.0.53:5353" or "[2001:db8::53]:5353"',
   (value) => parseNameServer(value) !== undefined,
 )
-export const jsonKey = text('names separated by dots', 'use names separated by dots', (value) => JSON_KEY.test(value))
+export const jsonKey = text('dot-separated field names', 'use field names separated by dots', (value) =>
+  JSON_KEY.test(value),
+)
 
 function canonicalName(value: string): string {
   return value.toLowerCase().replace(/\.$/u, '')
 }
 
-/** @param text what `nameServer` takes; undefined for anything else */
+/** Parses a `names.server` value. Returns undefined if it is invalid. */
 export function parseNameServer(text: string): { address: string; port: number } | undefined {
   const { ip, port = DNS_PORT } = splitEndpoint(text) ?? {}
   if (ip === undefined) return undefined

@@ -1,27 +1,31 @@
 /**
- * Default name of the WireGuard device: `dprwg0`. All network namespaces of a machine share the directory in which
- * wireguard-go's devices are found by name, so outside the machine's own namespace the name ends in the namespace's number.
+ * Chooses the default WireGuard device name, normally `dprwg0`. All network namespaces share the wireguard-go socket
+ * directory, so outside the host namespace the name ends in the namespace number.
  *
- * One release used the numbered name in the machine's own namespace too, whenever the daemon could not inspect process 1. Hosts
- * whose rules were adapted to that name keep it, since the rules outlive the devices; all others return to `dprwg0`.
+ * One earlier release also used the numbered name in the host namespace if the daemon could not inspect PID 1. A host
+ * whose firewall or routing rules refer to that name keeps it, because the rules outlive the device. All other hosts
+ * use `dprwg0`.
  */
 import { spawnSync } from 'node:child_process'
 import { readFileSync, readlinkSync, statSync } from 'node:fs'
 
 const USUAL = 'dprwg0'
-/** Digits of the namespace's number in the name, which must fit into 15 characters with `-in` behind it. */
+/** Number of namespace digits in the name. The name plus `-in` must fit in 15 characters. */
 const DIGITS = 6
-/** Searched after PATH, which may lack them. The configuration must load without the datapath's native code. */
+/**
+ * Searched after PATH, which may lack them. Not imported from the datapath, because the configuration must load without
+ * its native code.
+ */
 const SYSTEM_DIRECTORIES = '/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin'
 const LISTING_TIMEOUT_MS = 10_000
 const LISTING_BYTES_MAX = 128 * 1_024 * 1_024
 
 export function usualWireguardDevice(): string {
-  // A daemon of an earlier version may have made the usual device in this namespace.
+  // An earlier version of the daemon may have created `dprwg0` in this namespace.
   return isMachinesNamespace() || exists(USUAL) ? USUAL : (numberedName() ?? USUAL)
 }
 
-/** Name that this process has found in the rules: a reload must not rename the device, nor block on a listing. */
+/** Cached name found in the host's rules. A reload must not rename the device or block while listing rules. */
 let inRules: { name: string | undefined } | undefined
 
 /** Returns the default name, or the numbered name if this host's firewall or routing rules use that instead. */
@@ -33,8 +37,8 @@ export function adaptedWireguardDevice(): string {
 }
 
 /**
- * Finds a numbered device name in listings of rules, outside DPR's own nftables tables.
- * @param preferred name to return if several occur; the namespace's number can change with the kernel version
+ * Finds a numbered device name in rule listings, ignoring DPR's own nftables tables.
+ * @param preferred name to return if several occur; the namespace number can change with the kernel version
  */
 function numberedNameIn(rules: string, preferred?: string): string | undefined {
   const foreign = rules.replaceAll(/^table \S+ dpr(?:_\w+)? \{$.*?^\}$/gmsu, '')
@@ -43,18 +47,18 @@ function numberedNameIn(rules: string, preferred?: string): string | undefined {
 }
 
 function listRules(): string {
-  // Set elements can be millions of addresses: they are listed only if some set holds interface names.
+  // Sets can hold millions of addresses, so list their elements only if a set holds interface names.
   const terse = list('nft', '-t', 'list', 'ruleset')
   const listings = [/^\s+type(?:of)? .*ifname/mu.test(terse) ? list('nft', 'list', 'ruleset') : terse]
   for (const family of ['ip', 'ip6']) {
-    // Listing legacy tables that nobody uses would load their kernel modules.
+    // Listing unused legacy tables would load their kernel modules.
     if (readProc(`${family}_tables_names`).trim() === '') continue
     listings.push(list(`${family}tables-legacy-save`) || list(`${family}tables-save`))
   }
   return [...listings, list('ip', '-4', 'rule'), list('ip', '-6', 'rule')].join('\n')
 }
 
-/** Output of a program; empty if it is missing or not permitted. */
+/** Runs a program and returns its output, or an empty string if it fails. */
 function list(program: string, ...args: string[]): string {
   const limits = { timeout: LISTING_TIMEOUT_MS, maxBuffer: LISTING_BYTES_MAX }
   const env = { PATH: [process.env['PATH'], SYSTEM_DIRECTORIES].filter(Boolean).join(':') }
@@ -63,8 +67,9 @@ function list(program: string, ...args: string[]): string {
 }
 
 /**
- * Whether this is the network namespace of process 1; true if that is hidden. Reading /proc/1/ns/net takes all capabilities of
- * process 1, or CAP_SYS_PTRACE. The files in /proc/1/net take none, and each namespace has its own inodes for them.
+ * Whether this process is in the network namespace of PID 1. Returns true if that cannot be determined. Reading
+ * /proc/1/ns/net requires CAP_SYS_PTRACE or all capabilities of PID 1, so this compares inodes in /proc/1/net, which
+ * need no privileges and differ per namespace.
  */
 function isMachinesNamespace(): boolean {
   try {
@@ -74,7 +79,7 @@ function isMachinesNamespace(): boolean {
   }
 }
 
-/** Name with the number of this network namespace, from `net:[4026531840]`. */
+/** Builds the device name from this network namespace's number, as in `net:[4026531840]`. */
 function numberedName(): string | undefined {
   try {
     return `dprwg${readlinkSync('/proc/thread-self/ns/net').slice(-DIGITS - 1, -1)}`
@@ -83,7 +88,7 @@ function numberedName(): string | undefined {
   }
 }
 
-/** Whether this namespace has the device; /sys may show another namespace's interfaces. */
+/** Whether the device exists in this namespace. Uses /proc, because /sys may show another namespace's interfaces. */
 function exists(device: string): boolean {
   return readProc('dev').includes(`${device}:`)
 }

@@ -1,8 +1,8 @@
 /**
- * Takes a host that knows nothing of us to one whose published addresses pass through the engine; the undo list leads back.
- * The whole order, with its reasons, is in docs/architecture.md, "One start".
+ * Configures the host so that service traffic passes through the datapath. Each step registers its rollback in the undo
+ * list. docs/architecture.md explains the order of the steps.
  *
- *     repair ─▶ sysctls, addresses ─▶ engine ─▶ flows that end here ─▶ steering ─▶ fallback ─▶ peers may send us flows
+ *     repair ─▶ sysctls, VIPs ─▶ datapath ─▶ recover local flows ─▶ steering ─▶ fallback ─▶ accept flows from peers
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createCommands } from '../../datapath/linux/command.ts'
@@ -28,7 +28,7 @@ import { letPeersHear, type ClientResets } from './leave.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 
-/** Time between checks whether the addresses of the last daemon are announced again. */
+/** Poll interval while waiting for the previous daemon's VIPs to be announced again. */
 const ANSWERS_POLL_MS = 100
 
 export interface BringUpOptions {
@@ -38,13 +38,13 @@ export interface BringUpOptions {
   membership: Membership
   reloader: Pick<Reloader, 'config'>
   left: Left
-  /** Whether the engine is at work already, and the steering on (early-start.ts). */
+  /** Whether an early start has already opened the datapath and enabled steering (early-start.ts). */
   isEarly: boolean
   undo: UndoList
   warnings: Warnings
   log: Logger
   clients: ClientResets
-  /** Aborted when the daemon is asked to end; the start then ends at the next step. */
+  /** Aborted on a shutdown request. Startup then stops before the next step. */
   asked: AbortSignal
   engineFailed: (error: unknown) => void
 }
@@ -53,7 +53,7 @@ export class BringUp {
   readonly #options: BringUpOptions
   readonly #standIn = createArpStandIn(createCommands())
   #isServing = false
-  /** Snapshot, plan and MACs by which the engine goes on when the rest has ended. */
+  /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #alone: Omit<LeftDatapath, 'flows'> | undefined
   #steering: 'on' | 'open' = 'open'
 
@@ -65,7 +65,7 @@ export class BringUp {
     return this.#steering
   }
 
-  /** Brings the host up. @returns what keeps the host in step with the cluster from then on */
+  /** Runs all startup steps. @returns the follower that keeps the host configuration in sync with the cluster state */
   async run(): Promise<HostFollower> {
     const plan = await this.#prepare()
     await this.#openEngine()
@@ -88,7 +88,7 @@ export class BringUp {
     await host.ownDevices(mesh?.devices ?? [])
     undo.add('encryption', async () => await mesh?.stop())
     await mesh?.open(smallestMtu(attachments))
-    // The latest plan knows the devices that have just been made.
+    // Use the latest plan, which includes the devices that were just created.
     const { plan } = control.latest()
     await host.prepare(plan)
     return plan
@@ -100,8 +100,8 @@ export class BringUp {
     if (isEarly) this.#steering = 'on'
     else await engine.open()
     const { count, reason } = engine.workers()
-    if (reason !== undefined) log.warn({ event: 'workers', count, reason }, 'one worker handles all packets')
-    // The filters go before the device: a redirect to a device that is gone drops for ever.
+    if (reason !== undefined) log.warn({ event: 'workers', count, reason }, 'using a single packet thread')
+    // Remove the steering filters before the TUN device. A filter that redirects to a deleted device drops all packets.
     const closeEngine = async (options: { holdResets: boolean; holdSeconds?: number }) => {
       parts.delivery?.releaseDevice()
       await host.open(options)
@@ -110,7 +110,7 @@ export class BringUp {
     }
     undo.add(
       'engine',
-      // Late packets of flows that live elsewhere meet the own stack from here on, until the addresses are gone.
+      // Until the VIPs are removed, late packets of redirected flows reach the local stack, so suppress its RSTs.
       () => closeEngine({ holdResets: true }),
       async () => {
         await this.#leaveFlows(engine)
@@ -121,7 +121,7 @@ export class BringUp {
     undo.add(
       'clients',
       async () => {
-        // A start that fails takes back what it has done; the next one may go on with the connections.
+        // Reset clients only on a requested stop. After a failed start, the next daemon can continue their connections.
         if (asked.aborted) {
           clients.note(servedOf(control.picture))
           await clients.send()
@@ -140,10 +140,10 @@ export class BringUp {
     const { engine, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.publishedAddresses)
     control.turn()
-    // Flows that end here are recovered before the first packet comes: theirs must not look like orphans.
+    // Recover local flows before steering starts, so that their packets are not treated as flow misses.
     const scope = control.socketScope(plan.publishedAddresses)!
     const flows = await handoff.recover(scope)
-    if (flows > 0) log.info({ event: 'recovered', flows }, 'flows that end here are known')
+    if (flows > 0) log.info({ event: 'recovered', flows }, 'recovered local flows')
     asked.throwIfAborted()
     if (mesh !== undefined) {
       await mesh.meet(membership.members())
@@ -186,7 +186,7 @@ export class BringUp {
         decap.detach()
         udp?.close()
       },
-      // On a restart both stay, and stand in for us.
+      // On a restart, both stay attached and handle tunneled packets until the next daemon is up.
       () => undefined,
     )
     return follower
@@ -212,8 +212,8 @@ export class BringUp {
   }
 
   /**
-   * Lets the host go on until another daemon follows, for which the others wait: until then the kernel answers ARP for what
-   * is announced here, and the engine goes on by itself until everything else has ended.
+   * Prepares the host to keep serving during a daemon restart. The kernel answers ARP for this node's VIPs until the
+   * next daemon starts, and the datapath keeps forwarding until all other components have shut down.
    */
   async goOnAlone(): Promise<void> {
     const { parts, reloader, log } = this.#options
@@ -224,16 +224,22 @@ export class BringUp {
     const links = control.picture.wanted
     const { snapshot } = control.published
     const macs = links.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
-    // Packets that come by routes must find the next daemon ready; until then the lease of these routes runs.
+    // Omit the anycast routes: the next daemon must be ready before it announces them. The existing routes last until
+    // their lease expires.
     const { routes: _routes, ...plan } = control.picture.plan
     if (snapshot !== undefined) this.#alone = { snapshot, plan, macs }
     const names = links.filter(({ up }) => up).map((link) => link.interface)
     await this.#standIn
       .begin(names, control.picture.announced, Math.floor(restartLeaseMs / 1_000))
-      .catch((error: unknown) => log.warn({ event: 'arp', error }, 'nobody answers ARP until the next daemon is there'))
+      .catch((error: unknown) =>
+        log.warn(
+          { event: 'arp', error },
+          'failed to hand ARP over to the kernel; VIPs get no ARP replies until the daemon has restarted',
+        ),
+      )
   }
 
-  /** Leaves the flows of the tun engine to the next daemon. Programs in the kernel have theirs, and keep them. */
+  /** Saves the TUN datapath's flows for the next daemon. The eBPF datapath's flows persist in the kernel. */
   async #leaveFlows(engine: DaemonParts['engine']): Promise<void> {
     const { reloader, log } = this.#options
     if (this.#alone === undefined || engine.kind !== 'tun') return
@@ -243,11 +249,14 @@ export class BringUp {
       const flows = await exportAll(engine, nowMs)
       leaveDatapath(runtimeDirectory, readBootId(), nowMs + exits.restartLeaseMs, { ...this.#alone, flows })
     } catch (error) {
-      log.info({ event: 'restarting', error }, 'the next daemon has to ask for the flows')
+      log.info(
+        { event: 'restarting', error },
+        'failed to save the flow table; the next daemon will sync flows from peers',
+      )
     }
   }
 
-  /** Ends the kernel's ARP answers for each address when the engine answers again, or another host does. */
+  /** Stops the kernel's temporary ARP replies for each VIP once this node's datapath or a peer announces it. */
   async #answerAgain(control: ControlPlane): Promise<void> {
     const { left, asked } = this.#options
     let answered = left.answered
@@ -265,11 +274,14 @@ export class BringUp {
     await this.#standIn
       .end(addresses)
       .catch((error: unknown) =>
-        this.#options.log.warn({ event: 'arp', error }, 'the kernel answers ARP for some seconds more'),
+        this.#options.log.warn(
+          { event: 'arp', error },
+          "failed to stop the kernel's temporary ARP replies; they expire in a few seconds",
+        ),
       )
   }
 
-  /** Time by which the next daemon has the flows, s: it may come as long as the lease runs, and has to pull them. */
+  /** Maximum time in seconds until the next daemon has the flows: the restart lease plus the time for a flow sync. */
   #restartSeconds(): number {
     return (this.#options.reloader.config.exits.restartLeaseMs + STARTUP_HOLD_MS) / 1_000
   }

@@ -1,6 +1,6 @@
 /**
- * The console of a daemon, where the configuration wants one. Anything wrong with it is a warning: a host that balances is
- * worth more than a page about it.
+ * Starts the web console if it is configured. Console failures are only warnings, because they must not stop load
+ * balancing.
  */
 import type { ConsoleAddressJson } from '../api/control-api.ts'
 import type { Routes } from '../api/control-server.ts'
@@ -30,17 +30,17 @@ export class DaemonConsole {
     this.#config = config
   }
 
-  /** Routes of the console for the control socket. */
+  /** Control API route that returns the console's address. */
   get routes(): Routes {
     return { '/v1/console': { get: () => this.#address() } }
   }
 
-  /** Address of the console. @throws NodeError that says why there is none */
+  /** Returns the console's address. @throws NodeError if the console is disabled or failed to start */
   #address(): ConsoleAddressJson {
     const { listen } = this.#config.console
     if (listen === undefined) {
-      const remedy = 'add console: { listen: "127.0.0.1:9601" } to its configuration, and restart it'
-      throw new NodeError('E_USAGE', 'this node serves no console', { remedy })
+      const remedy = 'add console: { listen: "127.0.0.1:9601" } to the configuration, and restart the daemon'
+      throw new NodeError('E_USAGE', 'the console is not enabled on this node', { remedy })
     }
     if (this.#trouble !== undefined) throw this.#trouble
     return {
@@ -55,7 +55,11 @@ export class DaemonConsole {
     const { listen, auth, control } = config
     if (listen === undefined) return
     try {
-      const told = { about: 'console-token', harm: 'the next start has another one', warnings }
+      const told = {
+        about: 'console-token',
+        harm: 'the console secret is not saved and will change at the next start',
+        warnings,
+      }
       const keep: Keep = (write) => void new Saver({ write, ...told }).save()
       if (auth === 'token') this.#token = loadOrCreateToken(stateDirectory, keep)
       else if (control) this.#proxy = loadOrCreateProxySecret(stateDirectory, keep)
@@ -64,7 +68,7 @@ export class DaemonConsole {
         else if (this.#proxy !== undefined) warnings.raise('console-proxy', unprovenText(this.#proxy))
       }
       if (this.#proxy?.isNew === true) onProxy(false)
-      // The server is loaded only where a console is wanted.
+      // Load the server code only if the console is enabled.
       const { createConsoleServer } = await import('../console/console-server.ts')
       const about = { name, version: VERSION }
       const server = createConsoleServer({
@@ -86,5 +90,8 @@ export class DaemonConsole {
 }
 
 function unprovenText({ path }: ProxySecret): string {
-  return `the console shows this host, but cannot drain it: its proxy has not proved itself; add to the proxy's configuration, where proxy_pass is: include ${path};`
+  return (
+    'the console is read-only because the reverse proxy has not sent the proxy secret; ' +
+    `add this line next to proxy_pass in the proxy's configuration: include ${path};`
+  )
 }

@@ -1,13 +1,13 @@
 /**
- * The daemon's life: start in the order that keeps clients whole, run, and end by one of two exits (exits.ts).
- * Whatever a start has done is undone when a later step fails, so that nothing is left half configured; where somebody
- * starts the daemon again, the host goes on serving meanwhile.
+ * The daemon's lifecycle: starts the components in an order that preserves client connections, runs, and exits by
+ * restart or stop (exits.ts). If a startup step fails, the earlier steps are rolled back. Under a supervisor, the host
+ * keeps serving until the next start attempt.
  *
- *   lock ─▶ keys ─▶ seeds asked ─▶ gossip listens (starting) ─▶ repair, sysctls, addresses ─▶ engine ─▶ the kernel's
- *        sockets ─▶ steering ─▶ resets may pass ─▶ peers may send us flows, home addresses are announced ─▶ …
+ *   lock ─▶ keys ─▶ probe seeds ─▶ gossip (state: starting) ─▶ repair, sysctls, VIPs ─▶ datapath ─▶ recover local
+ *        flows ─▶ steering ─▶ allow RSTs ─▶ accept flows from peers, announce preferred VIPs ─▶ …
  *
- * If engine or control plane fail later, the process ends at once: the guard opens the steering and the host's own
- * kernel goes on serving, which is better than anything a wounded daemon could do.
+ * If the datapath or the control plane fails later, the process exits immediately and the node fails open: the guard
+ * process removes the steering filters, and the kernel serves connections locally.
  */
 import { createCommands } from '../../datapath/linux/command.ts'
 import { createHostSetup, DEVICE_ADDRESS } from '../../datapath/host/host-setup.ts'
@@ -68,25 +68,25 @@ import { ReachWatch } from './reach-watch.ts'
 import { Reloader } from './reload.ts'
 import { startServers } from './servers.ts'
 
-/** Time for undoing that a supervisor is asked for, however much of its patience the drain has used. */
+/** Extra shutdown time requested from the supervisor for cleanup, on top of the time that the drain used. */
 const UNDO_MS = 30_000
-/** Time after the start by which links to the members are up. */
+/** Time after startup by which the gossip connections are established. */
 const SETTLED_MS = 10_000
-/** Time between looks whether somebody announces this host's anycast addresses. */
+/** Interval between checks that a routing daemon is running to announce the anycast VIPs. */
 const ANNOUNCED_MS = 30_000
-/** Time between looks who else can change this daemon's files. */
+/** Interval between ownership and permission checks of the daemon's files. */
 const OWNERS_MS = 10_000
-/** Shortest time between questions to members where they reach this host. */
+/** Minimum interval between queries to peers for this node's public IP. */
 const REACH_MS = 1_000
-/** Time between checks whether what is served here has changed. */
+/** Interval between checks for changes in the served ports and VIPs. */
 const NOTE_SERVED_MS = 1_000
 
 /**
- * Runs the daemon until it is asked to end; resolves when it has ended, with the exit code. A signal during the start ends
- * the start after its present step. Rejects with a coded error.
- * @param read reads the configuration anew, at SIGHUP
- * @param supervised whether somebody starts the daemon again when it ends
- * @param early the early start whose engine passes packets already, if there was one
+ * Runs the daemon until shutdown, and resolves with the exit code. A signal during startup aborts the startup after the
+ * current step. Rejects with an error that has an error code.
+ * @param read rereads the configuration on SIGHUP
+ * @param supervised whether a supervisor restarts the daemon when it exits
+ * @param early the early start, if the datapath is already forwarding packets
  */
 export async function runDaemon(
   config: Config,
@@ -96,9 +96,10 @@ export async function runDaemon(
 ): Promise<number> {
   const log = early?.log ?? createLogger(config.log)
   const exits = catchStopSignals(supervised)
-  // The command has raised the priority already, before there was a log to say why not.
+  // The CLI already tried this before logging was available. Repeat it to log a failure.
   const refused = raisePriority()
-  if (refused !== undefined) log.info({ event: 'priority', error: refused }, 'the priority stays as it is')
+  if (refused !== undefined)
+    log.info({ event: 'priority', error: refused }, 'failed to raise the process priority; continuing')
   const daemon = new Daemon(new Reloader(config, read, log), log, exits, supervised, early)
   onReload(() => daemon.reload())
   process.on('uncaughtException', (error) => daemon.die('bug', error))
@@ -109,7 +110,7 @@ export async function runDaemon(
   return supervised && exits.request?.exit === 'stop' ? STOPPED_EXIT_CODE : 0
 }
 
-/** State of a start once the node is a member of its cluster. */
+/** Startup state after the node has joined the cluster. */
 interface Joined {
   table: LinkTable
   attachments: HostAttachment[]
@@ -150,13 +151,15 @@ class Daemon {
     this.#owners = new OwnersWatch(this.#warnings, log)
   }
 
-  /** Starts the daemon. Returns with everything undone if an end was asked for meanwhile, whatever the start ended with. */
+  /**
+   * Starts the daemon. If shutdown is requested during startup, rolls back and returns normally, even if a step failed.
+   */
   async start(): Promise<void> {
     try {
       await this.#start()
     } catch (error) {
       const { request } = this.#exits
-      // The next start of a supervisor may succeed, and what the host serves must not be lost until then.
+      // Under a supervisor, roll back as for a restart: the host keeps serving, and the next start may succeed.
       await this.#undoAll(request?.exit ?? (this.#supervised ? 'restart' : 'stop'))
       if (request === undefined) throw error
     }
@@ -188,7 +191,7 @@ class Daemon {
     setTimeout(() => void releaseProgramPages().catch(() => undefined), SETTLED_MS).unref()
   }
 
-  /** Greets anycast addresses, so that two clusters with the same ones hear of each other. */
+  /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */
   #greet({ cluster }: Joined): void {
     const greetings = new Greetings(parseIpv4(this.#reloader.config.nodeAddress))
     const close = (): void => greetings.close()
@@ -203,7 +206,7 @@ class Daemon {
     this.#rounds.every(GREET_MS, () => others.tick(boottimeMs()))
   }
 
-  /** Makes this node a member of its cluster that serves nothing yet. Nothing on the host has been changed by then. */
+  /** Joins the cluster without serving traffic yet. Does not change the host's network configuration. */
   async #join(): Promise<Joined> {
     const [undo, book, warnings, log] = [this.#undo, this.#book, this.#warnings, this.#log]
     const { asked } = this.#exits
@@ -212,7 +215,7 @@ class Daemon {
     asked.throwIfAborted()
     const lock = this.#early?.lock ?? (await acquireSingleInstance())
     undo.add('lock', () => lock.release())
-    // With the lock, no other daemon writes to these files.
+    // The lock guarantees that no other daemon writes to these files.
     setForeignAside(reloader.config)
     const reachedBefore = isReachOpen(reloader.config) ? readReach(reloader.config) : undefined
     if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
@@ -231,19 +234,21 @@ class Daemon {
     const isAllowed = (key: Uint8Array): boolean => config.gossip.allow?.includes(idOf(key)) ?? false
     const identity = await loadOrCreateIdentity(config.stateDirectory, generateIdentity, isAllowed)
     if (identity.save !== undefined) {
-      const harm = 'the next start has another identity'
+      const harm = 'the node identity is not saved and will change at the next start'
       const saver = new Saver({ write: identity.save, about: 'identity-file', harm, log, warnings })
       void saver.save()
       undo.add('identity file', () => saver.stop({ once: true }))
     }
     const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => book.note(event) })
-    // Files that are not taken have been set aside by now.
+    // Untrusted files have been quarantined by now, so the check can report them.
     this.#owners.look(config)
-    // Members go on serving clients of a host that they know: it must not take its address back just to ask about it.
+    // Only a new node waits to learn its public IP. A known node must not withdraw its node IP, because peers still
+    // serve its clients.
     const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned
     const recordBy = (by: Config) =>
       ownRecord(by, attachments, readBootId(), { ...STARTING, wireguardKey: mesh?.publicKeyBefore })
-    // Hosts of several providers may have the same private address: until this host knows better, it tells nobody its own.
+    // Hosts at different providers may have the same private IP, so do not publish the node IP until the public IP is
+    // known.
     const record = recordBy(isReachAsked ? { ...config, publishNodeAddress: false } : config)
     const { key: privateKey } = identity
     const cluster = await Cluster.create({ config, keys, privateKey, record, attachments, log, book, warnings })
@@ -268,7 +273,7 @@ class Daemon {
     return { table, attachments, left, keys, mesh, cluster, reach }
   }
 
-  /** Makes and wires all parts, and the servers that answer about them: `dpr status` works from here on. */
+  /** Creates and connects all components and starts the API servers. `dpr status` works after this step. */
   async #assemble({ attachments, left, keys, mesh, cluster }: Joined) {
     const [reloader, undo, book, warnings, exits, log] = [
       this.#reloader,
@@ -342,7 +347,7 @@ class Daemon {
     return { bringUp, parts, metrics, clients }
   }
 
-  /** Begins to follow what changes: the cluster, the host, the configuration. */
+  /** Starts the periodic tasks that track changes in the cluster, the host and the configuration. */
   #follow({ table, attachments, mesh, cluster }: Joined, parts: DaemonParts, metrics: Metrics, follower: HostFollower) {
     const [reloader, book, warnings, log] = [this.#reloader, this.#book, this.#warnings, this.#log]
     const { config } = reloader
@@ -358,13 +363,13 @@ class Daemon {
 
   reload(): void {
     if (this.#ending) return
-    // A start that is not over must not look as if it were.
+    // Do not report readiness to the supervisor while startup is still in progress.
     if (this.#serving) this.#supervisor.reloading(Number(process.hrtime.bigint() / 1_000n))
     this.#reloader.reloadQuietly()
     if (this.#serving) this.#supervisor.ready()
   }
 
-  /** Ends the daemon by the exit that was asked for. Idempotent. @returns what could not be undone */
+  /** Shuts down as requested (restart or stop). Idempotent. @returns the errors of failed cleanup steps */
   async end(): Promise<unknown[]> {
     const { exit, by } = this.#exits.request!
     this.#supervisor.stopping()
@@ -372,20 +377,21 @@ class Daemon {
     this.#supervisor.extend(UNDO_MS)
     const failures = await this.#undoAll(exit)
     if (failures.length > 0) return failures
-    const told = exit === 'restart' ? 'another daemon takes it from here' : 'the host is as it was found'
+    const told =
+      exit === 'restart' ? 'exited for restart; the next daemon takes over' : 'stopped; all host changes were reverted'
     this.#log.info({ event: exit === 'restart' ? 'ended' : 'stopped', by }, told)
     return []
   }
 
-  /** Does what comes before anything is undone. */
+  /** First phase of shutdown, before any cleanup: notifies peers of a restart, or drains before a stop. */
   async #leave(exit: Exit, by: string): Promise<void> {
-    this.#book.note({ type: exit === 'restart' ? 'restarting' : 'stopping', why: `asked by ${by}` })
+    this.#book.note({ type: exit === 'restart' ? 'restarting' : 'stopping', why: `requested by ${by}` })
     if (exit === 'restart') {
-      this.#log.info({ event: 'restarting', by }, 'the host goes on serving until the next daemon is there')
+      this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
       this.#parts?.control.restart()
       await Promise.all([this.#bringUp?.goOnAlone(), letPeersHear(this.#parts?.control.picture.members ?? [])])
     } else {
-      this.#log.info({ event: 'stopping', by }, 'finishing what is here, then undoing all changes to the host')
+      this.#log.info({ event: 'stopping', by }, 'stopping; draining connections, then reverting all host changes')
       await this.#drain()
     }
   }
@@ -399,7 +405,7 @@ class Daemon {
     const leftMs = () => this.#exits.leftMs(drainTimeoutMs)
     const wait = { drain, leftMs, heardMs: HEARD_MS, hurried, log, supervisor, nowMs: boottimeMs }
     await waitUntilDrained(wait).catch((error: unknown) =>
-      log.warn({ event: 'draining', error }, 'what is left cannot be counted'),
+      log.warn({ event: 'draining', error }, 'failed to count the remaining connections'),
     )
   }
 
@@ -411,24 +417,25 @@ class Daemon {
   }
 
   /**
-   * Ends the process at once; the guard does the rest. While everything is being undone, that goes on instead: it knows what
-   * else there is to undo.
+   * Exits immediately on a fatal error; the guard process then removes the steering filters. During shutdown the error
+   * is only logged, so that the more thorough regular cleanup can finish.
    */
   die(event: string, error: unknown): void {
     if (this.#ending) {
-      this.#log.error({ event, error }, 'while ending: what can be undone still is')
+      this.#log.error({ event, error }, 'fatal error during shutdown; continuing cleanup')
       return
     }
-    this.#log.fatal({ event, error }, 'ending at once; the guard opens the steering')
+    this.#log.fatal({ event, error }, 'fatal error; exiting, and the guard process will remove the steering filters')
     this.#log.flush()
     for (const line of errorLines(error)) console.error(seen(line))
-    // `exit` waits for the engine's thread, and a thread that hangs in the kernel would keep the guard waiting too.
+    // `process.exit` waits for the packet thread. If that thread hangs in the kernel, the guard process would never
+    // run.
     if (event === 'engine-hung') process.kill(process.pid, 'SIGKILL')
     process.exit(exitCodeOf(error))
   }
 }
 
-/** Id of the identity in these bytes; empty: there is none. */
+/** Returns the node id for an identity key, or an empty string if the key is invalid. */
 function idOf(key: Uint8Array): string {
   try {
     return parseIdentity(key).id
@@ -438,9 +445,9 @@ function idOf(key: Uint8Array): string {
 }
 
 /**
- * Asks the seeds before anything is touched: a node with the wrong key must not half-configure its host.
- * @returns whether one of them can be joined
- * @throws NodeError E_CLUSTER_KEY_REFUSED if seeds answer and none of them speaks with our key
+ * Probes the seeds before changing the host, so that a node with the wrong cluster key leaves no partial configuration.
+ * @returns whether at least one seed accepts this node
+ * @throws NodeError E_CLUSTER_KEY_REFUSED if seeds respond but none accepts the cluster key
  */
 async function checkSeeds(config: Config, clusterKeys: readonly Uint8Array[]): Promise<boolean> {
   const { seeds } = config.gossip
@@ -451,6 +458,6 @@ async function checkSeeds(config: Config, clusterKeys: readonly Uint8Array[]): P
   if (refusing.length === 0 || isAnybodyThere) return isAnybodyThere
   throw new NodeError(
     'E_CLUSTER_KEY_REFUSED',
-    `every seed that answers (${refusing.join(', ')}) refuses the cluster key of ${config.clusterKeyFile}`,
+    `all reachable seeds (${refusing.join(', ')}) rejected the cluster key in ${config.clusterKeyFile}`,
   )
 }

@@ -1,8 +1,7 @@
 /**
- * The file that the tun engine of a daemon that restarts leaves to the next one: its flows, and the snapshot and plan by
- * which it went. With these, packets pass again before the next daemon has loaded what it needs to hear of the cluster
- * (early-start.ts). The file lies in the runtime directory, is read once, and names the boot it belongs to; if anything is
- * wrong with it, the start begins from nothing.
+ * Saves the TUN datapath's flows, snapshot and host plan across a daemon restart. The next daemon uses them to resume
+ * forwarding before it has joined the cluster (early-start.ts). The file is in the runtime directory, is read only
+ * once, and is valid only for the current boot. If it is unusable, the daemon does a cold start.
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,17 +14,17 @@ import type { HandedFlows } from '../../datapath/rules/handed-flows.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 
 const FILE = 'datapath.bin'
-/** Format of the file: grows with every change that another version would read differently. */
+/** File format version. Increment it on every incompatible change. */
 const FORMAT = 1
-/** Largest size of the file: a million flows have 24 MB. */
+/** Maximum file size. A million flows take 24 MB. */
 const BYTES_MAX = 256 * 1_024 * 1_024
-/** Flows in one page; the engine may give fewer. */
+/** Flows requested per page. The datapath may return fewer. */
 const PAGE_FLOWS = 2_048
 
 export interface LeftDatapath {
   snapshot: Snapshot
   plan: HostPlan
-  /** MACs of the interfaces that the snapshot names by index, in its order. */
+  /** Index and MAC address of each interface in the snapshot, in snapshot order. */
   macs: readonly string[]
   flows: readonly HandedFlows[]
 }
@@ -33,11 +32,11 @@ export interface LeftDatapath {
 interface Stored extends LeftDatapath {
   format: number
   bootId: string
-  /** End of the time for which the others wait for this host, CLOCK_BOOTTIME, ms. */
+  /** When the restart lease expires and peers stop waiting for this node, in ms of CLOCK_BOOTTIME. */
   untilMs: number
 }
 
-/** Returns every flow of the engine, as it hands them over. */
+/** Exports all flows from the datapath in the flow handoff format. */
 export async function exportAll(engine: Pick<Engine, 'exportFlows'>, nowMs: number): Promise<HandedFlows[]> {
   const pages: HandedFlows[] = []
   for (let from = 0; from >= 0;) {
@@ -58,14 +57,14 @@ export function leaveDatapath(directory: string, bootId: string, untilMs: number
   writeFileAtomic(path, serialize(stored), { mode: 0o600 })
 }
 
-/** Removes the file when the host is left as it was found. */
+/** Removes the file. Called when all host changes are reverted. */
 export function forgetDatapath(directory: string): void {
   rmSync(join(directory, FILE), { force: true })
 }
 
 /**
- * Reads the file and removes it: a daemon that fails with it must not try again.
- * @returns undefined if there is nothing of use
+ * Reads and deletes the file, so that a file that crashes the daemon is not used twice.
+ * @returns undefined if the file is missing, invalid or expired
  */
 export function takeDatapath(directory: string, bootId: string, nowMs: number): LeftDatapath | undefined {
   const path = join(directory, FILE)

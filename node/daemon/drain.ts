@@ -1,10 +1,10 @@
 /**
- * Drains this node: it takes nothing new, and knows when nothing is left. The node's record says so: peers send no new flows,
- * its own go to them, its addresses are handed over; what is here finishes. A drain is the operator's word and holds until he
- * takes it back, stops the daemon, or the host starts anew: a file remembers it for the daemon that follows.
+ * Connection draining. A draining node marks its member record, so peers send it no new flows. It redirects its own new
+ * flows to peers and hands over its VIPs, while existing connections finish. A drain lasts until the operator undrains
+ * the node, stops the daemon or reboots the host. A file preserves it across daemon restarts.
  *
- * What is left is counted where the truth is: connections that end here are sockets of the kernel; UDP conversations, and
- * connections that live elsewhere while their packets come by here, are the engine's active flows (active-flows.ts).
+ * Remaining local TCP connections are counted from the kernel's sockets. UDP sessions and redirected flows are counted
+ * from the datapath's active flows (active-flows.ts).
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -21,7 +21,7 @@ import { makeDirectory } from '../files/directory.ts'
 import type { ExitRequest } from './exits.ts'
 import type { LiveFlows } from './reload.ts'
 
-/** Time without a packet by withdrawn routes after which routers send none any more, ms. */
+/** Routers are assumed to have converged once no packet has arrived for a withdrawn anycast VIP for this long. */
 const QUIET_MS = 2_000
 const PROTOCOL_TCP = 6
 const PROTOCOL_UDP = 17
@@ -35,21 +35,21 @@ export interface DrainParts {
   control: {
     drain(drained: boolean): void
     isDrained(): boolean
-    /** Sockets of services on published addresses; undefined while nothing is served. */
+    /** Lists the local sockets of the services. Returns undefined while the node is not serving. */
     sockets(): Promise<LocalSockets | undefined>
-    /** Member index of this node, and the addresses that it announces, as numbers and as text. */
+    /** Returns this node's member index and the VIPs that it announces, as numbers and as text. */
     announced(): { self: number; addresses: ReadonlySet<number>; texts: readonly string[] }
-    /** Names of the peers that may take new flows from here. */
+    /** Names of the peers that can accept new flows from this node. */
     takers(): string[]
-    /** Names of the peers that may take new flows from here once they are back from a restart. */
+    /** Names of restarting peers that can accept new flows once they are back. */
     returning(): string[]
-    /** Published addresses that this node still claims though another member could take them over. */
+    /** VIPs that this node still claims although a peer could take them over. */
     untaken(): string[]
-    /** Anycast addresses, whose routes may lead here for a moment after they were withdrawn. */
+    /** Anycast VIPs. Routers may keep sending their traffic to this node briefly after the routes are withdrawn. */
     anycast(): ReadonlySet<number>
   }
   /**
-   * Keeps the time of the drain for a daemon that follows this one; undefined: there is none.
+   * Persists the drain's start time for the next daemon; undefined clears it.
    * @throws NodeError E_FILE_UNWRITABLE
    */
   keep(sinceWallMs: number | undefined): void
@@ -64,36 +64,36 @@ export class Drain {
   #final: DrainJson | undefined
   #counting: Promise<DrainJson> | undefined
 
-  /** @param sinceWallMs when an earlier daemon of this host was told to drain, ms since 1970 */
+  /** @param sinceWallMs start of a drain inherited from the previous daemon, in ms since the Unix epoch */
   constructor(parts: DrainParts, sinceWallMs?: number) {
     this.#parts = parts
     this.#sinceWallMs = sinceWallMs
   }
 
-  /** When the operator asked for the drain, ms since 1970; undefined: he did not. */
+  /** When the operator requested the drain, in ms since the Unix epoch; undefined if no drain was requested. */
   get sinceWallMs(): number | undefined {
     return this.#sinceWallMs
   }
 
-  /** Sentences for `status`: since when nothing new is taken, and whether that can be held. */
+  /** Warnings for `dpr status`: when the drain began, and whether any peer can accept the new flows. */
   warnings(): string[] {
     const since = this.#sinceWallMs
     if (since === undefined) return []
     const at = new Date(since).toISOString().slice(0, 19)
-    const text = `draining since ${at}Z: dpr node undrain takes new connections again`
+    const text = `draining since ${at}Z: run dpr node undrain to accept new connections again`
     const isAlone = this.#parts.control.takers().length === 0
-    return [isAlone ? `${text}; nobody else can serve, so new ones stay here all the same` : text]
+    return [isAlone ? `${text}; no peer is available, so this node still serves new connections` : text]
   }
 
   /**
-   * Begins a drain. Idempotent: one that is under way goes on as it was.
-   * @param force whether to drain although nobody else can serve
+   * Starts a drain. Does nothing if a drain is already in progress.
+   * @param force drain even if no peer can accept new flows
    * @throws NodeError E_DRAIN_LAST, E_FILE_UNWRITABLE
    */
   begin(force: boolean): void {
     if (this.#sinceWallMs !== undefined) return
     if (!force && this.#parts.control.takers().length === 0) {
-      throw new NodeError('E_DRAIN_LAST', 'no other member can take connections, so nothing would be drained')
+      throw new NodeError('E_DRAIN_LAST', 'cannot drain: no other node can accept new connections')
     }
     const sinceWallMs = this.#parts.wallMs()
     this.#parts.keep(sinceWallMs)
@@ -101,26 +101,26 @@ export class Drain {
     this.#parts.control.drain(true)
   }
 
-  /** Takes new flows again. Idempotent. @throws NodeError E_FILE_UNWRITABLE */
+  /** Ends the drain, so that the node accepts new flows again. Idempotent. @throws NodeError E_FILE_UNWRITABLE */
   end(): void {
-    if (this.#stopping) throw new NodeError('E_STOPPING', 'this node is stopping and cannot serve again')
+    if (this.#stopping) throw new NodeError('E_STOPPING', 'cannot undrain: this node is stopping')
     this.#parts.keep(undefined)
     this.#sinceWallMs = undefined
     this.#parts.control.drain(false)
   }
 
-  /** Begins the drain of a stop, which nobody takes back and no later daemon need know. */
+  /** Starts the drain that precedes a stop. It cannot be canceled and is not persisted. */
   beginStop(): void {
     this.#stopping = true
     this.#parts.control.drain(true)
   }
 
-  /** Addresses that a stop has not handed over yet. */
+  /** VIPs that have not yet been handed over to a peer. */
   untaken(): string[] {
     return this.#parts.control.untaken()
   }
 
-  /** Whether routers still send packets here of connections that live elsewhere. */
+  /** Whether routers still send this node anycast packets that belong to redirected flows. */
   async isPassingOn(): Promise<boolean> {
     const { control, engine, nowMs } = this.#parts
     const anycast = control.anycast()
@@ -135,29 +135,32 @@ export class Drain {
     return false
   }
 
-  /** Names of members that can take over in a moment, but not yet. */
+  /** Names of restarting peers that will soon be able to take over. */
   returning(): string[] {
     return this.#parts.control.returning()
   }
 
-  /** Counts what ends with this node: not what lives elsewhere and comes by another way from then on. */
+  /**
+   * Counts the connections that stopping this node would break. Excludes redirected flows whose VIP has moved to a
+   * peer.
+   */
   cut(): Promise<DrainJson> {
     return this.#count(true)
   }
 
-  /** Ends the wait, and keeps what was left: what is counted while everything is undone means nothing. */
+  /** Ends the wait and freezes the final counts, because counts taken during cleanup are meaningless. */
   endStop(left: DrainJson): void {
     this.#final = { ...left, ended: true }
   }
 
-  /** Counts what is left. Those who ask at the same time get one and the same answer. */
+  /** Counts the remaining connections. Concurrent callers share one result. */
   left(): Promise<DrainJson> {
     if (this.#final !== undefined) return Promise.resolve(this.#final)
     this.#counting ??= this.#count(false).finally(() => (this.#counting = undefined))
     return this.#counting
   }
 
-  /** Counts connections by published address and by service, here and elsewhere. */
+  /** Counts local and redirected connections, by VIP and by service. */
   async live(): Promise<LiveFlows> {
     const { self } = this.#parts.control.announced()
     const counts = new Map<string, number>()
@@ -210,7 +213,7 @@ export class Drain {
     return flowsByMember.reduce((sum, flows) => sum + flows, 0)
   }
 
-  /** Counts the flows that lose their way with this node, as nobody else announces their address. */
+  /** Counts the redirected flows that would break, because this node still announces their VIP. */
   async #redirectedAtOwn(): Promise<number> {
     const { self, addresses } = this.#parts.control.announced()
     let count = 0
@@ -223,20 +226,20 @@ export class Drain {
   }
 }
 
-/** Number of sockets with something to lose: after FIN_WAIT2 the server has closed, and all that it said has arrived. */
+/** Counts open sockets. FIN_WAIT2 is excluded: the server has closed and the client has acknowledged all data. */
 export function openSockets(sockets: LocalSockets | undefined): number {
   return sockets?.state.reduce((open, state) => open + (state === TCP_FIN_WAIT2 ? 0 : 1), 0) ?? 0
 }
 
-/** Whether nothing is left. */
+/** Whether no connections remain. */
 export function isDrained({ local, redirected }: Pick<DrainJson, 'local' | 'redirected'>): boolean {
   return local + redirected === 0
 }
 
 /**
- * Remembers that this node was told to drain: a crash or a restart in the middle of maintenance must not put a host back into
- * service. The file lies in the runtime directory and names the boot it belongs to: a host that comes up after a power
- * failure at night should serve. A stop that somebody asked for forgets it; a start that fails does not.
+ * Persists the drain state, so that a daemon crash or restart during maintenance does not put the node back into
+ * service. The file is in the runtime directory and is valid only for the current boot, so a host serves again after a
+ * power failure. A requested stop clears the state; a failed start does not.
  */
 export class DrainedFile {
   readonly #directory: string
@@ -249,7 +252,9 @@ export class DrainedFile {
     this.#bootId = bootId
   }
 
-  /** When this boot's daemon was told to drain, ms since 1970; undefined: it was not, or the file makes no sense. */
+  /**
+   * Returns the drain's start time in ms since the Unix epoch, or undefined if there is no valid drain for this boot.
+   */
   read(): number | undefined {
     try {
       const text = readStored(this.#path, FILE_BYTES_MAX).toString()
@@ -260,12 +265,12 @@ export class DrainedFile {
     }
   }
 
-  /** Forgets the drain at the end of a daemon that was told to stop. @param request how it was asked to end, if it was */
+  /** Clears the drain state if the daemon exits because of a stop. @param request the shutdown request, if any */
   end(request: ExitRequest | undefined): void {
     if (request?.exit === 'stop') this.write(undefined)
   }
 
-  /** Keeps when the drain began; undefined: removes the file. @throws NodeError E_FILE_UNWRITABLE */
+  /** Saves the drain's start time; undefined removes the file. @throws NodeError E_FILE_UNWRITABLE */
   write(sinceWallMs: number | undefined): void {
     if (sinceWallMs === undefined) {
       this.#remove()

@@ -1,12 +1,12 @@
 /**
- * Starts the engine before the rest of the daemon. A restart of the tun engine is an outage for the flows that this host
- * sends on, and most of it is time in which the next daemon reads its own program: gossip, servers, schemas. So the engine
- * starts before these are loaded, with the flows and the snapshot that the daemon before has left (datapath-file.ts); its
- * worker is a thread of its own, and goes on while the rest starts.
+ * Starts the TUN datapath before the rest of the daemon, to shorten restarts. Redirected flows stall during a restart,
+ * and most of that time goes into loading code for gossip, servers and schemas. So the datapath starts first, with the
+ * flows and snapshot that the previous daemon saved (datapath-file.ts). Its packet thread forwards while the main
+ * thread finishes starting.
  *
- *   file there, this boot's, the same interfaces ─▶ lock ─▶ device, worker ─▶ snapshot, flows, sockets ─▶ steering
+ *   saved state valid, same interfaces ─▶ lock ─▶ TUN device, packet thread ─▶ snapshot, flows, sockets ─▶ steering
  *
- * If anything is not as it was, the usual start follows, which needs nothing of this.
+ * If any precondition fails, the daemon does a normal start.
  */
 import { createCommands } from '../../datapath/linux/command.ts'
 import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
@@ -38,7 +38,10 @@ export interface EarlyStart {
   host: HostSetup
   engine: TunEngine
   left: LeftDatapath
-  /** Told when the engine fails; until the daemon listens, the process ends at once, and the guard opens the steering. */
+  /**
+   * Called when the datapath fails. Until the daemon replaces this handler, the process exits and the guard process
+   * removes the steering filters.
+   */
   failed: (error: unknown) => void
 }
 
@@ -56,7 +59,9 @@ async function listSockets(scope: SocketScope, { delivery }: EngineChoice): Prom
   }
 }
 
-/** Starts the engine with what the last daemon left. @returns undefined if there is nothing to go on with */
+/**
+ * Starts the datapath from the previous daemon's saved state. @returns undefined if that state is missing or unusable
+ */
 export async function startEarly(said: Config): Promise<EarlyStart | undefined> {
   const config = withReach(said, readReach(said)) ?? said
   const left = takeDatapath(config.runtimeDirectory, readBootId(), boottimeMs())
@@ -70,7 +75,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     setForeignAside(config)
     const attachments = resolveAttachments(config, new HostTable(config).read())
     const macs = attachments.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
-    if (macs.join(' ') !== left.macs.join(' ')) throw new Error('the interfaces are others')
+    if (macs.join(' ') !== left.macs.join(' ')) throw new Error('the interfaces have changed')
     const choice = chooseEngine(
       config,
       attachments.map(({ ifindex }) => ifindex),
@@ -81,7 +86,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
       classifier.close()
       delivery?.close()
     })
-    if (classifier instanceof Programs) throw new Error('the other engine runs now')
+    if (classifier instanceof Programs) throw new Error('the datapath has changed from TUN to eBPF')
     const engine = createEngine(config, attachments, readClusterKeys(config), choice)
     const { runtimeDirectory, datapath, exits } = config
     const host = createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery })
@@ -93,10 +98,10 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     await host.deviceReady()
     const { addresses, services, self } = left.snapshot
     const leaseUntilMs = boottimeMs() + exits.restartLeaseMs
-    // Orphans that nobody here knows wait for the rest of the daemon, which can ask about them.
+    // Hold flow misses until the rest of the daemon is up and can do flow lookups.
     const held = addresses.map((one) => ({ ...one, orphans: { do: 'hold' as const } }))
     engine.publish({ ...left.snapshot, addresses: held, leaseUntilMs })
-    // The kernel has accepted connections meanwhile.
+    // Import the connections that the kernel accepted while no daemon was running.
     const ports = services.flatMap(({ protocol, port }) => (protocol === PROTOCOL_TCP ? [port] : []))
     const scope = new SocketScope(
       addresses.map(({ address }) => address),
@@ -107,12 +112,12 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     let count = 0
     for (const flows of [...left.flows, sockets]) count += (await engine.transfer.take(flows)).taken
     await host.steer(left.plan)
-    log.info({ event: 'packets', flows: count }, 'packets pass again; the rest of the daemon starts')
+    log.info({ event: 'packets', flows: count }, 'packet forwarding resumed; starting the rest of the daemon')
     const early: EarlyStart = { log, lock, choice, host, engine, left, failed: endAtOnce }
     engine.onFailure((error) => early.failed(error))
     return early
   } catch (error) {
-    log.info({ event: 'packets', error }, 'the start begins from nothing')
+    log.info({ event: 'packets', error }, 'cannot resume from the saved datapath state; doing a normal start')
     for (const step of undo.toReversed()) await step()
     return undefined
   }

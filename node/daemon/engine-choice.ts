@@ -1,8 +1,8 @@
 /**
- * Chooses the engine that passes the packets, and makes it. The two engines differ in what decides ahead of the worker: the
- * programs of the bpf engine, or the tun engine's bypass. `datapath.engine: auto` takes the programs unless the configuration
- * wants what only the tun engine can do, or this host does not run them; then it says why, in one sentence for log,
- * `dpr status` and `dpr doctor`.
+ * Selects and creates the datapath. The two datapaths differ in what runs ahead of the packet thread: the full eBPF
+ * programs, or only the TUN datapath's bypass for local flows. `datapath.engine: auto` selects eBPF unless the
+ * configuration needs a TUN-only feature or the host cannot load the programs. The reason for a fallback appears in the
+ * log, `dpr status` and `dpr doctor`.
  */
 import { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DatapathError } from '../../datapath/errors.ts'
@@ -20,24 +20,26 @@ import type { ClusterKeys } from '../members/cluster-keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'
 
 const HASH_KEY_BYTES = 16
-/** Size of the translation table on a node with VIPs only, which needs it just for other nodes' node IPs. */
+/**
+ * Size of the translation table on a node that has only VIPs. Such a node translates only flows to its peers' node IPs.
+ */
 const VIP_TRANSLATIONS = 65_536
 
 export interface EngineChoice {
-  /** Programs that decide ahead of the worker, open already. */
+  /** The loaded eBPF programs that classify packets ahead of the packet thread. */
   classifier: BypassProgram | Programs
-  /** Maps of the classifier that the engine needs. */
+  /** The classifier's eBPF maps that the packet thread uses. */
   maps: { bypass?: BypassMaps } | { kernel: KernelMaps }
-  /** Transparent delivery, open already; undefined where the host cannot run it, and with addressing `nat`. */
+  /** Transparent delivery, already loaded; undefined if the host does not support it, and in NAT mode. */
   delivery: Delivery | undefined
-  /** Why the tun engine runs though nobody has asked for it. */
+  /** Why `auto` selected the TUN datapath. */
   reason?: string
 }
 
 /**
- * Chooses an engine by the configuration and by what this host can run.
- * @param interfaces indices of the interfaces on which a daemon before this one may have left its programs
- * @throws DatapathError E_NO_BPF, E_NO_LIBBPF if the configuration asks for the bpf engine and for no other
+ * Selects the datapath from the configuration and the host's capabilities.
+ * @param interfaces indices of the interfaces on which a previous daemon may have left eBPF programs attached
+ * @throws DatapathError E_NO_BPF, E_NO_LIBBPF if `datapath.engine` is `bpf` and the programs cannot be loaded
  */
 export function chooseEngine(config: Config, interfaces: readonly number[], log: Logger): EngineChoice {
   const delivery = openDelivery(config, interfaces, log)
@@ -59,7 +61,7 @@ function openDelivery(config: Config, interfaces: readonly number[], log: Logger
     if (!(error instanceof DatapathError)) throw error
     log.info(
       { event: 'delivery', reason: error.message },
-      'no transparent delivery: its eBPF programs cannot be loaded',
+      'transparent delivery is disabled because its eBPF programs cannot be loaded',
     )
     return undefined
   }
@@ -77,8 +79,8 @@ function chooseClassifier(
   if (engine === 'tun') return withBypass(config, delivery, log)
   const wish = wishForTun(config)
   if (wish !== undefined) {
-    const reason = `${wish}; nothing needs to be done`
-    log.info({ event: 'engine', reason }, 'the tun engine runs')
+    const reason = `${wish}; no action needed`
+    log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }
   }
   const programs = new Programs({
@@ -94,7 +96,10 @@ function chooseClassifier(
   } catch (error) {
     if (engine === 'bpf' || !(error instanceof DatapathError)) throw error
     const { code, remedy } = error
-    log.warn({ event: 'engine', code, reason: error.message, remedy }, 'the tun engine runs, for the bpf engine cannot')
+    log.warn(
+      { event: 'engine', code, reason: error.message, remedy },
+      'eBPF datapath unavailable; falling back to the TUN datapath',
+    )
     return { ...withBypass(config, delivery, log), reason: sentenceOf(error) }
   }
 }
@@ -104,7 +109,10 @@ function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: L
   return { classifier, maps: classifier.open(delivery?.maps.meter) }
 }
 
-/** Says which settings only the tun engine can fulfil; undefined: none, or an engine is named: `bpf` refuses or ignores them. */
+/**
+ * Describes the settings that require the TUN datapath. Returns undefined if there are none, or if `datapath.engine` is
+ * not `auto`.
+ */
 export function wishForTun({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
   const { engine, workers, bypass } = datapath
   if (engine !== 'auto') return undefined
@@ -113,17 +121,17 @@ export function wishForTun({ addressing, datapath }: Pick<Config, 'addressing' |
     workers !== 'auto' && workers !== 1 && `datapath.workers is ${workers}`,
     !bypass && 'datapath.bypass is false',
   ].filter((wish) => wish !== false)
-  return wishes.length === 0 ? undefined : `${wishes.join(' and ')}, which takes the tun engine`
+  return wishes.length === 0 ? undefined : `${wishes.join(' and ')}, which requires the TUN datapath`
 }
 
-/** Makes the engine, not open yet, with what it has to know before it hears of the cluster. */
+/** Creates the datapath from the static configuration, without opening it. */
 export function createEngine(
   config: Config,
   attachments: readonly HostAttachment[],
   keys: ClusterKeys,
   { classifier, maps, delivery }: EngineChoice,
 ): TunEngine {
-  // The hash key comes from the cluster key of the start, and is kept until the next: a change of keys must not move flows.
+  // Derive the flow hash key once at startup, so that rotating the cluster key does not move flows.
   const hashKey = new Uint8Array(hkdfSync('sha256', keys.secret, '', 'dpr flow hash', HASH_KEY_BYTES))
   return new TunEngine({
     device: config.datapath.device,

@@ -1,22 +1,22 @@
 /**
- * Watches whether the engine still does its work: its loop comes round, and its device is as it was made. If either is not
- * so, the daemon ends: the steering opens, and the next daemon makes both anew.
+ * Datapath watchdogs: check that the packet loop is running and that the TUN device is unchanged. If either check
+ * fails, the daemon exits, the node fails open, and the next daemon re-creates both.
  */
 import { DatapathError } from '../../datapath/errors.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 
-/** Silence after which the engine counts as hung; its longest regular sleep is 250 ms. */
+/** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000
-/** The time between two checks, as planned; whatever exceeds it is our own lateness. */
+/** Nominal check interval. Any extra delay is this thread's own and does not count against the datapath. */
 const CHECK_MS_MAX = 1_000
-/** How much too early timers may go off. */
+/** Tolerance for timers that fire early. */
 const EARLY_MS = 10
 
 /**
- * Measures how long the engine has been silent. Only time for which this thread was awake counts: after a stop (SIGSTOP, a
- * suspended machine) both threads continue at once, and the engine's sign of life is as old as the stop was long.
+ * Measures the time since the datapath's last heartbeat, counting only time during which this thread was running. After
+ * SIGSTOP or a system suspend, both threads resume together, and the old heartbeat must not be mistaken for a hang.
  *
- *   silence = Σ over checks of min(time since the check before, CHECK_MS_MAX), back to 0 with every new sign of life
+ *   silent time = Σ over checks of min(time since the previous check, CHECK_MS_MAX); reset by each new heartbeat
  */
 export class EngineWatch {
   #heartbeatMs = -Infinity
@@ -24,9 +24,9 @@ export class EngineWatch {
   #silentMs = 0
 
   /**
-   * Checks the engine's sign of life; call it once in CHECK_MS_MAX.
-   * @param heartbeatMs when the engine last came round
-   * @returns how long the engine has hung, ms; undefined if it does not
+   * Checks the datapath's heartbeat. Call it every `CHECK_MS_MAX`.
+   * @param heartbeatMs time of the packet loop's last iteration
+   * @returns how long the datapath has been hung, in ms; undefined if it is not hung
    */
   check(heartbeatMs: number, nowMs: number): number | undefined {
     if (heartbeatMs === this.#heartbeatMs) this.#silentMs += Math.min(nowMs - this.#checkedMs, CHECK_MS_MAX)
@@ -39,42 +39,44 @@ export class EngineWatch {
 
 export interface WatchedDevice {
   name: string
-  /** MAC that the engine found when it made the device; undefined: the engine is not open. */
+  /** MAC address of the device at creation; undefined while the datapath is closed. */
   mac: () => string | undefined
-  /** Address that the device needs. */
+  /** IP address that the device must have. */
   address: string
 }
 
 /**
- * Watches the engine's device. Whoever deletes it, sets it down, or changes its MAC or address (a network manager that takes
- * it for one of its own, say) lets every packet vanish that is steered into it or delivered by it, and nothing else would
- * show that.
+ * Detects outside changes to the TUN device, for example by a network manager. If the device is deleted or down, or its
+ * MAC or IP address changes, all packets through it are lost without any other symptom.
  */
 export class DeviceWatch {
   readonly #device: WatchedDevice
   readonly #failed: (error: DatapathError) => void
 
-  /** @param failed is told once the device is not what it was */
+  /** @param failed called when the device has changed */
   constructor(device: WatchedDevice, failed: (error: DatapathError) => void) {
     this.#device = device
     this.#failed = failed
   }
 
-  /** Compares the device with what was made. @param interfaces of the host, as the kernel lists them now; handed back */
+  /**
+   * Compares the device with its expected state.
+   * @param interfaces the host's current interfaces, which are returned unchanged
+   */
   check(interfaces: KernelLink[]): KernelLink[] {
     const { name, mac, address } = this.#device
     const made = mac()
     const now = interfaces.find((one) => one.name === name)
     if (made === undefined) return interfaces
-    if (now === undefined) this.#fail('is gone')
+    if (now === undefined) this.#fail('was deleted')
     else if (!now.up) this.#fail('is down')
-    else if (now.mac !== made) this.#fail(`has the MAC ${now.mac} and was made with ${made}`)
+    else if (now.mac !== made) this.#fail(`changed its MAC address from ${made} to ${now.mac}`)
     else if (!now.addresses.some((one) => one.address === address)) this.#fail(`has lost its address ${address}`)
     return interfaces
   }
 
   #fail(what: string): void {
-    const remedy = 'Leave it to dpr; let network managers ignore it. Start the daemon again.'
-    this.#failed(new DatapathError('E_ENGINE', `the device ${this.#device.name} ${what}`, remedy))
+    const remedy = 'Configure network managers to ignore this device, then restart the daemon.'
+    this.#failed(new DatapathError('E_ENGINE', `TUN device ${this.#device.name} ${what}`, remedy))
   }
 }

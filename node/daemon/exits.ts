@@ -1,13 +1,12 @@
 /**
- * How a daemon is asked to end, by a signal or by `dpr node stop`, and which of its two exits that means:
+ * Handles shutdown requests from signals and from `dpr node stop`. The daemon has two exit modes:
  *
- *     restart   another one comes at once: the host goes on serving, peers wait for it
- *     stop      nobody comes: connections finish, addresses are given away, the host is left as it was found
+ *     restart   a new daemon starts immediately: the host keeps serving, and peers wait for it
+ *     stop      no daemon follows: connections drain, VIPs fail over, and all host changes are reverted
  *
- * SIGTERM means `restart` where somebody starts the daemon again, and `stop` where nobody does. Only the environment can
- * know: a supervisor that wants to be notified (NOTIFY_SOCKET, systemd and others), or one that says so (DPR_SUPERVISED,
- * `--supervised`). To guess wrong costs, one way, the open connections of a host whose daemon would have been back in a
- * second, and, the other way, a host on which changes stay until `dpr node stop`.
+ * SIGTERM means `restart` under a supervisor and `stop` otherwise. A supervisor is detected from NOTIFY_SOCKET (systemd
+ * and others), DPR_SUPERVISED or `--supervised`. A wrong `stop` breaks connections that a quick restart would have
+ * preserved. A wrong `restart` leaves the host changes in place until `dpr node stop` is run.
  */
 import { isatty } from 'node:tty'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -16,35 +15,38 @@ import type { Environment } from '../config/config.ts'
 const STOP_SIGNALS = ['SIGTERM', 'SIGINT'] as const
 const STANDARD_DESCRIPTORS = [0, 1, 2] as const
 /**
- * Time between two reloads. Each one reads files and says so in the log: a storm of signals must neither starve the daemon
- * nor fill the disk.
+ * Minimum interval between reloads. Each reload reads files and writes to the log, so a flood of signals could
+ * otherwise starve the daemon or fill the disk.
  */
 const RELOAD_EVERY_MS = 500
 
-/** Exit code of a daemon that was told to stop although somebody would start it again: that one is to let it be. */
+/** Exit code after a requested stop under a supervisor. It signals the supervisor not to restart the daemon. */
 export const STOPPED_EXIT_CODE = 80
 
 export type Exit = 'restart' | 'stop'
 
 export interface ExitRequest {
   exit: Exit
-  /** Name of the signal, or of whatever else asked. */
+  /** The signal or command that requested the shutdown. */
   by: string
-  /** How long a stop may wait for connections to finish; undefined: as the configuration says. */
+  /** Drain timeout of a stop; undefined uses the configured value. */
   drainMs?: number | undefined
 }
 
-/** Requests to end the daemon. The first one counts; another one ends whatever the first is waiting for, or shortens it. */
+/**
+ * Collects shutdown requests. The first request sets the exit mode; later requests can only shorten or cancel the
+ * drain.
+ */
 export class ExitRequests {
   readonly #nowMs: () => number
   readonly #asked = new AbortController()
   readonly #hurried = new AbortController()
   #request: ExitRequest | undefined
   #askedMs = 0
-  /** End of the wait as requests after the first have shortened it. */
+  /** Drain deadline set by later requests. */
   #latestMs = Infinity
 
-  /** @param nowMs monotonic */
+  /** @param nowMs monotonic clock */
   constructor(nowMs: () => number) {
     this.#nowMs = nowMs
   }
@@ -54,26 +56,29 @@ export class ExitRequests {
     return this.#asked.signal
   }
 
-  /** Aborted when the wait for connections is to end. */
+  /** Aborted when the daemon should stop waiting for connections. */
   get hurried(): AbortSignal {
     return this.#hurried.signal
   }
 
-  /** The first request, once there is one. */
+  /** The first request, if any. */
   get request(): ExitRequest | undefined {
     return this.#request
   }
 
   /**
-   * How long a stop may wait for connections yet, ms.
-   * @param usualMs how long it may wait if the first request did not say so
+   * Returns the remaining drain time in ms.
+   * @param usualMs drain timeout to use if the first request did not specify one
    */
   leftMs(usualMs: number): number {
     const firstMs = this.#askedMs + (this.#request?.drainMs ?? usualMs)
     return Math.max(0, Math.round(Math.min(firstMs, this.#latestMs) - this.#nowMs()))
   }
 
-  /** Takes a request. @param again what one after the first means; a command that is repeated need not be impatient */
+  /**
+   * Records a shutdown request.
+   * @param again effect of a repeated request: `hurry` cancels the drain, `same` keeps waiting
+   */
   ask(request: ExitRequest, again: 'hurry' | 'same' = 'hurry'): void {
     if (this.#request === undefined) {
       this.#request = request
@@ -86,7 +91,7 @@ export class ExitRequests {
   }
 }
 
-/** Whether somebody starts this daemon again when it ends. @param flag what the command line says, if it does */
+/** Whether a supervisor restarts the daemon when it exits. @param flag the value of `--supervised`, if given */
 export function isSupervised(env: Environment, flag?: boolean): boolean {
   if (flag !== undefined) return flag
   const said = env['DPR_SUPERVISED'] ?? ''
@@ -94,26 +99,27 @@ export function isSupervised(env: Environment, flag?: boolean): boolean {
   return (env['NOTIFY_SOCKET'] ?? '') !== ''
 }
 
-/** Returns the exit that a signal means. A terminal that closes is nobody who would start a daemon again. */
+/** Returns the exit mode for a signal. SIGHUP from a closing terminal always means `stop`. */
 export function exitOf(signal: 'SIGTERM' | 'SIGINT' | 'SIGHUP', supervised: boolean): Exit {
   return signal === 'SIGTERM' && supervised ? 'restart' : 'stop'
 }
 
 /**
- * Catches the signals that end the daemon, each for the rest of the process and not once: a second Ctrl-C ends the wait for
- * connections, and a supervisor that repeats itself must not cut off the undoing half-way.
- * @param supervised whether somebody starts this daemon again
+ * Installs handlers for the shutdown signals. They stay installed, so that a second Ctrl-C cancels the drain, and a
+ * repeated signal from a supervisor does not kill the process during cleanup.
+ * @param supervised whether a supervisor restarts the daemon
  */
 export function catchStopSignals(supervised: boolean): ExitRequests {
   const exits = new ExitRequests(boottimeMs)
   for (const name of STOP_SIGNALS) process.on(name, () => exits.ask({ exit: exitOf(name, supervised), by: name }))
-  // A terminal that closes sends SIGHUP, and must not leave a steered host behind. Node resets what nohup(1) set.
+  // A closing terminal sends SIGHUP, which must not leave steering filters behind. Node.js resets the signal
+  // disposition set by nohup(1).
   const hungUp = atTerminal() ? () => exits.ask({ exit: exitOf('SIGHUP', supervised), by: 'SIGHUP' }) : () => undefined
   process.on('SIGHUP', hungUp)
   return exits
 }
 
-/** Calls the listener after SIGHUPs from a supervisor, twice a second at most; never at a terminal. */
+/** Calls the listener on SIGHUP, at most twice per second. Does nothing if the daemon runs in a terminal. */
 export function onReload(listener: () => void): void {
   if (!atTerminal()) process.on('SIGHUP', throttle(RELOAD_EVERY_MS, listener))
 }
@@ -130,8 +136,8 @@ function atTerminal(): boolean {
 }
 
 /**
- * Returns a function that may be called any number of times and does its work only so often: at once if the last time is long
- * enough ago, else once at the end of that time. The last call is always heeded.
+ * Throttles `work` to once per `everyMs`. A call runs it immediately if the interval has passed, otherwise once at the
+ * end of the interval, so the last call is never lost.
  */
 export function throttle(everyMs: number, work: () => void): () => void {
   let doneMs = -Infinity

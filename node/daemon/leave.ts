@@ -1,15 +1,13 @@
 /**
- * Steps of a node before it goes, in this order; the undo list does the rest.
+ * Graceful shutdown steps that run before the undo list reverts the host changes:
  *
- *     the record says draining ─▶ peers have heard it ─▶ nothing left ─▶ every address has a successor ─▶ clients are told
- *                                                    ╲               ╱ ╲                              ╱
- *                                  time is over, or nobody could serve   time is over, or nobody could take it
+ *     gossip the drain ─▶ wait for peers to learn it ─▶ wait for connections ─▶ hand over VIPs ─▶ reset clients
  *
- * Connections that are here finish first, as long as that makes sense and is wanted. Then, whatever was left, each published
- * address has a successor before this host gives it up: packets for connections that live elsewhere never meet a host that
- * knows nothing of them. A member that restarts at the moment counts as one that could. A second signal ends both waits.
+ * Both waits end on timeout, on a second signal, or if no peer can take over; a restarting peer counts as able to take
+ * over. Each VIP gets a new owner before this node releases it, even if connections remain, so that packets of
+ * redirected flows never reach a node without their flow entries.
  *
- * A restart only lets the peers hear of the restart.
+ * A restart only waits for peers to learn of the restart.
  */
 import { execFile } from 'node:child_process'
 import { rmSync } from 'node:fs'
@@ -39,21 +37,21 @@ import type { Supervisor } from './supervisor.ts'
 const POLL_MS = 250
 const HANDOVER_POLL_MS = 50
 const TELL_MS = 5_000
-/** Longest wait for routers to follow withdrawn routes: those that have not by then will not. */
+/** Maximum wait for routers to converge after anycast routes are withdrawn. */
 const QUIET_MAX_MS = 30_000
 
 const FILE = 'served.json'
 const JOURNAL = 'host.json'
-/** Largest file that is read: several times what 1,024 published addresses take. */
+/** Maximum file size: several times the space that 1,024 VIPs need. */
 const BYTES_MAX = 262_144
-/** Longest wait for a system manager that does not answer. */
+/** Timeout for `systemctl`. */
 const MANAGER_MS = 1_000
 
 export interface DrainWait {
   drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isPassingOn' | 'cut' | 'endStop'>
-  /** How long connections may be waited for yet; may shrink faster than time passes. */
+  /** Returns the remaining drain time. A later shutdown request may shorten it. */
   leftMs: () => number
-  /** Time for peers to hear of the drain, ms. */
+  /** Time for the drain to propagate to peers, in ms. */
   heardMs: number
   /** Aborted to end the wait. */
   hurried: AbortSignal
@@ -63,29 +61,36 @@ export interface DrainWait {
   nowMs: () => number
 }
 
-/** Waits until this node can go without harm, or the time is over. @returns what ends with it */
+/**
+ * Waits until the node can stop without breaking connections, or until the timeout. @returns the remaining connections
+ */
 export async function waitUntilDrained(wait: DrainWait): Promise<DrainJson> {
   await untilDrained(wait).catch((error: unknown) =>
-    wait.log.warn({ event: 'draining', error }, 'what is left cannot be counted: not waiting for it'),
+    wait.log.warn({ event: 'draining', error }, 'failed to count the remaining connections; not waiting for them'),
   )
   await untilHandedOver(wait)
   await untilQuiet(wait).catch((error: unknown) =>
-    wait.log.warn({ event: 'handover', error }, 'not waiting for routers'),
+    wait.log.warn(
+      { event: 'handover', error },
+      'failed to check for anycast traffic; not waiting for routers to converge',
+    ),
   )
   const cut = await wait.drain.cut()
   wait.drain.endStop(cut)
   return cut
 }
 
-/** Waits for successors of this node's addresses: a second or so, and so also where connections are not waited for. */
+/**
+ * Waits for peers to take over this node's VIPs. This takes about a second, so it runs even if the drain timeout is 0.
+ */
 async function untilHandedOver({ drain, hurried, log, supervisor, nowMs }: DrainWait): Promise<void> {
   const endMs = nowMs() + HANDOVER_MAX_MS
   for (;;) {
     const untaken = drain.untaken()
     if (untaken.length === 0) return
     if (hurried.aborted || nowMs() >= endMs) {
-      const why = hurried.aborted ? whyHurried(hurried) : 'the time is over'
-      log.warn({ event: 'handover', untaken, why }, 'nobody has taken these addresses over')
+      const why = hurried.aborted ? whyHurried(hurried) : 'timed out'
+      log.warn({ event: 'handover', untaken, why }, 'no peer has taken over these VIPs')
       return
     }
     supervisor.status(`handing over ${untaken.join(', ')}`)
@@ -95,17 +100,20 @@ async function untilHandedOver({ drain, hurried, log, supervisor, nowMs }: Drain
 }
 
 /**
- * Waits until routers send nothing here any more. They hear in a moment that routes were withdrawn; until then what they send
- * here is passed on.
+ * Waits for routers to converge after the anycast routes are withdrawn. Until then the node keeps forwarding their
+ * packets.
  */
 async function untilQuiet({ drain, hurried, log, supervisor, nowMs }: DrainWait): Promise<void> {
   const endMs = nowMs() + QUIET_MAX_MS
   while (await drain.isPassingOn()) {
     if (hurried.aborted || nowMs() >= endMs) {
-      log.warn({ event: 'handover' }, 'routers still send packets here, though the routes are withdrawn')
+      log.warn(
+        { event: 'handover' },
+        'routers are still sending packets to this node although its anycast routes are withdrawn',
+      )
       return
     }
-    supervisor.status('passing on what routers still send here')
+    supervisor.status('waiting for routers to stop sending anycast traffic')
     supervisor.extend(TELL_MS)
     await pause(POLL_MS, hurried)
   }
@@ -119,7 +127,8 @@ async function untilDrained(wait: DrainWait): Promise<void> {
   if (isAtOnce) return
   const isNobody = ({ takers }: DrainJson): boolean => takers.length === 0 && drain.returning().length === 0
   if (isNobody(begun)) {
-    if (!isDrained(begun)) log.warn({ event: 'draining', ...counts(begun) }, 'nobody can take over: not waiting')
+    if (!isDrained(begun))
+      log.warn({ event: 'draining', ...counts(begun) }, 'no peer can take over; skipping the drain')
     return
   }
   await pause(wait.heardMs, hurried)
@@ -128,15 +137,19 @@ async function untilDrained(wait: DrainWait): Promise<void> {
     const left = await drain.left()
     const nobody = isNobody(left)
     if (isDrained(left) || nobody || hurried.aborted || wait.leftMs() === 0) {
-      if (isDrained(left)) log.info({ event: 'drained' }, 'nothing is left')
-      else log.warn({ event: 'drained', ...counts(left), why: whyEnded(nobody, hurried) }, 'connections are left')
+      if (isDrained(left)) log.info({ event: 'drained' }, 'drain complete; no connections remain')
+      else
+        log.warn(
+          { event: 'drained', ...counts(left), why: whyEnded(nobody, hurried) },
+          'drain ended with connections still open',
+        )
       return
     }
     if (nowMs() - toldMs >= TELL_MS) {
       toldMs = nowMs()
-      log.info({ event: 'draining', ...counts(left), leftMs: wait.leftMs() }, 'waiting for connections')
+      log.info({ event: 'draining', ...counts(left), leftMs: wait.leftMs() }, 'waiting for connections to finish')
     }
-    supervisor.status(`draining: ${left.local} connections here, ${left.redirected} passed on`)
+    supervisor.status(`draining: ${left.local} local connections, ${left.redirected} redirected`)
     supervisor.extend(TELL_MS + POLL_MS)
     await pause(Math.min(POLL_MS, wait.leftMs()), hurried)
   }
@@ -144,11 +157,11 @@ async function untilDrained(wait: DrainWait): Promise<void> {
 
 function whyEnded(nobody: boolean, hurried: AbortSignal): string {
   if (hurried.aborted) return whyHurried(hurried)
-  return nobody ? 'nobody is left to take over' : 'the time is over'
+  return nobody ? 'no peer is left to take over' : 'timed out'
 }
 
 function whyHurried({ reason }: AbortSignal): string {
-  return `asked again: ${String(reason)}`
+  return `second shutdown request: ${String(reason)}`
 }
 
 function counts({ local, redirected, announces }: DrainJson) {
@@ -159,22 +172,22 @@ async function pause(ms: number, hurried: AbortSignal): Promise<void> {
   await sleep(Math.max(0, ms), undefined, { signal: hurried }).catch(() => undefined)
 }
 
-/** Time for peers to hear what this node's record says: a few rounds of gossip. */
+/** Time for a change in this node's member record to reach its peers: a few gossip rounds. */
 export const HEARD_MS = 3 * PROBE_INTERVAL_MS
 
-/** Waits until peers have heard what this node's record says; returns at once where nobody listens. */
+/** Waits for this node's member record to propagate. Returns immediately if there are no live peers. */
 export async function letPeersHear(peers: readonly Pick<PeerJson, 'self' | 'status'>[]): Promise<void> {
   const isAlone = peers.every(({ self, status }) => self || status !== 'alive')
   if (!isAlone) await sleep(HEARD_MS)
 }
 
-/** Services and addresses of this host, as a stop needs them. */
+/** The served ports and VIPs that a stop needs to know. */
 export interface Served {
   /** TCP ports of the services. */
   ports: readonly number[]
-  /** Published addresses that another member announces, or could. */
+  /** VIPs that a peer announces or could take over. */
   shared: readonly string[]
-  /** How long a stop waits for connections. */
+  /** Drain timeout of a stop. */
   drainMs: number
 }
 
@@ -185,7 +198,10 @@ const servedSchema = z.object({
 })
 const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
 
-/** Numbers of connections that were ended, and that were not, since they were over, or since the kernel does not do it. */
+/**
+ * Number of connections that were reset (`ended`), and that were not (`left`) because they had closed or the kernel
+ * lacks support.
+ */
 interface Ended {
   ended: number
   left: number
@@ -194,21 +210,21 @@ interface Ended {
 export interface ClientResetsOptions {
   runtimeDirectory: string
   log: HostLog
-  /** Warnings of the daemon; absent where there is none. */
+  /** The daemon's warning list; absent when called without a daemon. */
   warnings?: Warnings
-  /** Ends the connections of a scope. */
+  /** Resets the connections in a scope. */
   end?: (scope: SocketScope) => Promise<Ended>
   isHostEnding?: () => Promise<boolean>
 }
 
 /**
- * Sends a RST to each client whose connection ends with a stop, while addresses and routes still work: from the kernel, which
- * knows the sequences. Else clients would wait for answers of a host that has no such address any more.
+ * Sends a TCP RST to each client whose connection a stop breaks, while the VIPs and routes still exist. The kernel
+ * sends the RSTs, because it knows the sequence numbers. Without them, clients would hang until they time out.
  *
- * A connection ends with a stop if its published address goes from this host and another host may announce it. Where no other
- * could, a later start goes on with the connection, so it is left alone; unless the whole host goes down.
+ * A stop breaks a connection if its VIP is removed from this host and a peer can take the VIP over. If no peer can, the
+ * connection is left open for the next daemon to resume, unless the host is shutting down.
  *
- * `dpr node stop` does the same for a daemon that is gone. What it has to know for that lies in the runtime directory.
+ * `dpr node stop` does the same after the daemon has died, using state saved in the runtime directory.
  */
 export class ClientResets {
   readonly #directory: string
@@ -222,7 +238,7 @@ export class ClientResets {
     this.#saver = new Saver({
       write: () => replaceFileAtomic(join(runtimeDirectory, FILE), this.#text, 0o600),
       about: 'served-file',
-      harm: 'a later stop may tell no clients',
+      harm: 'the list of served ports is not saved, so a later stop may not reset client connections',
       log,
       warnings,
     })
@@ -232,7 +248,7 @@ export class ClientResets {
     this.#isHostEnding = isHostEnding
   }
 
-  /** Notes what is served here, for a stop after this daemon is gone. Call it again and again. */
+  /** Saves the served ports and VIPs for a stop that happens after this daemon has died. Call it periodically. */
   note({ ports, shared, drainMs }: Served): void {
     const text = `${JSON.stringify({ ports, shared, drainMs })}\n`
     if (text === this.#text) return
@@ -240,36 +256,42 @@ export class ClientResets {
     void this.#saver.save()
   }
 
-  /** Connections that would end with a stop of this host, and how long to wait for them; undefined: there are none. */
+  /** Returns the connections that a stop would break and the drain timeout, or undefined if there are none. */
   async ending(): Promise<{ scope: SocketScope; drainMs: number } | undefined> {
     const scope = await this.#scope()
     return scope && { scope, drainMs: this.#read(FILE, servedSchema)!.drainMs }
   }
 
-  /** Ends the connections that end with a stop of this host. Call it before its addresses go. Never rejects: a stop goes on. */
+  /**
+   * Resets the connections that a stop breaks. Call it before the VIPs are removed. Never rejects, so that the stop
+   * continues.
+   */
   async send(): Promise<void> {
     await this.#saver.stop({ once: false })
     try {
       const scope = await this.#scope()
       if (scope === undefined) return
       const { ended, left } = await this.#end(scope)
-      if (ended > 0) this.#log.info({ event: 'clients-told', ended }, 'clients are told that their connections end')
+      if (ended > 0) this.#log.info({ event: 'clients-told', ended }, 'reset the remaining client connections')
       else if (left > 0)
-        this.#log.warn({ event: 'clients-told', left }, 'the kernel does not end connections: other members have to')
+        this.#log.warn(
+          { event: 'clients-told', left },
+          'the kernel did not reset the remaining connections; peers must reset them',
+        )
     } catch (error) {
-      this.#log.warn({ event: 'clients-told', error }, 'clients are not told that their connections end')
+      this.#log.warn({ event: 'clients-told', error }, 'failed to reset the remaining client connections')
     }
   }
 
-  /** Forgets what was served, since nothing is any more. */
+  /** Deletes the saved state once the node no longer serves anything. */
   async forget(): Promise<void> {
     await this.#saver.stop({ once: false })
     rmSync(join(this.#directory, FILE), { force: true })
   }
 
   /**
-   * Connections that end with a stop: those to addresses that were put here for DPR. Other addresses stay when it goes, and so
-   * do their connections.
+   * Selects the connections that a stop breaks. Only addresses that DPR added are affected; other addresses and their
+   * connections survive the stop.
    */
   async #scope(): Promise<SocketScope | undefined> {
     const served = this.#read(FILE, servedSchema)
@@ -302,15 +324,15 @@ async function endSockets(scope: SocketScope): Promise<Ended> {
   }
 }
 
-/** Whether the whole host goes down: no later start can go on with anything then. */
+/** Whether systemd is shutting down the host, in which case no later daemon can resume connections. */
 export async function asksManager(ask = systemctl): Promise<boolean> {
   if ((await ask('is-system-running')).trim() === 'stopping') return true
-  // Until the boot has finished the manager says that it is starting, even while the host goes down.
+  // Until the boot has finished, systemd reports `starting` even during a shutdown.
   return (await ask('list-jobs', '--no-legend', 'shutdown.target')).includes(' start ')
 }
 
 async function systemctl(...args: string[]): Promise<string> {
-  // The command may end with an error, as `is-system-running` does unless all is well; what it says counts.
+  // Ignore the exit status: `is-system-running` fails in every state except `running`.
   const asked = promisify(execFile)('systemctl', args, { timeout: MANAGER_MS })
   const { stdout } = await asked.catch((error: unknown) => error as { stdout?: string })
   return stdout ?? ''

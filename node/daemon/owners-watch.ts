@@ -1,4 +1,4 @@
-/** Says who else can change this daemon's files, until an operator has mended that (files/owners.ts). */
+/** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
 import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Config } from '../config/keys.ts'
 import { judgeOwners } from '../files/owners.ts'

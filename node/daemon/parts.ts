@@ -1,6 +1,6 @@
 /**
- * The parts of a daemon that is a member of its cluster, made and wired, and none of them at work yet: what each may see
- * of the others stands here and nowhere else. Whatever has to be closed is in the undo list.
+ * Creates the daemon's components and wires them together, without starting them. All dependencies between components
+ * are defined here. Components that need closing are registered in the undo list.
  */
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { atSocket, type TranslationTable } from '../../datapath/delivery/translation-table.ts'
@@ -47,15 +47,15 @@ import { rendezvous } from '../control/picture-maker.ts'
 export interface PartsSetup {
   reloader: Reloader
   attachments: readonly HostAttachment[]
-  /** Published addresses that a daemon before this one has left. */
+  /** VIPs left on the host by a previous daemon. */
   left: Left
   keys: ClusterKeys
   cluster: Cluster
-  /** Mesh of members that encrypt; undefined: this node encrypts nothing. */
+  /** The WireGuard mesh; undefined if encryption is off. */
   mesh: WireguardMesh | undefined
-  /** Engine that was chosen, with the programs that decide about packets before it does. */
+  /** The selected datapath and its eBPF programs. */
   choice: EngineChoice
-  /** Early start whose engine passes packets already; undefined: there was none. */
+  /** The early start, if the datapath is already forwarding packets. */
   early: EarlyStart | undefined
   exits: ExitRequests
   undo: UndoList
@@ -76,7 +76,7 @@ export interface DaemonParts {
   takeover: TakeoverRunner
   forgetting: Forgetting
   names: Names
-  /** Transparent delivery and its watch; undefined where the host has none. */
+  /** Transparent delivery and its monitor; undefined if transparent delivery is unavailable. */
   delivery: Delivery | undefined
   deliveryWatch: DeliveryWatch | undefined
   mesh: WireguardMesh | undefined
@@ -128,8 +128,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const keep = (since: number | undefined) => {
     const was = control.picture.own.drained
     drained.write(since)
-    if (since !== undefined) book.note({ type: 'draining', why: 'it takes nothing new, as it was told' })
-    else if (was) book.note({ type: 'undrained', why: 'it takes new connections again, as it was told' })
+    if (since !== undefined) book.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
+    else if (was) book.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
   const drain = new Drain(
     { engine, control: drainedHost(control, sockets), keep, wallMs: Date.now, nowMs: boottimeMs },
@@ -159,8 +159,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   undo.add('health checks', () => health.stop())
   if (classifier instanceof Programs) {
     const { isContinued, isAnew } = classifier
-    const what = isContinued ? 'go on with the flows of the daemon before this one' : 'begin without flows'
-    log.info({ event: 'programs', continued: isContinued, anew: isAnew }, `the programs in the kernel ${what}`)
+    const what = isContinued ? 'resumed with the flows of the previous daemon' : 'started with an empty flow table'
+    log.info({ event: 'programs', continued: isContinued, anew: isAnew }, `eBPF datapath ${what}`)
   }
   const resumed = classifier instanceof Programs && classifier.isContinued ? config.published : []
   const handoff = makeHandoff(

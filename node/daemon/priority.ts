@@ -1,17 +1,17 @@
 /**
- * Gives the daemon precedence over ordinary processes: a server at 100 % CPU must not starve failure detection. On Linux a
- * nice value belongs to a thread (setpriority(2)); threads that are started later inherit it.
+ * Raises the daemon's CPU priority, so that a server at 100% CPU cannot starve failure detection. On Linux the nice
+ * value is per thread (setpriority(2)), and new threads inherit it.
  */
 import { readdirSync } from 'node:fs'
 import { getPriority, setPriority } from 'node:os'
 import { errnoOf } from '../errors.ts'
 
-/** Nice value of the daemon: above ordinary processes (0), below what keeps the system alive. */
+/** Nice value of the daemon: higher priority than ordinary processes (0), lower than critical system tasks. */
 const NICE = -10
 
 /**
- * Raises every thread of this process that is not raised already, by systemd's `Nice=` say.
- * @returns why it could not, if it could not: CAP_SYS_NICE is missing in some containers, and one can live without
+ * Raises the priority of every thread that does not have it already, for example from systemd's `Nice=`.
+ * @returns the error on failure, which is not fatal; some containers lack CAP_SYS_NICE
  */
 export function raisePriority(): string | undefined {
   try {

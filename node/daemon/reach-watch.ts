@@ -1,7 +1,7 @@
 /**
- * Finds out at which address others reach this host, as long as its configuration leaves that open (members/reached-at.ts). A
- * start of a new node asks before the host is changed, if there is anybody to ask. The first host of a cluster hears its
- * address when the second one joins; a host whose address has moved hears the new one a little later.
+ * Learns this node's public IP from its peers if `reachedAt` is not configured (members/reached-at.ts). A new node
+ * queries the peers at startup, before it changes the host. The first node of a cluster learns its address when the
+ * second node joins. Periodic queries detect a changed address.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, Sighting } from '../../gossip/types.ts'
@@ -12,12 +12,12 @@ import { agreedAddress, askSightings, isReachOpen, keepReach, membersToAsk, reac
 import type { Warnings } from '../warnings.ts'
 import type { Reloader } from './reload.ts'
 
-/** How long a start waits at most for members, and for what they say. */
+/** Maximum time that startup waits for peers and their responses. */
 const FIRST_MS = 3_000
 const FIRST_PAUSE_MS = 50
-/** Time between two questions while members do not agree, or cannot tell; it doubles each time. */
+/** Initial query interval while the peers disagree or do not know the address. It doubles after each query. */
 const PAUSE_MS = 1_000
-/** Time between two questions once members agree. */
+/** Query interval once the peers agree. */
 const SETTLED_MS = 120_000
 
 export interface ReachWatchOptions {
@@ -43,17 +43,18 @@ export class ReachWatch {
     this.#saver = new Saver({
       write: () => keepReach(reloader.config, reachOf(reloader.config)),
       about: 'reached-at-file',
-      harm: 'the next start has to ask at which address this host is reached',
+      harm: 'the learned public IP is not saved, so the next start must query the peers again',
       log,
       warnings,
     })
   }
 
-  /** Learns the address at a start, if members agree in time. @param asked ends the wait early */
+  /** Learns the public IP at startup, if the peers agree in time. @param asked aborts the wait */
   async first(asked: AbortSignal): Promise<void> {
     const { membership, now } = this.#options
     const untilMs = now() + FIRST_MS
-    // More members become known meanwhile, and none answers twice within half a second.
+    // Collect responses across attempts: more peers are discovered over time, and a peer responds at most once per half
+    // second.
     const told = new Map<string, Sighting>()
     while (this.#isOpen && now() < untilMs && !asked.aborted) {
       const ids = membersToAsk(membership)
@@ -63,7 +64,7 @@ export class ReachWatch {
         ids.flatMap((id) => told.get(id) ?? []),
         ids.length,
       )
-      // The first member that is known may be the only one that is wrong.
+      // Wait for all known peers, because the first peer may be the only one that reports a wrong address.
       const isComplete = membersToAsk(membership).every((id) => ids.includes(id))
       if (agreed !== undefined && isComplete) return this.#learn(agreed)
       await sleep(FIRST_PAUSE_MS)
@@ -71,8 +72,8 @@ export class ReachWatch {
   }
 
   /**
-   * Asks members again, if that is due; call it every second.
-   * @param passedOn how many connections of clients of this host others serve now
+   * Queries the peers again if a query is due. Call it every second.
+   * @param passedOn returns the number of this node's connections that are redirected to peers
    */
   look(passedOn: () => number): void {
     const { membership, now } = this.#options
@@ -100,12 +101,14 @@ export class ReachWatch {
     const agreed = agreedAddress([...sightings.values()], ids.length)
     this.#pauseMs = Math.min(SETTLED_MS, 2 * this.#pauseMs)
     this.#nextMs = now() + this.#pauseMs
-    // The configuration may name the address by now.
+    // A reload may have set `reachedAt` in the meantime.
     if (agreed === undefined || !this.#isOpen) return
-    // Members know these connections by the address that was in force when they began.
+    // Defer the change, because peers identify redirected connections by the old address.
     if (agreed !== reachOf(reloader.config) && passedOn() > 0) {
       this.#pauseMs = PAUSE_MS
-      this.#complain(`members reach this host at ${agreed}: clients are told that once no connection is passed on`)
+      this.#complain(
+        `peers now reach this host at ${agreed}; the new address takes effect once no redirected connections remain`,
+      )
       return
     }
     this.#nextMs = now() + SETTLED_MS
@@ -118,18 +121,18 @@ export class ReachWatch {
     const isNews = reachedAt !== before
     if (isNews || !reloader.isReachLearned) {
       if (!reloader.learnReach(reachedAt)) {
-        const remedy = 'use encryption: all, or tunnels: udp, on every node'
-        this.#complain(`members reach this host at ${reachedAt}, where its tunnels do not arrive: ${remedy}`)
+        const remedy = 'set encryption: all or tunnels: udp on every node'
+        this.#complain(`peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work: ${remedy}`)
         return
       }
       void this.#saver.save().catch(() => undefined)
     }
     warnings.clear('reached-at')
-    if (isNews) book.record({ type: 'reached-at', why: `members reach this host at ${reachedAt}, not at ${before}` })
+    if (isNews) book.record({ type: 'reached-at', why: `peers reach this host at ${reachedAt} instead of ${before}` })
   }
 
   #complain(error: unknown): void {
     if (this.#options.warnings.raise('reached-at', error))
-      this.#options.log.warn({ event: 'reached-at', error }, 'this host goes on with the address that it has')
+      this.#options.log.warn({ event: 'reached-at', error }, 'keeping the current public IP')
   }
 }

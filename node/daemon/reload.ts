@@ -1,8 +1,8 @@
 /**
- * The configuration that is in force, and how another one takes its place while the daemon runs, at SIGHUP or
- * `dpr node reload`: first everything is read and checked, then what can refuse it takes it (the record, which has bounds),
- * then all the others. All or nothing: with anything wrong, what was in force stays in force. Keys that need a restart are
- * named if they have changed, and keep their old value meanwhile; so does a key whose new value goes only with one of theirs.
+ * Holds the active configuration and reloads it on SIGHUP or `dpr node reload`. A reload first reads and validates
+ * everything, then updates the components that can reject it (the member record has size limits), then the rest. It is
+ * atomic: on any error the old configuration stays active. Changed keys that need a restart are reported and keep their
+ * old value, as do keys whose new value depends on such a key.
  */
 import { reachOf, withReach } from '../members/reached-at.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
@@ -41,33 +41,33 @@ export class Reloader {
   readonly #withdrawals = new Withdrawals()
   #parts: ReloaderParts | undefined
   #config: Config
-  /** Address at which members reach this host, as they have told; in force where the file names none. */
+  /** Public IP learned from peers. It applies if the file does not set `reachedAt`. */
   #reachedAt: string | undefined
-  /** Whether a reload was asked for before there was anybody to be told. */
+  /** Whether a reload was requested before the components were connected. */
   #isPending = false
   #isFinishing = false
 
-  /** @param read reads the configuration anew */
+  /** @param read rereads the configuration */
   constructor(config: Config, read: () => Config, log: Logger) {
     this.#config = config
     this.#read = read
     this.#log = log
   }
 
-  /** Configuration of the file, as far as it is in force; without addresses and services that are being withdrawn. */
+  /** The active configuration, excluding VIPs and services that are being withdrawn. */
   get config(): Config {
     return this.#config
   }
 
-  /** Whether `reachedAt` was learned from members. */
+  /** Whether `reachedAt` was learned from peers. */
   get isReachLearned(): boolean {
     return this.#reachedAt !== undefined
   }
 
   /**
-   * Takes the address at which members reach this host. Only for a configuration that names none.
-   * @returns false if the rest of the configuration does not go with the address; then nothing has changed
-   * @throws GossipError E_GOSSIP_FACTS; then nothing has changed either
+   * Applies a public IP learned from peers. Use it only if the file does not set `reachedAt`.
+   * @returns false, without changing anything, if the address is incompatible with the rest of the configuration
+   * @throws GossipError E_GOSSIP_FACTS, also without changing anything
    */
   learnReach(reachedAt: string): boolean {
     const before = this.#config
@@ -82,16 +82,13 @@ export class Reloader {
     return true
   }
 
-  /**
-   * Connects the parts that are to be told. Until then the configuration of the start counts, and a request for another one
-   * is remembered.
-   */
+  /** Connects the components that a reload updates, and runs a reload that was requested earlier. */
   connect(parts: ReloaderParts): void {
     this.#parts = parts
     if (this.#isPending) this.reloadQuietly()
   }
 
-  /** Puts the configuration of the file in force. @throws what is wrong; then nothing has changed */
+  /** Rereads and applies the configuration file. @throws if it is invalid; the old configuration then stays active */
   reload(): ReloadJson {
     const parts = this.#parts
     this.#isPending = parts === undefined
@@ -116,23 +113,24 @@ export class Reloader {
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
     const facts = { keys: keys.fingerprints, allowed, changed, needRestart, ...(withdrawn.length > 0 && { withdrawn }) }
-    const told = needRestart.length === 0 ? 'the configuration is in force' : 'some keys wait for a restart'
+    const told =
+      needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
     this.#log.info({ event: 'reloaded', ...facts }, told)
     parts.note({ type: 'reloaded', why: changed.length === 0 ? told : `${told}: ${changed.join(', ')}` })
     return { changed, needRestart }
   }
 
-  /** Reloads for a signal, which nobody can answer: what is wrong goes to the log. */
+  /** Reloads in response to a signal. Errors are logged, because there is no caller to return them to. */
   reloadQuietly(): void {
     try {
       this.reload()
     } catch (error) {
       for (const line of errorLines(error))
-        this.#log.error({ event: 'reload-failed', reason: line }, 'nothing has changed')
+        this.#log.error({ event: 'reload-failed', reason: line }, 'reload failed; keeping the previous configuration')
     }
   }
 
-  /** Lets go of what was withdrawn when its connections have finished. Call it every second. */
+  /** Removes withdrawn VIPs and services once their connections have finished. Call it every second. */
   async finishWithdrawals(): Promise<void> {
     const parts = this.#parts
     if (parts === undefined || this.#isFinishing || this.#withdrawals.isEmpty) return
@@ -150,13 +148,18 @@ export class Reloader {
       this.#adopt(parts, this.#withdrawals.over(this.#config), this.#config)
       const still = new Set(this.#withdrawals.names())
       const gone = before.filter((name) => !still.has(name))
-      this.#log.info({ event: 'withdrawn', gone }, 'no connection is left, or the time is over')
+      this.#log.info(
+        { event: 'withdrawn', gone },
+        'removed withdrawn VIPs or services: their connections finished or the drain timed out',
+      )
     } finally {
       this.#isFinishing = false
     }
   }
 
-  /** Tells the parts that may refuse, before all others. */
+  /**
+   * Updates the components that may reject a configuration, and rolls back on failure. Runs before all other updates.
+   */
   #adopt({ health, control }: ReloaderParts, config: Config, before: Config): void {
     health.update(config)
     try {
@@ -169,19 +172,19 @@ export class Reloader {
 }
 
 export interface Reloaded {
-  /** Configuration that is to be in force: new values of keys that can change at runtime, old ones of all others. */
+  /** The configuration to apply: new values for reloadable keys, old values for all other keys. */
   config: Config
   keys: ClusterKeys
-  /** Keys with a new value that counts from now on: `services`, `log.level`. */
+  /** Changed keys that take effect now, such as `services` or `log.level`. */
   changed: string[]
-  /** Keys with a new value that counts from the next start on. */
+  /** Changed keys that take effect only after a restart. */
   needRestart: string[]
 }
 
-/** Top-level keys, or keys of a section, as far as a running daemon takes them over. */
+/** Reloadable keys by dotted path. */
 const RELOADED = new Map(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : [[path.join('.'), reload]])))
 
-/** Whether a section that was added or removed counts at once: it does if each of its keys does. */
+/** Whether adding or removing a whole section is reloadable, which requires all of its keys to be reloadable. */
 function isReloadedWhole(section: string): boolean {
   const keys = KEYS.filter(({ path }) => path.length > 1 && path[0] === section)
   return keys.length > 0 && keys.every(({ reload }) => reload === true)
@@ -190,9 +193,9 @@ function isReloadedWhole(section: string): boolean {
 type Tree = Readonly<Record<string, unknown>>
 
 /**
- * Merges a configuration that is read anew into the one in force.
- * @param read reads it
- * @throws NodeError for a configuration or a key file that is wrong
+ * Rereads the configuration and merges it into the active one.
+ * @param read reads the new configuration
+ * @throws NodeError if the configuration or a key file is invalid
  */
 export function reread(current: Config, read: () => Config): Reloaded {
   const next = read()
@@ -200,7 +203,8 @@ export function reread(current: Config, read: () => Config): Reloaded {
   const waiting = new Set<string>()
   for (;;) {
     const merged = mergedOf(current, next, waiting)
-    // Each configuration keeps the rules by itself, a mixture need not: an address may lie in a range that is new as well.
+    // A merge of two valid configurations can be invalid: for example, a new VIP may lie in a new range that needs a
+    // restart.
     const broken = checkRules(merged.config as Sections).flatMap(({ path }) => [
       String(path[0]),
       path.slice(0, 2).map(String).join('.'),
@@ -211,17 +215,17 @@ export function reread(current: Config, read: () => Config): Reloaded {
   }
 }
 
-/** Merges two configurations key by key. @param waiting keys that keep their old value although they could change */
+/** Merges two configurations key by key. @param waiting reloadable keys that must keep their old value */
 function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): Omit<Reloaded, 'keys'> {
   const changed: string[] = []
   const needRestart: string[] = []
   const isLive = (key: string) => {
     const reload = RELOADED.get(key)
     if (reload === undefined && isReloadedWhole(key)) return !waiting.has(key)
-    // With addressing `nat`, the program that stands in for our decapsulator knows the services of the start.
+    // In NAT mode, the fallback eBPF program is loaded with the services that were configured at startup.
     return !waiting.has(key) && (reload === true || (reload === 'not with nat' && current.addressing !== 'nat'))
   }
-  /** Chooses the new value where it may count now, else the old one; `key` is their path. */
+  /** Returns the new value if `key` is reloadable, otherwise the old value. */
   const choose = (key: string, before: unknown, after: unknown): unknown => {
     if (JSON.stringify(before) === JSON.stringify(after)) return before
     if (key !== '' && !key.includes('.') && isSection(before) && isSection(after))
@@ -234,7 +238,7 @@ function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): 
     const chosen = [...names].map((name) => [name, choose(`${prefix}${name}`, before[name], after[name])] as const)
     return Object.fromEntries(chosen.filter(([, value]) => value !== undefined))
   }
-  // Both configurations are of one shape, and so is what takes each key from one of them.
+  // The cast is safe, because every key comes from one of two configurations with the same shape.
   const config = merge('', current, next) as Config
   return { config, changed, needRestart }
 }
@@ -245,7 +249,7 @@ function isSection(value: unknown): value is Tree {
 
 type Service = Config['services'][number]
 
-/** Numbers of connections at an address, and to a service; of all that this node announces or serves. */
+/** Connection counts by VIP and by service, covering local and redirected flows. */
 export interface LiveFlows {
   at(address: string): number
   of(service: Service): number
@@ -257,13 +261,14 @@ interface Pending<T> {
 }
 
 /**
- * Published addresses and services that a configuration no longer names, but that still have connections. They stay what
- * they were until those have finished, for a bounded time: it is the announcer's ARP answers that let them finish.
+ * Tracks VIPs and services that were removed from the configuration but still have connections. They stay announced and
+ * served until those connections finish or the drain timeout expires, because the connections depend on the VIP owner's
+ * ARP replies.
  *
- *     removed from the configuration ─▶ still announced and served ─┬─ no connection left ─▶ gone from the record,
- *                                                                   ╰─ time is over ───────▶ then from the hosts
+ *     removed from the configuration ─▶ still announced and served ─┬─ no connections ─▶ removed from the member
+ *                                                                   ╰─ timeout ────────▶ record, then from all hosts
  *
- * Take an address out of DNS before: while it has connections it takes new ones.
+ * Remove a VIP from DNS first: it keeps accepting new connections while it is being withdrawn.
  */
 export class Withdrawals {
   #addresses: Pending<string>[] = []
@@ -274,7 +279,7 @@ export class Withdrawals {
     return this.#addresses.length + this.#anycast.length + this.#services.length === 0
   }
 
-  /** Returns a copy that can be tried out. */
+  /** Returns a copy, so that a failed reload leaves the original unchanged. */
   copy(): Withdrawals {
     const copy = new Withdrawals()
     copy.become(this)
@@ -287,13 +292,15 @@ export class Withdrawals {
     this.#services = [...other.#services]
   }
 
-  /** Addresses and services that are being withdrawn, in words. */
+  /** Names of the VIPs and services that are being withdrawn. */
   names(): string[] {
     const addresses = [...this.#addresses, ...this.#anycast].map(({ item }) => item)
     return [...addresses, ...this.#services.map(({ item }) => serviceKey(item))]
   }
 
-  /** Notes what `next` names no longer; what it names again stays. */
+  /**
+   * Starts withdrawing the items that `next` no longer lists, and cancels the withdrawal of items that it lists again.
+   */
   note(before: Config, next: Config, nowMs: number): void {
     const untilMs = nowMs + next.exits.drainTimeoutMs
     const gone = <T>(pending: Pending<T>[], earlier: readonly T[], later: readonly T[], key: (item: T) => string) => {
@@ -308,9 +315,9 @@ export class Withdrawals {
   }
 
   /**
-   * Lets go of addresses and services that have no connections any more, or no time.
-   * @param elsewhere whether another member publishes an address too: then it is not withdrawn but moved
-   * @returns whether anything has gone
+   * Finishes the withdrawal of VIPs and services that have no connections left or have timed out.
+   * @param elsewhere whether a peer also lists the VIP, in which case the VIP has moved and needs no drain
+   * @returns whether anything was removed
    */
   finish(flows: LiveFlows, elsewhere: (address: string) => boolean, nowMs: number): boolean {
     const before = this.names().length
@@ -322,7 +329,7 @@ export class Withdrawals {
     return this.names().length < before
   }
 
-  /** Returns the configuration that is in force meanwhile: with all that is being withdrawn. */
+  /** Returns the effective configuration: `config` plus the VIPs and services that are still being withdrawn. */
   over(config: Config): Config {
     if (this.isEmpty) return config
     return {

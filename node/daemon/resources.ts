@@ -1,38 +1,38 @@
 /**
- * Watches what a daemon needs of its host and may run out of unnoticed: file descriptors, and room for its files. With either
- * gone the daemon goes on with what it has, so nobody sees that until the next member joins or the next start knows nobody.
- * Hence a warning in `status`, an event and a line in the log; one of each, however long it lasts.
+ * Monitors file descriptors and disk space. The daemon keeps running when either is exhausted, so the problem would
+ * otherwise stay hidden until a peer cannot connect or a restart finds no saved peers. Each shortage produces one
+ * warning in `dpr status`, one event and one log line.
  *
- *     every second: how many are open, of how many; what is free ─▶ short? ─▶ warned ──well for 30 s──▶ well again
+ *     every second: read usage ─▶ shortage? ─▶ warning ──30 s without a shortage──▶ warning cleared
  */
 import { readdir, readFile, statfs } from 'node:fs/promises'
 import { errnoOf } from '../errors.ts'
 import type { EventBook } from '../event-book.ts'
 import type { Warnings } from '../warnings.ts'
 
-/** Time between two looks. */
+/** Check interval. */
 export const LOOK_EVERY_MS = 1_000
 /**
- * Share of the limit above which descriptors are short: the rest has to do for links of members that join, and for questions
- * on their way.
+ * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections
+ * and pending requests.
  */
 export const DESCRIPTORS_SHARE_MAX = 0.9
 /**
- * Free room below which there is too little: as much as members.json may have (members-file.ts), since a file is written
- * beside the one that it replaces.
+ * Free disk space below which a warning is raised. It equals the maximum size of members.json (members-file.ts),
+ * because an atomic write needs space for a second copy.
  */
 export const FREE_BYTES_MIN = 1_048_576
-/** Time without a shortage after which it is over: one that comes and goes is one. */
+/** Time without a shortage before the warning clears, so that a flapping shortage is reported once. */
 export const WELL_AFTER_MS = 30_000
 
 export interface ResourceReading {
-  /** Open file descriptors and their limit. `none`: not one is left. undefined: not known. */
+  /** Open file descriptors and their limit. `none` if all are in use; undefined if unknown. */
   descriptors: { open: number; max: number } | 'none' | undefined
-  /** Room on file systems that can be looked at. `files`: how many more there may be; undefined: no bound. */
+  /** Free space on each readable file system. `files` is the number of free inodes; undefined if unlimited. */
   free: readonly { path: string; bytes: number; files: number | undefined }[]
 }
 
-/** Reads what is left. @param directories where the daemon keeps files. Never rejects */
+/** Reads the current resource usage. Never rejects. @param directories the directories that the daemon writes to */
 export async function readResources(directories: readonly string[]): Promise<ResourceReading> {
   const free = await Promise.all(directories.map(freeIn))
   return { descriptors: await readDescriptors(), free: free.filter((found) => found !== undefined) }
@@ -47,7 +47,7 @@ async function freeIn(path: string): Promise<ResourceReading['free'][number] | u
   }
 }
 
-/** Reads the open descriptors and their limit, which may change while a process runs (prlimit). */
+/** Reads the number of open descriptors and the limit, which prlimit can change at run time. */
 async function readDescriptors(): Promise<ResourceReading['descriptors']> {
   try {
     const max = /^Max open files\s+(\d+)/mu.exec(await readFile('/proc/self/limits', 'utf8'))?.[1]
@@ -63,7 +63,7 @@ export class ResourceWatch {
   readonly #warnings: Warnings
   readonly #book: Pick<EventBook, 'record'>
   readonly #read: typeof readResources
-  /** Resources that are short, and when each was last seen to be so. */
+  /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
   #readMs = -Infinity
   #isReading = false
@@ -80,7 +80,7 @@ export class ResourceWatch {
     this.#read = read
   }
 
-  /** Looks now and then; call it every second. @returns when it has looked, for tests */
+  /** Checks the resources if a check is due. Call it every second. Resolves after the check, for use in tests. */
   async tick(nowMs: number): Promise<void> {
     if (this.#isReading || nowMs - this.#readMs < LOOK_EVERY_MS) return
     this.#isReading = true
@@ -95,9 +95,9 @@ export class ResourceWatch {
   #look({ descriptors, free }: ResourceReading, nowMs: number): void {
     if (descriptors !== undefined) this.#note('file descriptors', descriptorsText(descriptors), nowMs)
     for (const { path, bytes, files } of free) {
-      const what = bytes < FREE_BYTES_MIN ? 'less than 1 MiB is free' : files === 0 ? 'no file can be made' : undefined
-      const then = 'members and settings may not be kept for the next start. Make room there'
-      this.#note(`room in ${path}`, what && `${what} in ${path}: ${then}`, nowMs)
+      const what = bytes < FREE_BYTES_MIN ? 'less than 1 MiB is free' : files === 0 ? 'no inodes are free' : undefined
+      const then = 'known peers and settings may not be saved for the next start. Free up disk space'
+      this.#note(`disk space in ${path}`, what && `${what} in ${path}: ${then}`, nowMs)
     }
   }
 
@@ -108,21 +108,21 @@ export class ResourceWatch {
     } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= WELL_AFTER_MS) {
       this.#shortMs.delete(about)
       this.#warnings.clear(about)
-      this.#book.record({ type: 'resources', why: `enough ${about} again` })
+      this.#book.record({ type: 'resources', why: `${about}: no longer low` })
     }
   }
 }
 
 /**
- * Warning about descriptors; undefined: enough are left. It names no number that changes from look to look: each other text
- * is news.
+ * Returns the file descriptor warning, or undefined if enough are free. The text omits the current count, because each
+ * change of the text would raise a new warning.
  */
 function descriptorsText(descriptors: { open: number; max: number } | 'none'): string | undefined {
-  const remedy = 'raise LimitNOFILE= of the unit (ulimit -n), or see in /proc/PID/fd what holds so many'
-  const harm = 'new links, checks and questions to neighbours fail'
-  if (descriptors === 'none') return `no file descriptor is left: ${harm}; ${remedy}`
+  const remedy = 'raise LimitNOFILE= in the systemd unit (ulimit -n), or look for a leak in /proc/PID/fd'
+  const harm = 'new gossip connections, health checks and ARP lookups fail'
+  if (descriptors === 'none') return `out of file descriptors: ${harm}; ${remedy}`
   const { open, max } = descriptors
-  if (open >= max) return `no file descriptor is left: ${harm}; ${remedy}`
+  if (open >= max) return `out of file descriptors: ${harm}; ${remedy}`
   if (open < max * DESCRIPTORS_SHARE_MAX) return undefined
-  return `few file descriptors are left of ${max}: when none is, ${harm}; ${remedy}`
+  return `close to the limit of ${max} file descriptors: at the limit, ${harm}; ${remedy}`
 }

@@ -1,6 +1,6 @@
 /**
- * Rounds of a serving daemon: ten times a second the control loop, once a second the housekeeping. A round that throws ends
- * the daemon: nobody knows what the round left half done.
+ * The daemon's periodic tasks: the control loop ten times per second, and housekeeping once per second. An exception in
+ * a task terminates the daemon, because the state may be inconsistent.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import { DatapathError } from '../../datapath/errors.ts'
@@ -119,14 +119,18 @@ export class Rounds {
       pathsVersion = version
       reloader
         .finishWithdrawals()
-        .catch((error: unknown) => log.warn({ event: 'withdrawn', error }, 'connections cannot be counted'))
-      // Corrections do not overlap: a socket table that takes longer than a second to read must not be read twice at once.
+        .catch((error: unknown) =>
+          log.warn({ event: 'withdrawn', error }, 'failed to count the connections of withdrawn VIPs and services'),
+        )
+      // Do not start a socket table scan while the previous one is running. A scan can take more than a second.
       if (isReconciling) return
       isReconciling = true
       control.followRoutes()
       sockets
         .correct(picture.requests === undefined)
-        .catch((error: unknown) => log.warn({ event: 'socket-table', error }, 'the count of local flows drifts'))
+        .catch((error: unknown) =>
+          log.warn({ event: 'socket-table', error }, 'failed to read the socket table; the local flow count may drift'),
+        )
         .finally(() => (isReconciling = false))
     }
   }
@@ -154,14 +158,16 @@ function controlRound(parts: RoundsParts): () => void {
     control.tick()
     const { picture } = control
     names.tick(picture)
-    // A host without flows has the same picture most of the time, and nothing to follow.
+    // Skip the rest if the cluster state is unchanged, which is usual on an idle node.
     if (picture === followed) return
     followed = picture
     if (picture.unsure !== unsure) {
       unsure = picture.unsure
       book.note({
         type: 'unsure',
-        why: unsure ? 'it stood still, and what it believes is old' : 'it is sure of itself again',
+        why: unsure
+          ? 'process stalled; cluster state may be stale'
+          : 'recovered from the stall; cluster state is current again',
       })
     }
     handoff.tick()
@@ -173,7 +179,8 @@ function controlRound(parts: RoundsParts): () => void {
 function engineHung(silentMs: number): DatapathError {
   return new DatapathError(
     'E_ENGINE',
-    `the engine gave no sign of life for ${Math.round(silentMs)} ms`,
-    'The daemon ends and the host serves alone; a supervisor starts it again. If it recurs, look for a starved CPU.',
+    `the datapath has been unresponsive for ${Math.round(silentMs)} ms`,
+    'The daemon exits, and the host serves connections locally until a supervisor restarts it. ' +
+      'If this recurs, check for CPU starvation.',
   )
 }

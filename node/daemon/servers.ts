@@ -1,4 +1,4 @@
-/** The servers of a daemon: its control socket, and metrics over TCP where the configuration wants that. */
+/** Starts the daemon's servers: the control socket and, if configured, the TCP metrics endpoint and the console. */
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
@@ -40,7 +40,7 @@ export interface ServerSources {
   warnings: Warnings
   undo: UndoList
   steering: () => 'on' | 'open'
-  /** Start of this daemon by CLOCK_BOOTTIME, ms. */
+  /** Start time of the daemon, in ms of CLOCK_BOOTTIME. */
   startedMs: number
 }
 
@@ -48,7 +48,7 @@ interface Sources extends ServerSources {
   warned: WarningTimes
 }
 
-/** Starts the servers. @returns what metrics are read from, whether or not they are served */
+/** Starts the servers. @returns the metrics registry, which exists even without a TCP listener */
 export async function startServers(given: ServerSources): Promise<Metrics> {
   const sources = { ...given, warned: new WarningTimes() }
   const { reloader, undo } = sources
@@ -81,7 +81,7 @@ function questionsOf(sources: Sources, metrics: Metrics): Routes {
   })
 }
 
-/** Stands for an overload among the warnings; no warning has this text. */
+/** Sentinel that lets the overload duration be tracked like a warning. No real warning has this text. */
 const OVERLOADED = 'overloaded'
 
 function statusOf(sources: Sources): StatusJson {
@@ -130,7 +130,7 @@ function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
   })
 }
 
-/** Makes the survey, which asks the other members, and what answers them when they ask. */
+/** Creates the client that sends cluster queries to peers, and the handlers for the peers' queries. */
 function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
   const { cluster, book, undo, parts } = sources
   const { membership } = cluster
@@ -138,7 +138,7 @@ function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
   const history = new HostHistory()
   const sampling = setInterval(() => {
     history.note(sample(control.picture), boottimeMs())
-    // A warning that begins while nobody looks is to have a beginning, too.
+    // Compute the status periodically, so that a warning's start time is recorded even without status requests.
     statusOf(sources)
   }, SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
@@ -165,8 +165,9 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
     policy: cluster.policy,
     async rotateKey() {
       if (mesh === undefined) {
-        const remedy = 'there is no key to replace; set encryption, and restart the daemon'
-        throw new NodeError('E_USAGE', 'this node encrypts nothing', { remedy })
+        const remedy =
+          'there is no WireGuard key to rotate; enable encryption in the configuration and restart the daemon'
+        throw new NodeError('E_USAGE', 'encryption is off on this node', { remedy })
       }
       return mesh.rotate((publicKey) => control.setWireguardKey(publicKey))
     },

@@ -1,7 +1,7 @@
 /**
- * Allows only one daemon per host, where a host is a network namespace: two daemons would steer the same frames to two
- * devices. The lock is a socket in the abstract namespace of unix(7), which belongs to the network namespace and which the
- * kernel frees when its holder dies, however it dies: nothing stale is left to clean up.
+ * Allows only one daemon per network namespace, because two daemons would steer the same frames to different devices.
+ * The lock is an abstract Unix socket (unix(7)). It is scoped to the network namespace, and the kernel releases it when
+ * the process exits, so it never goes stale.
  */
 import { connect, createServer } from 'node:net'
 import { NodeError, errnoOf } from '../errors.ts'
@@ -9,12 +9,12 @@ import { NodeError, errnoOf } from '../errors.ts'
 const LOCK_NAME = 'dpr-node'
 
 export interface SingleInstance {
-  /** Frees the lock. Idempotent. */
+  /** Releases the lock. Idempotent. */
   release(): Promise<void>
 }
 
 /**
- * Takes the lock for the rest of the process or until `release`. It does not keep the process alive.
+ * Acquires the lock until `release` is called or the process exits. The lock does not keep the process alive.
  * @throws NodeError E_ALREADY_RUNNING
  */
 export async function acquireSingleInstance(name = LOCK_NAME): Promise<SingleInstance> {
@@ -32,7 +32,7 @@ export async function acquireSingleInstance(name = LOCK_NAME): Promise<SingleIns
   }
 }
 
-/** Whether a daemon lives here, from the first moment of its start to the last of its end. */
+/** Whether a daemon is running in this network namespace, including one that is starting or shutting down. */
 export function isInstanceAlive(name = LOCK_NAME): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ path: `\0${name}` })
@@ -40,15 +40,19 @@ export function isInstanceAlive(name = LOCK_NAME): Promise<boolean> {
       socket.destroy()
       resolve(true)
     })
-    // A full queue of connections is somebody's queue.
+    // Any other error, such as a full listen queue, means that a process holds the socket.
     socket.once('error', (error) => resolve(errnoOf(error) !== 'ECONNREFUSED'))
   })
 }
 
 function lockError(error: Error, name: string): Error {
   if (errnoOf(error) !== 'EADDRINUSE') return error
-  return new NodeError('E_ALREADY_RUNNING', `another daemon runs on this host (it holds the socket @${name})`, {
-    remedy: `use it (dpr status), or stop it first; ss -xlp src unix:@${name} shows its process`,
-    cause: error,
-  })
+  return new NodeError(
+    'E_ALREADY_RUNNING',
+    `another daemon is already running on this host (it holds the socket @${name})`,
+    {
+      remedy: `use it (dpr status), or stop it first; ss -xlp src unix:@${name} shows its process`,
+      cause: error,
+    },
+  )
 }

@@ -1,6 +1,7 @@
 /**
- * Cleans up a host whose daemon is gone, however that ended: what the daemon left is undone, or at least the steering opened,
- * without starting another one. The journal of host changes knows all of it, and its lock keeps a living daemon's host alone.
+ * Cleans up after a daemon that has exited or crashed, without starting a new one. It either reverts all host changes
+ * or only removes the steering filters. The host change journal lists the changes, and its lock prevents cleanup while
+ * a daemon is running.
  */
 import { existsSync, readlinkSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -21,19 +22,22 @@ import { MemberIndexFile } from '../control/member-index.ts'
 
 const JOURNAL = 'host.json'
 const JOURNAL_BYTES_MAX = 16_777_216
-/** Usual name of the device. It is only a name: filters are found by what the journal says. */
+/** Default TUN device name. The actual name does not matter here, because the journal identifies the filters. */
 const DEVICE_USUAL = 'dpr0'
 const BUSY_LOOK_MS = 100
-/** Longest wait for an answer: a start asks its seeds and joins the cluster before it serves its control socket. */
+/**
+ * Maximum wait for a response. A starting daemon probes its seeds and joins the cluster before it opens the control
+ * socket.
+ */
 const ANSWER_MS_MAX = 30_000
-/** Errors while a daemon lives, or another command undoes. */
+/** Error codes that mean that a daemon is running or another command is cleaning up. */
 const BUSY: readonly (string | undefined)[] = ['E_HOST_BUSY', 'E_ALREADY_RUNNING']
 
 /**
- * Returns what the daemon of this host answers; undefined if none lives. One that starts has no control socket yet, and one
- * that ends has none any more: neither of them is gone.
- * @param ask throws E_SOCKET_UNREACHABLE where nobody answers
- * @throws what `ask` throws, if a daemon lives and does not answer in time
+ * Sends a request to the local daemon, and returns undefined if no daemon is running. Retries while a daemon is
+ * starting or shutting down and therefore has no control socket.
+ * @param ask sends the request; throws E_SOCKET_UNREACHABLE if nothing is listening
+ * @throws the error from `ask` if a daemon is running but does not respond in time
  */
 export async function answerUnlessGone<T>(
   ask: () => Promise<T>,
@@ -42,7 +46,8 @@ export async function answerUnlessGone<T>(
 ): Promise<T | undefined> {
   const deadlineMs = performance.now() + patienceMs
   for (;;) {
-    // This is looked at first: a daemon that ends between the two looks is gone, one that starts is seen by the undoing.
+    // Check this before the request. A daemon that exits in between is detected on retry, and the cleanup detects one
+    // that starts.
     const alive = await isAlive()
     try {
       return await ask()
@@ -56,10 +61,10 @@ export async function answerUnlessGone<T>(
 }
 
 /**
- * Waits for connections of this host's servers that a stop would cut, as the daemon would: the kernel goes on with them. Ends
- * early when a daemon is there again.
- * @param drainMs undefined: as long as the last daemon would have waited
- * @returns how many connections are left
+ * Waits for the local connections that a stop would break, as the daemon would. The kernel keeps serving them
+ * meanwhile. Returns early if a daemon starts.
+ * @param drainMs drain timeout; undefined uses the previous daemon's value
+ * @returns the number of remaining connections
  */
 export async function waitForConnections(
   runtimeDirectory: string,
@@ -86,11 +91,11 @@ export async function waitForConnections(
 }
 
 /**
- * Leaves the host as it was found before the daemon came, and forgets that it was told to drain; clients whose connections
- * end with that are told. Nothing left is no error. No daemon can start meanwhile.
- * @param busyMs how long to wait for a daemon that is just ending
- * @returns whether there was anything to do
- * @throws NodeError E_ALREADY_RUNNING, DatapathError E_HOST_BUSY while a daemon lives; what else cannot be undone
+ * Reverts all host changes, clears the drain state, and resets the client connections that this breaks. Succeeds if
+ * there is nothing to revert. No daemon can start in the meantime.
+ * @param busyMs how long to wait for a daemon that is shutting down
+ * @returns whether there was anything to revert
+ * @throws NodeError E_ALREADY_RUNNING or DatapathError E_HOST_BUSY while a daemon is running; any cleanup error
  */
 export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, busyMs = 0): Promise<boolean> {
   const clients = new ClientResets({ runtimeDirectory, log })
@@ -113,8 +118,8 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
 }
 
 /**
- * Takes the steering filters of a dead daemon off, with resets held back for a minute; all else stays. Returns and throws as
- * `undoStoppedHost`.
+ * Removes a dead daemon's steering filters and suppresses TCP RSTs for a minute. All other host changes remain. Returns
+ * and throws like `undoStoppedHost`.
  */
 export async function openStoppedHost(runtimeDirectory: string, log: HostLog): Promise<boolean> {
   return whenFree(runtimeDirectory, log, 0, (host) => host.repair())
@@ -140,16 +145,19 @@ async function whenFree(
   }
 }
 
-/** Refuses the journal of another network namespace: it is void here, and would be thrown away, with all that it knows. */
+/**
+ * Rejects a journal from another network namespace. It would be discarded as invalid here, which would lose the record
+ * of that namespace's changes.
+ */
 function refuseForeign(journal: string): void {
   let namespace: unknown
   try {
     ;({ namespace } = JSON.parse(readStored(journal, JOURNAL_BYTES_MAX).toString()) as { namespace?: unknown })
   } catch {
-    return // no journal, or gone meanwhile: whoever reads it next says so
+    return // missing or unreadable journal: the next reader reports it
   }
   if (namespace === readlinkSync('/proc/self/ns/net')) return
-  throw new NodeError('E_JOURNAL', `${journal} speaks of another network namespace`, {
+  throw new NodeError('E_JOURNAL', `${journal} belongs to another network namespace`, {
     remedy: 'run the command in the network namespace of the daemon (ip netns exec)',
   })
 }

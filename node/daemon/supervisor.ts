@@ -1,7 +1,7 @@
 /**
- * Tells a supervisor of the daemon's life, by the protocol of sd_notify(3): datagrams of `NAME=value` lines to the Unix
- * socket that NOTIFY_SOCKET names. Node has no datagrams on Unix sockets; three system calls by the FFI that the engine uses
- * anyway are all it takes. Nothing here may fail or block: a supervisor that does not listen is no reason to stop serving.
+ * Reports the daemon's state to a supervisor with the sd_notify(3) protocol: datagrams of `NAME=value` lines, sent to
+ * the Unix socket in NOTIFY_SOCKET. Node.js has no Unix datagram sockets, so this uses three system calls through the
+ * datapath's FFI. Nothing here may fail or block, because an unresponsive supervisor must not affect traffic.
  *
  *     READY=1 ─▶ WATCHDOG=1 … ─▶ RELOADING=1 ─▶ READY=1 … ─▶ STOPPING=1
  */
@@ -18,27 +18,30 @@ import {
 } from '../../datapath/linux/libc.ts'
 import type { Environment } from '../config/config.ts'
 
-/** sockaddr_un: the family and 108 bytes of path (unix(7)). */
+/** Layout of sockaddr_un: the address family and a 108-byte path (unix(7)). */
 const PATH_BYTES_MAX = 108
 const FAMILY_BYTES = 2
 const MESSAGE_BYTES_MAX = 1_024
 
 export interface Supervisor {
-  /** Says that the daemon serves; also after a reload. */
+  /** Reports that the daemon is ready, after startup or a reload. */
   ready(): void
   /** @param monotonicMicros CLOCK_MONOTONIC */
   reloading(monotonicMicros: number): void
   stopping(): void
-  /** Gives the supervisor one line for people. */
+  /** Sets the human-readable status line. */
   status(text: string): void
-  /** Says that this node is still at work, and that ending will take so much longer. */
+  /** Extends the supervisor's shutdown timeout by `ms`. */
   extend(ms: number): void
   alive(): void
-  /** How often `alive` is to be called; undefined: nobody waits for it. */
+  /** Interval at which to call `alive`; undefined if the watchdog is disabled. */
   readonly aliveEveryMs: number | undefined
 }
 
-/** Returns the supervisor that the environment names. @param deliver gets a message to it; undefined: there is none */
+/**
+ * Creates the notifier for the supervisor in the environment. @param deliver sends one message; undefined if there is
+ * no supervisor
+ */
 export function supervisorOf(
   env: Environment,
   deliver: ((message: string) => void) | undefined = delivery(env['NOTIFY_SOCKET'] ?? ''),
@@ -55,7 +58,7 @@ export function supervisorOf(
   }
 }
 
-/** Time between two signs of life: half of what systemd waits, as sd_watchdog_enabled(3) advises. */
+/** Watchdog ping interval: half of systemd's timeout, as sd_watchdog_enabled(3) recommends. */
 function watchdogMs(env: Environment): number | undefined {
   const micros = Number(env['WATCHDOG_USEC'] ?? '')
   const pid = env['WATCHDOG_PID']
@@ -64,7 +67,7 @@ function watchdogMs(env: Environment): number | undefined {
   return micros / 2_000
 }
 
-/** Returns what delivers to an address: a path, or a name of the abstract namespace that begins with `@`. */
+/** Returns a function that sends datagrams to a socket path, or to an abstract socket name that starts with `@`. */
 function delivery(address: string): ((message: string) => void) | undefined {
   const path = Buffer.from(address)
   if ((address[0] !== '/' && address[0] !== '@') || path.length > PATH_BYTES_MAX) return undefined

@@ -1,21 +1,21 @@
 /**
- * List of what a start has done, and of how each exit takes it back: latest first, every step whatever became of the others.
- * Undoing is also what follows a start that failed half-way, so that a host is never left half configured.
+ * Records the rollback action of each startup step. On shutdown or after a failed start, the actions run in reverse
+ * order, and a failing action does not stop the others.
  *
- * A `stop` undoes everything. A `restart` leaves what the host needs to go on serving until the next daemon is there; the
- * steps that differ say how.
+ * A `stop` reverts everything. A `restart` keeps what the host needs to serve until the next daemon starts; steps that
+ * behave differently on a restart register a second action.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { errorLines, NodeError } from '../errors.ts'
 import type { Logger } from '../log.ts'
 import type { Exit } from './exits.ts'
 
-/** Times that a step is tried: the signal that stops us may have hit the tool that the step was just running as well. */
+/** Attempts per step. The signal that stops the daemon may also have killed a command that the step was running. */
 const ATTEMPTS = 2
 
 /**
- * Longest time for a step, far more than any takes that gets on: a release hook for each of 256 addresses, 16 at once, 2 s
- * each, takes half of it. A step that hangs must not keep those before it from being undone, nor the process from ending.
+ * Timeout per step, so that a hung step cannot block the remaining steps or the exit. The slowest legitimate step takes
+ * about half of it: release hooks for 256 VIPs, 16 at a time, 2 s each.
  */
 const STEP_MS_MAX = 60_000
 
@@ -33,17 +33,18 @@ export class UndoList {
   }
 
   /**
-   * @param undo takes the step back; may be called twice, and after only a part of its step was done
-   * @param onRestart is called in place of `undo` when another daemon follows
-   * @param isLast whether the step comes behind all others on a restart: packets depend on it
+   * Registers a rollback action.
+   * @param undo reverts the step; must be idempotent and must handle a partly completed step
+   * @param onRestart runs instead of `undo` on a restart
+   * @param isLast run this action last on a restart, because packet forwarding depends on the step
    */
   add(what: string, undo: Undo, onRestart: Undo = undo, isLast = false): void {
     this.#steps.push({ what, undo: { stop: undo, restart: onRestart }, isLast })
   }
 
   /**
-   * Undoes all steps. A second call has nothing left to do, and says the same.
-   * @returns why steps could not be undone; each reason is logged
+   * Runs all rollback actions. A second call does nothing and returns the same result.
+   * @returns the errors of the failed steps, each of which is also logged
    */
   async undoAll(exit: Exit = 'stop'): Promise<unknown[]> {
     const steps = this.#steps.splice(0).toReversed()
@@ -65,14 +66,14 @@ export class UndoList {
   }
 }
 
-/** Error of a step that hangs, and is not tried again, since it would hang again. */
+/** Error for a step that timed out. The step is not retried, because it would hang again. */
 class Overdue extends NodeError {}
 
 async function within(ms: number, what: string, undo: Undo): Promise<void> {
   const deadline = new AbortController()
   const overdue = sleep(ms, undefined, { signal: deadline.signal }).then(() => {
-    throw new Overdue('E_INTERNAL', `to undo ${what} takes more than ${ms} ms`, {
-      remedy: 'dpr node stop undoes what is left on the host',
+    throw new Overdue('E_INTERNAL', `cleanup step "${what}" timed out after ${ms} ms`, {
+      remedy: 'run dpr node stop to revert the remaining host changes',
     })
   })
   try {

@@ -1,6 +1,7 @@
 /**
- * Watches whether the host accepts what DPR delivers to it. The eBPF programs sample one first packet per route and tick; when a
- * sample is not accepted, the route's variant is chosen again (variant-choice.ts). A host that accepts its clients is never probed.
+ * Verifies that the host's network stack accepts the packets that DPR delivers. On each tick, the eBPF programs sample
+ * the first packet of one flow per delivery route. If the sample is not accepted, the route's delivery variant is
+ * chosen again (variant-choice.ts). No probes are sent while the samples are accepted.
  */
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DeliveryProber } from '../../datapath/delivery/prober.ts'
@@ -21,23 +22,23 @@ import type { Logger } from '../log.ts'
 import { failsReversePath, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
 
-/** Time in which the host's stack has dealt with a first packet, and time in which a UDP server has replied. */
+/** Time allowed for the network stack to process a first packet, and for a UDP server to reply. */
 const STACK_MS = 50
 const REPLY_MS = 1_000
-/** Pause between probes of a route that change nothing. It doubles, and starts again when the nftables ruleset changes. */
+/** Backoff between probes of a route. It doubles after each probe, and resets when the nftables ruleset changes. */
 const PAUSE_MIN_MS = 1_000
 const PAUSE_MAX_MS = 30_000
-/** Interval of probes while a UDP service is unreachable, and the time after which real datagrams get another try. */
+/** Probe interval while a UDP service is unreachable, and the time after which client datagrams are tried again. */
 const UNREACHABLE_PROBE_MS = 2_000
 const UNREACHABLE_MS = 60_000
 
 export interface DeliveryWatchOptions {
   delivery: Delivery
-  /** The configuration in force, and the published addresses that this host accepts. */
+  /** Returns the current configuration and the service addresses that this host accepts. */
   subject: () => { config: Config; accepted: readonly string[] }
   /** Reports UDP services that the firewall drops. An entry node cannot observe that with DSR, or for a one-way service. */
   setFaults: (faults: readonly Fault[]) => void
-  /** Reports whether the server replied to a sampled UDP flow that was not tunnelled. */
+  /** Reports whether the server replied to a sampled UDP flow that was not tunneled. */
   observeUdp: (port: number, isIpv6: boolean, isAnswered: boolean) => void
   note: (event: RecordedEvent) => void
   log: Pick<Logger, 'debug' | 'info' | 'warn'>
@@ -45,18 +46,18 @@ export interface DeliveryWatchOptions {
 
 interface Watched {
   readonly route: Route
-  /** When the present sample was first seen. */
+  /** When the current sample was first seen. */
   sampledMs: number | undefined
-  /** A client that transparent delivery has served. */
+  /** Address of a client for which transparent delivery has worked. */
   served: Uint8Array | undefined
-  /** The sample for whose client the fallback was chosen. */
+  /** The sample that caused the switch to a fallback variant. */
   reason: Sample | undefined
-  /** Number of samples that were answered. */
+  /** Number of sampled packets that the server replied to. */
   answered: number
   pauseMs: number
   probedMs: number
   ruleset: number | undefined
-  /** A UDP sample that no variant gets past the firewall, and since when. */
+  /** A UDP sample that the firewall drops in every delivery variant, and when that began. */
   unreachable: { sample: Sample; sinceMs: number } | undefined
 }
 
@@ -73,7 +74,7 @@ export class DeliveryWatch {
     this.#prober = new DeliveryProber(options.delivery)
   }
 
-  /** Tells the programs the services and the own addresses. Call it before packets are steered. */
+  /** Passes the services and node IPs to the eBPF programs. Call it before steering starts. */
   configure(accepted: readonly string[]): void {
     const { delivery, subject } = this.#options
     const { services, nodeAddress, nodeAddressIpv6 } = subject().config
@@ -91,7 +92,8 @@ export class DeliveryWatch {
         unreachable: undefined,
       }))
     }
-    // Without alias addresses nothing is translated. Once there was one, its connections may outlast it in the list.
+    // Translation is needed only for alias addresses. Once enabled it stays enabled, because connections may outlive
+    // their alias address.
     if (this.#own.length === 0 && !accepted.some(isInnerAddress)) return
     const own = [isStandIn(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
@@ -99,7 +101,10 @@ export class DeliveryWatch {
     delivery.setOwnAddresses(own)
   }
 
-  /** Starts translating. UDP flows that an earlier version has delivered to an alias address stay there. */
+  /**
+   * Starts translating alias addresses to the node IP. UDP flows that an earlier version delivered to an alias address
+   * keep that address.
+   */
   async begin(engine: Pick<Engine, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
     const { delivery, log } = this.#options
     const aliases = new Set(accepted.filter(isInnerAddress).map(ipNumber))
@@ -138,14 +143,14 @@ export class DeliveryWatch {
     }
   }
 
-  /** The own address, if redirected connections of a service and family are translated to it. */
+  /** Returns the node IP if redirected connections of this service and address family are translated to it. */
   ownAddressFor(service: OwnService, isIpv6: boolean): string | undefined {
     if (!this.#options.delivery.translates(isIpv6)) return undefined
     const keepsAlias = this.#of(service, isIpv6).some(({ route }) => route.isTunnelled && route.variant.keepsAlias)
     return keepsAlias ? undefined : this.#own.find((address) => isIpv6Text(address) === isIpv6)
   }
 
-  /** Number of sampled clients that the server has answered. */
+  /** Returns the number of sampled packets that the server has replied to. */
   answered(service: OwnService, isIpv6: boolean): number {
     return this.#of(service, isIpv6).reduce((sum, { answered }) => sum + answered, 0)
   }
@@ -167,7 +172,7 @@ export class DeliveryWatch {
     const isGood = isAccepted(service.protocol, sample)
     const isInFallback = !isTransparent(route.variant)
     const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)
-    // The sample waits for the prober, since it may be the only one that comes.
+    // Keep the sample until the prober is free, because no further sample may arrive.
     if (wantsProbe && this.#isProbing) return
     route.dropSample()
     watched.sampledMs = undefined
@@ -180,7 +185,7 @@ export class DeliveryWatch {
     }
     if (isGood) this.#setUnreachable(watched)
     if (!wantsProbe) return
-    // Behind two uplinks the reverse-path filter drops only some clients: the fallback stays for as long as those need it.
+    // With two uplinks, rp_filter drops only some clients. Keep the fallback while those clients still need it.
     const { reason } = watched
     const isStillNeeded = isGood && reason !== undefined && failsReversePath(this.#options.delivery, route, reason)
     void this.#probe(watched, isStillNeeded ? reason : sample)
@@ -200,13 +205,10 @@ export class DeliveryWatch {
     this.#isProbing = true
     try {
       const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
-      log.debug(
-        { event: 'delivery', service: serviceName(watched.route.service), choice },
-        'delivery variants were probed',
-      )
+      log.debug({ event: 'delivery', service: serviceName(watched.route.service), choice }, 'probed delivery variants')
       if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
     } catch (error) {
-      log.warn({ event: 'delivery', error }, 'delivery variants could not be probed')
+      log.warn({ event: 'delivery', error }, 'failed to probe delivery variants')
     } finally {
       watched.probedMs = boottimeMs()
       this.#isProbing = false
@@ -231,13 +233,13 @@ export class DeliveryWatch {
 
   #describe({ service, isIpv6, isTunnelled }: Route, variant: Variant, { arrival }: Sample): string {
     const { device, uplink, all } = this.#options.delivery.links
-    const flows = `${isTunnelled ? 'tunnelled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'} connections to ${serviceName(service)}`
-    if (isTransparent(variant)) return `${flows} are delivered like direct ones again`
+    const flows = `${isTunnelled ? 'tunneled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'} connections to ${serviceName(service)}`
+    if (isTransparent(variant)) return `${flows} use transparent delivery again`
     const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === arrival), device, uplink }[
       variant.entrance
     ]
     const how = [link === undefined ? [] : `on ${link.name}`, variant.keepsAlias ? 'at their alias address' : []].flat()
-    return `${flows} are now delivered ${how.join(' ')}: the host does not accept them like direct ones`
+    return `${flows} are now delivered ${how.join(' ')}, because the host rejects transparent delivery`
   }
 
   #setUnreachable(watched: Watched, sample?: Sample): void {
@@ -253,7 +255,7 @@ export class DeliveryWatch {
             .map((address) => ({
               service: serviceName(service),
               address,
-              why: 'its datagrams were dropped before they reached a socket',
+              why: "UDP packets were dropped before they reached the server's socket",
               remedy: `Allow ${serviceName(service)} in the firewall of this host.`,
             })),
         ),

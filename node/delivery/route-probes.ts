@@ -1,4 +1,4 @@
-/** Turns a sampled packet into the question and the probes by which its route's variant is chosen. */
+/** Builds the probes that select a route's delivery variant from a sampled packet. */
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import type { DeliveryProber, ProbeTarget } from '../../datapath/delivery/prober.ts'
 import { isTransparent, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
@@ -14,14 +14,14 @@ export interface RouteProbeParts {
   prober: Pick<DeliveryProber, 'probe' | 'probeUnnamed'>
 }
 
-/** Whether the reverse-path filter drops a client on the interface that clients use. */
+/** Whether strict rp_filter drops the sampled client's packets on the client-facing interface. */
 export function failsReversePath(delivery: Delivery, route: Route, sample: Sample): boolean {
   const link = linksOf(delivery, route, sample).clients
   if (route.isIpv6 || link === undefined || !hasStrictReversePath(link.name)) return false
   return routeTo(u32(sample.client, 0))?.ifindex !== link.ifindex
 }
 
-/** @param served address of a client that transparent delivery has served */
+/** @param served address of a client for which transparent delivery has worked */
 export function probeRoute(
   { delivery, prober }: RouteProbeParts,
   route: Route,
@@ -58,7 +58,9 @@ export function probeRoute(
   )
 }
 
-/** The interface of each entrance, as delivery.h picks it; undefined where the entrance does not apply. */
+/**
+ * Maps each `entrance` of a delivery variant to its ingress interface, as delivery.h does; undefined if not applicable.
+ */
 function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, destination }: Sample) {
   const { own, uplink, device, all } = delivery.links
   const arrived = all.find(({ ifindex }) => ifindex === arrival)
@@ -66,7 +68,8 @@ function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, 
     const clients = isAlias(destination) ? own[Number(isIpv6)] : uplink
     return { clients, arrival: arrived, device, uplink }
   }
-  // A client of the own address has chosen its interface; a VIP's packet may come from another node by any segment.
+  // A packet to the node IP arrives on the interface that the client used. A packet to a VIP may be forwarded by a peer
+  // over any L2 segment.
   const isDirect = destination.every((byte, i) => byte === delivery.table.ownAddress(isIpv6).bytes[i])
   return { clients: arrived, arrival: undefined, device, uplink: isDirect ? undefined : uplink }
 }

@@ -1,6 +1,7 @@
 /**
- * Chooses how a service's packets enter the host's stack, by probing (docs/design/delivery.md#fallbacks). Transparent delivery
- * wins whenever it works for anybody. A fallback is for a host that was adapted to it, never a way around a firewall rule.
+ * Probes how a service's packets should enter the host's network stack (docs/design/delivery.md#fallbacks). Transparent
+ * delivery is chosen if it works for any client. A fallback is used only on a host that was configured for it, never to
+ * bypass a firewall rule.
  */
 import { type Outcome, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
 
@@ -8,32 +9,37 @@ export interface VariantQuestion {
   protocol: 'tcp' | 'udp'
   /** Address of the sampled client. */
   client: Uint8Array
-  /** Address of a client that transparent delivery has served before. */
+  /** Address of a client for which transparent delivery has worked before. */
   served: Uint8Array | undefined
   /** Variants other than the transparent one, in order of preference. */
   fallbacks: readonly Variant[]
-  /** Whether the reverse-path filter drops the client on the interface that clients use. No firewall rule is meant by that. */
+  /**
+   * Whether rp_filter drops the client's packets on the client-facing interface. Such a drop is not firewall policy.
+   */
   failsReversePath: boolean
 }
 
 export interface VariantProbes {
-  /** Outcome of the client's first packet in each variant. */
+  /** Tests the client's first packet with each variant. */
   probe(client: Uint8Array, variants: readonly Variant[]): Promise<Outcome[]>
-  /** Its outcome on an interface and address that no firewall rule names. */
+  /** Tests the client's first packet on an interface and address that no firewall rule mentions. */
   probeUnnamed(client: Uint8Array): Promise<Outcome>
 }
 
 export type VariantChoice =
   /** Use this variant. */
   | { is: 'chosen'; variant: Variant }
-  /** The firewall drops the client on the interface or address that clients use, and means to. */
+  /** The firewall deliberately drops the client on the client-facing interface or address. */
   | { is: 'blocked' }
-  /** No variant works; `isReached`: the firewall passes the packet, and the server refuses it. */
+  /** No variant works. `isReached` is true if the firewall allows the packet but the server refuses it. */
   | { is: 'failed'; isReached: boolean }
 
-/** Whether a first packet was accepted. A full listen queue drops it after the socket lookup, which is no fault of delivery. */
+/**
+ * Whether a first packet was accepted. A drop due to a full listen queue happens after the socket lookup, and is not a
+ * delivery failure.
+ */
 export function isAccepted(protocol: 'tcp' | 'udp', { isReached, isAnswered, isRefused }: Outcome): boolean {
-  // A UDP probe is always refused after the lookup, so that no server sees it.
+  // UDP probes are always rejected after the socket lookup, so that they never reach the server.
   return isAnswered || (isReached && (protocol === 'udp' || !isRefused))
 }
 
@@ -46,13 +52,13 @@ export async function chooseVariant(question: VariantQuestion, probes: VariantPr
     const isBanned = before!.isReached && !transparent!.isReached
     if (isAccepted(protocol, before!) || isBanned) return { is: 'chosen', variant: TRANSPARENT }
   }
-  // While the server is down, a variant that passes the firewall at least gets clients their refusal.
+  // If the server is down, prefer a variant that passes the firewall, so that clients at least get a refusal.
   const variant =
     fallbacks.find((_, i) => isAccepted(protocol, others[i]!)) ??
     (transparent!.isReached ? undefined : fallbacks.find((_, i) => others[i]!.isReached))
   if (variant === undefined) return { is: 'failed', isReached: transparent!.isReached }
   if (transparent!.isReached || failsReversePath) return { is: 'chosen', variant }
-  // If the firewall passes whatever it does not name, the fallback works only because the operator has not thought of it.
+  // If the firewall allows unknown interfaces by default, the fallback would bypass a deliberate rule.
   const { isReached, isAnswered } = await probes.probeUnnamed(client)
   return isReached || isAnswered ? { is: 'blocked' } : { is: 'chosen', variant }
 }

@@ -1,4 +1,7 @@
-/** Whether routers hear of the anycast addresses of this host: DPR puts them on `lo`, and somebody has to announce them. */
+/**
+ * Checks that this host's anycast VIPs can reach the routers. DPR configures the VIPs locally, and a routing daemon
+ * must announce them.
+ */
 import { ROUTE_PROTOCOL } from '../../datapath/linux/links.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
@@ -8,7 +11,7 @@ export interface AnycastFacts {
   addresses: readonly string[]
   /** Whether BIRD or FRR runs in this network namespace. */
   isAnnounced: boolean
-  /** Routes to these addresses that are not ours, as `ip` shows them. */
+  /** Routes to the anycast VIPs that DPR did not create, as `ip route` prints them. */
   others: readonly string[]
 }
 
@@ -16,7 +19,7 @@ export async function readAnycast(commands: Commands, addresses: readonly string
   const routes = await Promise.all(
     addresses.map((address) => commands.run('ip', [address.includes(':') ? '-6' : '-4', 'route', 'show', address])),
   )
-  // The kernel's own routes are those of addresses on `lo`.
+  // Routes with `proto kernel` come from the addresses on `lo`.
   const others = routes
     .flatMap((text) => text.split('\n'))
     .map((line) => line.trim())
@@ -27,11 +30,16 @@ export async function readAnycast(commands: Commands, addresses: readonly string
 export function judgeAnycast({ addresses, isAnnounced, others }: AnycastFacts): readonly Judgement[] {
   const found = others.map((route) =>
     warning(
-      `somebody else has a route to an anycast address: ${route}`,
-      'remove it, or the routing daemon may announce it when this host should not be',
+      `found a route to an anycast VIP that DPR did not create: ${route}`,
+      'remove the route, or the routing daemon may keep announcing the VIP after DPR withdraws it',
     ),
   )
   if (!isAnnounced)
-    found.push(warning(UNANNOUNCED, 'run BIRD 2 or FRR here (docs/anycast.md), or set static routes at the routers'))
-  return orOk(found, `${addresses.join(', ')}: a routing daemon can announce them`)
+    found.push(
+      warning(
+        UNANNOUNCED,
+        'run BIRD 2 or FRR on this host (docs/anycast.md), or configure static routes on the routers',
+      ),
+    )
+  return orOk(found, `a routing daemon is running and can announce ${addresses.join(', ')}`)
 }

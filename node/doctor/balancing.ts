@@ -1,6 +1,6 @@
 /**
- * Checks the load source and the health check types. A suggestion has status `ok` and a remedy, so an update changes nothing for
- * scripts that look for warnings. Pure.
+ * Checks the load source and the health check types. A suggestion has status `ok` and a remedy, so that new suggestions
+ * do not affect scripts that look for warnings. The functions do no I/O.
  */
 import type { Config } from '../config/keys.ts'
 import { serviceName } from '../health/service-groups.ts'
@@ -10,7 +10,7 @@ import { ok, warning, type Judgement } from './check.ts'
 export interface MeterSupport {
   /** Whether the eBPF programs load. */
   hasBpf: boolean
-  /** Interfaces without a tc egress hook, on which the request meter sees no responses. */
+  /** Interfaces without a tc egress hook. The request meter cannot see responses on these interfaces. */
   withoutEgress: readonly string[]
 }
 
@@ -38,8 +38,8 @@ function obstacleToRequests(
   { addressing }: LoadConfig,
   { hasBpf, withoutEgress }: MeterSupport,
 ): { reason: string; remedy: string } | undefined {
-  if (addressing === 'nat') return { reason: 'with addressing nat', remedy: 'use another addressing' }
-  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix what the check "bpf engine" reports' }
+  if (addressing === 'nat') return { reason: 'with addressing: nat', remedy: 'use another `addressing` mode' }
+  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix the problem that the "bpf engine" check reports' }
   if (withoutEgress.length === 0) return undefined
   return {
     reason: `without a tc egress hook on ${withoutEgress.join(', ')}`,
@@ -47,7 +47,10 @@ function obstacleToRequests(
   }
 }
 
-/** Suggests check type `web` for web ports on which a server that hangs or sends errors would stay in service. */
+/**
+ * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
+ * stays in service.
+ */
 export function judgeHealthChecks({ services }: Pick<Config, 'services'>): Judgement[] {
   return services
     .filter(

@@ -1,6 +1,6 @@
 /**
- * Input and verdicts of the doctor's checks. A check reads what it needs and hands it to a pure function, which judges;
- * doctor.ts calls it by name.
+ * Input and result types of the `dpr doctor` checks. Each check reads host state and passes it to a pure function that
+ * evaluates it. doctor.ts runs the checks and gives them their names.
  */
 import { clause, problemsOf } from '../errors.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
@@ -9,26 +9,26 @@ import { gatewaysOf } from '../../datapath/linux/routes.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
 
-/** Host that is examined, as its configuration sees it, or without one. */
+/** The host being checked, and its configuration if it has one. */
 export interface ExaminedHost {
   readonly commands: Commands
   readonly config: Config | undefined
-  /** Every interface, with its addresses. */
+  /** All interfaces, with their addresses. */
   readonly links: readonly KernelLink[]
-  /** Interfaces on which packets for published addresses arrive. */
+  /** Interfaces that receive client traffic. */
   readonly attachments: readonly HostAttachment[]
-  /** Engine that a daemon would have here. */
+  /** Datapath that the daemon would use on this host. */
   readonly engine: 'tun' | 'bpf'
-  /** Whether redirected connections would be delivered like direct ones, which needs eBPF. */
+  /** Whether transparent delivery is available: redirected connections look like direct ones. Requires eBPF. */
   readonly isTransparent: boolean
-  /** Name of the engine's device. */
+  /** Name of the TUN device. */
   readonly device: string
 }
 
 /**
- * Interfaces on which packets for published addresses arrive. Without a configuration: those towards routers, since
- * clients come from there.
- * @throws NodeError E_ADDRESS_NOT_LOCAL, E_INTERFACE_UNKNOWN if the configuration does not fit the host
+ * Returns the interfaces that receive client traffic. Without a configuration, these are the interfaces that have a
+ * gateway, because clients arrive through routers.
+ * @throws NodeError E_ADDRESS_NOT_LOCAL, E_INTERFACE_UNKNOWN if the configuration does not match the host
  */
 export function attachmentsOf(config: Config | undefined, links: readonly KernelLink[]): HostAttachment[] {
   if (config !== undefined) return resolveAttachments(config, links)
@@ -39,22 +39,22 @@ export function attachmentsOf(config: Config | undefined, links: readonly Kernel
 }
 
 /**
- * Status of a finding. `warning`: the daemon works, but not as well as it could, or not always. `problem`: it does not
- * start, or not work.
+ * Severity of a finding. `warning`: the daemon works, but performance or reliability is reduced. `problem`: the daemon
+ * fails to start or does not work.
  */
 export type Status = 'ok' | 'warning' | 'problem'
 
-/** Verdict of a check; its texts are clauses without a full stop. */
+/** Result of a check. The texts have no final period. */
 export interface Judgement {
   status: Status
   found: string
   remedy?: string
-  /** Lines of somebody else's words: the kernel's, the configuration's. */
+  /** Extra lines quoted from another source, such as the kernel or the configuration. */
   details?: readonly string[]
 }
 
 export interface Finding extends Judgement {
-  /** Name of the check that has found it, in a word or two. */
+  /** Name of the check, one or two words. Part of the JSON output, so it must not change. */
   check: string
 }
 
@@ -62,12 +62,12 @@ export const ok = (found: string): Judgement => ({ status: 'ok', found })
 export const warning = (found: string, remedy: string): Judgement => ({ status: 'warning', found, remedy })
 export const problem = (found: string, remedy: string): Judgement => ({ status: 'problem', found, remedy })
 
-/** Judgements, or that all is well if there are none. */
+/** Returns the given results, or a single `ok` result if the list is empty. */
 export function orOk(judgements: readonly Judgement[], found: string): readonly Judgement[] {
   return judgements.length > 0 ? judgements : [ok(found)]
 }
 
-/** Judgements on an error of any room. Its words after the first line are somebody else's. */
+/** Converts an error from any subsystem to check results. Message lines after the first become `details`. */
 export function judgementOf(error: unknown, status: Status = 'problem'): Judgement[] {
   return problemsOf(error).map(({ message, remedy }) => {
     const [found = '', ...details] = message.split('\n')

@@ -1,4 +1,4 @@
-/** The addresses that clients connect to on this node, as its firewall and its servers see them. */
+/** The addresses that clients connect to on this node, as seen by the host firewall and the local servers. */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
 import { arrivingOwn } from '../control/own-record.ts'
@@ -11,7 +11,7 @@ export type AddressConfig = Pick<
 /** An address family that the node serves. */
 export interface ServedFamily {
   nfproto: 'ipv4' | 'ipv6'
-  /** In node-IP mode: the node's own address, and its alias address. */
+  /** In node-IP mode: the node IP and its alias address. */
   own: { address: string; inner: string } | undefined
   /** Whether the cluster may have VIPs of this family. */
   hasVips: boolean

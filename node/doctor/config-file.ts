@@ -1,6 +1,6 @@
 /**
- * The verdict about a configuration file alone: by any user, on any host, wherever the file lies. It is the daemon's own
- * check, without what only the daemon's host can say.
+ * Validates a configuration file offline, as any user and on any host. This is the daemon's own validation without the
+ * checks that depend on the target host.
  */
 import { readAuthority } from '../config/authority.ts'
 import { configFileOf, loadConfig, type Environment } from '../config/config.ts'
@@ -15,11 +15,11 @@ export interface FileVerdict {
   file: string
   valid: boolean
   problems: readonly Problem[]
-  /** Notes on what was not judged, or holds only here: a clause each. */
+  /** Notes about skipped checks and about results that apply only to this environment. */
   notes: readonly string[]
 }
 
-/** @param named the file, if one was named on the command line */
+/** @param named the path given on the command line, if any */
 export function judgeFile(named: string | undefined, env: Environment): FileVerdict {
   const file = named ?? configFileOf(env)
   const notes = KEYS.flatMap(({ path, flag }) =>
@@ -45,19 +45,22 @@ export function judgeFile(named: string | undefined, env: Environment): FileVerd
   return { file, valid: problems.length === 0, problems, notes }
 }
 
-/** Notes on characters that cannot be seen. A path may hold some that nobody has meant, or that were not saved in UTF-8. */
+/**
+ * Reports values that contain invisible characters. A path may contain such characters by accident, or because the file
+ * was not saved as UTF-8.
+ */
 function unseen(value: unknown, key: string): string[] {
   if (typeof value === 'string') {
     const shown = seen(value)
-    return shown === value ? [] : [`${key} is "${shown}", with characters that cannot be seen`]
+    return shown === value ? [] : [`${key} is "${shown}", which contains invisible characters`]
   }
   if (typeof value !== 'object' || value === null) return []
   return Object.entries(value).flatMap(([name, child]) => unseen(child, key === '' ? name : `${key}.${name}`))
 }
 
 /**
- * Problems and notes on a file that the configuration names. One that is not there yet, or not for this user to read,
- * says nothing about the configuration.
+ * Validates a file that the configuration refers to. A missing or unreadable file yields only a note, because it does
+ * not make the configuration invalid.
  */
 function judgeNamed(read: () => unknown): Pick<FileVerdict, 'problems' | 'notes'> {
   try {
@@ -66,6 +69,6 @@ function judgeNamed(read: () => unknown): Pick<FileVerdict, 'problems' | 'notes'
   } catch (error) {
     const isUnread = error instanceof Error && error.cause instanceof Error && 'syscall' in error.cause
     if (!isUnread) return { problems: problemsOf(error), notes: [] }
-    return { problems: [], notes: problemsOf(error).map(({ message }) => `${message}, so it was not looked at`) }
+    return { problems: [], notes: problemsOf(error).map(({ message }) => `${message}, so the file was not checked`) }
   }
 }

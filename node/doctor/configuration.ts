@@ -1,4 +1,7 @@
-/** The configuration as `dpr node start` would read it, and what it names: the cluster key, the interfaces. */
+/**
+ * Checks the configuration as `dpr node start` would load it, including the cluster key and the interfaces that it
+ * refers to.
+ */
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { isReachOpen, readReach, withReach } from '../members/reached-at.ts'
 import { CONFIG_FILE_DEFAULT, type Config } from '../config/keys.ts'
@@ -9,7 +12,7 @@ import { judgeOwners, judgeWays, othersCanWrite, ownersOf } from '../files/owner
 import type { HostAttachment } from '../control/host-facts.ts'
 import { judgementOf, ok, warning, type Judgement } from './check.ts'
 
-/** @param file as it was named on the command line */
+/** @param file the path given on the command line, if any */
 export function readConfiguration(
   file: string | undefined,
   env: NodeJS.ProcessEnv,
@@ -19,19 +22,22 @@ export function readConfiguration(
     const config = loadConfig({ file, env, flags: {} })
     return {
       config,
-      judgements: [ok(`${path}: ${config.name}, engine ${config.datapath.engine}`), ...judgeWriters(path, config)],
+      judgements: [
+        ok(`${path}: node ${config.name}, datapath.engine ${config.datapath.engine}`),
+        ...judgeWriters(path, config),
+      ],
     }
   } catch (error) {
-    // A host that is looked at before it gets a configuration lacks nothing.
+    // A missing default configuration is only a warning: the host may not have been set up yet.
     if (path !== CONFIG_FILE_DEFAULT || errnoOf(error) !== 'E_CONFIG_MISSING') return { judgements: judgementOf(error) }
-    const found = `there is no ${path}, so only what needs none is looked at`
-    return { judgements: [warning(found, 'write one with dpr init, or name it with --config')] }
+    const found = `${path} does not exist, so checks that need a configuration are skipped`
+    return { judgements: [warning(found, 'create the file with dpr init, or pass another path with --config')] }
   }
 }
 
 /**
- * Warnings where others can change what a daemon obeys and runs, or where it keeps what it knows: also of a daemon that
- * another user runs.
+ * Warns if other users can modify the daemon's configuration, hooks, keys or directories. Also works if the daemon runs
+ * as a different user than this process.
  */
 function judgeWriters(path: string, config: Config): readonly Judgement[] {
   const owners = ownersOf(config)
@@ -42,7 +48,7 @@ function judgeWriters(path: string, config: Config): readonly Judgement[] {
     ...obeyed
       .flatMap((each) => othersCanWrite(each, owners) ?? [])
       .map(({ found, remedy }) => ({
-        found: `${found}: whoever can change it can run anything as the daemon`,
+        found: `${found}: a user who can modify it can run any command with the daemon's privileges`,
         remedy,
       })),
     ...judgeOwners(config, owners),
@@ -56,24 +62,24 @@ export function judgeClusterKey(config: Config): readonly Judgement[] {
     const { length } = config.gossip.allow ?? []
     const whose =
       length > 0
-        ? `of ${length} nodes that are allowed`
-        : 'of whoever has it: `dpr peers --allow-list` lets nobody else in'
+        ? `${length} nodes on the allow list`
+        : 'any node with this key can join; `dpr peers --allow-list` prints a list for gossip.allow'
     return [ok(`${config.clusterKeyFile}: ${fingerprints.join(', ')}, ${whose}`)]
   } catch (error) {
     return judgementOf(error)
   }
 }
 
-/** Judges the address that members have told this host, where the configuration leaves that open. */
+/** If `reachedAt` is not configured, checks the public address that peers have reported for this host. */
 export function judgeReach(config: Config): readonly Judgement[] {
   const reachedAt = isReachOpen(config) ? readReach(config) : undefined
   if (reachedAt === undefined || reachedAt === config.nodeAddress) return []
-  if (withReach(config, reachedAt) !== undefined) return [ok(`members reach this host at ${reachedAt}`)]
-  const found = `members reach this host at ${reachedAt}, where its tunnels do not arrive`
-  return [warning(found, 'use encryption: all, or tunnels: udp, on every node')]
+  if (withReach(config, reachedAt) !== undefined) return [ok(`peers reach this host at ${reachedAt}`)]
+  const found = `peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work`
+  return [warning(found, 'set encryption: all or tunnels: udp on every node')]
 }
 
-/** @param mayMove whether this host may publish addresses that other hosts could take over */
+/** @param mayMove whether this node may have VIPs that can fail over to other nodes */
 export function judgeInterfaces(
   attachments: readonly HostAttachment[],
   mayMove: boolean,
@@ -83,14 +89,14 @@ export function judgeInterfaces(
   const names = attachments.map(({ interface: name, address, segment }) =>
     isStandIn(address) ? `${name} ${ipv6}` : `${name} ${address} (${segment})`,
   )
-  // Clouds give such addresses, whose network is named by nothing but the address itself.
+  // Some clouds assign /32 addresses. The default segment name then differs on every host.
   const alone = attachments.filter(
     ({ address, segment }) => mayMove && segment === `${address}/32` && !isStandIn(address),
   )
   const warnings = alone.map(({ interface: name, address }) =>
     warning(
-      `${name} has ${address}/32, so no other host seems to be on its network, and none takes its published addresses over`,
-      `name the network, the same on all its hosts: attachments: [{ interface: ${name}, segment: lan }]`,
+      `${name} has ${address}/32, so no peer appears to share its L2 segment and its VIPs cannot fail over`,
+      `set the same segment name on all hosts of the network: attachments: [{ interface: ${name}, segment: lan }]`,
     ),
   )
   return [ok(names.join(', ')), ...warnings]

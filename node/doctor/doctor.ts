@@ -1,6 +1,6 @@
 /**
- * All checks of `dpr doctor`, in their order. They change nothing on the host and need no daemon. Each check reads what
- * it needs and hands it to a pure function, which judges; one that cannot be made keeps no other from being made.
+ * Runs all `dpr doctor` checks in order. The checks do not modify the host and do not need a running daemon. If one
+ * check fails to run, the remaining checks still run.
  */
 import type { DatapathError } from '../../datapath/errors.ts'
 import { createCommands } from '../../datapath/linux/command.ts'
@@ -50,7 +50,7 @@ const DEVICE_USUAL = 'dpr0'
 type Look = () => readonly Judgement[] | Promise<readonly Judgement[]>
 type Check = (name: string, look: Look) => Promise<void>
 
-/** @param file the configuration, if one was named */
+/** @param file the configuration path given on the command line, if any */
 export async function examineHost(file: string | undefined, env: NodeJS.ProcessEnv): Promise<Finding[]> {
   const findings: Finding[] = []
   const check: Check = async (name, look) => {
@@ -63,12 +63,14 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   await check('Node', () => [judgeNodeRelease(process.versions.node, readReleaseDay(), Date.now())])
   const commands = createCommands()
   const missing = await commands.missing()
-  await check('rights', async () => orOk(await lookAtRights(wantedEngine(config)), 'all that it takes'))
+  await check('rights', async () =>
+    orOk(await lookAtRights(wantedEngine(config)), 'all required privileges are present'),
+  )
   const lacks = missing.flatMap((lack) => judgementOf(lack))
-  await check('tools', () => orOk(lacks, 'ip, tc and nft'))
+  await check('tools', () => orOk(lacks, 'ip, tc and nft are installed'))
   if (missing.length > 0 || (await lackOfRights()) !== undefined) {
-    const found = 'not looked at: that takes the rights and tools that are missing'
-    await check('all else', () => [warning(found, 'mend these first, then ask again')])
+    const found = 'skipped: the remaining checks need the missing privileges or tools'
+    await check('all else', () => [warning(found, 'fix the problems above, then run dpr doctor again')])
     return findings
   }
   await check('SELinux', async () => judgeSelinux(await readSelinux(env['DPR_CALLED_AS'])))
@@ -88,7 +90,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   return findings
 }
 
-/** @param refusal why the programs of the bpf engine do not load */
+/** @param refusal the error from loading the eBPF programs, if they failed to load */
 async function examineKernel(subject: ExaminedHost, refusal: DatapathError | undefined, check: Check): Promise<void> {
   const lack = await lackOfTun()
   await check('kernel', () => (lack === undefined ? lookAtKernel(subject, refusal) : judgementOf(lack)))
@@ -113,7 +115,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
   if (config !== undefined) await examineServices({ ...subject, config }, kinds, check)
 }
 
-/** Checks addresses and ports, which only a configuration tells. */
+/** Runs the address and port checks, which need a configuration. */
 async function examineServices(
   subject: ExaminedHost & { config: Config },
   kinds: readonly LinkKind[],
@@ -153,7 +155,7 @@ async function examineServices(
   if (names !== undefined) await check('names', () => lookAtNames(names))
 }
 
-/** Judgements of a check. An operating fault says what is wrong with the host; a bug ends everything, as elsewhere. */
+/** Runs one check. An operational error becomes a finding; any other error is a bug and is rethrown. */
 async function judged(look: Look): Promise<readonly Judgement[]> {
   try {
     return await look()

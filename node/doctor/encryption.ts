@@ -1,4 +1,4 @@
-/** Whether this host can encrypt, if its configuration wants that: key, programs, kernel, port. */
+/** Checks the WireGuard prerequisites if encryption is enabled: private key, tools, kernel support and UDP port. */
 import { randomBytes } from 'node:crypto'
 import type { Commands } from '../../datapath/linux/command.ts'
 import { isNameTaken, nameTaken, openWireguard, setPeers } from '../../datapath/host/wireguard.ts'
@@ -12,14 +12,14 @@ import { inOwnNetwork } from '../../datapath/host/dry-run.ts'
 import { ask } from '../firewall/read-firewall.ts'
 import { judgementOf, ok, problem, type Judgement } from './check.ts'
 
-/** MTU of Ethernet, less what WireGuard adds. */
+/** Ethernet MTU minus the WireGuard overhead. */
 const MTU = 1_420
-/** Address of RFC 5737's block for documentation. */
+/** Documentation address from RFC 5737. */
 const PEER_ADDRESS = '192.0.2.1'
 
 export async function lookAtEncryption(commands: Commands, config: Config): Promise<readonly Judgement[]> {
   const { encryption, stateDirectory, wireguard } = config
-  if (encryption === 'none') return [ok('none, by configuration')]
+  if (encryption === 'none') return [ok('disabled (encryption: none)')]
   const findings: Judgement[] = []
   try {
     readWireguardKey(stateDirectory)
@@ -31,7 +31,7 @@ export async function lookAtEncryption(commands: Commands, config: Config): Prom
   findings.push(...lacks.flatMap((lack) => judgementOf(lack)))
   if (lacks.length === 0) findings.push(...(await tryWireguard(commands, wireguard.port)))
   const { device } = wireguard
-  // The device outlives its daemon.
+  // The WireGuard device may still exist after the daemon has exited.
   const isThere = (await readDevice(commands, device)) !== undefined
   if (!isInKernel && !isThere && (await isNameTaken(device))) {
     findings.push(...judgementOf(nameTaken(device)))
@@ -41,16 +41,16 @@ export async function lookAtEncryption(commands: Commands, config: Config): Prom
   )
   if (isTaken && !isThere && !(await isInstanceAlive())) {
     const remedy = `stop that process (ss -lunp sport = :${wireguard.port} shows it) or choose another wireguard.port`
-    findings.push(problem(`another process listens on UDP port ${wireguard.port}`, remedy))
+    findings.push(problem(`another process is listening on UDP port ${wireguard.port}`, remedy))
   }
   if (findings.length > 0) return findings
   const by = isInKernel
-    ? 'the kernel’s WireGuard'
-    : 'wireguard-go, which carries some 10 MB/s: this kernel has no WireGuard'
-  return [ok(`${encryption}, by ${by}`)]
+    ? 'kernel WireGuard'
+    : 'wireguard-go (about 10 MB/s), because this kernel has no WireGuard module'
+  return [ok(`${encryption}, using ${by}`)]
 }
 
-/** Whether the kernel has WireGuard, found out by trying it; the kernel may load the module for that. */
+/** Tests for kernel WireGuard by creating a device in a temporary network namespace. This may load the module. */
 function hasModule(commands: Commands): Promise<boolean> {
   return inOwnNetwork(async () => {
     try {
@@ -64,11 +64,11 @@ function hasModule(commands: Commands): Promise<boolean> {
 }
 
 /**
- * Tries with a device of its own what a daemon does with its one. A program that is there says little: a security
- * module may keep it from what it needs.
+ * Creates and configures a temporary WireGuard device as the daemon would. Checking that the tools are installed is not
+ * enough, because a security module such as AppArmor may block them.
  */
 function tryWireguard(commands: Commands, port: number): Promise<readonly Judgement[]> {
-  // wireguard-go listens under its device's name, in all network namespaces.
+  // wireguard-go names its control socket after the device, and all network namespaces share the socket directory.
   const name = `dprtry${process.pid}`
   const key = () => randomBytes(32).toString('base64')
   return inOwnNetwork(async () => {
@@ -83,9 +83,11 @@ function tryWireguard(commands: Commands, port: number): Promise<readonly Judgem
       const findings = judgementOf(error)
       const profiles = (await ask('cat', '/sys/kernel/security/apparmor/profiles')) ?? ''
       if (!/^wg \(enforce\)$/mu.test(profiles)) return findings
-      // AppArmor's profile of wg has no word of the socket by which wireguard-go is told what to do.
-      const line = '“/run/wireguard/* rw,”, or what journalctl -k says it was refused'
-      const remedy = `AppArmor confines wg: put ${line}, into /etc/apparmor.d/local/wg; then apparmor_parser -r /etc/apparmor.d/wg`
+      // The AppArmor profile for `wg` does not allow access to the wireguard-go control socket.
+      const line = '"/run/wireguard/* rw," (or the denied access shown by journalctl -k)'
+      const remedy =
+        `AppArmor confines wg: add ${line} to /etc/apparmor.d/local/wg, ` +
+        'then run apparmor_parser -r /etc/apparmor.d/wg'
       return findings.map((finding) => ({ ...finding, remedy }))
     } finally {
       await deleteDevices(commands, [name])

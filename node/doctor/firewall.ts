@@ -1,5 +1,6 @@
 /**
- * Predicts whether the host firewall lets DPR's traffic pass. Only certain drops are reported (../firewall/rules.ts).
+ * Predicts whether the host firewall allows DPR's traffic. A drop is reported only if it is certain (see
+ * ../firewall/rules.ts).
  *
  * With transparent delivery a redirected connection looks like a direct one, so a service only has to be open on the
  * interface and address that clients use. Without it, new connections arrive on the TUN device, and in node-IP mode
@@ -17,11 +18,11 @@ import type { LinkKind } from './interfaces.ts'
 
 export interface FirewallFacts {
   tables: readonly FirewallTable[]
-  /** Names of the interfaces on which clients' packets arrive. */
+  /** Names of the interfaces that receive client traffic. */
   attachments: readonly string[]
   /** Name of the TUN device. */
   device: string
-  /** Whether redirected connections are delivered like direct ones. */
+  /** Whether transparent delivery is available: redirected connections look like direct ones. */
   isTransparent: boolean
   config: AddressConfig & Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard'>
 }
@@ -46,13 +47,13 @@ export function judgeFirewall(facts: FirewallFacts): readonly Judgement[] {
   })
   return orOk(
     [...found, ...host.config.services.flatMap((service) => judgeService(facts, service))],
-    'no rule surely drops what DPR needs',
+    'found no rule that is certain to drop DPR traffic',
   )
 }
 
 type Host = Omit<FirewallFacts, 'tables'>
 
-/** Packet that another node sends to this host itself. */
+/** Fields of a packet that a peer sends to this host's node IP. */
 function toHost(
   config: Host['config'],
 ): Pick<FirewallPacket, 'ctstate' | 'ctstatus' | 'nfproto' | 'daddr' | 'daddrtype'> {
@@ -62,28 +63,31 @@ function toHost(
 
 function gossipNeeds({ attachments, config }: Host): Need[] {
   const port = String(config.gossip.port)
-  const common = { hook: 'input', remedy: `let tcp/${port} in from the other nodes` } as const
+  const common = { hook: 'input', remedy: `allow inbound tcp/${port} from the other nodes` } as const
   const { nodeAddress, nodeAddressIpv6: daddr } = config
   return attachments.flatMap((iifname) => {
     const packet = { ...toHost(config), iifname, protocol: 'tcp', dport: port }
-    const what = `gossip from other nodes (tcp/${port} from ${iifname})`
+    const what = `gossip from other nodes (tcp/${port} on ${iifname})`
     const needs: Need[] = [{ ...common, packet, what, status: 'problem' }]
     if (daddr === undefined || isStandIn(nodeAddress)) return needs
     const byIpv6 = { ...packet, nfproto: 'ipv6' as const, daddr }
-    return [...needs, { ...common, packet: byIpv6, what: `${what}, of those that have no IPv4`, status: 'warning' }]
+    return [
+      ...needs,
+      { ...common, packet: byIpv6, what: `${what} over IPv6, which IPv6-only nodes need`, status: 'warning' },
+    ]
   })
 }
 
 type Service = Config['services'][number]
 
-/** Where the first packet of a connection enters the stack. An absent destination may be any VIP. */
+/** Ingress interface and destination of a connection's first packet. An absent `daddr` means any VIP. */
 interface Arrival {
   iifname: string
   nfproto: ServedFamily['nfproto']
   daddr?: string
 }
 
-/** It is a problem if no client can reach the service, and a warning if some cannot. */
+/** Reports a problem if the firewall blocks all clients of the service, and a warning if it blocks only some. */
 function judgeService(facts: FirewallFacts, service: Service): Judgement[] {
   const { tables, attachments, device, isTransparent, config } = facts
   const name = `${service.protocol}/${service.port}`
@@ -96,18 +100,18 @@ function judgeService(facts: FirewallFacts, service: Service): Judgement[] {
   // Transparent delivery falls back to the TUN device on a host that only accepts connections there.
   const chains = (isTransparent ? [...direct, ...viaDevice] : viaDevice).map(chainOf)
   if (chains.length > 0 && !chains.includes(undefined)) {
-    return [problem(`${chains[0]}, drops all new clients of ${name}`, remedy)]
+    return [problem(`${chains[0]}, drops all new connections to ${name}`, remedy)]
   }
   const dropped = needed.filter((arrival) => chainOf(arrival) !== undefined)
   return [
     ...Map.groupBy(
       dropped,
-      (arrival) => `${chainOf(arrival)}, drops clients of ${name} that arrive from ${arrival.iifname}`,
+      (arrival) => `${chainOf(arrival)}, drops connections to ${name} that arrive on ${arrival.iifname}`,
     ),
   ].map(([found, arrivals]) => warning(`${found} (to ${someOf(arrivals.map(destinationText), NAMED_MAX)})`, remedy))
 }
 
-/** Most addresses that one finding names. */
+/** Maximum number of addresses listed in one finding. */
 const NAMED_MAX = 3
 
 function destinationText({ nfproto, daddr }: Arrival): string {
@@ -120,12 +124,12 @@ function arrivalsOn(iifname: string, { nfproto, own, hasVips, vips }: ServedFami
   return hasVips && vips.length === 0 ? [...known, { iifname, nfproto }] : known
 }
 
-/** The node's own alias address stands for those of its peers, which the configuration does not name. */
+/** The peers' alias addresses are not in the configuration, so this node's alias address is tested instead. */
 function aliasArrivals(iifname: string, { nfproto, own }: ServedFamily): Arrival[] {
   return own === undefined ? [] : [{ iifname, nfproto, daddr: own.inner }]
 }
 
-/** The chain that drops a new connection on its way to a local server or to a container. */
+/** Returns the chain, if any, that drops a new connection before it reaches a local server or a container. */
 function droppingChain(
   tables: readonly FirewallTable[],
   { protocol, port }: Service,
@@ -148,9 +152,9 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
     return attachments.map((iifname) => ({
       hook: 'input',
       packet: { ...toHost(config), iifname, protocol: 'udp', dport: port },
-      what: `encrypted packets of other nodes (udp/${port} from ${iifname})`,
+      what: `WireGuard packets from other nodes (udp/${port} on ${iifname})`,
       status: encryption === 'all' ? 'problem' : 'warning',
-      remedy: `let udp/${port} in from the other nodes`,
+      remedy: `allow inbound udp/${port} from the other nodes`,
     }))
   }
   const protocols = [['ipencap', 4] as const, ...(servesIpv6(config) ? [['ipv6', 41] as const] : [])]
@@ -158,16 +162,16 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
     protocols.map(([protocol, number]): Need => ({
       hook: 'output',
       packet: { ...FRESH, oifname, protocol, saddr: nodeAddress },
-      what: `tunnels to members in other segments (protocol ${number} out by ${oifname})`,
+      what: `tunnel packets to nodes in other L2 segments (outbound IP protocol ${number} on ${oifname})`,
       status: addressing === 'ipip' ? 'problem' : 'warning',
-      remedy: `let protocol ${number} out to the other nodes`,
+      remedy: `allow outbound IP protocol ${number} to the other nodes`,
     })),
   )
 }
 
 /**
- * Without transparent delivery, IPv6 connections arrive on the TUN device and replies leave by another interface. That
- * fails firewalld's default reverse path filter.
+ * Without transparent delivery, IPv6 connections arrive on the TUN device and replies leave through another interface.
+ * firewalld's default reverse path filter drops such connections.
  */
 function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
   const [service] = config.services
@@ -181,8 +185,9 @@ function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
     dport: String(port),
     returns: 'false',
   } as const
-  const what = `clients of IPv6 that arrive from ${device}, since their answers leave elsewhere`
-  const remedy = 'with firewalld: IPv6_rpfilter=no in /etc/firewalld/firewalld.conf, then systemctl restart firewalld'
+  const what = `IPv6 connections that arrive on ${device}, because replies leave through another interface`
+  const remedy =
+    'with firewalld, set IPv6_rpfilter=no in /etc/firewalld/firewalld.conf and run systemctl restart firewalld'
   return [
     {
       hook: 'prerouting',
@@ -196,29 +201,29 @@ function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
 
 export interface BridgeFacts extends Omit<FirewallFacts, 'config' | 'isTransparent'> {
   links: readonly LinkKind[]
-  /** Whether net.bridge.bridge-nf-call-iptables is on; docker and kube-proxy turn it on. */
+  /** Whether net.bridge.bridge-nf-call-iptables is enabled. Docker and kube-proxy enable it. */
   isFiltered: boolean
   services: Config['services']
 }
 
-/** Judges bridges, whose frames may pass the firewall before anything else sees them, the steering included. */
+/** Checks bridge interfaces. With bridge netfilter, the firewall sees frames before DPR's steering filters do. */
 export function judgeBridges(facts: BridgeFacts): readonly Judgement[] {
   const bridges = facts.links.filter(
     ({ name, kind, isFiltered }) =>
       kind === 'bridge' && facts.attachments.includes(name) && (facts.isFiltered || isFiltered),
   )
-  const remedy = 'sysctl -w net.bridge.bridge-nf-call-iptables=0, if nothing else here needs it'
+  const remedy = 'run sysctl -w net.bridge.bridge-nf-call-iptables=0, unless other software on this host needs it'
   return bridges.flatMap(({ name }) =>
     facts.services.flatMap(({ protocol, port }): Judgement[] => {
       const packet = { ...FRESH, iifname: name, protocol, dport: String(port) }
-      const why = `${name} is a bridge whose frames pass the firewall first`
+      const why = `${name} is a bridge with bridge netfilter enabled`
       if (mayBeTranslated(facts.tables, { ...packet, daddrtype: 'local' })) {
-        const what = `rules translate ${protocol}/${port}, to a container say, and DPR does not see it`
+        const what = `a DNAT rule (for example to a container) rewrites ${protocol}/${port} before DPR sees it`
         return [warning(`${why}: ${what}`, remedy)]
       }
       const chain = droppedBy(facts.tables, 'forward', { ...packet, oifname: name })
       if (chain === undefined) return []
-      return [warning(`${why}: ${chain}, drops ${protocol}/${port} between machines on it`, remedy)]
+      return [warning(`${why}: ${chain}, drops ${protocol}/${port} between hosts on the bridge`, remedy)]
     }),
   )
 }

@@ -1,6 +1,6 @@
 /**
- * Things of others on this host that get in the way of published addresses: filters and settings of the interfaces on
- * which their packets arrive, managers of `lo`, tunnels, and the addresses themselves.
+ * Checks for host network settings that conflict with DPR: tc filters and sysctls on client-facing interfaces, software
+ * that manages `lo`, other IPIP tunnels, and address conflicts with VIPs.
  */
 import { readFile } from 'node:fs/promises'
 import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
@@ -23,7 +23,7 @@ import { servesIpv6 } from './client-addresses.ts'
 import { someOf } from '../warnings.ts'
 
 /**
- * Whether this host can serve clients of IPv6, where some is published.
+ * Checks that this host can serve IPv6 clients, if any service address is IPv6.
  * @throws DatapathError E_NO_IPV6
  */
 export async function lookAtIpv6(
@@ -33,9 +33,9 @@ export async function lookAtIpv6(
   if (!servesIpv6(config)) return []
   await checkIpv6()
   const { toClients } = readIpv6Routes(attachments.map(({ ifindex }) => ifindex))
-  if (toClients) return [ok('this host has a route to clients')]
-  const found = 'this host has no route to clients of IPv6, so it serves none'
-  return [warning(found, 'give it a default route of IPv6; others serve those clients meanwhile')]
+  if (toClients) return [ok('this host has an IPv6 route to clients')]
+  const found = 'this host has no route to IPv6 clients, so it does not serve them'
+  return [warning(found, 'add an IPv6 default route; until then other nodes serve IPv6 clients')]
 }
 
 /** Route as `ip -j route` lists it. */
@@ -45,26 +45,26 @@ export interface ListedRoute {
   dev?: string
 }
 
-/** Routes of all tables into the range of inner addresses. */
+/** Reads the routes into the alias address range, from all routing tables. */
 export async function readInnerRoutes(commands: Commands): Promise<readonly ListedRoute[]> {
   const text = await commands.run('ip', ['-j', 'route', 'show', 'table', 'all', 'root', INNER_RANGE])
   return text.trim() === '' ? [] : (JSON.parse(text) as ListedRoute[])
 }
 
-/** Judges routes to inner addresses: a daemon has such addresses on `lo`, and nothing else may use any. */
+/** Checks that the alias address range is unused, except for the addresses that the daemon puts on `lo`. */
 export function judgeInnerRoutes(routes: readonly ListedRoute[]): readonly Judgement[] {
   const others = routes.filter(({ type, dev }) => type !== 'local' || dev !== 'lo')
-  if (others.length === 0) return [ok(`nothing else uses ${INNER_RANGE}`)]
+  if (others.length === 0) return [ok(`the alias address range ${INNER_RANGE} has no conflicting routes`)]
   const names = others.map(({ dst, dev }) => (dev === undefined ? dst : `${dst} on ${dev}`))
-  const found = `this host has routes to ${someOf(names)}, within ${INNER_RANGE}, by which members know each other’s own addresses`
-  return [problem(found, 'move that network, or remove publishNodeAddress on every node')]
+  const found = `this host has routes to ${someOf(names)}, inside ${INNER_RANGE}, which node-IP mode needs for alias addresses`
+  return [problem(found, 'renumber that network, or remove publishNodeAddress on every node')]
 }
 
-// ── filters and settings ──────────────────────────────────────────────────────────────────────────────────────────────
+// ── tc filters and interface settings ────────────────────────────────────────────────────────────────────────────────
 
 const RP_FILTER_STRICT = 1
 
-/** Listings of filters, by name of the interface. */
+/** Output of `tc filter show`, by interface name. */
 export type Listings = ReadonlyMap<string, string>
 
 export async function readFilters({ commands, attachments }: ExaminedHost): Promise<Listings> {
@@ -77,13 +77,13 @@ export async function readFilters({ commands, attachments }: ExaminedHost): Prom
 
 /** State of the tc hooks, apart from their filters. */
 export interface Hooks {
-  /** Interfaces with programs at the hook that the kernel asks before all filters (tcx, Linux 6.6). */
+  /** Interfaces with a tcx program (Linux 6.6 and later). tcx programs run before all tc filters. */
   early?: ReadonlySet<string>
   /** Findings about interfaces that lack an egress hook. */
   withoutEgress?: readonly Judgement[]
 }
 
-/** Filters of others at our preferences and ahead of them, and missing hooks. */
+/** Reports third-party tc filters at or before DPR's priorities, and missing egress hooks. */
 export function judgeFilters(
   listings: Listings,
   device: string,
@@ -91,41 +91,41 @@ export function judgeFilters(
 ): readonly Judgement[] {
   const found = [...listings].flatMap(([name, listing]): Judgement[] => {
     const ahead = early.has(name)
-      ? 'a BPF program (tcx)'
+      ? 'eBPF program (tcx)'
       : firstPreference(listing) < BYPASS_PREFERENCE
-        ? `a filter at preference ${firstPreference(listing)}`
+        ? `tc filter at priority ${firstPreference(listing)}`
         : undefined
     if (ahead !== undefined) {
-      const what = `${name} has ${ahead} of somebody else ahead of those of dpr: packets that it accepts never reach them`
-      return [warning(what, 'let it leave packets for published addresses alone, or give dpr another interface')]
+      const what = `${name} has a third-party ${ahead} that runs before DPR's filters: DPR never sees packets that it accepts`
+      return [warning(what, "exclude traffic to DPR's service addresses from it, or give DPR another interface")]
     }
-    const remedy = `move it to another preference: tc filter show dev ${name} ingress`
+    const remedy = `move that filter to another priority; list the filters with tc filter show dev ${name} ingress`
     const foreign = parseFilters(listing).find(
       (filter) => PREFERENCES.includes(filter.preference) && !isOurs(filter, [device]),
     )
     if (foreign !== undefined) {
-      return [problem(`${name} has a filter of somebody else at preference ${foreign.preference}`, remedy)]
+      return [problem(`${name} has a third-party tc filter at priority ${foreign.preference}, which DPR needs`, remedy)]
     }
     const places = [
-      [BYPASS_PREFERENCE, 'all packets that arrive there pass the engine’s worker'],
-      [FALLBACK_DECAP_PRIORITY, 'tunnelled connections pause while no daemon runs'],
+      [BYPASS_PREFERENCE, 'all packets on this interface are handled in user space'],
+      [FALLBACK_DECAP_PRIORITY, 'tunneled connections stall while the daemon is not running'],
     ] as const
     return places
       .filter(([preference]) => hasForeignProgram(listing, preference))
       .map(([preference, without]) =>
-        warning(`${name} has a filter of somebody else at preference ${preference}: ${without}`, remedy),
+        warning(`${name} has a third-party tc filter at priority ${preference}: ${without}`, remedy),
       )
   })
-  return orOk([...withoutEgress, ...found], 'nobody else’s at the preferences of dpr')
+  return orOk([...withoutEgress, ...found], "no third-party tc filters at DPR's priorities")
 }
 
-/** First preference of filters that are not ours. Infinity: there is none. */
+/** Returns the lowest tc priority that a third-party filter uses, or Infinity if there is no such filter. */
 function firstPreference(listing: string): number {
   const preferences = Array.from(listing.matchAll(/^filter .*\bpref (\d+) /gmu), ([, text]) => Number(text))
   return Math.min(...preferences.filter((preference) => hasForeignProgram(listing, preference)))
 }
 
-/** Reads which interfaces have programs that see packets before any filter, and which lack an egress hook. */
+/** Reads which interfaces have tcx programs and which lack an egress hook. */
 export function readHooks({ attachments, config }: ExaminedHost): Hooks {
   return {
     early: new Set(attachments.filter(({ ifindex }) => hasEarlyProgram(ifindex)).map((own) => own.interface)),
@@ -135,14 +135,14 @@ export function readHooks({ attachments, config }: ExaminedHost): Hooks {
   }
 }
 
-/** Whether only others have filters at a preference: programs of ours have names that begin with `dpr-`. */
+/** Whether a tc priority is used only by third-party filters. The names of DPR's programs start with `dpr-`. */
 function hasForeignProgram(listing: string, preference: number): boolean {
   const here = listing.split('\n').filter((line) => line.startsWith('filter ') && line.includes(` pref ${preference} `))
   return here.length > 0 && !here.some((line) => / bpf .*\bdpr-/u.test(line))
 }
 
 export interface ReversePaths {
-  /** Value of `all`; the larger one of this and an interface's own counts. */
+  /** Value of `conf.all.rp_filter`. The kernel uses the maximum of this and the per-interface value. */
   all: number
   own: ReadonlyMap<string, number>
 }
@@ -158,45 +158,47 @@ export function judgeReversePaths({ all, own }: ReversePaths): readonly Judgemen
   const strict = [...own].filter(([, value]) => Math.max(all, value) === RP_FILTER_STRICT)
   const found = strict.map(([name]) =>
     warning(
-      `${name} checks reverse paths strictly (1): all packets pass the engine’s worker, and while no daemon runs, those ` +
-        'whose answers leave by another interface are dropped',
-      `sysctl -w net.ipv4.conf.${name.replaceAll('.', '/')}.rp_filter=2, and the same in /etc/sysctl.d`,
+      `${name} has strict rp_filter (1): all packets are handled in user space, and while the daemon is not running ` +
+        'the kernel drops packets with an asymmetric return path',
+      `run sysctl -w net.ipv4.conf.${name.replaceAll('.', '/')}.rp_filter=2 and persist it in /etc/sysctl.d`,
     ),
   )
-  return orOk(found, 'not strict')
+  return orOk(found, 'rp_filter is not strict')
 }
 
-/** Judges attachments whose cards merge received packets. @param merging names of those */
+/** Warns about interfaces with large receive offload (LRO). @param merging names of the interfaces with LRO on */
 export function judgeMerging(merging: readonly string[]): readonly Judgement[] {
   const found = merging.map((name) =>
     warning(
-      `${name} merges the packets that it receives (LRO): merged ones do not fit into tunnels, and are dropped`,
-      `ethtool -K ${name} lro off, and the same at each boot`,
+      `LRO is enabled on ${name}: coalesced packets are too large for tunnels and are dropped`,
+      `run ethtool -K ${name} lro off, now and at every boot`,
     ),
   )
-  return orOk(found, 'no card merges packets for good')
+  return orOk(found, 'LRO is off on all interfaces')
 }
 
 // ── lo ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-/** Least values that must hold; the larger one of `all` and the interface's own counts. */
+/** Minimum sysctl values. The kernel uses the maximum of `all` and the per-interface value. */
 const ARP_MINIMA = { arp_ignore: 1, arp_announce: 2 } as const
 type ArpSetting = keyof typeof ARP_MINIMA
 
 export interface LoopbackFacts {
-  /** Published addresses for which a daemon of this host steers. */
+  /** VIPs for which the daemon has installed steering filters. */
   steered: readonly string[]
   onLoopback: readonly string[]
-  /** Values in force on each steered interface. */
+  /** Effective ARP sysctl values on each interface that has steering filters. */
   arp: readonly { interface: string; setting: ArpSetting; value: number }[]
-  /** Output of `nmcli -g GENERAL.STATE,GENERAL.CONNECTION device show lo`; undefined where it does not run. */
+  /**
+   * Output of `nmcli -g GENERAL.STATE,GENERAL.CONNECTION device show lo`; undefined if NetworkManager is not running.
+   */
   networkManager: string | undefined
 }
 
 /**
- * Reads whether somebody else changes what the daemon has set: published addresses on `lo`, and the settings that keep
- * the kernel from answering ARP for them. Before a daemon steers there is nothing to compare with; NetworkManager can
- * be asked always.
+ * Reads the state that other software may change under the daemon: the VIPs on `lo`, and the sysctls that stop the
+ * kernel from answering ARP for them. Until the daemon has installed steering filters, only NetworkManager can be
+ * checked.
  */
 export async function readLoopback({ links, device }: ExaminedHost, listings: Listings): Promise<LoopbackFacts> {
   const steered = new Set<string>()
@@ -224,23 +226,29 @@ export function judgeLoopback({ steered, onLoopback, arp, networkManager }: Loop
   const found: Judgement[] = []
   const missing = steered.filter((address) => !onLoopback.includes(address))
   if (missing.length > 0) {
-    const what = `${missing.join(', ')}: published, and gone from lo, so that this host refuses its clients`
-    found.push(problem(what, 'find out who has removed it, then restart the daemon, which puts it back'))
+    const what = `VIPs are missing from lo, so this host refuses connections to them: ${missing.join(', ')}`
+    found.push(problem(what, 'find out what removed them, then restart the daemon to restore them'))
   }
   for (const { interface: name, setting, value } of arp) {
     const minimum = ARP_MINIMA[setting]
     if (value >= minimum) continue
-    const what = `${name} has ${setting} ${value}: somebody has lowered it, and routers may send other hosts’ clients here`
-    const remedy = `sysctl -w net.ipv4.conf.all.${setting}=${minimum}, and look for who sets it: grep -r ${setting} /etc`
+    const what = `${setting} on ${name} was lowered to ${value}: routers may send traffic for other nodes' VIPs to this host`
+    const remedy = `run sysctl -w net.ipv4.conf.all.${setting}=${minimum}, and find what changed it: grep -r ${setting} /etc`
     found.push(problem(what, remedy))
   }
-  // `100 (connected (externally))`: NetworkManager only looks on, as it does unless somebody has given it a profile for lo.
+  // The state is `100 (connected (externally))` unless `lo` has a profile. NetworkManager does not modify `lo` in that
+  // state.
   const [state = '', profile = ''] = networkManager?.split('\n') ?? []
   if (state.includes('(connected)')) {
-    const what = `NetworkManager manages lo by its profile ${profile}, and removes published addresses when it applies that`
-    found.push(warning(what, `nmcli connection delete ${profile}, and give lo by other means what that gave it`))
+    const what = `NetworkManager manages lo with profile ${profile} and removes the VIPs whenever it applies the profile`
+    found.push(
+      warning(what, `run nmcli connection delete ${profile}, and apply the profile's settings to lo in another way`),
+    )
   }
-  return orOk(found, steered.length > 0 ? 'as the daemon has set it' : 'nobody else manages it')
+  return orOk(
+    found,
+    steered.length > 0 ? 'VIPs and ARP sysctls are as the daemon set them' : 'lo is not managed by NetworkManager',
+  )
 }
 
 // ── tunnels ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -255,11 +263,11 @@ interface ListedLink {
 export interface LinkKind {
   name: string
   isUp: boolean
-  /** Kind of interface: `ipip`, `bridge`, …; undefined for an interface of the hardware. */
+  /** Link type, such as `ipip` or `bridge`; undefined for a physical interface. */
   kind: string | undefined
-  /** Address at which a tunnel ends, or `any`. */
+  /** Local endpoint address of a tunnel, or `any`. */
   local: string | undefined
-  /** Whether a bridge's frames pass the firewall, whatever the host's setting. */
+  /** Whether bridge netfilter is enabled on this bridge, regardless of the host-wide sysctl. */
   isFiltered: boolean
 }
 
@@ -275,8 +283,9 @@ export async function readLinkKinds(commands: Commands): Promise<LinkKind[]> {
 }
 
 /**
- * Tunnels of others that end at this host's own addresses. The steering takes every packet of protocol 4 that comes to
- * them, and the engine drops what no member has sent: a tunnel of LVS or Calico, say, stands still when a daemon starts.
+ * Reports third-party IPIP tunnels that terminate at a node IP. The steering filters capture all IPIP packets (protocol
+ * 4) to that address, and the datapath drops IPIP packets that are not from a peer. An LVS or Calico tunnel therefore
+ * stops working when the daemon starts.
  */
 export function judgeTunnels(
   links: readonly LinkKind[],
@@ -288,14 +297,14 @@ export function judgeTunnels(
     .filter(({ local = 'any' }) => local === 'any' || own.includes(local))
     .map(({ name }) =>
       warning(
-        `${name} is up: while the daemon runs, nothing arrives there of what is tunnelled to ${own.join(', ')}`,
-        'let that tunnel end at another address of this host, or use GRE for it; or take it down if nobody needs it',
+        `IPIP tunnel ${name} is up, but receives no packets sent to ${own.join(', ')} while the daemon runs`,
+        'terminate that tunnel at another address of this host, switch it to GRE, or take it down if it is unused',
       ),
     )
-  return orOk(found, 'nobody else’s end at the node addresses')
+  return orOk(found, 'no third-party IPIP tunnel terminates at a node IP')
 }
 
-// ── published addresses ───────────────────────────────────────────────────────────────────────────────────────────────
+// ── VIP conflicts ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 export interface AddressFacts {
   published: readonly string[]
@@ -306,7 +315,7 @@ export interface AddressFacts {
   resolvers: readonly string[]
 }
 
-/** Files that name resolvers; the second one names those that systemd-resolved asks. */
+/** Files that list DNS resolvers. The second file lists the upstream servers of systemd-resolved. */
 const RESOLVER_FILES = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf']
 
 export async function readAddresses({ links, device }: ExaminedHost, config: Config): Promise<AddressFacts> {
@@ -323,9 +332,9 @@ export async function readAddresses({ links, device }: ExaminedHost, config: Con
 }
 
 /**
- * Whether the published addresses are free to be published: none on an interface of this host, where the kernel would
- * answer ARP for it whoever announces it, and none that this host needs to reach elsewhere, since every published address
- * is its own once the daemon runs.
+ * Checks for address conflicts with VIPs. A VIP must not be configured on an interface of this host, because the kernel
+ * would answer ARP for it even when another node owns it. A VIP must also not be this host's gateway or DNS resolver,
+ * because every VIP becomes a local address once the daemon runs.
  */
 export function judgeAddresses(facts: AddressFacts): readonly Judgement[] {
   const { published, publishedRanges, device, links, gateways, resolvers } = facts
@@ -336,25 +345,25 @@ export function judgeAddresses(facts: AddressFacts): readonly Judgement[] {
     for (const { address, prefixLength } of addresses) {
       const range = rangeOf(address)
       if (range === undefined) continue
-      const what = `${address} is on ${name} and inside publishedRanges (${range}): the kernel answers ARP for it`
-      const remedy = `ip address del ${address}/${prefixLength} dev ${name}; the daemon puts what is published on lo`
+      const what = `${address} is configured on ${name} and is inside publishedRanges (${range}): the kernel answers ARP for it`
+      const remedy = `run ip address del ${address}/${prefixLength} dev ${name}; the daemon adds VIPs to lo itself`
       found.push(problem(what, remedy))
     }
   }
   const needed = [
     ...gateways.map((address) => ({ address, what: 'a gateway' })),
-    ...resolvers.map((address) => ({ address, what: 'a name server' })),
+    ...resolvers.map((address) => ({ address, what: 'a DNS resolver' })),
   ]
   for (const { address, what } of needed) {
     const range = rangeOf(address)
     if (published.includes(address)) {
-      found.push(problem(`${address} is published, and ${what} of this host`, 'publish an address that nobody has'))
+      found.push(problem(`${address} is both a VIP and ${what} of this host`, 'use an unused address as the VIP'))
     } else if (range !== undefined) {
-      const risk = `${address}, ${what} of this host, is inside publishedRanges (${range}), where a member may announce it`
-      found.push(warning(risk, 'narrow publishedRanges on every node, so that it holds published addresses only'))
+      const risk = `${address}, ${what} of this host, is inside publishedRanges (${range}), so any node may claim it as a VIP`
+      found.push(warning(risk, 'narrow publishedRanges on every node so that it contains only VIPs'))
     }
   }
-  return orOk(found, 'nothing but published addresses in publishedRanges')
+  return orOk(found, 'no address conflicts in publishedRanges')
 }
 
 function holds(range: string, address: string): boolean {

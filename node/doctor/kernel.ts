@@ -1,4 +1,4 @@
-/** Whether this process may do, and this kernel does, what the daemon asks of it. */
+/** Checks that this process has the privileges, and this kernel has the features, that the daemon needs. */
 import { constants } from 'node:fs'
 import { access, readFile } from 'node:fs/promises'
 import { release } from 'node:os'
@@ -12,21 +12,21 @@ import { Programs } from '../../datapath/kernel/programs.ts'
 import { wishForTun } from '../daemon/engine-choice.ts'
 import type { Config } from '../config/keys.ts'
 
-// ── rights ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+// ── privileges ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 export interface Rights {
-  /** Missing rights, of those that a daemon does not need with every configuration. */
+  /** Missing capabilities, among those that only some configurations need. */
   missing: readonly Capability[]
   sysctlsWritable: boolean
-  /** Engine that is wanted; `auto`: the bpf engine, if it works here. */
+  /** Requested datapath. `auto` selects the eBPF datapath if it works on this host. */
   engine: Config['datapath']['engine']
 }
 
 const OPTIONAL: readonly Capability[] = ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMIN', 'CAP_SYS_NICE']
 
 /**
- * Judges what this process may do. A daemon can do without some of it, and then does less: that is said too. Rights are
- * those of whoever asks; a unit of systemd may give its daemon fewer.
+ * Checks the capabilities of this process, and reports which features are lost without the optional ones. A systemd
+ * unit may give the daemon fewer capabilities than this process has.
  */
 export async function lookAtRights(engine: Rights['engine']): Promise<readonly Judgement[]> {
   const lack = await lackOfRights()
@@ -42,37 +42,43 @@ export async function lookAtRights(engine: Rights['engine']): Promise<readonly J
 export function judgeRights({ missing, sysctlsWritable, engine }: Rights): readonly Judgement[] {
   const found: Judgement[] = []
   if (!sysctlsWritable) {
-    const remedy = 'run it as root; in a container, mount /proc/sys writable'
-    found.push(problem('/proc/sys/net cannot be written, where the daemon keeps published addresses quiet', remedy))
+    const remedy = 'run the daemon as root; in a container, mount /proc/sys read-write'
+    found.push(
+      problem(
+        '/proc/sys/net is not writable, so the daemon cannot stop the kernel from answering ARP for VIPs',
+        remedy,
+      ),
+    )
   }
-  // CAP_SYS_ADMIN is older and holds both CAP_BPF and CAP_PERFMON; before Linux 5.8 there is nothing else.
+  // CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, which do not exist before Linux 5.8.
   const lacks = (name: Capability) => missing.includes(name) && missing.includes('CAP_SYS_ADMIN')
   const lacking = (['CAP_BPF', 'CAP_PERFMON'] as const).filter(lacks)
   if (engine === 'bpf') {
     for (const name of lacking) {
-      found.push(problem(`${name} is missing, which the bpf engine needs`, `run it with ${name}`))
+      found.push(problem(`${name} is missing, and the eBPF datapath needs it`, `run the daemon with ${name}`))
     }
   } else if (lacks('CAP_BPF')) {
-    const without = 'all packets pass the engine, and tunnelled connections pause while no daemon runs'
-    found.push(warning(`CAP_BPF is missing: ${without}`, 'run it with CAP_BPF'))
+    const without =
+      'all packets are handled in user space, and tunneled connections stall while the daemon is not running'
+    found.push(warning(`CAP_BPF is missing: ${without}`, 'run the daemon with CAP_BPF'))
   }
-  // Programs and maps that are at work are shown by the kernel to holders of CAP_SYS_ADMIN alone.
+  // Looking up loaded eBPF programs and maps requires CAP_SYS_ADMIN.
   if (engine !== 'tun' && lacking.length === 0 && missing.includes('CAP_SYS_ADMIN')) {
-    const without = 'redirected connections pause while the daemon restarts, and keep alias addresses in node-IP mode'
-    found.push(warning(`CAP_SYS_ADMIN is missing: ${without}`, 'run it with CAP_SYS_ADMIN'))
+    const without = 'redirected connections stall while the daemon restarts, and keep alias addresses in node-IP mode'
+    found.push(warning(`CAP_SYS_ADMIN is missing: ${without}`, 'run the daemon with CAP_SYS_ADMIN'))
   }
   if (missing.includes('CAP_SYS_NICE')) {
-    const without = 'servers at full load can starve failure detection'
-    found.push(warning(`CAP_SYS_NICE is missing: ${without}`, 'run it with CAP_SYS_NICE'))
+    const without = 'busy local servers can starve failure detection of CPU time'
+    found.push(warning(`CAP_SYS_NICE is missing: ${without}`, 'run the daemon with CAP_SYS_NICE'))
   }
   return found
 }
 
-// ── what the kernel does ──────────────────────────────────────────────────────────────────────────────────────────────
+// ── kernel features ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 /**
- * Tries what the daemon asks of the kernel, in a network namespace that is gone afterwards.
- * @param cause why the programs of the bpf engine do not load
+ * Tests the required kernel features in a temporary network namespace.
+ * @param cause the error from loading the eBPF programs, if they failed to load
  */
 export async function lookAtKernel(
   { commands, config, engine }: ExaminedHost,
@@ -83,39 +89,40 @@ export async function lookAtKernel(
     return judgeKernel(await dryRun(commands, workers), cause)
   } catch (error) {
     if (errnoOf(error) !== 'E_NOT_ROOT') throw error
-    // A daemon needs fewer rights than this check does.
+    // This check needs more privileges than the daemon does, so missing privileges are only a warning.
     return judgementOf(error, 'warning')
   }
 }
 
 export function judgeKernel({ failure, refusal }: DryRun, cause?: DatapathError): readonly Judgement[] {
   if (failure !== undefined) return judgementOf(failure)
-  if (refusal === undefined) return [ok('device, clsact, filters, nftables and BPF classifiers work')]
-  const without = 'all packets pass the engine, and tunnelled connections pause while no daemon runs'
-  const remedy = cause === undefined ? 'CONFIG_NET_CLS_BPF, with Linux 5.6 or later, avoids that' : clause(cause.remedy)
-  return [warning(`the kernel takes no BPF classifier (${refusal}): ${without}`, remedy)]
+  if (refusal === undefined) return [ok('TUN device, clsact, tc filters, nftables and eBPF classifiers work')]
+  const without =
+    'all packets are handled in user space, and tunneled connections stall while the daemon is not running'
+  const remedy = cause === undefined ? 'use Linux 5.6 or later with CONFIG_NET_CLS_BPF' : clause(cause.remedy)
+  return [warning(`the kernel rejects eBPF classifiers (${refusal}): ${without}`, remedy)]
 }
 
-// ── the bpf engine ────────────────────────────────────────────────────────────────────────────────────────────────────
+// ── eBPF datapath ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-/** Configuration that decides about the engine; undefined without one, when the defaults count. */
+/** The settings that select the datapath. Undefined if there is no configuration, in which case the defaults apply. */
 type Wanted = Pick<Config, 'addressing' | 'datapath'> | undefined
 
 export interface BpfFacts {
   config: Wanted
-  /** Reason why the programs do not load. */
+  /** The error from loading the eBPF programs, if they failed to load. */
   refusal: DatapathError | undefined
-  /** Release of the kernel, as `uname -r` says it. */
+  /** Kernel release, as printed by `uname -r`. */
   release: string
-  /** net.core.bpf_jit_enable; undefined where it is not shown, as in containers. */
+  /** net.core.bpf_jit_enable; undefined if the sysctl is hidden, as in containers. */
   jit: number | undefined
-  /** Whether the kernel describes its own types. The programs bring what they need of that. */
+  /** Whether the kernel provides BTF. DPR's eBPF programs include the type information that they need. */
   hasBtf: boolean
 }
 
 /**
- * Reason why the programs of the bpf engine do not load here. They are loaded and let go again: nothing else tells what
- * a kernel's verifier accepts.
+ * Loads and unloads the eBPF programs, and returns the load error if there is one. Loading is the only way to learn
+ * whether the kernel's verifier accepts them.
  */
 export function refusalOfPrograms(): DatapathError | undefined {
   try {
@@ -127,13 +134,13 @@ export function refusalOfPrograms(): DatapathError | undefined {
   }
 }
 
-/** Engine that the configuration asks for; `auto`: the bpf engine if it works here. */
+/** Returns the datapath that the configuration requests. `auto` means eBPF if it works on this host. */
 export function wantedEngine(config: Wanted): Config['datapath']['engine'] {
   const engine = config?.datapath.engine ?? 'auto'
   return engine === 'auto' && wishOf(config) !== undefined ? 'tun' : engine
 }
 
-/** Engine that a daemon would have here. */
+/** Returns the datapath that the daemon would use on this host. */
 export function engineHere(config: Wanted, refusal: DatapathError | undefined): 'tun' | 'bpf' {
   const wanted = wantedEngine(config)
   if (wanted !== 'auto') return wanted
@@ -142,7 +149,7 @@ export function engineHere(config: Wanted, refusal: DatapathError | undefined): 
 
 const wishOf = (config: Wanted): string | undefined => (config === undefined ? undefined : wishForTun(config))
 
-/** Judges the bpf engine. With the tun engine configured this is for information. */
+/** Checks the eBPF datapath. If the TUN datapath is configured, the result is informational. */
 export async function lookAtBpfEngine(
   config: Wanted,
   refusal: DatapathError | undefined,
@@ -162,27 +169,30 @@ export async function lookAtBpfEngine(
 }
 
 export function judgeBpfEngine({ config, refusal, release, jit, hasBtf }: BpfFacts): readonly Judgement[] {
-  const kernel = [`Linux ${release}`, jit === 0 && 'BPF is interpreted', !hasBtf && 'no BTF of its own']
+  const kernel = [`Linux ${release}`, jit === 0 && 'eBPF JIT is off', !hasBtf && 'no kernel BTF']
   const host = kernel.filter(Boolean).join('; ')
   const engine = config?.datapath.engine ?? 'auto'
   const wish = engine === 'auto' ? wishOf(config) : undefined
-  if (wish !== undefined) return [ok(`${wish}; nothing needs to be done`)]
+  if (wish !== undefined) return [ok(`${wish}; no action needed`)]
   if (refusal !== undefined) {
     const [why] = judgementOf(refusal)
     const found = `${why!.found} (${host})`
-    if (engine === 'tun') return [ok(`would not work here: ${found}`)]
+    if (engine === 'tun') return [ok(`the eBPF datapath would not work on this host: ${found}`)]
     const details = complaintOf(why!.details ?? [])
     if (engine === 'bpf') return [{ ...why!, found, details }]
-    return [{ ...why!, status: 'warning', found: `the tun engine runs in its place, slower: ${found}`, details }]
+    return [{ ...why!, status: 'warning', found: `falling back to the slower TUN datapath: ${found}`, details }]
   }
-  if (engine === 'tun') return [ok(`would work here (${host}): datapath.engine: auto`)]
+  if (engine === 'tun')
+    return [ok(`the eBPF datapath would work on this host (${host}); enable it with datapath.engine: auto`)]
   if (jit === 0) {
-    return [warning('its programs load, and are interpreted, which is slow', 'sysctl -w net.core.bpf_jit_enable=1')]
+    return [
+      warning('the eBPF programs load, but run slowly because the JIT is off', 'sysctl -w net.core.bpf_jit_enable=1'),
+    ]
   }
-  return [ok(`its programs load (${host})`)]
+  return [ok(`the eBPF programs load (${host})`)]
 }
 
-/** Complaint in the verifier's words: the line of the source at which it stopped, and why; the rest is a trace of registers. */
+/** Extracts the failing source line and the error from a verifier log, and drops the register trace. */
 export function complaintOf(log: readonly string[]): string[] {
   const source = log.findLast((line) => /^; \S.* @ /u.test(line))
   const complaint = log.filter((line) => !/^(?:\d+: |; |from \d|processed )/u.test(line))

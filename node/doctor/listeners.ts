@@ -14,21 +14,21 @@ import { ok, orOk, problem, warning, type Judgement } from './check.ts'
 
 export interface Listener {
   protocol: 'tcp' | 'udp'
-  /** Address on which it listens; `*`: all. */
+  /** Bound address; `*` for the wildcard address. */
   address: string
   port: number
-  /** Whether clients of IPv6 reach it. */
+  /** True for an IPv6 socket. */
   ipv6?: true
 }
 
-/** States of /proc/net/tcp and udp in which a socket takes what comes: TCP_LISTEN; UDP has no other that is not connected. */
+/** Socket states of listeners in /proc/net/tcp and /proc/net/udp: TCP_LISTEN for TCP, unconnected for UDP. */
 const LISTENING = { tcp: '0A', udp: '07' } as const
 const MAPPED_PREFIX = '0000000000000000FFFF0000'
 
 export async function readListeningProcesses(): Promise<Listener[]> {
   const found: Listener[] = []
   for (const protocol of ['tcp', 'udp'] as const) {
-    // A kernel without IPv6 has no second file.
+    // The `tcp6` and `udp6` files do not exist on a kernel without IPv6.
     for (const file of [protocol, `${protocol}6`]) {
       found.push(...listenersIn(await readFile(`/proc/net/${file}`, 'latin1').catch(() => ''), protocol))
     }
@@ -60,20 +60,20 @@ export function judgeGossipPort(
   isDaemonAlive: boolean,
 ): readonly Judgement[] {
   const { port } = config.gossip
-  if (isDaemonAlive) return [ok(`${port}, a daemon runs`)]
+  if (isDaemonAlive) return [ok(`${port} (the daemon is running)`)]
   const taken = listeners.some(
     (one) => one.protocol === 'tcp' && one.port === port && ['*', hostAddress(config)].includes(one.address),
   )
   const remedy = `stop that process (ss -ltnp sport = :${port} shows it) or choose another gossip.port`
-  return orOk(taken ? [problem(`another process listens on port ${port}`, remedy)] : [], `${port} is free`)
+  return orOk(taken ? [problem(`another process is listening on port ${port}`, remedy)] : [], `${port} is free`)
 }
 
 export interface ServerFacts {
   listeners: readonly Listener[]
   config: AddressConfig & Pick<Config, 'services'>
-  /** A port with a DNAT rule, to a container say, needs no listener on the host. */
+  /** Firewall rules. A port with a DNAT rule, for example to a container, needs no listener on the host. */
   tables: readonly FirewallTable[]
-  /** Whether redirected connections are delivered to the node's own address. */
+  /** Whether transparent delivery is available, so that redirected connections arrive at the node IP. */
   isTransparent: boolean
 }
 
@@ -90,14 +90,14 @@ export function judgeServers(facts: ServerFacts): readonly Judgement[] {
     const addresses = addressesOf(sockets, lacking)
     const wildcard = lacking.nfproto === 'ipv4' ? '0.0.0.0' : '[::]'
     if (addresses.length > 0) {
-      const remedy = `let the server listen on all addresses (${wildcard}): clients of any published address may be sent here`
-      return [warning(`${name} is served on ${addresses.join(', ')} only`, remedy)]
+      const remedy = `bind the server to all addresses (${wildcard}): this node may serve connections to any service address`
+      return [warning(`the server for ${name} listens only on ${addresses.join(', ')}`, remedy)]
     }
     if (lacking === families[0])
-      return [warning(`nobody listens on ${name}`, `start the server, on all addresses (${wildcard})`)]
-    return [warning(`${name} is served to clients of IPv4 only`, 'let the server listen on [::] as well')]
+      return [warning(`nothing is listening on ${name}`, `start the server and bind it to all addresses (${wildcard})`)]
+    return [warning(`the server for ${name} listens only on IPv4`, 'bind the server to [::] as well')]
   })
-  return orOk(found, `${config.services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')} served`)
+  return orOk(found, `listening on ${config.services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')}`)
 }
 
 /** Bound addresses of one family. An IPv6 wildcard socket usually accepts IPv4 as well. */
@@ -121,8 +121,8 @@ function isCovered(
 }
 
 /**
- * Whether a server listens on more published addresses than this node's own. Which ones others publish is not known
- * here: whoever lists more has thought of them.
+ * Guesses whether a server that binds individual addresses covers all VIPs of the cluster. The other nodes' VIPs are
+ * unknown here, so it is enough to bind this node's VIPs and at least one more.
  */
 function coversCluster(
   here: readonly string[],

@@ -1,24 +1,24 @@
 /**
- * Whether SELinux lets a daemon run that systemd starts. A service runs in a domain that follows from the types of its programs,
- * and Node, which compiles while it runs, needs one that may execute memory that it has written. Files that were unpacked or
- * copied have the type of their directory: with that a service stays in systemd's own domain, which may not.
+ * Checks that SELinux allows the daemon to run under systemd. The JIT compiler in Node.js needs a domain with the
+ * `execmem` permission. A service's domain depends on the file types of its executables. Unpacked or copied files
+ * inherit the type of their directory, which leaves the service in systemd's own domain, where `execmem` is denied.
  */
 import { closeSync, existsSync, openSync, readFileSync, readSync, realpathSync, writeSync } from 'node:fs'
 import { errnoOf } from '../errors.ts'
 import { ask } from '../firewall/read-firewall.ts'
 import { ok, problem, warning, type Judgement } from './check.ts'
 
-/** Directory of selinuxfs, where the kernel answers by the policy that it has loaded. */
+/** Mount point of selinuxfs, used to query the loaded policy. */
 const SELINUX = '/sys/fs/selinux'
 const ANSWER_BYTES_MAX = 4_096
 
 export interface SelinuxFacts {
   isEnforcing: boolean
-  /** Programs that systemd starts, and that those start: the launcher, and Node. */
+  /** Executables in the order in which they run: the launcher, then Node.js. */
   programs: readonly string[]
-  /** Domain of the service, with the types that the programs have. */
+  /** Domain of the service with the current file labels. */
   now: Domain
-  /** Domain with the types that the policy has for the programs' places; undefined if nobody tells. */
+  /** Domain of the service with the policy's default labels for these paths; undefined if `matchpathcon` fails. */
   byPolicy: Domain | undefined
 }
 
@@ -27,7 +27,10 @@ interface Domain {
   executesMemory: boolean
 }
 
-/** @param launcher as it was called, if it was. @returns undefined where there is no SELinux, or none that answers */
+/**
+ * @param launcher path of the launcher script, if DPR was started through it
+ * @returns undefined if SELinux is absent or cannot be queried
+ */
 export async function readSelinux(launcher: string | undefined): Promise<SelinuxFacts | undefined> {
   if (!existsSync(`${SELINUX}/enforce`)) return undefined
   try {
@@ -43,13 +46,13 @@ export async function readSelinux(launcher: string | undefined): Promise<Selinux
       byPolicy: wanted === undefined ? undefined : domainWith(wanted),
     }
   } catch (error) {
-    // A container may see selinuxfs and have no right to ask; a file may have no type.
+    // A container may see selinuxfs without permission to query it, and a file may be unlabeled.
     if (errnoOf(error) !== undefined) return undefined
     throw error
   }
 }
 
-/** @param labels of the programs, a line each */
+/** @param labels SELinux labels of the executables, one per line */
 function domainWith(labels: string): Domain {
   const systemd = readFileSync('/proc/1/attr/current', 'latin1').replace('\0', '').trim()
   const processClass = Number(readFileSync(`${SELINUX}/class/process/index`, 'latin1'))
@@ -63,7 +66,7 @@ function domainWith(labels: string): Domain {
   return { name: context.split(':')[2] ?? context, executesMemory: isAllowed }
 }
 
-/** Writes a question to one of the files of selinuxfs, and reads the answer from it. */
+/** Writes a query to a selinuxfs transaction file and reads the response. */
 function transact(file: string, question: string): string {
   const descriptor = openSync(`${SELINUX}/${file}`, 'r+')
   try {
@@ -79,13 +82,13 @@ export function judgeSelinux(facts: SelinuxFacts | undefined): readonly Judgemen
   if (facts === undefined) return []
   const { isEnforcing, programs, now, byPolicy } = facts
   if (now.executesMemory)
-    return [ok(`a daemon that systemd starts runs in ${now.name}, which is allowed what Node needs`)]
+    return [ok(`under systemd the daemon runs in domain ${now.name}, which allows execmem as Node.js requires`)]
   const files = programs.join(' ')
   const remedy = byPolicy?.executesMemory === true ? `restorecon ${files}` : `chcon -t bin_t ${files}`
-  const found = `a daemon that systemd starts runs in ${now.name}, which may not execute memory that it has written`
+  const found = `under systemd the daemon runs in domain ${now.name}, which denies execmem`
   return [
     isEnforcing
-      ? problem(`${found}: it ends at once`, remedy)
-      : warning(`${found}, once SELinux enforces that`, remedy),
+      ? problem(`${found}: Node.js exits at startup`, remedy)
+      : warning(`${found}: Node.js will fail to start once SELinux is enforcing`, remedy),
   ]
 }

@@ -1,6 +1,6 @@
 /**
- * Finds out where the packets of a failed handshake were last seen, by asking the backend node about one flow. The answer only
- * goes into messages; no decision depends on it.
+ * Determines where the packets of a failed handshake were last seen, by querying the backend node about one flow. The
+ * result is used only in messages and affects no decision.
  *
  *   request   | 1 protocol | 4 client address | 2 client port | 4 VIP or alias address | 2 service port |
  *   response  | 1 index into STAGES |
@@ -19,10 +19,10 @@ import type { Counts } from './handshake-history.ts'
 const STAGES: readonly EjectionStage[] = ['unknown', 'not-delivered', 'no-reply', 'reply-lost']
 const REQUEST_BYTES = 13
 const TIMEOUT_MS = 2_500
-/** Requests answered per second and in a burst, from all members together. */
+/** Rate limit and burst size for requests from all peers together. */
 const REQUESTS_PER_SECOND = 20
 const REQUESTS_BURST = 100
-/** Shortest time between two socket lists, which are expensive on a busy host. */
+/** Minimum interval between socket table scans, which are expensive on a busy host. */
 const SOCKET_LIST_MS = 1_000
 
 export const TOPIC_HANDSHAKE: Topic<FlowTuple> = {
@@ -56,7 +56,7 @@ function encodeRequest(flow: FlowTuple): Uint8Array {
 export interface DiagnosisOptions {
   membership: Pick<Membership, 'id' | 'ask' | 'onAsk'>
   engine: Pick<Engine, 'traceFlow'>
-  /** Lists this host's TCP sockets of services; undefined if they cannot be listed. */
+  /** Lists the TCP sockets of the local services. Returns undefined if the scan fails. */
   listSockets: () => Promise<LocalSockets | undefined>
   now: () => number
 }
@@ -66,7 +66,7 @@ export class Diagnosis {
   readonly #rate: TokenBucket
   #sockets: { atMs: number; list: Promise<LocalSockets | undefined> } | undefined
 
-  /** Starts answering the other members' requests. */
+  /** Registers the handler for requests from peers. */
   constructor(options: DiagnosisOptions) {
     this.#options = options
     this.#rate = new TokenBucket(REQUESTS_PER_SECOND, REQUESTS_BURST, options.now())
@@ -77,8 +77,8 @@ export class Diagnosis {
   }
 
   /**
-   * Never rejects.
-   * @param counts of the failed flows; in node-IP mode they include refusals
+   * Returns the stage at which the handshakes fail. Never rejects.
+   * @param counts handshake counts of the failed flows; in node-IP mode they include refusals
    * @param flow one of the failed flows
    */
   async stageOf(id: string, counts: Counts, flow: FlowTuple | undefined): Promise<EjectionStage> {
@@ -90,7 +90,7 @@ export class Diagnosis {
       const [index = 0] = await membership.ask(id, TOPIC_HANDSHAKE, encodeRequest(flow), TIMEOUT_MS)
       return STAGES[index] ?? 'unknown'
     } catch {
-      // The node is unreachable, or its version does not know the topic.
+      // The node is unreachable, or its version does not support this request.
       return 'unknown'
     }
   }
@@ -101,7 +101,7 @@ export class Diagnosis {
     if (entry === undefined) return 'not-delivered'
     if (flow.protocol === 17) return 'no-reply'
     let sockets = await this.#listSockets()
-    // A list that is older than the flow cannot have its socket.
+    // A socket scan from before the flow started cannot contain its socket.
     if (sockets !== undefined && sockets.takenMs < entry.createdMs) {
       await sleep(SOCKET_LIST_MS)
       sockets = await this.#listSockets()

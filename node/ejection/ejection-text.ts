@@ -1,4 +1,4 @@
-/** Messages about ejections, for warnings and events. Pure. */
+/** Formats the warning and event texts for ejections. Does no I/O. */
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
 
 type Subject = Pick<EjectionJson, 'node' | 'service' | 'family'>

@@ -20,7 +20,7 @@ export interface Ejection extends Omit<EjectionJson, 'forMs'> {
   readonly sinceMs: number
 }
 
-/** An immutable value; the same object as long as nothing changes. */
+/** Immutable ejection state. The object is reused until something changes, so it can be compared by identity. */
 export interface EjectionState {
   readonly restrictions: Restrictions
   readonly ejected: readonly Ejection[]
@@ -37,7 +37,7 @@ interface Pool {
   readonly isIpv6: boolean
   readonly detector: OutlierDetector
   readonly ejected: Map<string, { ejection: Ejection; isAnnounced: boolean }>
-  /** Flows for the diagnosis, by node id. */
+  /** Sample flows for diagnosing failures, by node id. */
   readonly samples: Map<string, Record<'started' | 'retransmitted', FlowTuple | undefined>>
   readonly retransmitted: FlowTuple[]
 }
@@ -61,7 +61,10 @@ export class Ejector {
     return this.#state
   }
 
-  /** Records the datapath's counts. @returns whether `judge` should follow at once, to keep a trial small */
+  /**
+   * Records the datapath's handshake counts.
+   * @returns whether to call `judge` immediately, so that a node on trial gets only a few flows
+   */
   observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
     const picture = this.#picture
     if (picture === undefined) return false
@@ -85,7 +88,7 @@ export class Ejector {
     this.#poolOf(picture, 'udp', port, isIpv6)?.detector.observe(picture.self.id, counts, nowMs)
   }
 
-  /** Runs the detectors. @returns whether `state` differs from the one in the picture */
+  /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
   judge(picture: ClusterPicture): boolean {
     this.#picture = picture
     for (const [key, pool] of this.#pools) {
@@ -141,7 +144,7 @@ export class Ejector {
     void this.#diagnose(pool, id, change.counts)
   }
 
-  /** The event waits for the stage; the ejection itself does not. */
+  /** Emits the `ejected` event once the failure stage is known. The ejection itself is already in effect. */
   async #diagnose(pool: Pool, id: string, counts: Counts): Promise<void> {
     const entry = pool.ejected.get(id)!
     const stage: EjectionStage = await this.#diagnosis.stageOf(id, counts, sampleOf(pool, id, counts))
@@ -165,7 +168,7 @@ export class Ejector {
   }
 }
 
-/** Returns the living members; undefined if the service is not configured. */
+/** Returns the live nodes, or undefined if the service is not configured. */
 function candidatesOf(
   { config, services, policyViews, known, nowMs }: ClusterPicture,
   { protocol, port, isIpv6 }: Pick<Pool, 'protocol' | 'port' | 'isIpv6'>,
@@ -182,7 +185,7 @@ function candidatesOf(
   })
 }
 
-/** Drops a report's retransmissions if they end with a flow that has been counted before. */
+/** Ignores a report's retransmissions if its last retransmitted flow was already counted. */
 function withoutRepeats({ retransmitted }: Pool, row: HandshakeCounts): Counts {
   const flow = row.lastRetransmitted
   if (flow === undefined || row.retransmitted === 0) return row
@@ -197,8 +200,8 @@ function keepSample({ samples }: Pool, id: string, { lastStarted, lastRetransmit
 }
 
 /**
- * Picks the flow for a diagnosis. The latest flow is best, because a half-open socket may last only a second. During a SYN
- * flood it is probably forged, while a retransmitted one is real.
+ * Picks the flow to diagnose. The latest flow is best, because a half-open socket may last only a second. During a SYN
+ * flood the latest flow is probably spoofed, so a flow with a retransmitted SYN is used instead.
  */
 function sampleOf({ samples }: Pool, id: string, { started, retransmitted }: Counts): FlowTuple | undefined {
   const sample = samples.get(id)

@@ -1,26 +1,30 @@
 /**
- * Compares the handshakes of one backend node with those of the others (docs/design/ejection.md). Pure.
+ * Compares the handshake results of one backend node with those of the other nodes (docs/design/ejection.md). Does no
+ * I/O.
  *
- * There are two kinds of failure. A *confirmed* failure is a retransmitted SYN or a refusal: a real client was waiting. A
- * *silent* failure is a flow that merely did not complete, which is also true of every forged SYN.
+ * There are two kinds of failure. A *confirmed* failure is a retransmitted SYN or a refusal, which shows that a real
+ * client was waiting. A *silent* failure is a handshake that did not complete, which is also true of every spoofed SYN.
  */
 import { addCounts, NO_COUNTS, type Counts, type HandshakeHistory } from './handshake-history.ts'
 
 /** Time allowed for a handshake before it counts as failed. */
 export const ROUND_TRIP_MS = 300
-/** Earliest report of a SYN's retransmission: the initial RTO of 1 s (RFC 6298), less one reporting interval. */
+/**
+ * Earliest time at which a SYN retransmission is reported: the initial RTO of 1 s (RFC 6298) minus one reporting
+ * interval.
+ */
 export const RETRANSMIT_MS = 900
-/** Latest report of the first retransmission: older clients wait for 3 s. */
+/** Latest time at which the first SYN retransmission is reported. Older clients wait 3 s. */
 const RETRANSMIT_MAX_MS = 3_500
-/** Fewest flows from which a completion rate is computed. */
+/** Minimum number of flows needed to compute a completion rate. */
 export const SAMPLE_MIN = 10
-/** Fewest confirmed failures for an ejection. */
+/** Minimum number of confirmed failures for an ejection. */
 export const CONFIRMED_MIN = 4
-/** Shortest period over which flows with retransmitted SYNs must have failed. */
+/** Minimum duration of a failure streak with retransmitted SYNs before an ejection. */
 const DROP_SPAN_MS = 600
-/** The same for refusals and silent failures. It is longer, because a server restart causes both. */
+/** Minimum duration of a streak of refusals or silent failures. It is longer, because a server restart causes both. */
 const REFUSAL_SPAN_MS = 2_500
-/** The fraction that counts as most flows. */
+/** Completion rate at or above which "most flows complete". */
 const MOST = 0.75
 /** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
 const SIGNIFICANCE = 9
@@ -28,7 +32,7 @@ const SIGNIFICANCE = 9
 const PARTIAL_PERIODS = 3
 export const PARTIAL_PERIOD_MS = 2_000
 
-/** The flows of a backend node since it last completed one. */
+/** A backend node's failed flows since its last completed handshake. */
 export interface FailureStreak {
   /** Start of the first flow. */
   readonly sinceMs: number
@@ -39,7 +43,7 @@ export interface FailureStreak {
   readonly silent: number
 }
 
-/** Summed counts of the backend nodes that another one is compared with. */
+/** Summed handshake counts of the other backend nodes, used as the baseline for comparison. */
 export interface Reference extends Counts {
   readonly backends: number
 }
@@ -60,8 +64,8 @@ export function failureStreak(history: HandshakeHistory, afterMs: number, nowMs:
 }
 
 /**
- * Number of flows that may have retransmitted their SYN, by the timing. Every retransmission is counted, so on a quiet site
- * those of one client would otherwise confirm the failures of earlier port scans.
+ * Counts the flows whose start time is consistent with a later SYN retransmission. Without this limit, one client's
+ * retransmissions on a quiet site would turn earlier port scans into confirmed failures.
  */
 function startedBeforeRetransmission(history: HandshakeHistory, fromMs: number, toMs: number): number {
   let flows = 0
@@ -76,13 +80,15 @@ export function confirmedFailures({ started, retransmitted, refused }: Counts): 
   return Math.min(started, Math.max(retransmitted, refused))
 }
 
-/** Sums the histories that have completed a handshake in the period. The others may be broken too. */
+/**
+ * Sums the counts of the nodes that completed a handshake in the period. Nodes that completed none may be broken too.
+ */
 export function referenceOf(others: readonly HandshakeHistory[], fromMs: number, toMs: number): Reference {
   const working = others.map((history) => history.sum(fromMs, toMs)).filter(({ completed }) => completed > 0)
   return { ...working.reduce((sum, counts) => addCounts(sum, counts), NO_COUNTS), backends: working.length }
 }
 
-/** Whether so many flows complete that a silent failure means something. This is false during a SYN flood. */
+/** Whether most handshakes complete, so that silent failures are meaningful. False during a SYN flood. */
 export function completesMost({ started, completed }: Counts): boolean {
   return completed > 0 && completed >= MOST * started
 }
@@ -107,7 +113,7 @@ export function isOutlier(
     const { completed } = referenceOf(others, sinceMs, untilMs)
     return completed >= othersFailed && significance(failed, 0, othersFailed, completed) >= SIGNIFICANCE
   }
-  // During a flood the last flow is probably forged, so the period ends with the last flow known to be real.
+  // During a flood the last flow is probably spoofed, so the period ends with the last flow known to be real.
   const lastDropMs = isCalm ? lastStartMs : history.last('retransmitted', dueMs) - RETRANSMIT_MS
   if (isConfirmed(dropped, lastDropMs, DROP_SPAN_MS)) return true
   if (isConfirmed(refused, history.last('refused', nowMs), REFUSAL_SPAN_MS)) return true
@@ -115,7 +121,7 @@ export function isOutlier(
   return (
     isCalm &&
     lastStartMs - sinceMs >= REFUSAL_SPAN_MS &&
-    // With its share of the real clients, a working node would have completed this many, whatever else it received.
+    // A working node would have completed at least its share of the real clients, regardless of spoofed SYNs.
     Math.min(silent, completed / backends) >= SAMPLE_MIN &&
     significance(silent, 0, Math.max(0, started - completed), completed) >= SIGNIFICANCE
   )
@@ -124,12 +130,14 @@ export function isOutlier(
 /** Whether a backend node has failed at least half of its real clients in the period that ends at `toMs`. */
 export function failsHalf(history: HandshakeHistory, toMs: number): boolean {
   const counts = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
-  // Retransmissions may belong to earlier flows, so some of this period's flows must be missing too.
+  // Retransmissions may belong to earlier flows, so also require incomplete handshakes in this period.
   if (completesMost(counts)) return false
   return confirmedFailures(counts) >= Math.max(CONFIRMED_MIN, counts.completed)
 }
 
-/** Whether a backend node has steadily failed at least half of its real clients while the others failed few. */
+/**
+ * Whether a backend node has consistently failed at least half of its real clients while the other nodes failed few.
+ */
 export function isPartialOutlier(
   history: HandshakeHistory,
   others: () => readonly HandshakeHistory[],
@@ -149,7 +157,10 @@ export function isPartialOutlier(
   return true
 }
 
-/** Log-likelihood ratio (half the G statistic) of a 2×2 table, against the hypothesis that both rows have one failure rate. */
+/**
+ * Log-likelihood ratio (half the G statistic) of a 2×2 table, against the hypothesis that both rows have the same
+ * failure rate.
+ */
 function significance(failed: number, completed: number, othersFailed: number, othersCompleted: number): number {
   const entropy = (a: number, b: number): number => xLogX(a + b) - xLogX(a) - xLogX(b)
   const pooled = entropy(failed + othersFailed, completed + othersCompleted)

@@ -1,4 +1,4 @@
-/** Handshake counts of one backend node over the recent past, summed over any period. Pure. */
+/** Stores the recent handshake counts of one backend node and sums them over any period. Does no I/O. */
 
 /** The fields are those of `HandshakeCounts` in datapath/engine.ts. */
 export interface Counts {
@@ -11,9 +11,9 @@ export interface Counts {
 
 export const NO_COUNTS: Counts = { started: 0, completed: 0, retransmitted: 0, replied: 0, refused: 0 }
 
-/** How long counts are kept at least: long enough to collect a significant sample at one connection a second. */
+/** Minimum retention time: long enough for a significant sample at one connection per second. */
 export const HISTORY_MS = 30_000
-/** So many reports are kept however old they are, so that a sample also builds up at lower rates. */
+/** Minimum number of entries kept regardless of age, so that a sample also builds up at lower connection rates. */
 const ENTRIES_MIN = 200
 /** Reports that arrive within this time share one entry, so the number of workers does not affect memory. */
 const MERGE_MS = 50
@@ -64,13 +64,13 @@ export class HandshakeHistory {
     return addCounts(this.#totalBefore(to), this.#totalBefore(from), -1)
   }
 
-  /** Time of the first report after `afterMs` that counts a `field`; Infinity if there is none. */
+  /** Returns the time of the first report after `afterMs` in which `field` is nonzero, or Infinity. */
   first(field: keyof Counts, afterMs: number): number {
     const before = this.#totalBefore(this.#search(({ atMs }) => atMs > afterMs))[field]
     return this.#entries[this.#search(({ total }) => total[field] > before)]?.atMs ?? Infinity
   }
 
-  /** Time of the last report up to `toMs` that counts a `field`; -Infinity if there is none. */
+  /** Returns the time of the last report up to `toMs` in which `field` is nonzero, or -Infinity. */
   last(field: keyof Counts, toMs: number): number {
     const reached = this.#totalBefore(this.#search(({ atMs }) => atMs > toMs))[field]
     if (reached === this.#base[field]) return -Infinity

@@ -1,12 +1,13 @@
 /**
- * Decides which backend nodes are ejected for one service and address family (docs/design/ejection.md). Pure.
+ * Outlier detection: decides which backend nodes to eject for one service and address family (docs/design/ejection.md).
+ * Does no I/O.
  *
  *     serving ──flows fail──▶ suspect ──the others complete theirs──▶ ejected
  *        ▲                       │ a flow completes, or the others fail too   │ a trial succeeds
  *        └───────────────────────┴────────────────────────────────────────────┘
  *
- * Suspect and ejected nodes alternate between a backoff without new flows and a trial with a few. The suspect state is not
- * reported. It moves new flows to the other nodes, so that there is something to compare with.
+ * Suspect and ejected nodes alternate between a backoff without new flows and a trial with a few flows. The suspect
+ * state is internal. It diverts new flows to the other nodes, whose results then serve as a baseline.
  */
 import {
   completesMost,
@@ -25,37 +26,48 @@ import {
 } from './evidence.ts'
 import { addCounts, HandshakeHistory, HISTORY_MS, NO_COUNTS, type Counts } from './handshake-history.ts'
 
-/** Failures in a row that make a node suspect. */
+/** Number of consecutive failures (confirmed or silent) that make a node suspect. */
 const SUSPECT_CONFIRMED = 2
 const SUSPECT_SILENT = 5
-/** Without confirmed failures, this node suspects itself only after `SAMPLE_MIN` flows within this time. */
+/** Without confirmed failures, this node becomes suspect only if it got `SAMPLE_MIN` flows within this time. */
 const SCAN_MS = 10_000
-/** First and longest backoff of each state; the time doubles after each failed trial. */
+/** Initial and maximum backoff of each state. The backoff doubles after each failed trial. */
 const SUSPECT_BACKOFF_MS = [300, 2_000] as const
-/** A peer's backoff also lasts until so many flows have gone elsewhere: enough for an ejection after two failed trials. */
+/**
+ * A suspect peer's backoff also lasts until this many flows were diverted, which is enough for an ejection after two
+ * failed trials.
+ */
 const SUSPECT_BACKOFF_FLOWS = 7
-/** The first one outlasts the second retransmission of the SYNs that revealed the fault, so that they are moved. */
+/**
+ * The initial backoff outlasts the second retransmission of the failed SYNs, so that those flows move to another node.
+ */
 const EJECTED_BACKOFF_MS = [3_000, 16_000] as const
-/** First and longest time for which a node cannot become suspect again after the others failed too. */
+/** Initial and maximum time during which a node cannot become suspect again, after the other nodes failed too. */
 const IMMUNITY_MS = [4_000, 64_000] as const
-/** A trial stops taking flows after this many real ones, or this long after its first flow. */
+/** A trial stops taking flows after this many real flows, or this long after its first flow. */
 const TRIAL_FLOWS = 3
 const TRIAL_OPEN_MS = 500
 /** Time for a trial's flows to complete or to be retransmitted. */
 const TRIAL_WAIT_MS = RETRANSMIT_MS + 2 * ROUND_TRIP_MS
-/** Above this rate of real connections a trial gets less than the node's normal share, but at least the smallest share. */
+/**
+ * Above this rate of real connections, a node on trial gets a reduced share of new flows, but at least
+ * `TRIAL_SHARE_MIN`.
+ */
 const TRIAL_PER_SECOND = 50
 const TRIAL_SHARE_MIN = 0.05
 /** An ejection ends this long after its last observed failure, if trials get no flows. */
 const EJECTION_EXPIRY_MS = 25_000
 /** A node that is ejected again within this time keeps its backoff. */
 const RELAPSE_MS = 60_000
-/** How long an ejection waits for a sign of life from the node. A dead node is left to the failure detector. */
+/** How long an ejection waits for proof that the node is still running. The failure detector handles dead nodes. */
 const LIVENESS_WAIT_MS = 5_000
-/** Oldest evidence against a peer. Against this node it is `HISTORY_MS`, so that rare failures do not move a quiet site's clients. */
+/**
+ * Maximum age of failures that count against a peer. For this node the limit is `HISTORY_MS`, so that rare failures on
+ * a quiet site do not cause redirects.
+ */
 const PEER_EVIDENCE_MS = 3_600_000
 
-/** A cluster member that could serve the service. */
+/** A node that could act as backend for the service. */
 export interface Candidate {
   readonly id: string
   /** Changes when the node restarts or rejoins. */
@@ -67,16 +79,16 @@ export interface Candidate {
   readonly heardMs: number
 }
 
-/** How new flows are kept away from a backend node. */
+/** A limit on the new flows that a backend node receives. */
 export interface Restriction {
   /** Fraction of its normal share of new flows: 0, or up to 1 during a trial. */
   readonly share: number
-  /** Whether the datapath moves the node's unanswered flows elsewhere. */
+  /** Whether the datapath moves the node's unanswered flows to another node. */
   readonly isRefusing: boolean
 }
 
 export type Change =
-  /** `counts` are those of the failed flows. */
+  /** `counts` are the handshake counts of the failed flows. */
   | { type: 'ejected' | 'trial-failed'; id: string; counts: Counts }
   | { type: 'restored'; id: string; reason: 'recovered' | 'expired' | 'restarted' | 'removed' }
 
@@ -89,7 +101,7 @@ interface Exclusion {
   readonly state: 'suspect' | 'ejected'
   readonly sinceMs: number
   phase: Phase
-  /** Number of the current backoff, from 0. */
+  /** Number of the current backoff, starting at 0. */
   attempt: number
   failedMs: number
 }
@@ -98,7 +110,10 @@ interface Backend {
   candidate: Candidate
   readonly history: HandshakeHistory
   exclusion: Exclusion | undefined
-  /** Set when the others failed too; a completed handshake ends it. Confirmed failures override one that silence caused. */
+  /**
+   * Protects the node from suspicion after the other nodes failed too, until it completes a handshake. Immunity from
+   * silent failures does not cover confirmed failures.
+   */
   immunity: { sinceMs: number; attempt: number; coversConfirmed: boolean } | undefined
   lastEjection: { endedMs: number; attempt: number } | undefined
 }
@@ -106,15 +121,15 @@ interface Backend {
 export class OutlierDetector {
   readonly #isUdp: boolean
   readonly #backends = new Map<string, Backend>()
-  /** All histories are complete after this time. Earlier failures could be compared with nothing. */
+  /** All histories are complete after this time. Earlier failures have no baseline to compare with. */
   #comparableAfterMs = -Infinity
 
-  /** @param protocol with UDP, this node's own flows are samples that serve only as a reference */
+  /** @param protocol for UDP, this node's local flows are only sampled and serve only as a baseline */
   constructor(protocol: 'tcp' | 'udp') {
     this.#isUdp = protocol === 'udp'
   }
 
-  /** Records a report. Reports about nodes that `setCandidates` has not named are ignored. */
+  /** Records handshake counts. Ignores nodes that were not passed to `setCandidates`. */
   observe(id: string, counts: Counts, nowMs: number): void {
     const backend = this.#backends.get(id)
     if (backend === undefined) return
@@ -125,12 +140,12 @@ export class OutlierDetector {
     }
   }
 
-  /** Whether a node is taking trial flows, so that `judge` should follow each of its reports at once. */
+  /** Whether a node is taking trial flows. If so, call `judge` immediately after each of its reports. */
   isOnTrial(id: string): boolean {
     return this.#backends.get(id)?.exclusion?.phase.name === 'trial'
   }
 
-  /** Sets the living members. Everything is forgotten about a node that has restarted or is no longer listed. */
+  /** Sets the live nodes. Discards all state about a node that has restarted or is no longer listed. */
   setCandidates(candidates: readonly Candidate[]): Change[] {
     const changes: Change[] = []
     const lives = new Map(candidates.map(({ id, life }) => [id, life]))
@@ -156,7 +171,7 @@ export class OutlierDetector {
 
   /** Advances all states. Call it about ten times a second. */
   judge(nowMs: number): Change[] {
-    // This node comes last, so it is the one that keeps serving when all fail.
+    // Evaluate this node last, so that it keeps serving if all nodes fail.
     const backends = [...this.#backends.values()].toSorted((a, b) => +a.candidate.isSelf - +b.candidate.isSelf)
     const changes = backends.flatMap((backend) =>
       backend.exclusion?.state === 'ejected'
@@ -176,7 +191,8 @@ export class OutlierDetector {
     for (const [id, { candidate, exclusion }] of this.#backends) {
       if (exclusion === undefined || (candidate.isSelf && !isAnyLeft)) continue
       const { state, phase } = exclusion
-      // Refusing moves every UDP flow, including the trial's answered ones.
+      // `isRefusing` moves all UDP flows, including trial flows that got a reply, so it stays off while a UDP trial is
+      // pending.
       const isRefusing = state === 'ejected' && (phase.name === 'backoff' || (phase.name === 'waiting' && !this.#isUdp))
       const share = phase.name === 'trial' ? phase.share : 0
       if (share < 1) restrictions.set(id, { share, isRefusing })
@@ -243,7 +259,7 @@ export class OutlierDetector {
       const attempt = (backend.immunity?.attempt ?? -1) + 1
       backend.immunity = { sinceMs: nowMs, attempt, coversConfirmed: isConfirmed }
     } else if (this.#advanceTrial(backend, exclusion, nowMs)) {
-      // A partial failure is judged by rates, which takes a steady sample.
+      // Do not increase the backoff for a partial failure: comparing failure rates needs a steady sample.
       exclusion.attempt = isUnbroken ? exclusion.attempt + 1 : 0
       exclusion.phase = backoff(SUSPECT_BACKOFF_MS, exclusion.attempt, nowMs)
     }
@@ -266,7 +282,7 @@ export class OutlierDetector {
     exclusion.phase = backoff(EJECTED_BACKOFF_MS, ++exclusion.attempt, nowMs)
     const isSilent = counts.started > counts.replied
     const isFlooded = isFlood(referenceOf(this.#others(backend), phase.sinceMs, nowMs))
-    // A trial that may have had only forged SYNs proves nothing.
+    // A trial that may have received only spoofed SYNs is inconclusive.
     if (failed === 0 && (!isSilent || isFlooded)) return []
     exclusion.failedMs = nowMs
     return [{ type: 'trial-failed', id, counts }]
@@ -329,7 +345,7 @@ function backoff(range: readonly [number, number], attempt: number, nowMs: numbe
   return { name: 'backoff', sinceMs: nowMs, untilMs: nowMs + doubled(range, attempt) }
 }
 
-/** Failures that are worth a comparison. */
+/** Failures that are frequent enough to justify a comparison with the other nodes. */
 interface Symptom {
   readonly sinceMs: number
   readonly isConfirmed: boolean
@@ -371,7 +387,7 @@ function maySuspect(
   return !isImmune && !isFlood(reference)
 }
 
-/** Whether the flows that were moved away from a suspect fail in the same way elsewhere. */
+/** Whether the flows diverted from a suspect node fail in the same way on the other nodes. */
 function haveFailedToo(
   others: readonly HandshakeHistory[],
   isConfirmed: boolean,

@@ -1,9 +1,12 @@
-/** Applies ejections to the policy's views. A service with restricted nodes gets a routing table of its own. Pure. */
+/**
+ * Applies ejections to the load balancing policy's view of the cluster. A service with restricted nodes gets its own
+ * routing table. Does no I/O.
+ */
 import type { PolicyView } from '../../policy/types.ts'
 import type { ServiceGroup, ServiceGroups } from '../health/service-groups.ts'
 import type { Restriction } from './outlier-detector.ts'
 
-/** Restrictions by `poolKey`, then by node id. Services without any are absent. */
+/** Restrictions by `poolKey`, then by node id. Services without restrictions are absent. */
 export type Restrictions = ReadonlyMap<string, ReadonlyMap<string, Restriction>>
 
 /** The groups of services that share a routing table, with the policy's view for each group. */

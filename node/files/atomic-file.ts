@@ -1,22 +1,22 @@
-/** Files written whole or not at all (datapath/linux/atomic-file.ts), with a message for the operator if it fails. */
+/** Wraps the atomic file writes of datapath/linux/atomic-file.ts with operator-facing error messages. */
 import { replaceAtomically, writeAtomically, type AtomicWriteOptions } from '../../datapath/linux/atomic-file.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 
 export { removeHalfWritten } from '../../datapath/linux/atomic-file.ts'
 
-/** @throws NodeError E_FILE_UNWRITABLE or E_FILE_EXISTS; then the target is as it was and nothing is left beside it */
+/** @throws NodeError E_FILE_UNWRITABLE or E_FILE_EXISTS; the target is then unchanged and no temporary file remains */
 export function writeFileAtomic(path: string, data: string | Uint8Array, options: AtomicWriteOptions): void {
   try {
     writeAtomically(path, data, options)
   } catch (error) {
-    if (errnoOf(error) === 'EEXIST') throw new NodeError('E_FILE_EXISTS', `${path} is there already`, { cause: error })
+    if (errnoOf(error) === 'EEXIST') throw new NodeError('E_FILE_EXISTS', `${path} already exists`, { cause: error })
     throw unwritable(path, error)
   }
 }
 
 /**
- * Writes a file without blocking the caller's thread. Replaces what is there.
- * @throws NodeError E_FILE_UNWRITABLE; then the target is as it was and nothing is left beside it
+ * Atomically creates or replaces a file without blocking the calling thread.
+ * @throws NodeError E_FILE_UNWRITABLE; the target is then unchanged and no temporary file remains
  */
 export async function replaceFileAtomic(path: string, data: string, mode: number): Promise<void> {
   try {

@@ -1,14 +1,14 @@
 /**
- * `mkdir -p` with a message for the operator. Node's own recursive mkdir never returns where the kernel answers ENOENT
- * for a directory whose parent is there, as /proc does; this one goes up the path once and no further.
+ * `mkdir -p` with an operator-facing error message. The recursive mkdir of Node.js loops forever if the kernel returns
+ * ENOENT although the parent exists, as in /proc. This version walks up the path only once.
  */
 import { mkdirSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { NodeError, errnoOf } from '../errors.ts'
 
 /**
- * Makes a directory and those above it that are missing, all with the same mode (less the umask).
- * @throws NodeError E_FILE_UNWRITABLE that names the directory that cannot be made
+ * Creates a directory and any missing parents, all with the same mode (subject to the umask).
+ * @throws NodeError E_FILE_UNWRITABLE with the directory that could not be created
  */
 export function makeDirectory(path: string, mode: number): void {
   if (statSync(path, { throwIfNoEntry: false })?.isDirectory() === true) return
@@ -18,7 +18,7 @@ export function makeDirectory(path: string, mode: number): void {
     mkdirSync(path, { mode })
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
-    // Somebody else has made it in between, which was wanted.
+    // Another process created the directory in the meantime.
     if (errno === 'EEXIST' && statSync(path).isDirectory()) return
     throw new NodeError('E_FILE_UNWRITABLE', `cannot create ${path} (${errno})`, { cause: error })
   }

@@ -1,7 +1,7 @@
 /**
- * Finds who else has a hand in the files by which a daemon lives. A host serves whatever its files look like, and what
- * the operator names counts whoever owns it. But where others than root and the daemon's user can change something, or
- * may have done so, that is said with the command that mends it: in `dpr status`, in the log and by `dpr doctor`.
+ * Checks the ownership and permissions of the daemon's files. Unsafe permissions never stop the node from serving, and
+ * files that the operator configured are used regardless of their owner. If a user other than root or the daemon's user
+ * can modify a file, or may have done so, `dpr status`, the log and `dpr doctor` report it with a command to fix it.
  */
 import { lstatSync, readdirSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
@@ -9,7 +9,7 @@ import { nameBefore, setAside, trustedUsers } from '../../datapath/linux/stored-
 import type { Config } from '../config/keys.ts'
 import { someOf } from '../warnings.ts'
 
-/** Files that a daemon stores in its state directory, and in its runtime directory. */
+/** Files that the daemon stores in its state and runtime directories. */
 const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']
 const KNOWLEDGE = ['incarnation.json', 'members.json', 'reached-at.json', 'settings.json']
 const RUNTIME = [
@@ -22,36 +22,39 @@ const RUNTIME = [
   'served.json',
 ]
 
-/** Largest number of links that are followed on the way to one file, as by the kernel (path_resolution(7)). */
+/** Maximum number of symlinks followed while resolving a path, as in the kernel (path_resolution(7)). */
 const LINKS_MAX = 40
 
 const STORED: ReadonlySet<string> = new Set([...SECRETS, ...KNOWLEDGE, ...RUNTIME])
 
 type Directories = Pick<Config, 'stateDirectory' | 'runtimeDirectory'>
 
-/** A fault, as a clause, and the command that mends it. */
+/** An ownership or permission problem, and the command that fixes it. */
 export interface OwnerFinding {
   found: string
   remedy: string
 }
 
-/** Users who may own the files of a daemon that another user runs, perhaps: what it has made itself tells who that is. */
+/**
+ * Returns the trusted file owners. The daemon may run as another user, who is inferred from the files that the daemon
+ * created.
+ */
 export function ownersOf({ stateDirectory, runtimeDirectory }: Directories): readonly number[] {
   const made = [join(runtimeDirectory, 'control.sock'), join(stateDirectory, 'identity.key')]
   const [user] = made.flatMap((path) => statsOf(path, lstatSync)?.uid ?? [])
   return user === undefined ? trustedUsers() : [...trustedUsers(), user]
 }
 
-/** Way in which others than the owners can change a file or directory; undefined: there is none, or it is not there. */
+/**
+ * Reports if users other than `owners` can modify a file or directory. Returns undefined if they cannot, or if the path
+ * does not exist.
+ */
 export function othersCanWrite(path: string, owners: readonly number[] = trustedUsers()): OwnerFinding | undefined {
   const stats = statsOf(path)
   return stats && writableBy(path, stats, owners)
 }
 
-/**
- * Judges owner and mode of a file. The bits of the group are also the most that an access control list lets anybody
- * else do (acl(5)).
- */
+/** Checks the owner and mode of a file. This covers ACLs too, because the group bits are the ACL mask (acl(5)). */
 function writableBy(path: string, stats: Stats, owners: readonly number[]): OwnerFinding | undefined {
   const bits = (stats.mode & 0o7777).toString(8).padStart(4, '0')
   const parts = [
@@ -64,8 +67,8 @@ function writableBy(path: string, stats: Stats, owners: readonly number[]): Owne
 }
 
 /**
- * Finds where others than the owners can put something else in the place of what lies at these paths, or of a directory
- * above it: a sentence for each directory where they can.
+ * Finds parent directories that let users other than `owners` replace one of the paths. Returns one finding per
+ * directory.
  */
 export function judgeWays(paths: readonly string[], owners: readonly number[]): readonly OwnerFinding[] {
   const ways = new Map<string, OwnerFinding & { to: string[] }>()
@@ -79,20 +82,23 @@ export function judgeWays(paths: readonly string[], owners: readonly number[]): 
     }
   }
   return [...ways.values()].map(({ found, remedy, to }) => ({
-    found: `${found}: others can put something else in the place of ${someOf(to)}`,
+    found: `${found}: other users can replace ${someOf(to)}`,
     remedy,
   }))
 }
 
-/** A name that the kernel looks up in a directory. */
+/** One component lookup during path resolution. */
 interface Step {
   directory: string
   path: string
-  /** Facts about what is there, be it a link. */
+  /** lstat result of the component; symlinks are not followed. */
   stats: Stats
 }
 
-/** Steps to a path, as far as it leads, through links too; neither links nor `..` are in the directories. */
+/**
+ * Resolves a path one component at a time, following symlinks, until a component is missing. Each `directory` is
+ * canonical.
+ */
 function* stepsTo(path: string): Generator<Step, void> {
   const names = path.split('/')
   let directory = '/'
@@ -121,14 +127,18 @@ function replaceableBy({ directory, path, stats }: Step, owners: readonly number
   const finding = above && writableBy(directory, above, owners)
   const isSticky = above !== undefined && (above.mode & 0o1000) !== 0 && owners.includes(above.uid)
   if (finding === undefined || !isSticky) return finding
-  // In a directory like /tmp everybody may replace what is his own. Who owns a directory or file is told where that is looked at.
+  // In a sticky directory such as /tmp, users can replace only their own entries. Owners of files and directories are
+  // checked elsewhere, so only symlinks matter here.
   if (!stats.isSymbolicLink() || owners.includes(stats.uid)) return undefined
-  return { found: `${path} is a link of user ${stats.uid}`, remedy: `make it anew: rm ${path}, then ln -s` }
+  return {
+    found: `${path} is a symlink owned by user ${stats.uid}`,
+    remedy: `re-create the symlink: rm ${path}, then ln -s`,
+  }
 }
 
 /**
- * Sets aside what others may have put in the place of a file of ours. Secrets are left to those who read them
- * (private-file.ts). To be called by the only daemon that writes there, at its start.
+ * Quarantines (renames) state files that belong to an untrusted user. private-file.ts handles secrets when it reads
+ * them. Call this at startup, while holding the single-instance lock.
  */
 export function setForeignAside({ stateDirectory, runtimeDirectory }: Directories): void {
   const trusted = trustedUsers()
@@ -137,7 +147,7 @@ export function setForeignAside({ stateDirectory, runtimeDirectory }: Directorie
   }
 }
 
-/** Finds what others than these owners can change, or may have changed, of all that a daemon lives by. */
+/** Finds the daemon's files that users other than `owners` can modify or may have modified. */
 export function judgeOwners(
   config: Directories & Pick<Config, 'clusterKeyFile' | 'gossip'>,
   owners: readonly number[] = trustedUsers(),
@@ -149,18 +159,18 @@ export function judgeOwners(
     ...judgeKeys(config, owners),
     ...directories
       .flatMap((path) => othersCanWrite(path, owners) ?? [])
-      .map(({ found, remedy }) => ({ found: `${found}: others can replace what this node keeps there`, remedy })),
+      .map(({ found, remedy }) => ({ found: `${found}: other users can replace this node's files in it`, remedy })),
     ...stored.flatMap((path) => {
       const uid = foreignOwner(path, owners)
       if (uid === undefined) return []
-      const found = `${path} belongs to user ${uid}, who may have put it there`
-      return [{ found, remedy: `${chown(path)} if it is this node’s, else remove it` }]
+      const found = `${path} belongs to user ${uid}, who may have planted it`
+      return [{ found, remedy: `run ${chown(path)} if the file is genuine, otherwise remove it` }]
     }),
     ...directories.flatMap(judgeAside),
   ]
 }
 
-/** @param owners users who may own a cluster key without a word */
+/** Reports cluster key files that belong to an untrusted user. @param owners the trusted users */
 export function judgeKeys(
   { clusterKeyFile, gossip }: Pick<Config, 'clusterKeyFile' | 'gossip'>,
   owners: readonly number[],
@@ -172,22 +182,22 @@ export function judgeKeys(
   })
 }
 
-/** Finds what starts have set aside, until somebody has looked at it. */
+/** Reports files that were quarantined at startup, until the operator removes or restores them. */
 function judgeAside(directory: string): readonly OwnerFinding[] {
-  // Only names of our files are told: whoever plants others does not make the sentence longer.
+  // List only DPR's own file names, so that an attacker cannot inflate the message by planting other files.
   const aside = namesIn(directory).filter((name) => STORED.has(nameBefore(name) ?? ''))
   if (aside.length === 0) return []
   const [first] = aside.map((name) => join(directory, name))
   const restored = `${chown(first!)} && mv ${first} ${nameBefore(first!)}`
   return [
     {
-      found: `${directory} has ${someOf(aside)}: set aside, since others may have put it there, or it is damaged`,
-      remedy: `rm -r ${directory}/*.untrusted-*; or, to use one again, stop the daemon and ${restored}`,
+      found: `${directory} contains ${someOf(aside)}: quarantined as damaged or possibly planted by another user`,
+      remedy: `rm -r ${directory}/*.untrusted-*; or, to restore a file, stop the daemon and run ${restored}`,
     },
   ]
 }
 
-/** Names in a directory; none where there is no such directory. */
+/** Lists a directory in sorted order. Returns an empty list if it cannot be read. */
 export function namesIn(directory: string): readonly string[] {
   try {
     return readdirSync(directory).toSorted()
@@ -200,13 +210,13 @@ function pathsOf(directory: string, names: readonly string[]): readonly string[]
   return names.map((name) => join(directory, name))
 }
 
-/** Owner of an entry, not of what a link there leads to; undefined if it is one of these owners. */
+/** Returns the owner of a directory entry, without following symlinks, if the owner is not in `owners`. */
 function foreignOwner(path: string, owners: readonly number[]): number | undefined {
   const uid = statsOf(path, lstatSync)?.uid
   return uid === undefined || owners.includes(uid) ? undefined : uid
 }
 
-/** Facts about a file; undefined: it is not there, or not for this user to see. */
+/** Calls stat. Returns undefined if the file is missing or inaccessible. */
 function statsOf(path: string, look: typeof statSync = statSync): Stats | undefined {
   try {
     return look(path)

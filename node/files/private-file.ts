@@ -1,4 +1,4 @@
-/** Secrets of this node on the disk: files that nobody but their owner may read, and that are never replaced silently. */
+/** Reads this node's secret files. They must be accessible only to their owner, and are never replaced silently. */
 import { closeSync, fstatSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { isOpenToOthers, openStored, setAside, trustedUsers, UntrustedFile } from '../../datapath/linux/stored-file.ts'
@@ -8,22 +8,22 @@ import { NodeError, errnoOf } from '../errors.ts'
 export interface PrivateFile {
   /** Path in the state directory. */
   path: string
-  /** Code of the error, whatever is wrong with the file. */
+  /** Error code to use for any problem with the file. */
   code: ErrorCode
   bytesMax: number
-  /** Harm that others could do who have read the file: a clause. */
+  /** What another user could do after reading the file. Inserted into the error message. */
   harm: string
-  /** Consequence of removing the file: a clause. */
+  /** The consequence of removing the file. Inserted into the error message. */
   afterRemoval: string
-  /** Whether the operator has named this very secret, so that it does not matter who owns the file. */
+  /** Whether the configuration explicitly lists this secret. If so, the file's owner is not checked. */
   isNamed?: (content: Uint8Array) => boolean
 }
 
 /**
- * Reads a secret. One that others may have put there is set aside, and counts as none: it must not keep a host from
- * serving.
- * @returns undefined if there is none
- * @throws NodeError with the code given, if it is there but unusable
+ * Reads a secret file. A file that another user may have planted is quarantined and treated as missing, so that it
+ * cannot stop the node from serving.
+ * @returns undefined if the file is missing
+ * @throws NodeError with the given code if the file exists but is unusable
  */
 export function readPrivateFile(file: PrivateFile): Uint8Array | undefined {
   const { path, code } = file
@@ -48,15 +48,15 @@ function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile
     if (!trustedUsers().includes(uid) && (content === undefined || isNamed?.(content) !== true)) {
       throw new UntrustedFile(`it belongs to user ${uid}`)
     }
-    if (!stats.isFile()) throw new NodeError(code, `${path} is no file`)
+    if (!stats.isFile()) throw new NodeError(code, `${path} is not a regular file`)
     if ((mode & 0o077) !== 0) {
       const bits = (mode & 0o777).toString(8).padStart(4, '0')
       throw new NodeError(code, `${path} has mode ${bits}: ${harm}`, {
-        remedy: `chmod 600 ${path}, or remove it if strangers may have read it: ${afterRemoval}`,
+        remedy: `chmod 600 ${path}, or remove the file if other users may have read it: ${afterRemoval}`,
       })
     }
     if (content === undefined || size === 0) {
-      throw new NodeError(code, `${path} has ${size} bytes, not 1 to ${bytesMax}`)
+      throw new NodeError(code, `${path} has ${size} bytes; expected 1 to ${bytesMax}`)
     }
     return content
   } finally {

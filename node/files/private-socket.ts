@@ -1,6 +1,6 @@
 /**
- * A Unix socket that only its maker may open, at any instant of its life, in a directory where others may perhaps make,
- * rename and remove what they like.
+ * Creates a Unix socket that only its owner can open, without any race window, even if other users can write to the
+ * parent directory.
  */
 import {
   chmodSync,
@@ -18,24 +18,24 @@ import {
 import { dirname, join } from 'node:path'
 import { makeDirectory } from './directory.ts'
 
-/** Names that mkdtemp makes of `.c-`. */
+/** Matches the temporary directories that mkdtemp creates for the prefix `.c-`. */
 const NURSERY = /^\.c-[A-Za-z0-9]{6}$/u
 const DIRECTORY = constants.O_RDONLY | constants.O_DIRECTORY | constants.O_NOFOLLOW
 
 export interface PrivateSocket {
   inode: bigint
   /**
-   * Lets go of the directory in which the socket was bound. Call it after the server has closed: closing removes the
-   * name by which the socket was bound, which must mean nothing else by then.
+   * Closes the descriptor of the temporary directory. Call it only after the server has closed: closing unlinks the
+   * original bind path, which would refer to another file if the descriptor had been reused.
    */
   release(): void
 }
 
 /**
- * Binds a socket in a directory that nobody else may enter, sets the mode there and then moves the socket to its place:
- * a stale one is replaced in one step. The directory is spoken of by its descriptor, since its name may lead elsewhere
- * at any time.
- * @param listen binds to the path that it is given
+ * Binds a socket in a private temporary directory, sets its mode, then renames it into place, which atomically replaces
+ * a stale socket. The directory is accessed through its descriptor, because another user could swap its name at any
+ * time.
+ * @param listen binds the server to the given path
  */
 export async function listenPrivately(
   socketPath: string,
@@ -43,13 +43,13 @@ export async function listenPrivately(
 ): Promise<PrivateSocket> {
   const parent = dirname(socketPath)
   makeDirectory(parent, 0o755)
-  // A daemon that was killed in this very function leaves such a directory.
+  // Clean up after a daemon that was killed during this function.
   for (const name of readdirSync(parent)) if (NURSERY.test(name)) removeNursery(join(parent, name))
   const nursery = mkdtempSync(join(parent, '.c-'))
   const descriptor = openSync(nursery, DIRECTORY)
   try {
     const { uid, mode } = fstatSync(descriptor)
-    if (uid !== process.geteuid!() || (mode & 0o077) !== 0) throw new Error(`${nursery} is somebody else’s`)
+    if (uid !== process.geteuid!() || (mode & 0o077) !== 0) throw new Error(`${nursery} is not private to this user`)
     const cradle = `/proc/self/fd/${descriptor}/s`
     await listen(cradle)
     chmodSync(cradle, 0o600)
@@ -64,7 +64,9 @@ export async function listenPrivately(
   }
 }
 
-/** Removes a directory in which a socket was bound. Nothing but a socket was ever in it; whatever else is there stays. */
+/**
+ * Removes a temporary socket directory. Only the socket is deleted; a directory with other content is left in place.
+ */
 function removeNursery(path: string): void {
   try {
     const descriptor = openSync(path, DIRECTORY)
@@ -75,6 +77,6 @@ function removeNursery(path: string): void {
     }
     rmdirSync(path)
   } catch {
-    // The directory is not ours, or gone already.
+    // The directory belongs to another user or is already gone.
   }
 }

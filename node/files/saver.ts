@@ -1,6 +1,6 @@
 /**
- * Writes a file of the daemon, again and again while a full disk does not take it: what was told once must not be lost
- * with the next start. Meanwhile `dpr status` warns.
+ * Writes a daemon state file and retries on failure, for example while the disk is full, so that the state survives the
+ * next restart. `dpr status` shows a warning until the write succeeds.
  */
 import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Warnings } from '../warnings.ts'
@@ -8,11 +8,11 @@ import type { Warnings } from '../warnings.ts'
 const RETRY_MS = 5_000
 
 export interface SaverOptions {
-  /** Writes what counts at that time. Never called twice at a time. */
+  /** Writes the current state. Never called concurrently. */
   write: () => Promise<void> | void
-  /** Name of the event in the log, and of the warning. */
+  /** Log event name and warning key. */
   about: string
-  /** Loss while the disk does not have the file: a clause. */
+  /** Describes the impact while the file is not saved. Used as the start of the log message. */
   harm: string
   log?: Pick<HostLog, 'warn'> | undefined
   warnings?: Warnings | undefined
@@ -22,7 +22,7 @@ export interface SaverOptions {
 export class Saver {
   readonly #options: SaverOptions
   #running: Promise<void> | undefined
-  /** Whether something has changed since the latest write began, or that write has failed. */
+  /** Whether a write is pending: the state changed after the last write began, or that write failed. */
   #isLeft = false
   #retry: NodeJS.Timeout | undefined
 
@@ -31,8 +31,8 @@ export class Saver {
   }
 
   /**
-   * Writes the file; resolves when the disk has what counts now, or what is newer. Nobody need wait for it.
-   * @throws what the first try was refused with; others follow
+   * Writes the file, and resolves when the current or a newer state is on disk. Callers need not await the result.
+   * @throws the error of the first attempt; retries continue in the background
    */
   save(): Promise<void> {
     clearTimeout(this.#retry)
@@ -44,7 +44,7 @@ export class Saver {
     return running
   }
 
-  /** Stops trying. @param once whether to try a last time, if something is left; never rejects */
+  /** Stops retrying. Never rejects. @param once whether to attempt a pending write one last time */
   async stop({ once }: { once: boolean }): Promise<void> {
     await this.#running?.catch(() => undefined)
     if (once && this.#isLeft) await this.save().catch(() => undefined)
@@ -63,7 +63,7 @@ export class Saver {
       this.#isLeft = true
       this.#retry = setTimeout(() => void this.save(), retryMs).unref()
       if (warnings?.raise(about, error) ?? true)
-        log?.warn({ event: about, error }, `${harm}; tried again until it is there`)
+        log?.warn({ event: about, error }, `${harm}; retrying until the write succeeds`)
       throw error
     }
   }

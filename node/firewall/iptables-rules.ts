@@ -1,6 +1,6 @@
 /**
- * The rules of iptables, as `iptables-save` prints them, in the form of rules.ts. ufw and docker write theirs this way.
- * nftables lists them too where iptables writes there, but not all that they say.
+ * Converts `iptables-save` output to the rule model in rules.ts. ufw and Docker write iptables rules. With
+ * iptables-nft, `nft` lists these rules too, but omits some details.
  */
 import {
   protocolName,
@@ -20,7 +20,7 @@ const HOOKS: Readonly<Record<string, Hook>> = {
   OUTPUT: 'output',
 }
 
-/** @param kind what comes before a table's name: `table ip` for those that nftables lists as well */
+/** @param kind prefix for table names; `table ip` for tables that `nft` also lists */
 export function iptablesTables(saved: string, kind: string, family: FirewallTable['family'] = 'ip'): FirewallTable[] {
   const tables: (Pick<FirewallTable, 'name' | 'family'> & { base: BaseChain[]; chains: Map<string, Rule[]> })[] = []
   for (const line of saved.split('\n')) {
@@ -42,7 +42,7 @@ export function iptablesTables(saved: string, kind: string, family: FirewallTabl
   return tables
 }
 
-/** Options that compare a field. */
+/** iptables options that match a packet field. */
 const FIELDS: Readonly<Record<string, Field>> = {
   '-i': 'iifname',
   '-o': 'oifname',
@@ -56,7 +56,7 @@ const FIELDS: Readonly<Record<string, Field>> = {
   '--ctstatus': 'ctstatus',
   '--dst-type': 'daddrtype',
 }
-/** Options that restrict nothing: names of matches, which say nothing by themselves, and comments. */
+/** Options that do not restrict a rule: match module names and comments. */
 const SILENT = ['-m', '--comment']
 
 function ruleOf(text: string): Rule {
@@ -81,7 +81,7 @@ function ruleOf(text: string): Rule {
   return { tests, act: { kind: 'none' } }
 }
 
-/** Values in nft's words: `443,8000:8100` → `443`, `8000-8100`; `eth+` → `eth*`; `RELATED,ESTABLISHED` → in small letters */
+/** Converts values to nft syntax: `443,8000:8100` → `443`, `8000-8100`; `eth+` → `eth*`; states to lower case. */
 function valuesOf(field: Field, text: string): string[] {
   if (field === 'iifname' || field === 'oifname') return [text.replace(/\+$/u, '*')]
   if (field === 'saddr' || field === 'daddr') return [text]
@@ -96,7 +96,7 @@ const FATES: Readonly<Record<string, Fate>> = {
   DNAT: 'translate',
   REDIRECT: 'translate',
 }
-/** Targets after which the next rule follows. */
+/** Non-terminating targets: evaluation continues with the next rule. */
 const PASSING = ['LOG', 'NFLOG', 'MARK', 'CONNMARK', 'TCPMSS', 'CHECKSUM', 'CT', 'SET', 'CLASSIFY', 'DSCP', 'TRACE']
 
 function actOf(option: string, target: string): Act {
@@ -104,6 +104,6 @@ function actOf(option: string, target: string): Act {
   if (fate !== undefined) return { kind: 'fate', fate }
   if (target === 'RETURN') return { kind: 'return' }
   if (PASSING.includes(target)) return { kind: 'none' }
-  // Targets are written in capitals, and so may chains be: a target that is not known here is a chain without rules.
+  // Chain names can be upper case like targets, so an unknown target is treated as a jump to an unknown chain.
   return { kind: option === '-g' ? 'goto' : 'jump', chain: target }
 }

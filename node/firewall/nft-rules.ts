@@ -1,6 +1,6 @@
 /**
- * The ruleset of nftables, from `nft -j list ruleset` (libnftables-json(5)), in the form of rules.ts. What is not
- * understood becomes unclear, never an error: the format grows with nft.
+ * Converts the output of `nft -j list ruleset` (libnftables-json(5)) to the rule model in rules.ts. Unsupported
+ * constructs become `unclear` instead of raising an error, because new nft versions extend the format.
  */
 import {
   protocolName,
@@ -15,7 +15,7 @@ import {
 
 interface Listing {
   nftables: {
-    /** Sets and maps are without elements where nft was told to leave them out. */
+    /** Sets and maps have no elements in a terse listing. */
     set?: NamedSet
     map?: NamedSet
     chain?: { family: string; table: string; name: string; type?: string; hook?: string; policy?: string }
@@ -23,7 +23,7 @@ interface Listing {
   }[]
 }
 
-/** Set or map of a table. With `flags` its elements may come and go. */
+/** A named set or map. The flags `dynamic` and `timeout` mean that its elements change at run time. */
 interface NamedSet {
   family: string
   table: string
@@ -35,10 +35,10 @@ interface NamedSet {
 type Tests = Rule['tests']
 type Family = FirewallTable['family']
 
-/** Families whose tables see IP packets on their way through the host's stack. */
+/** nftables families that see IP packets in the host's network stack. */
 const FAMILIES: readonly string[] = ['ip', 'ip6', 'inet'] satisfies Family[]
 const HOOKS: readonly string[] = ['prerouting', 'input', 'forward', 'output'] satisfies Hook[]
-/** Statements that leave a packet's fate to the next ones. */
+/** Non-terminating statements: evaluation continues with the next statement. */
 const PASSING = ['counter', 'log', 'mangle', 'set', 'ct helper', 'ct timeout', 'ct expectation', 'comment']
 
 export function nftTables(json: string): FirewallTable[] {
@@ -68,20 +68,20 @@ export function nftTables(json: string): FirewallTable[] {
   return [...tables].map(([name, table]) => ({ name, ...table }))
 }
 
-/** Largest set that is looked into: more elements are rather clients' addresses, of which nothing is known here. */
+/** Maximum set size to evaluate. Larger sets usually hold client addresses, which cannot be predicted anyway. */
 const ELEMENTS_MAX = 256
 
-/** Elements of a set, by family, table and name, as rules refer to it. */
+/** Returns the elements of a static set, keyed by family, table and `@name`. */
 function elementsOf(set: NamedSet | undefined): [string, unknown[]][] {
   if (set?.elem === undefined || set.elem.length > ELEMENTS_MAX) return []
   if ([set.flags ?? []].flat().some((flag) => flag === 'dynamic' || flag === 'timeout')) return []
   return [[`${set.family} ${set.table} @${set.name}`, set.elem]]
 }
 
-/** Finds the elements of a set that a rule names; undefined: not known. */
+/** Looks up the elements of a named set. Returns undefined if they are unknown. */
 type Elements = (name: string) => unknown[] | undefined
 
-/** Rules that a listed one stands for: mostly one; a verdict map becomes one for each of its elements. */
+/** Converts one nftables rule. A verdict map expands to one rule per element. */
 function rulesOf(statements: readonly unknown[], elements: Elements): Rule[] {
   const tests: Tests[number][] = []
   for (const [index, statement] of statements.entries()) {
@@ -125,12 +125,12 @@ function testsOf({ op, left, right }: Fields, elements: Elements): Tests {
   if (op !== '==' && op !== 'in' && op !== '!=') return ['unclear']
   const named = typeof right === 'string' && right.startsWith('@') ? elements(right) : undefined
   const values = [named ?? fieldsOf(right)['set'] ?? right].flat()
-  // No values are contents that were left out, not an empty set.
+  // An empty list means that the listing omitted the elements, not that the set is empty.
   if (values.length === 0) return ['unclear']
   return comparison(left, values.map(valueText), op === '!=')
 }
 
-/** Fields that a comparison looks at, by its words in the JSON. */
+/** Maps nftables match expressions to packet fields. */
 const FIELDS: Readonly<Record<string, Field>> = {
   'meta iifname': 'iifname',
   'meta iif': 'iifname',
@@ -170,7 +170,10 @@ function impliedBy(header: string): Tests {
   return [{ field: 'nfproto', values: [header === 'ip' ? 'ipv4' : 'ipv6'], negated: false }]
 }
 
-/** Value as text: `80`, `{ range: [1, 9] }` → `1-9`, `{ prefix: { addr, len } }` → `addr/len`; what else there is → `@`, a set */
+/**
+ * Formats a value: `80`, `{ range: [1, 9] }` → `1-9`, `{ prefix: { addr, len } }` → `addr/len`. Anything else becomes
+ * `@`, an unknown set.
+ */
 function valueText(value: unknown): string {
   if (['string', 'number', 'boolean'].includes(typeof value)) return String(value)
   if (typeof value !== 'object') return '@'
@@ -186,7 +189,7 @@ function fieldsOf(value: unknown): Fields {
   return typeof value === 'object' && value !== null ? (value as Fields) : {}
 }
 
-/** Kind and body of a statement or an expression, which is an object with one key, its kind. */
+/** Splits a statement or expression, which is an object with a single key, into that key and its value. */
 function only(value: unknown): [kind: string, body: Fields] {
   const [kind = '', body] = Object.entries(fieldsOf(value))[0] ?? []
   return [kind, fieldsOf(body)]

@@ -1,6 +1,6 @@
 /**
- * The rules of this host's firewall, by whichever tool they were written. iptables has two kinds of tables, its own old ones and
- * those of nftables, and a host may have both.
+ * Reads the host firewall rules from nftables, iptables-nft and iptables-legacy. A host may use several of these at
+ * once.
  */
 import { execFile } from 'node:child_process'
 import { readFileSync } from 'node:fs'
@@ -10,7 +10,7 @@ import { nftTables } from './nft-rules.ts'
 import type { FirewallTable } from './rules.ts'
 
 const TIMEOUT_MS = 5_000
-/** Largest output that is read: rules of a host with some thousand containers. */
+/** Maximum output size, enough for the rules of a host with several thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
 /** @throws DatapathError E_HOST_COMMAND if nft cannot list the rules */
@@ -30,7 +30,7 @@ async function readIptables(family: 'ip' | 'ip6'): Promise<FirewallTable[]> {
   ]
 }
 
-/** Listing legacy tables that nobody uses would make the kernel load them. */
+/** Whether iptables-legacy is in use. Listing unused legacy tables would load their kernel modules. */
 function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
   try {
     return readFileSync(`/proc/net/${family}_tables_names`, 'latin1').trim() !== ''
@@ -40,8 +40,8 @@ function hasLegacyTables(family: 'ip' | 'ip6'): boolean {
 }
 
 /**
- * Asks a program that a host may have or not: the daemon needs none of these.
- * @returns what it prints; undefined if it is not there, fails or hangs
+ * Runs an optional program that the host may not have.
+ * @returns its standard output; undefined if the program is missing, fails or times out
  */
 export function ask(program: string, ...args: string[]): Promise<string | undefined> {
   const options = {

@@ -1,59 +1,59 @@
 /**
- * Verdict of a host's firewall on a packet of which only some facts are known. Rules say more than can be judged here
- * (rates, marks, sets): such a rule may match or not, and both are followed. So "dropped" is said only of a packet that
- * no rule can let pass, and a firewall that is not understood raises no alarm.
+ * Predicts the host firewall's verdict for a partially known packet. If a rule cannot be evaluated (rate limits, marks,
+ * sets), both the match and the non-match are followed. A packet counts as dropped only if every path drops it, so
+ * unsupported rules cause no false alarms.
  *
  * Only `dpr doctor` uses these verdicts. They are predictions, so the daemon never acts on them.
  *
- * Rules of nftables and of iptables come in the same form: nft-rules.ts, iptables-rules.ts.
+ * nft-rules.ts and iptables-rules.ts convert both rule formats to the model in this file.
  */
 import { BlockList, isIP } from 'node:net'
 
 export type Hook = 'prerouting' | 'input' | 'forward' | 'output'
 
-/** Facts about a packet, by names as nft has them; what is absent may be anything. */
+/** Known fields of a packet, named as in nftables. An absent field may have any value. */
 export interface FirewallPacket {
   iifname?: string
   oifname?: string
-  /** Name of the protocol: `tcp`, `udp`; `ipencap` is protocol 4, `ipv6` 41. */
+  /** Protocol name, such as `tcp` or `udp`. `ipencap` is protocol 4 and `ipv6` is protocol 41. */
   protocol: string
   dport?: string
   saddr?: string
   daddr?: string
-  /** Kind of the destination; `local`: an address of this host. */
+  /** Destination address type. `local` means an address of this host. */
   daddrtype?: string
-  /** State of the packet's connection, as conntrack sees it. */
+  /** Conntrack state of the connection. */
   ctstate: string
   ctstatus: string
   nfproto: 'ipv4' | 'ipv6'
-  /** `false`: an answer would leave by another interface than that on which the packet came. */
+  /** `false` if the packet fails a strict reverse path check: a reply would leave through another interface. */
   returns?: 'false'
 }
 
 export type Field = keyof FirewallPacket
 
-/** Test whether a field has one of the values: `80`, `8000-8100`, `eth*`, `10.1.0.0/24`. */
+/** Matches a field against a list of values, such as `80`, `8000-8100`, `eth*` or `10.1.0.0/24`. */
 export interface Test {
   field: Field
   values: readonly string[]
   negated: boolean
 }
 
-/** Fate of a packet; `translate`: its destination becomes another one. */
+/** Final verdict for a packet. `translate` means DNAT or REDIRECT. */
 export type Fate = 'accept' | 'drop' | 'translate'
 
 export type Act =
   | { kind: 'fate'; fate: Fate }
   | { kind: 'jump' | 'goto'; chain: string }
   | { kind: 'return' }
-  /** Act that only counts, logs or marks: the next rule follows. */
+  /** Only counts, logs or marks. Evaluation continues with the next rule. */
   | { kind: 'none' }
-  /** Exempts the packet from conntrack; the next rule follows. */
+  /** Exempts the packet from conntrack. Evaluation continues with the next rule. */
   | { kind: 'notrack' }
   | { kind: 'unclear' }
 
 export interface Rule {
-  /** Tests that must all hold. */
+  /** Conditions that must all match. */
   tests: readonly (Test | 'unclear')[]
   act: Act
 }
@@ -62,12 +62,12 @@ export interface BaseChain {
   chain: string
   hook: Hook
   policy: Fate
-  /** Whether the chain is for translation: only such chains give packets another destination. */
+  /** Whether this is a NAT chain. Only NAT chains can apply DNAT. */
   isNat: boolean
 }
 
 export interface FirewallTable {
-  /** Name by which an operator finds the table: `table inet filter`. */
+  /** Table name as shown to the operator, such as `table inet filter`. */
   name: string
   /** Address family that the table sees; `inet`: both. */
   family: 'ip' | 'ip6' | 'inet'
@@ -75,7 +75,9 @@ export interface FirewallTable {
   chains: ReadonlyMap<string, readonly Rule[]>
 }
 
-/** The first chain that lets no such packet pass, as `table inet filter, chain input`; undefined if all may. */
+/**
+ * Returns the first chain that is certain to drop the packet, such as `table inet filter, chain input`, or undefined.
+ */
 export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: FirewallPacket): string | undefined {
   const seeing = tablesSeeing(tables, packet)
   const variants = mayBeUntracked(seeing, packet) ? [packet, { ...packet, ctstate: 'untracked' }] : [packet]
@@ -88,7 +90,7 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
   return undefined
 }
 
-/** Whether a packet that arrives may get another destination, a container's say, and so never reach the input hook. */
+/** Whether an incoming packet may be DNATed, for example to a container, and so never reach the input hook. */
 export function mayBeTranslated(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
   return tablesSeeing(tables, packet).some((table) =>
     table.base.some(
@@ -109,7 +111,7 @@ function mayBeUntracked(tables: readonly FirewallTable[], packet: FirewallPacket
   )
 }
 
-/** Name of a protocol. Protocol 4 has several, by /etc/protocols; the others that matter here have one, or none. */
+/** Normalizes a protocol name or number. The name of protocol 4 varies with /etc/protocols. */
 export function protocolName(name: string): string {
   const names: Readonly<Record<string, string>> = { 4: 'ipencap', 6: 'tcp', 17: 'udp', 41: 'ipv6', ipv4: 'ipencap' }
   return names[name] ?? name
@@ -123,7 +125,7 @@ function fatesIn(table: FirewallTable, { chain, policy }: BaseChain, packet: Fir
   return fates
 }
 
-/** Everything that may become of a packet in a chain. The kernel lets no chain jump in circles. */
+/** Returns all possible outcomes for a packet in a chain. The recursion ends because the kernel rejects jump loops. */
 function outcomes(
   table: FirewallTable,
   name: string,
@@ -133,7 +135,7 @@ function outcomes(
   const before = known.get(name)
   if (before !== undefined) return before
   const rules = table.chains.get(name)
-  // The name is a target of iptables that is not known here.
+  // The name is an unknown iptables target, not a chain.
   if (rules === undefined) return new Set<Outcome>(['accept', 'translate', 'return'])
   const found = new Set<Outcome>()
   known.set(name, found)
@@ -147,7 +149,7 @@ function outcomes(
   return found.add('return')
 }
 
-/** @returns how the packet's way may end at a rule that matches, and whether it may also go on with the next */
+/** @returns the possible final outcomes of a matching rule, and whether evaluation may continue with the next rule */
 function outcomesOf(act: Act, enter: (chain: string) => Set<Outcome>): { ends: Iterable<Outcome>; goesOn: boolean } {
   switch (act.kind) {
     case 'fate':
@@ -168,7 +170,7 @@ function outcomesOf(act: Act, enter: (chain: string) => Set<Outcome>): { ends: I
   return { ends: [...inside].filter((outcome) => outcome !== 'return'), goesOn: inside.has('return') }
 }
 
-/** Whether a test holds for a packet; undefined: it may. */
+/** Whether a condition matches the packet; undefined if unknown. */
 function holds({ field, values, negated }: Test, packet: FirewallPacket): boolean | undefined {
   const value = packet[field]
   if (value === undefined) return undefined
@@ -188,7 +190,7 @@ function fits(value: string, wanted: string): boolean | undefined {
   if (wanted.includes('-')) return undefined
   const [network = '', length = version === 4 ? '32' : '128'] = wanted.split('/')
   if (isIP(network) !== version) return false
-  // iptables prints a mask that is no prefix as an address.
+  // iptables prints a non-contiguous netmask in address form.
   if (!/^\d+$/u.test(length)) return undefined
   const family = version === 4 ? 'ipv4' : 'ipv6'
   const block = new BlockList()
