@@ -92,7 +92,7 @@ describe('in virtual time', () => {
   })
 
   test.each([
-    ['an empty question', 0],
+    ['an empty request', 0],
     ['the longest', ASK_BYTES_MAX],
   ])('%s arrives intact as a request and as a response', (_name, length) => {
     b.peer.serve('back', (_from, content, reply) => reply({ ok: true, content }))
@@ -433,9 +433,9 @@ test('outside the full mesh, RPC opens a connection that closes when idle', { ta
 
 describe('wire format', () => {
   const MESSAGES: readonly (readonly [string, AskMessage])[] = [
-    ['a question', { kind: 'question', seq: 7, timeoutMs: 250, topic: 'flows.page', content: bytesOf('abc') }],
-    ['an empty question', { kind: 'question', seq: 0, timeoutMs: 0, topic: 'a', content: bytesOf('') }],
-    ['an answer', { kind: 'answer', seq: 0xffff_ffff, content: bytesOf('xyz') }],
+    ['a request', { kind: 'question', seq: 7, timeoutMs: 250, topic: 'flows.page', content: bytesOf('abc') }],
+    ['an empty request', { kind: 'question', seq: 0, timeoutMs: 0, topic: 'a', content: bytesOf('') }],
+    ['a response', { kind: 'answer', seq: 0xffff_ffff, content: bytesOf('xyz') }],
     ['an error', { kind: 'error', seq: 1, error: 'failed', text: 'größer als 64 KiB' }],
   ]
 

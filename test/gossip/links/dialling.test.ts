@@ -211,7 +211,7 @@ describe('dial scheduling', () => {
   })
 
   test.each([
-    { name: 'lives: dialled on', status: 'lives', addresses: 1 },
+    { name: 'is alive is still dialed', status: 'lives', addresses: 1 },
     { name: 'is dead is dropped if it was never reachable', status: 'dead', addresses: 0 },
     { name: 'is dead is still dialed if it was once reachable', status: 'met', addresses: 1 },
   ])('the advertised address of a member that $name', ({ status, addresses }) => {

@@ -38,7 +38,7 @@ describe('awareness', () => {
     { name: 'never drops below zero', acts: [success, success], score: 0 },
     { name: 'is not raised by a failure that nacks confirm', acts: [helped, helped], score: 0 },
     { name: 'rises with missing nacks', acts: [alone], score: 3 },
-    { name: 'is bounded', acts: [alone, alone, alone], score: 4 },
+    { name: 'is capped', acts: [alone, alone, alone], score: 4 },
     { name: 'rises with a refutation', acts: [refuted], score: 1 },
     { name: 'goes to the maximum after a stall', acts: [(a: Awareness): void => a.stalled()], score: 4 },
     { name: 'successes heal', acts: [alone, success, success], score: 1 },
@@ -151,7 +151,7 @@ describe('a probe', () => {
       asksAtMs: 360,
       failsAtMs: 760,
     },
-    { name: 'none answers', nacks: [], asksAtMs: 360, failsAtMs: 760 },
+    { name: 'fails at the final timeout if neither replies', nacks: [], asksAtMs: 360, failsAtMs: 760 },
   ])('with two intermediaries $name', ({ nacks, asksAtMs, failsAtMs }) => {
     const { probes } = helped(['y', 'z'])
     for (const helper of nacks) probes.nack(1, helper)
@@ -210,8 +210,8 @@ describe('a probe', () => {
   })
 
   test.each([
-    { name: 'its target answers', from: 'x', relayed: false, asked: false, ends: true },
-    { name: 'somebody else answers', from: 'y', relayed: false, asked: false, ends: false },
+    { name: 'ack from the target', from: 'x', relayed: false, asked: false, ends: true },
+    { name: 'ack from another member', from: 'y', relayed: false, asked: false, ends: false },
     { name: 'relayed ack from a requested intermediary', from: 'y', relayed: true, asked: true, ends: true },
     { name: 'relayed ack from a member that was not asked', from: 'w', relayed: true, asked: true, ends: false },
     { name: 'relayed ack before any ping-req', from: 'y', relayed: true, asked: false, ends: false },

@@ -99,7 +99,7 @@ const golden: { name: string; message: Message; hex: string }[] = [
     message: { type: 'ping-req', seq: 6, target: ID },
     hex: `02 83 a174 02 a16e 06 a167 d934${idHex}`,
   },
-  { name: 'a relayed answer', message: { type: 'relayed-ack', seq: 6 }, hex: '02 82 a174 03 a16e 06' },
+  { name: 'a relayed ack', message: { type: 'relayed-ack', seq: 6 }, hex: '02 82 a174 03 a16e 06' },
   { name: 'a nack', message: { type: 'nack', seq: 6 }, hex: '02 82 a174 04 a16e 06' },
   { name: 'an empty push', message: { type: 'push', delta: EMPTY_DELTA, wants: [] }, hex: '02 81 a174 05' },
 ]

@@ -118,7 +118,7 @@ describe('configuration', () => {
     { name: 'no time for indirect probes', config: { probeTimeoutMs: 150 } },
     { name: 'no time to refute', config: { suspicionMinMs: 300 } },
     { name: 'more accusers than are kept', config: { accusersWanted: 5 } },
-    { name: 'half a helper', config: { indirectProbes: 1.5 } },
+    { name: 'a fractional number of indirect probes', config: { indirectProbes: 1.5 } },
     { name: 'a zero urgent fanout', config: { urgentFanout: 0 } },
     { name: 'a zero forward fanout', config: { forwardFanout: 0 } },
     { name: 'too many rings', config: { overlayRings: 17 } },

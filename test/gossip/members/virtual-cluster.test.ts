@@ -269,8 +269,8 @@ describe('members that must not be declared dead', () => {
   })
 
   test.each([
-    { name: 'ends', act: (cluster: VirtualCluster) => cluster.cut(0, 2) },
-    { name: 'falls silent', act: (cluster: VirtualCluster) => [cluster.mute(0, 2), cluster.mute(2, 0)] },
+    { name: 'closes', act: (cluster: VirtualCluster) => cluster.cut(0, 2) },
+    { name: 'fails in both directions', act: (cluster: VirtualCluster) => [cluster.mute(0, 2), cluster.mute(2, 0)] },
     { name: 'fails in one direction', act: (cluster: VirtualCluster) => cluster.mute(2, 0) },
   ])(
     'one of three whose link to another $name is suspected briefly once per minute',

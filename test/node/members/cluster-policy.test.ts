@@ -125,7 +125,7 @@ describe('precedence', () => {
     expect(policy.policy.name).toBe('local')
     membership.hear(heard(new TextEncoder().encode('{"name":"later"}'), 2))
     expect(policy.policy.name).toBe('local')
-    expect(warnings.texts).toEqual([expect.stringContaining('not understood here: local stays')])
+    expect(warnings.texts).toEqual([expect.stringContaining('and keeps using local')])
     membership.hear(heard(policyBytes(INITIAL), 3))
     expect([policy.policy.name, warnings.texts]).toEqual(['above-average', []])
   })
@@ -197,7 +197,7 @@ describe('the settings file', () => {
   ])('%s: is ignored with a reason', async (_name, text) => {
     writeFileSync(path(), text)
     const [settings, reason] = await new SettingsFile(dir).load()
-    expect([settings, reason]).toEqual([[], expect.stringContaining('settings.json is ignored')])
+    expect([settings, reason]).toEqual([[], expect.stringMatching(/^ignoring .*settings\.json: /u)])
   })
 
   test('may be missing', async () => {

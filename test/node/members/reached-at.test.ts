@@ -24,8 +24,8 @@ const at = (address: string, answers = true) => ({ address, answers })
 
 describe('agreement on the observed address', () => {
   test.each([
-    ['nobody is there', 0, [], undefined],
-    ['nobody can tell', 3, [], undefined],
+    ['there are no peers', 0, [], undefined],
+    ['no peer responds', 3, [], undefined],
     ['the only peer has reached it', 1, [at(PUBLIC)], PUBLIC],
     ['the only peer has observed it but not reached it', 1, [at(PUBLIC, false)], undefined],
     ['one of two peers responds', 2, [at(PUBLIC)], undefined],
@@ -82,12 +82,12 @@ describe('the responding peer', () => {
       JSON.parse(Buffer.from(await membership.asks.ask(from, TOPIC, Buffer.from(question))).toString()) as unknown
     membership.sights.set('h2', at(PUBLIC))
     expect(await ask('h2')).toEqual(at(PUBLIC))
-    await expect(ask('h2')).rejects.toThrow('too often')
-    await expect(ask('h3')).rejects.toThrow('no link')
+    await expect(ask('h2')).rejects.toThrow('too many requests')
+    await expect(ask('h3')).rejects.toThrow('no IPv4 connection')
     nowMs = 1_000
     expect(await ask('h2', '198.51.100.7')).toEqual(at(PUBLIC))
     for (let i = 0; i < 7; i++) await ask(`other${i}`).catch(() => undefined)
-    await expect(ask('h4')).rejects.toThrow('too often')
+    await expect(ask('h4')).rejects.toThrow('too many requests')
   })
 })
 
