@@ -213,7 +213,7 @@ groups:
           summary: '{{ $labels.job }}: a live node has not reported its load for {{ $value | humanizeDuration }}'
           description: >-
             Without load reports, the node gets connections by its configured capacity alone. Run `dpr peers` on any
-            node of {{ $labels.job }}, and check the REPORT column. See docs/troubleshooting.md#reading-dpr-peers.
+            node of {{ $labels.job }}, and check the report ages. See docs/troubleshooting.md#reading-dpr-peers.
 
       # -- packets
 
