@@ -1,15 +1,21 @@
 /**
- * Programs of the operator that are run when this node begins and stops to announce an address, for networks where an
- * address moves by an API call and not by ARP. Arguments: address, epoch, reason; the same in the environment. An exit
- * code other than 0, a signal, or more than 2 s is a failure, and so is a host that has no room for another process. Runs
- * for one address follow each other, and a few addresses have their turn at once.
+ * Runs the operator's hook programs when this node starts or stops announcing a VIP. Hooks are for networks where an IP
+ * address moves by an API call instead of gratuitous ARP. The address, epoch and reason are passed as arguments and in
+ * the environment. A hook fails if it cannot be spawned, exits non-zero, is killed by a signal or runs longer than 2 s.
+ * Hooks for the same VIP run in sequence; a limited number of hooks for different VIPs run in parallel.
  */
 import { runHookProgram } from '../hook-program.ts'
 
 const HOOK_TIMEOUT_MS = 2_000
-/** Times that a release hook is tried, as there is nobody to give the address up to; a failure is then told. */
+/**
+ * Number of attempts for a release hook before the failure is reported. Unlike a failed announce hook, it has no
+ * fallback to another node.
+ */
 const RELEASE_TRIES = 3
-/** Programs that run at once. A host that takes over hundreds of addresses needs its memory and its time for their clients. */
+/**
+ * Maximum number of concurrent hook processes. A node that takes over hundreds of VIPs needs its memory and CPU for
+ * traffic.
+ */
 export const HOOKS_AT_ONCE_MAX = 16
 
 export interface HookRun {
@@ -27,29 +33,32 @@ export interface HookPaths {
 export class AddressHooks {
   #paths: HookPaths
   readonly #name: string
-  /** The latest run for each address; the next one waits for it. */
+  /** Latest hook run for each VIP. The next run waits for it. */
   readonly #running = new Map<string, Promise<unknown>>()
   #free = HOOKS_AT_ONCE_MAX
-  /** Runs that wait for a place, longest first. */
+  /** FIFO queue of runs that wait for a free process slot. */
   readonly #waiting: (() => void)[] = []
 
-  /** @param name of this node, for the hook's environment */
+  /** @param name node name, passed to hooks as `DPR_NODE` */
   constructor(paths: HookPaths, name: string) {
     this.#paths = paths
     this.#name = name
   }
 
-  /** Takes other programs from a configuration that was read anew; those that run go on. */
+  /** Applies the hook paths of a reloaded configuration. Running hooks are not affected. */
   update(paths: HookPaths): void {
     this.#paths = paths
   }
 
-  /** Whether a program moves addresses: then ARP need not say who has one. */
+  /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
   get movesAddresses(): boolean {
     return this.#paths.announce !== undefined
   }
 
-  /** Runs the program of a hook; never rejects. @returns why it failed; undefined: it succeeded, or there is none */
+  /**
+   * Runs a hook. Never rejects.
+   * @returns the failure reason; undefined if the hook succeeded or is not configured
+   */
   async run(run: HookRun): Promise<string | undefined> {
     const path = this.#paths[run.hook]
     if (path === undefined) return undefined

@@ -1,13 +1,14 @@
 /**
- * Works out who announces each published address, since when and why: once a round, as rows of the picture of the cluster
- * (node/control/picture.ts); whoever wants to know reads them there. Pure: members and time in, rows out.
+ * Determines the owner of each service address, since when it has been the owner, and why. The result is part of the
+ * cluster state (node/control/picture.ts), where all other code reads it. Pure.
  *
- *   by ARP     one member: the one with the first claim (claims.ts, `outranks`) among those that are alive or suspect. Claims
- *              that nobody answers for do not count (claim-doubts.ts)
- *   by routes  anycast: every member whose routes are out
- *   its home   an inner address: clients dial the own address for which it stands
+ *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts). Claims
+ *                   that failed ARP verification are ignored (claim-doubts.ts).
+ *   anycast         every node that announces a route to the address
+ *   alias address   the node whose node IP the alias address represents
  *
- * A record says that a member claims an address, and not why. That follows from what was known when the announcer changed.
+ * A member record contains a claim but not its reason. The reason is inferred from the state at the time the owner
+ * changed.
  */
 import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
@@ -22,15 +23,15 @@ import {
   type Rendezvous,
 } from './claims.ts'
 
-/** A published address with those that announce it. */
+/** A service address and the nodes that announce it. */
 export interface AnnouncedAddress extends PublishedAddress {
-  /** Nobody, or one member; for an anycast address, every member whose routes are out. */
+  /** At most one node, except for an anycast address, which lists every node that announces a route. */
   readonly announcers: readonly Member[]
-  /** Member that announced the address last, of those that are dead or have left. */
+  /** The most recent owner among the nodes that are dead or have left. */
   readonly gone: Member | undefined
-  /** Epoch of the claim that counts; 0: there is none. */
+  /** Epoch of the winning claim; 0 if there is no claim. */
   readonly epoch: number
-  /** When the announcers changed last, as this node has seen it, ms. */
+  /** Time at which this node saw the last owner change, ms. */
   readonly sinceMs: number
   readonly why: string
 }
@@ -45,9 +46,9 @@ export interface AnnouncerChange {
 export interface AnnouncerSources {
   published: readonly PublishedAddress[]
   members: readonly Member[]
-  /** Why this node has claimed its addresses, by address. */
+  /** Reason for each of this node's claims, by VIP. */
   reasons: ReadonlyMap<string, string>
-  /** Addresses that this node announces, of those that it claims: none while it may be cut off. */
+  /** The claimed VIPs that this node actually announces. Empty while the node may be isolated. */
   announced: ReadonlySet<string>
   doubts: DoubtedClaims
   nowMs: number
@@ -63,8 +64,8 @@ export class Announcers {
   }
 
   /**
-   * Works out the rows of this round, in the order of the addresses.
-   * @returns the rows, and what has changed, except for what this node itself did
+   * Computes the owners for this round, in the order of `published`.
+   * @returns one row per address, and the owner changes except those that involve this node's own claims
    */
   workOut(sources: AnnouncerSources): { rows: AnnouncedAddress[]; changes: AnnouncerChange[] } {
     const { published, members, doubts, announced } = sources
@@ -126,7 +127,10 @@ function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Fo
   return { announcers: members.filter((member) => present(member) && isOut(member)), gone: undefined, epoch: 0 }
 }
 
-/** Finds the announcer of an inner address: its home, also while that drains, since clients go on dialling it. */
+/**
+ * The owner of an alias address is always its own node, even while that node drains, because clients still connect to
+ * its IP.
+ */
 function byHome({ homes }: PublishedAddress): Found {
   const [home] = homes
   const isThere = home !== undefined && present(home) && home.record.accepts.length > 0
@@ -140,7 +144,7 @@ function sameMembers(before: Found, now: Found): boolean {
   )
 }
 
-/** Whether a change is one of this node's own claims: takeover.ts tells of those. */
+/** Whether an owner change involves this node's own claim. takeover.ts reports those changes. */
 function isOwnDoing(row: AnnouncedAddress, before: AnnouncedAddress | undefined): boolean {
   const isOurs = (one: AnnouncedAddress | undefined): boolean => one?.announcers.some(({ self }) => self) === true
   return isClaimed(row) && (isOurs(row) || isOurs(before))
@@ -162,30 +166,32 @@ function whyNow(
 ): string {
   if (isAnycast === true) {
     const names = announcers.map(({ record }) => record.name)
-    return names.length === 0 ? 'no member’s routes are out' : `the routes of ${someOf(names)} are out`
+    return names.length === 0 ? 'no node announces a route' : `route announced by ${someOf(names)}`
   }
   const [announcer] = announcers
   if (ownAddress !== undefined) {
-    if (announcer !== undefined) return 'its own address'
+    if (announcer !== undefined) return 'node IP'
     const [home] = homes
     const what =
-      home === undefined || present(home) ? 'its host does not share it' : `${home.record.name} ${ending(home)}`
-    return `${what}, and nobody else can have it`
+      home === undefined || present(home) ? 'its node is not serving it' : `${home.record.name} ${ending(home)}`
+    return `${what}, and a node IP cannot fail over`
   }
   if (announcer === undefined && reasons.has(address))
-    return 'this host claims it, and announces nothing while it may be cut off'
+    return 'this node claims the VIP but may be isolated, so it does not announce it'
   const last = before?.announcers[0]?.record
   const lastNow = members.find(({ record }) => record.id === last?.id)
-  if (announcer === undefined) return last === undefined ? 'nobody announces it yet' : `${last.name} ${ending(lastNow)}`
+  if (announcer === undefined) return last === undefined ? 'not claimed yet' : `${last.name} ${ending(lastNow)}`
   const own = announcer.self ? reasons.get(address) : undefined
   if (own !== undefined) return own
   const isHome = homes.some(({ record }) => record.id === announcer.record.id)
-  if (last === undefined || last.id === announcer.record.id) return isHome ? 'its home' : 'it took it over'
-  return isHome ? `its home, got it back from ${last.name}` : `took over from ${last.name}, which ${ending(lastNow)}`
+  if (last === undefined || last.id === announcer.record.id) return isHome ? 'preferred owner' : 'failover'
+  return isHome
+    ? `failback from ${last.name} to the preferred owner`
+    : `failover from ${last.name}, which ${ending(lastNow)}`
 }
 
 function ending(member: Member | undefined): string {
   if (member === undefined || member.status === 'left') return 'has left'
   if (member.status === 'dead') return 'is dead'
-  return member.record.draining ? 'drains' : 'does not announce it any more'
+  return member.record.draining ? 'is draining' : 'no longer announces it'
 }

@@ -1,21 +1,25 @@
 /**
- * Says which of its anycast addresses this node announces by routes; a routing daemon tells them to the routers. Pure.
+ * Decides which anycast addresses this node announces. A routing daemon advertises the routes to the routers. Pure.
  *
- *   serving ─▶ announced             draining, or neither able to serve nor to pass on ─▶ withdrawn, if another one is well
+ *   serving ─────────────────────────────────▶ announced
+ *   draining, or unable to serve or redirect ─▶ withdrawn, if a healthy peer announces the address
  *
- * Where nobody else is well nothing is withdrawn: one check that is wrong on all hosts must not take a site off the network.
+ * The last route is never withdrawn: a faulty health check that fails on all nodes must not take the site offline.
  */
 import { servesAny } from '../../gossip/served.ts'
 import type { AnnouncedAddress } from './announcers.ts'
 
 export interface AnnouncingHost {
-  /** Whether nothing new is to come to this host. */
+  /** Whether this node is draining. */
   isLeaving: boolean
-  /** Whether new flows are served here, or can be sent to a member that serves them. */
+  /** Whether this node can serve new flows or redirect them to a peer that can. */
   canTake: boolean
 }
 
-/** Returns the addresses that this node announces by routes at the moment. @param own addresses that it is to announce */
+/**
+ * Returns the anycast addresses that this node should announce now.
+ * @param own the anycast addresses in this node's configuration
+ */
 export function announcedByRoutes(
   published: readonly AnnouncedAddress[],
   own: readonly string[],
@@ -27,7 +31,7 @@ export function announcedByRoutes(
     .map(({ address }) => address)
 }
 
-/** Whether another member announces the address, and will go on doing so. */
+/** Whether a healthy peer that is not draining announces the address. */
 function isAnnouncedWell({ address, announcers }: AnnouncedAddress): boolean {
   return announcers.some(
     ({ self, status, record }) => !self && status === 'alive' && !record.draining && servesAny(record, address),

@@ -1,14 +1,16 @@
 /**
- * Asks the wire by ARP before this node announces an address: does somebody have it already, and is this host on the wire at
- * all, or must it take itself for cut off? Pure: questions come out as actions, answers come in with their time.
+ * ARP checks that run before this node announces a VIP: duplicate address detection, and a test of whether this host is
+ * isolated from the L2 segment. Pure: ARP requests are emitted as actions, and replies are passed in with timestamps.
  *
- *   ArpChecks ── for the host: Isolation ── for each segment: NeighbourWatch ── for each address: AddressProbes
+ *   ArpChecks ── per host: Isolation ── per segment: NeighbourWatch ── per VIP: AddressProbes
  */
 import type { Member } from '../../gossip/types.ts'
 import { present } from './claims.ts'
 import type { TakeoverActions, TakeoverInput } from './takeover-actions.ts'
 
-/** Members that are asked besides routers: so many whose daemons live, and as many that are dead or have left. */
+/**
+ * Peers probed in addition to the routers: up to this many live peers, and up to this many that are dead or have left.
+ */
 const NEIGHBOURS_MAX = 3
 
 export class ArpChecks {
@@ -21,14 +23,14 @@ export class ArpChecks {
   #links: TakeoverInput['links'] = []
   #members: readonly Member[] = []
 
-  /** For `silentMs` and `expectsPeers` see `Isolation`. */
+  /** See `Isolation` for `silentMs` and `expectsPeers`. */
   constructor(actions: TakeoverActions, silentMs: number, expectsPeers: boolean, nowMs: number) {
     this.#actions = actions
     this.#isolation = new Isolation(silentMs, expectsPeers, nowMs)
     this.#lapsed = expectsPeers
   }
 
-  /** Whether nothing is to be announced, as this host may be cut off. */
+  /** Whether announcements are suspended because this host may be isolated. */
   get lapsed(): boolean {
     return this.#lapsed
   }
@@ -49,11 +51,11 @@ export class ArpChecks {
     if (lapsed === this.#lapsed) return
     this.#lapsed = lapsed
     if (lapsed) this.lapses++
-    // An unsure node is silent anyway, and knows why; that a start begins with a lapse is no news.
+    // Record no event after a stall, which is reported separately, or for the suspension that follows every startup.
     if (unsure || this.lapses === 0) return
-    const why = carrier ? 'no peer answers, nor does any neighbour' : 'no link has a carrier'
+    const why = carrier ? 'no peer responds, and no neighbor replies to ARP' : 'no interface has a carrier'
     this.#actions.tell(
-      lapsed ? { type: 'lapsed', why } : { type: 'resumed', why: 'it was heard, or waited long enough' },
+      lapsed ? { type: 'lapsed', why } : { type: 'resumed', why: 'a peer responded, or the hold-down timer expired' },
     )
   }
 
@@ -62,9 +64,9 @@ export class ArpChecks {
   }
 
   /**
-   * Asks neighbours whether they are there, if that is due: routers first, then members of the segment, whose kernels answer
-   * even if their daemons do not. Where there is no router, clients are on the segment themselves: of those that this host
-   * has spoken to, any will do.
+   * Sends ARP requests to neighbors to test connectivity, if due. The targets are the routers and then peers on the
+   * segment, whose kernels reply even if their daemons are down. On a segment without a router the clients are on-link,
+   * so entries from the neighbor table are used too.
    */
   askNeighbours(segment: string, nowMs: number): void {
     if (!this.#neighbour(segment).due(nowMs)) return
@@ -84,10 +86,10 @@ export class ArpChecks {
   }
 
   /**
-   * Asks who has an address, if that is due.
-   * @param foreign whether the address has another home. Then this host must be on the wire as well: a neighbour answered
-   *   before each probe, and after the last. Probes sent while the port was dead prove nothing.
-   * @returns whether nobody has it
+   * Sends an ARP probe for a VIP, if due.
+   * @param foreign whether another node is the preferred owner. In that case a neighbor must also have replied before
+   * each probe and after the last one, because probes sent through a dead switch port prove nothing.
+   * @returns whether the VIP is unused
    */
   isFree(address: string, segment: string, checks: AddressProbes, foreign: boolean, nowMs: number): boolean {
     this.#actions.wakeSoon(nowMs)
@@ -107,12 +109,14 @@ export class ArpChecks {
     return checks.isFree(nowMs) && (!foreign || neighbour.answeredMs >= checks.unansweredMs)
   }
 
-  /** When a neighbour on this segment answered last; −Infinity: none has. */
+  /** Time of the last ARP reply from a neighbor on this segment; -Infinity if there was none. */
   answeredMs(segment: string): number {
     return this.#neighbour(segment).answeredMs
   }
 
-  /** Whether a neighbour on the segment vouches for this host; also asks them, if that is due. */
+  /**
+   * Whether a recent ARP reply confirms that this host is connected to the segment. Also probes the neighbors, if due.
+   */
   isOn(segment: string, nowMs: number): boolean {
     this.askNeighbours(segment, nowMs)
     return this.#neighbour(segment).isFresh(nowMs)
@@ -127,51 +131,51 @@ export class ArpChecks {
   }
 }
 
-// -- is this host cut off? --------------------------------------------------------------------------------------------
+// -- isolation detection ---------------------------------------------------------------------------------------------
 
 const LAPSE_MS = 3_000
 
 interface Reach {
   /** Whether any link has a carrier. */
   carrier: boolean
-  /** When an exchange with any member succeeded last; −Infinity: never. */
+  /** Time of the last successful gossip exchange with any peer; -Infinity if there was none. */
   exchangeMs: number
-  /** Whether there are peers that should answer. */
+  /** Whether any peer is alive or suspect and should therefore respond. */
   peersExpected: boolean
-  /** When any neighbour answered ARP last. */
+  /** Time of the last ARP reply from any neighbor. */
   neighbourMs: number
 }
 
 /**
- * Decides when a host must take itself for cut off. An isolated host sees everybody die, and must not take the whole segment
- * when its port comes back: after losing the carrier of all its links, or all peers at once by silence, nothing is announced
- * until an exchange has succeeded or `LAPSE_MS` have passed. The same holds after a start, while there may be members that
- * this host has not heard yet.
+ * Detects that this host may be isolated. An isolated node sees all its peers die, and must not take over every VIP
+ * when its port comes back. If all links lose carrier or all peers time out at once, announcements are suspended until
+ * a gossip exchange succeeds or `LAPSE_MS` has passed. The same hold-down applies after startup, while peers may still
+ * be undiscovered.
  *
- * Silence of all peers is not taken for a cut while a neighbour (a router, a member's kernel) answers ARP: then the peers are
- * gone, and this host is the one that clients need. A port that refuses is an answer anyway.
+ * If a neighbor (a router or a peer's kernel) still replies to ARP, this host is not isolated: the peers are really
+ * down, and clients need this node. A refused connection also counts as a response.
  */
 class Isolation {
   readonly #silentMs: number
-  /** Time before which nothing is announced; −Infinity: there is no reason to wait. */
+  /** End of the hold-down period; -Infinity if there is none. */
   #untilMs = -Infinity
-  /** When the latest lapse began; an exchange after this ends it. */
+  /** Start of the latest hold-down period. A later gossip exchange ends the period. */
   #sinceMs = -Infinity
-  /** Time since which there have been peers that should answer; Infinity: there are none. */
+  /** Time since which there have been peers that should respond; Infinity if there are none. */
   #expectedMs = Infinity
-  /** Whether this host has waited long enough: it counts as alone until somebody is heard. */
+  /** Whether the hold-down period has expired. The node then assumes it is alone until a peer responds. */
   #alone = false
 
   /**
-   * @param silentMs time without any answer after which this host may be cut off: several probe intervals
-   * @param expectsPeers whether there may be members that have not been heard yet
+   * @param silentMs time without any response after which this host may be isolated; several gossip probe intervals
+   * @param expectsPeers whether there may be peers that have not been discovered yet
    */
   constructor(silentMs: number, expectsPeers: boolean, nowMs: number) {
     this.#silentMs = silentMs
     if (expectsPeers) this.#lapse(nowMs)
   }
 
-  /** Whether to announce nothing. */
+  /** Returns whether announcements must be suspended. */
   look({ carrier, exchangeMs, peersExpected, neighbourMs }: Reach, nowMs: number): boolean {
     this.#expectedMs = peersExpected ? Math.min(this.#expectedMs, nowMs) : Infinity
     if (exchangeMs > this.#sinceMs) {
@@ -190,12 +194,12 @@ class Isolation {
     return true
   }
 
-  /** Whether nobody has answered for half of `silentMs`: the neighbours should be asked before a verdict is due. */
+  /** Whether no peer has responded for half of `silentMs`. Neighbors should then be probed ahead of the decision. */
   isDoubtful(exchangeMs: number, nowMs: number): boolean {
     return !this.#alone && this.#silence(exchangeMs, nowMs) > this.#silentMs / 2
   }
 
-  /** How long peers that should answer have not done so, ms. */
+  /** Time for which the expected peers have not responded, ms. */
   #silence(exchangeMs: number, nowMs: number): number {
     return nowMs - Math.max(exchangeMs, this.#expectedMs)
   }
@@ -206,37 +210,38 @@ class Isolation {
   }
 }
 
-// -- does somebody have an address? -----------------------------------------------------------------------------------
+// -- duplicate address detection -------------------------------------------------------------------------------------
 
-/** How long the answer to a probe is waited for. On a segment it takes well below a millisecond; a busy host needs some more. */
+/** ARP probe timeout. A reply normally takes well under a millisecond, but a busy host needs longer. */
 export const PROBE_WAIT_MS = 60
-/** How long an answer is waited for where there is time: the first probes are done, the announcer is not dead yet. */
+/**
+ * Longer timeout for the probes after the initial ones, which are sent while the VIP owner is not yet declared dead.
+ */
 const PROBE_PATIENT_MS = 250
 const PROBES = 2
 const PROBE_EVERY_MS = 500
-/** How long silence after a probe is a sign that nobody has the address. */
+/** How long an unanswered probe remains evidence that the VIP is unused. */
 const SILENCE_FRESH_MS = 1_200
-/** How long an address is left alone after an answer; after a failure to ask it is less. */
+/** Delay before probing again after a reply. The delay after a send failure is shorter. */
 const ANSWERED_RETRY_MS = 1_000
 /**
- * How long an address is left alone where its answers will cease in some seconds: much less than a turn, or the next in line
- * would find out before the first one does.
+ * Probe delay when the replies are expected to stop within seconds. It is well below `TURN_MS`, so that the first
+ * failover candidate notices before the second does.
  */
 const CEASING_RETRY_MS = 200
 const FAILED_RETRY_MS = 200
 
 /**
- * ARP probes for one address. They have a sender of 0 (RFC 5227, section 2.1.1), so that nobody learns anything from them.
- * The RFC waits for seconds, and for shorter where the network is fast (section 2.2); connections of clients cannot wait, so
- * two probes in a row that nobody answers must do. A probe that failed is no silence, and begins the row anew, as an answer
- * does. The RFC's limit for hosts that try one new address after the other does not apply here: the address is always the
- * same.
+ * Duplicate address detection for one VIP. ARP probes use sender address 0.0.0.0 (RFC 5227, section 2.1.1), so they do
+ * not pollute ARP caches. The RFC waits for seconds, or less on fast networks (section 2.2). Client connections cannot
+ * wait that long, so two consecutive unanswered probes are enough. A reply or a send failure restarts the count. The
+ * RFC's rate limit for hosts that try many addresses does not apply, because the address never changes.
  */
 export class AddressProbes {
   #sent = 0
   #silent = 0
   #silentMs = -Infinity
-  /** Times at which probes were sent: those that are waited for, and the latest one that nobody answered. */
+  /** Send times of the outstanding probes. `#unansweredMs` is the send time of the latest unanswered probe. */
   #waiting: number[] = []
   #unansweredMs = -Infinity
   #nextMs: number
@@ -246,15 +251,15 @@ export class AddressProbes {
     this.#nextMs = nowMs
   }
 
-  /** When somebody answered last; −Infinity: nobody has. */
+  /** Time of the last reply; -Infinity if there was none. */
   answeredMs = -Infinity
 
-  /** MAC that answered last. */
+  /** MAC address in the last reply. */
   get answeredBy(): string | undefined {
     return this.#answeredBy
   }
 
-  /** How long to wait for the answer to a probe that is to be sent now, ms; undefined: none is. The probe counts as sent. */
+  /** If a probe is due, counts it as sent and returns its timeout, ms. Otherwise returns undefined. */
   due(nowMs: number): number | undefined {
     if (nowMs < this.#nextMs) return undefined
     const waitMs = this.#sent < PROBES ? PROBE_WAIT_MS : PROBE_PATIENT_MS
@@ -264,10 +269,10 @@ export class AddressProbes {
     return waitMs
   }
 
-  /** Notes that a probe was waited for and nobody answered. */
+  /** Records a probe timeout. */
   silent(nowMs: number): void {
     const sentMs = this.#waiting.shift()
-    // The probe belongs to a row that has ended since.
+    // The probe was sent before the count was restarted.
     if (sentMs === undefined) return
     this.#unansweredMs = sentMs
     this.#silent++
@@ -280,27 +285,27 @@ export class AddressProbes {
     this.#anew(nowMs + ANSWERED_RETRY_MS)
   }
 
-  /** Asks again sooner, as whoever answers is known to go on for a moment only. */
+  /** Probes again sooner, because the responding host is expected to stop replying shortly. */
   expectSilence(): void {
     if (this.#sent === 0) this.#nextMs = Math.min(this.#nextMs, this.answeredMs + CEASING_RETRY_MS)
   }
 
-  /** Notes that a probe could not be sent, or its answer not heard. */
+  /** Records an error while sending a probe or receiving its reply. */
   failed(nowMs: number): void {
     this.#anew(nowMs + FAILED_RETRY_MS)
   }
 
-  /** When the latest probe that nobody answered was sent. */
+  /** Send time of the latest unanswered probe. */
   get unansweredMs(): number {
     return this.#unansweredMs
   }
 
-  /** Begins anew: probes sent so far may not have left this host, and do not count. */
+  /** Restarts the count, because the probes sent so far may not have left this host. */
   reset(nowMs: number): void {
     if (this.#sent > 0) this.#anew(nowMs)
   }
 
-  /** Whether nobody has the address. */
+  /** Whether the probes show that the VIP is unused. */
   isFree(nowMs: number): boolean {
     return this.#silent >= PROBES && nowMs - this.#silentMs <= SILENCE_FRESH_MS
   }
@@ -313,31 +318,34 @@ export class AddressProbes {
   }
 }
 
-// -- does anybody hear this host? -------------------------------------------------------------------------------------
+// -- neighbor reachability -------------------------------------------------------------------------------------------
 
-/** How long a neighbour's answer proves that this host is on the wire. */
+/** How long a neighbor's ARP reply remains proof that this host is connected. */
 const NEIGHBOUR_FRESH_MS = 1_000
-/** Time between questions to neighbours: shorter than between probes, as one must have answered before a probe and after it. */
+/**
+ * Interval between ARP requests to neighbors. Shorter than the VIP probe interval, because a neighbor must reply before
+ * and after each probe.
+ */
 const NEIGHBOUR_EVERY_MS = 50
-/** Time without an answer after which neighbours are asked less often. */
+/** Time without a reply after which neighbors are probed less often. */
 const NEIGHBOUR_PATIENCE_MS = 5_000
 const NEIGHBOUR_RARELY_MS = 500
 
-/** Watches whether neighbours on a segment answer: a router, or a member's host. */
+/** Tracks whether any neighbor on a segment (a router or a peer's host) replies to ARP. */
 class NeighbourWatch {
   #nextMs = -Infinity
   #answeredMs = -Infinity
-  /** When the first question since the last answer was asked. */
+  /** Time of the first request since the last reply. */
   #vainSinceMs = Infinity
 
   get answeredMs(): number {
     return this.#answeredMs
   }
 
-  /** Whether to ask neighbours now; if so, that counts as done. */
+  /** Whether to probe the neighbors now. If so, the probe counts as sent. */
   due(nowMs: number): boolean {
     if (nowMs < this.#nextMs) return false
-    // After a pause, neighbours are asked for another reason: earlier silence does not count.
+    // After a long pause this is a new check, so earlier timeouts do not count.
     if (nowMs - this.#nextMs > NEIGHBOUR_PATIENCE_MS) this.#vainSinceMs = Infinity
     this.#vainSinceMs = Math.min(this.#vainSinceMs, nowMs)
     const isVain = nowMs - this.#vainSinceMs > NEIGHBOUR_PATIENCE_MS

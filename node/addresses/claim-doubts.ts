@@ -1,17 +1,18 @@
 /**
- * Finds out whether members that claim an address answer for it. A record proves who speaks, not that it is true: a member
- * may claim an address that it does not serve, or its ARP answers may be dropped on the way. Whoever would have the address
- * otherwise (its home, its former announcer, the next in line) therefore asks the wire, and a claim that nobody answers for
- * counts as none here, so that the address is taken over as if its announcer were gone. Pure, as arp-checks.ts is.
+ * Verifies that a peer that claims a VIP really answers ARP for it. A member record is authenticated but may still be
+ * wrong: a node may claim a VIP that it does not serve, or its ARP replies may be dropped. The nodes that would
+ * otherwise own the VIP (the preferred owner, the previous owner and the next candidates) therefore probe it. A claim
+ * that fails verification is ignored, and the VIP fails over as if its owner were dead. Pure, like arp-checks.ts.
  *
- *     claimed ──an answer──▶ believed, asked again now and then
+ *     claimed ──ARP reply──▶ verified, rechecked periodically
  *        │                      │
- *        └──────────────────────┴──`SILENT_PROBES` in a row unanswered──▶ doubted for 30 s, then twice as long, and so on
+ *        └──────────────────────┴──`SILENT_PROBES` consecutive timeouts──▶ ignored for 30 s, doubling each time
  *
- * Silence may have other reasons, and then the address must stay where it is. So a probe counts only if a neighbour has
- * answered this host since, and a claimant that is suspect is not judged: it may stand still, or be dead soon. A node that is
- * not the home needs an answer from the claimant's own host besides: the way there may be cut for this host alone. An honest
- * member that is doubted gives way to a higher epoch and asks for the address again, in vain while it is doubted.
+ * Timeouts can have other causes, which must not move the VIP. A timeout therefore counts only if a neighbor has
+ * replied to this host since the probe was sent. A suspect claimant is not judged, because it may be stalled or about
+ * to be declared dead. A node other than the preferred owner also needs a reply from the claimant's host, because only
+ * its own path to that host may be broken. If a correct node's claim is ignored, it yields to the higher epoch, and its
+ * requests to get the VIP back are refused until that period ends.
  */
 import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
@@ -19,31 +20,33 @@ import type { ArpChecks } from './arp-checks.ts'
 import type { DoubtedClaims, HeldClaim } from './claims.ts'
 import { ACTION_STEP_MS, type TakeoverActions } from './takeover-actions.ts'
 
-/** Time between two probes for one address, and how long the answer to each is waited for. */
+/** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150
-/** Unanswered probes in a row after which a claim is doubted: once in 30,000 times where a fifth of all frames is lost. */
+/** Consecutive timeouts after which a claim is ignored. At 20 % frame loss, the false positive rate is 1 in 30,000. */
 const SILENT_PROBES = 10
-/** Unanswered probes that must come after the claimant was last suspect: one that stood still needs a moment. */
+/** Timeouts required since the claimant was last suspect. A node that has stalled needs a moment to recover. */
 const SILENT_ALIVE = 4
-/** Time between any two probes, whatever the number of addresses; and before one for an address that was answered for. */
+/** Minimum interval between probes across all VIPs. `ROUTINE_PACE_MS` applies to rechecks of verified claims. */
 const PACE_MS = 75
 const ROUTINE_PACE_MS = 500
-/** Time after an answer before the address is asked for again; its turn may come later. */
+/** Minimum delay before a verified claim is rechecked. Pacing may add to it. */
 const RECHECK_MS = 2_500
 const DOUBT_MS = 30_000
 const DOUBT_MAX_MS = 960_000
-/** How long a member that did not answer for one address is not waited for at others that it has claimed lately. */
+/**
+ * After a peer fails verification for one VIP, its other unverified claims are ignored without probing for this long.
+ */
 const CAUGHT_MS = 10_000
-/** Largest number of addresses in one look that are checked for being this node's concern. */
+/** Maximum number of claims per evaluation for which this node works out whether it must verify them. */
 const LOOKS_MAX = 32
-/** How long a claim that is gone is remembered, and that it was doubted: it may come back. */
+/** How long a withdrawn claim and its verification failures are remembered, in case the claim returns. */
 const FORGET_MS = 2 * DOUBT_MAX_MS
-/** Claimants of one address that are remembered: whoever claims it with identity after identity pushes out the oldest. */
+/** Maximum number of claimants tracked per VIP, in case a node keeps changing its id. The oldest is evicted. */
 const CHECKS_MAX = 16
 
-/** Why an address is this node's concern. */
+/** This node's role for a VIP whose claims it must verify. */
 export interface Concern {
-  /** Segment on which this node would announce the address. */
+  /** L2 segment on which this node would announce the VIP. */
   segment: string
   isHome: boolean
 }
@@ -52,48 +55,48 @@ interface Check {
   claimant: Member
   epoch: number
   concern: Concern | undefined
-  /** Number of the latest look that saw the claim. */
+  /** Number of the latest evaluation that saw the claim. */
   look: number
   seenMs: number
   nextMs: number
   sentMs: number
   isWaiting: boolean
   isAnswered: boolean
-  /** Whether an answer has failed to come since the last one that did. */
+  /** Whether a probe has timed out since the last reply. */
   isSuspicious: boolean
-  /** Unanswered probes in a row, and when the first of them was sent. */
+  /** Number of consecutive timeouts. `silentSinceMs` is the send time of the first of these probes. */
   silent: number
   silentSinceMs: number
-  /** Unanswered probes in a row since the claimant was last suspect. */
+  /** Consecutive timeouts since the claimant was last suspect. */
   silentAlive: number
-  /** When the claimant's host answered for itself last. */
+  /** Time at which the claimant's host last answered ARP for its own address. */
   hostMs: number
-  /** Time until which the claim is not believed, unless there is an answer before. */
+  /** Time until which the claim is ignored, unless a reply arrives earlier. */
   doubtedUntilMs: number | undefined
-  /** When the claim was doubted last, and for how long. */
+  /** Time at which the claim last failed verification. `doubtMs` is the back-off period that was applied. */
   doubtedMs: number
   doubtMs: number
 }
 
-/** A claim as a look has seen it. */
+/** A claim as seen by one evaluation. */
 interface Seen {
   address: string
   check: Check
-  /** Whether this node is the address's home, or had it before. */
+  /** Whether this node is the preferred owner or a previous owner of the VIP. */
   isOurs: boolean
   concern: () => Concern | undefined
-  /** Result of `concern`, which stays the same as long as nothing changes. */
+  /** Cached result of `concern`, valid until the input changes. */
   found: { concern: Concern | undefined } | undefined
 }
 
-/** A member that did not answer for an address lately. */
+/** A peer that recently failed verification for a VIP. */
 interface Caught {
   atMs: number
-  /** Whether the member's host answered for itself. */
+  /** Whether the peer's host answered ARP for its own address. */
   isThere: boolean
 }
 
-/** A question about a claim; `target` is the address, or that of the claimant's host. */
+/** An ARP probe that verifies a claim. `target` is the VIP or an address of the claimant's host. */
 export interface ClaimQuestion {
   address: string
   claimant: string
@@ -101,7 +104,7 @@ export interface ClaimQuestion {
 }
 
 export class ClaimDoubts {
-  /** Grows with every change of what is doubted. */
+  /** Incremented whenever the set of ignored claims changes. */
   version = 0
   probesSent = 0
   readonly #actions: TakeoverActions
@@ -110,7 +113,7 @@ export class ClaimDoubts {
   readonly #doubts = new Map<string, Set<string>>()
   readonly #caught = new Map<string, Caught>()
   #seen: Seen[] = []
-  /** Claims in `#seen` that may be asked about now. */
+  /** Claims in `#seen` that are due for a probe. */
   #due: Seen[] = []
   #look = 0
   #probedMs = -Infinity
@@ -129,7 +132,8 @@ export class ClaimDoubts {
     return this.#doubts.get(address)?.has(id) === true
   }
 
-  // -- each look ------------------------------------------------------------------------------------------------------
+  // -- evaluation
+  // ------------------------------------------------------------------------------------------------------
 
   begin(members: readonly Member[]): void {
     this.#members = members
@@ -138,7 +142,7 @@ export class ClaimDoubts {
     this.#due = []
   }
 
-  /** Replaces `begin` and `see` where nothing has changed since the last look. */
+  /** Replaces `begin` and `see` if the input has not changed since the last evaluation. */
   seeAgain(members: readonly Member[], nowMs: number): void {
     this.#members = members
     this.#look++
@@ -147,9 +151,9 @@ export class ClaimDoubts {
   }
 
   /**
-   * Notes that a member that is not dead claims an address.
-   * @param isOurs whether this node is the address's home, or had it before
-   * @param concern says why the claim is this node's concern, and is called only when it is time; undefined: others check it
+   * Records that an alive or suspect peer claims a VIP.
+   * @param isOurs whether this node is the preferred owner or a previous owner of the VIP
+   * @param concern called lazily; returns this node's role for the VIP, or undefined if other nodes verify the claim
    */
   see(
     address: string,
@@ -159,7 +163,7 @@ export class ClaimDoubts {
     nowMs: number,
   ): void {
     const check = this.#checkOf(address, claimant, nowMs)
-    // An answer for the last claim proves nothing about this one.
+    // A reply for the previous epoch does not verify the new claim.
     if (epoch !== check.epoch && check.isAnswered) {
       check.isAnswered = false
       check.nextMs = nowMs
@@ -182,7 +186,10 @@ export class ClaimDoubts {
     else this.#actions.wakeByRound(check.nextMs)
   }
 
-  /** Asks about claims that are due: suspicious ones first, then new ones, and of equals first those to addresses of ours. */
+  /**
+   * Probes the claims that are due: first those with timeouts, then new claims. Within each class, this node's own VIPs
+   * come first.
+   */
   end(nowMs: number): void {
     this.#expire(nowMs)
     const rank = ({ check, isOurs }: Seen): number =>
@@ -208,7 +215,7 @@ export class ClaimDoubts {
     }
   }
 
-  /** How the claimant failed at another address lately, if this claim has neither been answered for yet nor is doubted. */
+  /** Returns the claimant's recent failure for another VIP, if this claim is neither verified nor already ignored. */
   #caughtLately(check: Check, nowMs: number): Caught | undefined {
     if (check.isAnswered || check.doubtedUntilMs !== undefined) return undefined
     const caught = this.#caught.get(check.claimant.record.id)
@@ -223,18 +230,18 @@ export class ClaimDoubts {
     check.sentMs = nowMs
     this.probesSent++
     this.#actions.add({ ...question, target: address })
-    // Most probes are answered: nobody else need be asked then.
+    // Most probes get a reply, so neighbors are probed only after a timeout.
     if (!check.isSuspicious) return
     this.#arp.askNeighbours(segment, nowMs)
     if (isHome) return
     const there = record.attachments.filter((attachment) => attachment.segment === segment)
-    // A host that is not on the segment cannot answer there.
+    // A host that is not on this segment cannot reply on it, so no reply is required.
     if (there.length === 0) check.hostMs = nowMs
     const hosts = new Set([...there.map((attachment) => attachment.address), ...(metAt === undefined ? [] : [metAt])])
     for (const target of hosts) this.#actions.add({ ...question, target })
   }
 
-  /** Forgets claims that are long gone, and ends doubts that have expired, if their claims have ended. */
+  /** For withdrawn claims, clears expired back-off periods and eventually forgets the claim. */
   #expire(nowMs: number): void {
     for (const [address, checks] of this.#checks) {
       for (const [id, check] of checks) {
@@ -247,7 +254,7 @@ export class ClaimDoubts {
     for (const [id, { atMs }] of this.#caught) if (nowMs - atMs >= CAUGHT_MS) this.#caught.delete(id)
   }
 
-  /** Forgets addresses that are not published any more. */
+  /** Forgets VIPs that have been removed from the cluster. */
   keepOnly(addresses: ReadonlySet<string>): void {
     for (const address of this.#checks.keys()) if (!addresses.has(address)) this.#checks.delete(address)
     for (const address of this.#doubts.keys()) {
@@ -291,10 +298,11 @@ export class ClaimDoubts {
     return made
   }
 
-  // -- what the wire says -----------------------------------------------------------------------------------------------
+  // -- probe results
+  // ---------------------------------------------------------------------------------------------------
 
   /**
-   * Notes what became of a question: a MAC answered, nobody did, or it could not be asked.
+   * Records a probe result: a reply, a timeout or a send failure.
    * @returns whether to call `look` soon
    */
   answered(
@@ -323,14 +331,17 @@ export class ClaimDoubts {
     return true
   }
 
-  /** Notes that somebody answers for an address, as another probe has found out. */
+  /** Records an ARP reply for a VIP that a different probe has received. */
   heard(address: string, mac: string, nowMs: number): void {
     for (const check of this.#checks.get(address)?.values() ?? []) {
       if (this.#isFrom(check.claimant, mac)) this.#confirm(address, check, nowMs)
     }
   }
 
-  /** Whether a MAC may be the claimant's: one that it names, or one of no member, since it may have others, too. */
+  /**
+   * Whether a MAC may belong to the claimant. A MAC that no node advertises also counts, because the claimant may have
+   * other MACs.
+   */
   #isFrom(claimant: Member, mac: string): boolean {
     const has = ({ record }: Member): boolean => record.attachments.some((attachment) => attachment.mac === mac)
     return has(claimant) || !this.#members.some(has)
@@ -345,13 +356,13 @@ export class ClaimDoubts {
   }
 
   /**
-   * Notes that the claimant did not answer.
-   * @param isOthers whether another member did, which proves as well that this host is on the wire
+   * Records that the claimant did not reply.
+   * @param isOthers whether another node replied instead, which also proves that this host is connected
    */
   #silent(address: string, check: Check, isOthers: boolean, nowMs: number): void {
     check.isSuspicious = true
     const { concern, claimant } = check
-    // The claimant is dead by now, or its claim has ended: silence speaks neither for nor against it.
+    // The claimant has died or withdrawn its claim in the meantime, so the timeout means nothing.
     if (check.look !== this.#look || concern === undefined) return
     if (!isOthers && this.#arp.answeredMs(concern.segment) < check.sentMs) {
       check.silent = 0
@@ -382,7 +393,12 @@ export class ClaimDoubts {
     if (!isNews) return
     this.#doubts.set(address, (this.#doubts.get(address) ?? new Set()).add(id))
     this.version++
-    this.#actions.tell({ type: 'doubted', address, member: name, why: `${name} claims it and does not answer for it` })
+    this.#actions.tell({
+      type: 'doubted',
+      address,
+      member: name,
+      why: `${name} claims the VIP but does not answer ARP for it`,
+    })
   }
 
   #believe(address: string, id: string, check: Check): void {
@@ -393,7 +409,7 @@ export class ClaimDoubts {
     if (doubted?.size === 0) this.#doubts.delete(address)
   }
 
-  /** Sentences for `status` about claims that are doubted. */
+  /** Warnings for `dpr status` about ignored claims. */
   get warnings(): string[] {
     const byName = new Map<string, string[]>()
     for (const [address, ids] of this.#doubts) {
@@ -404,7 +420,7 @@ export class ClaimDoubts {
     }
     return [...byName].map(([name, addresses]) => {
       const [them, claims] = addresses.length === 1 ? ['it', 'claim'] : ['them', 'claims']
-      return `${name} claims ${someOf(addresses)} but does not answer ARP for ${them}: this host ignores the ${claims}`
+      return `${name} claims ${someOf(addresses)} but does not answer ARP for ${them}: this node ignores the ${claims}`
     })
   }
 }

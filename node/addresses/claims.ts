@@ -1,9 +1,9 @@
 /**
- * Works out which addresses are published, who claims them, and who may. Pure: views in, decisions out.
+ * Determines the cluster's service addresses, which nodes claim each VIP, and which nodes may take it over. Pure.
  *
- * The claim that counts is that of a member alive or suspect with the highest epoch; ties go to the highest rendezvous hash
- * of (address, id), so that all nodes with the same view agree without talking (Thaler and Ravishankar 1998). Who announces
- * an address follows from that claim in announcers.ts, and is asked of nobody else.
+ * Among the alive and suspect nodes, the claim with the highest epoch wins. Ties go to the highest rendezvous hash of
+ * (address, node id), so nodes with the same membership view agree without coordination (Thaler and Ravishankar 1998).
+ * announcers.ts derives the VIP owner from the winning claim, and is the only source for it.
  */
 import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -12,17 +12,20 @@ import { isIn, parseIp, type Ip, type IpBlock } from '../config/ip.ts'
 import { parseAddress } from '../config/ipv4.ts'
 import { someOf } from '../warnings.ts'
 
-/** Published addresses at most: a host cannot accept more, nor a record list them. `fairShare` picks those that stay. */
+/**
+ * Maximum number of service addresses per cluster, limited by the host setup and the member record. `fairShare` chooses
+ * which to keep.
+ */
 export const PUBLISHED_MAX = 1_024
 
-/** Keyed hash of an address and an identity, an unsigned number. */
+/** Keyed hash of an address and a node id, as an unsigned integer. */
 export type Rendezvous = (address: string, id: string) => number
 
 export function present({ status }: Member): boolean {
   return status === 'alive' || status === 'suspect'
 }
 
-/** Whether a claim to an address comes before another one. */
+/** Whether one claim to a VIP wins over another. */
 export function outranks(
   address: string,
   { epoch, id }: { epoch: number; id: string },
@@ -34,39 +37,39 @@ export function outranks(
   return mine > theirs || (mine === theirs && id > other.id)
 }
 
-/** Ids of members whose claims count for nothing here, by published address: see claim-doubts.ts. */
+/** Ids of the peers whose claims this node ignores, by VIP (claim-doubts.ts). */
 export type DoubtedClaims = ReadonlyMap<string, ReadonlySet<string>>
 
 const NO_DOUBTS: DoubtedClaims = new Map()
 
-/** Member that announced an address before, and why it does not any more, or soon will not. */
+/** The previous owner of a VIP, and why it lost or is giving up the VIP. */
 export interface PreviousAnnouncer {
   id: string
   name: string
   why: 'dead' | 'left' | 'returned' | 'drained'
 }
 
-/** A claim, with the member that makes it. */
+/** A claim and the node that makes it. */
 export interface HeldClaim {
   member: Member
   epoch: number
 }
 
-/** Claims of all members but this node to one address. */
+/** The claims of all peers to one VIP. */
 export interface Claimants {
-  /** The claim that counts, of a member alive or suspect. */
+  /** The winning claim among the alive and suspect peers. */
   first: HeldClaim | undefined
-  /** The latest claim of a member that is dead or has left. */
+  /** The latest claim of a peer that is dead or has left. */
   gone: HeldClaim | undefined
-  /** Claims of members alive or suspect that do not count here. */
+  /** Claims of alive or suspect peers that this node ignores because they failed verification. */
   doubted: readonly HeldClaim[]
-  /** The highest epoch of any claim, believed or not; 0: there is none. */
+  /** Highest epoch of any claim, including ignored claims; 0 if there is none. */
   epochMax: number
 }
 
 const NOBODY: Claimants = Object.freeze({ first: undefined, gone: undefined, doubted: [], epochMax: 0 })
 
-/** All claims but this node's own, by address, in one pass over the members. */
+/** Indexes the claims of all peers by VIP, in one pass over the membership. */
 export class ClaimBoard {
   readonly #byAddress = new Map<string, Claimants>()
 
@@ -107,9 +110,9 @@ export class ClaimBoard {
 }
 
 /**
- * Segment that an address belongs to: that of the home's attachment whose own address is most like it. Routers of that
- * segment ask for the address there, so only members of that segment can take it over. An IPv6 address is like none of them,
- * and belongs where the node address is, which comes first.
+ * Returns the L2 segment of a VIP: that of the preferred owner's interface whose address shares the longest prefix with
+ * it. Routers resolve the VIP on that segment, so only nodes on the segment can take it over. An IPv6 VIP belongs to
+ * the segment of the node IP, which is the first interface.
  */
 export function segmentOf(address: string, attachments: readonly Pick<Attachment, 'segment' | 'address'>[]) {
   const value = parseAddress(address)
@@ -123,10 +126,10 @@ export function segmentOf(address: string, attachments: readonly Pick<Attachment
 }
 
 /**
- * Members that may take an address that nobody announces, best first: its homes, then the others by rendezvous hash. They are
- * alive (not suspect), not draining, on its segment, and accept it. Whether they are healthy does not matter: a host whose
- * server is gone announces all the same and sends everything on.
- * @param withDraining whether members that drain follow behind all others, rather than that nobody has the address
+ * Returns the failover candidates for a VIP in priority order: the preferred owners, then the other nodes by rendezvous
+ * hash. A candidate is alive (not suspect), not draining, on the VIP's segment, and accepts the VIP. Health does not
+ * matter: a node whose local server is down still announces the VIP and redirects all flows.
+ * @param withDraining whether to append draining nodes as a last resort
  */
 export function successors(
   { address, homes }: PublishedAddress,
@@ -150,8 +153,8 @@ export function successors(
 }
 
 /**
- * Whether fewer than `most` others come before this node in the line of `successors`, found out without making all of it.
- * @param but member that does not count
+ * Whether fewer than `most` candidates rank ahead of this node in `successors`. Avoids building the whole list.
+ * @param but node to leave out
  */
 export function isNearFront(
   { address, homes }: PublishedAddress,
@@ -175,15 +178,18 @@ export function isNearFront(
   return true
 }
 
-/** Segments on which an address can be announced: those of its homes or, if they are forgotten, of the member that has it. */
+/**
+ * Returns the segments on which a VIP can be announced: those of its preferred owners or, if it has none, of its
+ * current owner.
+ */
 export function segmentsFor({ address, homes }: PublishedAddress, holder: Member | undefined): Set<string> {
   const owners = homes.length > 0 || holder === undefined ? homes : [holder]
   return new Set(owners.flatMap(({ record }) => segmentOf(address, record.attachments) ?? []))
 }
 
 /**
- * Published addresses that another member announces, or could by its segment, whatever its state is: one that restarts,
- * drains or is dead may do so later.
+ * Returns the service addresses that a peer announces or could take over. Peers that are restarting, draining or dead
+ * are included, because they may take over later.
  */
 export function sharedAddresses(published: readonly PublishedAddress[], members: readonly Member[]): string[] {
   const self = members.find((member) => member.self)
@@ -200,31 +206,37 @@ export function sharedAddresses(published: readonly PublishedAddress[], members:
 
 export interface PublishedAddress {
   address: string
-  /** Whether all homes announce the address by routes, so that nobody answers ARP for it, and it has no single announcer. */
+  /**
+   * Set if all nodes that configure the address announce it by routing. It then has no single owner, and no node
+   * answers ARP for it.
+   */
   isAnycast?: true
-  /** Own address of the home, if `address` is the inner address that stands for it: what clients are told. */
+  /** If `address` is an alias address: the node IP that it represents, to which clients connect. */
   own?: string
   /**
-   * Members that list the address, present or not; more than one is a mistake that status shows. None: its home was
-   * forgotten, or does not list it at the moment, and a living member announces it all the same.
+   * Nodes that configure the address (its preferred owners), alive or not. For a floating VIP, more than one is a
+   * misconfiguration that `dpr status` reports. Empty if the preferred owner was forgotten or no longer lists the VIP,
+   * but a live node still announces it.
    */
   homes: Member[]
 }
 
 export interface PublishedView {
   addresses: PublishedAddress[]
-  /** Sentences about addresses that a member publishes and none may, one for each. */
+  /** Warnings about configured addresses that are rejected. */
   refused: string[]
-  /** Members for whose mere word about their node address a published one is refused: they are to be met (meetings.ts). */
+  /** Peers whose unverified node IP conflicts with a VIP and must be verified (meetings.ts). */
   unmet: Member[]
 }
 
 /**
- * The published addresses of the whole cluster. Those of members that are dead or have left are included, since their clients
- * are still out there; so are those that a living member announces for a home that is forgotten by now. Refused are addresses
- * that lie outside the ranges, are a member's own, or belong to a router of ours: one typo in one configuration must not take the
- * gateway from everybody. Nor may a member's wrong word about its own address take a published one from everybody.
- * @param absent places (see `memberPlace`) where the member that names them was not met
+ * Collects the service addresses of the whole cluster. Addresses of nodes that are dead or have left are included,
+ * because clients still use them. So are VIPs that a live node announces for a forgotten preferred owner.
+ *
+ * An address is rejected if it is outside `publishedRanges`, is a node's own address, or belongs to a local router: a
+ * typo in one configuration must not hijack the gateway. Conversely, a node that advertises a wrong node IP must not
+ * disable a VIP.
+ * @param absent gossip endpoints (see `memberPlace`) at which the advertising peer could not be reached
  */
 export function publishedView(
   members: readonly Member[],
@@ -248,7 +260,7 @@ export function publishedView(
         list(listed, address, member, place++, true)
         continue
       }
-      refused.push(`${member.record.name} publishes ${own?.address ?? address}, ${why}: refused`)
+      refused.push(`${member.record.name} publishes ${own?.address ?? address}, ${why}: the address is rejected`)
       const owner = nodeAddresses.get(address)
       if (owner !== undefined && !owner.self && owner.metAt === undefined) unmet.add(owner)
     }
@@ -275,28 +287,30 @@ export function publishedView(
   return { addresses, refused, unmet: [...unmet] }
 }
 
-/** Whether members claim an address, and take it over from each other. */
+/** Whether the address is a floating VIP, which nodes claim and which can fail over. */
 export function isClaimed({ isAnycast: isSpread, own }: Pick<PublishedAddress, 'isAnycast' | 'own'>): boolean {
   return isSpread !== true && own === undefined
 }
 
-/** Published addresses that members claim. */
+/** Returns only the floating VIPs. */
 export function announcedByOne(published: readonly PublishedAddress[]): readonly PublishedAddress[] {
   return published.every(isClaimed) ? published : published.filter(isClaimed)
 }
 
-/** Address by which clients, and people, know a published one. */
+/**
+ * Returns the address that clients and operators see: the node IP for an alias address, otherwise the address itself.
+ */
 export function shownAddress({ address, own }: Pick<PublishedAddress, 'address' | 'own'>): string {
   return own ?? address
 }
 
-/** Returns `shownAddress` as a function of the address alone. */
+/** Returns a function that applies `shownAddress` to an address string. */
 export function shownBy(published: readonly PublishedAddress[]): (address: string) => string {
   const own = new Map(published.map((one) => [one.address, shownAddress(one)]))
   return (address) => own.get(address) ?? address
 }
 
-/** Own address of a member for which an inner address stands; undefined: there is none. */
+/** Returns the node IP that an alias address represents on the given node, if any. */
 function ownBehind(address: string, { record }: Member): OwnAddress | undefined {
   return record.own?.find(({ inner }) => inner === address)
 }
@@ -307,16 +321,19 @@ function ownOf(address: string, [home]: readonly Member[]): Pick<PublishedAddres
 }
 
 /**
- * Why a member may not publish an own address; undefined: it may. It speaks for itself alone: in IPv4, for the address at which
- * members reach it.
+ * Returns why a node may not publish a node IP, or undefined if it may. A node may publish only its own IP, which for
+ * IPv4 must be its gossip address.
  */
 function ownRefusal({ address, inner }: OwnAddress, { record }: Member): string | undefined {
-  if (innerAddressOf(address) !== inner) return `whose inner address is not ${inner}`
+  if (innerAddressOf(address) !== inner) return `whose alias address is not ${inner}`
   if (isIpv6Text(address) || address === record.gossipAddress) return undefined
-  return `its own one, and members reach it at ${record.gossipAddress}`
+  return `as its node IP, but peers reach it at ${record.gossipAddress}`
 }
 
-/** Whether all homes announce an address by routes. One that answers ARP instead loses its clients if nobody stands in for it. */
+/**
+ * Whether every node that configures the address uses anycast. If one uses ARP instead, it needs failover, so the
+ * address is a floating VIP.
+ */
 function isAnycast(address: string, homes: readonly Member[]): boolean {
   return homes.length > 0 && homes.every(({ record }) => routesOf(record).some((route) => route.address === address))
 }
@@ -327,7 +344,7 @@ function routesOf({ anycast = [] }: Member['record']): readonly Anycast[] {
 
 interface Listed extends PublishedAddress {
   value: Ip
-  /** Place of the address in a member's list; if several list it, the first such place. */
+  /** Position of the address in its node's list; the lowest position if several nodes list it. */
   place: number
   by: string
 }
@@ -341,9 +358,9 @@ function list(listed: Map<string, Listed>, address: string, member: Member, plac
 }
 
 /**
- * Makes a filter that refuses addresses whose number another one has. Engines know an address by a number, which two of IPv6
- * may share (ipv6-number.ts): 1,024 of them have such a pair once in 500 clusters, and whoever looks for one finds it. Of a
- * pair, the address that is in force here stays, else the first by value.
+ * Returns a filter that rejects IPv6 addresses with colliding hashes. The datapath identifies an IPv6 address by a hash
+ * (ipv6-number.ts). With 1,024 addresses, 1 cluster in 500 has a collision, and one is easy to construct. Of two
+ * colliding addresses, the one already active on this node is kept, otherwise the lower one.
  */
 function hasOwnNumber(
   kept: readonly Listed[],
@@ -358,7 +375,10 @@ function hasOwnNumber(
     const other = known.get(number)
     if (other === address) return true
     if (other === undefined) known.set(number, address)
-    else refused.push(`${by} publishes ${address}, which has the same hash as ${other}: refused (use another one)`)
+    else
+      refused.push(
+        `${by} publishes ${address}, whose hash collides with that of ${other}: the address is rejected; use a different one`,
+      )
     return other === undefined
   }
 }
@@ -368,9 +388,9 @@ function byValue(a: Listed, b: Listed): number {
 }
 
 /**
- * Picks the addresses that stay where more are published than there is room for: every member's first address comes before
- * anybody's second, and so on; of those in one place of their lists the lowest comes first. So a member that lists as many as
- * it can takes nobody's first one away.
+ * Chooses the addresses to keep if the cluster exceeds `PUBLISHED_MAX`. Every node's first address ranks ahead of any
+ * node's second, and so on; ties go to the lowest address. A node with many addresses therefore cannot displace another
+ * node's first.
  */
 function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
   if (all.length <= PUBLISHED_MAX) return { kept: all, beyond: [] }
@@ -378,16 +398,16 @@ function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
   const losses = new Map<string, string[]>()
   for (const { address, by } of kept.splice(PUBLISHED_MAX)) losses.set(by, [...(losses.get(by) ?? []), address])
   const beyond = [...losses].map(([name, addresses]) => {
-    const why = `a cluster can have ${PUBLISHED_MAX}, and every member's first come before anybody's next`
-    return `${name} publishes ${someOf(addresses)}, for which there is no room: refused (${why})`
+    const why = `a cluster can have at most ${PUBLISHED_MAX} addresses, shared fairly among its nodes`
+    return `${name} publishes ${someOf(addresses)} above the cluster's limit: rejected (${why})`
   })
   return { kept, beyond }
 }
 
 /**
- * Addresses that are surely a member's own, or nearly so: of this node all that it has, of another one the address at which
- * it was met. A member that this node has not met yet is believed while it lives, unless the address is in force here as a
- * published one, or nobody was met there.
+ * Returns the addresses that are known to be a node's own: all interface addresses for this node, and the verified
+ * gossip address for a peer. A live peer's unverified gossip address is trusted unless it is an active service address
+ * on this node or the peer could not be reached there.
  */
 function ownAddresses(member: Member, accepted: ReadonlySet<string>, absent: ReadonlySet<string>): string[] {
   const { record, self, metAt } = member
@@ -397,12 +417,12 @@ function ownAddresses(member: Member, accepted: ReadonlySet<string>, absent: Rea
   return isBelieved ? [record.gossipAddress] : []
 }
 
-/** Text that names a member and the place where it says it is. */
+/** Returns a key made of a node's id and its advertised gossip endpoint. */
 export function memberPlace({ record: { id, gossipAddress, gossipPort } }: Member): string {
   return `${id} ${gossipAddress}:${gossipPort}`
 }
 
-/** Adds the addresses that this node's record does not list for now, as if it did. */
+/** Adds this node's withheld VIPs to the list, as if its member record contained them. */
 export function withWithheld(
   published: readonly PublishedAddress[],
   withheld: ReadonlySet<string>,
@@ -425,14 +445,14 @@ function refusal(
   gateways: ReadonlySet<string>,
 ): string | undefined {
   const value = parseIp(address)
-  if (value === undefined) return 'which is no address'
-  if (!ranges.some((range) => isIn(range, value))) return 'which lies outside publishedRanges'
+  if (value === undefined) return 'which is not a valid IP address'
+  if (!ranges.some((range) => isIn(range, value))) return 'which is outside publishedRanges'
   const owner = nodeAddresses.get(address)
-  if (owner !== undefined) return `which is the node address of ${owner.record.name}`
-  return gateways.has(address) ? 'which is a router of this host' : undefined
+  if (owner !== undefined) return `which is the node IP of ${owner.record.name}`
+  return gateways.has(address) ? 'which is a gateway of this node' : undefined
 }
 
-/** The way from us to a member: the first segment that both are attached to, or none. */
+/** Returns both interfaces on the first L2 segment that two nodes share, if there is one. */
 export function commonSegment(
   ours: readonly Attachment[],
   theirs: readonly Attachment[],

@@ -1,21 +1,24 @@
 /**
- * Says who else claims a published address that this host announces, by ARP or neighbour discovery: a warning in `dpr status`
- * and an event, with address and MAC. The engine has defended the address already (RFC 5227, 2.4) and keeps the latest such
- * claim.
+ * Reports IP address conflicts: another host sends ARP or NDP packets for a VIP that this node announces. Raises a
+ * warning in `dpr status` and records an event, with the address and MAC. The datapath has already defended the address
+ * (RFC 5227, 2.4) and stores the latest conflict.
  *
- * Members change places in a moment, and for that long both may claim an address. So a member's claim counts only if it goes
- * on.
+ * During a failover two nodes may briefly announce the same VIP, so a conflict with a peer is reported only if it
+ * persists.
  */
 import type { EngineState } from '../../datapath/engine.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { EventBook } from '../event-book.ts'
 import type { Warnings } from '../warnings.ts'
 
-/** How long two members may claim one address, ms. */
+/** How long a conflict with a peer is tolerated, ms. */
 const HANDOVER_MS = 10_000
-/** Time after which a rival's claim is over: machines ask their router every minute or so, and claim their address with that. */
+/**
+ * Time without a conflicting packet after which a conflict is cleared. Hosts send an ARP request for their router about
+ * once a minute, which reveals the conflict.
+ */
 const OVER_MS = 300_000
-/** Rival claims that are remembered; the oldest goes. */
+/** Maximum number of tracked conflicts. The oldest is evicted. */
 const CLAIMS_MAX = 64
 
 interface RivalClaim {
@@ -27,14 +30,14 @@ interface RivalClaim {
 export interface ConflictSources {
   conflict: EngineState['conflict']
   members: readonly Member[]
-  /** A published address as text; undefined: it is not published any more. */
+  /** Formats a service address; undefined if it has been removed from the cluster. */
   addressOf: (number: number) => string | undefined
 }
 
 export class ConflictWatch {
   readonly #warnings: Warnings
   readonly #book: Pick<EventBook, 'record'>
-  /** Rival claims, by address and MAC. */
+  /** Conflicts by address and MAC. */
   readonly #claims = new Map<string, RivalClaim>()
   #seenMs = 0
 
@@ -43,7 +46,7 @@ export class ConflictWatch {
     this.#book = book
   }
 
-  /** Warns of a new rival claim, and forgets old ones; call it every second. */
+  /** Warns about a new conflict and clears expired conflicts. Call it every second. */
   check({ conflict, members, addressOf }: ConflictSources, nowMs: number): void {
     for (const [key, { lastMs }] of this.#claims) if (nowMs - lastMs >= OVER_MS) this.#forget(key)
     if (conflict === undefined || conflict.atMs === this.#seenMs) return
@@ -59,8 +62,8 @@ export class ConflictWatch {
     const member = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
     if (claim.isTold || (member !== undefined && atMs - claim.firstMs < HANDOVER_MS)) return
     claim.isTold = true
-    const who = member === undefined ? `${mac}, which is no member's,` : `${member.record.name} (${mac})`
-    const why = `${who} claims ${address} as well, which this host announces: some clients reach that machine`
+    const who = member === undefined ? `${mac}, a host outside the cluster,` : `${member.record.name} (${mac})`
+    const why = `address conflict: ${who} also uses VIP ${address}, which this node announces; some clients reach that host instead`
     this.#warnings.raise(aboutOf(key), why)
     this.#book.record({ type: 'address-conflict', address, ...(member && { member: member.record.name }), why }, 'warn')
   }

@@ -1,22 +1,24 @@
 /**
- * Settles a conflict between the words of two members: one publishes an address, and another, which this node has never met,
- * says that it is its node address. In clusters of more than 64 members not everybody has a link to everybody. So this node
- * asks the second one something: that takes a link to where it says it is, and the handshake proves who is there (`metAt` of
- * the member). If nobody is met there, its word does not count until it names another place.
+ * Verifies a peer's node IP when it conflicts with a VIP that another node publishes. Clusters of more than 64 nodes
+ * are not fully meshed, so this node may never have connected to that peer. It sends the peer a request, which opens a
+ * connection to the advertised endpoint, and the handshake authenticates the node there (`metAt` of the member). If the
+ * peer is unreachable, its node IP is ignored until it advertises a different endpoint.
  */
 import { GossipError } from '../../gossip/errors.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
 import { memberPlace } from './claims.ts'
 
-/** A question that no member answers: that it arrives is enough, as there is a link then. */
+/** A request type that has no handler. Its only purpose is to open a connection. */
 const TOPIC: Topic<never> = { name: 'meeting', questionBytes: 0, answerBytes: 0, read: () => undefined }
 const WAIT_MS = 3_000
-/** Failures after which a member counts as absent from a place: a connection may fail once for other reasons. */
+/** Failed connection attempts after which an endpoint counts as unreachable. A single failure can have other causes. */
 const TRIES = 2
-/** Time between the beginnings of two meetings: a member that names one place after the other gets no more of them. */
+/**
+ * Minimum interval between verifications, so that a peer that keeps changing its endpoint cannot cause more of them.
+ */
 const EVERY_MS = 1_000
-/** Places that are remembered as somebody was not met there; the oldest goes, and is tried again if there is reason to. */
+/** Maximum number of failed endpoints to remember. The oldest is evicted and may then be tried again. */
 const PLACES_MAX = 256
 
 export class Meetings {
@@ -30,12 +32,15 @@ export class Meetings {
     this.#ask = ask
   }
 
-  /** Places (see `memberPlace`) where the member that names them was not met; a new set whenever that changes. */
+  /** Endpoints (see `memberPlace`) at which the advertising peer could not be reached; a new set after every change. */
   get absent(): ReadonlySet<string> {
     return this.#absent
   }
 
-  /** Meets one member at a time. Call it with every round. @param unmet members whose word is in conflict with another's */
+  /**
+   * Verifies one peer at a time. Call it every round.
+   * @param unmet peers whose unverified node IP conflicts with a VIP
+   */
   arrange(unmet: readonly Member[], nowMs: number): void {
     const [member] = unmet
     if (member === undefined || this.#isMeeting || nowMs < this.#nextMs) return
@@ -48,7 +53,7 @@ export class Meetings {
     try {
       await this.#ask(member.record.id, TOPIC, new Uint8Array(0), WAIT_MS)
     } catch (error) {
-      // Any other error came over a link: the member was met.
+      // Any other error means that the connection was established, so the peer is verified.
       if (error instanceof GossipError && error.code === 'E_ASK_UNREACHABLE') this.#missed(memberPlace(member))
     }
   }

@@ -1,6 +1,6 @@
 /**
- * Says when neighbours may not find the IPv6 addresses that this host announces, since this host cannot join the groups in
- * which they ask: a warning in `status` and an event, until it has joined them all.
+ * Reports when this host cannot join the solicited-node multicast groups of its IPv6 VIPs, so that neighbor discovery
+ * (NDP) for them may fail. Records an event, and warns in `dpr status` until all groups are joined.
  */
 import { GARP_EVERY_MS } from '../constants.ts'
 import type { EventBook } from '../event-book.ts'
@@ -8,9 +8,9 @@ import type { Warnings } from '../warnings.ts'
 
 const ABOUT = 'neighbour-groups'
 const TEXT =
-  'some groups of IPv6 neighbour discovery cannot be joined: neighbours may not find addresses that are announced here. ' +
-  'Look whether file descriptors are left, and raise net.core.optmem_max'
-/** Time without a failure after which all groups count as joined: the engine tries again with each announcement. */
+  'cannot join some IPv6 neighbor discovery (NDP) multicast groups: neighbors may not resolve the VIPs of this node. ' +
+  'Check the file descriptor limit and raise net.core.optmem_max'
+/** Time without a failure after which all groups count as joined. The datapath retries with every announcement. */
 const WELL_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {
@@ -25,8 +25,8 @@ export class GroupWatch {
   }
 
   /**
-   * Warns while groups are missed; call it every second.
-   * @param missed number of groups that could not be joined, counted anew with each attempt
+   * Warns while joining a group fails. Call it every second.
+   * @param missed running total of failed joins; every retry that fails adds to it
    */
   look(missed: number, nowMs: number): void {
     if (missed !== this.#missed) {
@@ -34,7 +34,10 @@ export class GroupWatch {
       this.#missedMs = nowMs
       if (this.#warnings.raise(ABOUT, TEXT)) this.#book.record({ type: 'resources', why: TEXT }, 'warn')
     } else if (nowMs - this.#missedMs >= WELL_AFTER_MS && this.#warnings.clear(ABOUT)) {
-      this.#book.record({ type: 'resources', why: 'all groups of IPv6 neighbour discovery are joined again' })
+      this.#book.record({
+        type: 'resources',
+        why: 'all IPv6 neighbor discovery (NDP) multicast groups are joined again',
+      })
     }
   }
 }

@@ -1,7 +1,8 @@
 /**
- * Notices that another cluster announces an anycast address of this one, because of a copied configuration, say: routers then
- * send some of its connections here, and each cluster resets those of the other. Without a common key nothing proves who
- * greets: a greeting is a hint.
+ * Detects another DPR cluster that announces one of this cluster's anycast addresses, for example after a configuration
+ * was copied. Routers then split the connections between the clusters, and each cluster resets those of the other.
+ * Detection uses hello packets sent to the anycast addresses. The clusters share no key, so a foreign hello is
+ * unauthenticated and only a hint.
  */
 import type { ForeignAnnouncer, Greetings } from '../../datapath/paths/greetings.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
@@ -9,16 +10,19 @@ import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 
-/** How often anycast addresses are greeted. */
+/** Interval between hello packets to each anycast address. */
 export const GREET_MS = 10_000
-/** Silence after which another cluster is gone. Routers send each greeting of a host to the same host; one may get lost. */
+/**
+ * Time without a hello after which the other cluster counts as gone. Routers send all hellos from one host to the same
+ * node, and the margin allows for packet loss.
+ */
 const GONE_AFTER_MS = 3.5 * GREET_MS
 
 export interface OtherClustersOptions {
   greetings: Pick<Greetings, 'greet' | 'hear'>
-  /** Anycast addresses of the configuration in force. */
+  /** Anycast addresses in the active configuration. */
   anycast: () => readonly string[]
-  /** Keys of the cluster, as for path probes; this host greets with the first one. */
+  /** Cluster keys, as used for path probes. Hellos are signed with the first key. */
   keys: () => readonly Uint8Array[]
   warnings: Warnings
   log: Logger
@@ -26,23 +30,23 @@ export interface OtherClustersOptions {
 
 export class OtherClusters {
   readonly #options: OtherClustersOptions
-  /** Other clusters' announcers that were heard, by address. */
+  /** Nodes of other clusters from which a hello was received, by anycast address. */
   readonly #seen = new Map<string, ForeignAnnouncer & { ms: number }>()
 
   constructor(options: OtherClustersOptions) {
     this.#options = options
   }
 
-  /** Greets, and warns of what was heard. Call it every `GREET_MS`. */
+  /** Sends hellos and warns about hellos from other clusters. Call it every `GREET_MS`. */
   tick(nowMs: number): void {
     const { greetings, warnings, log } = this.#options
-    // IPv6 addresses are not greeted: node addresses are of IPv4.
+    // Hellos are sent from the IPv4 node IP, so IPv6 addresses are skipped.
     const addresses = this.#options.anycast().filter((address) => !address.includes(':'))
     const keys = this.#options.keys().map(sipKey)
     for (const foreign of greetings.hear(keys)) {
       const { address, from } = foreign
       const known = this.#seen.get(address)
-      // One host is named as long as it is heard, not each of the cluster in turn.
+      // Keep reporting the same host while its hellos arrive, instead of cycling through the other cluster's nodes.
       const isOther = known !== undefined && known.from !== from && nowMs - known.ms < GONE_AFTER_MS
       if (!isOther) this.#seen.set(address, { ...foreign, ms: nowMs })
     }
@@ -50,12 +54,14 @@ export class OtherClusters {
       const about = `anycast ${address}`
       if (addresses.includes(address) && nowMs - ms < GONE_AFTER_MS) {
         const text =
-          `another cluster announces ${address}, too, says a greeting from ${from}: each resets connections of the other. ` +
-          'Greetings can be forged, so look at that host before you take the address out of `anycast` on one side'
+          `another cluster also announces ${address}, according to a hello packet from ${from}: ` +
+          "each cluster resets the other's connections. Hello packets can be forged, so check that host " +
+          'before you remove the address from `anycast` in one of the clusters'
         if (warnings.raise(about, text)) log.warn({ event: 'anycast-shared', address, from }, text)
       } else {
         this.#seen.delete(address)
-        if (warnings.clear(about)) log.info({ event: 'anycast-shared', address, from }, 'not heard any more')
+        if (warnings.clear(about))
+          log.info({ event: 'anycast-shared', address, from }, 'the other cluster is no longer detected')
       }
     }
     for (const address of addresses) greetings.greet(parseIpv4(address), keys[0]!)

@@ -1,9 +1,9 @@
 /**
- * The claims of this node, from when each is made until it ends: paused and resumed, outranked, given back, given up
- * (takeover.ts has the diagram, and says when one is made). Pure.
+ * Manages this node's VIP claims after they are made: pausing, resuming, losing and releasing them. takeover.ts decides
+ * when to claim a VIP and has the state diagram. Pure.
  *
- * A claim stays in the record while it is paused: nobody is to act on a blip. If another claim outranks it, it is dropped at
- * once.
+ * A paused claim stays in the member record, so that a brief outage causes no failover. A claim is dropped as soon as
+ * another claim outranks it.
  */
 import { VERSION_MAX } from '../../gossip/checks.ts'
 import type { Claim, Member } from '../../gossip/types.ts'
@@ -19,7 +19,7 @@ import {
 } from './claims.ts'
 import type { TakeoverActions, TakeoverEvent, TakeoverInput } from './takeover-actions.ts'
 
-/** Why an address is announced here: see `reasonText`. */
+/** Why this node claimed a VIP. See `reasonText`. */
 export type ClaimReason = 'home' | 'returned' | 'took-over' | 'drained'
 
 export interface OwnClaim {
@@ -29,30 +29,30 @@ export interface OwnClaim {
   previous: PreviousAnnouncer | undefined
 }
 
-/** How long a claim whose link is down is kept: a port that flaps is nobody's business. */
+/** How long a claim is kept while its link is down, so that a link flap causes no failover. */
 const LINK_DOWN_MS = 1_000
-/** Time after which an address that its home does not list any more is given up. */
+/** Delay before releasing a VIP that its preferred owner no longer lists. */
 const UNWANTED_MS = 10_000
-/** Time between two raises of an epoch: a member that goes above us again and again costs everybody no more records than that. */
+/** Minimum interval between epoch increases. Limits gossip updates if a peer keeps outbidding this node. */
 const RAISE_EVERY_MS = 1_000
 const HOOK_TRIES = 3
 const HOOK_RETRY_MS = 1_000
-/** How long an address whose hook failed is left to others: at first so long, then twice as long, and so on. */
+/** Initial back-off before this node claims a VIP again after its announce hook failed. Doubles each time. */
 const GIVEN_UP_MS = 60_000
 const GIVEN_UP_MAX_MS = 960_000
 
 interface Claimed extends OwnClaim {
-  /** Ids of the address's homes, the latest that were known. */
+  /** Last known ids of the VIP's preferred owners. */
   homes: ReadonlySet<string>
   segment: string
-  /** Whether the address is not announced until `probes` are done. */
+  /** Whether announcements are suspended until `probes` show that the VIP is unused. */
   paused: boolean
   probes: AddressProbes | undefined
   downSinceMs: number | undefined
   unwantedSinceMs: number | undefined
   hookFailures: number
   hookDueMs: number
-  /** When the claim's epoch was raised last. */
+  /** Time of the last epoch increase. */
   raisedMs: number
 }
 
@@ -64,15 +64,17 @@ export class OwnClaims {
   readonly #held = new Map<string, Claimed>()
   readonly #formers = new Map<string, string>()
   readonly #givenUp = new Map<string, { untilMs: number; forMs: number }>()
-  /** Addresses held for homes that were forgotten for good. */
+  /** Claimed VIPs whose preferred owner the operator has permanently removed. */
   readonly #retired = new Set<string>()
   #members: readonly Member[] = []
   #serving = false
-  /** Grows with every change of claims, of what is announced, and of former addresses. */
+  /** Incremented whenever `claims`, `announced` or `formers` changes. */
   version = 0
-  /** Number of claims that were made, by reason. */
+  /** Number of claims made, by reason. */
   readonly made: Record<ClaimReason, number> = { home: 0, returned: 0, 'took-over': 0, drained: 0 }
-  /** Number of claims that ended: lost to another claim; released at another's request; given up as a hook or a link failed. */
+  /**
+   * Number of claims that ended: lost to a higher claim, released on request, or given up after a hook or link failure.
+   */
   readonly ends = { lost: 0, released: 0, givenUp: 0 }
 
   constructor(self: string, rendezvous: Rendezvous, actions: TakeoverActions, arp: Pick<ArpChecks, 'isFree'>) {
@@ -82,9 +84,10 @@ export class OwnClaims {
     this.#arp = arp
   }
 
-  // -- what follows from it -------------------------------------------------------------------------------------
+  // -- state
+  // -----------------------------------------------------------------------------------------------------------
 
-  /** All claims for the record, also those that are paused. */
+  /** All claims for the member record, including paused claims. */
   get claims(): Claim[] {
     return [...this.#held].map(([address, { epoch }]) => ({ address, epoch }))
   }
@@ -101,7 +104,7 @@ export class OwnClaims {
     return new Set([...this.#held].filter(([, claim]) => !claim.paused).map(([address]) => address))
   }
 
-  /** Whether no claim waits for anything, or will end by itself. */
+  /** Whether all claims are stable: none is paused or has a pending timer. */
   get areAtRest(): boolean {
     return [...this.#held.values()].every(
       (claim) =>
@@ -113,12 +116,12 @@ export class OwnClaims {
     )
   }
 
-  /** Addresses that were announced here → the id of whoever announces them now. */
+  /** Maps each VIP that this node used to own to the id of its current owner. */
   get formers(): ReadonlyMap<string, string> {
     return this.#formers
   }
 
-  /** Addresses that are left to others, as their hook failed. */
+  /** VIPs left to other nodes because the announce hook failed. */
   get givenUp(): string[] {
     return [...this.#givenUp.keys()].filter((address) => !this.#held.has(address))
   }
@@ -127,7 +130,7 @@ export class OwnClaims {
     for (const [address, { homes }] of this.#held) if (homes.has(home)) this.#retired.add(address)
   }
 
-  /** Whether an address was given up because its hook failed so often, and the hook has not worked since. */
+  /** Whether a VIP was given up after repeated announce hook failures, and the hook has not succeeded since. */
   hasGivenUp(address: string): boolean {
     return this.#givenUp.has(address)
   }
@@ -136,25 +139,26 @@ export class OwnClaims {
     this.#givenUp.clear()
   }
 
-  /** Time until which an address is left to others; −Infinity: it is not. */
+  /** End of the back-off after hook failures; -Infinity if there is none. */
   givenUpUntilMs(address: string): number {
     return this.#givenUp.get(address)?.untilMs ?? -Infinity
   }
 
-  /** Probes for a claim that was paused and is about to be announced again. */
+  /** Returns the ARP probes of a paused claim that is about to resume. */
   probesOf(address: string): AddressProbes | undefined {
     return this.#held.get(address)?.probes
   }
 
-  // -- what happens ---------------------------------------------------------------------------------------------
+  // -- transitions
+  // -----------------------------------------------------------------------------------------------------
 
-  /** Takes in what the other members say, for the calls that follow. */
+  /** Stores the current membership for the following calls. */
   see({ members, serving }: Pick<TakeoverInput, 'members' | 'serving'>): void {
     this.#members = members
     this.#serving = serving
   }
 
-  /** Makes a claim. */
+  /** Claims a VIP, starts its flow sync and runs the announce hook. */
   make(
     { address, homes }: PublishedAddress,
     segment: string,
@@ -187,7 +191,7 @@ export class OwnClaims {
     this.#actions.tell({ type: 'claimed', address, ...(previous && { member: previous.name }), epoch, why })
   }
 
-  /** Pauses all claims: they stay, but nothing is announced for now. */
+  /** Pauses all claims. They stay in the member record, but the VIPs are not announced. */
   pause(nowMs: number): void {
     for (const claim of this.#held.values()) {
       claim.probes = undefined
@@ -197,7 +201,7 @@ export class OwnClaims {
     if (this.#held.size > 0) this.#actions.wakeSoon(nowMs)
   }
 
-  /** Looks after the claim to an address, if there is one: it goes on, resumes, or ends. */
+  /** Re-evaluates this node's claim to a VIP, if it has one, and keeps, resumes or drops it. */
   keep(published: PublishedAddress, claimants: Claimants, isStill: boolean, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     const { first } = claimants
@@ -206,7 +210,13 @@ export class OwnClaims {
     const ours = { epoch: mine.epoch, id: this.#self }
     if (first !== undefined && outranks(address, { ...first, id: first.member.record.id }, ours, this.#rendezvous)) {
       this.ends.lost++
-      this.#drop(address, mine, first.member, 'lost', `${first.member.record.name} has epoch ${first.epoch}`)
+      this.#drop(
+        address,
+        mine,
+        first.member,
+        'lost',
+        `${first.member.record.name} has a higher-ranking claim (epoch ${first.epoch})`,
+      )
       return
     }
     this.#setEpoch(mine, claimants, nowMs)
@@ -215,12 +225,12 @@ export class OwnClaims {
     const graceMs = mine.homes.has(this.#self) ? 0 : UNWANTED_MS
     if (mine.unwantedSinceMs !== undefined && nowMs - mine.unwantedSinceMs >= graceMs) {
       this.ends.released++
-      this.#drop(address, mine, undefined, 'released', 'its home does not publish it any more')
+      this.#drop(address, mine, undefined, 'released', 'the preferred owner no longer publishes the VIP')
       return
     }
     const isUp = input.links.some(({ segment, up }) => up && segment === mine.segment)
     mine.downSinceMs = isUp ? undefined : (mine.downSinceMs ?? nowMs)
-    // With no link at all this is a lapse, and nobody would hear of it.
+    // If all links are down, the node is isolated and keeps its claim, because no peer would receive the update.
     if (nowMs - (mine.downSinceMs ?? nowMs) >= LINK_DOWN_MS && !isStill) {
       this.ends.givenUp++
       this.#drop(address, mine, undefined, 'given-up', `the link to ${mine.segment} is down`)
@@ -234,9 +244,9 @@ export class OwnClaims {
   }
 
   /**
-   * Raises the epoch above a claim that is doubted here: others may believe that one, and whoever made it may be honest and
-   * gives way. Lowers the epoch where somebody claimed the highest that there is and has ceased to: others must be able to
-   * come after us again.
+   * Raises the epoch above any claim that failed verification, because other nodes may still accept that claim, and its
+   * claimant yields to a higher epoch. Lowers the epoch from `VERSION_MAX` once no peer claims that value, so that
+   * peers can outrank this node again.
    */
   #setEpoch(mine: Claimed, { doubted, epochMax }: Claimants, nowMs: number): void {
     const isBelow = doubted.length > 0 && epochMax >= mine.epoch && mine.epoch < VERSION_MAX
@@ -248,8 +258,8 @@ export class OwnClaims {
   }
 
   /**
-   * Whether the address is to stay published. A home that is here and does not list it does not want that. One that is dead
-   * or forgotten does: clients are there.
+   * Whether the VIP should stay in service. It is removed if its preferred owner is alive and no longer lists it. It
+   * stays if the preferred owner is dead or forgotten, because clients still use it.
    */
   #isWanted({ address, homes }: PublishedAddress, mine: Claimed): boolean {
     if (homes.length > 0) {
@@ -263,7 +273,9 @@ export class OwnClaims {
     )
   }
 
-  /** Ends a pause once probes are done: somebody else may have the address whose word has not reached us yet. */
+  /**
+   * Resumes a paused claim once ARP probes show the VIP unused. A peer's new claim may not have reached this node yet.
+   */
   #resume(address: string, mine: Claimed, nowMs: number): void {
     mine.probes ??= new AddressProbes(nowMs)
     const isForeign = !mine.homes.has(this.#self)
@@ -273,12 +285,12 @@ export class OwnClaims {
     this.version++
   }
 
-  /** Ends claims to addresses that are not published any more. */
+  /** Drops the claims to VIPs that have been removed from the cluster. */
   keepOnly(addresses: ReadonlySet<string>, board: ClaimBoard): void {
     for (const [address, claim] of this.#held) {
       if (addresses.has(address)) continue
       this.ends.released++
-      this.#drop(address, claim, board.of(address).first?.member, 'released', 'it is not published any more')
+      this.#drop(address, claim, board.of(address).first?.member, 'released', 'the VIP is no longer published')
     }
     for (const map of [this.#formers, this.#givenUp]) {
       for (const address of map.keys()) if (!addresses.has(address)) map.delete(address)
@@ -286,19 +298,25 @@ export class OwnClaims {
   }
 
   /**
-   * Keeps at most `max` claims to addresses of other homes.
-   * @returns how many are kept
+   * Keeps at most `max` claims to VIPs that have another preferred owner.
+   * @returns the number of claims kept
    */
   keepOthers(max: number): number {
     const others = [...this.#held].filter(([, { homes }]) => !homes.has(this.#self))
     for (const [address, claim] of others.splice(max)) {
       this.ends.givenUp++
-      this.#drop(address, claim, undefined, 'given-up', 'this node has more addresses of its own now')
+      this.#drop(
+        address,
+        claim,
+        undefined,
+        'given-up',
+        'this node reached its claim limit because more VIPs were added to its own configuration',
+      )
     }
     return others.length
   }
 
-  /** Notes who announces former addresses, as they change hands among others. */
+  /** Updates `formers` when a VIP moves between peers. */
   followFormers(board: ClaimBoard): void {
     for (const [address, id] of this.#formers) {
       const now = board.of(address).first?.member.record.id
@@ -309,25 +327,31 @@ export class OwnClaims {
   }
 
   /**
-   * Releases an address that is announced here, if the member that asks for it may have it. Look again soon.
-   * @returns why not; undefined: it is not announced here any more
+   * Releases a VIP if the requesting peer is entitled to it. Call `look` soon afterwards.
+   * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
   release(address: string, epoch: number, from: string): string | undefined {
     const claim = this.#held.get(address)
     if (claim === undefined) return undefined
     const asker = this.#members.find(({ record }) => record.id === from)
-    if (asker === undefined || !present(asker)) return 'the asker is no living member'
-    // There is no epoch above the highest.
+    if (asker === undefined || !present(asker)) return 'the requesting node is not a live cluster member'
+    // The epoch cannot exceed `VERSION_MAX`, so at that value an equal epoch is accepted.
     if (epoch <= claim.epoch && epoch < VERSION_MAX) return `epoch ${epoch} is not above ${claim.epoch}`
-    if (!asker.record.accepts.includes(address)) return 'the asker does not accept it yet'
+    if (!asker.record.accepts.includes(address)) return 'the requesting node does not accept packets for the VIP yet'
     const isTheirs = claim.homes.has(from) && !claim.homes.has(this.#self)
-    if (this.#serving && !isTheirs) return 'this node keeps it: it does not drain, and the asker has no better right'
+    if (this.#serving && !isTheirs) return 'the owner is not draining, and the requesting node has no higher priority'
     this.ends.released++
-    this.#drop(address, claim, asker, 'released', isTheirs ? 'its home is back' : 'this node drains')
+    this.#drop(
+      address,
+      claim,
+      asker,
+      'released',
+      isTheirs ? 'failback to the preferred owner' : 'this node is draining',
+    )
     return undefined
   }
 
-  /** Notes how the hook on announcing went. Call `look` soon. */
+  /** Records the result of the announce hook. Call `look` soon afterwards. */
   hookDone(address: string, epoch: number, ok: boolean, nowMs: number): void {
     const claim = this.#held.get(address)
     if (claim?.epoch !== epoch) return
@@ -342,7 +366,7 @@ export class OwnClaims {
     const forMs = Math.min(GIVEN_UP_MAX_MS, 2 * (this.#givenUp.get(address)?.forMs ?? GIVEN_UP_MS / 2))
     this.#givenUp.set(address, { untilMs: nowMs + forMs, forMs })
     this.ends.givenUp++
-    this.#drop(address, claim, undefined, 'given-up', `its announce hook failed ${HOOK_TRIES} times`)
+    this.#drop(address, claim, undefined, 'given-up', `the announce hook failed ${HOOK_TRIES} times`)
   }
 
   #drop(address: string, claim: Claimed, winner: Member | undefined, type: TakeoverEvent['type'], why: string): void {
@@ -357,15 +381,15 @@ export class OwnClaims {
   }
 }
 
-/** Says in words why an address is announced here: "took over from h1, which is dead". */
+/** Describes why this node owns a VIP: "failover from h1, which is dead". */
 export function reasonText(reason: ClaimReason, previous: PreviousAnnouncer | undefined): string {
-  if (previous === undefined) return reason === 'home' ? 'its home' : 'nobody answered for it'
+  if (previous === undefined) return reason === 'home' ? 'preferred owner' : 'no other host answered ARP for the VIP'
   const { name, why } = previous
   const texts: Record<ClaimReason, string> = {
-    home: 'its home',
-    returned: `its home, got it back from ${name}`,
-    drained: `got it from ${name}, which drains`,
-    'took-over': `took over from ${name}, which ${why === 'dead' ? 'is dead' : 'has left'}`,
+    home: 'preferred owner',
+    returned: `failback from ${name} to the preferred owner`,
+    drained: `taken over from ${name}, which is draining`,
+    'took-over': `failover from ${name}, which ${why === 'dead' ? 'is dead' : 'has left'}`,
   }
   return texts[reason]
 }

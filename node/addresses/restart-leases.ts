@@ -1,28 +1,28 @@
 /**
- * Knows which members restart on purpose, and how much time they have: a member's record says how long its restart may last
- * (`restartLeaseMs`), and until then nobody takes its addresses over and nobody resets its connections, however dead it
- * looks. Clocks of hosts are not compared: a lease counts from when it was heard here.
+ * Tracks the restart leases of peers. A node in a planned restart advertises how long the restart may take
+ * (`restartLeaseMs`). Until the lease expires, its VIPs do not fail over and its connections are not reset, even if it
+ * appears dead. A lease starts when this node receives it, so clocks need not be synchronized.
  *
- *     0 ──record says > 0──▶ restarting until heard + lease ──time──▶ late ──record says 0 (it serves again)──▶ 0
+ *     no lease ──record has lease > 0──▶ restarting ──lease expires──▶ overdue ──record has lease 0 (serving)──▶ no lease
  *
- * When a daemon ends for a restart it says so, and again from its next start until it serves. All of that is one restart: the
- * lease is not renewed meanwhile, or a daemon that crashes at every start would keep its addresses from everybody for ever.
- * For a member that is dead already when it is first heard of, the lease counts from its death.
+ * The old daemon advertises the lease when it exits, and the new daemon advertises it until it is serving. Both count
+ * as one restart and do not renew the lease; otherwise a crash-looping daemon would block failover forever. If a peer
+ * is already dead when first seen, its lease starts at the time it was declared dead.
  */
 import type { Member } from '../../gossip/types.ts'
 
-/** How long after it serves again a member may seem not to accept an address yet, or to have no way to it open. */
+/** Grace period after a restart, in which a peer may not yet accept every address or have a working path. */
 const BACK_MS = 3_000
 
 export class RestartLeases {
-  /** When the lease that was heard ends, by member id; also when it has ended already. */
+  /** Lease expiry time by node id, including leases that have already expired. */
   readonly #untilMs = new Map<string, number>()
-  /** When members were heard to serve again, by id; only those of the last moments. */
+  /** Time at which each recently restarted peer was seen serving again, by node id. */
   readonly #backMs = new Map<string, number>()
 
   /**
-   * Notes leases that begin and end. Call it whenever a record may have changed, with one clock (CLOCK_BOOTTIME, ms). This
-   * node itself does not count.
+   * Updates the leases of all peers. Call it whenever a member record may have changed, always with CLOCK_BOOTTIME in
+   * ms.
    */
   note(members: readonly Member[], nowMs: number): void {
     const restarting = new Map<string, number>()
@@ -40,14 +40,14 @@ export class RestartLeases {
     for (const [id, untilMs] of restarting) this.#untilMs.set(id, untilMs)
   }
 
-  /** Whether takeover and resets have to wait for this member. */
+  /** Whether the peer has an active restart lease, which delays failover and connection resets. */
   isRestarting(id: string, nowMs: number): boolean {
     return nowMs < (this.#untilMs.get(id) ?? -Infinity)
   }
 
   /**
-   * Whether a member will serve in a moment, but cannot yet: it restarts, is seen to start however late that is, or has just
-   * begun to serve.
+   * Whether a peer is about to serve again: it has an active lease, is alive and still starting (even with an expired
+   * lease), or has just started serving.
    */
   isReturning({ record, status }: Member, nowMs: number): boolean {
     if (this.isRestarting(record.id, nowMs)) return true
@@ -55,7 +55,7 @@ export class RestartLeases {
     return status === 'alive' && (record.restartLeaseMs > 0 || isBack)
   }
 
-  /** How long takeover and resets have to wait for this member at most, ms; 0 if they do not. */
+  /** Returns the remaining time of the peer's restart lease, ms; 0 if it has none. */
   leftMs(id: string, nowMs: number): number {
     return Math.max(0, (this.#untilMs.get(id) ?? -Infinity) - nowMs)
   }

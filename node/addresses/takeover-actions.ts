@@ -1,4 +1,4 @@
-/** Input and output of the decisions in takeover.ts: what this node sees, and what it wants done. */
+/** Inputs and output actions of the VIP failover state machine in takeover.ts. */
 import type { Member } from '../../gossip/types.ts'
 import type { ClaimQuestion } from './claim-doubts.ts'
 import type { PreviousAnnouncer, PublishedAddress } from './claims.ts'
@@ -7,16 +7,16 @@ export interface TakeoverInput {
   members: readonly Member[]
   published: readonly PublishedAddress[]
   links: readonly SegmentLink[]
-  /** Whether this node may claim: its host accepts and steers, and it does not drain. */
+  /** Whether this node may claim VIPs: its host is set up and it is not draining. */
   serving: boolean
-  /** Whether this node could claim, but its operator drains it: it takes what nobody else can. */
+  /** Whether this node is ready but drained by the operator. It then claims only VIPs that no other node can take. */
   drained: boolean
   unsure: boolean
-  /** Whether a program moves addresses, so that ARP need not say who has them. */
+  /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
   isHooked: boolean
-  /** Time since the last exchange with any member; Infinity: there was none. */
+  /** Time since the last gossip exchange with any peer; Infinity if there was none. */
   lastExchangeAgeMs: number
-  /** Whether the pull of an address that was asked for has come to its end. */
+  /** Whether the flow sync requested for a VIP has finished. */
   isPulled: (address: string) => boolean
 }
 
@@ -25,16 +25,16 @@ export interface SegmentLink {
   up: boolean
   /** On-link routers, IPv4. */
   gateways: readonly string[]
-  /** Addresses of some hosts there whose MAC this host knows, clients among them. */
+  /** Some addresses from this host's neighbor table on the segment, which may include clients. */
   acquaintances: readonly string[]
 }
 
 export type TakeoverAction =
-  /** Asks who has an address, in nobody's name (sender 0). */
+  /** Sends an ARP probe for a VIP, with sender address 0.0.0.0. */
   | { do: 'probe'; address: string; segment: string; waitMs: number }
-  /** Asks whether the claimant of an address answers for it, or its host for itself. */
+  /** Sends an ARP probe to verify a peer's claim, for the VIP or for the claimant's own address. */
   | ({ do: 'question'; segment: string; waitMs: number } & ClaimQuestion)
-  /** Asks whether a neighbour is there. */
+  /** Sends an ARP request to a neighbor to test connectivity. */
   | { do: 'ask'; target: string; segment: string }
   | { do: 'pull'; address: string; epoch: number; previous: PreviousAnnouncer | undefined }
   | { do: 'end-pull'; address: string }
@@ -45,22 +45,22 @@ export type TakeoverAction =
 export interface TakeoverEvent {
   type: 'claimed' | 'lost' | 'released' | 'given-up' | 'not-claimed' | 'doubted' | 'lapsed' | 'resumed'
   address?: string
-  /** Name of the other member concerned. */
+  /** Name of the peer involved. */
   member?: string
   epoch?: number
   why: string
 }
 
-/** Time between looks while something is under way, ms. */
+/** Interval between evaluations while an operation is in progress, ms. */
 export const ACTION_STEP_MS = 20
 
-/** Collects actions, and when the next look is due. */
+/** Collects the actions of an evaluation and the time at which the next evaluation is due. */
 export class TakeoverActions {
-  /** When the next look is due; Infinity: when something has changed. */
+  /** Deadline for the next evaluation; Infinity if none is needed until the input changes. */
   wakeMs = Infinity
   /**
-   * When a look is due that can wait for the next round of the control plane: each wake by itself costs a host with many
-   * members much.
+   * Due time for routine work, which can wait for the next control loop round. A separate wakeup is expensive in a
+   * large cluster.
    */
   routineMs = Infinity
   #list: TakeoverAction[] = []
@@ -81,7 +81,7 @@ export class TakeoverActions {
     this.routineMs = Math.min(this.routineMs, atMs)
   }
 
-  /** Asks for a look in a moment, as something is under way. */
+  /** Schedules the next evaluation shortly, because an operation is in progress. */
   wakeSoon(nowMs: number): void {
     this.wake(nowMs + ACTION_STEP_MS)
   }

@@ -1,10 +1,10 @@
 /**
- * Gives the decisions of takeover.ts time and the outside world: hears of every change in the membership, asks the
- * neighbours by ARP, other members by a question of their own, starts pulls and runs hooks; and tells the control plane
- * what is claimed and announced. Decides nothing.
+ * The I/O shell around the VIP failover state machine (takeover.ts); it makes no decisions itself. It feeds in
+ * membership changes and timers, sends ARP probes and requests to peers, starts flow syncs, runs hooks, and passes the
+ * resulting claims to the control plane.
  *
- * The question `release` is a map { address, epoch }: the next announcer asks the present one to stop, and gets
- * { stopped, why? } once its engine has.
+ * The next VIP owner sends a `release` request, { address, epoch }, to the current owner. The response, { stopped, why?
+ * }, is sent once the current owner's datapath has stopped announcing the VIP.
  */
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { formatMac, parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
@@ -28,17 +28,19 @@ import type { RestartLeases } from './restart-leases.ts'
 import type { SegmentLink, TakeoverAction, TakeoverEvent } from './takeover-actions.ts'
 import { RELEASE_WAIT_MS, Takeover, type TakeoverCounts } from './takeover.ts'
 
-/** How long a neighbour may take to vouch for us. */
+/** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
-/** Longest time without a look, should nobody say that something has changed. */
+/** Maximum interval between evaluations, in case a change notification is missed. */
 const LOOK_ANYWAY_MS = 1_000
-/** How long the engine may take to cease announcing an address that is released; then the asker is told so all the same. */
+/** Maximum wait for the datapath to stop announcing a released VIP. After that, the release is confirmed anyway. */
 const ENGINE_WAIT_MS = 200
-/** Time between looks at the cluster because of questions that change nothing: a member may ask all the time. */
+/**
+ * Minimum interval between evaluations triggered by release requests that change nothing, since a peer may flood them.
+ */
 const ASKED_LOOK_MS = 100
 const ENGINE_POLL_MS = 2
 
-/** Probes in a row without an answer from anybody after which the whole of gossip counts as silent. */
+/** Number of gossip probe intervals without a response from any peer after which this host may be isolated. */
 const SILENT_PROBES = 5
 const SILENT_MS_MIN = 1_000
 
@@ -53,30 +55,30 @@ const RECORDED_AS: Record<TakeoverEvent['type'], EventType> = {
   resumed: 'resumed',
 }
 
-/** A link, and what an ARP question there needs. */
+/** A link with the details needed to send ARP requests on it. */
 export interface ClaimLink extends SegmentLink {
   ifindex: number
-  /** MAC in lower case, with colons. */
+  /** MAC address in lower case, with colons. */
   mac: string
-  /** Address of this host on the segment. */
+  /** This host's IP address on the segment. */
   address: string
 }
 
-/** Decisions about claims, as the control plane needs them. */
+/** The VIP claim state that is passed to the control plane. */
 export interface ClaimState {
   claims: readonly Claim[]
-  /** Why each address is claimed, in words. */
+  /** Human-readable reason for each claim, by VIP. */
   reasons: ReadonlyMap<string, string>
   announced: ReadonlySet<string>
-  /** Address that was announced here → id of whoever announces it now. */
+  /** Maps each VIP that this node used to own to the id of its current owner. */
   formers: ReadonlyMap<string, string>
-  /** Addresses of this home that nobody is to accept. */
+  /** This node's configured VIPs that no node may accept, because a host outside the cluster uses them. */
   withheld: ReadonlySet<string>
-  /** Claims of others that do not count. */
+  /** Claims of peers that are ignored because they failed verification. */
   doubts: DoubtedClaims
 }
 
-/** Parts of the cluster's picture that a decision about claims needs. */
+/** The parts of the cluster state that VIP failover needs. */
 export type ClaimPicture = Pick<
   ClusterPicture,
   'version' | 'members' | 'addresses' | 'unsure' | 'lastExchangeAgeMs'
@@ -85,14 +87,14 @@ export type ClaimPicture = Pick<
   own: Pick<ClusterPicture['own'], 'serves' | 'isHeldBack' | 'withheld'>
 }
 
-/** The control plane, as far as claims need it. */
+/** The part of the control plane that VIP failover needs. */
 export interface ClaimControl {
-  /** Picture of the latest round. */
+  /** Cluster state of the latest round. */
   readonly picture: ClaimPicture
-  /** Returns the latest picture, after another round if members have changed since. */
+  /** Returns the cluster state, after a new round if the membership has changed. */
   latest(): ClaimPicture
   setClaims(state: ClaimState): void
-  /** Whether the engine announces, and has ceased to announce, what it was told last. */
+  /** Whether the datapath has applied the latest set of announced VIPs. */
   isInForce(): boolean
 }
 
@@ -100,7 +102,7 @@ export interface TakeoverRunnerOptions {
   config: Pick<Config, 'gossip' | 'hooks' | 'name'>
   membership: Pick<Membership, 'addresses' | 'ask' | 'id' | 'onAsk' | 'onEvent'>
   control: ClaimControl
-  /** Hash on which all nodes of a cluster agree. */
+  /** Rendezvous hash, identical on all nodes. */
   rendezvous: Rendezvous
   leases: RestartLeases
   neighbours: { ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> }
@@ -113,7 +115,7 @@ export class TakeoverRunner {
   readonly #options: TakeoverRunnerOptions
   readonly #takeover: Takeover
   readonly #hooks: AddressHooks
-  /** Time without any answer after which this host may be cut off. */
+  /** Time without any gossip response after which this host may be isolated. */
   readonly #silentMs: number
   readonly #ends: (() => void)[] = []
   #links: readonly ClaimLink[] = []
@@ -147,8 +149,8 @@ export class TakeoverRunner {
   }
 
   /**
-   * Stops claiming. Idempotent.
-   * @param release whether to release what was announced; otherwise another daemon goes on with it
+   * Stops the state machine. Idempotent.
+   * @param release whether to release the claimed VIPs; false on a restart, where the next daemon keeps them
    */
   async stop(release: boolean): Promise<void> {
     if (!this.#running) return
@@ -165,14 +167,14 @@ export class TakeoverRunner {
     await Promise.all(released)
   }
 
-  /** Takes the programs of a configuration that was read anew: they are told what is announced next. */
+  /** Applies the hook paths of a reloaded configuration. They take effect for the next VIP change. */
   setHooks(paths: HookPaths): void {
     this.#hooks.update(paths)
     this.#takeover.forgetFailures()
     this.#lookSoon()
   }
 
-  /** Notes that a home was forgotten for good. */
+  /** Records that the operator has permanently removed a preferred owner. */
   retire(home: string): void {
     this.#takeover.retire(home)
     this.#lookSoon()
@@ -186,7 +188,7 @@ export class TakeoverRunner {
     return this.#takeover.warnings
   }
 
-  /** Looks if there can be something new; call it with every round of the control plane. */
+  /** Runs an evaluation if anything may have changed. Call it every control loop round. */
   tick(): void {
     const { picture } = this.#options.control
     const nowMs = boottimeMs()
@@ -218,7 +220,7 @@ export class TakeoverRunner {
     const actions = this.#takeover.look(input, nowMs)
     const isChanged = this.#takeover.version !== this.#lookedAt.takeover
     this.#lookedAt = { version, takeover: this.#takeover.version, unsure, atMs: nowMs }
-    // Orphans of an address are held by the time that it is announced, so pulls come before announcements.
+    // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
       const { claims, announced, formers, withheld, doubts } = this.#takeover
@@ -306,20 +308,23 @@ export class TakeoverRunner {
     this.#lookSoon()
   }
 
-  /** Asks the wire who has an address. @returns the MAC that answered; undefined: none did; `failed`: it could not be asked */
+  /**
+   * Sends an ARP request or neighbor solicitation.
+   * @returns the MAC in the reply, undefined on timeout, or `failed` if the request could not be sent
+   */
   async #ask(segment: string, target: string, isProbe: boolean, waitMs: number): Promise<string | undefined> {
     const link = this.#links.find((candidate) => candidate.segment === segment)
     if (link === undefined) return 'failed'
     const sender = isProbe ? 0 : parseIpv4(link.address)
     const mac = parseMac(link.mac)
     const wanted = parseIpv6(target) ?? parseIpv4(target)
-    // Whoever is asked in our own name is to vouch for this host, which may hear others while nobody hears it.
+    // A connectivity test needs a real reply, because this host may be able to receive but not to transmit.
     const question = { ifindex: link.ifindex, mac, sender, target: wanted, heedless: isProbe, mustHearUs: !isProbe }
     try {
       const answer = await this.#options.neighbours.ask(question, waitMs)
       return answer === undefined ? undefined : formatMac(answer)
     } catch {
-      // The error is counted where it happened. A question that could not be asked is no silence.
+      // The prober has already counted the error. A send failure must not count as a timeout.
       return 'failed'
     }
   }
@@ -330,15 +335,22 @@ export class TakeoverRunner {
       const { stopped, why } = readReleased(
         await membership.ask(from, TOPIC_RELEASE, packValue({ address, epoch }), RELEASE_WAIT_MS),
       )
-      if (!stopped) log.warn({ event: 'release-refused', address, epoch, member: from, why }, 'it is not given up')
+      if (!stopped)
+        log.warn(
+          { event: 'release-refused', address, epoch, member: from, why },
+          'the VIP owner refused to release the VIP',
+        )
       this.#takeover.releaseAnswered(address, epoch, stopped)
     } catch (error) {
-      log.warn({ event: 'release-unanswered', address, epoch, member: from, error }, 'its announcer does not answer')
+      log.warn(
+        { event: 'release-unanswered', address, epoch, member: from, error },
+        'the VIP owner did not respond to the release request',
+      )
     }
     this.#lookSoon()
   }
 
-  /** Answers another member that asks for an address; its right to the address is to be doubted. */
+  /** Handles a peer's release request. The peer is not trusted to be entitled to the VIP. */
   async #release(from: string, { address, epoch }: Claim, signal: AbortSignal): Promise<Uint8Array> {
     const { control } = this.#options
     const { version } = this.#takeover
@@ -368,7 +380,7 @@ export class TakeoverRunner {
 
 const WHY_CHARACTERS_MAX = 200
 
-/** Question whether an address is given up that the asker is about to take over. */
+/** Request from the next owner of a VIP to the current owner to release the VIP. */
 export const TOPIC_RELEASE: Topic<Claim> = {
   name: 'release',
   questionBytes: 256,
@@ -376,7 +388,7 @@ export const TOPIC_RELEASE: Topic<Claim> = {
   read: readRelease,
 }
 
-/** Reads the answer to `TOPIC_RELEASE`. */
+/** Decodes the response to `TOPIC_RELEASE`. */
 export function readReleased(bytes: Uint8Array): { stopped: boolean; why: string | undefined } {
   const answer = unpackValue(bytes)
   if (!isRecord(answer)) return { stopped: false, why: undefined }

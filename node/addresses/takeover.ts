@@ -1,25 +1,24 @@
 /**
- * Decides which published addresses this node claims: its own, and those of hosts that are dead, drain, or have left. Pure:
- * what this node sees and the time in; claims, and actions for somebody else to do (takeover-runner.ts), out.
+ * The VIP failover state machine. Decides which VIPs this node claims: its own, and those of nodes that are dead,
+ * draining or have left. Pure: it takes the cluster state and the time, and returns claims and actions for
+ * takeover-runner.ts to execute.
  *
- *            its turn, and nobody answers                ┌──── outranked, or asked for by its home ────▶ former
- *   nothing ────────────────────────────────▶ announced ─┤
- *      ▲                                       ▲         ├──── its hook fails, its link is gone ───────▶ nothing
- *      │                                       │         │
- *      └── outranked meanwhile                 └─ paused ◀──── unsure, or cut off (arp-checks.ts)
- *                               nobody answers for it
+ *             its turn, and no ARP reply                    ┌── outranked, or failback requested ──▶ former owner
+ *   unclaimed ────────────────────────────────▶ announced ──┤
+ *      ▲                                         ▲          ├── hook fails, or link is down ───────▶ unclaimed
+ *      │                            no ARP reply │          │
+ *      └── outranked while paused                └─ paused ◀── stalled, or isolated (arp-checks.ts)
  *
- * The arrow into "announced" is here, the others are in own-claims.ts. This is what comes before a claim:
+ * This file implements the transition to "announced"; own-claims.ts has the others. The steps before a claim are:
  *
- *   its announcer is suspect ─▶ checks begin (probes for the address, is this host on the wire?)
- *   nobody announces it ──────▶ in line behind others? wait for our turn ─▶ checks ─▶ claim
- *   it does not answer for it ▶ as if nobody announced it (claim-doubts.ts)
- *   it drains, or we are home ▶ pull its flows ─▶ ask it to stop ─▶ it has, or does not answer ─▶ claim
+ *   owner is suspect ───────────▶ start the checks (ARP probes for the VIP, connectivity test)
+ *   VIP has no owner ───────────▶ wait for this node's turn ─▶ checks ─▶ claim (`#takeVacant`)
+ *   owner does not answer ARP ──▶ same as no owner (claim-doubts.ts)
+ *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
  *
- * So a dead host's address is claimed by `#takeVacant`, once it is this node's turn.
- *
- * The line begins with the homes, followed by the other members of the segment by rendezvous hash (`successors` in
- * claims.ts). Turns are longer than views differ; should two claim all the same, the order of claims settles it.
+ * Candidates take turns: the preferred owners first, then the other nodes on the segment by rendezvous hash
+ * (`successors` in claims.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the same
+ * VIP, the claim ranking decides.
  */
 import { VERSION_MAX } from '../../gossip/checks.ts'
 import { CLAIMS_MAX } from '../../gossip/members/member-record.ts'
@@ -45,18 +44,18 @@ import { TakeoverActions, ACTION_STEP_MS, type TakeoverAction, type TakeoverInpu
 export interface TakeoverOptions {
   self: string
   rendezvous: Rendezvous
-  /** Leases of members that restart; somebody else notes them, with the members that are seen here. */
+  /** Restart leases of peers. The caller keeps them in step with the membership that it passes in. */
   leases: Pick<RestartLeases, 'leftMs'>
-  /** For `silentMs` and `expectsPeers` see `Isolation`. */
+  /** See `Isolation` for `silentMs` and `expectsPeers`. */
   silentMs: number
   expectsPeers: boolean
   nowMs: number
 }
 
-/** Counts for metrics. */
+/** Counters for metrics. */
 export interface TakeoverCounts {
   claims: Record<ClaimReason, number>
-  /** Claims that ended: lost to another claim; released at another's request; given up as a hook or a link failed. */
+  /** Claims that ended: lost to a higher claim, released on request, or given up after a hook or link failure. */
   lost: number
   released: number
   givenUp: number
@@ -65,34 +64,37 @@ export interface TakeoverCounts {
   probesAnswered: number
 }
 
-/** How long the next in line waits for the one before it. */
+/** How long each failover candidate waits for the candidate ahead of it. */
 export const TURN_MS = 1_000
-/** How long the next in line waits for one that must pull first. */
+/** Like `TURN_MS`, but for a planned transfer, in which the candidate ahead must sync the flows first. */
 const TRANSFER_TURN_MS = 6_000
-/** How long a transfer waits for a pull, which ends by itself before. */
+/** Maximum wait for the flow sync in a transfer. The sync normally times out earlier by itself. */
 const PULL_MAX_MS = 4_000
-/** How long an announcer may take to answer a request for its address. */
+/** Timeout for the VIP owner's response to a release request. */
 export const RELEASE_WAIT_MS = 1_000
-/** Time after which the second in line has an address that somebody gives away; nobody waits for a third. */
+/**
+ * Maximum time until the second candidate has taken over a VIP from a draining node. The drain does not wait for a
+ * third.
+ */
 export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
 const REFUSED_RETRY_MS = 1_000
-/** How long a stranger may have the address of a home before that counts as a mistake. */
+/** How long a host outside the cluster may use one of this node's VIPs before the VIP is treated as misconfigured. */
 const WITHHOLD_MS = 5_000
-/** Members in line that find out whether the announcer of an address answers for it. */
+/** Number of failover candidates that verify the current owner's claim by ARP. */
 const WATCHERS = 2
-/** How long before its turn the next in line begins its checks. */
+/** How long before its turn a candidate starts its ARP checks. */
 const AHEAD_MS = 4 * PROBE_WAIT_MS
 
-/** Steps that are under way for one address. */
+/** State of a pending attempt to claim one VIP. */
 interface Attempt {
   segment: string
-  /** Time since which nobody announces the address. */
+  /** Time since which the VIP has had no owner. */
   vacantMs: number | undefined
   probes: AddressProbes | undefined
-  /** Latest thing that was told about the address. */
+  /** Key of the last reported reason for not claiming the VIP, to avoid duplicate events. */
   told: string | undefined
   transfer: Transfer | undefined
-  /** Whether flows are pulled while the kernel of the address's announcer still answers for it. */
+  /** Whether the flow sync was started while the dead owner's kernel still answers ARP for the VIP. */
   pulling: boolean
 }
 
@@ -107,22 +109,25 @@ interface Transfer {
   retryMs: number
 }
 
-/** Everything about one address at one moment. */
+/** The inputs for the decision about one VIP. */
 interface Situation {
   published: PublishedAddress
   claimants: Claimants
-  /** Segment on which this host would announce the address. */
+  /** L2 segment on which this node would announce the VIP. */
   segment: string
   isHome: boolean
-  /** Epoch of a new claim. */
+  /** Epoch that a new claim would have. */
   epoch: number
-  /** Whether `epoch` is the highest that there is, so that a new claim would not be above the others. */
+  /** Whether `epoch` is already the maximum, so that a new claim would not outrank the existing claims. */
   isTop: boolean
-  /** Whether our own record does not list the address, since a stranger has it: it is only watched. */
+  /**
+   * Whether the VIP is omitted from the member record because a host outside the cluster uses it. It is then only
+   * probed.
+   */
   isWithheld: boolean
 }
 
-/** Why to claim an address now. */
+/** The reason for claiming a VIP now. */
 interface Ground {
   reason: ClaimReason
   previous: PreviousAnnouncer | undefined
@@ -136,20 +141,20 @@ export class Takeover {
   readonly #claims: OwnClaims
   readonly #doubts: ClaimDoubts
   readonly #attempts = new Map<string, Attempt>()
-  /** Highest epoch that was ever seen for each published address. */
+  /** Highest epoch ever seen for each VIP. */
   readonly #epochs = new Map<string, number>()
-  /** Address of ours → MAC that answers for it, though it is no member's. */
+  /** This node's VIPs for which a host outside the cluster answers ARP, with that host's MAC. */
   readonly #strangers = new Map<string, { mac: string; sinceMs: number }>()
   readonly #withheld = new Set<string>()
-  /** Number of changes of what is withheld. */
+  /** Incremented whenever `#withheld` changes. */
   #withheldVersion = 0
   #probesAnswered = 0
-  /** Number of claims to other homes' addresses that this look may still make. */
+  /** Number of further VIPs of other nodes that this evaluation may claim within the claim limit. */
   #room = 0
-  /** Number of addresses that had no room in the latest look. */
+  /** Number of VIPs that the latest evaluation skipped because of the claim limit. */
   #crowdedOut = 0
   #accepts: ReadonlySet<string> = new Set()
-  /** Input of the latest look at everything, if it found nothing to do and nothing under way. */
+  /** Input of the latest full evaluation, if that evaluation found nothing to do and nothing pending. */
   #settled: { input: TakeoverInput; version: number } | undefined
 
   constructor({ self, rendezvous, leases, silentMs, expectsPeers, nowMs }: TakeoverOptions) {
@@ -161,8 +166,9 @@ export class Takeover {
   }
 
   /**
-   * Looks at everything anew; where nothing has changed since a look that found nothing to do, only at what time alone changes.
-   * @returns what to do, in this order
+   * Evaluates all VIPs. If the input is unchanged since an evaluation that found nothing to do, only timers are
+   * checked.
+   * @returns the actions to execute, in order
    */
   look(input: TakeoverInput, nowMs: number): TakeoverAction[] {
     this.#actions.wakeMs = Infinity
@@ -183,7 +189,7 @@ export class Takeover {
       for (const address of this.#attempts.keys()) this.#forget(address)
       this.#claims.pause(nowMs)
     }
-    // A stale view is no ground for anything. After a lapse the view may be fresh, and tell who has an address by now.
+    // Decide nothing on stale cluster state. While isolated, the state may still be fresh and show a VIP's new owner.
     if (!input.unsure) {
       const board = new ClaimBoard(input.members, this.#rendezvous, this.#doubts.doubts)
       this.#keepOnly(input, board)
@@ -196,7 +202,7 @@ export class Takeover {
         if (!input.isHooked) this.#watch(published, claimants, input, nowMs)
         if (!this.#claims.has(published.address)) this.#consider(published, claimants, input, nowMs)
       }
-      // Everything that waits for something has said until when.
+      // Every pending operation has set its deadline by now.
       const isWaiting = isStill || this.#actions.wakeMs !== Infinity || this.#attempts.size > 0
       this.#doubts.end(nowMs)
       this.#claims.followFormers(board)
@@ -205,7 +211,7 @@ export class Takeover {
     return this.#actions.take()
   }
 
-  /** Whether nothing that is claimed, withheld or doubted here changes by itself. */
+  /** Whether no claim, address conflict or ignored claim can change without new input. */
   get #isAtRest(): boolean {
     return (
       this.#strangers.size + this.#withheld.size + this.#doubts.doubts.size + this.#crowdedOut === 0 &&
@@ -213,9 +219,10 @@ export class Takeover {
     )
   }
 
-  // -- the way to a claim -----------------------------------------------------------------------------------------------
+  // -- claiming a VIP
+  // --------------------------------------------------------------------------------------------------
 
-  /** Decides whether to claim an address that is not claimed here, and claims it. */
+  /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
   #consider(published: PublishedAddress, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     const segment = this.#segment(published, claimants, input)
@@ -228,7 +235,7 @@ export class Takeover {
     const holder = claimants.first?.member
     const isVacant = holder === undefined || holder.status === 'suspect'
     const mayClaim = input.serving || (input.drained && isVacant)
-    // Our hook would fail again: a member that serves the address well is not to give it up for that.
+    // The announce hook would probably fail again, so do not take the VIP from a working owner.
     const isLeft = this.#claims.hasGivenUp(address) && !isVacant && !holder.record.draining
     if (!mayClaim || isLeft || segment === undefined || nowMs < waitMs || !isOurs) {
       this.#forget(address)
@@ -249,16 +256,19 @@ export class Takeover {
     this.#claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
   }
 
-  /** Does the next step towards a claim. @returns why to claim, if it is time to */
+  /**
+   * Advances the attempt to claim a VIP.
+   * @returns the reason for the claim, once the VIP should be claimed
+   */
   #step(now: Situation, input: TakeoverInput, nowMs: number): Ground | undefined {
     const { published, claimants, isHome } = now
     const { address, homes } = published
     const transfer = this.#attempts.get(address)?.transfer
-    // The announcer has stopped, or does not answer: whether its claim has gone from the view yet does not matter.
+    // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
     if (transfer?.askedMs !== undefined && transfer.outcome !== 'refused') {
       this.#actions.wakeSoon(nowMs)
       if (transfer.outcome === undefined && nowMs - transfer.askedMs < RELEASE_WAIT_MS) return undefined
-      // Two announcers with the highest epoch would both go on.
+      // At the maximum epoch the new claim cannot outrank the old one, so both nodes would announce the VIP.
       if (transfer.outcome === undefined && now.isTop) transfer.outcome = 'refused'
       else return { reason: transfer.kind, previous: previousOf(transfer.from, transfer.kind) }
     }
@@ -272,7 +282,7 @@ export class Takeover {
     return undefined
   }
 
-  /** Begins the checks while the announcer is suspect, so that they are done by the time it is dead. */
+  /** Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. */
   #prepare(now: Situation, input: TakeoverInput, nowMs: number): void {
     const { address } = now.published
     const place = this.#placeInLine(now, input, true)
@@ -286,13 +296,14 @@ export class Takeover {
     this.#arp.isFree(address, now.segment, attempt.probes, !now.isHome, nowMs)
   }
 
-  /** Takes an address that nobody announces: its announcer is dead or has left, or there was none yet. */
+  /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
   #takeVacant(now: Situation, input: TakeoverInput, nowMs: number): Ground | undefined {
     const { published, claimants, segment, isHome } = now
     const { address, homes } = published
     const gone = claimants.gone?.member
     const place = this.#placeInLine(now, input, true)
-    // The last announcer may be restarting; that another member says it is the home proves nothing.
+    // Honor the restart lease of the last owner, if there was one. Any peer can advertise itself as the preferred
+    // owner.
     const awaited = gone === undefined ? homes : [gone]
     const believed = awaited.filter(({ record }) => !this.#doubts.isDoubted(address, record.id))
     const waitMs = isHome ? 0 : this.#leaseMs(believed, nowMs)
@@ -304,7 +315,7 @@ export class Takeover {
     const attempt = this.#attempt(address, segment)
     attempt.transfer = undefined
     attempt.vacantMs ??= nowMs
-    // While somebody answers for the address nobody's turn comes.
+    // Every ARP reply for the VIP restarts the wait for all candidates.
     const dueMs = Math.max(attempt.vacantMs, attempt.probes?.answeredMs ?? -Infinity) + place * TURN_MS
     if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined) {
       this.#actions.wake(dueMs - AHEAD_MS)
@@ -312,7 +323,7 @@ export class Takeover {
     }
     attempt.probes ??= new AddressProbes(nowMs)
     const isFree = this.#arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
-    // The announcer's daemon has crashed, and its kernel goes on for a moment: time to get the flows before the packets come.
+    // The owner's daemon has crashed, but its kernel answers ARP for a little longer. Use that time to sync the flows.
     const isGoingOn =
       gone?.deadReason === 'daemon-only' &&
       gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
@@ -330,13 +341,13 @@ export class Takeover {
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
     if (attempt.probes.answeredBy !== undefined) this.#tellAnswer(address, attempt, isHome, input.members, nowMs)
     else if (nowMs >= dueMs + TURN_MS && !isHome && !this.#arp.isOn(segment, nowMs)) {
-      const why = 'no router, member or client here answers ARP, so this host may be the one that is cut off'
+      const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
       this.#tell(address, attempt, 'wire', undefined, why)
     }
     return undefined
   }
 
-  /** Takes an address from an announcer that lives and is to give it up: it drains, or this node is the home. */
+  /** Takes over a VIP from a live owner in a planned transfer: the owner is draining, or this is a failback. */
   #transfer(now: Situation, from: Member, kind: Transfer['kind'], input: TakeoverInput, nowMs: number): void {
     const { published, segment, isHome, epoch } = now
     const { address } = published
@@ -359,7 +370,7 @@ export class Takeover {
       this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(from, kind) })
     }
     if (going.outcome === 'refused') {
-      this.#tell(address, attempt, 'refused', from, `${from.record.name} does not give it up`)
+      this.#tell(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
       going.outcome = undefined
       going.askedMs = undefined
       going.retryMs = nowMs + REFUSED_RETRY_MS
@@ -373,8 +384,9 @@ export class Takeover {
   }
 
   /**
-   * Number of members before us in line; undefined: this node is not in line at all.
-   * @param isVacant whether nobody has the address, or soon nobody will: then members that drain are better than nobody
+   * Returns the number of candidates ahead of this node; undefined if this node is not a candidate.
+   * @param isVacant whether the VIP has no owner or is about to lose it, in which case draining nodes are candidates
+   * too
    */
   #placeInLine(
     { published, segment, isWithheld }: Situation,
@@ -389,7 +401,7 @@ export class Takeover {
     return place < 0 ? undefined : place
   }
 
-  /** Segment on which this host would announce an address; undefined: there is none. */
+  /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
   #segment(
     published: PublishedAddress,
     { first, gone, doubted }: Claimants,
@@ -399,7 +411,7 @@ export class Takeover {
     return links.find((link) => link.up && segments.has(link.segment))?.segment
   }
 
-  /** How long an address is left to one of these members that restarts on purpose, ms. */
+  /** Returns the longest remaining restart lease among these nodes, ms. */
   #leaseMs(members: readonly Member[], nowMs: number): number {
     return Math.max(0, ...members.map(({ record }) => this.#leases.leftMs(record.id, nowMs)))
   }
@@ -419,7 +431,7 @@ export class Takeover {
     return made
   }
 
-  /** Ends what is under way for an address. */
+  /** Cancels the attempt to claim a VIP, including its flow sync. */
   #forget(address: string): void {
     const attempt = this.#attempts.get(address)
     if (attempt === undefined) return
@@ -427,18 +439,21 @@ export class Takeover {
     this.#attempts.delete(address)
   }
 
-  /** Ends the attempt at an address that is claimed, or free again: a pull goes on. */
+  /** Finishes the attempt once the VIP is claimed or its conflict has ended. The flow sync continues. */
   #settle(address: string): void {
     this.#attempts.delete(address)
     this.#strangers.delete(address)
   }
 
-  // -- claims that may be empty ---------------------------------------------------------------------------------------
+  // -- claim verification
+  // ----------------------------------------------------------------------------------------------
 
-  /** Checks claims to an address: its announcer should answer for it, and a claimant that is doubted may do so by now. */
+  /**
+   * Verifies the claims to a VIP by ARP: that of the current owner, and ignored claims, whose nodes may have recovered.
+   */
   #watch(published: PublishedAddress, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
-    // A member that hears of a better claim drops its own. So claims are watched also while this node has the better one.
+    // Verify claims even while this node outranks them: a correct peer drops its claim when it learns of a higher one.
     const { first, doubted } = claimants
     const claiming = first === undefined ? doubted : [...doubted, first]
     if (claiming.length === 0) return
@@ -456,20 +471,24 @@ export class Takeover {
     }
   }
 
-  // -- addresses that somebody else answers for -------------------------------------------------------------------------
+  // -- VIPs in use by another host
+  // -------------------------------------------------------------------------------------
 
-  /** Tells that somebody has the address: its announcer lives and only gossip is cut, or it was never ours to take. */
+  /**
+   * Reports that another host answers ARP for the VIP. Either the owner is alive and only gossip is partitioned, or the
+   * address belongs to a host outside the cluster.
+   */
   #tellAnswer(address: string, attempt: Attempt, isHome: boolean, members: readonly Member[], nowMs: number): void {
     const mac = attempt.probes?.answeredBy
     if (mac === undefined) return
     const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
     if (owner !== undefined) this.#strangers.delete(address)
     else if (isHome) this.#strangers.set(address, { mac, sinceMs: this.#strangers.get(address)?.sinceMs ?? nowMs })
-    const who = owner?.record.name ?? `${mac}, which is no member's,`
-    this.#tell(address, attempt, mac, owner, `${who} answers ARP for it`)
+    const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
+    this.#tell(address, attempt, mac, owner, `${who} answers ARP for the VIP`)
   }
 
-  /** Tells why an address is not claimed, once for each thing that is found. */
+  /** Reports why a VIP is not claimed, once per distinct reason. */
   #tell(address: string, attempt: Attempt, what: string, member: Member | undefined, why: string): void {
     if (attempt.told === what) return
     attempt.told = what
@@ -477,8 +496,8 @@ export class Takeover {
   }
 
   /**
-   * Keeps an address out of the record while a stranger has it. It is listed again as soon as the stranger has gone, and
-   * claimed when this host has accepted it.
+   * Omits a VIP from the member record while a host outside the cluster uses it. Once the conflict ends, the VIP is
+   * listed again, and claimed as soon as this host accepts it.
    */
   #withhold(address: string, isFree: boolean, input: TakeoverInput, nowMs: number): void {
     if (isFree && this.#withheld.delete(address)) {
@@ -491,8 +510,8 @@ export class Takeover {
   }
 
   /**
-   * Whether a stranger has had an address of ours for so long that nobody is to accept it. Not before a member was heard:
-   * whoever answers might be one.
+   * Whether a host outside the cluster has used this node's VIP for at least `WITHHOLD_MS`. False until a peer has been
+   * discovered, because the responding host might be a cluster node.
    */
   #isStrangers(address: string, { members }: TakeoverInput, nowMs: number): boolean {
     const stranger = this.#strangers.get(address)
@@ -500,9 +519,10 @@ export class Takeover {
     return members.some((member) => !member.self && present(member))
   }
 
-  // -- what each look begins with ---------------------------------------------------------------------------------------
+  // -- housekeeping before each evaluation
+  // -----------------------------------------------------------------------------
 
-  /** Forgets addresses that are not published any more. */
+  /** Forgets VIPs that have been removed from the cluster. */
   #keepOnly({ published }: TakeoverInput, board: ClaimBoard): void {
     const addresses = new Set(published.map(({ address }) => address))
     this.#claims.keepOnly(addresses, board)
@@ -514,8 +534,8 @@ export class Takeover {
   }
 
   /**
-   * Makes room for this home's own addresses, as a record holds `CLAIMS_MAX` claims. They come first, claimed or not, and may
-   * have grown in number; addresses of other homes that are then beyond the room are left to the next in line.
+   * Enforces the limit of `CLAIMS_MAX` claims per member record. Slots are reserved for this node's configured VIPs,
+   * claimed or not. If their number has grown, the excess VIPs of other nodes are left to the next candidate.
    */
   #makeRoom({ published }: TakeoverInput): void {
     const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
@@ -526,13 +546,14 @@ export class Takeover {
 
   #noteEpoch(address: string, { epochMax }: Claimants): void {
     const before = this.#epochs.get(address) ?? 0
-    // Nobody can go above the highest epoch; once the member that claimed it is forgotten, it does not count.
+    // The maximum epoch cannot be outranked, so forget it once no known node claims it.
     this.#epochs.set(address, before >= VERSION_MAX ? epochMax : Math.max(before, epochMax))
   }
 
-  // -- what became of actions, and what others want ---------------------------------------------------------------------
+  // -- action results and peer requests
+  // --------------------------------------------------------------------------------
 
-  /** Notes what became of a probe for an address: a MAC answered, nobody did, or it could not be asked. */
+  /** Records the result of an ARP probe for a VIP: a reply, a timeout or a send failure. */
   probed(address: string, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): void {
     this.#settled = undefined
     const probes = this.#claims.probesOf(address) ?? this.#attempts.get(address)?.probes
@@ -546,19 +567,19 @@ export class Takeover {
   }
 
   /**
-   * Notes what became of a question about a claim.
-   * @returns whether to call `look` soon: an answer that was expected changes nothing
+   * Records the result of a probe that verifies a peer's claim.
+   * @returns whether to call `look` soon; an expected reply changes nothing
    */
   questionAnswered(question: ClaimQuestion, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
     return this.#doubts.answered(question, outcome, nowMs)
   }
 
-  /** Notes that a neighbour on a segment answered. */
+  /** Records an ARP reply from a neighbor on a segment. */
   neighbourAnswered(segment: string, nowMs: number): void {
     this.#arp.answered(segment, nowMs)
   }
 
-  /** Notes the answer to a request for an address; silence is not reported, but waited for. */
+  /** Records the response to a release request. Timeouts are not reported here; `look` detects them. */
   releaseAnswered(address: string, epoch: number, stopped: boolean): void {
     this.#settled = undefined
     const transfer = this.#attempts.get(address)?.transfer
@@ -567,54 +588,57 @@ export class Takeover {
   }
 
   /**
-   * Releases an address that is announced here, if the member that asks for it may have it. Call `look` soon.
-   * @returns why not; undefined: it is not announced here any more
+   * Releases a VIP if the requesting peer is entitled to it. Call `look` soon afterwards.
+   * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
   release(address: string, epoch: number, from: string): string | undefined {
     if (this.#claims.has(address) && this.#doubts.isDoubted(address, from))
-      return 'the asker claimed it before and did not answer for it'
+      return 'the requesting node claimed the VIP earlier but did not answer ARP for it'
     return this.#claims.release(address, epoch, from)
   }
 
-  /** Notes how the hook on announcing went. Call `look` soon. */
+  /** Records the result of the announce hook. Call `look` soon afterwards. */
   hookDone(address: string, epoch: number, ok: boolean, nowMs: number): void {
     this.#settled = undefined
     this.#claims.hookDone(address, epoch, ok, nowMs)
   }
 
   /**
-   * Forgets failed hooks, which may work by now: addresses that were left to others for them are wanted again. Call `look`
-   * soon.
+   * Clears the hook failures, so that this node may again claim the VIPs that it gave up. Call `look` soon afterwards.
    */
   forgetFailures(): void {
     this.#settled = undefined
     this.#claims.forgetFailures()
   }
 
-  /** Ends claims held for a home that the operator has given up, where nobody lists the address. Call `look` soon. */
+  /**
+   * Releases the VIPs of a node that the operator has permanently removed, unless another node lists them. Call `look`
+   * soon afterwards.
+   */
   retire(home: string): void {
     this.#settled = undefined
     this.#claims.retire(home)
   }
 
-  // -- what follows from it ---------------------------------------------------------------------------------------------
+  // -- state
+  // -----------------------------------------------------------------------------------------------------------
 
-  /** Grows with every change of claims, of what is announced or doubted, and of former addresses. */
+  /** Incremented whenever `claims`, `announced`, `doubts`, `withheld` or `formers` changes. */
   get version(): number {
     return this.#claims.version + this.#withheldVersion + this.#doubts.version
   }
 
-  /** When `look` should be called again at the latest; Infinity: when something has changed. */
+  /** Deadline for the next call to `look`; Infinity if none is needed until the input changes. */
   get wakeMs(): number {
     return Math.min(this.#actions.wakeMs, this.#actions.routineMs)
   }
 
-  /** When `look` should be called again, but for what can wait for the next round of the control plane. */
+  /** Like `wakeMs`, but ignores routine work that can wait for the next control loop round. */
   get urgentMs(): number {
     return this.#actions.wakeMs
   }
 
-  /** All claims for the record, also those that are paused. */
+  /** All claims for the member record, including paused claims. */
   get claims(): Claim[] {
     return this.#claims.claims
   }
@@ -627,44 +651,47 @@ export class Takeover {
     return this.#claims.announced
   }
 
-  /** Claims that do not count here, since nobody answers for them. */
+  /** Claims of peers that are ignored because they failed ARP verification. */
   get doubts(): DoubtedClaims {
     return this.#doubts.doubts
   }
 
-  /** Addresses of this home that a stranger has: the record does not list them, so that no member accepts them. */
+  /**
+   * This node's VIPs that a host outside the cluster uses. They are omitted from the member record, so no node accepts
+   * them.
+   */
   get withheld(): ReadonlySet<string> {
     return this.#withheld
   }
 
-  /** Addresses that were announced here → the id of whoever announces them now. */
+  /** Maps each VIP that this node used to own to the id of its current owner. */
   get formers(): ReadonlyMap<string, string> {
     return this.#claims.formers
   }
 
-  /** Sentences for `status` about what keeps addresses from being claimed or announced here. */
+  /** Warnings for `dpr status` about VIPs that this node cannot claim or announce. */
   get warnings(): string[] {
     const texts = [...this.#strangers].map(
-      ([address, { mac }]) =>
-        `${address} is not published: another machine, ${mac}, has it already, as its answers to ARP show`,
+      ([address, { mac }]) => `VIP ${address} is not announced: another host (${mac}) already answers ARP for it`,
     )
     for (const [address, { transfer }] of this.#attempts) {
       if (transfer !== undefined && this.#epochs.get(address)! >= VERSION_MAX)
-        texts.push(`${address} cannot be claimed: another member claims it with the highest epoch that there is`)
+        texts.push(`VIP ${address} cannot be claimed: another node claims it with the maximum epoch`)
     }
     texts.push(...this.#doubts.warnings)
     if (this.#crowdedOut > 0)
-      texts.push(`${this.#crowdedOut} addresses are left to other members: one announces ${CLAIMS_MAX} at most`)
+      texts.push(`${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`)
     for (const address of this.#claims.givenUp) {
       texts.push(
-        `${address} is left to other members, since the announce hook failed for it here; dpr node reload tries again`,
+        `VIP ${address} is left to other nodes because the announce hook failed on this node; ` +
+          'run dpr node reload to retry',
       )
     }
-    // Every start begins with a lapse, as it should.
+    // Do not warn about the hold-down period that follows every startup.
     if (this.#arp.lapsed && this.#arp.lapses > 0)
       texts.push(
-        'this host may be cut off from the network: it announces no addresses until another member answers it, ' +
-          'or until it has had a working link for 3 s',
+        'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
+          'or a link has been up for 3 s',
       )
     return texts
   }
@@ -676,7 +703,7 @@ export class Takeover {
   }
 }
 
-/** Whether two looks see the same, except for the time and for loads. */
+/** Whether two inputs are equal, ignoring time and loads. */
 function isSameInput(before: TakeoverInput, now: TakeoverInput): boolean {
   return (
     before.serving === now.serving &&

@@ -1,11 +1,11 @@
 /**
- * Follows this host's interfaces while the daemon runs: they go down and come back, are removed and made anew, get another MAC,
- * MTU or address. Says by which of them the host is attached (docs/design/paths.md).
+ * Tracks this host's network interfaces at runtime and reports which ones DPR uses (docs/design/paths.md). An interface
+ * can go down and up, be deleted and re-created, or change its MAC, MTU or address.
  *
- *   link down      stays an attachment, `up` is false: nothing is sent or announced there, the record goes on naming it
- *   interface gone no attachment any more; one again when an interface of that name is back, with an address
- *   no address     stays what it was, under its last address, while the interface is the same one
- *   other address  the record follows; but the node address is the configuration's, and the host waits for its return
+ *   link down        `up` is false: nothing is sent or announced on the interface, but the member record still lists it
+ *   interface gone   not used until an interface with the same name exists again and has an address
+ *   address removed  still used with its last address, as long as the interface is not re-created
+ *   address changed  the member record is updated. The node IP is fixed by the configuration, so the node waits for it
  */
 import { egressHookProblem } from './egress-hook.ts'
 import type { Config } from '../config/keys.ts'
@@ -15,9 +15,9 @@ import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 
-/** Time after which the table of interfaces is read though nothing was said about a change. */
+/** Interval at which the interface table is re-read even without a netlink notification. */
 const READ_ANYWAY_MS = 10_000
-/** Time after which a table that could not be read is tried again. */
+/** Retry delay after a failed read of the interface table. */
 const RETRY_MS = 1_000
 
 type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'attachments'> &
@@ -25,13 +25,13 @@ type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'at
 
 export interface Attached {
   attachments: HostAttachment[]
-  /** Faults of the host's interfaces, one clause each. */
+  /** Interface problems, one message each. */
   troubles: string[]
 }
 
 /**
- * Works out what a host is attached by, from its interfaces and from its attachments before. Pure.
- * @param before attachments of an earlier moment, at least one
+ * Computes the interfaces that DPR uses from the kernel's interface table and the previous result. Pure.
+ * @param before the previous result, with at least one interface
  */
 export function attachedNow(
   config: Wanted,
@@ -43,29 +43,31 @@ export function attachedNow(
   for (const { interface: name, segment } of wantedInterfaces(config, interfaces, before)) {
     const found = interfaces.find((link) => link.name === name)
     if (found === undefined) {
-      troubles.push(`the interface ${name} is not there`)
+      troubles.push(`interface ${name} does not exist`)
       continue
     }
-    if (!found.up) troubles.push(`the interface ${name} is down`)
+    if (!found.up) troubles.push(`interface ${name} is down`)
     const hookProblem = egressHookProblem(config, found)
     if (hookProblem !== undefined) troubles.push(`${hookProblem.found}; ${hookProblem.remedy}`)
     const last = before.find(({ ifindex, interface: named }) => ifindex === found.ifindex && named === name)
     const own = ownAddress(found, config, last?.address)
     if (own !== undefined) attachments.push(attachment(found, own, segment))
     else if (last !== undefined) {
-      troubles.push(`the interface ${name} has lost its address ${last.address}`)
+      troubles.push(`interface ${name} has lost its address ${last.address}`)
       attachments.push(attachment(found, last, last.segment))
-    } else troubles.push(`the interface ${name} has no IPv4 address`)
+    } else troubles.push(`interface ${name} has no IPv4 address`)
   }
   if (!interfaces.some((link) => link.addresses.some(({ address }) => address === config.nodeAddress))) {
-    troubles.push(`the node address ${hostAddress(config)} is on no interface: peers cannot reach this node there`)
+    troubles.push(
+      `node IP ${hostAddress(config)} is not assigned to any interface: peers cannot reach this node at that address`,
+    )
   }
   const isFirst = ({ address }: HostAttachment): boolean => address === config.nodeAddress
   const ordered = [...attachments.filter(isFirst), ...attachments.filter((own) => !isFirst(own))]
   return { attachments: withSourceAddresses(config, interfaces, ordered), troubles }
 }
 
-/** Returns the attachments of the configuration; without any, the interface that has the node address, or had it last. */
+/** Returns the configured interfaces. The default is the interface that has the node IP, or had it last. */
 function wantedInterfaces(
   { nodeAddress, attachments }: Wanted,
   interfaces: readonly KernelLink[],
@@ -81,7 +83,7 @@ function wantedInterfaces(
 export interface AttachmentFollowerOptions {
   config: Wanted
   table: { changed(): boolean; read(): KernelLink[] }
-  /** Attachments with which the daemon has started. */
+  /** Interfaces in use at daemon startup. */
   attachments: readonly HostAttachment[]
   log: Pick<Logger, 'info' | 'warn'>
   warnings: Warnings
@@ -90,10 +92,10 @@ export interface AttachmentFollowerOptions {
 export class AttachmentFollower {
   readonly #options: AttachmentFollowerOptions
   #attachments: readonly HostAttachment[]
-  /** Attachments as they were known last, with interfaces that are gone. */
+  /** Last known state of each interface, including deleted interfaces. */
   #known: readonly HostAttachment[]
   #dueMs = -Infinity
-  /** Number that grows with whatever the kernel tells of interfaces, addresses, filters and their settings. */
+  /** Incremented on every netlink notification about interfaces, addresses, tc filters or their settings. */
   news = 0
 
   constructor(options: AttachmentFollowerOptions) {
@@ -103,8 +105,8 @@ export class AttachmentFollower {
   }
 
   /**
-   * Looks whether interfaces have changed. Call it often: it costs a system call.
-   * @returns the attachments, the same array while nothing has changed
+   * Checks for interface changes. Costs one system call, so it can be called often.
+   * @returns the interfaces in use; the same array as long as nothing has changed
    */
   look(nowMs: number): readonly HostAttachment[] {
     const { config, table, log, warnings } = this.#options
@@ -118,16 +120,17 @@ export class AttachmentFollower {
       warnings.clear('link-table')
     } catch (error) {
       this.#dueMs = nowMs + RETRY_MS
-      if (warnings.raise('link-table', error)) log.warn({ event: 'link-table', error }, 'interfaces are not followed')
+      if (warnings.raise('link-table', error))
+        log.warn({ event: 'link-table', error }, 'cannot read the interface table; interface changes are not tracked')
       return this.#attachments
     }
     const { attachments, troubles } = attachedNow(config, interfaces, this.#known)
     if (troubles.length === 0) warnings.clear('attachments')
     else if (warnings.raise('attachments', troubles.join('; '))) {
-      log.warn({ event: 'attachment-trouble', troubles }, 'an interface is not as it should be')
+      log.warn({ event: 'attachment-trouble', troubles }, 'network interface problem')
     }
     if (sameAttachments(attachments, this.#attachments)) return this.#attachments
-    log.info({ event: 'attachments', attachments }, 'interfaces have changed')
+    log.info({ event: 'attachments', attachments }, 'network interfaces changed')
     this.#attachments = attachments
     const isThere = (name: string): boolean => attachments.some((own) => own.interface === name)
     this.#known = [...attachments, ...this.#known.filter((old) => !isThere(old.interface))]

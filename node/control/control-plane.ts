@@ -1,18 +1,18 @@
 /**
- * Does the control plane's rounds. Each gathers the facts, derives one picture of the cluster from them, and acts on it; between
- * two rounds everybody reads the picture of the last one.
+ * The control loop. Each round gathers its inputs, derives an immutable cluster state from them and acts on that state.
+ * Between rounds, all readers see the cluster state of the last round.
  *
- *     facts: membership, engine state, host's interfaces and routes, claims, checks, configuration, the time
- *        │  pure, once a round: picture.ts
+ *     inputs: membership, datapath state, interfaces and routes, VIP claims, health checks, configuration, time
+ *        │  pure function, once per round: picture.ts
  *        ▼
- *     picture ──▶ status.ts, member-book.ts, …: answers of the control socket, metrics, what members ask
- *        ├──────▶ takeover, handoff, drain: take it as an argument, and give back wishes
+ *     cluster state ──▶ status.ts, member-book.ts, …: control socket responses, metrics, responses to peers
+ *        ├────────────▶ failover, flow handoff, drain: read the state and request changes
  *        ▼
- *     acts: the engine's snapshot (snapshot-publisher.ts), questions to silent hosts (dead-hosts.ts), outlier
- *           ejection (../ejection)
+ *     actions: datapath snapshot (snapshot-publisher.ts), probes of unresponsive hosts (dead-hosts.ts), outlier
+ *              ejection (../ejection)
  *
- * A wish that cannot wait starts the next round at once, and never one within another. Before the first round nothing reaches the
- * engine.
+ * An urgent change triggers the next round immediately, but rounds never nest. The datapath gets no snapshot before the
+ * first round.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -48,15 +48,15 @@ import { hashesOf, PictureMaker } from './picture-maker.ts'
 import { SnapshotPublisher } from './snapshot-publisher.ts'
 
 /**
- * Time after this daemon began to steer in which members may go on trying its kernel with packets of unknown flows: until they
- * have its flows, or have given up asking for them (handoff/flow-pull.ts), ms.
+ * Time after steering starts in which peers may still forward flow misses to this host in case its kernel has the
+ * socket, ms. Peers stop once their flow sync from this node has finished or timed out (handoff/flow-pull.ts).
  */
 const GUESSES_MS = 16_000
-/** Time between two rounds of a host without flows in a cluster in which nothing happens. */
+/** Interval between rounds while this node has no flows and the cluster is idle. */
 const QUIET_ROUND_MS = 5 * LOAD_SAMPLE_MS
-/** Age up to which a picture answers a question: questions that come together are answered by one round. */
+/** Maximum age of the cluster state used for an API response, so that concurrent requests share one round. */
 const ANSWER_MS = 5
-/** Part of the handoff that says what becomes of orphans. */
+/** The part of the flow handoff that decides how flow misses are handled. */
 type Orphanage = Pick<FlowHandoff, 'version' | 'orphansOf' | 'isWaiting'>
 
 const NO_CLAIMS: ClaimState = {
@@ -72,9 +72,9 @@ export interface ControlPlaneOptions {
   config: Config
   attachments: readonly HostAttachment[]
   bootId: string
-  /** Published addresses that this host has served since before this start. */
+  /** Service addresses that the previous daemon left configured on this host. */
   left?: Pick<Left, 'served' | 'anycast'>
-  /** Snapshot by which the engine has gone since before this daemon. */
+  /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   membership: Membership
   engine: Engine
@@ -82,21 +82,23 @@ export interface ControlPlaneOptions {
   load: OwnLoad
   /** The request meter, for load source `requests`. Absent: the host has none. */
   meter?: MeterAccess
-  /** Leases of members that restart on purpose: noted here with each change of the membership. */
+  /** Restart leases of peers. The control loop updates them on every membership change. */
   leases: RestartLeases
-  /** Whether the operator had told an earlier daemon of this host to take nothing new. */
+  /** Whether the operator had drained this node before the daemon restarted. */
   drained?: boolean
-  /** File that keeps the indices of members, for an engine that goes on with the flows of the daemon before. */
+  /**
+   * File that persists node indices, so that the flow entries kept in the datapath stay valid across a daemon restart.
+   */
   indexFile?: MemberIndexFile | undefined
-  /** WireGuard mesh of this node; undefined: it encrypts nothing. */
+  /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'inlet' | 'publicKeyBefore' | 'snapshot'> | undefined
-  /** Asks the hosts of members whether they live. */
+  /** Probes whether the hosts of peers are up. */
   asker: HostAsker
-  /** Lists this host's sockets, to tell other nodes whether a failed handshake was answered here. */
+  /** Lists this host's sockets, so that peers can ask whether this host answered a handshake that failed. */
   sockets?: Pick<SocketSource, 'list'>
-  /** Records events: a new VIP owner, flows at members that are gone, ejections. */
+  /** Records events: VIP owner changes, flows held or reset after a node failure, and ejections. */
   tell?: (event: RecordedEvent, level: 'info' | 'warn') => void
-  /** Whether clients of IPv6 can be answered by these interfaces, or by a default route. */
+  /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
   routesIpv6?: (interfaces: readonly number[]) => boolean
 }
 
@@ -114,28 +116,28 @@ export class ControlPlane {
   readonly #meetings: Meetings
   readonly #routers = new RouterWatch()
   readonly #ranges: readonly IpBlock[]
-  /** End of the time in which members from before this start may not have been heard of, ms. */
+  /** End of the startup period in which previously known peers may not have been rediscovered yet, ms. */
   readonly #awaitedUntilMs: number
-  /** Attachments that the host is to have; the record has those that it has, since peers may know them. */
+  /** Desired interfaces. The member record advertises only the interfaces that are already set up. */
   #wanted: readonly HostAttachment[]
-  /** Links of the attachments in the record. */
+  /** Link details of the interfaces in the member record. */
   #links: OwnLinks
   #claims = NO_CLAIMS
   #handoff: Orphanage | undefined
   /**
-   * End of the time in which members may send here what they only guess to be here, ms; Infinity: this node does not steer yet,
-   * or is not sure.
+   * Time until which peers may speculatively forward flow misses to this host, ms. Infinity while this node does not
+   * steer yet, or while its cluster state may be stale.
    */
   #guessesUntilMs = Infinity
-  /** Picture of the latest round; undefined before the first. */
+  /** Cluster state of the latest round; undefined before the first round. */
   #picture: ClusterPicture | undefined
-  /** Picture that a question has made before the first round. */
+  /** Cluster state computed for an API request that arrived before the first round. */
   #early: ClusterPicture | undefined
-  /** Time of the latest tick, ms; Infinity before the first, when nothing can be late. */
+  /** Time of the latest tick, ms. Infinity before the first tick, so that startup is not mistaken for a stall. */
   #tickedMs = Infinity
   #isTurning = false
   #isWishing = false
-  /** Publishes snapshots to the engine, and has the one that it was given last. */
+  /** Publishes snapshots to the datapath and keeps the latest snapshot. */
   readonly published: SnapshotPublisher
   readonly requests: RequestBalancer
 
@@ -179,7 +181,9 @@ export class ControlPlane {
 
   // ---- rounds
 
-  /** Picture of the latest round. Until rounds begin, questions make one, as often as a round would. */
+  /**
+   * Cluster state of the latest round. Before the first round it is computed on demand, at most once per tick interval.
+   */
   get picture(): ClusterPicture {
     if (this.#picture !== undefined) return this.#picture
     const isOld = boottimeMs() - (this.#early?.nowMs ?? -Infinity) >= LOAD_SAMPLE_MS
@@ -187,15 +191,15 @@ export class ControlPlane {
   }
 
   /**
-   * Returns a picture for somebody who asks how things are: another round begins, unless there has just been one. So an answer
-   * knows of all that was before its question. Not to be called within a round.
+   * Returns a fresh cluster state for an API request. Runs a round unless one has just run, so that the response
+   * reflects all earlier changes. Must not be called during a round.
    */
   now(): ClusterPicture {
     if (this.#picture !== undefined && boottimeMs() - this.#picture.nowMs >= ANSWER_MS) this.turn()
     return this.picture
   }
 
-  /** Returns a picture with the latest members: another round begins if they have changed. Not to be called within a round. */
+  /** Returns the cluster state, after a new round if the membership has changed. Must not be called during a round. */
   latest(): ClusterPicture {
     if (this.#picture === undefined) return (this.#early = this.#see())
     if (this.#picture.version !== this.#membership.version()) this.turn()
@@ -203,8 +207,8 @@ export class ControlPlane {
   }
 
   /**
-   * Does a round; most calls do less while this host has no flow and nothing happens in its cluster. Call it every
-   * `loadSampleMs`: a caller that stops calling lets the engine's lease run out.
+   * Runs a round. While this node has no flows and the cluster is idle, most calls only report the load and renew the
+   * datapath's lease. Call it every `loadSampleMs`; otherwise the lease expires.
    */
   tick(): void {
     const nowMs = boottimeMs()
@@ -218,7 +222,7 @@ export class ControlPlane {
     this.published.renew(nowMs)
   }
 
-  /** Whether a round would find nothing new but loads, which are of use to nobody as long as no client comes. */
+  /** Whether the round can be skipped: only loads can have changed, and they do not matter without traffic. */
   #isQuiet(last: ClusterPicture, engine: RoundFacts['engine'], nowMs: number): boolean {
     return (
       nowMs - last.nowMs < QUIET_ROUND_MS &&
@@ -236,9 +240,9 @@ export class ControlPlane {
     )
   }
 
-  /** Does a round at once. */
+  /** Runs a round immediately. */
   turn(): void {
-    if (this.#isTurning) throw new Error('a round of the control plane within another')
+    if (this.#isTurning) throw new Error('control loop rounds must not nest')
     this.#isTurning = true
     try {
       do {
@@ -251,7 +255,7 @@ export class ControlPlane {
     }
   }
 
-  /** Asks for a round at once, as the engine has to know of a change. Before the first round there is nothing to correct. */
+  /** Triggers an immediate round to push a change to the datapath. Does nothing before the first round. */
   #wish(): void {
     if (this.#isTurning) this.#isWishing = true
     else if (this.#picture !== undefined) this.turn()
@@ -274,11 +278,11 @@ export class ControlPlane {
 
   #facts(engine: RoundFacts['engine'], nowMs: number): RoundFacts {
     const unsure = this.#isUnsure(nowMs)
-    // While this node was unsure, other members have tried its kernel.
+    // While this node was stalled, peers may have started to forward flow misses to its kernel.
     if (this.#picture?.unsure === true && !unsure) this.#guessesUntilMs = nowMs + GUESSES_MS
     return {
       nowMs,
-      // The version is read before the members: a change meanwhile is seen by the next round.
+      // Read the version before the members, so that the next round sees any change in between.
       version: this.#membership.version(),
       members: this.#membership.members(),
       unsure,
@@ -303,8 +307,8 @@ export class ControlPlane {
   }
 
   /**
-   * Whether this node doubts what it believes. Its own lateness shows here before gossip has had its turn: timers run in the
-   * order in which they fell due.
+   * Whether the cluster state may be stale because the process stalled. Timers fire in deadline order, so the control
+   * loop can detect a stall before the gossip layer does.
    */
   #isUnsure(nowMs: number): boolean {
     return this.#membership.isUnsure() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
@@ -316,7 +320,7 @@ export class ControlPlane {
     const orphansWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.#record.attachments.filter(({ up }) => up)
     if (this.#hosts.judge(picture, { orphansWait, isRestarting }, linksUp)) {
-      // The next round knows what becomes of flows at these hosts, and follows at once.
+      // The handling of flows to a dead node has changed. Run another round immediately to apply it.
       this.#wish()
       return
     }
@@ -332,66 +336,67 @@ export class ControlPlane {
     this.#meetings.arrange(picture.unmet, nowMs)
   }
 
-  // ---- wishes: what the next round goes by
+  // ---- inputs for the next round
 
-  /** Takes the attachments that the host is to have, as interfaces have changed; the plan says what the host has to do. */
+  /** Sets the desired interfaces after an interface change. The next round derives the host plan from them. */
   want(attachments: readonly HostAttachment[]): void {
     this.#wanted = attachments
   }
 
   /**
-   * Says that the host accepts and steers these addresses, on these attachments: from then on peers may send us their flows.
-   * @param attachments those in the record, unless given
-   * @param routes anycast addresses that are announced by then
+   * Advertises that this host accepts and steers these addresses on these interfaces. Peers may then redirect flows to
+   * it.
+   * @param attachments defaults to the interfaces in the member record
+   * @param routes anycast addresses that are now announced
    */
   setAccepted(
     addresses: readonly string[],
     attachments = this.#record.attachments,
     routes: readonly string[] = [],
   ): void {
-    // A record goes on naming a link that is down: it may be back before anybody has heard that it was.
+    // The member record still lists a link that is down: the link may be up again before peers get the update.
     if (attachments !== this.#record.attachments) this.#links = ownLinks(attachments)
     this.#record.serve(addresses, attachments, routes)
     this.followRoutes()
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = boottimeMs() + GUESSES_MS
   }
 
-  /** Says whether clients of IPv6 can be answered from here. Nobody tells when routes change, so call it every second. */
+  /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it every second. */
   followRoutes(): void {
-    // Where no IPv6 is published nobody has to know.
+    // Peers need this only if the cluster has IPv6 service addresses.
     const isPublished = this.#record.standing.accepts.some(isIpv6Text)
     if (!isPublished && !this.#ranges.some(({ base }) => typeof base === 'bigint')) return
     this.#record.setRoutesIpv6(this.#routesIpv6(this.#record.attachments.map(({ ifindex }) => ifindex)))
   }
 
-  /** Tells everybody how the servers of this host are, and heeds it here. */
+  /** Advertises the health of the local servers to peers and applies it to local placement. */
   setHealth(serving: Serving): void {
     this.#record.setHealth(serving)
   }
 
-  /** Tells everybody the key of this node's WireGuard device. */
+  /** Advertises the public key of this node's WireGuard device. */
   setWireguardKey(publicKey: string): void {
     this.#record.setWireguardKey(publicKey)
   }
 
-  /** Says which names this node can tell by DNS; of all members that can tell one, one does. */
+  /** Advertises the DNS names that this node can update. Only one of the capable nodes updates each name. */
   setNames(names: readonly NameTask[]): void {
     this.#record.setNames(names)
   }
 
-  /** Sets the handoff, which says what becomes of orphans; before that they go local. */
+  /** Sets the flow handoff, which decides how flow misses are handled. Until then they are delivered locally. */
   setHandoff(handoff: Orphanage): void {
     this.#handoff = handoff
   }
 
-  /** Takes what this node claims and announces: into the record and into the engine at once. */
+  /** Applies this node's VIP claims to the member record and the datapath immediately. */
   setClaims(state: ClaimState): void {
     this.#claims = state
     this.#record.setClaims(state.claims, state.withheld)
     this.#wish()
   }
 
-  /** Sets the policy by which new flows are placed; flows that are known go on as they do. */
+  /** Sets the balancing policy for new flows. Existing flows are not affected. */
   setPolicy(policy: Config['policy']): void {
     this.published.policy = policy
     this.#maker.setSlowStart(policy.slowStartMs)
@@ -399,9 +404,9 @@ export class ControlPlane {
   }
 
   /**
-   * Puts another configuration in force; only keys that can change at runtime differ. New published addresses are announced when
-   * the host accepts them.
-   * @throws GossipError E_GOSSIP_FACTS; then nothing has changed
+   * Applies a reloaded configuration, which may differ only in reloadable keys. New VIPs are announced once the host
+   * accepts them.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
    */
   adopt(config: Config): void {
     this.#record.adopt(config)
@@ -409,44 +414,45 @@ export class ControlPlane {
     this.#wish()
   }
 
-  /** Stops taking anything new, or takes it again. What is here goes on. */
+  /** Drains or undrains this node. Existing flows are not affected. */
   drain(drained: boolean): void {
     if (drained === this.#record.drained) return
     this.#record.setDrained(drained)
     this.#wish()
   }
 
-  /** Says that this node leaves: it takes no new flows, and announces nothing any more. */
+  /** Advertises that this node is leaving: it accepts no new flows and announces no addresses. */
   withdraw(): void {
     this.#record.leave()
     this.#wish()
   }
 
-  /** Says that this node restarts: what it announces stays its own for `restartLeaseMs`. */
+  /** Advertises that this node is restarting: it keeps its VIPs for `restartLeaseMs`. */
   restart(): void {
     this.#record.restart()
   }
 
-  // ---- what is no part of the picture
+  // ---- state outside the cluster state
 
   /** Records whether this host's server answered one local UDP flow. Other backend nodes are compared with these samples. */
   observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean): void {
     this.#ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs())
   }
 
-  /** Whether a dead member may have flows that nobody else knows of. */
+  /** Whether a dead peer may still have flows that no other node knows about. */
   isAnyUndecided(): boolean {
     return this.#hosts.isAnyUndecided()
   }
 
   /**
-   * Returns the scope of sockets of services on these published addresses, or else on the accepted ones (undefined: none yet).
+   * Returns the socket filter for the services on these addresses. The default is the accepted addresses; the result is
+   * then undefined if the host accepts none yet.
    */
   socketScope(addresses?: readonly string[]): SocketScope | undefined {
     return addresses === undefined ? this.#record.scope : this.#record.scopeOf(addresses)
   }
 
-  /** Whether the engine goes by the snapshot that it was given last. */
+  /** Whether the datapath has applied the latest snapshot. */
   isInForce(): boolean {
     const { snapshot } = this.published
     return snapshot !== undefined && this.#engine.state().snapshotVersion >= snapshot.version

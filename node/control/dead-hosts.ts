@@ -1,7 +1,7 @@
 /**
- * Watches members that look dead: asks their hosts, and tells what becomes of flows that live there
- * (host-watch.ts). A question is on its way for less than a second; the control plane never waits for one. Who takes their
- * addresses over is decided elsewhere: node/addresses/takeover.ts.
+ * Probes the hosts of peers that appear dead, and reports whether flows to them are forwarded, held or reset
+ * (host-watch.ts). A probe takes less than a second and never blocks the control loop. VIP failover is decided
+ * separately, in node/addresses/takeover.ts.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -19,12 +19,12 @@ import { HostWatch, type WatchLook, type HostFinding } from './host-watch.ts'
 import { sharesOwnAddress, type WayTerms } from './path-choice.ts'
 import type { ClusterPicture } from './picture.ts'
 
-/** Time for an answer by ARP: a neighbour answers within a millisecond, and within this if it is starved. */
+/** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
 const LINK_ANSWER_MS = 400
-/** Time for an answer across routers, oceans included. */
+/** Timeout for routed probes (ICMP and TCP), long enough for intercontinental paths. */
 const ACROSS_ANSWER_MS = 900
 
-/** Ways to ask hosts whether they live; the tests put their own in. */
+/** Host liveness probes. Tests substitute fakes. */
 export interface HostAsker {
   neighbours: Pick<Neighbours, 'ask'>
   ping: Pick<HostPing, 'ask'>
@@ -36,29 +36,29 @@ export class DeadHosts {
   readonly #news = new DeadFlowNews()
   readonly #tell: (event: RecordedEvent) => void
 
-  /** @param tell called with what becomes of flows at members that are gone, once for each death */
+  /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
   constructor(asker: HostAsker, resetAfterMs: number, tell: (event: RecordedEvent) => void = () => undefined) {
     this.#asker = asker
     this.#watch = new HostWatch(resetAfterMs)
     this.#tell = tell
   }
 
-  /** Number that grows when `existing` has changed for anybody. */
+  /** Incremented whenever the result of `existing` changes for any node. */
   get version(): number {
     return this.#watch.version
   }
 
   readonly existing = (id: string): SnapshotMember['existing'] => this.#watch.existing(id)
 
-  /** Whether a dead member may have flows that nobody else knows of. */
+  /** Whether a dead peer may still have flows that no other node knows about. */
   isAnyUndecided(): boolean {
     return this.#watch.isAnyUndecided(boottimeMs())
   }
 
   /**
-   * Judges which hosts are dead, and asks those in doubt.
-   * @param attachments links of ours that are up
-   * @returns whether `existing` has changed for anybody
+   * Decides which hosts are down, and probes the hosts whose state is still unknown.
+   * @param attachments local interfaces that are up
+   * @returns whether the result of `existing` has changed for any node
    */
   judge(
     picture: Pick<ClusterPicture, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
@@ -82,7 +82,7 @@ export class DeadHosts {
     return version !== this.version
   }
 
-  /** Asks whether a member's host lives, and notes what it finds. Never rejects. */
+  /** Probes a peer's host and records the result. Never rejects. */
   async #ask(
     member: Member,
     { members, nowMs }: WatchLook,
@@ -109,11 +109,12 @@ export class DeadHosts {
         const mac = await this.#asker.neighbours.ask(question, LINK_ANSWER_MS)
         return mac === undefined ? 'silent' : 'answers'
       } catch {
-        // The failure is counted where it happened; the link is down, or gone.
+        // The link is down or deleted. The prober has already counted the error.
         return 'failed'
       }
     }
-    // Any sign of life counts for the target. Witnesses are to say that this host is heard.
+    // Any ARP packet from the target shows that it is up. Witnesses must reply to this host, which shows that the link
+    // works in both directions.
     const [target, ...witnesses] = await Promise.all([
       link.target === undefined ? undefined : ask(link.target, false),
       ...link.witnesses.map((witness) => ask(witness, true)),
@@ -127,9 +128,9 @@ export class DeadHosts {
   }
 }
 
-/** Largest number of members of a link that are asked beside the one that is in question. */
+/** Maximum number of peers on the same L2 segment that are probed as witnesses along with the target. */
 const WITNESSES_MAX = 3
-/** Largest age of a report that shows that its sender still reaches us. */
+/** Maximum age of a load report that counts as proof that its sender can still reach this node. */
 const WITNESS_REPORT_MS = 2_000
 
 type OwnTerms = Pick<WayTerms, 'publishNodeAddress'>
@@ -137,29 +138,30 @@ type OwnTerms = Pick<WayTerms, 'publishNodeAddress'>
 export interface HostQuestion {
   id: string
   /**
-   * Question by ARP on a link of ours: our attachment, the address in question, and the witnesses that are asked beside it.
-   * Without an address the witnesses are routers, which alone can say that this host is not cut off.
+   * ARP probe: the local interface, the target address, and the witnesses to probe at the same time. Without a target,
+   * the witnesses are routers, and the probe only shows that this host is not isolated.
    */
   link: { ours: Attachment; target: string | undefined; witnesses: readonly string[] } | undefined
   /**
-   * Question by ICMP and TCP: the node address, or that of IPv6 for a host without IPv4, and the gossip port; undefined where ARP
-   * says everything.
+   * ICMP and TCP probe of the peer's node IP (IPv6 for an IPv6-only host) and gossip port. Undefined if the ARP probe
+   * is sufficient.
    */
   across: { address: string; port: number } | undefined
-  /** Whether somebody has vouched already that we would hear the host if it answered across. */
+  /** Whether recent load reports from other peers show that a reply to the routed probe would reach this node. */
   isVouched: boolean
 }
 
 /**
- * Returns how to ask whether a member's host lives, and who would have to answer beside it for silence to mean something.
+ * Plans the liveness probe for a peer's host. A timeout only counts if a witness, another host on the same path, is
+ * reachable.
  *
- *   a common segment ──▶ ARP for its address there; witnesses: routers and living members on the same link, asked at the
- *                        same time. A host with more interfaces is asked across as well
- *   none ──────────────▶ ICMP and TCP to its node address; witnesses: living members of its segments that have reported
- *                        lately, since a segment that is cut off is no dead host. Where nobody else is on them, anybody
- *   own addresses      ──▶ as with none, and anybody is a witness: whose segments are the same network, nobody knows. In a
- *                        cluster of two a router of ours is one, though a poor one: flows cannot go on without the tunnel
- * @param routers returns the routers of a link of ours, by our address on it
+ *   same L2 segment ──▶ ARP for the peer's address. Witnesses: routers and live peers on that segment, probed at the
+ *                       same time. A host with several interfaces also gets the routed probe.
+ *   other segment ────▶ ICMP and TCP to the node IP. Witnesses: live peers on the target's segments with a recent load
+ *                       report, because an unreachable segment is not a dead host. If there are none, any live peer.
+ *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, because equal segment names may be different networks.
+ *                       In a two-node cluster a local router is a weak witness: flows cannot continue without the tunnel.
+ * @param routers returns the routers on a local interface, given this host's address on that interface
  */
 export function questionTo(
   { record }: Member,
@@ -172,7 +174,7 @@ export function questionTo(
   const known = isTunnelled ? [] : record.attachments
   const common = commonSegment(ours, known)
   const others = members.filter(({ self, status, record: { id } }) => !self && status === 'alive' && id !== record.id)
-  // Where several are silent at once, it is rather our own way out that is cut.
+  // If several peers are unresponsive at once, the local uplink is the more likely cause.
   const isPair = !members.some(({ self, status, record: { id } }) => !self && status !== 'left' && id !== record.id)
   const link = common && {
     ours: common.ours,
@@ -191,8 +193,8 @@ export function questionTo(
 }
 
 /**
- * Concludes from all answers what has become of a host.
- * @param witnessed whether a witness on the link answered
+ * Combines the probe results into a verdict on the host.
+ * @param witnessed whether a witness on the L2 segment replied
  */
 export function findingOf(
   question: HostQuestion,
@@ -207,7 +209,7 @@ export function findingOf(
   return question.isVouched ? 'silent' : witnessed ? 'unvouched' : 'unknown'
 }
 
-/** Returns the first link of ours that has routers, to ask them alone. */
+/** Returns an ARP probe of only the routers on the first local interface that has any. */
 function uplinkOf(ours: readonly Attachment[], routers: (address: string) => readonly string[]): HostQuestion['link'] {
   for (const one of ours) {
     const witnesses = routers(one.address)
@@ -243,26 +245,26 @@ type NewsType = 'flows-held' | 'flows-reset'
 
 interface Known {
   bootId: string
-  /** Kinds of news that have been told about the present death. */
+  /** Event types already recorded for the current failure. */
   told: Set<NewsType>
 }
 
 export interface FlowsThere {
   existing: (id: string) => SnapshotMember['existing']
-  /** Number of our flows at a member. */
+  /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
 }
 
 /**
- * Tells what becomes of connections to members that are gone: once for each member and death that they are held, once that they
- * are reset, and why. The book of events and the log take it.
+ * Produces the `flows-held` and `flows-reset` events for the event log: at most one of each per node failure, with the
+ * reason.
  */
 export class DeadFlowNews {
   readonly #byId = new Map<string, Known>()
 
   /**
-   * Looks at the members, and returns what is to be told.
-   * @param isChanged whether `existing` may have changed for anybody since the last look
+   * Returns the new events for the current membership.
+   * @param isChanged whether the result of `existing` may have changed for any node since the last call
    */
   look(members: readonly Member[], there: FlowsThere, isChanged: boolean): RecordedEvent[] {
     const news: RecordedEvent[] = []
@@ -272,9 +274,9 @@ export class DeadFlowNews {
       const known = this.#byId.get(id)
       if (known === undefined || known.bootId !== bootId) {
         const flows = known === undefined ? 0 : there.flowsAt(id)
-        // Flows whose reset has been told already are over.
+        // Do not report flows again that were already reported as reset.
         if (flows > 0 && !known!.told.has('flows-reset')) {
-          news.push({ type: 'flows-reset', member: name, why: `its host has restarted: ${reset(flows)}` })
+          news.push({ type: 'flows-reset', member: name, why: `the host has rebooted: ${reset(flows)}` })
         }
         this.#byId.set(id, { bootId, told: new Set() })
       } else if (status === 'alive') known.told.clear()
@@ -294,8 +296,8 @@ export class DeadFlowNews {
     told.add(type)
     const why =
       type === 'flows-reset'
-        ? `its host is proven to be gone: ${reset(flows)}`
-        : `its host does not answer: ${flows} flows there are held until it does, or is proven to be gone`
+        ? `the host is confirmed down: ${reset(flows)}`
+        : `the host is not responding: ${flows} flows to it are held until it responds or is confirmed down`
     return [{ type, member, why }]
   }
 
@@ -306,5 +308,5 @@ export class DeadFlowNews {
 }
 
 function reset(flows: number): string {
-  return `${flows} ${flows === 1 ? 'flow' : 'flows'} there ${flows === 1 ? 'is' : 'are'} reset`
+  return `${flows} ${flows === 1 ? 'flow' : 'flows'} to it ${flows === 1 ? 'is' : 'are'} reset`
 }

@@ -1,7 +1,7 @@
 /**
- * Finds what should be the same on every member and is not: services, versions, and the keys of the configuration that a record
- * repeats for this. A member that does not say something, because its version is older, does not differ in it. Pure. However many
- * members there are, the answer is a few lines: members that say the same share one.
+ * Detects configuration drift between nodes: services, versions, and the configuration keys that member records carry
+ * for this comparison. A value that an older node does not advertise is not a difference. Nodes with the same value
+ * share one warning, so the output stays short in any cluster. Pure.
  */
 import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
@@ -9,16 +9,16 @@ import type { Config } from '../config/keys.ts'
 import { serviceName } from '../health/service-groups.ts'
 import { someOf } from '../warnings.ts'
 
-/** Largest number of values of one thing that are named, those of most members first. */
+/** Maximum number of differing values shown per key, most common first. */
 const VALUES_SHOWN_MAX = 4
-/** Largest number of items that are named of a value that is a list. */
+/** Maximum number of items shown for a list value. */
 const ITEMS_SHOWN_MAX = 8
-/** Largest number of characters of a list in a record; gossip allows 160. */
+/** Maximum length of a list value in a member record, in characters. Gossip allows 160. */
 const LIST_CHARACTERS_MAX = 120
 const POLICY = 'policy.'
 const COMMIT_DIGITS = 7
 
-/** Returns for the record the keys that the manual wants to be the same on every node, but for those that it has anyway. */
+/** Returns the configuration keys that must match on all nodes and are not otherwise part of the member record. */
 export function configuredAlike({ publishedRanges, gossip, tunnels, policy }: Config): Record<string, string> {
   return {
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
@@ -28,7 +28,7 @@ export function configuredAlike({ publishedRanges, gossip, tunnels, policy }: Co
   }
 }
 
-/** Writes a list as `10.1.0.96/28, 10.2.0.96/28`; of a long one its beginning, and eight digits that change with any part. */
+/** Formats a list as `10.1.0.96/28, 10.2.0.96/28`. A long list is shortened to its first items and an 8-digit hash. */
 function listText(items: readonly string[]): string {
   const whole = items.join(', ')
   if (whole.length <= LIST_CHARACTERS_MAX) return whole
@@ -37,8 +37,8 @@ function listText(items: readonly string[]): string {
 }
 
 /**
- * Returns a sentence for each value that others have and this node has not.
- * @param isPolicySet whether the policy is set for the whole cluster: what configurations say of it does not count then
+ * Returns one warning for each value on a peer that differs from this node's value.
+ * @param isPolicySet whether a cluster-wide policy is set, which overrides the policy keys in the configuration files
  */
 export function differences(members: readonly Member[], isPolicySet: boolean): string[] {
   const self = members.find((member) => member.self)
@@ -51,13 +51,13 @@ export function differences(members: readonly Member[], isPolicySet: boolean): s
     .flatMap(([key, own]) => differencesIn(key, own, others))
 }
 
-/** Members that say the same of everything. */
+/** A group of nodes that advertise identical values. */
 interface Alike {
   says: Readonly<Record<string, readonly string[]>>
   names: string[]
 }
 
-/** Groups members that say the same. Nearly always there is one group, so that little is left to compare. */
+/** Groups nodes by their advertised values. There is almost always one group, which keeps the comparison cheap. */
 function alike(members: readonly Member[]): Alike[] {
   const kinds = new Map<string, Alike>()
   for (const { record } of members) {
@@ -70,9 +70,10 @@ function alike(members: readonly Member[]): Alike[] {
   return [...kinds.values()]
 }
 
-/** Returns whatever is compared, by name; each value as a list. */
+/** Returns the values to compare by key, each as a list. */
 function saidBy({ services, software, configured }: MemberRecord): Alike['says'] {
-  // A checkout says `0.1.0+2d37f33`, a package `0.1.0+20261220.2d37f33`; releases and older versions name no commit.
+  // A git checkout reports `0.1.0+2d37f33` and a package `0.1.0+20261220.2d37f33`. Releases and older versions report
+  // no commit.
   const [version, build] = software.split('+', 2)
   const commit = build?.split('.').at(-1)!.slice(0, COMMIT_DIGITS)
   return {
@@ -99,11 +100,14 @@ function differencesIn(key: string, own: readonly string[], others: readonly Ali
       const have = names.length === 1 ? 'has' : 'have'
       return `${someOf(names)} ${have} ${key} ${valueText(value, own)}; this node has ${valueText(own, value)}`
     }),
-    ...(rest.length === 0 ? [] : [`${key}: ${someOf(rest)} ${rest.length === 1 ? 'differs' : 'differ'} as well`]),
+    ...(rest.length === 0 ? [] : [`${key} also differs on ${someOf(rest)}`]),
   ]
 }
 
-/** Writes a value as `tcp/443, tcp/80`; of a long list what the other side lacks: `tcp/443 and the 39 that both have` */
+/**
+ * Formats a value as `tcp/443, tcp/80`. For a long list, shows only the extra items: `tcp/443 and the 39 that both
+ * have`
+ */
 function valueText(items: readonly string[], others: readonly string[]): string {
   if (items.length === 0) return 'none'
   if (items.length <= ITEMS_SHOWN_MAX) return items.join(', ')

@@ -1,4 +1,4 @@
-/** Describes what a missing tc egress hook means for this node, in the same words for `dpr status` and `dpr doctor`. Pure. */
+/** Describes the effect of a missing tc egress hook on this node, for both `dpr status` and `dpr doctor`. Pure. */
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
 

@@ -1,6 +1,6 @@
 /**
- * Facts about this host: its interfaces, its boot; and how they match the configuration: which interface carries the node
- * address, and how the host is attached to each segment. Interfaces change while a daemon runs (attachment-follower.ts).
+ * Reads this host's interfaces and boot id, and matches the interfaces to the configuration: which one has the node IP,
+ * and which one connects to each L2 segment. attachment-follower.ts tracks interface changes at runtime.
  */
 import { readFileSync } from 'node:fs'
 import { availableParallelism, networkInterfaces } from 'node:os'
@@ -26,34 +26,40 @@ import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
 /** Interval at which IPv6 addresses are polled. Netlink would report every router advertisement that renews a lifetime. */
 const IPV6_POLL_MS = 1_000
 
-/** Interface of this host on one segment. `address` is the host's own there: never a published one. */
+/** This host's interface on one L2 segment. `address` is the interface's own IP address, never a VIP. */
 export interface HostAttachment extends KernelAddress {
   interface: string
   ifindex: number
   segment: string
-  /** MAC in lower case, with colons; all zeros where the link has no Ethernet header. */
+  /** MAC address in lower case with colons; all zeros for an interface without an Ethernet header. */
   mac: string
   /** MTU in bytes. */
   mtu: number
-  /** Whether the interface is set up, and has a carrier. */
+  /** Whether the interface is administratively up and has a carrier. */
   up: boolean
   /** Whether the interface has the `ingress` qdisc, and therefore no tc egress hook. */
   hasIngressQdisc?: true
-  /** On the first attachment in node-IP mode: addresses of any interface from which this host may connect to other nodes. */
+  /**
+   * Source addresses, on any interface, that this host may use to connect to other nodes. Set only in node-IP mode, and
+   * only on the first entry.
+   */
   sourceAddresses?: string[]
 }
 
-/** Number of workers that the configuration asks for on this host; `auto` is one for each core that this process may use. */
+/** Returns the configured number of TUN workers. `auto` means one per CPU available to this process. */
 export function workersOf({ datapath: { workers } }: Config): number {
   return workers === 'auto' ? Math.min(WORKERS_MAX, availableParallelism()) : workers
 }
 
 type OwnAddresses = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>
 
-/** Table of the kernel's interfaces. One that has the IPv6 address of a host without IPv4 has the stand-in for it as well. */
+/**
+ * The kernel's interface table. On an IPv6-only host, the interface with the node IP also gets a placeholder IPv4
+ * address.
+ */
 export class HostTable extends LinkTable {
   readonly #config: OwnAddresses & SourceConfig
-  /** IPv6 addresses at the last reading; they are followed in node-IP mode only. */
+  /** IPv6 addresses at the last read. Tracked only in node-IP mode. */
   #ipv6 = ''
   #polledMs = -Infinity
 
@@ -78,8 +84,8 @@ export class HostTable extends LinkTable {
 }
 
 /**
- * Adds the stand-in address of a host without IPv4 to the interface that has its IPv6 address.
- * @param known interfaces as the system tells them: the kernel's table has IPv4 alone
+ * On an IPv6-only host, adds the placeholder IPv4 address to the interface that has the IPv6 node IP.
+ * @param known result of `networkInterfaces()`, needed because `interfaces` lists only IPv4 addresses
  */
 export function addStandIn(
   interfaces: KernelLink[],
@@ -94,7 +100,7 @@ export function addStandIn(
 }
 
 /**
- * Returns the attachments of the configuration, filled in from the host; without any, the interface of the node address.
+ * Resolves the configured `attachments` against the host's interfaces. The default is the interface with the node IP.
  * @throws NodeError E_ADDRESS_NOT_LOCAL, E_INTERFACE_UNKNOWN, E_HOST_FACTS
  */
 export function resolveAttachments(
@@ -105,42 +111,51 @@ export function resolveAttachments(
   if (carrier === undefined) {
     throw new NodeError(
       'E_ADDRESS_NOT_LOCAL',
-      `nodeAddress ${hostAddress(config)} is on no interface of this host; it has: ${listed(interfaces, isStandIn(config.nodeAddress))}`,
+      `nodeAddress ${hostAddress(config)} is not assigned to any interface of this host; ` +
+        `assigned addresses: ${listed(interfaces, isStandIn(config.nodeAddress))}`,
     )
   }
   if (config.attachments.length === 0) {
     if (carrier.name === 'lo') {
-      throw new NodeError('E_INTERFACE_UNKNOWN', `nodeAddress ${hostAddress(config)} is on lo, which is no segment`, {
-        remedy: 'list the interfaces towards clients and peers under attachments',
-      })
+      throw new NodeError(
+        'E_INTERFACE_UNKNOWN',
+        `nodeAddress ${hostAddress(config)} is on lo, which is not on any L2 segment`,
+        {
+          remedy: 'list the interfaces that face clients and peers under attachments',
+        },
+      )
     }
     return [attach(carrier, undefined, config)]
   }
   const attachments = config.attachments.map((wanted, index) => {
     const found = interfaces.find(({ name }) => name === wanted.interface)
     if (found !== undefined && found.addresses.length > 0) return attach(found, wanted.segment, config)
-    const what = found === undefined ? 'an interface that this host does not have' : 'without an IPv4 address'
+    const what = found === undefined ? 'does not exist on this host' : 'has no IPv4 address'
     throw new NodeError(
       'E_INTERFACE_UNKNOWN',
-      `attachments[${index}].interface ${wanted.interface} is ${what}; it has: ${listed(interfaces)}`,
+      `attachments[${index}].interface ${wanted.interface} ${what}; assigned addresses: ${listed(interfaces)}`,
     )
   })
-  // The address of the first attachment is the source of our tunnels, and peers take tunnels from node addresses only.
+  // The first interface's address is the tunnel source, and peers accept tunnel packets only from node IPs.
   const first = attachments.find(({ address }) => address === config.nodeAddress)
   if (first === undefined) {
     throw new NodeError(
       'E_INTERFACE_UNKNOWN',
-      `nodeAddress ${hostAddress(config)} is on ${carrier.name}, which is not under attachments`,
-      { remedy: 'let it be an address of an interface under attachments, where tunnels can end' },
+      `nodeAddress ${hostAddress(config)} is on ${carrier.name}, which is not listed under attachments`,
+      {
+        remedy:
+          'set nodeAddress to the address of an interface listed under attachments, because it is the tunnel endpoint',
+      },
     )
   }
   return [first, ...attachments.filter((other) => other !== first)]
 }
 
 /**
- * Returns the attachments with which a daemon can start. One whose network is down may have lost its interface or address for
- * long: it is left out, as long as the node address is there, and follows when it is back (attachment-follower.ts). Not if a
- * published address may belong there: members would take it for one of another segment, and give it to this host.
+ * Returns the interfaces to start with. During a long network outage, a configured interface or its address may be
+ * missing. That interface is skipped and added when it returns (attachment-follower.ts), provided that the node IP is
+ * present. Startup still fails if a VIP may belong to the missing interface: peers would map the VIP to another segment
+ * and assign it to this node.
  * @throws NodeError as `resolveAttachments`
  */
 export function attachmentsAtStart(
@@ -162,7 +177,7 @@ export function attachmentsAtStart(
   return withSourceAddresses(config, interfaces, attachments)
 }
 
-/** Gives the first attachment the host's source addresses. */
+/** Adds the host's source addresses to the first interface entry. */
 export function withSourceAddresses(
   config: SourceConfig,
   interfaces: readonly KernelLink[],
@@ -180,12 +195,15 @@ function attach(
 ): HostAttachment {
   const chosen = ownAddress(found, config)
   if (chosen === undefined) {
-    throw new NodeError('E_INTERFACE_UNKNOWN', `${found.name} has no address but published ones`)
+    throw new NodeError('E_INTERFACE_UNKNOWN', `${found.name} has only VIPs and no address of its own`)
   }
   return attachment(found, chosen, segment)
 }
 
-/** This host's own address on an interface: the node address, else the one it had, else the first that is no published one. */
+/**
+ * Picks the host's address on an interface: the node IP, else the previous choice, else the first address that is not a
+ * VIP.
+ */
 export function ownAddress(
   { addresses }: KernelLink,
   { nodeAddress, published }: Pick<Config, 'nodeAddress' | 'published'>,
@@ -214,17 +232,17 @@ export function engineLink({ interface: name, ifindex, mac, address }: HostAttac
   return { name, ifindex, mac: parseMac(mac), address: parseIpv4(address) }
 }
 
-/** Published addresses that a daemon before this one has left. */
+/** Service addresses that the previous daemon left configured on this host. */
 export interface Left {
-  /** Addresses on `lo`, or where anycast ones live: the host accepts them. */
+  /** Addresses on `lo` or on the anycast device. The host accepts packets for them. */
   served: readonly string[]
-  /** Served addresses that were anycast. */
+  /** The anycast addresses among `served`. */
   anycast: readonly string[]
-  /** Addresses on other interfaces: the kernel answers ARP for them (datapath/host/interfaces.ts). */
+  /** Addresses on other interfaces. The kernel answers ARP for them (datapath/host/interfaces.ts). */
   answered: readonly string[]
 }
 
-/** Adds to the interfaces their addresses of IPv6, which nobody else needs of a link. */
+/** Adds the IPv6 addresses to each interface. The interface table omits them because most callers need only IPv4. */
 export function withIpv6(interfaces: readonly KernelLink[], known = networkInterfaces()): KernelLink[] {
   return interfaces.map((link) => {
     const ipv6 = (known[link.name] ?? []).flatMap(({ family, address, cidr }) =>
@@ -235,8 +253,8 @@ export function withIpv6(interfaces: readonly KernelLink[], known = networkInter
 }
 
 /**
- * Finds the published addresses that a daemon before this one has left.
- * @param interfaces with their addresses of both families
+ * Finds the service addresses that the previous daemon left configured on this host.
+ * @param interfaces including their IPv4 and IPv6 addresses
  */
 export function leftBefore(
   { publishedRanges }: Pick<Config, 'publishedRanges'>,
@@ -256,7 +274,7 @@ export function leftBefore(
   }
 }
 
-/** Reads the id of the host's boot: another value than before proves that every socket of the host is gone. */
+/** Reads the kernel's boot id. A changed boot id proves that the host has rebooted and lost all its sockets. */
 export function readBootId(): string {
   return readFact('/proc/sys/kernel/random/boot_id')
 }
@@ -278,5 +296,5 @@ function listed(interfaces: readonly KernelLink[], isIpv6 = false): string {
   const all = (isIpv6 ? withIpv6(interfaces) : interfaces).flatMap(({ name, addresses }) =>
     addresses.map(({ address, prefixLength }) => `${name} ${address}/${prefixLength}`),
   )
-  return all.length === 0 ? `no ${isIpv6 ? '' : 'IPv4 '}address at all` : all.join(', ')
+  return all.length === 0 ? `${isIpv6 ? 'none' : 'none for IPv4'}` : all.join(', ')
 }

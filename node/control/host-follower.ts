@@ -1,14 +1,14 @@
 /**
- * Keeps the host in step with the cluster and with its own interfaces while the daemon runs: published addresses and
- * steering, and what the kernel's stand-in for our decapsulator knows, should this process die. A host that cannot follow
- * is a warning, and tried again: what it serves already it goes on serving.
+ * Reconciles the host's network configuration with the cluster state and the local interfaces: service addresses,
+ * steering filters, and the fallback decapsulator, which handles tunnel packets in the kernel if the daemon dies. A
+ * failed update raises a warning and is retried; existing traffic is not affected. Changes are applied in this order:
  *
- *   host (filters for a new MAC, a new interface) ─▶ engine (its MAC, its announcements) ─▶ own record
+ *   host (filters for a new MAC or interface) ─▶ datapath (its MAC, its announcements) ─▶ member record
  *
- * The record comes last, for whoever hears of a new MAC sends to it.
+ * The member record is updated last, because peers start sending to a new MAC as soon as they learn it.
  *
- * Whatever others remove is put back: a script that deletes a queueing discipline, a firewall that begins with "flush
- * ruleset", a network manager that tidies up `lo`.
+ * Configuration that other software removes is restored, for example after a script deletes a qdisc, a firewall runs
+ * "flush ruleset", or a network manager removes addresses from `lo`.
  */
 import type { Engine, EngineLink } from '../../datapath/engine.ts'
 import { DatapathError } from '../../datapath/errors.ts'
@@ -25,15 +25,15 @@ import type { ControlPlane } from './control-plane.ts'
 import type { ClusterPicture } from './picture.ts'
 import { engineLink, type HostAttachment } from './host-facts.ts'
 
-/** Time after which a plan that the host could not follow is tried again. */
+/** Retry delay after the host plan could not be applied. */
 const RETRY_MS = 1_000
-/** Time after which a plan is tried again if an interface of it was gone. */
+/** Retry delay after the host plan failed because an interface was deleted. */
 const GONE_RETRY_MS = 200
-/** Time between two looks at what the kernel does not tell of. */
+/** Interval between checks for external changes that netlink does not report. */
 const LOOK_MS = 30_000
-/** Time after which the host is compared with the plan whatever such a look says. */
+/** Interval between full comparisons of the host with the plan, even if no external change was detected. */
 const COMPARE_MS = 600_000
-/** Shortest time between two looks when the kernel tells of something, which may be anybody's container. */
+/** Minimum interval between comparisons triggered by netlink, since unrelated containers also cause notifications. */
 const NEWS_PAUSE_MS = 5_000
 
 export interface HostFollowerOptions {
@@ -44,11 +44,11 @@ export interface HostFollowerOptions {
   }
   membership: Pick<Membership, 'members' | 'version'>
   decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setPublished'>
-  /** Tunnels in UDP; absent: tunnels are IP in IP. */
+  /** UDP tunnels; absent if tunnels use IPIP. */
   udp?: Pick<UdpTunnels, 'attach' | 'isMissing' | 'setMembers'> | undefined
-  /** Whether this node encrypts, and takes clear tunnels only from members that do not. */
+  /** Whether this node encrypts. If so, it accepts unencrypted tunnel packets only from peers that do not encrypt. */
   encrypts: boolean
-  /** Plan that the host follows already. */
+  /** Host plan that is already applied. */
   plan: HostPlan
   attachments: readonly HostAttachment[]
   log: Logger
@@ -67,19 +67,19 @@ export class HostFollower {
   readonly #warnings: Warnings
   #plan: HostPlan | undefined
   #attachments: readonly HostAttachment[]
-  /** Plan and membership of which the fallback decapsulator was told last; undefined: it is to be told, or told again. */
+  /** Plan and membership version last given to the fallback decapsulator; undefined if an update is due. */
   #fallbackFor: { plan: HostPlan; version: number } | undefined
-  /** Whether the fallback decapsulator is still to be attached: a refusal is tried again, and is a warning until it succeeds. */
+  /** Whether the fallback decapsulator still has to be attached. A failure raises a warning until a retry succeeds. */
   #isUnattached = false
-  /** Address by which members knew this host when the fallback was attached: another one may take its place at any time. */
+  /** This node's gossip address when the fallback decapsulator was attached. The address can change at runtime. */
   #knownAs: string
-  /** Interfaces on which the fallback decapsulator is to stand in, as `indicesOf` has them. */
+  /** Interfaces for the fallback decapsulator, in the format of `indicesOf`. */
   #fallbackAt: string
-  /** Attachments that the engine knows. */
+  /** Interfaces last given to the datapath. */
   #engineHas: readonly HostAttachment[]
   #changing: Promise<void> = Promise.resolve()
   #news = 0
-  /** Announced addresses, with their interfaces, of which the host was told last. */
+  /** Announced VIPs and their interfaces, as last reported to the guard process. */
   #announced: string | undefined
   #lookedMs = -Infinity
   #comparedMs = -Infinity
@@ -103,7 +103,7 @@ export class HostFollower {
     this.#warnings = warnings
   }
 
-  /** Lets the kernel stand in for our decapsulator from then on. */
+  /** Attaches the fallback decapsulator, which handles tunnel packets if the daemon dies. */
   attach(): void {
     this.#isUnattached = true
     if (this.#plan !== undefined) this.#fallback(this.#plan, [])
@@ -111,8 +111,9 @@ export class HostFollower {
   }
 
   /**
-   * Lets the host follow members and interfaces, which come and go with their addresses: before anybody may send us those flows.
-   * @param news grows when something about the host's network has changed, whoever did it
+   * Applies membership and interface changes to the host. A new address is set up before peers may redirect its flows
+   * here.
+   * @param news counter that increases on any change to the host's network configuration, by DPR or by other software
    */
   follow(news: number, nowMs: number): void {
     const { plan, wanted: attachments } = this.#control.picture
@@ -125,7 +126,7 @@ export class HostFollower {
     if (plan === this.#plan && attachments === this.#attachments) {
       const isNews = news !== this.#news
       if (nowMs - this.#lookedMs < (isNews ? NEWS_PAUSE_MS : LOOK_MS)) return
-      // The first look comes right after everything was made.
+      // Skip the first check: the host has just been set up.
       const isFirst = this.#lookedMs === -Infinity
       if (isFirst) this.#comparedMs = nowMs
       this.#news = news
@@ -136,7 +137,7 @@ export class HostFollower {
       return
     }
     const isNothing = samePlan(plan, this.#plan) && attachments === this.#attachments
-    // A link that goes up or down keeps its filters.
+    // A link keeps its tc filters when it goes up or down.
     const isHostSame = samePlan(plan, this.#plan) && sameAttachments(asIfUp(attachments), asIfUp(this.#attachments))
     this.#plan = plan
     this.#attachments = attachments
@@ -151,11 +152,11 @@ export class HostFollower {
     this.#announced = announced
     this.#host.announced({ interfaces, addresses }).catch((error: unknown) => {
       this.#announced = undefined
-      this.#log.debug({ event: 'arp', error }, 'the guard does not know what is announced')
+      this.#log.debug({ event: 'arp', error }, 'could not send the list of announced VIPs to the guard process')
     })
   }
 
-  /** Waits for a change under way; no other begins. */
+  /** Waits for the running update and prevents further updates. */
   async stop(): Promise<void> {
     this.#stopping = true
     await this.#changing
@@ -166,7 +167,10 @@ export class HostFollower {
     return others.map(({ record }) => record)
   }
 
-  /** Tells the fallback decapsulator, and the tunnels in UDP, of plan and members. A host without BPF goes on without both. */
+  /**
+   * Updates the fallback decapsulator and the UDP tunnels with the plan and the peers. A host without eBPF runs without
+   * both.
+   */
   #fallback({ interfaces, publishedAddresses }: HostPlan, peers: readonly MemberRecord[]): void {
     const address = knownAs(this.#membership)
     if (address !== this.#knownAs) this.#isUnattached = true
@@ -188,17 +192,23 @@ export class HostFollower {
     } catch (error) {
       setTimeout(() => (this.#fallbackFor = undefined), RETRY_MS).unref()
       if (!this.#warnings.raise('fallback', error)) return
-      this.#log.warn({ event: 'fallback-decapsulator', error }, 'tunnelled flows pause if this daemon is killed')
+      this.#log.warn(
+        { event: 'fallback-decapsulator', error },
+        'fallback decapsulator unavailable; tunneled flows will stall if this daemon is killed',
+      )
     }
   }
 
   async #restore(plan: HostPlan, before: Promise<void>): Promise<void> {
     await before
     if (this.#stopping || plan !== this.#plan) return
-    this.#log.debug({ event: 'host-compared' }, 'what others have removed is put back')
+    this.#log.debug(
+      { event: 'host-compared' },
+      "checking the host's network configuration and restoring anything that was removed",
+    )
     try {
       await this.#host.update(plan)
-      // Present filters are not replaced: that would be news to ourselves, again and again.
+      // Do not replace existing filters: each replacement would cause a netlink notification and another comparison.
       const links = plan.interfaces.filter(({ isInlet }) => isInlet !== true)
       if (this.#decap.isMissing(plan.interfaces) || this.#udp?.isMissing(links) === true) {
         this.#isUnattached = true
@@ -232,23 +242,29 @@ export class HostFollower {
       this.#control.setAccepted(plan.publishedAddresses, attachments, plan.routes?.addresses)
       this.#warnings.clear('host')
       const published = plan.publishedAddresses.map(shownBy(this.#control.picture.addresses))
-      this.#log.info({ event: 'host-updated', published }, 'addresses and steering follow')
+      this.#log.info({ event: 'host-updated', published }, 'service addresses and steering filters updated')
     } catch (error) {
       this.#failed(error)
     }
   }
 
-  /** Notes that the host could not follow the plan, which is tried again. */
+  /** Handles a failure to apply the host plan and schedules a retry. */
   #failed(error: unknown): void {
-    // An interface was removed a moment ago: the next look at the interfaces sees that, too.
+    // An interface was just deleted. The next read of the interface table will update the plan.
     if (error instanceof DatapathError && error.code === 'E_INTERFACE_GONE') {
-      this.#log.info({ event: 'interface-gone', error: error.message }, 'an interface has gone meanwhile')
+      this.#log.info(
+        { event: 'interface-gone', error: error.message },
+        'an interface was deleted during the host update; retrying',
+      )
       setTimeout(() => (this.#plan = undefined), GONE_RETRY_MS).unref()
       return
     }
     setTimeout(() => (this.#plan = undefined), RETRY_MS).unref()
     if (!this.#warnings.raise('host', error)) return
-    this.#log.error({ event: 'host-update-failed', error }, 'the host could not follow the cluster')
+    this.#log.error(
+      { event: 'host-update-failed', error },
+      "failed to update the host's network configuration; retrying",
+    )
   }
 }
 
@@ -260,7 +276,7 @@ function indicesOf(interfaces: HostPlan['interfaces']): string {
   return interfaces.map(({ ifindex }) => ifindex).join(' ')
 }
 
-/** Returns the ports of the peers' tunnels in UDP, by address. */
+/** Returns the UDP tunnel port of each peer address. */
 function tunnelPortsOf(peers: readonly MemberRecord[]): Map<string, number> {
   return new Map(
     peers.flatMap((record) =>
@@ -279,7 +295,7 @@ function addressesOf(peers: readonly MemberRecord[]): string[] {
   return [...new Set(addresses)]
 }
 
-/** Returns the links that the engine may use: those that are up. */
+/** Returns the links that are up, which are the only ones that the datapath may use. */
 function linksOf(attachments: readonly HostAttachment[]): EngineLink[] {
   return attachments.filter(({ up }) => up).map(engineLink)
 }

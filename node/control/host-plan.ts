@@ -1,4 +1,4 @@
-/** Makes the plan that this node wants its host to follow, from the picture of the cluster. Pure. */
+/** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
 import type { MssClamp } from '../../datapath/host/nft.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { WIREGUARD_BYTES, type Inlet } from '../../datapath/host/wireguard.ts'
@@ -16,27 +16,33 @@ import type { LastingPicture } from './picture.ts'
 
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
-/** Smallest MSS, which every host takes (RFC 9293, 3.7.1; RFC 8200, 5): a member that says less is mistaken. */
+/**
+ * Minimum MSS that every host must accept (RFC 9293, 3.7.1; RFC 8200, 5). Smaller values derived from a peer's MTU are
+ * ignored.
+ */
 const IPV4_MSS_MIN = 536
 const IPV6_MSS_MIN = 1_220
 const OUTER_HEADER_BYTES = 20
-/** Largest packet that the internet carries; tunnels for own addresses may cross it, whatever the cards at both ends take. */
+/**
+ * Internet path MTU. In node-IP mode, tunnels may cross the internet even if the NICs at both ends have a larger MTU.
+ */
 const INTERNET_MTU = 1_500
 
-/** Returns the one address that can be published with addressing `nat`, as the configuration's rules have made sure. */
+/** Returns the VIP in NAT mode. Configuration validation ensures that there is exactly one. */
 export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'addressing' | 'publishedRanges'>) {
   return addressing === 'nat' ? publishedRanges[0]!.split('/', 1)[0]! : undefined
 }
 
 /**
- * Makes the plan. Every published address of the cluster is accepted and steered, announced here or not. Flows of an address
- * whose home is in another segment arrive here through a tunnel, so the MSS offered from it leaves room for the outer header. And
- * it fits the cards of those that may announce the address, where this host's own one is larger. With addressing `nat` nothing is
- * added to a packet, and the services' ports of the node addresses are steered as well.
- * @param inlet where encrypted tunnels arrive, if this node encrypts
- * @param kept published addresses that the host served before this start, and of which no member has told yet
- * @param keptApart published addresses that were anycast before this start
- * @param routes to anycast addresses that are announced here
+ * Builds the host plan. The host accepts and steers every service address in the cluster, whichever node announces it.
+ *
+ * Flows for a VIP whose preferred owner is on another L2 segment arrive through a tunnel, so the MSS for that VIP is
+ * clamped to leave space for the outer header. The MSS is also clamped to the smallest MTU of any possible VIP owner.
+ * NAT mode adds no header, and also steers the service ports of the node IPs.
+ * @param inlet WireGuard ingress device, if this node encrypts
+ * @param kept service addresses left by the previous daemon that no peer has advertised yet
+ * @param keptApart service addresses that were anycast under the previous daemon
+ * @param routes routes for the anycast addresses that this node announces
  */
 export function hostPlan(
   view: Pick<LastingPicture, 'addresses' | 'mtus'>,
@@ -60,12 +66,12 @@ export function hostPlan(
   routes?: RoutePlan,
 ): HostPlan {
   const { addressing, services, datapath } = config
-  // Other addresses may have filled the cluster meanwhile.
+  // The cluster may have reached its address limit while this daemon was down.
   const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
   const isNat = addressing === 'nat'
   const own = arrivingOwn(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
-  // A host without IPv4 can answer nobody from an address of IPv4.
+  // An IPv6-only host cannot reply from an IPv4 address.
   const answerable = isStandIn(config.nodeAddress) ? all.filter(isIpv6Text) : all
   // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version redirect
   // only to nodes that accept their alias address.
@@ -103,7 +109,7 @@ function clamps(
   { addressing, encryption, tunnels }: Pick<Config, 'addressing' | 'encryption' | 'tunnels'>,
   kept: readonly string[],
 ): MssClamp[] {
-  // A host without any interface offers no MSS to anybody.
+  // A host without interfaces has no connections to clamp.
   if (attachments.length === 0) return []
   const own = attachments.map(({ mtu }) => mtu)
   const [smallest, largest] = [Math.min(...own), Math.max(...own)]
@@ -126,7 +132,7 @@ function clamps(
       const size = isInner ? innerSize(arriving) : isTunnelled(one) ? arriving - addedBytes : arriving
       return { address: one.address, size, isBothWays: isInner }
     }),
-    // The homes of kept addresses, and their segments, are not known yet.
+    // The preferred owners and segments of the addresses left by the previous daemon are not known yet.
     ...kept.map((address) => {
       const arriving = Math.min(smallest, ...mtus.values())
       const isInner = isInnerAddress(address)

@@ -1,75 +1,82 @@
 /**
- * Decides what becomes of the flows that live at a member which looks dead. Pure: the view, the answers of its host, and the
- * time in; forward, hold or reset out. Why so much proof is needed: docs/design/restarts.md.
+ * Decides whether flows to a peer that appears dead are forwarded, held or reset. Pure: the inputs are the membership,
+ * the results of host probes, and the time. docs/design/restarts.md explains why a reset needs so much evidence.
  *
- *   alive, suspect ──▶ forward
- *   dead ─┬─ its host answers ──▶ forward: its kernel still serves, or its engine
- *         ├─ not known ─────────▶ hold
- *         └─ proven gone ───────▶ reset
+ *   alive, suspect ──────────▶ forward
+ *   dead ─┬─ host responds ──▶ forward: its kernel or its datapath is still serving
+ *         ├─ unknown ────────▶ hold
+ *         └─ confirmed down ─▶ reset
  *
- * A RST cannot be taken back. Proven gone means all of these:
+ * A TCP RST cannot be undone, so a host is confirmed down only if all of these conditions hold:
  *
- *   - no sign of life (report, answer) for `resetAfterMs`, and none for 30 s after its port or kernel has refused us, which
- *     proves that the host lives and only its daemon is dead
- *   - its host was asked at least three times meanwhile, by ARP in the segment, by ICMP and TCP across, without an answer,
- *     and each time somebody else did answer on the same way: silence that we would have heard. Where only a router of ours
- *     is left to answer, it takes 30 s
- *   - no restart lease of it runs, and this node is sure of itself
- *   - not more than a third of the view fell silent together with it, which looks like a network that fell apart: then 30 s
+ *   - It has sent no load report or probe reply for `resetAfterMs`. After a refused connection, which shows that the host
+ *     is up and only its daemon is dead, the wait is 30 s.
+ *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time a
+ *     witness on the same path was reachable. If the only witness is a local router, the wait is 30 s.
+ *   - The peer has no active restart lease, and this node's cluster state is not stale after a stall.
+ *   - At most a third of the cluster failed at the same time. More suggests a network partition, and the wait is 30 s.
  *
- * Only members at which this node has flows are asked, and all of them while orphans wait for one.
+ * Only peers to which this node redirects flows are probed, unless flow misses are pending: then all dead peers are
+ * probed.
  */
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
 import type { Member } from '../../gossip/types.ts'
 
 /**
- * Result of a question to a host. `refuses`: the host lives, its daemon does not. `silent`: no answer, though a witness did
- * answer. `unvouched`: no answer, and nobody is left to vouch for the network between but a router of ours, which did answer.
- * `unknown`: could not be asked, or no witness.
+ * Result of a host probe.
+ * - `refuses`: the host is up but its daemon is not.
+ * - `silent`: the host did not reply, but a witness did.
+ * - `unvouched`: the host did not reply, and the only witness is a local router, which did.
+ * - `unknown`: the probe could not be sent, or no witness replied.
  */
 export type HostFinding = 'answers' | 'refuses' | 'silent' | 'unvouched' | 'unknown'
 
-/** Time for which flows are held at a host whose daemon is dead: it may be restarted, and its connections live on meanwhile. */
+/**
+ * Minimum time before flows are reset if only the peer's daemon is dead. Its connections survive until the daemon
+ * restarts.
+ */
 export const HOLD_AFTER_REFUSAL_MS = 30_000
-/** Time for which flows are held at members that fell silent with more than a third of the view: a partition may heal. */
+/** Time to hold flows when more than a third of the cluster fails at once, because a network partition may heal. */
 export const HOLD_AFTER_MASS_MS = 30_000
-/** Time for which flows are held at a member for whose silence only a router of ours vouches: the network may be at fault. */
+/** Time to hold flows when the only witness is a local router, because the fault may be in the network beyond it. */
 export const HOLD_UNVOUCHED_MS = 30_000
-/** Largest time between deaths that belong together: members may differ that much in how long they are only suspected. */
+/** Node failures within this window count as simultaneous. Suspicion timeouts can differ this much between nodes. */
 export const MASS_WINDOW_MS = 10_000
-/** Largest time for which orphans wait for a dead member. */
+/** Maximum time that flow misses are held while a dead peer may still own the flow. */
 const UNDECIDED_MAX_MS = HOLD_AFTER_REFUSAL_MS
-/** Number of questions without an answer that prove something. */
+/** Number of probe timeouts required to confirm that a host is down. */
 export const SILENT_ROUNDS_MIN = 3
-/** Time between two questions to a silent host, and to one that answers. */
+/** Probe intervals for an unresponsive host and for a host that responds. */
 export const ASK_EVERY_MS = 500
 export const ASK_LIVING_EVERY_MS = 5_000
-/** Largest number of questions that are out at a time; other hosts wait for their turn. */
+/** Maximum number of outstanding probes. Further probes are queued. */
 export const ASKED_MAX = 32
 /**
- * Largest number of questions that are out to one host. Silence across routers takes longer to show (900 ms) than the next
- * question waits; asked one after another, three of them would take most of a second more than proof needs.
+ * Maximum number of outstanding probes per host. The timeout of a routed probe (900 ms) exceeds the probe interval, so
+ * three sequential probes would delay the verdict by almost a second.
  */
 export const ASKED_MAX_PER_HOST = 2
-/** Largest age of a finding that proves something. */
+/** Maximum age of a probe result that can confirm a host as down. */
 const FINDING_FRESH_MS = 1_500
 
 interface Watched {
   status: Member['status']
   deadReason: Member['deadReason']
   reportVersion: number
-  /** Time of the last sign of life, or at which we were last not able to hear one. */
+  /**
+   * Time of the last report or reply from the host, or the last time at which this node could not have received one.
+   */
   lastSignMs: number
-  /** Time before which silence proves nothing. */
+  /** Earliest time at which the host can be confirmed down. */
   heldUntilMs: number
-  /** Time at which the member died. */
+  /** Time at which the peer was declared dead. */
   deadMs: number
-  /** Latest finding, and the time at which it came. */
+  /** Latest probe result; `foundMs` is its arrival time. */
   finding: HostFinding | undefined
   foundMs: number
   silentRounds: number
   askedMs: number
-  /** Number of questions that are out. */
+  /** Number of outstanding probes. */
   asked: number
   isGone: boolean
   existing: SnapshotMember['existing']
@@ -77,9 +84,9 @@ interface Watched {
 
 export interface WatchLook {
   members: readonly Member[]
-  /** Number of our flows at a member. */
+  /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
-  /** Whether orphans came here that any dead member may have. */
+  /** Whether flow misses are pending that may belong to any dead peer. */
   orphansWait: boolean
   isRestarting: (id: string) => boolean
   unsure: boolean
@@ -89,7 +96,7 @@ export interface WatchLook {
 export class HostWatch {
   readonly #resetAfterMs: number
   readonly #byId = new Map<string, Watched>()
-  /** Number that grows when `existing` has changed for anybody. */
+  /** Incremented whenever the result of `existing` changes for any node. */
   version = 0
 
   constructor(resetAfterMs: number) {
@@ -101,8 +108,9 @@ export class HostWatch {
   }
 
   /**
-   * Whether a dead member may have flows that nobody knows of: it is not proven to be gone, and has not been dead for so long
-   * that its clients have given up. Where its host lives on, its daemon is waited for as long as after a refusal.
+   * Whether a dead peer may still have flows that no other node knows about. This holds until its host is confirmed
+   * down or its clients have probably timed out. If the host is up, the daemon gets the same time to restart as after a
+   * refused connection.
    */
   isAnyUndecided(nowMs: number): boolean {
     for (const { status, isGone, deadMs } of this.#byId.values()) {
@@ -112,8 +120,8 @@ export class HostWatch {
   }
 
   /**
-   * Looks at the members.
-   * @returns ids of those whose hosts are to be asked at once
+   * Updates the state of every peer.
+   * @returns ids of the peers whose hosts must be probed now
    */
   look(look: WatchLook): string[] {
     const ids = new Set<string>()
@@ -130,7 +138,7 @@ export class HostWatch {
       free -= watched.asked
       if (isDue(watched, () => look.orphansWait || look.flowsAt(id) > 0, look.nowMs)) due.push([id, watched])
     }
-    // Hosts that were not asked for longest come first, or some would never have their turn.
+    // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)
     return due.slice(0, Math.max(0, free)).map(([id, watched]) => {
       watched.asked++
@@ -140,14 +148,14 @@ export class HostWatch {
   }
 
   /**
-   * Takes what a question has brought that `look` wanted.
-   * @param askedMs when `look` wanted it
+   * Records the result of a probe that `look` requested.
+   * @param askedMs time at which `look` requested the probe
    */
   found(id: string, finding: HostFinding, askedMs: number, nowMs: number): void {
     const watched = this.#byId.get(id)
     if (watched === undefined) return
     watched.asked = Math.max(0, watched.asked - 1)
-    // A sign of life came meanwhile, perhaps as the answer to a later question.
+    // Ignore a timeout if the host has responded since the probe was sent, for example to a later probe.
     const isSilent = finding === 'silent' || finding === 'unvouched'
     if (isSilent && askedMs < watched.lastSignMs) return
     watched.finding = isSilent ? 'silent' : finding
@@ -159,7 +167,7 @@ export class HostWatch {
       watched.silentRounds++
       return
     }
-    // Where we could not have heard the host, nothing is known of the time before either.
+    // An inconclusive probe also restarts the timer: earlier replies may not have been able to reach this node either.
     this.#sign(watched, nowMs)
     if (finding === 'refuses') watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
     if (finding !== 'unknown') watched.isGone = false
@@ -184,7 +192,7 @@ export class HostWatch {
     watched.deadReason = deadReason
     if (reportVersion !== watched.reportVersion) {
       watched.reportVersion = reportVersion
-      // A report of a dead member was still on its way when the member died.
+      // A report from a dead peer was already in flight when the peer died, so it does not show that the host is up.
       if (status !== 'dead') this.#sign(watched, nowMs)
     }
     if (unsure) this.#sign(watched, nowMs)
@@ -217,10 +225,13 @@ export class HostWatch {
     return silentMs >= HOLD_AFTER_MASS_MS || !this.#fellTogether(watched)
   }
 
-  /** Whether more than a third of the view fell silent together with a member; one alone is no third, however small the view. */
+  /**
+   * Whether more than a third of the cluster failed at about the same time as this peer. A single failure never counts,
+   * even in a small cluster.
+   */
   #fellTogether({ deadMs }: Watched): boolean {
     let together = 0
-    // This node itself counts as well.
+    // Count this node too.
     let all = 1
     for (const { status, deadReason, deadMs: otherMs } of this.#byId.values()) {
       const isSilent = status === 'dead' && deadReason !== 'daemon-only' && Math.abs(otherMs - deadMs) <= MASS_WINDOW_MS
@@ -232,7 +243,7 @@ export class HostWatch {
   }
 }
 
-/** Says what becomes of flows at a dead member that is not proven to be gone. */
+/** Decides how to handle flows to a dead peer whose host is not confirmed down. */
 function held({ finding, silentRounds }: Watched): 'forward' | 'hold' {
   const lives = finding === 'answers' || finding === 'refuses'
   return lives && silentRounds === 0 ? 'forward' : 'hold'

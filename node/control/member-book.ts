@@ -1,5 +1,5 @@
 /**
- * Names members and published addresses by the numbers that flow entries hold, and finds numbers by the names that people type.
+ * Maps the numbers in flow entries to node names and service addresses, and maps names from user input back to numbers.
  * Pure.
  */
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
@@ -10,15 +10,15 @@ import { shownAddress } from '../addresses/claims.ts'
 import { NodeError } from '../errors.ts'
 import type { KnownMember, ClusterPicture } from './picture.ts'
 
-/** Name of this node as a flow's destination. */
+/** Name shown for this node as the destination of a flow. */
 export const OWN_DESTINATION = 'here'
 
 export interface BookedMember {
   name: string
   self: boolean
-  /** Way by which packets get to the member; undefined if there is none. */
+  /** Forwarding mode to the node; undefined if there is no path. */
   mode: KnownMember['mode']
-  /** Whether packets of the member's flows are dropped silently until it is back. */
+  /** Whether packets for flows to the node are silently dropped until the node recovers. */
   isHeld: boolean
   known: KnownMember
 }
@@ -27,7 +27,7 @@ export class MemberBook {
   readonly self: BookedMember
   readonly #byIndex = new Map<number, BookedMember>()
   readonly #addresses: ClusterPicture['addresses']
-  /** Texts by which people know addresses of IPv6 and inner ones, by number. Made when needed. */
+  /** Display text of IPv6 and alias addresses, by address number. Built lazily. */
   #shown: ReadonlyMap<number, string> | undefined
 
   constructor({ addresses, known, self }: Pick<ClusterPicture, 'addresses' | 'known' | 'self'>) {
@@ -36,7 +36,7 @@ export class MemberBook {
     this.self = booked(self)
   }
 
-  /** Returns a published address as text; undefined for one of IPv6 that is not published any more. */
+  /** Formats a service address. Returns undefined for an IPv6 address that has been removed from the cluster. */
   addressOf(number: number): string | undefined {
     this.#shown ??= new Map(
       this.#addresses
@@ -46,18 +46,18 @@ export class MemberBook {
     return this.#shown.get(number) ?? (isIpv6Number(number) ? undefined : formatAddress(number))
   }
 
-  /** Finds a published address by what people call it. */
+  /** Finds a service address by its display text. */
   rowOf(named: string): ClusterPicture['addresses'][number] | undefined {
     return this.#addresses.find((one) => shownAddress(one) === named)
   }
 
-  /** Returns the number by which engines know an address that people name: for a host's own address that of its inner one. */
+  /** Maps a user-supplied address to the number that the datapath uses. A node IP maps to its alias address. */
   numberOf(named: number): number {
     const row = this.#addresses.find(({ own }) => own !== undefined && ipNumber(own) === named)
     return row === undefined ? named : ipNumber(row.address)
   }
 
-  /** Returns the member for which a flow entry was made; undefined: it has left. */
+  /** Returns the backend node of a flow entry; undefined if that node has left. */
   at(index: number, generation: number): BookedMember | undefined {
     if (index === this.self.known.index) return this.self
     const found = this.#byIndex.get(index)
@@ -66,7 +66,7 @@ export class MemberBook {
     return generation >= firstGeneration && generation <= now ? found : undefined
   }
 
-  /** Returns the member that holds an index, whatever its generation. */
+  /** Returns the node that currently has this index, regardless of generation. */
   holder(index: number): BookedMember | undefined {
     return this.#byIndex.get(index)
   }
@@ -76,7 +76,7 @@ export class MemberBook {
   }
 
   /**
-   * Finds a member by name, by id, or as `here`.
+   * Finds a node by name or id. `here` means this node.
    * @throws NodeError E_USAGE
    */
   find(text: string): { index: number; generation: number } {
@@ -86,15 +86,17 @@ export class MemberBook {
     const found = byId === undefined ? members.filter(({ name }) => name === text) : [byId]
     if (found.length === 1) return { index: found[0]!.known.index, generation: found[0]!.known.generation }
     if (found.length > 1) {
-      throw new NodeError('E_USAGE', `${found.length} members are named ${text}`, {
-        remedy: 'name one by its id, which dpr peers --json shows',
+      throw new NodeError('E_USAGE', `${found.length} nodes are named ${text}`, {
+        remedy: 'specify the node by its id; dpr peers --json shows the ids',
       })
     }
     const names = this.names()
     const guess = nearest(text, [...names, OWN_DESTINATION])
-    throw new NodeError('E_USAGE', `there is no member ${JSON.stringify(text)}`, {
+    throw new NodeError('E_USAGE', `unknown node ${JSON.stringify(text)}`, {
       remedy:
-        guess === undefined ? `dpr peers lists the members; ${OWN_DESTINATION} is this node` : `did you mean ${guess}?`,
+        guess === undefined
+          ? `run dpr peers to list the nodes; "${OWN_DESTINATION}" means this node`
+          : `did you mean ${guess}?`,
     })
   }
 }

@@ -1,52 +1,61 @@
 /**
- * Remembers from one look at the members to the next: how many flows this node had at a member when that member's latest load
- * report was taken, since when the member may serve, and since when each of its services is well. Pure: time comes in.
+ * Keeps per-node state between control loop rounds: how many flows this node had redirected to a peer at the time of
+ * the peer's latest load report, since when the peer has been eligible, and since when each of its services has been
+ * healthy. Pure: the time is an argument.
  *
- * The report's own age counts: flows that were sent after the sample, though before the report arrived, are not in it.
+ * The age of a report matters: flows redirected after the peer measured its load, but before the report arrived, are
+ * not included in that load.
  */
 import type { Member, ServiceRecord } from '../../gossip/types.ts'
 import type { ProbedMode } from './path-choice.ts'
 
-/** Time for which samples are kept: no policy believes older reports. */
+/** Retention time for flow count samples. No policy uses older load reports. */
 const SAMPLES_MS = 6_000
-/** Shortest time between two samples: looks come every 100 ms from the control loop, and now and then from the control socket. */
+/**
+ * Minimum interval between samples. The control loop calls every 100 ms, and control socket requests add further calls.
+ */
 const SAMPLE_GAP_MS = 50
 /**
- * Time for which a member that begins to serve counts as new to routers. They send flows to other hosts within a second or so of
- * a change; by then clients that are in a conversation, if only to keep it open, have sent something.
+ * Time for which a node counts as newly added to the anycast (ECMP) group. Routers rehash flows within about a second
+ * of a change, and by the end of this period every active client has sent a packet, if only a keepalive.
  */
 const JOINING_MS = 30_000
-/** Time for which a member that drains counts as still serving: shorter, for what begins there meanwhile ends with the host. */
+/**
+ * Time for which a draining node still counts as serving. Shorter than `JOINING_MS`, because flows that start on the
+ * node in this time are lost when it stops.
+ */
 const LEAVING_MS = 5_000
-/** Time after a start by which all members are heard of. */
+/** Time after startup by which gossip has discovered all peers. */
 const HEARING_MS = 10_000
 
 interface Remembered {
   reportVersion: number
   flowsAtReport: number
   ableSinceMs: number | undefined
-  /** Changes between able to serve and not, oldest first: the first one holds JOINING_MS ago. */
+  /** Eligibility changes, oldest first. The first entry is the state `JOINING_MS` ago. */
   changes: { sinceMs: number; able: boolean }[]
-  /** Numbers of our flows at the member, oldest first. */
+  /** Samples of the number of flows that this node redirects to the peer, oldest first. */
   samples: { atMs: number; flows: number }[]
   wayOpenLast: ProbedMode | undefined
-  /** Whether its record says that it drains, and since when; -Infinity: since before we looked. */
+  /**
+   * Whether the node advertises that it is draining, and since when; -Infinity if unchanged since it was first seen.
+   */
   draining: { is: boolean; sinceMs: number } | undefined
-  /** Health of each service that was ever ill, and since when it is so. */
+  /** Current health and time of the last change, for each service that has ever been unhealthy. */
   services: Map<string, { health: ServiceRecord['health']; sinceMs: number }>
 }
 
 export class MemberHistory {
   readonly #startedMs: number
   readonly #isNew: boolean
-  /** Whether this host has joined members that were there before. */
+  /** Whether this node joined a cluster that was already running. */
   #isLate = false
   #slowStartMs: number
   readonly #byId = new Map<string, Remembered>()
 
   /**
-   * Takes members that are able at the start for old: only joins and recoveries after that ramp up.
-   * @param isNew whether no daemon of this host was a member just now
+   * Nodes that are eligible at startup skip slow start. Only later joins and recoveries ramp up.
+   * @param isNew true unless this daemon is a restart of a daemon that was just a cluster member
    */
   constructor(startedMs: number, slowStartMs: number, isNew = false) {
     this.#startedMs = startedMs
@@ -59,10 +68,10 @@ export class MemberHistory {
   }
 
   /**
-   * Notes how a member is.
-   * @param able whether it may serve
-   * @param flows number of our flows there, without those that were handed over
-   * @returns our flows there when its latest report was taken, and for how long it has been able to serve
+   * Records the current state of a node.
+   * @param able whether the node is eligible for new flows
+   * @param flows number of flows redirected to the node, excluding flows learned through handoff
+   * @returns that flow count at the time of the node's latest load report, and how long the node has been eligible
    */
   observe(member: Member, able: boolean, flows: number, nowMs: number): { flowsAtReport: number; ableForMs: number } {
     const known = this.#remembered(member.record.id)
@@ -81,46 +90,52 @@ export class MemberHistory {
   }
 
   /**
-   * Returns since when a service of a member has the health that its record says; -Infinity: for longer than a ramp takes, or
-   * since before we looked. Call it with every change of the record.
+   * Returns the time of the last health change of a service on a node. Returns -Infinity if the service has been
+   * healthy for longer than slow start, or since it was first seen. Call it on every member record change.
    */
   serviceSinceMs(id: string, service: string, health: ServiceRecord['health'], nowMs: number): number {
     const { services } = this.#remembered(id)
     const known = services.get(service)
-    // A service that is well at first sight has not recovered: a member that joins has its own ramp.
+    // A service that is healthy when first seen has not recovered. A joining node has its own slow start.
     if (known === undefined && health === 'healthy') return -Infinity
     if (known?.health !== health) services.set(service, { health, sinceMs: nowMs })
     const { sinceMs } = services.get(service)!
     return health === 'healthy' && nowMs - sinceMs >= this.#slowStartMs ? -Infinity : sinceMs
   }
 
-  /** Returns the time that `serviceSinceMs` found last; undefined: the service was never seen ill. */
+  /** Returns the last health change recorded by `serviceSinceMs`; undefined if the service was never seen unhealthy. */
   serviceChangedMs(id: string, service: string): number | undefined {
     return this.#byId.get(id)?.services.get(service)?.sinceMs
   }
 
-  /** Notes whether a member drains. Call it with every change of the record. */
+  /** Records whether a node is draining. Call it on every member record change. */
   noteDraining(id: string, is: boolean, nowMs: number): void {
     const known = this.#remembered(id)
     if (known.draining?.is === is) return
     known.draining = { is, sinceMs: known.draining === undefined ? -Infinity : nowMs }
   }
 
-  /** Returns since when a member drains, as seen from here; undefined: it does not, or did so at first sight. */
+  /**
+   * Returns when this node saw the peer start draining; undefined if it is not draining or was draining when first
+   * seen.
+   */
   drainingSinceMs(id: string): number | undefined {
     const { is, sinceMs } = this.#byId.get(id)?.draining ?? { is: false, sinceMs: 0 }
     return is && sinceMs !== -Infinity ? sinceMs : undefined
   }
 
   #noteAble(known: Remembered, able: boolean, nowMs: number): void {
-    // A member that a daemon hears of right after its start was there before.
+    // A peer discovered right after startup was already in the cluster.
     const wasThere = able && nowMs - this.#startedMs < HEARING_MS
     if (known.changes.length === 0 || wasThere) known.changes = [{ sinceMs: -Infinity, able: wasThere }]
     if (known.changes.at(-1)!.able !== able) known.changes.push({ sinceMs: nowMs, able })
     while (known.changes.length > 1 && known.changes[1]!.sinceMs <= nowMs - JOINING_MS) known.changes.shift()
   }
 
-  /** Notes whether this host joins others, which take it for new: incarnations begin with the second of a start. */
+  /**
+   * Detects whether this node joined a running cluster, whose nodes see it as new. An incarnation number starts at the
+   * daemon's start time in seconds.
+   */
   noteLives(members: readonly Member[]): void {
     const own = members.find(({ self }) => self)?.record.incarnation ?? 0
     const isOlder = ({ status, record }: Member) =>
@@ -128,19 +143,22 @@ export class MemberHistory {
     this.#isLate ||= this.#isNew && members.some(isOlder)
   }
 
-  /** Whether a member served before the latest change, as routers may have it: for the policy. */
+  /**
+   * Whether a node was serving before the latest membership change. The policy uses this for flows that routers have
+   * rehashed.
+   */
   served({ self, record: { id, draining } }: Member, nowMs: number): boolean {
     if (self && this.#isLate && nowMs - this.#startedMs < JOINING_MS) return false
     const wasAble = this.#byId.get(id)?.changes[0]?.able === true
     return wasAble && (!draining || nowMs - (this.drainingSinceMs(id) ?? -Infinity) < LEAVING_MS)
   }
 
-  /** Returns when a service has been ramped up that recovered at the given time. */
+  /** Returns the end of slow start for a service that recovered at the given time. */
   rampedMs(sinceMs: number): number {
     return sinceMs + this.#slowStartMs
   }
 
-  /** The way by which packets last reached a member for certain. */
+  /** Returns the last forwarding mode that probes confirmed as working for a peer. */
   wayOpenLast(id: string): ProbedMode | undefined {
     return this.#byId.get(id)?.wayOpenLast
   }
@@ -171,7 +189,10 @@ export class MemberHistory {
     return known
   }
 
-  /** Whether this node has just started: everybody looks new to it then, which says nothing about them. */
+  /**
+   * Whether this node has just started. All peers are then newly discovered, which does not mean that they have just
+   * joined.
+   */
   #justStarted(nowMs: number): boolean {
     return nowMs - this.#startedMs < this.#slowStartMs
   }
@@ -184,7 +205,9 @@ function record(samples: Remembered['samples'], flows: number, nowMs: number): v
   while (samples.length > 1 && samples[1]!.atMs < nowMs - SAMPLES_MS) samples.shift()
 }
 
-/** Returns the flows of the latest sample that is not younger than the given time; of the oldest if all are. */
+/**
+ * Returns the flow count of the latest sample at or before the given time, or of the oldest sample if all are later.
+ */
 function flowsAt(samples: Remembered['samples'], atMs: number): number {
   return (samples.findLast((sample) => sample.atMs <= atMs) ?? samples[0]!).flows
 }

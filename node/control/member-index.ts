@@ -1,7 +1,8 @@
 /**
- * Small numbers for members: flow entries and rings hold an index instead of an identity. An index that is given to
- * another member gets a new generation, so that old flow entries never follow it; so does one whose host has restarted
- * (another boot id), since nothing is left there of its flows. Bounded.
+ * Assigns each node a small integer index, which flow entries and rings store instead of the node id. An index gets a
+ * new generation when it is reassigned, so that old flow entries never point to the new node. It also gets a new
+ * generation when the node's host reboots (new boot id), because all its flows are then gone. The number of indices is
+ * limited.
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -14,15 +15,15 @@ import { Saver, type SaverOptions } from '../files/saver.ts'
 export interface IndexedMember {
   index: number
   generation: number
-  /** First generation of this member at this index: `generation` grows with every restart of its host, too. */
+  /** Generation at which the node got this index. `generation` also increases with every reboot of its host. */
   firstGeneration: number
 }
 
-/** A member with its index, as one daemon leaves it to the next whose engine goes on with its flows. */
+/** A node index as persisted across a daemon restart, during which the datapath keeps its flow entries. */
 export interface KeptIndex extends IndexedMember {
   id: string
   bootId: string
-  /** Incarnation in the member's first record of that boot. */
+  /** Incarnation of the first member record seen with this boot id. */
   incarnation: number
 }
 
@@ -31,14 +32,15 @@ export class MemberIndex {
   readonly #byId = new Map<string, Omit<KeptIndex, 'id'>>()
   readonly #generations: number[] = []
   readonly #free: number[] = []
-  /** Members that an earlier daemon knew and this one has not seen yet. */
+  /** Nodes that the previous daemon knew and this daemon has not seen yet. */
   readonly #awaited = new Set<string>()
-  /** Number that grows with every change. */
+  /** Incremented on every change. */
   version = 0
 
   /**
-   * @param max largest number of indices, as many as an engine's arrays hold
-   * @param kept indices of an earlier daemon; they stay their members' until those are seen again, or `giveUp`
+   * @param max maximum number of indices, equal to the size of the datapath's node arrays
+   * @param kept indices from the previous daemon; they stay reserved until their nodes are seen again or `giveUp` is
+   * called
    */
   constructor(max: number, kept: readonly KeptIndex[] = []) {
     this.#max = max
@@ -56,10 +58,10 @@ export class MemberIndex {
   }
 
   /**
-   * Returns the member's index, given out if it has none; undefined when all are in use. A daemon that has just started may hear
-   * of an earlier boot first, from whoever remembers it: that is no restart.
-   * @param bootId boot of the member's host
-   * @param incarnation of the record that says so
+   * Returns the node's index and allocates one if needed; undefined if all indices are in use. Right after startup, a
+   * peer may gossip an outdated record with an earlier boot id, which does not count as a reboot.
+   * @param bootId boot id of the node's host
+   * @param incarnation incarnation of the member record that contains `bootId`
    */
   take(id: string, bootId: string, incarnation: number): IndexedMember | undefined {
     const known = this.#byId.get(id)
@@ -81,12 +83,11 @@ export class MemberIndex {
     return given
   }
 
-  /** Returns the member's index, if it has one. */
   get(id: string): IndexedMember | undefined {
     return this.#byId.get(id)
   }
 
-  /** Gives back the indices of all members that are not listed. The oldest free index is used again first. */
+  /** Frees the indices of all nodes not in `ids`. The index that was freed first is reused first. */
   keepOnly(ids: ReadonlySet<string>): void {
     for (const [id, { index }] of this.#byId) {
       if (ids.has(id) || this.#awaited.has(id)) continue
@@ -96,12 +97,12 @@ export class MemberIndex {
     }
   }
 
-  /** Gives up members that an earlier daemon knew and this one has not seen: they are gone. */
+  /** Stops reserving indices for nodes that the previous daemon knew and this daemon has not seen. */
   giveUp(): void {
     this.#awaited.clear()
   }
 
-  /** Returns the indices for the next daemon. */
+  /** Returns the indices to persist for the next daemon. */
   kept(): KeptIndex[] {
     return [...this.#byId].map(([id, known]) => ({ id, ...known }))
   }
@@ -129,9 +130,9 @@ const schema = z.object({
 })
 
 /**
- * File of the indices, for the daemon that follows. The programs of the bpf engine stay in the kernel while a daemon restarts,
- * with flows that name members by index: the next daemon must mean the same ones. It is in the runtime directory, and names the
- * boot to which it belongs, as those flows do not outlive it.
+ * Persists node indices across daemon restarts. The eBPF datapath keeps running during a restart, and its flow entries
+ * refer to nodes by index, so the next daemon must use the same indices. The file is in the runtime directory and
+ * records the boot id, because the flow entries do not survive a reboot.
  */
 export class MemberIndexFile {
   readonly #path: string
@@ -140,19 +141,19 @@ export class MemberIndexFile {
   #saved = 0
   #text = ''
 
-  /** @param told log and warnings that hear of it when the disk does not take the indices */
+  /** @param told log and warning list that receive write errors */
   constructor(runtimeDirectory: string, bootId: string, told: Pick<SaverOptions, 'log' | 'warnings'> = {}) {
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId
     this.#saver = new Saver({
       write: () => this.#write(),
       about: 'indices-file',
-      harm: 'the next daemon begins without the flows in the kernel',
+      harm: 'the eBPF flow table will be lost at the next daemon restart',
       ...told,
     })
   }
 
-  /** Reads what an earlier daemon of this boot has left; nothing where that makes no sense. */
+  /** Reads the indices saved by the previous daemon. Returns none if the file is invalid or from an earlier boot. */
   read(): KeptIndex[] {
     try {
       const { bootId, members } = schema.parse(JSON.parse(readStored(this.#path, BYTES_MAX).toString()))
@@ -163,14 +164,14 @@ export class MemberIndexFile {
     }
   }
 
-  /** Removes the file at a stop: the flows are gone, too. */
+  /** Removes the file on a full stop, which also discards the flow table. */
   async remove(): Promise<void> {
     this.#saved = Infinity
     await this.#saver.stop({ once: false })
     rmSync(this.#path, { force: true })
   }
 
-  /** Writes the latest indices for the daemon that follows. */
+  /** Flushes the latest indices for the next daemon. */
   async leave(): Promise<void> {
     await this.#saver.stop({ once: true })
   }
@@ -187,7 +188,7 @@ export class MemberIndexFile {
     try {
       await replaceFileAtomic(this.#path, this.#text, 0o600)
     } catch (error) {
-      // The indices of before would send flows to others than they were meant for.
+      // Remove the outdated file: its indices would send flows to the wrong nodes.
       rmSync(this.#path, { force: true })
       throw error
     }

@@ -1,4 +1,6 @@
-/** Derives from this host's attachments what the view, the snapshot and claims need. Asks the kernel for routes. */
+/**
+ * Derives the local link details needed by the cluster state, the snapshot and VIP claims. Reads the kernel's routes.
+ */
 import { neighboursOf, gatewaysOf, macsOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import type { Attachment } from '../../gossip/types.ts'
@@ -6,21 +8,21 @@ import type { ClaimLink } from '../addresses/takeover-runner.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { gossipAttachment } from './own-record.ts'
 
-/** MTU of a host that has no interface at the moment. */
+/** MTU assumed while the host has no interface. */
 const MTU_USUAL = 1_500
-/** Largest number of neighbours on a segment without a router that are asked whether this host is on the wire. */
+/** Maximum number of neighbors to probe for a connectivity check on an L2 segment without a router. */
 const ACQUAINTANCES_MAX = 8
 
 type NamedLink = ClaimLink & { readonly interface: string }
 
 export interface OwnLinks {
-  /** Attachments that can be used: those that are up. */
+  /** Interfaces that are up. */
   readonly usable: readonly Attachment[]
-  /** Interface index by our address on it. */
+  /** Interface index by local address. */
   readonly ifindexOf: ReadonlyMap<string, number>
-  /** Smallest MTU of the attachments, bytes. */
+  /** Smallest interface MTU, in bytes. */
   readonly mtu: number
-  /** Links for claims, those that are down included. */
+  /** Links on which VIPs can be claimed, including links that are down. */
   readonly claimLinks: readonly NamedLink[]
 }
 
@@ -37,7 +39,7 @@ export function ownLinks(attachments: readonly HostAttachment[]): OwnLinks {
     ifindex,
     mac,
     address,
-    // Routes come back later than links do.
+    // Read on every access, because routes reappear some time after the link comes up.
     get gateways() {
       return gatewaysOf(name).map(formatIpv4)
     },
@@ -53,14 +55,14 @@ export function ownLinks(attachments: readonly HostAttachment[]): OwnLinks {
   }
 }
 
-/** Routers of this host: a member that gives their addresses or MACs as its own is mistaken, or lies. */
+/** This host's routers. A peer that advertises a router's address or MAC as its own is misconfigured or malicious. */
 export interface Routers {
   readonly addresses: ReadonlySet<string>
-  /** MACs of the routers, as far as the kernel has needed them. */
+  /** MAC addresses of the routers that are in the kernel's neighbor table. */
   readonly macs: ReadonlySet<string>
 }
 
-/** Time after which the routers are read again: they and the routes may change while all interfaces stay as they are. */
+/** Interval at which the routers are re-read. Routers and routes can change without any interface change. */
 const ROUTERS_MS = 5_000
 
 export class RouterWatch {
@@ -73,7 +75,7 @@ export class RouterWatch {
     this.#read = read
   }
 
-  /** Returns the routers: the same object as long as nothing has changed. */
+  /** Returns the routers; the same object as long as nothing has changed. */
   look(links: readonly NamedLink[], nowMs: number): Routers {
     if (links === this.#links && nowMs - this.#readMs < ROUTERS_MS) return this.#found
     this.#links = links

@@ -1,13 +1,13 @@
 /**
- * Makes the record: what this node says about itself, by the stage of its life.
+ * Builds the member record that this node advertises through gossip. The record depends on the node's lifecycle stage:
  *
- *     starting ──▶ serving ──▶ leaving       a stop: addresses are given away, nothing is left
+ *     starting ──▶ serving ──▶ leaving       stop: VIPs move to other nodes and the host is cleaned up
  *         ▲           │ ▲
  *         │           ▼ └── undrained
- *         └──── restarting                   a restart: addresses stay, others wait for the lease
+ *         └──── restarting                   restart: the node keeps its VIPs until the restart lease expires
  *
- * A node that does not serve yet, or no longer, says that it is draining, so that nobody sends it anything. While it
- * starts it says as well that others should wait before they take its addresses over: most starts are restarts.
+ * A node that is starting or leaving advertises itself as draining, so that peers redirect no flows to it. A starting
+ * node also advertises a restart lease, which delays failover of its VIPs, because most starts are restarts.
  */
 import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -25,49 +25,49 @@ export type Stage = 'starting' | 'serving' | 'restarting' | 'leaving'
 
 export interface OwnState {
   stage: Stage
-  /** Whether the operator wants nothing new here. */
+  /** Whether the operator has drained this node. */
   drained: boolean
-  /** Published addresses that the host accepts and steers now. */
+  /** Service addresses that the host currently accepts and steers. */
   accepts: readonly string[]
-  /** Anycast addresses whose routes are out. */
+  /** Anycast addresses that this node currently announces. */
   routes?: readonly string[]
-  /** Claims of this node, made by takeover.ts. */
+  /** This node's VIP claims, decided in takeover.ts. */
   claims?: readonly Claim[]
-  /** Addresses of this node that somebody has who is no member. */
+  /** This node's configured VIPs that are in use by a host outside the cluster. */
   withheld?: ReadonlySet<string>
-  /** Whether clients of IPv6 can be answered from here. */
+  /** Whether this host has a route to IPv6 clients. */
   routesIpv6?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
-  /** Names that this node can tell by DNS. */
+  /** DNS names that this node can update. */
   names?: readonly NameTask[]
-  /** Health by `serviceName`, as the checks of the servers have found it; a service that is not in it counts as healthy. */
+  /** Health check results by `serviceName`. A service without an entry counts as healthy. */
   health?: ReadonlyMap<string, Health>
-  /** Health of the services to clients of IPv6, where that is checked. */
+  /** Health of the services over IPv6, if checked. */
   ipv6Health?: ReadonlyMap<string, Health>
-  /** Services that are refused at single addresses. */
+  /** Services that have no listener on specific addresses. */
   unserved?: Serving['unserved']
 }
 
 export const STARTING: OwnState = { stage: 'starting', drained: false, accepts: [] }
 
-/** Standing of this node: what the others may expect of it. */
+/** This node's advertised state. */
 export interface OwnStanding {
-  /** Published addresses that the host accepts and steers. */
+  /** Service addresses that the host accepts and steers. */
   readonly accepts: readonly string[]
-  /** Whether the operator wants nothing new here. */
+  /** Whether the operator has drained this node. */
   readonly drained: boolean
-  /** Whether this node announces what it claims. While it restarts, that stays so. */
+  /** Whether this node announces the VIPs that it claims. Stays true during a restart. */
   readonly announces: boolean
-  /** Whether this node takes new flows, and new claims. */
+  /** Whether this node accepts new flows and may claim VIPs. */
   readonly serves: boolean
-  /** Whether this node would take new flows, but for the operator. */
+  /** Whether this node is ready to serve but has been drained by the operator. */
   readonly isHeldBack: boolean
-  /** Addresses that the configuration publishes and the record does not. */
+  /** Configured VIPs that are omitted from the member record because of an address conflict. */
   readonly withheld: ReadonlySet<string>
 }
 
-/** Makes this node's record. @throws nothing; whether the record is right is gossip's affair */
+/** Builds this node's member record. Never throws; the gossip layer validates the record. */
 export function ownRecord(
   config: Config,
   attachments: readonly HostAttachment[],
@@ -96,7 +96,7 @@ export function ownRecord(
     ...(config.anycast.length > 0 && {
       anycast: config.anycast.map((address) => ({ address, announced: routes?.includes(address) === true })),
     }),
-    // The host comes first: nobody is to be told of an address that this host does not accept.
+    // Never advertise a claim before the host is set up to accept the address.
     announces: isServing
       ? (claims ?? [])
           .filter(({ address }) => accepts.includes(address))
@@ -117,7 +117,7 @@ export function ownRecord(
         encryption: { scope: config.encryption, publicKey: wireguardKey, port: config.wireguard.port },
       }),
     ...(config.tunnels === 'udp' && { tunnelPort: config.gossip.port }),
-    // A node that leaves or restarts lets another one tell the names.
+    // A node that is leaving or restarting hands DNS updates over to another node.
     ...(stage === 'serving' && names !== undefined && names.length > 0 && { names: [...names] }),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
@@ -129,7 +129,7 @@ export function ownRecord(
 
 type OwnKeys = Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt'>
 
-/** Own addresses of this host that clients are told. */
+/** Returns the node IPs that clients connect to in node-IP mode, with their alias addresses. */
 export function publishedOwn({
   publishNodeAddress = false,
   nodeAddress,
@@ -141,7 +141,7 @@ export function publishedOwn({
   return told.map((address) => ({ address, inner: innerAddressOf(address) }))
 }
 
-/** Returns the published own addresses as they are on the wire, where a provider may translate them, with the inner ones. */
+/** Like `publishedOwn`, but returns the node IPs as seen in arriving packets, after any 1:1 NAT by the provider. */
 export function arrivingOwn(config: OwnKeys): OwnAddress[] {
   return publishedOwn(config).map(({ address, inner }) => ({
     address: isIpv6Text(address) ? address : config.nodeAddress,
@@ -149,14 +149,17 @@ export function arrivingOwn(config: OwnKeys): OwnAddress[] {
   }))
 }
 
-/** Maps own addresses to inner ones, as numbers: clients' sockets show the own address, and flows are known by the inner one. */
+/**
+ * Maps node IPs to alias addresses, as numbers. Local sockets show the node IP, but flow entries use the alias address.
+ */
 export function ownNumbers(config: OwnKeys): ReadonlyMap<number, number> {
   return new Map(arrivingOwn(config).map(({ address, inner }) => [ipNumber(address), ipNumber(inner)]))
 }
 
 /**
- * Whether a member has left after a stop, with nothing of the cluster left on its host. One that gave up while it started says
- * goodbye as well, but its record still speaks of a restart: its kernel may serve what it did before.
+ * Whether a node has left after a clean stop, which removes all DPR state from its host. A daemon that fails during
+ * startup also leaves the cluster, but its record still has a restart lease, and its kernel may still serve earlier
+ * flows.
  */
 export function hasStopped({ status, record }: Pick<Member, 'status' | 'record'>): boolean {
   return status === 'left' && record.draining && record.accepts.length === 0 && record.restartLeaseMs === 0
@@ -171,24 +174,24 @@ export interface RecordPublisherOptions {
   attachments: readonly HostAttachment[]
   bootId: string
   membership: Pick<Membership, 'setRecord'>
-  /** Whether the operator had told an earlier daemon of this host to take nothing new. */
+  /** Whether the operator had drained this node before the daemon restarted. */
   drained: boolean
   /** Public key of the WireGuard device, if there is one. */
   wireguardKey?: string | undefined
 }
 
 /**
- * Keeps what goes into the record: the stage, the operator's drain, the checks of the servers, claims, another configuration.
- * Gossip is told of every change at once.
+ * Holds the inputs of the member record: lifecycle stage, drain flag, health check results, VIP claims and
+ * configuration. Publishes every change to the gossip layer immediately.
  */
 export class RecordPublisher {
   #config: Config
   #attachments: readonly HostAttachment[]
   readonly #bootId: string
   readonly #membership: RecordPublisherOptions['membership']
-  /** State from which the record is made: nobody may send us flows of addresses that the host does not accept. */
+  /** State from which the record is built. The record must list only addresses that the host already accepts. */
   #own: OwnState
-  /** Scope of the sockets that are looked at: those of the accepted addresses. */
+  /** Socket filter for the accepted addresses. */
   #scope: SocketScope | undefined
 
   constructor({ config, attachments, bootId, membership, drained, wireguardKey }: RecordPublisherOptions) {
@@ -223,18 +226,21 @@ export class RecordPublisher {
     }
   }
 
-  /** Scope of the sockets that are looked at; undefined while nothing is served. */
+  /** Socket filter for the accepted addresses; undefined while the node is not serving. */
   get scope(): SocketScope | undefined {
     return this.#scope
   }
 
-  /** Returns the scope of sockets of services on these published addresses. */
+  /** Returns the socket filter for the TCP services on these addresses. */
   scopeOf(addresses: readonly string[]): SocketScope {
     const ports = this.#config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
     return new SocketScope(addresses.map(ipNumber), ports, ownNumbers(this.#config))
   }
 
-  /** Says that the host accepts and steers these addresses, on these attachments, and has these routes out, from then on. */
+  /**
+   * Advertises that the host now accepts and steers these addresses on these interfaces, and announces these anycast
+   * routes.
+   */
   serve(addresses: readonly string[], attachments: readonly HostAttachment[], routes: readonly string[]): void {
     const { stage, accepts, routes: routesBefore = [] } = this.#own
     const isAttached = attachments === this.#attachments
@@ -263,7 +269,7 @@ export class RecordPublisher {
     if (JSON.stringify(names) !== JSON.stringify(this.#own.names ?? [])) this.#say({ names })
   }
 
-  /** Says whether clients of IPv6 can be answered from here. Call it often: nobody tells when routes change. */
+  /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it regularly. */
   setRoutesIpv6(routesIpv6: boolean): void {
     if (routesIpv6 !== (this.#own.routesIpv6 ?? false)) this.#say({ routesIpv6 })
   }
@@ -273,8 +279,8 @@ export class RecordPublisher {
   }
 
   /**
-   * Says what this node claims.
-   * @param withheld addresses of ours that the record is not to list for now
+   * Advertises this node's VIP claims.
+   * @param withheld configured VIPs to omit from the record for now
    */
   setClaims(claims: readonly Claim[], withheld: ReadonlySet<string>): void {
     const { claims: claimsBefore = [], withheld: withheldBefore = [] } = this.#own
@@ -291,19 +297,26 @@ export class RecordPublisher {
       this.#say({ ...found, unserved })
     } catch (error) {
       if (unserved.length === 0) throw error
-      // A record that is full as it is has no room for single addresses: the whole services count as refused.
+      // The record is at its size limit. Omit the per-address details, so that the affected services count as refused
+      // on all addresses.
       this.#say({ ...found, unserved: [] })
     }
   }
 
-  /** Puts another configuration into the record. @throws GossipError E_GOSSIP_FACTS; then nothing has changed */
+  /**
+   * Rebuilds the record from a reloaded configuration.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
   adopt(config: Config): void {
     this.#publish(config, this.#own)
     this.#config = config
     if (this.#scope !== undefined) this.#scope = this.scopeOf(this.#own.accepts)
   }
 
-  /** Changes the record, and tells gossip. @throws GossipError E_GOSSIP_FACTS; then nothing has changed */
+  /**
+   * Applies a change to the record and publishes it.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
   #say(change: Partial<OwnState>): void {
     const own = { ...this.#own, ...change }
     this.#publish(this.#config, own)
@@ -315,7 +328,7 @@ export class RecordPublisher {
     try {
       this.#membership.setRecord(record)
     } catch (error) {
-      // A record at its size limit does without the source addresses: everything else matters more.
+      // If the record exceeds its size limit, omit the source addresses, which are the least important field.
       const { sourceAddresses, ...smaller } = record
       if (sourceAddresses === undefined) throw error
       this.#membership.setRecord(smaller)

@@ -1,6 +1,6 @@
 /**
- * Lists the kernel's sockets of connections that end on this host: they correct what the engine believes, and say what a drain
- * waits for. Only services on published addresses that the host accepts count.
+ * Lists the kernel's sockets for local flows on the service addresses that this host accepts. The list is used to
+ * reconcile the datapath's flow table and to find the connections that a drain must wait for.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -11,7 +11,7 @@ import { QuietTable } from './quiet-table.ts'
 export interface OwnSocketsOptions {
   sockets: SocketSource
   engine: Pick<Engine, 'state' | 'reconcileLocal'>
-  /** Scope of the sockets to be listed; undefined while nothing is served. */
+  /** Socket filter; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
 }
 
@@ -23,19 +23,22 @@ export class OwnSockets {
     this.#options = options
   }
 
-  /** Lists the sockets; undefined while nothing is served. */
+  /** Lists the sockets; undefined while the node is not serving. */
   async list(): Promise<LocalSockets | undefined> {
     const { sockets, scope } = this.#options
     const served = scope()
     return served === undefined ? undefined : await sockets.list(served)
   }
 
-  /** Gives the engine the list. Call it every second, one call at a time; a host without flows is looked at less often. */
+  /**
+   * Reconciles the flow table with the socket list. Call it every second, never concurrently. Most calls are skipped on
+   * a host without flows.
+   */
   async correct(areFlowsLoad = true): Promise<void> {
     const { sockets, engine } = this.#options
     const scope = this.#options.scope()
     if (scope === undefined) return
-    // Entries of flows that have ended stay for minutes; only active flows count.
+    // Use the active flow count, because entries of closed flows stay in the table for minutes.
     const { activeFlows } = engine.state()
     if (!(await this.#quiet.shouldLook(activeFlows === 0))) return
     const begunMs = boottimeMs()

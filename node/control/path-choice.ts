@@ -1,13 +1,14 @@
 /**
- * Chooses the way by which packets reach a member, from what its record says and what the engine's probes have found. Pure.
+ * Chooses the forwarding mode to a peer from its member record and the datapath's path probes. Pure.
  *
- *   mac up ──▶ mac      else ipip up ──▶ ipip      else closed: nothing new from here; flows that live there keep the
- *                                                  way that was open last
+ *   mac up ──▶ mac      else ipip up ──▶ ipip      else closed: no new flows; existing flows keep the last mode that
+ *                                                  worked
  *
- * With addressing `nat` there is only the way `nat`, to members that say that they restore the destination.
+ * In NAT mode the only forwarding mode is `nat`, and only to peers that advertise that they restore the destination
+ * address.
  *
- * A way that nobody has answered on yet is not used. Members that do not answer probes by their nature (an older
- * protocol, an engine that does not probe) are taken at their record's word.
+ * A path is not used until it has answered a probe. If a peer cannot be probed (an older protocol version, or a
+ * datapath that sends no probes), its member record is trusted instead.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OUTER_HEADER_BYTES } from '../../datapath/packet/ipip.ts'
@@ -19,29 +20,29 @@ import type { Attachment, MemberRecord } from '../../gossip/types.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { isStandIn } from '../config/stand-in.ts'
 
-/** Version of the gossip protocol since which members answer probes. */
+/** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2
 
-/** A way that is probed; the datapath's addressing modes but for `self`. */
+/** Forwarding modes that are probed: all addressing modes of the datapath except `self`. */
 export type ProbedMode = 'mac' | 'ipip' | 'nat'
 
-/** The ways that two records and the configuration leave open. */
+/** The forwarding modes to a peer that both member records and the local configuration allow. */
 export interface Ways {
-  /** The common segment, if packets may be sent on it by their MAC. */
+  /** The shared L2 segment, if packets may be forwarded on it by MAC rewriting. */
   readonly link: { ours: Attachment; theirs: Attachment } | undefined
-  /** Ways that are left, the better ones first. */
+  /** Allowed forwarding modes, in order of preference. */
   readonly modes: readonly ProbedMode[]
-  /** Addressing of the configuration. */
+  /** Value of the `addressing` configuration key. */
   readonly addressing: Addressing
-  /** Encryption on which this node and the member agree. */
+  /** Encryption scope in effect between this node and the peer. */
   readonly encryption: Config['encryption']
-  /** UDP port to which tunnels in clear go; absent: they are IP in IP. */
+  /** Destination UDP port for unencrypted tunnels; absent for IPIP. */
   readonly tunnelPort?: number
-  /** Whether only IPv6 leads to the member, and no WireGuard: then there is no way. */
+  /** Set if there is no path because one node is IPv6-only and WireGuard over IPv6 is not available. */
   readonly isApart?: true
 }
 
-/** Terms of this node's configuration that decide about ways. */
+/** Configuration keys that determine the forwarding modes. */
 export interface WayTerms extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
   addressing: Addressing
   encryption: Config['encryption']
@@ -50,18 +51,18 @@ export interface WayTerms extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddr
 }
 
 export interface PathChoice {
-  /** Way that packets take; undefined: there is none at all. */
+  /** Forwarding mode in use; undefined if there is no path. */
   readonly mode: ProbedMode | undefined
-  /** Whether new flows may take that way. */
+  /** Whether new flows may use the path. */
   readonly open: boolean
-  /** Findings of the probes; undefined where nothing is probed. */
+  /** Path probe results; undefined if the peer is not probed. */
   readonly probed: MemberPaths | undefined
 }
 
 /**
- * Returns what passes through WireGuard between this node and a member. Both have to encrypt, and then the stricter one is right;
- * while a cluster changes over, the others go on in clear.
- * @param own encryption of this node's configuration
+ * Returns the encryption scope between this node and a peer. Traffic is encrypted only if both nodes enable encryption,
+ * which allows a rolling change. The stricter of the two scopes applies.
+ * @param own this node's `encryption` setting
  */
 export function encryptionBetween(
   own: Config['encryption'],
@@ -72,9 +73,8 @@ export function encryptionBetween(
 }
 
 /**
- * Returns the port at which tunnels in clear reach a member in UDP: both have to say so, and while a cluster changes over, the
- * others go on by IP in IP.
- * @param own this node's configuration
+ * Returns the peer's UDP tunnel port if both nodes use UDP tunnels. Otherwise they use IPIP, which allows a rolling
+ * change.
  */
 export function tunnelPortOf(
   { tunnels }: Pick<WayTerms, 'tunnels'>,
@@ -84,8 +84,8 @@ export function tunnelPortOf(
 }
 
 /**
- * Returns the ways that are open to a member.
- * @param terms of this node's configuration
+ * Returns the forwarding modes that are allowed to a peer.
+ * @param terms this node's configuration
  */
 export function waysTo(
   common: Ways['link'],
@@ -98,7 +98,7 @@ export function waysTo(
     return { link: common, modes: record.restores === true ? ['nat'] : [], addressing, encryption }
   }
   if (isApart(terms, record)) return { link: undefined, modes: [], addressing, encryption, isApart: true }
-  // Frames on a segment travel in clear.
+  // MAC forwarding is unencrypted, so `encryption: all` rules it out.
   const link = addressing === 'ipip' || encryption === 'all' || sharesOwnAddress(terms, record) ? undefined : common
   const modes: ProbedMode[] = []
   if (link !== undefined) modes.push('mac')
@@ -107,9 +107,9 @@ export function waysTo(
 }
 
 /**
- * Whether clients are told the own address of this node or of a member. Then only tunnels lead from one to the other: replies
- * from an inner address go back through one, as requests come. And segments with the same name may be two networks, since
- * providers give the same blocks of private addresses to many.
+ * Whether this node or the peer runs in node-IP mode. If so, only tunnels are used between them, because replies from
+ * an alias address must return through a tunnel. Also, equal segment names may be different networks, since providers
+ * reuse private address blocks.
  */
 export function sharesOwnAddress(
   { publishNodeAddress = false }: Pick<WayTerms, 'publishNodeAddress'>,
@@ -119,8 +119,8 @@ export function sharesOwnAddress(
 }
 
 /**
- * Whether no tunnel can lead from this node to a member: one of the two has IPv6 alone, and the other has none, or not both
- * encrypt. Only WireGuard carries tunnels by IPv6.
+ * Whether a tunnel to the peer is impossible because one of the two nodes is IPv6-only. Only WireGuard carries tunnels
+ * over IPv6, so both nodes need an IPv6 address and encryption.
  */
 export function isApart(
   { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<WayTerms, 'addressing'>,
@@ -131,13 +131,14 @@ export function isApart(
 }
 
 /**
- * Returns the address that the engine shall probe; undefined if there is nothing to ask, or nobody who would answer.
- * @param candidates published addresses that are steered here, the preferred ones first; probes are IPv4
+ * Returns the destination address for path probes to a peer; undefined if there is no path or the peer would not reply.
+ * @param candidates service addresses steered on this host, in order of preference; probes are IPv4 only
  */
 export function probeOf(record: MemberRecord, ways: Ways, candidates: readonly string[]): string | undefined {
   if (record.protocol.max < PROBED_SINCE_PROTOCOL || ways.modes.length === 0) return undefined
   const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
-  // In a tunnel the node address itself will do, and hosts with IPv6 alone accept no other.
+  // A tunneled probe can also target the node IP, whose placeholder is the only IPv4 address that an IPv6-only host
+  // accepts.
   return published ?? (isStandIn(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
@@ -151,10 +152,10 @@ export function snapshotProbe({ modes }: Ways, address: number): SnapshotProbe {
 }
 
 /**
- * Chooses the way by which packets reach a member.
- * @param paths undefined for an engine that probes none
- * @param isProbed whether the engine was told to probe this member
- * @param last the way that was open last
+ * Chooses the forwarding mode to a peer.
+ * @param paths probe results; undefined if the datapath sends no probes
+ * @param isProbed whether the datapath is configured to probe this peer
+ * @param last the last mode that worked
  */
 export function choosePath(
   ways: Ways,
@@ -172,7 +173,7 @@ export function choosePath(
   return { mode: up ?? kept, open: up !== undefined, probed }
 }
 
-/** Whether packets of IPv6 reach a member whole; the size is known once probes have found it out. */
+/** Whether the path supports the minimum IPv6 MTU. Assumed true until probes have measured the tunnel MTU. */
 export function carriesIpv6({ mode, probed }: PathChoice): boolean {
   const outerMtu = probed?.tunnelMtu ?? 0
   return mode !== 'ipip' || outerMtu === 0 || outerMtu >= IPV6_MTU_MIN + OUTER_HEADER_BYTES

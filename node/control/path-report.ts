@@ -1,4 +1,4 @@
-/** Reports the ways to the peers: for control socket, metrics and log. */
+/** Reports the paths to peers for the control socket, metrics and the log. */
 import type { MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import type { EncryptionJson, PathJson, WayJson } from '../api/control-api.ts'
 import type { RecordedEvent } from '../event-book.ts'
@@ -8,26 +8,26 @@ import type { Paint } from '../words.ts'
 import type { ProbedMode, Ways } from './path-choice.ts'
 import type { KnownMember, ClusterPicture } from './picture.ts'
 
-/** Numbers of ways to living peers, and how long packets take on them. */
+/** Path counts and round-trip times for the live peers. */
 export interface PathCounts {
-  /** Number of ways by kind and state. */
+  /** Number of paths by forwarding mode and state. */
   ways: Record<ProbedMode, Record<PathFigures['state'], number>>
-  /** Number of peers by the way that new flows take; `closed`: by none. */
+  /** Number of peers by the forwarding mode for new flows; `closed` counts peers without a working path. */
   peers: Record<ProbedMode | 'closed', number>
-  /** Round trips of the ways in use, µs. */
+  /** Round-trip times of the paths in use, µs. */
   rttMicros: number[]
 }
 
 type FoundWays = Pick<PathJson, ProbedMode>
 const WAY_NAMES: readonly ProbedMode[] = ['mac', 'ipip', 'nat']
 
-/** Names a way: `ipip in WireGuard`, `ipip in UDP` */
+/** Formats a forwarding mode: `ipip in WireGuard`, `ipip in UDP` */
 export function wayText(mode: string, encrypted: boolean, tunnelPort?: number): string {
   if (encrypted) return `${mode} in WireGuard`
   return mode === 'ipip' && tunnelPort !== undefined ? `${mode} in UDP` : mode
 }
 
-/** Describes a path: `mac, 0.12 ms (common segment)`, `ipip in WireGuard, 0.41 ms, MTU 1420 (encryption: all)` */
+/** Describes a path: `mac, 0.12 ms (same L2 segment)`, `ipip in WireGuard, 0.41 ms, MTU 1420 (encryption: all)` */
 export function pathText(path: PathJson, paint: Paint): string {
   const { mode, encrypted, open, why, tunnelMtu, tunnelPort, ...ways } = path
   if (mode === null || !open) return paint('bad', `closed (${why})`)
@@ -41,7 +41,7 @@ export function pathText(path: PathJson, paint: Paint): string {
   return mode === 'ipip' && ways.mac !== null ? paint('doubtful', text) : text
 }
 
-/** Returns the ways to the living peers. */
+/** Returns the paths to the live peers. */
 export function pathsJson(picture: Pick<ClusterPicture, 'known' | 'nowMs'>): PathJson[] {
   return living(picture).map((known) => pathJson(known, picture.nowMs))
 }
@@ -73,7 +73,7 @@ function wayJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number)
   }
 }
 
-/** Returns the MTU that probes have found. Frames on a common segment travel as they came: there is no size to find out. */
+/** Returns the probed tunnel MTU. Frames on a shared L2 segment keep their size, so their path has no probed MTU. */
 function mtuJson({ ipip, nat }: FoundWays, { link }: Ways, probed: MemberPaths | undefined): number | null {
   const isRouted = ipip !== null || (nat !== null && link === undefined)
   return isRouted && probed !== undefined && probed.tunnelMtu !== 0 ? probed.tunnelMtu : null
@@ -87,14 +87,16 @@ function why(
 ): string {
   const { mac, ipip, nat } = ways
   if (mode === null) {
-    if (isApart) return 'a host without IPv4 is reached by WireGuard over IPv6 alone, and not both have that'
-    return addressing === 'nat' ? 'it does not have addressing: nat' : 'no common segment, and addressing: mac'
+    if (isApart) return 'an IPv6-only host needs WireGuard over IPv6 on both nodes'
+    return addressing === 'nat'
+      ? 'the peer does not use addressing: nat'
+      : 'no shared L2 segment, which addressing: mac requires'
   }
   if (mac === null && ipip === null && nat === null) return 'not probed'
-  if (open && mode === 'mac') return 'common segment'
+  if (open && mode === 'mac') return 'same L2 segment'
   if (open && mac !== null) return noAnswer('mac', mac)
   if (open && encryption === 'all') return 'encryption: all'
-  if (open) return addressing === 'auto' ? 'no common segment' : `addressing: ${addressing}`
+  if (open) return addressing === 'auto' ? 'no shared L2 segment' : `addressing: ${addressing}`
   const isEncrypted = (name: ProbedMode) => name === 'ipip' && encryption !== 'none'
   return WAY_NAMES.map(
     (name) => ways[name] !== null && noAnswer(wayText(name, isEncrypted(name), tunnelPort), ways[name]),
@@ -105,38 +107,38 @@ function why(
 
 function noAnswer(way: string, { answerAgeMs }: WayJson): string {
   return answerAgeMs === null
-    ? `no answer by ${way} yet`
-    : `no answer by ${way} for ${Math.round(answerAgeMs / 1_000)} s`
+    ? `no probe reply over ${way} yet`
+    : `no probe reply over ${way} for ${Math.round(answerAgeMs / 1_000)} s`
 }
 
-/** Largest number of peers out of reach for which a warning gives the reason of each. */
+/** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
 const CLOSED_MAX = 4
 
-/** Warns of what somebody should mend: a living member that packets do not reach, once that is certain. */
+/** Warns about live peers to which every path has failed its probes. */
 export function pathWarnings(paths: readonly PathJson[]): string[] {
   const closed = paths.filter(
     ({ mode, open, mac, ipip, nat }) => mode !== null && !open && ![mac, ipip, nat].some(isUnknown),
   )
   if (closed.length > CLOSED_MAX) {
-    return [`packets do not reach ${someOf(closed.map(({ name }) => name))} from here: they get nothing new`]
+    return [`no working path to ${someOf(closed.map(({ name }) => name))}: this node redirects no new flows to them`]
   }
   return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {
-    const port = encrypted ? 'WireGuard’s UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
-    const remedy = port === false ? '' : `. ${port} must be open both ways`
-    return `packets do not reach ${name} from here (${reason}): it gets nothing new${remedy}`
+    const port = encrypted ? 'The WireGuard UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
+    const remedy = port === false ? '' : `. ${port} must be open in both directions`
+    return `no working path to ${name} (${reason}): this node redirects no new flows to it${remedy}`
   })
 }
 
 /**
- * Warns of packets that this node would encrypt and cannot, as long as the other one does not.
- * @param scope encryption of this node
+ * Warns about traffic that should be encrypted but is not, because the peer has encryption off.
+ * @param scope this node's encryption scope
  */
 export function clearWarnings(paths: readonly PathJson[], scope: EncryptionJson['scope'] | undefined): string[] {
   if (scope === undefined) return []
   const names = paths
     .filter(({ open, mode, encrypted }) => open && !encrypted && (scope === 'all' || mode === 'ipip'))
     .map(({ name }) => name)
-  return names.length === 0 ? [] : [`packets to ${someOf(names)} travel in clear: encryption is not set there`]
+  return names.length === 0 ? [] : [`traffic to ${someOf(names)} is unencrypted: encryption is not enabled on the peer`]
 }
 
 function isUnknown(way: WayJson | null): boolean {
@@ -165,41 +167,41 @@ function living({ known }: Pick<ClusterPicture, 'known'>): KnownMember[] {
   return known.filter(({ member }) => !member.self && (member.status === 'alive' || member.status === 'suspect'))
 }
 
-/** Ways that were in use, by name of the peer; `closed` if none was open. */
+/** Last forwarding mode by peer name; `closed` if no path worked. */
 type Known = ReadonlyMap<string, string>
 
-/** Writes a line in the log for each way that is found, changes or closes. */
+/** Logs every path that comes up, changes its forwarding mode or goes down. */
 export class PathLog {
   readonly #log: Pick<Logger, 'info' | 'warn'>
   readonly #note: (event: RecordedEvent) => void
   #known: Known = new Map()
 
-  /** @param note tells the book of events as well */
+  /** @param note also records each change in the event log */
   constructor(log: Pick<Logger, 'info' | 'warn'>, note: (event: RecordedEvent) => void = () => undefined) {
     this.#log = log
     this.#note = note
   }
 
-  /** Logs which ways have changed. Call it whenever one may have. */
+  /** Logs the path changes since the last call. Call it whenever a path may have changed. */
   look(paths: readonly PathJson[]): void {
     const before = this.#known
     this.#known = new Map(paths.map((path) => [path.name, wayOf(path)]))
     for (const path of paths) {
       const [from, way] = [before.get(path.name), wayOf(path)]
       if (from === way) continue
-      // No way was found yet, so none has closed.
+      // A path that has never been up is not reported as down.
       if (from === undefined && way === CLOSED) continue
       this.#note({ type: 'path', member: path.name, why: whyText(from, way, path.why) })
       const fields = { event: 'path', member: path.name, ...(from !== undefined && { from }), way, why: path.why }
-      if (way === CLOSED) this.#log.warn(fields, 'packets do not reach it from here')
-      else this.#log.info(fields, 'packets reach it')
+      if (way === CLOSED) this.#log.warn(fields, 'no working path to peer')
+      else this.#log.info(fields, 'path to peer is up')
     }
   }
 }
 
 const CLOSED = 'closed'
 
-/** Says how a way has changed, and why: `mac → closed: no answer for 1 s` */
+/** Describes a path change and its reason: `mac → closed: no probe reply over mac for 1 s` */
 function whyText(from: string | undefined, way: string, why: string): string {
   return `${from === undefined ? way : `${from} → ${way}`}: ${why}`
 }

@@ -1,6 +1,6 @@
 /**
- * Makes picture after picture (picture.ts), and remembers what each needs of those before it: members' indices and histories, who
- * announced what, and the part that stays as long as the membership does.
+ * Builds the cluster state for each round (picture.ts) and keeps the data that carries over between rounds: node
+ * indices and histories, VIP owners, and the cached part that changes only with the membership.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
@@ -25,8 +25,8 @@ import {
 } from './picture.ts'
 
 /**
- * Key for hashes of names and addresses of members, which nobody from outside can choose: no secret is needed, and this one is
- * the same on hosts that started with different cluster keys.
+ * Fixed key for hashing node ids and addresses. Outsiders cannot choose these inputs, so the key need not be secret. It
+ * is the same even on nodes that started with different cluster keys.
  */
 const NAMES_KEY = sipKey(new Uint8Array(16))
 
@@ -35,23 +35,25 @@ export function hashesOf(text: string): readonly [number, number] {
   return [low, sipHashHigh() >>> 0]
 }
 
-/** Returns a number for an address and a member on which all nodes of a cluster agree. */
+/** Rendezvous hash of an address and a node id. All nodes compute the same value. */
 export function rendezvous(address: string, id: string): number {
   return hashesOf(`${address} ${id}`)[0]
 }
 
-/** Largest time for which a host looks for ways to the others before routers send it packets, ms. Three probes take 1.5 s. */
+/** Maximum time to wait for path probes before announcing anycast routes, ms. Three probes take 1.5 s. */
 const MEETING_MS = 10_000
 
 export interface PictureMakerOptions {
   startedMs: number
   slowStartMs: number
   leases: RestartLeases
-  /** File with the indices of members, for an engine that goes on with the flows of the daemon before. */
+  /**
+   * File that persists node indices, so that the flow entries kept in the datapath stay valid across a daemon restart.
+   */
   indexFile?: MemberIndexFile | undefined
-  /** Published addresses that this host has served since before this start. */
+  /** Service addresses that the previous daemon left configured on this host. */
   left: Pick<Left, 'served' | 'anycast'>
-  /** Called when the announcer of an address has changed. */
+  /** Called when the owner of a service address changes. */
   tell: (change: AnnouncerChange) => void
 }
 
@@ -60,9 +62,9 @@ export class PictureMaker {
   readonly #memory: Memory & { index: MemberIndex }
   #lasting: { madeOf: readonly unknown[]; ways: number; picture: LastingPicture } | undefined
   #plan: { madeOf: readonly unknown[]; plan: HostPlan } | undefined
-  /** Whether there may be routes to withdraw. */
+  /** Whether there may be anycast routes to withdraw. */
   #hadAnycast: boolean
-  /** Time since which this host's routes may be announced, ms. */
+  /** Time at which this node became ready to announce anycast routes, ms. */
   #readySinceMs: number | undefined
   #hasMet = false
   #number = 0
@@ -102,7 +104,7 @@ export class PictureMaker {
     const ways = facts.engine.paths?.version ?? 0
     const known = this.#lasting
     const isSame = known !== undefined && isMadeOf(known.madeOf, madeOf)
-    // The size of a tunnel decides only for IPv6 who may serve.
+    // The tunnel MTU affects a peer's eligibility only for IPv6, so path changes matter only with IPv6 addresses.
     const haveMoved = known?.picture.services.ipv6GroupOf !== undefined && known.ways !== ways
     if (isSame && !haveMoved && nowMs < known.picture.services.staleMs) return known.picture
     this.#options.leases.note(members, nowMs)
@@ -126,15 +128,15 @@ export class PictureMaker {
   }
 
   /**
-   * Returns the routes to anycast addresses. There are none before this host serves, and knows by which ways it reaches the
-   * others: packets that come by these routes may be of a conversation of UDP that one of the others has.
+   * Returns the anycast routes to announce. None are announced until this node is serving and has probed the paths to
+   * its peers, because routers may then send it packets of UDP sessions that it must forward to a peer.
    */
   #routes(
     { own, config, nowMs }: RoundFacts,
     { addresses }: LastingPicture,
     { self, known }: Pick<ClusterPicture, 'self' | 'known'>,
   ): RoutePlan | undefined {
-    // An earlier daemon may have announced addresses that the configuration does not name any more.
+    // The previous daemon may have announced addresses that have since been removed from the configuration.
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined
     this.#hadAnycast = true
     this.#readySinceMs ??= nowMs
@@ -149,7 +151,7 @@ export class PictureMaker {
   }
 }
 
-/** Whether no probe has found out yet if packets reach a member. */
+/** Whether all paths to a peer are still waiting for their first probe result. */
 function isUnmet({ member: { status }, path }: KnownMember): boolean {
   if (status !== 'alive' || path?.probed === undefined || path.open) return false
   const { mac, ipip, nat } = path.probed

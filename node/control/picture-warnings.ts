@@ -1,4 +1,4 @@
-/** Warns of what members say that does not go together, in sentences for `status`. Pure. */
+/** Builds the `dpr status` warnings about inconsistent member records. Pure. */
 import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/announcers.ts'
 import { shownAddress } from '../addresses/claims.ts'
@@ -13,9 +13,9 @@ interface Warned {
   addresses: readonly AnnouncedAddress[]
   /** Configuration of this node. */
   config: Pick<Config, 'addressing' | 'encryption' | 'nodeAddress' | 'nodeAddressIpv6'>
-  /** Ids of members whose tunnels are too small for IPv6. */
+  /** Ids of the peers whose tunnel MTU is too small for IPv6. */
   narrow: ReadonlySet<string>
-  /** Whether any IPv6 is published. */
+  /** Whether the cluster has an IPv6 service address. */
   isIpv6: boolean
 }
 
@@ -32,14 +32,14 @@ export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: W
 }
 
 /**
- * Warns of an address that several members list, though only one can announce it. A host that was installed anew is another
- * member, and its old self goes on being one until it is forgotten.
+ * Warns about a VIP that is configured on several nodes. This also happens after a host is reinstalled: it joins with a
+ * new id, and its old id stays in the membership until it is forgotten.
  */
 function homesWarning(row: AnnouncedAddress): string[] {
   const { homes, announcers, isAnycast } = row
   const address = shownAddress(row)
   if (isAnycast === true || homes.length <= 1) return []
-  const announced = `${announcers[0]?.record.name ?? 'nobody'} announces it now`
+  const announced = `${announcers[0]?.record.name ?? 'no node'} currently announces it`
   const living = homes.filter(({ status }) => status === 'alive' || status === 'suspect')
   const former = homes.find(
     ({ status, record }) =>
@@ -49,14 +49,15 @@ function homesWarning(row: AnnouncedAddress): string[] {
     .filter((home) => home !== former)
     .map(({ record }) => record.name)
     .join(' and ')
-  if (former === undefined) return [`${address} is published by ${names}, but belongs to one host; ${announced}`]
+  if (former === undefined)
+    return [`${address} is configured on ${names}, but must be configured on only one node; ${announced}`]
   const { name } = former.record
-  const earlier = `an earlier ${name} that ${former.status === 'left' ? 'has left' : 'is dead'}`
-  const remedy = `if ${name} was installed anew, dpr peers forget ${name} removes the earlier one`
-  return [`${address} is published by ${names}, and by ${earlier}; ${announced}; ${remedy}`]
+  const earlier = `a previous node named ${name} that ${former.status === 'left' ? 'has left' : 'is dead'}`
+  const remedy = `if ${name} was reinstalled, run dpr peers forget ${name} to remove the old entry`
+  return [`${address} is configured on ${names} and on ${earlier}; ${announced}; ${remedy}`]
 }
 
-/** Warns of members with another addressing: `nat` is for whole clusters; while members differ, they send each other nothing. */
+/** Warns if only some nodes use NAT mode. Nodes in NAT mode and other nodes do not redirect flows to each other. */
 function addressingWarnings(members: readonly Member[], addressing: Addressing): string[] {
   const isNat = addressing === 'nat'
   const names = members
@@ -68,48 +69,53 @@ function addressingWarnings(members: readonly Member[], addressing: Addressing):
   const said = isNat
     ? `${someOf(names)} ${lack} addressing: nat, which this node has`
     : `${someOf(names)} ${have} addressing: nat, but this node has addressing: ${addressing}`
-  return [`${said}; no connections are passed on between ${them} and this node`]
+  return [`${said}; no connections are redirected between ${them} and this node`]
 }
 
-/** Warns of a host that tells clients its own address, and may not know by which one they reach it. */
+/**
+ * Warns about a peer in node-IP mode whose advertised address differs from its observed address, which suggests 1:1
+ * NAT.
+ */
 function translatedWarning({ self, status, record, metAt }: Member): string[] {
   const told = record.own?.some(({ address }) => address === record.gossipAddress) === true
   if (self || status !== 'alive' || !told || metAt === undefined || metAt === record.gossipAddress) return []
   return [
-    `${record.name} tells clients its own address ${record.gossipAddress}, and members meet it at ${metAt}: if its provider ` +
-      `translates the address, it needs reachedAt: ${metAt}`,
+    `${record.name} advertises node IP ${record.gossipAddress}, but peers reach it at ${metAt}: ` +
+      `if it is behind 1:1 NAT, set reachedAt: ${metAt} on ${record.name}`,
   ]
 }
 
-/** Warns of members to which no tunnel leads, since one side has IPv6 alone. */
+/** Warns about peers to which no tunnel is possible because one of the two nodes is IPv6-only. */
 function apartWarnings(members: readonly Member[], config: Warned['config']): string[] {
   const names = members
     .filter(({ self, status, record }) => !self && status === 'alive' && isApart(config, record))
     .map(({ record }) => record.name)
   if (names.length === 0) return []
   return [
-    `no connections are passed on between ${someOf(names)} and this node: one side has IPv6 alone, and the other needs ` +
-      'nodeAddressIpv6, and encryption: all',
+    `no connections are redirected between ${someOf(names)} and this node: one side is IPv6-only; ` +
+      'set nodeAddressIpv6 and encryption: all on the other side',
   ]
 }
 
-/** Warns of members that cannot answer clients of IPv6, where IPv6 is published. */
+/** Warns about nodes without a route to IPv6 clients. Called only if the cluster has an IPv6 service address. */
 function ipv6Warnings(members: readonly Member[]): string[] {
   const names = members
     .filter(({ status, record }) => status === 'alive' && !record.draining && record.routesIpv6 !== true)
     .map(({ record }) => record.name)
   if (names.length === 0) return []
   const [have, run] = names.length === 1 ? ['has', 'runs'] : ['have', 'run']
-  return [`${someOf(names)} ${have} no route to IPv6 clients, or ${run} an older version: others serve those clients`]
+  return [
+    `${someOf(names)} ${have} no route to IPv6 clients, or ${run} an older version: other nodes serve IPv6 clients`,
+  ]
 }
 
 function narrowWarnings(members: readonly Member[], narrow: ReadonlySet<string>): string[] {
   const names = members.filter(({ record }) => narrow.has(record.id)).map(({ record }) => record.name)
   if (names.length === 0) return []
-  const they = names.length === 1 ? 'it gets' : 'they get'
+  const they = names.length === 1 ? 'it' : 'them'
   return [
-    `tunnels to ${someOf(names)} are too small for the packets of 1,280 bytes that IPv6 needs: ` +
-      `${they} no IPv6 connections from here`,
+    `the tunnel MTU to ${someOf(names)} is below the IPv6 minimum of 1,280 bytes: ` +
+      `this node redirects no IPv6 connections to ${they}`,
   ]
 }
 
@@ -124,7 +130,7 @@ function nameWarnings(members: readonly Member[]): string[] {
     .filter(([, names]) => names.length > 1)
     .map(([name, names]) => {
       const written = [...new Set(names)].filter((each) => each !== name)
-      if (written.length === 0) return `${names.length} members are named ${name}`
-      return `${names.length} members have names that look like ${name}: some are written ${someOf(written.map((each) => seen(each)))}`
+      if (written.length === 0) return `${names.length} nodes are named ${name}`
+      return `${names.length} nodes have names that look like ${name}: some are spelled ${someOf(written.map((each) => seen(each)))}`
     })
 }

@@ -1,12 +1,13 @@
 /**
- * Derives once a round what this node knows of its cluster: one immutable picture, with a number. The policy, the engine's
- * snapshot, takeover, handoff, drain and all answers of the control socket read it, and nobody works out anew what is in it.
+ * Derives the cluster state: an immutable, numbered value that is computed once per control loop round. It is the
+ * single source of truth for the policy, the datapath snapshot, failover, flow handoff, drain and all control socket
+ * responses.
  *
- *     facts: membership, engine, host, claims, configuration, the time
- *        └─▶ the part that stays as long as the membership does: addresses with their announcers, groups of services
- *             └─▶ the picture: with loads, flows and ways of this moment
+ *     inputs: membership, datapath, host, VIP claims, configuration, time
+ *        └─▶ the part that changes only with the membership: addresses and their owners, service groups
+ *             └─▶ the full cluster state, with the current loads, flow counts and paths
  *
- * Pure, but for what has to be remembered from one round to the next (`Memory`; picture-maker.ts keeps it).
+ * Pure, except for the data that carries over between rounds (`Memory`, kept by picture-maker.ts).
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { EngineState } from '../../datapath/engine.ts'
@@ -36,111 +37,114 @@ import { memberWarnings } from './picture-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, waysTo, type PathChoice, type Ways } from './path-choice.ts'
 
-/** Facts that a round goes by: control-plane.ts gathers them, and nothing else is asked while the picture is made. */
+/** Inputs of a round, gathered by control-plane.ts. The cluster state is computed from these alone. */
 export interface RoundFacts {
   readonly nowMs: number
   readonly members: readonly Member[]
-  /** Version of the membership that has these `members`. */
+  /** Membership version of `members`. */
   readonly version: number
-  /** Whether this node doubts what it believes. */
+  /** Whether the cluster state may be stale because the process stalled. */
   readonly unsure: boolean
-  /** Time since any member was heard, ms; Infinity: never. */
+  /** Time since the last gossip exchange with any peer, ms; Infinity if there was none. */
   readonly lastExchangeAgeMs: number
   readonly engine: EngineState
-  /** Configuration in force. */
+  /** Active configuration. */
   readonly config: Config
   readonly ranges: readonly IpBlock[]
-  /** Standing of this node, as its record says it. */
+  /** This node's advertised state. */
   readonly own: OwnStanding
-  /** Attachments that the host is to have; members may know others yet, and `links` are of those. */
+  /** Desired interfaces. `links` describes the advertised interfaces, which may lag behind. */
   readonly wanted: readonly HostAttachment[]
   readonly links: OwnLinks
   readonly routers: Routers
-  /** Claims and doubts of this node. */
+  /** This node's VIP claims, and the claims of peers that failed verification. */
   readonly claims: ClaimState
-  /** Places where members were not met, though they say that they are there. */
+  /** Advertised gossip endpoints at which the advertising peer could not be reached. */
   readonly absent: ReadonlySet<string>
-  /** Says what becomes of flows that live at a member (host-watch.ts). */
+  /** Returns whether existing flows to a peer are forwarded, held or reset (host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Backend nodes whose handshakes fail. `policyViews` does not reflect them; the snapshot publisher applies them. */
   readonly ejections: EjectionState
-  /** What the previous round has learned with load source `requests`; undefined with other sources. */
+  /** Capacities and loads learned in the previous round with load source `requests`; undefined with other sources. */
   readonly requests?: RequestState | undefined
-  /** Whether members from before this start may not have been heard of yet. */
+  /** True during the startup period in which previously known peers may not have been rediscovered yet. */
   readonly isAwaiting: boolean
-  /** End of the time in which members may send here what they only guess to be here, ms. */
+  /** Time until which peers may speculatively forward flow misses to this host, ms. */
   readonly guessesUntilMs: number
-  /** Inlet where encrypted tunnels arrive, and the device that they pass; undefined: this node encrypts nothing. */
+  /** The WireGuard ingress device and, in `wireguard`, the WireGuard device. Undefined if encryption is off. */
   readonly inlet: Inlet | undefined
   readonly wireguard: SnapshotWireguard | undefined
 }
 
-/** Memory that lasts from one round to the next. */
+/** Data that carries over from one round to the next. */
 export interface Memory {
   readonly index: MemberIndex
   readonly history: MemberHistory
   readonly announcers: Announcers
-  /** Leases of members that restart on purpose. */
+  /** Restart leases of peers. */
   readonly leases: Pick<RestartLeases, 'isReturning'>
-  /** Two keyed hashes of an identity. */
+  /** Returns two keyed hashes of a node id. */
   readonly hashes: (id: string) => readonly [number, number]
   readonly rendezvous: Rendezvous
 }
 
-/** A member with everything that this node concludes about it. */
+/** A cluster member together with the state that this node derives for it. */
 export interface KnownMember extends MemberBasis {
   readonly member: Member
-  /** Treatment of packets of flows that live at the member. */
+  /** Whether existing flows to the node are forwarded, held or reset. */
   readonly existing: SnapshotMember['existing']
-  /** Way by which packets get to the member from here; undefined if they do not. */
+  /** Forwarding mode to the node; undefined if there is no path. */
   readonly mode: AddressingMode | undefined
-  /** Choice of the way to a peer; undefined for others. */
+  /** Chosen path to a peer; undefined for this node and for nodes that have left. */
   readonly path: PathChoice | undefined
-  /** Time for which the member has been able to serve, whatever the health of its services, ms; Infinity: for long. */
+  /**
+   * How long the node has been eligible for new flows, ignoring service health, ms. Infinity means no slow start
+   * applies.
+   */
   readonly ableForMs: number
-  /** Whether the member restarts on purpose, and will serve again in a moment. */
+  /** Whether the node is in a planned restart and will serve again shortly. */
   readonly isReturning: boolean
-  /** Whether the member takes nothing new, since it was told so or stops; not while it starts. */
+  /** Whether the node has been drained or is stopping. False while it is starting. */
   readonly drains: boolean
-  /** Member as the policy sees it for the first group of services; the other groups are in `policyViews`. */
+  /** Policy input for this node in the first service group. `policyViews` has all groups. */
   readonly policy: PolicyMember
 }
 
 export interface ClusterPicture extends RoundFacts, LastingPicture {
-  /** Number that grows by one with each round: answers with one number are of one moment. */
+  /** Round number. API responses with the same number describe the same moment. */
   readonly number: number
   readonly self: KnownMember
   readonly known: readonly KnownMember[]
-  /** View of the policy for each group of services; the first one counts for all services while members have none of them ill. */
+  /** Policy input for each service group. While all services are healthy on all nodes, there is only one group. */
   readonly policyViews: readonly [PolicyView, ...PolicyView[]]
-  /** Plan that this node wants its host to follow: the same object as long as the plan is the same. */
+  /** Desired network configuration of this host; the same object as long as it does not change. */
   readonly plan: HostPlan
-  /** Lasting part of the picture: the same object as long as the membership is the same. */
+  /** The membership-dependent part of the cluster state; the same object as long as the membership does not change. */
   readonly lasting: LastingPicture
 }
 
 /**
- * Whether a member drains: it takes nothing new because somebody told it so, or because it stops. One that starts says in its
- * record as well that it takes nothing new; but it asks others to wait, and accepts no address yet.
+ * Whether a node has been drained or is stopping. A starting node also advertises `draining`, but it has a restart
+ * lease and accepts no addresses yet.
  */
 function isDraining({ draining, restartLeaseMs, accepts }: MemberRecord): boolean {
   return draining && (restartLeaseMs === 0 || accepts.length > 0)
 }
 
-/** Part of the picture that follows from who is a member, from statuses and from records; loads and flows leave it as it is. */
+/** The part of the cluster state that depends on the membership and the member records, but not on loads or flows. */
 export interface LastingPicture {
   readonly bases: readonly MemberBasis[]
-  /** All addresses that are published in the cluster, and who announces them. */
+  /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
-  /** Members by whose mere word about their node address a published one is refused: to be met (meetings.ts). */
+  /** Peers whose unverified node IP conflicts with a VIP and must be verified (meetings.ts). */
   readonly unmet: readonly Member[]
-  /** Published addresses that this node announces by ARP. */
+  /** VIPs that this node announces by ARP or NDP. */
   readonly announced: readonly string[]
-  /** Published addresses that another member announces, or could. */
+  /** Service addresses that a peer announces or could take over. */
   readonly shared: readonly string[]
-  /** Whether routers spread an address of this host over several hosts. */
+  /** Whether this node has an anycast address. */
   readonly isAnycast: boolean
-  /** Whether all members are alive, or have left. */
+  /** Whether no node is suspect or dead. */
   readonly isCalm: boolean
   readonly warnings: readonly string[]
   readonly services: ServiceGroups
@@ -152,36 +156,42 @@ interface MemberBasis {
   readonly status: Member['status']
   readonly index: number
   readonly generation: number
-  /** First generation of the member at its index: its flows of generations before `generation` predate its host's restart. */
+  /**
+   * Generation at which the node got its index. Flow entries from this generation up to, but excluding, `generation`
+   * predate a reboot of its host.
+   */
   readonly firstGeneration: number
   readonly ways: Ways
-  /** Published address to which the engine's probes go; undefined where none are sent. */
+  /** Destination address of path probes; undefined if the node is not probed. */
   readonly probe: string | undefined
-  /** Whether the member's host has IPv4; otherwise it has IPv6 alone. */
+  /** False for an IPv6-only host. */
   readonly hasIpv4: boolean
-  /** Whether the member accepts every address of IPv4 that we announce, as far as it has IPv4. */
+  /** Whether the node accepts every IPv4 address that this node announces. Always true for an IPv6-only host. */
   readonly acceptsOurs: boolean
-  /** Whether the tunnel to the member is too small for what every link has to carry of IPv6. */
+  /** Whether the tunnel MTU to the node is below the minimum IPv6 MTU. */
   readonly isNarrow: boolean
-  /** Health at the member of each service of this node, in their order. */
+  /** Health of each locally configured service on the node, in configuration order. */
   readonly health: readonly Health[]
-  /** Times since which the services have that health, ms; undefined: since they are known. */
+  /** Time of the last health change of each service, ms; undefined if there was none. */
   readonly healthSinceMs: readonly (number | undefined)[]
   /**
-   * Health of the member's services to clients of IPv6; undefined: the member does not accept what we announce, cannot answer
-   * these clients, or the tunnel to it is too small.
+   * Health of the node's services over IPv6. Undefined if the node does not accept the IPv6 addresses that this node
+   * announces, has no route to IPv6 clients, or has too small a tunnel MTU.
    */
   readonly ipv6Health: readonly Health[] | undefined
-  /** Time since which the member drains, ms; undefined: it does not, or did so at first sight. */
+  /** Time at which the node started draining, ms; undefined if it is not draining or was draining when first seen. */
   readonly drainingSinceMs: number | undefined
-  /** Whether the member, if reachable, may serve what is healthy there. A suspect may: suspicion is too short for slow start. */
+  /**
+   * Whether the node is eligible, ignoring reachability and service health. Suspect nodes count as eligible, so that a
+   * brief suspicion does not trigger slow start.
+   */
   readonly able: boolean
   readonly hash: readonly [number, number]
 }
 
 const NOTHING: ReadonlySet<string> = new Set()
 
-/** Ways to this node itself, and to members that left. */
+/** Empty path set, used for this node and for nodes that have left. */
 const NO_WAYS: Ways = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
 
 export function makeLasting(
@@ -199,13 +209,13 @@ export function makeLasting(
   const own = facts.own.announces ? claims.announced : NOTHING
   const announcing = { published: published.addresses, members, reasons, announced: own, doubts, nowMs }
   const { rows: addresses, changes } = memory.announcers.workOut(announcing)
-  // A better claim ends ours in the moment in which it is heard.
+  // Stop announcing a VIP as soon as a higher-ranking claim arrives.
   const announced = addresses
     .filter((one) => isClaimed(one) && one.announcers.some(({ self }) => self))
     .map(({ address }) => address)
   const ours = addresses.filter((one) => !isClaimed(one) && one.homes.some(({ self }) => self))
   const spread = ours.filter(({ isAnycast }) => isAnycast)
-  // Addresses whose packets arrive here come first: these packets will be redirected.
+  // Prefer probing the addresses for which this host is the entry node, because it redirects their packets.
   const arriving = [...announced, ...ours.map(({ address }) => address)]
   const reached = {
     arriving,
@@ -227,7 +237,7 @@ export function makeLasting(
     const given = index.take(id, bootId, incarnation)
     if (given === undefined)
       noIndex.push(
-        `${member.record.name} gets no connections from here: a host passes them on to ${MEMBERS_MAX} members at most`,
+        `${member.record.name} gets no connections from this node: a node can redirect to at most ${MEMBERS_MAX} nodes`,
       )
     else bases.push(basisOf(member, given, reached, facts, memory))
   }
@@ -258,10 +268,10 @@ export function makeLasting(
 }
 
 interface Reached {
-  /** Addresses whose packets arrive at this host. */
+  /** Service addresses for which this host is the entry node. */
   arriving: readonly string[]
   probeTargets: readonly string[]
-  /** Addresses that a member has to serve for each service. */
+  /** For each service, the addresses on which a backend node must serve it. */
   served: readonly { ipv4: readonly string[]; ipv6: readonly string[] }[]
 }
 
@@ -307,13 +317,13 @@ function basisOf(
   }
 }
 
-/** Concludes how the members are at this moment. */
+/** Derives the current state of every node. */
 export function concludeMembers(
   facts: RoundFacts,
   lasting: LastingPicture,
   memory: Memory,
 ): Pick<ClusterPicture, 'self' | 'known' | 'policyViews'> {
-  // Members beyond the last index have no place in `bases`, hence the second cursor.
+  // Nodes that got no index are missing from `bases`, so `bases` needs its own cursor.
   let next = 0
   const known: KnownMember[] = []
   for (const member of facts.members) {
@@ -323,7 +333,7 @@ export function concludeMembers(
     next++
   }
   const self = known.find(({ member }) => member.self)
-  if (self === undefined) throw new Error('the membership does not list this node')
+  if (self === undefined) throw new Error('this node is missing from the membership list')
   const first = { members: known.map(({ policy }) => policy) }
   return { self, known, policyViews: [first, ...furtherViews(known, lasting.services, facts.nowMs)] }
 }
@@ -345,7 +355,7 @@ function conclude(
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = engine.flowsByMember[index] ?? 0
-  // The member had those flows already that hosts have handed over to each other since its report.
+  // Flows learned through handoff already existed on the backend node, so its last load report includes them.
   const moved = engine.movedByMember[index] ?? 0
   const { flowsAtReport, ableForMs } = history.observe(member, basis.able && isOpen, flows - moved, nowMs)
   return {
@@ -356,7 +366,7 @@ function conclude(
     path,
     ableForMs,
     isReturning: !self && leases.isReturning(member, nowMs),
-    // While this node starts, its record does not show that it drains.
+    // While this node is starting, its record does not show an operator drain.
     drains: isDraining(record) || (self && own.drained),
     policy: {
       index,
@@ -379,7 +389,7 @@ function conclude(
   }
 }
 
-/** Returns the views for the other groups, which differ in health and in how long ago a service recovered. */
+/** Returns the policy inputs for the remaining service groups, which differ only in health and recovery time. */
 function furtherViews(known: readonly KnownMember[], { groups }: ServiceGroups, nowMs: number): PolicyView[] {
   return groups.slice(1).map(({ health, sinceMs }) => ({
     members: known.map(({ policy, ableForMs }, place) => ({
@@ -390,7 +400,7 @@ function furtherViews(known: readonly KnownMember[], { groups }: ServiceGroups, 
   }))
 }
 
-/** Whether new flows may go from here to a member, for one service at least. */
+/** Whether this node may send new flows of at least one service to the given node. */
 export function mayServe({ member, policy, health }: KnownMember): boolean {
   const refuses = health.every((one) => one === 'refused')
   return member.status === 'alive' && !policy.draining && !refuses && policy.reachable

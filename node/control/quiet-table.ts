@@ -1,23 +1,28 @@
 /**
- * Decides when to look at the socket table of a host that has no flows, or so many that a look is dear. The kernel walks its
- * whole table for each look, which costs milliseconds on a host with much memory; the number of sockets alone it tells at once
- * (/proc/net/sockstat). So while there are no flows the table is read only if that number has changed, and now and then all the
- * same, since one socket may have taken the place of another.
+ * Rate-limits scans of the kernel's socket table on a host that is idle or has very many sockets. Each scan walks the
+ * whole hash table, which takes milliseconds on a host with a lot of memory, whereas the socket count is cheap to read
+ * (/proc/net/sockstat). An idle host therefore scans when the count has changed, and occasionally anyway, because one
+ * socket may have replaced another.
  */
 import { readFile } from 'node:fs/promises'
 
-/** Number of calls between two looks while there are no flows: if the number of sockets has changed, and if it has not. */
+/** Number of calls between scans on an idle host, if the socket count has changed and if it has not. */
 const CHANGED_ROUNDS = 10
 const UNCHANGED_ROUNDS = 60
 /**
- * Number of looks that follow the last one which found a flow, or was made since the engine knew of one: an entry is given up
- * when two lists miss it, and not at once.
+ * Number of further scans after the last flow was seen in a scan or in the datapath. A flow entry is removed only after
+ * two scans have missed its socket.
  */
 const LOOKS_AFTER = 3
-/** Duration of a look, ms, for which one of the next calls, one a second, is left out: looks fill a fifth of the time at most. */
+/**
+ * For every `DEAR_MS` that a scan takes, one of the following calls (one per second) is skipped. Scans thus take at
+ * most a fifth of the time.
+ */
 const DEAR_MS = 200
 const DEAR_ROUNDS_MAX = 10
-/** Sockets for which one call is left out while flows are not the load. Listing them then takes about 0.3 % of a core. */
+/**
+ * If load is not measured in flows, one call is skipped per this many sockets. Scans then take about 0.3 % of a core.
+ */
 const SOCKETS_PER_ROUND = 4_000
 
 export class QuietTable {
@@ -32,7 +37,10 @@ export class QuietTable {
     this.#countSockets = countSockets
   }
 
-  /** Whether it is time for a look. @param quiet whether the engine counts no flow that ends here */
+  /**
+   * Whether a scan is due.
+   * @param quiet whether the datapath has no active local flows
+   */
   async shouldLook(quiet: boolean): Promise<boolean> {
     this.#rounds++
     if (this.#rounds <= this.#restRounds) return false
@@ -45,7 +53,10 @@ export class QuietTable {
     return true
   }
 
-  /** Takes what a look has found, and how long it took. @param areFlowsLoad whether placement depends on the flow count */
+  /**
+   * Records the result and duration of a scan.
+   * @param areFlowsLoad whether placement depends on the flow count
+   */
   looked(established: number, tookMs: number, areFlowsLoad = true): void {
     const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
     this.#restRounds = Math.max(idleRounds, Math.min(DEAR_ROUNDS_MAX, Math.floor(tookMs / DEAR_MS)))
@@ -54,7 +65,10 @@ export class QuietTable {
   }
 }
 
-/** Reads `TCP: inuse 12 …` of IPv4 and of IPv6; the rest of the lines is about memory and changes with traffic. */
+/**
+ * Reads the IPv4 and IPv6 socket counts (`TCP: inuse 12`). The other fields are ignored because they change with
+ * traffic.
+ */
 async function readSocketCounts(): Promise<string> {
   const texts = await Promise.all(
     ['/proc/net/sockstat', '/proc/net/sockstat6'].map((path) => readFile(path, 'latin1').catch(() => '')),

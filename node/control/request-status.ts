@@ -1,11 +1,14 @@
-/** Load as status, peers, metrics and history show it: by requests where this node balances by them, otherwise as reported. */
+/**
+ * Computes the load shown in status, peers, metrics and history: request-based if this node balances by requests,
+ * otherwise the load that each node reports.
+ */
 import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
 import type { NodeRequestsJson, RequestsJson, StatusJson } from '../api/control-api.ts'
 import { valueFullAt } from '../health/own-load.ts'
 import { RESPONSE_BUCKETS_MS, type ServiceFigures } from '../requests/service-times.ts'
 import type { ClusterPicture, KnownMember } from './picture.ts'
 
-/** A member's utilisation; 1.0 = full. */
+/** Returns a node's utilization; 1.0 = full. */
 export function loadOf({ id, member }: KnownMember, { requests, config }: ClusterPicture): number {
   const node = requests?.nodes.get(id)
   return node === undefined ? member.report.load : node.load / node.capacity / valueFullAt(config.load)
@@ -15,7 +18,7 @@ export function loadSourceOf({ self, requests }: ClusterPicture): string {
   return requests === undefined ? self.member.report.source : 'requests'
 }
 
-/** Mean load of the living members, weighted by capacity: what the policy calls the average. */
+/** Returns the capacity-weighted mean load of the live nodes, which the policy uses as the cluster average. */
 export function clusterLoad({ known, requests, config }: ClusterPicture): number {
   if (requests !== undefined) return requests.average / valueFullAt(config.load)
   let weighted = 0
@@ -29,7 +32,7 @@ export function clusterLoad({ known, requests, config }: ClusterPicture): number
   return capacity === 0 ? 0 : weighted / capacity
 }
 
-/** Undefined unless both this node and the member measure requests. */
+/** Returns a node's request statistics; undefined unless both that node and this node measure requests. */
 export function nodeRequestsJson(
   { id, member }: KnownMember,
   { requests }: ClusterPicture,
@@ -63,7 +66,7 @@ export function requestsJson(picture: ClusterPicture, services: readonly Service
   )
 }
 
-/** This node's requests, for metrics. */
+/** This node's request statistics, for metrics. */
 export interface RequestMetrics {
   capacity: number
   isRefusing: boolean
@@ -72,7 +75,7 @@ export interface RequestMetrics {
   services: readonly ServiceFigures[]
 }
 
-/** Undefined while this node counts flows. */
+/** Returns the request metrics; undefined while this node is not balancing by requests. */
 export function requestMetrics(
   { self, requests }: ClusterPicture,
   services: readonly ServiceFigures[],

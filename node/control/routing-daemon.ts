@@ -1,7 +1,11 @@
-/** Looks for the operator's BIRD or FRR: DPR puts anycast addresses on `lo`, and a routing daemon has to announce them. */
+/**
+ * Detects a running BIRD or FRR. DPR only configures anycast addresses on the host; a routing daemon must announce
+ * them.
+ */
 import { readdirSync, readFileSync, readlinkSync } from 'node:fs'
 
-export const UNANNOUNCED = 'neither BIRD nor FRR runs here, so no router hears of the anycast addresses of this host'
+export const UNANNOUNCED =
+  'neither BIRD nor FRR is running on this host, so its anycast addresses are not announced to any router'
 
 const NAMES = new Set(['bird\n', 'zebra\n'])
 
@@ -13,7 +17,7 @@ export function hasRoutingDaemon(): boolean {
     try {
       return NAMES.has(readFileSync(`/proc/${pid}/comm`, 'utf8')) && readlinkSync(`/proc/${pid}/ns/net`) === here
     } catch {
-      return false // it has ended meanwhile
+      return false // the process has exited
     }
   })
 }

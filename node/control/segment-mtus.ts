@@ -1,14 +1,14 @@
 /**
- * Finds how large packets may be that clients send to a published address. Replies leave straight from the host that serves, so
- * its kernel offers clients the segments that its own card can take in. Packets of clients go to the announcer's card first, and
- * that drops a frame beyond its MTU without a word. So the smallest card counts among the hosts that may announce the address,
- * now or later: connections outlive a takeover, and their segment size stays. Pure.
+ * Computes the maximum packet size that clients may send to a service address. With direct server return (DSR), the
+ * backend node advertises an MSS based on its own MTU. But client packets first reach the VIP owner, whose NIC silently
+ * drops oversized frames. The limit is therefore the smallest MTU of all possible owners, because connections keep
+ * their MSS across a failover. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
 import { isClaimed, present, segmentsFor, type PublishedAddress } from '../addresses/claims.ts'
 import { someOf } from '../warnings.ts'
 
-/** Smallest MTU of the members on each segment, bytes, those that are away included. */
+/** Smallest MTU on each L2 segment, in bytes, including nodes that are dead or have left. */
 export type SegmentMtus = ReadonlyMap<string, number>
 
 export function segmentMtus(members: readonly Member[]): SegmentMtus {
@@ -21,20 +21,22 @@ export function segmentMtus(members: readonly Member[]): SegmentMtus {
   return smallest
 }
 
-/** Returns the largest packet, bytes, that reaches whoever announces the address; Infinity: nothing is known. */
+/**
+ * Returns the largest packet size, in bytes, that every possible owner of the address can receive; Infinity if unknown.
+ */
 export function arrivingMtu(published: PublishedAddress, mtus: SegmentMtus): number {
-  // Packets to an address that nobody claims go to one of its homes, on whichever link that is.
+  // Packets for an anycast address or node IP can arrive on any interface of the nodes that have the address.
   if (!isClaimed(published)) {
     return Math.min(...published.homes.flatMap(({ record }) => record.attachments.map(({ mtu }) => mtu)))
   }
   const segments = segmentsFor(published, undefined)
-  // Without any segment nobody knows where the home was.
+  // If the preferred owner's segment is unknown, consider all segments.
   return Math.min(
     ...(segments.size === 0 ? mtus.values() : [...segments].map((segment) => mtus.get(segment) ?? Infinity)),
   )
 }
 
-/** Returns a sentence for each segment on which the cards of living members differ. */
+/** Returns a warning for each L2 segment on which live nodes have different MTUs. */
 export function mtuWarnings(members: readonly Member[]): string[] {
   const segments = new Map<string, Map<number, string[]>>()
   for (const { record } of members.filter(present)) {
@@ -50,7 +52,8 @@ export function mtuWarnings(members: readonly Member[]): string[] {
     .filter(([, names]) => names.size > 1)
     .map(([segment, names]) => {
       const each = [...names].toSorted(([a], [b]) => a - b).map(([mtu, some]) => `${mtu} on ${someOf(some, 3)}`)
-      const harm = 'connections use the smallest; larger datagrams are lost where they arrive on a smaller card'
+      const harm =
+        'TCP connections use the smallest MTU, but an interface with a smaller MTU drops larger UDP datagrams'
       return `the MTUs on segment ${segment} differ (${each.join('; ')}): ${harm}`
     })
 }

@@ -1,19 +1,19 @@
 /**
- * Keeps the routing tables of all groups of services: one while the services are equally well everywhere, and then this costs
- * what asking the policy once costs.
+ * Caches the policy's routing table for each service group. While all services have the same health on every node,
+ * there is one group and the policy runs only once.
  */
 import type { PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
 import type { ServiceGroups } from '../health/service-groups.ts'
 
 export class ServiceTables {
-  /** Last answers of the policy, by the group's key. */
+  /** Table cache by group key. */
   #caches = new Map<string, TableCache>()
   #groups: ServiceGroups | undefined
   #tables: readonly RoutingTable[] = []
 
   /**
-   * Returns a table for each group: the very array that was returned last if none of them has changed.
-   * @param membership as for `TableCache.get`
+   * Returns one table per group; the same array as last time if no table has changed.
+   * @param membership see `TableCache.get`
    */
   get(
     membership: unknown,
@@ -31,7 +31,10 @@ export class ServiceTables {
     return this.#tables
   }
 
-  /** Takes last answers over into the new order of groups: for the group with the same key, or for the first one. */
+  /**
+   * Reorders the caches after the groups have changed. Caches are matched by key; if the first key is gone, its cache
+   * stays first.
+   */
   #keep(services: ServiceGroups): void {
     const known = this.#caches
     const [first] = known
@@ -46,13 +49,13 @@ export class ServiceTables {
   }
 }
 
-/** Number of a member's inputs that change between two looks at one and the same membership. */
+/** Number of policy inputs per node that can change without a membership change. */
 const FIELDS = 9
 
 /**
- * Last answer of a policy. A policy is asked ten times a second, and most of the time nothing has happened that it would answer
- * to. Asked again with the same inputs it gives the same table (policies are pure), so its answer is kept. Inputs are the same if
- * all that a policy reads is: ages and waiting times matter only in the ranges in which they fade or ramp.
+ * Memoizes a policy's result. The policy runs ten times a second, usually with unchanged inputs, and policies are pure.
+ * Report ages and eligibility times count as changed only in the ranges where they affect the result (fade-out and slow
+ * start).
  */
 export class TableCache {
   #membership: unknown
@@ -61,9 +64,9 @@ export class TableCache {
   #table: RoutingTable | undefined
 
   /**
-   * Returns the table for this view: the very object that was returned last if nothing a policy reads has changed, or if the
-   * answer to the change is the same.
-   * @param membership stands for everything about the members that does not change within it; compared by identity
+   * Returns the table for this view. Returns the same object as last time if the policy's inputs or its result are
+   * unchanged.
+   * @param membership token for all node properties that change only with the membership; compared by identity
    */
   get(membership: unknown, view: PolicyView, settings: PolicySettings, compute: () => RoutingTable): RoutingTable {
     const inputs = readInputs(view, settings)
@@ -105,8 +108,8 @@ function sameSettings(a: PolicySettings, b: PolicySettings | undefined): boolean
 }
 
 /**
- * Whether two lists hold the same numbers. NaN, from a load source that is broken, equals itself here. Stable tables are long,
- * and mostly the very same array.
+ * Compares two number arrays. NaN, which a broken load source can produce, equals itself. The identity check is a fast
+ * path for Maglev tables, which are long and rarely change.
  */
 function sameNumbers(a: ArrayLike<number>, b: ArrayLike<number>): boolean {
   if (a === b) return true

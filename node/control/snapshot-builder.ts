@@ -1,4 +1,4 @@
-/** Builds the engine's snapshot from the picture of the cluster and the policy's tables. Pure. */
+/** Builds the datapath's snapshot from the cluster state and the policy's tables. Pure. */
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
@@ -17,12 +17,12 @@ const NO_MAC = new Uint8Array(6)
 export interface SnapshotInputs {
   version: number
   picture: ClusterPicture
-  /** Service groups and policy views with ejections applied. Absent: those of the picture. */
+  /** Service groups and policy views with ejections applied. Defaults to those in the cluster state. */
   placement?: Placement
-  /** Routing table of each group of services. */
+  /** Routing table for each service group. */
   tables: readonly RoutingTable[]
   leaseUntilMs: number
-  /** Says what becomes of orphans of an address: packets from the middle of connections that nobody here knows. */
+  /** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
   orphansOf: (address: string) => SnapshotAddress['orphans']
 }
 
@@ -71,7 +71,10 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
   }
 }
 
-/** Returns the own address into which an inner one is changed here, or the home to which packets from it go. */
+/**
+ * For an alias address, returns the local node IP that it translates to, or else the peer to which replies are
+ * tunneled.
+ */
 function innerOf(
   { own, homes: [home] }: PublishedAddress,
   { config }: ClusterPicture,
@@ -83,12 +86,12 @@ function innerOf(
     return index === undefined ? {} : { home: index }
   }
   const ipv6 = parseIpv6(own)
-  // Packets on the wire may bear another own address than members reach.
+  // Behind 1:1 NAT, arriving packets carry the local node IP instead of the address that peers use.
   const address = ipv6 === undefined ? config.nodeAddress : own
   return { own: { address: ipNumber(address), ...(ipv6 !== undefined && { ipv6 }) } }
 }
 
-/** Numbers of published addresses, kept since one snapshot follows the other with the same addresses. */
+/** Cache of parsed service addresses, which rarely change between snapshots. */
 const numbers = new WeakMap<PublishedAddress, Pick<SnapshotAddress, 'address' | 'ipv6'>>()
 
 function numberOf(published: PublishedAddress): Pick<SnapshotAddress, 'address' | 'ipv6'> {
@@ -106,8 +109,8 @@ function roleOf(announced: boolean, newAnnouncer: number | undefined): Pick<Snap
 }
 
 /**
- * Returns the members to be probed, by node address. An engine tells by it who has answered, so where two name one, the ways of
- * the likelier one are probed.
+ * Returns the peers to probe, by node IP. The datapath identifies probe replies by node IP, so if two peers advertise
+ * the same IP, only the more plausible owner is probed.
  */
 function probedAt(members: readonly KnownMember[]): Map<string, KnownMember> {
   const found = new Map<string, KnownMember>()
@@ -152,7 +155,7 @@ function snapshotMember(
   }
 }
 
-/** Returns the living members that have no server for a group of services, or are ejected for it. */
+/** Returns the live nodes that have no listener for a service group, and the nodes that are ejected for it. */
 function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): Pick<SnapshotTable, 'refusing'> {
   const refusing = members.filter(
     ({ index, status, health }) => (status === 'alive' && health === 'refused') || ejected.includes(index),
@@ -160,12 +163,18 @@ function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): P
   return refusing.length === 0 ? {} : { refusing: Uint16Array.from(refusing, ({ index }) => index) }
 }
 
-/** Returns a table by which new flows stay. One that knows no flows is left as it is: old flows would stay as well. */
+/**
+ * Returns a table that keeps all new flows local. A stateless table is not changed, because that would also move
+ * existing flows.
+ */
 function keeping(table: RoutingTable): RoutingTable {
   return table.stateless ? table : { ...table, localLimit: Infinity, ring: [] }
 }
 
-/** Makes the engine's table. Two from one list are one: the programs in the kernel have room for a limited number of slots. */
+/**
+ * Converts a policy table to the datapath's format. Identical slot lists share one array, because the eBPF datapath has
+ * a limited number of slots.
+ */
 function snapshotTable({ localLimit, ring, stateless, fallback, settled }: RoutingTable): SnapshotTable {
   const slots = { ring: slotsOf(ring), fallback: slotsOf(fallback) }
   return { localLimit, stateless, ...slots, ...(settled !== undefined && { settled: slotsOf(settled) }) }
@@ -180,8 +189,9 @@ function slotsOf(list: readonly number[]): Uint16Array {
 }
 
 /**
- * Adds to a snapshot what the daemon before this one knew and this one has not heard of yet: flows go on there. Indices are kept
- * from one daemon to the next (member-index.ts); if this host has another one than before, none of them would be right.
+ * Merges in the nodes and addresses from the previous daemon's snapshot that gossip has not rediscovered yet, so that
+ * their flows survive. This relies on persisted node indices (member-index.ts). If this node's own index has changed,
+ * no index can be trusted and nothing is merged.
  */
 export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
   if (snapshot.self !== before.self) return snapshot
@@ -204,7 +214,7 @@ export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
   return { ...snapshot, members, addresses: [...snapshot.addresses, ...addresses] }
 }
 
-/** Whether two snapshots would make an engine do the same, version and lease aside. */
+/** Whether two snapshots are equal apart from version and lease. */
 export function sameRouting(a: Snapshot, b: Snapshot): boolean {
   return routingText(a) === routingText(b)
 }

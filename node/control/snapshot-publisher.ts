@@ -1,6 +1,6 @@
 /**
- * Publishes to the engine what follows from the picture of the cluster: the policy is asked for tables, a snapshot is made of
- * them and published. While nothing has changed, only the lease is renewed.
+ * Runs the policy on the cluster state, builds a snapshot from the resulting tables and publishes it to the datapath.
+ * If nothing has changed, only the datapath's lease is renewed.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
@@ -16,9 +16,9 @@ import { ServiceTables } from './service-tables.ts'
 import type { ClusterPicture } from './picture.ts'
 import { buildSnapshot, sameRouting, withBefore, type SnapshotInputs } from './snapshot-builder.ts'
 
-/** Conclusions that the snapshot needs beside the picture, and versions that grow when it may say something new. */
+/** Snapshot inputs that are not part of the cluster state, with version counters for change detection. */
 export interface Concluded {
-  /** Version of what is known of dead hosts. */
+  /** Version of the dead host tracker's state. */
   hostsVersion: number
   orphansVersion: number
   orphansOf: SnapshotInputs['orphansOf']
@@ -28,14 +28,14 @@ export class SnapshotPublisher {
   readonly #engine: Pick<Engine, 'publish' | 'renewLease'>
   readonly #load: Pick<OwnLoad, 'limit'>
   readonly #requests: Pick<RequestBalancer, 'balance' | 'state'>
-  /** Seed that keeps hosts from filling their rings alike. */
+  /** Per-node seed, so that nodes do not all fill their rings in the same order. */
   readonly #seed: number
   readonly #tables = new ServiceTables()
   #last: { snapshot: Snapshot; unsure: boolean; madeOf: readonly unknown[] } | undefined
   readonly #before: Snapshot | undefined
-  /** Version of what was known of orphans when a picture was last published. */
+  /** Version of the flow miss handling at the last `publish`. */
   orphansVersion = 0
-  /** Policy by which new flows are placed. */
+  /** Balancing policy for new flows. */
   policy: Config['policy']
 
   constructor(
@@ -54,7 +54,7 @@ export class SnapshotPublisher {
     this.policy = policy
   }
 
-  /** Gives the engine what follows from a picture; where that is the same as before, only the lease is renewed. */
+  /** Publishes a snapshot of the cluster state to the datapath. If the snapshot is unchanged, only renews the lease. */
   publish(picture: ClusterPicture, { hostsVersion, orphansVersion, orphansOf }: Concluded): void {
     const last = this.#last
     this.orphansVersion = orphansVersion
@@ -82,22 +82,22 @@ export class SnapshotPublisher {
     this.#engine.publish(snapshot)
   }
 
-  /** Renews the lease: the control plane lives, and has nothing new to say. */
+  /** Renews the datapath's lease, which shows that the control loop is still running. */
   renew(nowMs: number): void {
     this.#engine.renewLease(nowMs + CONTROL_LEASE_MS)
   }
 
-  /** Snapshot that the engine was given last. */
+  /** Latest published snapshot. */
   get snapshot(): Snapshot | undefined {
     return this.#last?.snapshot
   }
 
-  /** Version of the latest snapshot; 0: nothing is published yet. */
+  /** Version of the latest snapshot; 0 if none has been published. */
   get version(): number {
     return this.#last?.snapshot.version ?? this.#before?.version ?? 0
   }
 
-  /** Local limit of the first group of services, in flows or in requests; Infinity: everything stays. */
+  /** Local limit of the first service group, in flows or requests. Infinity means that all new flows stay local. */
   get localLimit(): number {
     const limit = this.#last?.snapshot.tables[0]?.localLimit ?? Infinity
     return limit > 0 && limit < Infinity ? (this.#requests.state?.localLimit ?? limit) : limit
@@ -106,13 +106,13 @@ export class SnapshotPublisher {
   #tablesOf(picture: ClusterPicture, { services, policyViews }: Placement, version: number): readonly RoutingTable[] {
     const settings = policySettings(this.policy, picture.config.load)
     const views = this.#limited(this.#requests.balance(picture, policyViews, this.policy), picture, settings)
-    // A ring of candidates keeps its order, so that it causes no new snapshot.
+    // With request-based balancing the seed is fixed, so that the ring keeps its order and causes no new snapshot.
     return this.#tables.get(picture.lasting, services, views, settings, (policyView) =>
       policies[settings.name](policyView, settings, policyView.isLive ? this.#seed : this.#seed ^ version),
     )
   }
 
-  /** Returns the views of the policy, with the local limit where that has to be found by trying. */
+  /** Adds the local limit to the policy views if the load source requires a feedback loop to find that limit. */
   #limited(
     policyViews: readonly PolicyView[],
     { engine, nowMs }: ClusterPicture,

@@ -8,7 +8,7 @@ import { SOURCE_ADDRESSES_MAX } from '../../gossip/types.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 
-/** Blocks of stand-in, loopback, link-local, multicast and alias addresses. */
+/** Excluded blocks: placeholder, loopback, link-local, multicast and alias addresses. */
 const NO_SOURCES = [
   '0.0.0.0/8',
   '127.0.0.0/8',
@@ -23,9 +23,10 @@ const NO_SOURCES = [
 export type SourceConfig = Partial<Pick<Config, 'publishNodeAddress' | 'publishedRanges'>>
 
 /**
- * Lists the host's global addresses without VIPs; none outside node-IP mode. If there are too many, those that the kernel is
- * most likely to choose are kept: temporary addresses, then the others of the attachments, then those of other interfaces.
- * @param attached indices of the interfaces that are attachments
+ * Lists the host's global addresses except VIPs; empty outside node-IP mode. If there are too many, keeps the ones that
+ * the kernel is most likely to use as a source: temporary addresses, then other addresses on DPR's interfaces, then
+ * addresses on other interfaces.
+ * @param attached indices of the interfaces that DPR uses
  */
 export function sourceAddresses(
   { publishNodeAddress, publishedRanges = [] }: SourceConfig,

@@ -1,6 +1,6 @@
 /**
- * Answers those who ask about this node and its cluster: `dpr status`, `dpr peers`, metrics, the records of its last hours. Reads
- * the picture of the cluster and works nothing out about members that is not in it. Pure.
+ * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Derives no node state of its
+ * own. Pure.
  */
 import type { EngineState } from '../../datapath/engine.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
@@ -31,7 +31,7 @@ import {
   type RequestMetrics,
 } from './request-status.ts'
 
-/** Facts that the daemon knows besides the picture. */
+/** Status fields that are not part of the cluster state. */
 export type HostStatus = Pick<
   StatusJson,
   | 'steering'
@@ -47,15 +47,15 @@ export type HostStatus = Pick<
   | 'checks'
 > & {
   warnings: string[]
-  /** Whether members have said where they reach this host. */
+  /** Whether this node's external address (`reachedAt`) was learned from peers. */
   isReachLearned: boolean
-  /** Whether somebody has set the policy of the whole cluster, so it is not the configuration's. */
+  /** Whether a cluster-wide policy is set, which overrides the policy in the configuration file. */
   isPolicySet: boolean
-  /** This node's services, with load source `requests`. */
+  /** Request statistics of the local services, with load source `requests`. */
   requests?: readonly ServiceFigures[]
 }
 
-/** Lists the members for `dpr peers`. */
+/** Lists the nodes for `dpr peers`. */
 export function peersJson(picture: ClusterPicture): PeerJson[] {
   const services = picture.config.services.map(serviceName)
   return picture.known.map((known) => peerJson(known, services, picture))
@@ -115,20 +115,23 @@ function isFullyEjected(ejections: readonly EjectionJson[], { config, addresses 
   return ejections.length >= config.services.length * families.size
 }
 
-/** Returns for how long something has been as it is, ms; null: for as long as it is known. */
+/** Returns the time since a state change, ms; null if no change was observed. */
 function age(sinceMs: number | undefined, nowMs: number): number | null {
   return sinceMs === undefined ? null : nowMs - sinceMs
 }
 
-/** Terms by which the engine places new flows. */
+/** Placement settings that the datapath currently uses. */
 export interface EngineHas {
-  /** Policy in force. */
+  /** Active policy. */
   readonly policy: { readonly name: string }
-  /** Number of active flows up to which a new one stays; Infinity: everything stays. */
+  /** Number of active flows up to which new flows stay local. Infinity means that all new flows stay local. */
   readonly localLimit: number
 }
 
-/** Answers `dpr status`. @param startedMs when this daemon started */
+/**
+ * Builds the response for `dpr status`.
+ * @param startedMs start time of this daemon
+ */
 export function statusJson(
   picture: ClusterPicture,
   { policy, localLimit }: EngineHas,
@@ -214,7 +217,7 @@ function reachJson(
   return { reachedAt: { address: reachedAt, nodeAddress, learned: isReachLearned } }
 }
 
-/** Warnings by subject, without those about this host alone: other members may say the same. */
+/** Cluster-wide warnings by subject. Other nodes may report the same warnings. */
 type ClusterWarnings = Record<'cluster' | 'paths' | 'ejections' | 'differences', string[]>
 
 function clusterWarnings(
@@ -231,7 +234,7 @@ function clusterWarnings(
   }
 }
 
-/** Anycast addresses that are announced from here. */
+/** Returns the anycast addresses that a node announces. */
 function routesOut({ anycast = [] }: MemberRecord): string[] {
   return anycast.filter(({ announced }) => announced).map(({ address }) => address)
 }
@@ -240,35 +243,35 @@ function round(value: number): number {
   return Math.round(value * 10_000) / 10_000
 }
 
-/** Figures for metrics. */
+/** Control plane values for metrics. */
 export interface ControlFigures {
-  /** Number of rounds of the control plane, which is the number of the picture. */
+  /** Number of control loop rounds so far. */
   rounds: number
   engine: EngineState
   load: number
-  /** Average load of the cluster, with which `load` is compared. */
+  /** Cluster average against which `load` is compared. */
   clusterLoad: number
-  /** Number of active flows up to which a new one stays; Infinity: everything stays. */
+  /** Number of active flows up to which new flows stay local. Infinity means that all new flows stay local. */
   localLimit: number
   requests?: RequestMetrics | undefined
   unsure: boolean
-  /** Whether this node drains: it was told to take nothing new, or stops. */
+  /** Whether this node has been drained or is stopping. */
   draining: boolean
-  /** Numbers of published addresses: in the whole cluster, announced here, anycast, and announced by no living member. */
+  /** Service address counts: total in the cluster, announced by this node, anycast, and announced by no live node. */
   published: number
   announced: number
   anycast: number
   unannounced: number
-  /** Warnings of `status` that are not about this host. */
+  /** The cluster-wide warnings of `dpr status`. */
   warnings: ClusterWarnings
-  /** Counters of the lists of the kernel's sockets. */
+  /** Counters for socket table scans. */
   sockets: SocketCounters
   uptimeMs: number
   paths: PathCounts
   ejections: Pick<EjectionState, 'ejected' | 'total'>
 }
 
-/** Gathers the figures for metrics. */
+/** Collects the control plane values for metrics. */
 export function controlFigures(
   picture: ClusterPicture,
   { localLimit }: EngineHas,
@@ -298,7 +301,7 @@ export function controlFigures(
   }
 }
 
-/** Takes a sample for the records of this host's last hours. */
+/** Takes a sample for this node's load history. */
 export function sample(picture: ClusterPicture): HistorySample {
   const { engine, self } = picture
   const { counters } = engine
@@ -322,7 +325,7 @@ export function sample(picture: ClusterPicture): HistorySample {
   }
 }
 
-/** Own addresses of this host that clients dial. */
+/** Returns this node's IPs that clients connect to in node-IP mode. */
 function ownAnnounced({ addresses }: ClusterPicture): string[] {
   return addresses.flatMap(({ own, announcers }) =>
     own !== undefined && announcers.some(({ self }) => self) ? own : [],

@@ -1,4 +1,7 @@
-/** Tells a host that leaves about those that stay: who takes its connections and its addresses. Reads the picture. Pure. */
+/**
+ * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
+ * Pure.
+ */
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { announcedByOne, segmentsFor, sharedAddresses, successors, type PublishedAddress } from '../addresses/claims.ts'
 import type { DrainParts } from '../daemon/drain.ts'
@@ -8,19 +11,19 @@ import type { OwnSockets } from './own-sockets.ts'
 import { mayServe, type ClusterPicture } from './picture.ts'
 import { rendezvous } from './picture-maker.ts'
 
-/** Names of the peers that may take new flows from here. */
+/** Returns the names of the peers to which this node may redirect new flows. */
 export function takersOf({ known }: ClusterPicture): string[] {
   return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
 }
 
-/** Names of the peers that restart on purpose, and may take new flows from here when they are back. */
+/** Returns the names of the peers in a planned restart, which can accept new flows once they are back. */
 export function returningOf({ known }: ClusterPicture): string[] {
   return known.filter(({ isReturning }) => isReturning).map(({ member }) => member.record.name)
 }
 
 /**
- * Published addresses that are still claimed here though another member of their segment could take them over, or can when
- * it is back from a restart.
+ * Returns the VIPs that this node still claims although a peer on the same L2 segment could take them over, now or
+ * after its restart.
  */
 export function untakenOf({ addresses, claims, known, members, self }: ClusterPicture): string[] {
   const ours = new Set(claims.claims.map(({ address }) => address))
@@ -33,18 +36,18 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterPi
     .map(({ address }) => address)
 }
 
-/** Number of connections that arrive here and are served by others. */
+/** Returns the number of flows that this node redirects to peers. */
 export function passedOn({ known, engine }: ClusterPicture): number {
   return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (engine.flowsByMember[index] ?? 0)), 0)
 }
 
-/** Returns what a stop has to know that comes when this daemon is gone. */
+/** Returns the state needed to stop this node later, when the daemon is no longer running. */
 export function servedOf({ config, shared }: ClusterPicture): Served {
   const ports = config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
   return { ports: [...new Set(ports)], shared, drainMs: config.exits.drainTimeoutMs }
 }
 
-/** Returns the facts that a drain goes by, and the way to say that this host drains. */
+/** Adapts the control plane to the interface that the drain logic needs. */
 export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'list'>): DrainParts['control'] {
   return {
     drain: (drained) => control.drain(drained),
@@ -52,7 +55,7 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
     sockets: () => sockets.list(),
     announced() {
       const { self, announced, addresses } = control.picture
-      // Nobody else can have an own address, so flows that are passed on from there end with this node.
+      // A node IP cannot fail over, so flows redirected from it break when this node stops.
       const own = addresses.filter((one) => one.own !== undefined && one.homes.some((home) => home.self))
       const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
       return { self: self.index, addresses: numbers, texts: announced }
@@ -64,13 +67,13 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
   }
 }
 
-/** Whether another member announces an address: then its connections are not counted here. */
+/** Whether a peer owns this address, in which case this node does not track its connections. */
 export function isAnnouncedElsewhere({ addresses }: Pick<ClusterPicture, 'addresses'>, address: string): boolean {
   const row = addresses.find((one) => one.address === address)
   return row?.isAnycast !== true && row?.announcers[0]?.self === false
 }
 
-/** Whether another living member publishes an address as well. */
+/** Whether a live peer also has this address configured. */
 export function isPublishedElsewhere({ members }: Pick<ClusterPicture, 'members'>, address: string): boolean {
   return members.some(({ self, status, record }) => !self && status === 'alive' && record.homes.includes(address))
 }

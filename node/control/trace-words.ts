@@ -1,10 +1,10 @@
-/** Puts a trace into words, for people who ask what becomes of one client, and why. Pure. */
+/** Formats the result of `dpr trace`: how the datapath handles one client's packets, and why. Pure. */
 import type { TraceJson, TracedMemberJson, VerdictJson } from '../api/control-api.ts'
 import { someOf } from '../warnings.ts'
 import { duration, plain, type Paint } from '../words.ts'
 import { pathText } from './path-report.ts'
 
-/** Returns a trace line by line, in the order in which the lines explain each other. */
+/** Returns the trace as labeled lines, ordered so that each line builds on the previous ones. */
 export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: string, text: string][] {
   const { entry, opening, repeated, table } = trace
   const facts: [string, string][] = [
@@ -12,15 +12,18 @@ export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: strin
     ['address', addressText(trace, paint)],
     ['service', serviceText(trace)],
     ['entry', entry === null ? 'none' : entryText(entry, paint)],
-    ['a packet now', verdictText(trace.packet, trace, paint)],
+    ['next packet', verdictText(trace.packet, trace, paint)],
   ]
   if (trace.steering === 'open') {
-    facts.splice(1, 0, ['steering', paint('bad', 'open: no packet reaches the engine, this host’s own stack has them')])
+    facts.splice(1, 0, [
+      'steering',
+      paint('bad', 'open (fail open): packets bypass the datapath and go to the local network stack'),
+    ])
   }
-  if (repeated !== null) facts.push(['its SYN again', verdictText(repeated, trace, paint)])
-  if (opening !== null) facts.push(['a new SYN', verdictText(opening, trace, paint)])
+  if (repeated !== null) facts.push(['retransmitted SYN', verdictText(repeated, trace, paint)])
+  if (opening !== null) facts.push(['new SYN', verdictText(opening, trace, paint)])
   if (!isSame(trace.fromMember, trace.packet)) {
-    facts.push(['from a member', verdictText(trace.fromMember, trace, paint)])
+    facts.push(['from a peer', verdictText(trace.fromMember, trace, paint)])
   }
   if (table !== null) {
     if (table.live !== undefined) facts.push(['scores', scoresText(table.live)])
@@ -29,24 +32,27 @@ export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: strin
     facts.push(['flow table', `${trace.entries.used} of ${trace.entries.max} entries`])
   }
   if (trace.inner !== undefined) facts.push(['replies', repliesText(trace)])
-  if (trace.mssClamp !== null) facts.push(['MSS', `the server here offers ${trace.mssClamp} at most from this address`])
-  if (!trace.leaseFresh) facts.push(['control plane', paint('bad', 'silent for more than a second')])
-  facts.push(...trace.members.map((member): [string, string] => [`member ${member.name}`, memberText(member, paint)]))
+  if (trace.mssClamp !== null)
+    facts.push(['MSS', `clamped to ${trace.mssClamp} for connections that this node serves on this address`])
+  if (!trace.leaseFresh) facts.push(['control plane', paint('bad', 'unresponsive for more than a second')])
+  facts.push(...trace.members.map((member): [string, string] => [`node ${member.name}`, memberText(member, paint)]))
   return facts
 }
 
 function addressText({ published, isPublished, announcer, anycast, inner }: TraceJson, paint: Paint): string {
   const address = addressOf(published)
-  if (inner !== undefined && announcer !== null) return `${address}, the own address of ${announcer}`
-  if (!isPublished) return `${address} is no published address of this cluster`
-  if (anycast !== undefined && anycast.length > 0) return `${address}, announced by the routes of ${someOf(anycast)}`
-  return announcer === null ? paint('bad', `${address}: nobody announces it`) : `${address}, announced by ${announcer}`
+  if (inner !== undefined && announcer !== null) return `${address}, the node IP of ${announcer}`
+  if (!isPublished) return `${address} is not a service address of this cluster`
+  if (anycast !== undefined && anycast.length > 0) return `${address}, anycast, announced by ${someOf(anycast)}`
+  return announcer === null
+    ? paint('bad', `${address}: no node announces this address`)
+    : `${address}, announced by ${announcer}`
 }
 
-/** Says how replies leave from a host's own address: nobody else may send from it. */
+/** Describes the reply path in node-IP mode, where only the node that owns the IP may send from it. */
 function repliesText({ announcer }: TraceJson): string {
-  const home = announcer ?? 'its host'
-  return `from ${home} straight to the client; other hosts’ go through ${home}, in a tunnel`
+  const home = announcer ?? 'the entry node'
+  return `sent by ${home}; other backend nodes tunnel their replies back through ${home}`
 }
 
 function serviceText({ protocol, published, isPublished, isService }: TraceJson): string {
@@ -58,12 +64,12 @@ function entryText(
   { state, to, here, seenMs, ageMs, bypasses }: NonNullable<TraceJson['entry']>,
   paint: Paint,
 ): string {
-  const where = here ? 'served here' : to === null ? paint('bad', 'its member has left') : `served by ${to}`
-  const past = bypasses ? '; most of its packets go past the engine, which sees one in nine minutes' : ''
-  return `${state}, ${where}, last seen ${duration(seenMs)} ago, made ${duration(ageMs)} ago${past}`
+  const where = here ? 'served locally' : to === null ? paint('bad', 'backend node has left') : `served by ${to}`
+  const past = bypasses ? '; most packets bypass the datapath, which sees one every nine minutes' : ''
+  return `${state}, ${where}, last seen ${duration(seenMs)} ago, created ${duration(ageMs)} ago${past}`
 }
 
-/** Says what becomes of a packet, and why: `goes to h3 by mac: the flow is known` */
+/** Describes a verdict and its reason: `forwarded to h3 by mac: matches a flow entry` */
 function verdictText(verdict: VerdictJson, trace: TraceJson, paint: Paint): string {
   const text = `${fate(verdict)}: ${reason(verdict, trace)}`
   const isBad = verdict.verdict === 'drop' || verdict.verdict === 'reset'
@@ -71,53 +77,53 @@ function verdictText(verdict: VerdictJson, trace: TraceJson, paint: Paint): stri
 }
 
 const FATES: Readonly<Record<Exclude<VerdictJson['verdict'], 'mac' | 'ipip' | 'nat'>, string>> = {
-  local: 'stays here',
+  local: 'delivered locally',
   hold: 'held',
   drop: 'dropped',
-  wait: 'waits for its first fragment',
-  probe: 'answered, a path probe',
-  reset: 'answered with a RST',
+  wait: 'queued until the first fragment arrives',
+  probe: 'answered as a path probe',
+  reset: 'answered with a TCP RST',
 }
 
-/** Says what becomes of a packet: `goes to h3 by mac` */
+/** Describes a verdict: `forwarded to h3 by mac` */
 export function fate({ verdict, to }: Pick<VerdictJson, 'verdict' | 'to'>): string {
   if (verdict === 'mac' || verdict === 'ipip' || verdict === 'nat') {
-    return `goes to ${to ?? 'somebody who has left'} by ${verdict}`
+    return `forwarded to ${to ?? 'a node that has left'} by ${verdict}`
   }
   return FATES[verdict]
 }
 
 function reason({ reason: why, to }: VerdictJson, { published, table, protocol }: TraceJson): string {
   const limit = table?.localLimit ?? null
-  const stays = limit === null ? 'any number stays' : `${limit} stay`
+  const stays = limit === null ? 'no local limit' : `local limit ${limit}`
   const active = table?.live ? ownScore(table) : `${flowsText(table?.activeFlows ?? 0, 'active ')}, ${stays}`
   switch (why) {
     case 'no-client':
-      return 'no client has such an address'
+      return 'the source is not a valid client address'
     case 'not-published':
-      return `${addressOf(published)} is no published address; it goes to the local stack`
+      return `${addressOf(published)} is not a service address; the local network stack handles the packet`
     case 'no-service':
-      return `port ${portOf(published)} of ${protocol} is no service; it goes to the local stack`
+      return `${protocol}/${portOf(published)} is not a configured service; the local network stack handles the packet`
     case 'entry':
-      return 'the flow is known'
+      return 'matches a flow entry'
     case 'entry-held':
-      return `${to ?? 'its member'} is silent; dropped without an answer until it is back, since a RST would end the flow`
+      return `${to ?? 'the backend node'} is unresponsive; packets are silently dropped until it recovers, because a RST would end the flow`
     case 'entry-reset':
-      return `the host of ${to ?? 'its member'} is gone, or has restarted, and the connection with it`
+      return `${to ?? 'the backend node'} is down or has rebooted, so the connection no longer exists`
     case 'entry-gone':
-      return 'the member that it would go to has left'
+      return 'the backend node has left the cluster'
     case 'lease-expired':
-      return 'the control plane is silent, so new flows stay'
+      return 'the control plane is unresponsive, so new flows stay local'
     case 'ring-empty':
-      return 'nobody else takes new flows'
+      return 'no peer accepts new flows'
     case 'below-limit':
       return active
     case 'ring':
-      return `${active}; the ring’s next slot`
+      return `${active}; next slot in the ring`
     case 'ring-self':
-      return `${active}, but the ring’s next slot is this node’s`
+      return `${active}, but the next slot in the ring is this node`
     case 'ring-absent':
-      return `${active}, but the ring’s next slot is of a member that has left`
+      return `${active}, but the next slot in the ring is a node that has left`
     case 'at-average':
       return `this node is not above the cluster average: ${ownScore(table)}`
     case 'lowest-score':
@@ -125,35 +131,35 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     case 'admission':
       return 'admission control: every node is slower than load.refuseAboveMs, and no candidate has spare capacity'
     case 'former':
-      return `${active}, and ${to ?? 'another member'} announces the address now`
+      return `${active}, and ${to ?? 'another node'} now owns the VIP`
     case 'slot':
-      return 'the hash of the client’s address and port'
+      return 'chosen by the hash of the client address and port'
     case 'slot-held':
-      return `the hash of the client’s address and port says ${to ?? 'a member'}, which is silent`
+      return `the hash of the client address and port selects ${to ?? 'a node'}, which is unresponsive`
     case 'table-full':
-      return 'the flow table is full, so the stable table decides'
+      return 'the flow table is full, so the Maglev table selects the node'
     case 'after-table-full':
-      return 'the flow table was full, so flows without an entry are looked for by the stable table'
+      return 'the flow table was recently full, so the Maglev table selects the node for flows without an entry'
     case 'crowded':
-      return 'handshakes gave way to others a moment ago, so the stable table decides'
+      return 'half-open flows were recently evicted, so the Maglev table selects the node'
     case 'takeover':
-      return 'the address is being taken over, so the stable table decides'
+      return 'a VIP failover is in progress, so the Maglev table selects the node'
     case 'orphan-local':
-      return 'an orphan; the local stack answers with a RST if it has no such connection'
+      return 'flow miss; the local network stack sends a RST if it has no such connection'
     case 'orphan-held':
-      return 'an orphan of an address whose flows are being pulled; kept until they are here'
+      return 'flow miss; held until the flow sync for this address completes'
     case 'orphan-previous':
-      return 'an orphan; the daemon of the host that announced the address before is dead, its kernel is not'
+      return "flow miss; the previous VIP owner's daemon is dead, but its kernel may still have the connection"
     case 'orphan-guessed':
-      return 'an orphan; a moment after its start this host may be meant for the kernel that ran without a daemon'
+      return 'flow miss shortly after startup; the local kernel may have accepted the connection while no daemon was running'
     case 'orphan-asked':
-      return 'an orphan; the other members are asked whose it is'
+      return 'flow miss; peers are asked which node has the connection'
     case 'orphan-absent':
-      return 'an orphan that no member has; the local stack answers with a RST if it has no such connection either'
+      return 'flow miss, and no peer has the connection; the local network stack sends a RST unless it has the connection'
     case 'from-member':
-      return 'what a member sends is never sent on'
+      return 'packets from a peer are never redirected again'
     case 'loop':
-      return 'this node sends the flow elsewhere, and following it could make a circle'
+      return 'this node redirects the flow to another node, so forwarding the packet could create a loop'
     default:
       return why
   }
@@ -161,7 +167,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
 
 function ownScore(table: TraceJson['table']): string {
   if (table?.localLimit === 0) return 'this node takes no new flows'
-  return `its score is ${table?.live?.scores[0]?.score.toFixed(1)}, and new flows stay up to ${table?.live?.keepUpTo.toFixed(1)}`
+  return `this node's score is ${table?.live?.scores[0]?.score.toFixed(1)}, and new flows stay local up to ${table?.live?.keepUpTo.toFixed(1)}`
 }
 
 function scoresText({ scores }: NonNullable<NonNullable<TraceJson['table']>['live']>): string {
@@ -178,19 +184,19 @@ function ringText({
 }: NonNullable<TraceJson['table']>): string | undefined {
   if (ringSlots === 0) return 'empty'
   const names = shares.map(({ name, slots }) => `${name ?? 'gone'} ${slots}`).join(', ')
-  if (stateless) return `stateless; this client’s slot is ${slot ?? 'gone'}; ${ringSlots} slots: ${names}`
+  if (stateless) return `stateless; this client hashes to ${slot ?? 'gone'}; ${ringSlots} slots: ${names}`
   return `next ${nextSlots.map((name) => name ?? 'gone').join(', ')}; ${ringSlots} slots: ${names}`
 }
 
 function memberText(member: TracedMemberJson, paint: Paint): string {
   const { status, deadReason, eligible, why, existing, path, mtu, mss, flows } = member
   const state = deadReason === undefined ? status : `${status} (${deadReason})`
-  const takes = eligible ? 'takes new flows' : paint('doubtful', `takes none (${why})`)
-  const parts = [state, takes, `${flowsText(flows)} of this node`]
-  if (existing === 'hold') parts.push(paint('doubtful', 'packets of flows there are held'))
-  if (existing === 'reset') parts.push(paint('bad', 'its host is gone: flows there are reset'))
+  const takes = eligible ? 'accepts new flows' : paint('doubtful', `accepts no new flows (${why})`)
+  const parts = [state, takes, `${flowsText(flows)} from this node`]
+  if (existing === 'hold') parts.push(paint('doubtful', 'existing flows are held'))
+  if (existing === 'reset') parts.push(paint('bad', 'host is down: existing flows are reset'))
   if (path !== null) parts.push(pathText(path, paint))
-  if (mtu !== null) parts.push(`packets of ${mtu} bytes fit (MSS ${mss})`)
+  if (mtu !== null) parts.push(`MTU ${mtu} (MSS ${mss})`)
   return parts.join('; ')
 }
 

@@ -1,12 +1,13 @@
 /**
- * Tells hosts that pass connections on to this one which connections have ended here without a word of the client: a RST of the
- * server goes past those hosts, and they would count such flows for hours (rules/ended-flows.ts). Hears the same from others, and
- * believes a member only about flows that were sent to that member.
+ * Notifies entry nodes of redirected connections that ended on this backend node without a FIN or RST from the client.
+ * With direct server return (DSR), the server's RST bypasses the entry node, which would count the flow for hours
+ * (rules/ended-flows.ts). Also receives these notifications, and accepts them only for flows that were redirected to
+ * the sender.
  *
- *   message   | 4 version | 16 each flow: client, published address, ports, initial sequence |        answer: empty
+ *   message   | 4 version | 16 per flow: client, service address, ports, initial sequence number |      response: empty
  *
- * Bounded: one message at a time to each member, a pause between two, a limited number of flows that wait. A member of a version
- * that knows no such messages is left in peace for a while. Flows that are left out are found by asking (silent-flows.ts).
+ * Limits: one outstanding message per peer, a pause between messages, and a maximum queue length. Peers that do not
+ * support the message are skipped for a while. Dropped notifications are made up for by polling (silent-flows.ts).
  */
 import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handed-flows.ts'
@@ -16,15 +17,15 @@ import { CannotAnswer, HEARD_BYTES } from './flow-messages.ts'
 const VERSION = 1
 const HEADER_BYTES = 4
 const FLOW_BYTES = ENDED_WORDS * 4
-/** Largest number of flows in one message: 32 KiB. */
+/** Maximum number of flows per message (32 KiB). */
 export const MESSAGE_FLOWS_MAX = 2_048
-/** Pause between two messages to a member, ms: 20,000 flows a second. */
+/** Pause between messages to one peer, ms. Limits the rate to 20,000 flows per second. */
 const PAUSE_MS = 100
-/** Largest number of flows that wait for one member: as many as an engine tells of at once. */
+/** Maximum number of queued flows per peer, equal to the datapath's largest batch. */
 const WAITING_MAX = 65_536
-/** Time after which a member that does not know such messages is told again, ms: it may be of this version by then. */
+/** Retry delay for a peer that does not support this message, ms. The peer may have been upgraded by then. */
 const UNVERSED_MS = 60_000
-/** Largest number of flows that one member may tell of in a second. */
+/** Maximum number of flows per second accepted from one peer. */
 const HEARD_PER_SECOND_MAX = 40_000
 
 interface Listener {
@@ -35,15 +36,15 @@ interface Listener {
 }
 
 export interface EndTellerOptions {
-  /** Sends a message; rejects like `ask`. */
+  /** Sends a message to a peer. Rejects like `ask`. */
   tell: (member: string, message: Uint8Array) => Promise<unknown>
-  /** Members that pass on packets of a published address. */
+  /** Returns the peers that are entry nodes for a service address. */
   announcing: (published: number) => readonly string[]
   now: () => number
 }
 
 export class EndTeller {
-  /** Numbers of flows that were told, and that were left out; once for each member. */
+  /** Numbers of flows reported and dropped, counted once per peer. */
   told = 0
   missed = 0
   readonly #options: EndTellerOptions
@@ -53,7 +54,7 @@ export class EndTeller {
     this.#options = options
   }
 
-  /** Tells of flows that have ended here. */
+  /** Notifies the entry nodes of local flows that have ended. */
   tell(flows: EndedFlows): void {
     const places = Map.groupBy(Array(flows.length / ENDED_WORDS).keys(), (i) => flows[i * ENDED_WORDS + 1]!)
     for (const [published, ofAddress] of places) {
@@ -77,7 +78,7 @@ export class EndTeller {
     if (!listener.isBusy) void this.#work(member, listener)
   }
 
-  /** Sends a message, and after a pause the next one. */
+  /** Sends the queued flows to a peer, pausing after each message. */
   async #work(member: string, listener: Listener): Promise<void> {
     listener.isBusy = listener.count > 0
     if (listener.isBusy) {
@@ -102,7 +103,7 @@ export class EndTeller {
   }
 }
 
-/** Takes as many of the flows that wait as one message holds. */
+/** Dequeues as many flows as fit in one message. */
 function takeSome(listener: Listener): EndedFlows {
   const taken = new Uint32Array(Math.min(listener.count, MESSAGE_FLOWS_MAX) * ENDED_WORDS)
   for (let at = 0; at < taken.length;) {
@@ -119,27 +120,30 @@ function takeSome(listener: Listener): EndedFlows {
 
 export interface EndHearerOptions {
   handoff: Pick<FlowTransfer, 'end'>
-  /** Returns the number of a member; undefined for strangers. */
+  /** Returns a peer's index and generation; undefined for an unknown node. */
   indexOf: (id: string) => MemberNumber | undefined
   now: () => number
 }
 
 export class EndHearer {
-  /** Number of flows that were counted here until a member told of their end. */
+  /** Number of active flows that were closed because their backend node reported their end. */
   heard = 0
   readonly #options: EndHearerOptions
-  /** Number of flows that each member may still tell of in this second. */
+  /** Remaining per-second quota of flows for each peer. */
   readonly #allowances = new Map<string, { left: number; untilMs: number }>()
 
   constructor(options: EndHearerOptions) {
     this.#options = options
   }
 
-  /** Takes in flows that have ended at a member. @throws CannotAnswer */
+  /**
+   * Handles a peer's notification that flows have ended.
+   * @throws CannotAnswer
+   */
   async hear(from: string, flows: EndedFlows): Promise<Uint8Array> {
     const member = this.#options.indexOf(from)
-    if (member === undefined) throw new CannotAnswer('nothing was sent there')
-    if (!this.#allows(from, flows.length / ENDED_WORDS)) throw new CannotAnswer('too many flows')
+    if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
+    if (!this.#allows(from, flows.length / ENDED_WORDS)) throw new CannotAnswer('flow rate limit exceeded')
     this.heard += await this.#options.handoff.end(flows, member, Infinity)
     return new Uint8Array()
   }
@@ -169,7 +173,7 @@ export function decodeEnded(bytes: Uint8Array): EndedFlows | undefined {
   return Uint32Array.from({ length: count * ENDED_WORDS }, (_, i) => view.getUint32(HEADER_BYTES + i * 4))
 }
 
-/** Topic of flows that the asker served and that are over. */
+/** Request type by which a backend node reports flows that have ended. */
 export const TOPIC_OVER: Topic<EndedFlows> = {
   name: 'over',
   questionBytes: HEADER_BYTES + MESSAGE_FLOWS_MAX * FLOW_BYTES,

@@ -1,52 +1,58 @@
 /**
- * Decides which member gets a connection that nobody here knows. Any member can say that it ends there: one may have the socket
- * of an earlier connection, whose client has vanished and used its port again, and one may lie, to get packets that are not its
- * own. They are told apart by how far the client is: its sequence, which only members know that have had its packets. This host
- * has one of its packets, and compares:
+ * Decides which peer gets a connection when a flow lookup returns conflicting claims. A peer may have a stale socket
+ * from an earlier connection with the same client port, or a compromised peer may lie to attract packets. Claims are
+ * checked against the client's TCP sequence number, which only a node that has received the client's packets can know.
+ * This node compares each claim with the packet that it holds:
  *
- *   one says yes ─▶ it knows the sequence ────▶ gets the connection at once
- *                └▶ it does not ──the others have answered, or were waited for──▶ gets it if it is the only one
- *   more say yes ─▶ the nearest to the packet, if it is near
- *                └▶ nobody is near: of those who said nothing wrong one that has not lost `LOSSES_MAX` disputes lately; if
- *                   several are left, the one that has it already, or else chance decides
+ *   one claimant ──▶ correct sequence number ─▶ gets the connection immediately
+ *                └─▶ otherwise ──all peers have responded or timed out──▶ gets it if no other peer claims it
+ *   several ───────▶ the closest sequence number wins, if it is within the window
+ *                └─▶ otherwise prefer claimants that gave no wrong number, then those with fewer than `LOSSES_MAX`
+ *                    recent losses, then the current holder; else choose at random
  *
- * A member that loses is not punished otherwise: a host that has just started, or is of an earlier version, does not say the
- * sequence, and needs it only against somebody who says yes as well. Every dispute is counted; events name both members, once a
- * minute for each two of them.
+ * There is no other penalty for losing. A node that has just started or runs an older version reports no sequence
+ * number, and needs one only to win a dispute. All disputes are counted. An event names both nodes, at most once a
+ * minute per pair.
  */
 import { STRAY_WINDOW } from '../../datapath/rules/tcp-flows.ts'
 import { type FlowSequences, type FlowTuples, publishedOf } from '../../datapath/rules/handed-flows.ts'
 
 /**
- * Largest distance, in bytes, at which a sequence is no lucky guess: a guess is that near in one of 32,768 cases. A member whose
- * client has more under way waits for the others' answers.
+ * Maximum sequence number distance, in bytes, that counts as proof. A random guess is this close in 1 of 32,768 cases.
+ * If the client has more data in flight, the decision waits for the other peers' responses.
  */
 const SURE_WINDOW = 65_536
-/** Lost disputes, each of one question, after which a member's mere word counts less than another's; and for how long, ms. */
+/**
+ * Number of lost disputes (at most one per lookup) after which a peer's unproven claims lose ties. `LOSSES_MS` is how
+ * long losses are remembered.
+ */
 const LOSSES_MAX = 3
 const LOSSES_MS = 600_000
-/** Time between two events about the same two members, ms; and largest number of such pairs that events name in that time. */
+/**
+ * Minimum interval between events about the same pair of nodes, ms. `TOLD_PAIRS_MAX` limits the number of pairs
+ * reported per interval.
+ */
 const TOLD_MS = 60_000
 const TOLD_PAIRS_MAX = 8
 
 export interface Dispute {
-  /** Ids of the member that got the connections, and of the one that claimed them as well. */
+  /** Id of the node that got the connections. `loser` is the other claimant. */
   winner: string
   loser: string
-  /** Whether the winner knew how far the clients are; else nobody did. */
+  /** Whether the winner knew the clients' sequence numbers. If false, no claimant did. */
   isProven: boolean
-  /** Number of connections in dispute between the two since this was told last. */
+  /** Number of connections disputed between the two nodes since the last event. */
   flows: number
-  /** Published address of one of the connections. */
+  /** Service address of one of the connections. */
   published: number
-  /** Whether the loser has lost often. */
+  /** Whether the loser has lost disputes repeatedly. */
   isRepeated: boolean
 }
 
 export interface FlowDisputesOptions {
   tell: (dispute: Dispute) => void
   now: () => number
-  /** Returns a number from 0 up to 1. */
+  /** Returns a random number in [0, 1). */
   random: () => number
 }
 
@@ -57,15 +63,15 @@ interface Outcome {
   published: number
 }
 
-/** Remembers disputes from one question to the next. */
+/** Tracks disputes across flow lookups. */
 export class FlowDisputes {
-  /** Numbers of flows that two or more members said to have, and of those among them that nobody could prove to have. */
+  /** Number of flows claimed by several peers. `unproven` counts those for which no claim could be proven. */
   disputed = 0
   unproven = 0
   readonly #options: FlowDisputesOptions
-  /** Lost disputes, by member. */
+  /** Lost disputes by node id. */
   readonly #losses = new Map<string, { count: number; lastMs: number }>()
-  /** Pairs of members whose disputes were told: until when nothing more is told, and how many flows were in dispute meanwhile. */
+  /** Event rate limit by pair of nodes: when it expires, and how many flows were disputed in the meantime. */
   readonly #untold = new Map<string, { untilMs: number; flows: number }>()
 
   constructor(options: FlowDisputesOptions) {
@@ -73,8 +79,8 @@ export class FlowDisputes {
   }
 
   /**
-   * Picks a member where nobody can know how far the client is, or several do.
-   * @param holder member that has the connection already
+   * Picks a claimant when the sequence numbers do not decide.
+   * @param holder the node that currently has the connection
    */
   pick(ids: readonly string[], holder: string | undefined): string {
     const trusted = ids.filter((id) => !this.#hasLostOften(id))
@@ -83,7 +89,7 @@ export class FlowDisputes {
     return left[Math.floor(this.#options.random() * left.length)]!
   }
 
-  /** Notes how the disputes of one question have ended. */
+  /** Records the dispute outcomes of one flow lookup. */
   note(outcomes: readonly Outcome[]): void {
     this.disputed += outcomes.length
     this.unproven += outcomes.filter(({ isProven }) => !isProven).length
@@ -99,7 +105,7 @@ export class FlowDisputes {
     return losses !== undefined && losses.count >= LOSSES_MAX && this.#options.now() - losses.lastMs < LOSSES_MS
   }
 
-  /** Counts one loss for each member, however many connections of one question it was. */
+  /** Counts one loss per node and lookup, regardless of the number of connections. */
   #noteLosses(losers: ReadonlySet<string>): void {
     const nowMs = this.#options.now()
     for (const [id, { lastMs }] of this.#losses) if (nowMs - lastMs >= LOSSES_MS) this.#losses.delete(id)
@@ -124,17 +130,17 @@ export class FlowDisputes {
 
 interface Claimed {
   ids: string[]
-  /** Next sequence of the client, by claimant; 0: it does not say. */
+  /** Client's next sequence number according to each claimant; 0 if not reported. */
   next: number[]
   holder: string | undefined
 }
 
-/** Members that claim flows of one question, and those that have got them. Flows are named by their places. */
+/** The claims and winners for the flows of one lookup. Flows are identified by their index in the request. */
 export class FlowClaims {
   readonly #disputes: FlowDisputes
   readonly #flows: FlowTuples
   readonly #claimed = new Map<number, Claimed>()
-  /** Places where a member has claimed the flow since it was decided last, or nobody is sure. */
+  /** Indices of the flows that have a new claim or no proven claim yet. */
   readonly #open = new Set<number>()
 
   constructor(disputes: FlowDisputes, flows: FlowTuples) {
@@ -150,7 +156,10 @@ export class FlowClaims {
     return this.#claimed.has(place)
   }
 
-  /** Notes that a member says that a flow ends there. @param next what the client sends next; 0: it does not say */
+  /**
+   * Records that a peer claims a flow as local.
+   * @param next the client's next sequence number according to the peer; 0 if not reported
+   */
   add(place: number, id: string, next: number): void {
     const claimed = this.#claimed.get(place)
     if (claimed === undefined) this.#claimed.set(place, { ids: [id], next: [next], holder: undefined })
@@ -162,10 +171,10 @@ export class FlowClaims {
   }
 
   /**
-   * Gives flows to members that claim them.
-   * @param seen sequence of a packet of each flow; 0: not known
-   * @param isOver whether the others were waited for; else only members that are sure to have a flow get it
-   * @returns by member, the flows that it gets by this call and has not got before
+   * Assigns flows to their claimants.
+   * @param seen sequence number of a held packet of each flow; 0 if unknown
+   * @param isOver whether all peers have responded or timed out; until then only proven claims are assigned
+   * @returns the newly assigned flows by node id
    */
   decide(seen: FlowSequences, isOver: boolean): Map<string, number[]> {
     const given = new Map<string, number[]>()
@@ -185,7 +194,7 @@ export class FlowClaims {
     return given
   }
 
-  /** Notes the disputes, once all have answered and everything is decided. */
+  /** Records the disputes. Call it after all peers have responded and all flows are assigned. */
   close(seen: FlowSequences): void {
     const outcomes: Outcome[] = []
     for (const [place, { ids, next, holder }] of this.#claimed) {
@@ -199,10 +208,11 @@ export class FlowClaims {
 }
 
 /**
- * Tells claimants apart by how far the client is.
- * @param seen sequence of a packet of the client; 0: not known
- * @param said what the client sends next, by claimant; 0: it does not say
- * @returns places of the claimants whose word stands; proven: it is one, that knows how far the client is; sure: no lucky guess
+ * Compares the claimants' sequence numbers with that of a packet from the client.
+ * @param seen sequence number of the packet; 0 if unknown
+ * @param said the client's next sequence number according to each claimant; 0 if not reported
+ * @returns `left`: indices of the remaining claimants; `isProven`: exactly one matches; `isSure`: the match is too
+ * close to be a guess
  */
 function tellApart(seen: number, said: readonly number[]): { left: number[]; isProven: boolean; isSure: boolean } {
   const all = Array.from(said.keys())

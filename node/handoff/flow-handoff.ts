@@ -1,20 +1,20 @@
 /**
- * Moves flows between hosts: a thin shell that passes them between members and the engine. Whoever takes an address over
- * gets the flows of its clients, in this order:
+ * Flow handoff: the I/O shell that transfers flow entries between peers and the datapath. A node that takes over a VIP
+ * first syncs the VIP's flows:
  *
- *   pull-tracker.ts         says which member is to be asked for the flows of which address, now
- *   flow-pull.ts            asks it, page by page; and answers others, from what own-flows.ts lists of the kernel's sockets
- *   new-flow-teller.ts      tells of flows that begin at the old place meanwhile; conversations of UDP are asked for once more
+ *   pull-tracker.ts         decides which peer to pull the flows of which VIP from, and when
+ *   flow-pull.ts            pulls them page by page, and serves pulls from the kernel's sockets (own-flows.ts)
+ *   new-flow-teller.ts      reports flows that start during the move; UDP sessions are pulled again instead
  *
- * A packet of a connection that nobody here knows all the same is an orphan. Its way:
+ * A mid-stream packet that still has no flow entry is a flow miss. It is handled by:
  *
- *   rules/orphans.ts        holds it, as orphan-treatment.ts says for its address, and names the connection to this file
- *   orphan-search.ts        asks all members whose it is, and answers them
- *   rules/handed-flows.ts  puts what was found into the flow table; then the packet leaves, or goes local if nobody has it
+ *   rules/orphans.ts        holds the packet as orphan-treatment.ts specifies for its address, and reports the flow here
+ *   orphan-search.ts        asks all peers which one has the connection, and answers such lookups
+ *   rules/handed-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
  *
- * After a cut vanished-clients.ts finds out which connections here are over. Of connections that ended without a word of their
- * clients end-teller.ts tells the hosts that pass them on; and silent-flows.ts asks about flows that were passed on and have
- * had no packet for long.
+ * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
+ * partition. end-teller.ts notifies entry nodes of connections that the server has reset. silent-flows.ts polls backend
+ * nodes about redirected flows that have been idle for long.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import type { AskedConnection } from '../../datapath/linux/client-asker.ts'
@@ -53,52 +53,59 @@ import { PulledClaims } from './pulled-claims.ts'
 import { SilentFlows } from './silent-flows.ts'
 import { VanishedClients } from './vanished-clients.ts'
 
-/** Time for an answer to a message about flows: a new announcer hears at once, and a slow member costs nobody anything. */
+/**
+ * Timeout for notifications about new or ended flows. The receiver normally responds at once, and a slow peer blocks
+ * nothing.
+ */
 const LATE_ASK_MS = 1_000
-/** Time after its pull in which a member's word on new flows is heard: ten seconds, and the way of the last message. */
+/**
+ * How long after a pull a peer's new-flow notifications are accepted: `TELLING_MS` plus the timeout of the last
+ * message.
+ */
 const LATE_HEARD_MS = TELLING_MS + LATE_ASK_MS
-/** Time for which orphans without a decision count as waiting, ms: a client that repeats a packet later has all but given up. */
+/** How long unresolved flow misses count as pending, ms. A client that retransmits even later has almost given up. */
 const WAITING_MS = 10_000
-/** Largest number of late flows that one member may tell of in a second. */
+/** Maximum number of new flows per second accepted from one peer's notifications. */
 const LATE_PER_SECOND_MAX = 4_000
 /**
- * Times after an address was pulled at which its conversations of UDP are asked for again, ms: those that have begun while it
- * moved. A client of QUIC shakes hands in a moment; of others only time tells that they converse.
+ * Delays after a flow sync at which the UDP sessions are pulled again, ms, to catch sessions that started during the
+ * move. A QUIC session is confirmed quickly by its handshake; other UDP sessions are confirmed only over time.
  */
 const ASK_AGAIN_MS = [1_000, 4_000] as const
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
+const PREVIOUS_OWNER_TEXTS = { dead: 'dead', left: 'left', returned: 'failback', drained: 'draining' } as const
 
 export interface FlowHandoffOptions {
-  /** Membership as of the control plane's latest round, which the engine knows as well. */
+  /** Membership as of the latest control loop round, which matches the datapath's snapshot. */
   membership: { readonly id: string; members(): readonly Member[]; version(): number }
   asking: Asking
   engine: Engine
-  /** Source of the kernel's sockets for the handoff alone: it makes one list at a time. */
+  /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
   neighbours: Neighbourly
-  /** Lets the kernel ask a client whether it still has its connection. */
+  /** Makes the kernel probe whether a client still has its connection. */
   askClient: (connection: AskedConnection) => void
-  /** Ids of the members that were there before this start. */
+  /** Ids of the peers known before this daemon started. */
   known: Iterable<string>
-  /** Published addresses of this host whose flows the kernel has gone on with since the daemon before this one. */
+  /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
   resumed?: Iterable<string>
-  /** Scope of the sockets that are served here; undefined before and after. */
+  /** Socket filter for the local services; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
   isService: (protocol: number, port: number) => boolean
-  /** Whether any service is of UDP: else no flow table has conversations, and none is gone through for them. */
+  /** Whether any service uses UDP. If not, flow tables are not scanned for UDP sessions. */
   speaksUdp: () => boolean
-  /** Returns the members as they are at this moment. */
+  /** Returns the current view of the cluster. */
   view: () => HandoffView
-  /** Whether a dead member may have flows still: its host is not proven to be gone. */
+  /** Whether a dead peer may still have flows because its host is not confirmed down. */
   isAnyUndecided: () => boolean
   log: Logger
-  /** Called when a handoff begins and ends, for the operator. */
+  /** Records an event, for example when a handoff starts or ends. */
   record: (event: RecordedEvent) => void
   now: () => number
 }
 
 export class FlowHandoff {
-  /** Number that grows whenever `orphansOf` may say something new. */
+  /** Incremented whenever the result of `orphansOf` may have changed. */
   version = 0
   readonly counters = { pulls: 0, pullsAnswered: 0, pullsGivenUp: 0, flowsPulled: 0, flowsRefused: 0, lateHeard: 0 }
   readonly #options: FlowHandoffOptions
@@ -115,13 +122,13 @@ export class FlowHandoff {
   readonly #vanished: VanishedClients
   readonly #endings: (() => void)[]
   readonly #resumed: Set<string>
-  /** Removal of stale entries, by address that was begun: done when they are gone. */
+  /** Pending removal of stale flow entries, by address being synced. Resolves when the entries are gone. */
   readonly #forgotten = new Map<string, Promise<void>>()
-  /** Claims of members, by address of which they tell flows, or did lately. */
+  /** Flow claims received from peers, by address with a running or recent flow sync. */
   readonly #claims = new Map<string, PulledClaims>()
-  /** Handoffs of addresses that were begun and are not pulled yet: since when, and what has come. */
+  /** Start time and progress of each running flow sync, by address. */
   readonly #underWay = new Map<string, { sinceMs: number; flows: number; members: number }>()
-  /** Times at which conversations are to be asked for, by address that was pulled. */
+  /** Times at which to pull the UDP sessions again, by synced address. */
   readonly #askAgainMs = new Map<string, readonly number[]>()
   readonly #lateAllowances = new Map<string, { left: number; untilMs: number }>()
   #members: readonly Member[] = []
@@ -200,31 +207,34 @@ export class FlowHandoff {
   }
 
   /**
-   * Starts, or goes on, pulling the flows of a published address from all living members, this host's own kernel
-   * included. Idempotent. For a planned transfer call it before claiming and wait for `isPulled`; after a crash call it
-   * and claim at once: orphans are held meanwhile.
+   * Starts or continues the flow sync for a service address, from all live peers and the local kernel. Idempotent. For
+   * a planned transfer, call it and wait for `isPulled` before claiming the VIP. After a crash, call it and claim
+   * immediately; flow misses are held in the meantime.
    */
   begin(address: string, epoch: number, previous?: PreviousAnnouncer): void {
     const nowMs = this.#options.now()
     this.#seeMembers()
     const before = previous ?? this.#options.view().deadAnnouncerOf(address)
     if (this.#pulls.begin(address, epoch, before, nowMs)) {
-      // Flows with which the kernel went on while no daemon ran are as good as seen, unless somebody else had the address.
+      // Flow entries kept across a daemon restart are still valid, unless another node owned the address in between.
       const isResumed = this.#resumed.delete(address) && before === undefined
       if (!isResumed) this.#forgotten.set(address, this.#forgetStale(address))
       this.#underWay.set(address, { sinceMs: nowMs, flows: 0, members: 0 })
-      const after = before === undefined ? '' : `, after ${this.#nameOf(before.id)}: ${before.why}`
-      this.#options.record({ type: 'handoff-begun', address, epoch, why: `its flows are pulled${after}` })
+      const after =
+        before === undefined ? '' : `; previous owner: ${this.#nameOf(before.id)} (${PREVIOUS_OWNER_TEXTS[before.why]})`
+      this.#options.record({ type: 'handoff-begun', address, epoch, why: `flow sync started${after}` })
     }
     this.#startPulls(nowMs)
   }
 
-  /** Whether every living member has answered for an address or was given up: after 3 s at most. False if it was not begun. */
+  /** Whether the flow sync for an address is complete, which takes at most 3 s. False if no sync was started. */
   isPulled(address: string): boolean {
     return this.#pulls.isPulled(address, this.#options.now())
   }
 
-  /** Ends the handoff of an address that is not announced here any more, nor about to be. Its flows stay in the table. */
+  /**
+   * Ends the handoff for an address that this node no longer announces or is about to claim. Its flow entries are kept.
+   */
   end(address: string): void {
     this.#pulls.end(address)
     this.#forgotten.delete(address)
@@ -234,9 +244,10 @@ export class FlowHandoff {
     this.#noticeChanges(this.#options.now())
   }
 
-  /** Returns for the snapshot what becomes of orphans of an address. */
+  /** Returns how the datapath handles flow misses for an address. */
   orphansOf(address: string): SnapshotAddress['orphans'] {
-    // Members as new as `isAnyUndecided` are needed: else one that is back seems neither dead nor to be asked.
+    // The membership must be as fresh as `isAnyUndecided`. Otherwise a peer that has just returned counts as neither
+    // dead nor live.
     this.#seeMembers()
     return orphanTreatment(address, {
       nowMs: this.#options.now(),
@@ -253,17 +264,17 @@ export class FlowHandoff {
     return this.#members.every(({ self, status }) => self || status === 'left')
   }
 
-  /** Whether orphans came lately that a dead member may have: it is worth asking whether its host lives. */
+  /** Whether recent flow misses may belong to a dead peer, so that dead peers' hosts should be probed. */
   get isWaiting(): boolean {
     return this.#options.now() - this.#search.openMs < WAITING_MS
   }
 
-  /** Whether members from before this start are still waited for. */
+  /** Whether this node is still waiting for previously known peers after startup. */
   get isStarting(): boolean {
     return this.#pulls.isStarting(this.#options.now())
   }
 
-  /** Does the handoff's part of a round, after the control plane has published what it sees. */
+  /** Does the handoff's periodic work. Call it every round, after the control plane has published its snapshot. */
   tick(): void {
     const nowMs = this.#options.now()
     this.#startPulls(nowMs)
@@ -280,8 +291,8 @@ export class FlowHandoff {
   }
 
   /**
-   * Takes the flows that end here from the kernel's sockets. To be called before the steering is put on, after a first snapshot;
-   * and once more when it is on, since the kernel has accepted connections meanwhile.
+   * Creates flow entries for the local kernel's sockets. Call it after the first snapshot and before steering starts,
+   * and again once steering is on, because the kernel may have accepted connections in between.
    * @throws DatapathError E_SOCKET_TABLE
    */
   recover(scope: SocketScope, isSteered = false): Promise<number> {
@@ -335,7 +346,8 @@ export class FlowHandoff {
     const wanted = new Map<string, NeighbourQuestion>()
     for (const address of this.#pulls.addresses) {
       const id = this.#pulls.previousOf(address)?.id
-      // A previous announcer is watched until its daemon has told its flows, or cannot: then its kernel resets what it lacks.
+      // Probe a previous owner's host until the flow sync from its daemon has ended. After that, its kernel would reset
+      // unknown flows.
       if (id === undefined || this.#pulls.hasEnded(address, id) || !this.#wasDead(id)) continue
       const question = this.#options.view().wayTo(id)
       if (question !== undefined) wanted.set(id, question)
@@ -344,7 +356,7 @@ export class FlowHandoff {
     this.#noticeChanges(nowMs)
   }
 
-  /** Whether a member is dead, or has been since its address was begun. */
+  /** Whether a peer is dead, or was dead at any time since the flow sync for its address started. */
   #wasDead(id: string): boolean {
     const isDead = this.#members.some(({ record, status }) => record.id === id && status === 'dead')
     return isDead || this.#previous.stateOf(id) !== undefined
@@ -359,8 +371,8 @@ export class FlowHandoff {
         ASK_AGAIN_MS.map((ms) => nowMs + ms),
       )
       const left = this.#pulls.waitsFor(address).map((id) => this.#nameOf(id))
-      const without = left.length === 0 ? '' : `; orphans no longer wait for ${left.join(', ')}`
-      const why = `${flows} flows of ${members} members in ${Math.round(nowMs - sinceMs)} ms${without}`
+      const without = left.length === 0 ? '' : `; timed out waiting for ${left.join(', ')}`
+      const why = `synced ${flows} flows from ${members} nodes in ${Math.round(nowMs - sinceMs)} ms${without}`
       this.#options.record({ type: 'handoff-ended', address, why })
     }
   }
@@ -369,11 +381,11 @@ export class FlowHandoff {
     const [right, wrong] = [this.#nameOf(winner), this.#nameOf(loser)]
     const ipv6 = this.#options.view().publishedIpv6(published)
     const address = ipv6 === undefined ? formatIpv4(published) : formatIpv6(ipv6)
-    const what = `${right} and ${wrong} both say that they have ${flows === 1 ? 'a connection' : `${flows} connections`}`
+    const what = `${right} and ${wrong} both claim ${flows === 1 ? 'a connection' : `${flows} connections`}`
     const how = isProven
-      ? `${right} knows how far its client is, and gets it`
-      : `neither can prove it, and ${right} gets it`
-    const often = isRepeated ? `; ${wrong} has said so in vain again and again` : ''
+      ? `${right} wins because it knows the client's TCP sequence number`
+      : `neither claim can be proven, and ${right} was chosen`
+    const often = isRepeated ? `; ${wrong} has lost such disputes repeatedly` : ''
     this.#options.record({ type: 'flow-disputed', member: wrong, address, why: `${what}: ${how}${often}` })
   }
 
@@ -381,14 +393,14 @@ export class FlowHandoff {
     return this.#members.find(({ record }) => record.id === id)?.record.name ?? id
   }
 
-  /** Notes whether anything about orphans has changed. */
+  /** Increments `version` if the handling of flow misses has changed. */
   #noticeChanges(nowMs: number): void {
     this.#recordEnds(nowMs)
     const held = this.#pulls.addresses.map((address) => {
       const { do: what, ...to } = this.orphansOf(address)
       return [address, what, ...Object.values(to)].join(' ')
     })
-    // Orphans of addresses that are not begun here depend on these.
+    // The handling of addresses without a flow sync depends on these values.
     const others = [this.#pulls.isStarting(nowMs), this.#living().length > 0, this.#isAlone]
     const treatments = [...others, ...held].join(', ')
     if (treatments === this.#treatments) return
@@ -411,7 +423,7 @@ export class FlowHandoff {
     this.#claims.set(address, claims)
     const heard = member === membership.id ? undefined : claims.expect()
     try {
-      // Flows that are taken before stale entries are gone would go with them.
+      // Wait for the removal of stale entries, which would otherwise remove the new entries too.
       const forgotten = this.#forgotten.get(address)
       if (member === membership.id) {
         const listed = await this.#socketLists.list(ipNumber(address))
@@ -446,8 +458,8 @@ export class FlowHandoff {
       this.counters.flowsRefused += refused
       if (outcome === 'answered') this.#count(address, taken)
       const facts = { event: 'pulled', address, member, flows: taken, refused, ms: Math.round(now() - begunMs) }
-      if (outcome === 'answered') log.info(facts, 'its flows are here')
-      else log.warn({ ...facts, reason }, 'its flows could not be pulled')
+      if (outcome === 'answered') log.info(facts, 'flows synced from peer')
+      else log.warn({ ...facts, reason }, 'flow sync from peer failed')
     } catch (error) {
       this.#pulls.done(pull, member === membership.id ? 'answered' : 'given up', now())
       this.#complain(error, 'pull')
@@ -457,7 +469,7 @@ export class FlowHandoff {
     }
   }
 
-  /** Asks members again for conversations that began while their address moved. */
+  /** Pulls the UDP sessions again, to catch those that started while their VIP was moving. */
   #askAgain(nowMs: number): void {
     for (const [address, times] of this.#askAgainMs) {
       const later = times.filter((timeMs) => timeMs > nowMs)
@@ -490,7 +502,10 @@ export class FlowHandoff {
     underWay.members++
   }
 
-  /** Forgets flows that were redirected when this node announced the address before: their destinations know better by now. */
+  /**
+   * Removes the redirected flows left from this node's earlier ownership of the address. The backend nodes have newer
+   * data.
+   */
   async #forgetStale(address: string): Promise<void> {
     const { engine, view } = this.#options
     try {
@@ -502,27 +517,29 @@ export class FlowHandoff {
   }
 
   async #answerPull(from: string, question: PullQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
-    if (!this.#own.areKnown || !this.#isMember(from)) throw new CannotAnswer('this node cannot tell yet')
-    // New flows are told from here on, before the sockets are listed: none falls between the two.
+    if (!this.#own.areKnown || !this.#isMember(from))
+      throw new CannotAnswer('this node has not loaded its local flows yet')
+    // Subscribe the peer to new flows before listing the sockets, so that no flow is missed in between.
     if (question.list === 0) await this.#newFlows.listen(from, question.address)
     signal.throwIfAborted()
     return await this.#lists.answer(from, question, bill)
   }
 
   async #answerWho(from: string, flows: AskedFlows): Promise<Uint8Array> {
-    if (!this.#own.areKnown || !this.#isMember(from)) throw new CannotAnswer('this node cannot tell yet')
+    if (!this.#own.areKnown || !this.#isMember(from))
+      throw new CannotAnswer('this node has not loaded its local flows yet')
     return await this.#search.answer(from, flows)
   }
 
   async #hearLate(from: string, page: PulledFlows): Promise<Uint8Array> {
     const address = this.#pulls.addresses.find((candidate) => ipNumber(candidate) === page.address)
     if (page.word !== 'ends' || address === undefined || !this.#isMember(from)) {
-      throw new CannotAnswer('nobody asked for that')
+      throw new CannotAnswer('unsolicited flow notification')
     }
     if (!this.#pulls.isAskedOf(address, from, LATE_HEARD_MS, this.#options.now()))
-      throw new CannotAnswer('it is too late')
-    if (!this.#allowsLate(from, page.flows.length)) throw new CannotAnswer('too many flows')
-    // Flows that were open before have been asked for: only those that begin count.
+      throw new CannotAnswer('the flow sync has already ended')
+    if (!this.#allowsLate(from, page.flows.length)) throw new CannotAnswer('flow rate limit exceeded')
+    // Accept only half-open flows. Established flows were covered by the pull.
     const begun = { ...page, flows: page.flows.filter(({ state }) => state === HALF_OPEN) }
     const { flows, refused } = acceptedFlows(begun, this.#belief(address, from, this.#options.now(), false))
     this.counters.lateHeard += flows.client.length
@@ -553,6 +570,6 @@ export class FlowHandoff {
   }
 
   #complain(error: unknown, what: string): void {
-    this.#options.log.warn({ event: 'handoff', what, error }, 'flows could not be handed over')
+    this.#options.log.warn({ event: 'handoff', what, error }, 'flow handoff failed')
   }
 }

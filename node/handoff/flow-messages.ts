@@ -1,16 +1,16 @@
 /**
- * Messages of members about flows: the topics of their questions, the bytes of pulls and their answers, and how much of a
- * member's word is believed. Pure. Messages from a peer are checked for form (`decodePullQuestion`, `decodePage`: one that is not
- * well formed is undefined, never an exception) and then for sense (`acceptedFlows`).
+ * Request types, wire format and validation of the flow sync messages. Pure. A peer's message is first parsed
+ * (`decodePullQuestion` and `decodePage` return undefined for malformed input and never throw) and then checked for
+ * plausibility (`acceptedFlows`). Field sizes are in bytes:
  *
- *   question  | 1 version | 1 flags | 2 0 | 4 address | 4 epoch | 4 list | 4 page |
- *   page      | 1 version | 1 word | 1 ports | 1 members | 4 address | 4 list | 4 next | 4 flows |
- *             | 2 each port | (1 + n) each member's id | 8 or 10 each flow | 11 each QUIC connection |
- *   flow      | 4 client | 2 client port | 1 place of its port | 1 state | of a rewriter: 2 place of its destination |
- *   QUIC      | 2 place of its flow | 4, 4 hash of its id | 1 length of its id |
+ *   request   | 1 version | 1 flags | 2 zero | 4 address | 4 epoch | 4 list | 4 page |
+ *   page      | 1 version | 1 flags | 1 ports | 1 nodes | 4 address | 4 list | 4 next | 4 flows |
+ *             | 2 per port | (1 + n) per node id | 8 or 10 per flow | 11 per QUIC connection |
+ *   flow      | 4 client | 2 client port | 1 port index | 1 state | redirected flows only: 2 backend node index |
+ *   QUIC      | 2 flow index | 4, 4 connection id hash | 1 connection id length |
  *
- * Numbers are big-endian. Eight bytes a flow: 100,000 flows are thirteen pages. Members of version 0.1 neither ask for
- * conversations of UDP that end somewhere, nor for ids, and get none.
+ * Integers are big-endian. At 8 bytes per flow, 100,000 flows take thirteen pages. Version 0.1 nodes do not request
+ * local UDP sessions or QUIC connection ids, and get none.
  */
 
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
@@ -20,50 +20,50 @@ import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
 
-/** Part of membership that the handoff needs: questions to single members, and the answers to theirs. */
+/** The request/response part of the membership API, which is all that the handoff needs. */
 export type Asking = Pick<Membership, 'ask' | 'onAsk'>
 
-/** Largest size of an answer that says no more than that the question was heard. */
+/** Maximum size of a response that only acknowledges a request. */
 export const HEARD_BYTES = 1_024
 
-/** Refusal to answer a question: it makes no sense, or there are too many. */
+/** Thrown to reject a request that is invalid or exceeds a rate limit. */
 export class CannotAnswer extends Error {}
 
-// -- the bytes of a pull ----------------------------------------------------------------------------------------------
+// -- wire format -----------------------------------------------------------------------------------------------------
 
 const VERSION = 1
 const QUESTION_BYTES = 20
 const HEADER_BYTES = 20
 const FLOW_BYTES = 8
 const REWRITTEN_BYTES = 10
-/** Largest message that members accept of each other, each way. */
+/** Maximum size of a request or response. */
 export const MESSAGE_BYTES_MAX = 65_536
-/** Value of `next` after the last page. */
+/** Value of `next` on the last page. */
 export const LAST_PAGE = 0xffff_ffff
-/** Largest number of flows on a page; with many ids or ports it is smaller (`fitPage`). */
+/** Maximum number of flows per page. Fewer fit if the page has many ids or ports (`fitPage`). */
 export const PAGE_FLOWS_MAX = 6_000
-/** Largest number of different ports, and of different members, on a page: one byte counts them. */
+/** Maximum number of distinct ports and of distinct nodes per page. Each count is one byte. */
 const PLACES_MAX = 255
 const FLAG_REWRITTEN = 1
 const FLAG_CONVERSATIONS = 2
 const FLAG_NO_SOCKETS = 4
-/** Bits of the page's word. */
+/** Bits in a page's flags byte. */
 const WORD_REWRITTEN = 1
 const WORD_IDS = 2
 const ID_BYTES = 11
 
 export interface PullQuestion {
-  /** Published address as an unsigned number. */
+  /** Service address as an unsigned integer. */
   address: number
   epoch: number
-  /** Whether flows that the asked member rewrote are wanted as well: it announced the address before. */
+  /** Whether to include the flows that the peer redirected as the previous VIP owner. */
   rewritten: boolean
   /**
-   * Whether conversations of UDP that end on the asked member, and ids of QUIC, are wanted: besides its TCP connections, or
-   * instead.
+   * Whether to return the peer's local UDP sessions and QUIC connection ids: not at all, along with its TCP
+   * connections, or instead of them.
    */
   conversations: 'none' | 'too' | 'only'
-  /** List that the first page named; 0: a new one. */
+  /** List id from the first page; 0 starts a new list. */
   list: number
   page: number
 }
@@ -72,16 +72,19 @@ export interface HandedFlow {
   client: number
   clientPort: number
   publishedPort: number
-  /** Place in FLOW_STATES. */
+  /** Index into `FLOW_STATES`. */
   state: number
-  /** Id of the destination of a rewriter's flow. */
+  /** Node id of the backend node, for a redirected flow. */
   destination?: string
-  /** Id of the flow's QUIC connection, as an engine hands it over: ID_WORDS words. */
+  /** QUIC connection id in the datapath's export format: `ID_WORDS` 32-bit words. */
   id?: Uint32Array
 }
 
 export interface PulledFlows {
-  /** Word of the member on these flows. `ends`: all of them end on it; `rewritten`: it sent them elsewhere, or they are UDP. */
+  /**
+   * Kind of page. `ends`: all flows are local to the sender. `rewritten`: the sender redirected the flows, or they are
+   * UDP.
+   */
   word: 'ends' | 'rewritten'
   address: number
   list: number
@@ -118,7 +121,7 @@ function conversationsOf(flags: number): PullQuestion['conversations'] {
   return (flags & FLAG_NO_SOCKETS) === 0 ? 'too' : 'only'
 }
 
-/** Topic of the flows of an address that has moved, in pages. */
+/** Request type for pulling the flows of a VIP page by page. */
 export const TOPIC_PULL: Topic<PullQuestion> = {
   name: 'pull',
   questionBytes: 64,
@@ -126,7 +129,7 @@ export const TOPIC_PULL: Topic<PullQuestion> = {
   read: decodePullQuestion,
 }
 
-/** Topic of flows that have begun since a page was made. */
+/** Request type for reporting flows that started after the pull. */
 export const TOPIC_LATE: Topic<PulledFlows> = {
   name: 'late',
   questionBytes: MESSAGE_BYTES_MAX,
@@ -134,7 +137,7 @@ export const TOPIC_LATE: Topic<PulledFlows> = {
   read: decodePage,
 }
 
-/** Divides flows into those that fit on one page, at least one of any, and the rest, both in their order. */
+/** Splits flows into those that fit on one page (at least one, if there are any) and the rest. Order is preserved. */
 export function fitPage(
   word: PulledFlows['word'],
   flows: readonly HandedFlow[],
@@ -164,12 +167,15 @@ export function fitPage(
   return { fitting, rest }
 }
 
-/** Writes a page. @throws RangeError a bug: more than fits */
+/**
+ * Encodes a page.
+ * @throws RangeError if the flows do not fit, which is a bug
+ */
 export function encodePage({ word, address, list, next, flows }: PulledFlows): Uint8Array {
-  if (flows.length > PAGE_FLOWS_MAX) throw new RangeError(`${flows.length} flows are too many for a page`)
+  if (flows.length > PAGE_FLOWS_MAX) throw new RangeError(`${flows.length} flows do not fit on one page`)
   const ports = [...new Set(flows.map(({ publishedPort }) => publishedPort))]
   const ids = word === 'ends' ? [] : [...new Set(flows.map(({ destination }) => destination!))]
-  if (ports.length > PLACES_MAX || ids.length > PLACES_MAX) throw new RangeError('too many ports or members for a page')
+  if (ports.length > PLACES_MAX || ids.length > PLACES_MAX) throw new RangeError('too many ports or nodes for one page')
   const names = ids.map((id) => new TextEncoder().encode(id))
   const nameBytes = names.reduce((sum, { length }) => sum + 1 + length, 0)
   const each = word === 'ends' ? FLOW_BYTES : REWRITTEN_BYTES
@@ -257,33 +263,34 @@ function viewOf({ buffer, byteOffset, byteLength }: Uint8Array): DataView {
   return new DataView(buffer, byteOffset, byteLength)
 }
 
-// -- what is believed -------------------------------------------------------------------------------------------------
+// -- validation ------------------------------------------------------------------------------------------------------
 
-/** First place in FLOW_STATES that is of UDP. */
+/** Index of the first UDP state in `FLOW_STATES`. */
 const FIRST_UDP_STATE = FLOW_STATES.indexOf('unconfirmed')
 
 export interface Belief {
-  /** Published address that was asked for. */
+  /** Service address whose flows were requested. */
   address: number
-  /** Ids of the member that answers, and of this node. */
+  /** Id of the responding peer. `self` is this node's id. */
   from: string
   self: string
-  /** Whether that member announced the address before. */
+  /** Whether the peer is the previous owner of the VIP. */
   mayHaveRewritten: boolean
-  /** Time at which the pull began, CLOCK_BOOTTIME ms. */
+  /** Start time of the pull, CLOCK_BOOTTIME ms. */
   sinceMs: number
-  /** Returns the number of a member as the engine knows it at this moment; undefined for a stranger. */
+  /** Returns a node's current index and generation in the datapath; undefined for an unknown node. */
   indexOf: (id: string) => { index: number; generation: number } | undefined
   isService: (protocol: number, port: number) => boolean
-  /** Whether an address is published or a member's own: no client has it. */
+  /** Whether an address is a service address or a node's own address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
 }
 
 /**
- * Returns those flows of a page that are believed. A member can hand over flows that end on itself, or, if it announced the
- * address before, flows that it rewrote; of the address that was asked for, of services, from addresses that clients have. All
- * others are refused and counted: a lying member can lie about its own flows, as it can with packets, and no others.
- * @returns the flows that the engine is to take, and how many were not believed
+ * Validates the flows on a page. A peer may report its local flows and, if it is the previous VIP owner, the flows that
+ * it redirected. Each flow must be for the requested address and a configured service, and must have a valid client
+ * address. All other flows are rejected and counted, so a compromised peer can lie only about flows whose packets it
+ * could manipulate anyway.
+ * @returns the flows to add to the datapath, and the number of rejected flows
  */
 export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: HandedFlows; refused: number } {
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
@@ -297,7 +304,7 @@ export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: Hande
     const isUdp = state >= FIRST_UDP_STATE
     const protocol = isUdp ? PROTOCOL_UDP : PROTOCOL_TCP
     const destination = page.word === 'ends' ? belief.from : flow.destination!
-    // This host's own kernel says which connections of TCP end here.
+    // Only the local kernel is trusted about local TCP connections.
     if (!isUdp && destination === belief.self) continue
     const index = belief.indexOf(destination)
     if (index === undefined || clientPort === 0 || !belief.isService(protocol, publishedPort)) continue

@@ -1,13 +1,13 @@
 /**
- * A pull, from both sides: one member asks another for the flows of an address, and gets them page by page.
+ * Client and server side of a flow pull, in which one node fetches a VIP's flows from a peer page by page.
  *
- *   pullFrom ── question: a new list ──▶ FlowLists ─▶ the kernel's sockets; what this node rewrote, if it announced it before
- *            ◀── its first page ───────
- *            ── question: page 1 ─────▶   while the engine takes the page before
- *            ◀── …, the last one ──────
+ *   pullFrom ── request: new list ──▶ FlowLists ─▶ the kernel's sockets; redirected flows too, if it owned the VIP
+ *            ◀── first page ────────
+ *            ── request: page 1 ────▶   sent while the datapath imports the previous page
+ *            ◀── …, last page ──────
  *
- * The asker is bounded in time, pages and flows, whatever the member does. The one that is asked keeps few lists, small and
- * short-lived, and a member that wants too many of them loses its own.
+ * The client limits time, pages and flows, whatever the peer sends. The server limits the number, size and lifetime of
+ * its lists, and a peer that opens too many lists evicts only its own.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Bill, NO_BILL } from '../../gossip/topic.ts'
@@ -36,26 +36,30 @@ import { stateOfSocket } from './own-flows.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 import type { FlowTransfer, HandedFlows } from '../../datapath/rules/handed-flows.ts'
 
-// -- asking -----------------------------------------------------------------------------------------------------------
+// -- client ----------------------------------------------------------------------------------------------------------
 
 /**
- * Time for one page, the first of which is a list of all sockets there; and for all attempts together, ms. Orphans do not wait
- * for that long, and an attempt that begins anew costs a starved member more than it had left to do.
+ * Timeouts for one page and for all attempts together, ms. The first page requires a scan of all the peer's sockets.
+ * The timeouts are generous because flow misses are not held that long anyway, and a retry costs a CPU-starved peer
+ * more than finishing would.
  */
 const ANSWER_MS = 3_000
 const GIVE_UP_MS = 15_000
 const RETRY_MS = 250
-/** Largest number of flows in a pull, twice those of a table by default; and of pages: one may be empty, but not for ever. */
+/**
+ * Maximum number of flows per pull: twice the default flow table size. `PAGES_MAX` stops an endless series of empty
+ * pages.
+ */
 const FLOWS_MAX = 2 ** 21
 const PAGES_MAX = 2_048
 
 export interface PullResult {
   outcome: 'answered' | 'given up'
   pages: number
-  /** Numbers of flows that the engine has taken; and of those that were not believed, or not taken. */
+  /** Number of flows that the datapath imported. `refused` counts those that failed validation or were not imported. */
   taken: number
   refused: number
-  /** Reason why the pull was given up. */
+  /** Why the pull failed. */
   reason?: string
 }
 
@@ -64,14 +68,14 @@ export interface MemberPullOptions {
   handoff: FlowTransfer
   belief: Belief
   question: Pick<PullQuestion, 'address' | 'epoch' | 'rewritten' | 'conversations'>
-  /** Returns those flows of a page that the engine is to take, as soon as it may. Never rejects. */
+  /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandedFlows) => Promise<HandedFlows>
-  /** Whether the flows are still of use. */
+  /** Whether the flows are still needed. */
   isWanted: () => boolean
   now: () => number
 }
 
-/** Pulls flows from a member: tries again until it has answered or the time is over. Never rejects. */
+/** Pulls flows from a peer, and retries until the pull succeeds or times out. Never rejects. */
 export async function pullFrom(options: MemberPullOptions): Promise<PullResult> {
   const { now, isWanted } = options
   const untilMs = now() + GIVE_UP_MS
@@ -94,7 +98,7 @@ async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs:
   const { admit, asking, handoff, belief, question, isWanted, now } = options
   const ask = (list: number, page: number): Promise<Uint8Array> => {
     const asked = asking.ask(belief.from, TOPIC_PULL, encodePullQuestion({ ...question, list, page }), ANSWER_MS)
-    // The pull may end before this answer is waited for.
+    // Avoid an unhandled rejection if the pull ends before this response is awaited.
     asked.catch(() => undefined)
     return asked
   }
@@ -102,8 +106,8 @@ async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs:
   let next = ask(list, 0)
   for (let page = 0; page !== LAST_PAGE;) {
     const answer = decodePage(await next)
-    if (answer === undefined || (page > 0 && answer.list !== list)) throw new Error('it sent no page of flows')
-    if (answer.next !== page + 1 && answer.next !== LAST_PAGE) throw new Error('its pages are out of order')
+    if (answer === undefined || (page > 0 && answer.list !== list)) throw new Error('the peer sent an invalid page')
+    if (answer.next !== page + 1 && answer.next !== LAST_PAGE) throw new Error('the peer sent pages out of order')
     if (answer.next !== LAST_PAGE) next = ask(answer.list, answer.next)
     const { flows, refused } = acceptedFlows(answer, belief)
     const admitted = await admit(flows)
@@ -111,24 +115,27 @@ async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs:
     result.pages++
     result.taken += sum.taken
     result.refused += refused + flows.client.length - admitted.client.length + sum.refused
-    if (result.taken > FLOWS_MAX || result.pages > PAGES_MAX) throw new Error('it has more flows than there can be')
-    if (now() > untilMs) throw new Error('it took too long')
-    if (!isWanted()) throw new Error('it is gone, or the address is')
+    if (result.taken > FLOWS_MAX || result.pages > PAGES_MAX)
+      throw new Error('the peer exceeded the flow or page limit')
+    if (now() > untilMs) throw new Error('the pull timed out')
+    if (!isWanted()) throw new Error('the peer is gone, or this node no longer needs the flows')
     list = answer.list
     page = answer.next
   }
 }
 
-// -- answering --------------------------------------------------------------------------------------------------------
+// -- server ----------------------------------------------------------------------------------------------------------
 
-/** Largest number of lists that are kept, and for how long after they were last asked for, ms. */
+/** Maximum number of open lists. `LIST_MS` is their idle timeout. */
 const LISTS_MAX = 64
 const LIST_MS = 15_000
-/** Largest memory of the sockets that lists have still to go through: almost five times `SOCKETS_MAX`. */
+/** Memory limit for the socket data of all open lists: enough for almost five times `SOCKETS_MAX` sockets. */
 export const LISTED_BYTES_MAX = 2 ** 26
-/** Largest number of sockets looked at for one page: the main thread's own work waits meanwhile. */
+/** Maximum number of sockets examined per page, because the scan blocks the main thread. */
 const PAGE_LOOKS_MAX = 131_072
-/** Time for which the engine is asked for entries of one page, ms; a page is sent with what there is then. */
+/**
+ * Time limit for reading one page of flow entries from the datapath, ms. The page is then sent even if it is not full.
+ */
 const READ_MS = 100
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')
@@ -138,18 +145,18 @@ const CONFIRMED = FLOW_STATES.indexOf('confirmed')
 interface List {
   asker: string
   address: number
-  /** Sockets to go through, shared with the lists of whoever asked at the same time; undefined: all of them were looked at. */
+  /** Sockets still to scan, shared with other lists opened at the same time; undefined once the scan is complete. */
   sockets: LocalSockets | undefined
   nextSocket: number
-  /** Place where the engine's next page of flows begins; −1: none are wanted, or left. */
+  /** Cursor into the datapath's flow table; -1 if no more entries are needed or left. */
   nextEntry: number
-  /** Whether flows that were redirected are wanted, or only conversations that end here. */
+  /** Whether to include redirected flows. Otherwise only local UDP sessions are read from the flow table. */
   rewritten: boolean
-  /** Whether conversations are wanted, with ids of QUIC. */
+  /** Whether to include UDP sessions and their QUIC connection ids. */
   conversations: boolean
-  /** Flows that did not fit on the page that was given last. */
+  /** Flows that did not fit on the previous page. */
   left: Pick<PulledFlows, 'word' | 'flows'> | undefined
-  /** Number of the page that was given last, and the page itself. */
+  /** Number of the last page sent. `given` caches that page for retries. */
   page: number
   given: Uint8Array
   usedMs: number
@@ -157,16 +164,17 @@ interface List {
 
 export interface FlowListsOptions {
   engine: Pick<Engine, 'exportFlows'>
-  /** Lists the sockets of all services, on this address at least, after this call; undefined while nothing is served. */
+  /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
   listSockets: (address: number, bill: Bill) => Promise<LocalSockets | undefined>
-  /** Returns the members as they are numbered at this moment. */
+  /** Returns the current mapping from node indices to ids. */
   members: () => Pick<HandoffView, 'self' | 'idOf'>
   now: () => number
 }
 
 /**
- * Lists the flows of an address that end on this host, as its kernel's sockets show them; and, if this node announced the address
- * before, those that it rewrote. The pages of one list are asked for in order, and the last one may be asked for again.
+ * Serves flow pulls. A list contains an address's local flows, taken from the kernel's sockets, and the flows that this
+ * node redirected if it owned the address. Pages must be requested in order, and the latest page may be requested
+ * again.
  */
 export class FlowLists {
   readonly #options: FlowListsOptions
@@ -177,16 +185,19 @@ export class FlowLists {
     this.#options = options
   }
 
-  /** Returns the page that a member asks for. @throws CannotAnswer */
+  /**
+   * Returns the requested page.
+   * @throws CannotAnswer
+   */
   async answer(asker: string, question: PullQuestion, bill = NO_BILL): Promise<Uint8Array> {
     const number = question.list === 0 ? await this.#begin(asker, question, bill) : question.list
     const list = this.#lists.get(number)
     if (list === undefined || list.asker !== asker || list.address !== question.address) {
-      throw new CannotAnswer('there is no such list any more')
+      throw new CannotAnswer('the flow list is unknown or has expired')
     }
     list.usedMs = this.#options.now()
     if (question.page === list.page) return list.given
-    if (question.page !== list.page + 1) throw new CannotAnswer('pages are asked for in order')
+    if (question.page !== list.page + 1) throw new CannotAnswer('pages must be requested in order')
     const given = await this.#next(number, list, bill)
     list.page = question.page
     list.given = given
@@ -197,10 +208,10 @@ export class FlowLists {
     const { address, rewritten, page } = question
     const conversations = question.conversations !== 'none'
     const wantsEntries = rewritten || conversations
-    if (page !== 0) throw new CannotAnswer('a list begins with its first page')
+    if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
     const sockets = question.conversations === 'only' ? undefined : await this.#options.listSockets(address, bill)
     if (sockets === undefined && question.conversations !== 'only')
-      throw new CannotAnswer('this node serves nothing yet')
+      throw new CannotAnswer('this node is not serving yet')
     this.#makeRoom(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {
@@ -223,14 +234,17 @@ export class FlowLists {
   #makeRoom(asker: string, address: number): void {
     const nowMs = this.#options.now()
     for (const [number, list] of this.#lists) {
-      // A member that begins anew has given up the list that it had begun.
+      // A new list for the same peer and address replaces the old one.
       const isOver = nowMs - list.usedMs > LIST_MS || (list.asker === asker && list.address === address)
       if (isOver) this.#lists.delete(number)
     }
     while (this.#lists.size >= LISTS_MAX) this.#dropOne(({ length }) => length)
   }
 
-  /** Drops a list of the member that has most, an ended or the least used one: no member can push out the lists of others. */
+  /**
+   * Evicts a list of the peer that uses the most resources, so that no peer can evict the lists of others. Prefers a
+   * finished list, then the least recently used.
+   */
   #dropOne(weigh: (lists: readonly List[]) => number): void {
     const byAsker = Map.groupBy(this.#lists.values(), ({ asker }) => asker)
     const weights = new Map([...byAsker].map(([asker, lists]) => [asker, weigh(lists)]))
@@ -260,7 +274,7 @@ export class FlowLists {
     return { word: 'ends', flows }
   }
 
-  /** Reads entries of the engine: flows that this node sent elsewhere, and UDP, which no socket shows. */
+  /** Reads from the flow table what the sockets do not show: redirected flows and UDP sessions. */
   async #entries(list: List): Promise<HandedFlow[]> {
     const { engine, members, now } = this.#options
     const destination = { index: members().self.index, generation: 0 }
@@ -283,7 +297,7 @@ export class FlowLists {
       const isUdp = page.protocol[i] === 17
       const endsHere = page.destination[i] === self.index
       const id = conversations ? idAt(page, i) : undefined
-      // A client that has shaken hands goes on, however short the conversation was so far.
+      // A QUIC session with a completed handshake counts as confirmed, however young it is.
       const state = isUdp && id !== undefined ? CONFIRMED : page.state[i]!
       if (!rewritten) {
         if (state === CONFIRMED) flows.push({ ...flowOf(page, i), state, ...(id && { id }) })
@@ -309,7 +323,7 @@ function isEnded({ sockets, left, nextEntry }: List): boolean {
   return sockets === undefined && left === undefined && nextEntry < 0
 }
 
-/** Returns the memory that the sockets of these lists take. */
+/** Returns the memory used by the socket data of these lists, in bytes. */
 function bytesOf(lists: readonly List[]): number {
   let bytes = 0
   for (const sockets of new Set(lists.map((list) => list.sockets))) {

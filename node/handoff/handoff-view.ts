@@ -1,4 +1,4 @@
-/** Members as the handoff of flows has to know them, from the picture of the cluster. Pure. */
+/** The view of the cluster state that the flow handoff needs. Pure. */
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { PreviousAnnouncer } from '../addresses/claims.ts'
@@ -7,27 +7,30 @@ import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 
 export interface HandoffView {
   self: { id: string; index: number }
-  /** Returns a member's number in flow entries; undefined: unknown, or without a number. */
+  /**
+   * Returns a node's index and generation as used in flow entries; undefined if the node is unknown or has no index.
+   */
   indexOf: (id: string) => { index: number; generation: number } | undefined
-  /** Returns the id of the member whose number a flow entry holds; undefined: it is gone. */
+  /** Returns the node id for a flow entry's index and generation; undefined if that node is gone. */
   idOf: (index: number, generation: number) => string | undefined
-  /** Returns the other members that pass on packets of a published address: its announcer, or any if it is anycast. */
+  /**
+   * Returns the peers that are entry nodes for a service address: its owner, or all live peers for an anycast address.
+   */
   othersAnnouncing: (published: number) => readonly string[]
-  /** Whether routers spread a published address over several hosts. */
   isAnycast: (address: string) => boolean
-  /** Whether an address stands for this host's own address, which nobody else can have. */
+  /** Whether an address is the alias of this node's IP, which cannot fail over. */
   isOwn: (address: string) => boolean
-  /** Returns the dead member that announced an address last. */
+  /** Returns the previous owner of a VIP, if that node is dead. */
   deadAnnouncerOf: (address: string) => PreviousAnnouncer | undefined
-  /** Whether an address is published or a member's own: no client has it. */
+  /** Whether an address is a service address or a node's own address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
-  /** Returns the published address of IPv6 behind a number, 16 bytes. */
+  /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
-  /** Returns how to ask whether a member's host lives; undefined without a common segment. */
+  /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
   wayTo: (id: string) => NeighbourQuestion | undefined
 }
 
-/** Returns a function that gives the present view: the same object as long as members and links are the same. */
+/** Returns a getter for the current view. The view is cached until the membership or the links change. */
 export function handoffViews(picture: () => ClusterPicture): () => HandoffView {
   let last: { lasting: ClusterPicture['lasting']; view: HandoffView } | undefined
   return () => {
@@ -49,7 +52,7 @@ function handoffView({ known, addresses, self, links }: ClusterPicture): Handoff
   const others = new Map(
     addresses.map(({ address, announcers, isAnycast }) => [
       ipNumber(address),
-      // Routers may have sent clients of an anycast address to any member until now.
+      // Any node may have been the entry node for an anycast flow, even if it has withdrawn its route since.
       (isAnycast === true ? known.map(({ member }) => member) : announcers)
         .filter(({ self: isSelf, status }) => !isSelf && (status === 'alive' || status === 'suspect'))
         .map(({ record }) => record.id),

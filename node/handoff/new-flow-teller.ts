@@ -1,13 +1,16 @@
 /**
- * Tells whoever has pulled an address of the new flows of it that end here, for ten seconds: the old announcer may go on sending
- * us SYNs while the ARP tables of routers follow. Bounded in listeners, flows a second and messages at a time; flows that are
- * left out are found by asking.
+ * For ten seconds after a peer has pulled a VIP's flows, notifies that peer of new local flows on the VIP. The old VIP
+ * owner may keep redirecting SYNs to this node until the routers have updated their ARP caches. Subscribers, flows per
+ * second and outstanding messages are limited; a flow lookup finds any flows that were not reported.
  */
 import { encodePage, fitPage, LAST_PAGE, type HandedFlow } from './flow-messages.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/rules/handed-flows.ts'
 
-/** Time for which a listener is told: pulls take seconds, and packets go to the old announcer until routers know the new one. */
+/**
+ * Duration of a subscription. Pulls take seconds, and packets reach the old VIP owner until the routers learn the new
+ * one.
+ */
 export const TELLING_MS = 10_000
 const LISTENERS_MAX = 256
 const FLOWS_PER_SECOND = 2_000
@@ -18,27 +21,27 @@ interface Listener {
   member: string
   address: number
   untilMs: number
-  /** Number of flows that may still be told in this second, and the end of that second. */
+  /** Remaining quota of flows for the current second, which ends at `secondEndsMs`. */
   allowance: number
   secondEndsMs: number
   inFlight: number
 }
 
 export interface NewFlowTellerOptions {
-  /** Sends a page; rejects like `ask`. */
+  /** Sends a page to a peer. Rejects like `ask`. */
   tell: (member: string, page: Uint8Array) => Promise<unknown>
-  /** Resolves once the engine notes new flows of these addresses. */
+  /** Resolves once the datapath reports new flows on these addresses. */
   watch: (addresses: readonly number[]) => Promise<void>
   now: () => number
 }
 
 export class NewFlowTeller {
-  /** Numbers of flows that were told, and that were left out. */
+  /** Numbers of flows reported and dropped. */
   told = 0
   missed = 0
   readonly #options: NewFlowTellerOptions
   readonly #listeners = new Map<string, Listener>()
-  /** Addresses whose new flows the engine notes; undefined while that is not certain. */
+  /** Addresses for which the datapath reports new flows; undefined during an update or after a failed one. */
   #watched: string | undefined = ''
   #watching: Promise<void> = Promise.resolve()
 
@@ -46,7 +49,7 @@ export class NewFlowTeller {
     this.#options = options
   }
 
-  /** Lets a member hear of new flows of an address. Resolves once it will hear of every flow that begins. */
+  /** Subscribes a peer to the new flows on an address. Resolves once the subscription is active in the datapath. */
   async listen(member: string, address: number): Promise<void> {
     const nowMs = this.#options.now()
     const key = `${address} ${member}`
@@ -59,14 +62,14 @@ export class NewFlowTeller {
     await this.#watchWanted()
   }
 
-  /** Removes listeners whose time is over. Call it every second or so. */
+  /** Removes expired subscriptions. Call it about once a second. */
   async expire(): Promise<void> {
     const nowMs = this.#options.now()
     for (const [key, { untilMs }] of this.#listeners) if (untilMs <= nowMs) this.#listeners.delete(key)
     await this.#watchWanted()
   }
 
-  /** Tells listeners of flows that have begun here. */
+  /** Notifies the subscribers of new local flows. */
   tell(flows: FlowTuples): void {
     const nowMs = this.#options.now()
     for (const listener of this.#listeners.values()) {
@@ -112,8 +115,8 @@ export class NewFlowTeller {
   }
 
   /**
-   * Lets the engine watch the addresses of all listeners, one change after the other: a later listener waits for what the engine
-   * has been told for another, and tries what failed.
+   * Updates the datapath's set of watched addresses. Updates are serialized: each waits for the previous one, and
+   * retries it if it failed.
    */
   #watchWanted(): Promise<void> {
     const followed = this.#watching.then(() => this.#watchAll())

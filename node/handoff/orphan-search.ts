@@ -1,17 +1,17 @@
 /**
- * Looks for the host of connections that nobody here knows. The engine names them (rules/orphans.ts, which holds their
- * packets meanwhile); all living members are asked, many at a time, and whoever has the socket says so. Flows that were
- * found go into the flow table (rules/handed-flows.ts), and then the packets that were held leave. If a single member is of a
- * version that knows no such questions, it has the flows that nobody else has. Questions of others are answered from the
- * engine's table, which follows the kernel's sockets.
+ * Flow lookup: finds the backend node of a connection that has no flow entry. The datapath holds the packets and
+ * reports the flows (rules/orphans.ts). This module asks all live peers in batches, and the peer with the socket claims
+ * the flow. Results go into the flow table (rules/handed-flows.ts), which releases the held packets. If exactly one
+ * peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered from
+ * the flow table, which mirrors the kernel's sockets.
  *
- *   question  | 1 version | 1 flags | 2 0 | 12 each flow: client, published address, ports |
- *   answer    | 4 version | 1 each flow | with the flag 1: 4 each flow |
+ *   request   | 1 version | 1 flags | 2 zero | 12 per flow: client, service address, ports |
+ *   response  | 4 version | 1 per flow: status | if flag 1 is set, 4 per flow: sequence number |
  *
- * An answer is 1 for a flow that is established there, 2 for one that is closing, over or unproven: a client may use its
- * port again elsewhere, so 2 counts only if nobody says 1. A flow of an anycast address that is being opened there is 3, and
- * comes before 2. The flag asks for what each flow's client sends next as well, 0 where that is not known: by it flow-disputes.ts
- * finds out whether 1 is true. Earlier versions do not say it; then the others are waited for, but not for long.
+ * Status 1 means established. Status 2 means closing, closed or unconfirmed, and counts only if no peer reports 1,
+ * because a client may have reused its port on another node. Status 3 is a half-open flow on an anycast address, and
+ * ranks above 2. Flag 1 requests each client's next TCP sequence number (0 if unknown), which flow-disputes.ts uses to
+ * verify status 1. Older versions omit the sequence numbers; the decision then waits briefly for the other peers.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
@@ -40,75 +40,83 @@ import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4
-/** Largest number of flows in one question. */
+/** Maximum number of flows per lookup request. */
 export const QUESTION_FLOWS_MAX = 1_024
 /**
- * Largest number of questions begun within SLOT_MS; flows that come meanwhile wait, and are asked about together, at once when
- * they fill a question: a question costs a millisecond at either end, however few flows it names.
+ * Maximum number of lookups started per `SLOT_MS`. Further flows are queued and batched, but a full batch is sent
+ * immediately. A lookup costs a millisecond on each side, even for a single flow.
  */
 const SLOTS = 3
 const SLOT_MS = 250
 const WAITING_SECONDS = 2
 const ANSWER_MS = 1_500
 const FLAG_SEQUENCES = 1
-/** Number of times that a member which refuses is asked, and the time between them: together less than the engine waits, 3 s. */
+/**
+ * Number of attempts, `RETRY_MS` apart, if a peer rejects the lookup. The total stays below the datapath's 3 s hold
+ * time.
+ */
 const ATTEMPTS = 8
 const RETRY_MS = 300
-/** Longest time for which a member that never answers keeps flows waiting. */
+/** Maximum time that flows are held for a peer that never responds. */
 const LATE_MS_MAX = 30_000
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 
 export interface OrphanCounters {
-  /** Numbers of flows that members were asked about; that one had; that none had; about which not all could answer. */
+  /**
+   * Flow counts: looked up, claimed by a peer, denied by all peers, and unresolved because a peer could not respond.
+   */
   asked: number
   found: number
   denied: number
   unanswered: number
-  /** Number of the flows found that were found by elimination. */
+  /** Number of found flows that were assigned by elimination. */
   inferred: number
-  /** Number of flows that were not asked about, since too many waited for a question. */
+  /** Number of flows not looked up because the queue was full. */
   dropped: number
-  /** Number of flows that others asked about. */
+  /** Number of flows that peers looked up on this node. */
   heard: number
 }
 
 export interface OrphanSearchOptions {
   asking: Asking
   handoff: FlowTransfer
-  /** Ids of the living members but this one. */
+  /** Returns the ids of the live peers. */
   living: () => string[]
-  /** Whether the flows of an address that end here are known. */
+  /** Whether this node has loaded its local flows for an address. */
   isKnown: (published: number) => boolean
-  /** Whether somebody who cannot be asked may have flows: then nobody's word settles that none has. */
+  /**
+   * Whether a node that cannot be asked may have flows. If so, negative responses from all live peers are not
+   * conclusive.
+   */
   isAnyAbsent: () => boolean
   indexOf: (id: string) => { index: number; generation: number } | undefined
-  /** Whether a member passes on packets of this address: nobody else is told how far clients are. */
+  /** Whether a peer is an entry node for this address. Sequence numbers are disclosed only to entry nodes. */
   isAnnouncing: (id: string, published: number) => boolean
-  /** Called when two members say that they have the same flow. */
+  /** Called when two peers claim the same flow. */
   tellDispute: (dispute: Dispute) => void
   now: () => number
   random: () => number
-  /** Called with what went wrong with the engine. */
+  /** Called on datapath errors. */
   complain: (error: unknown) => void
 }
 
 export interface AskedFlows {
   flows: FlowTuples
-  /** Whether the next sequences of their clients are wanted as well. */
+  /** Whether the response should include each client's next TCP sequence number. */
   areSequencesWanted: boolean
 }
 
-/** Answer about each flow that was asked about. */
+/** A lookup response, with one status per requested flow. */
 interface FlowsAnswer {
   words: Uint8Array
-  /** Next sequence of each flow's client; 0: not known, or not told. */
+  /** Next TCP sequence number of each flow's client; 0 if unknown or not disclosed. */
   sequences: FlowSequences
 }
 
 interface Asked {
   flows: FlowTuples
-  /** Time of the engine's question, by its clock: flows that have begun there since know better. */
+  /** Datapath time of the flow miss. Flow entries created after this time take precedence over the lookup result. */
   sinceMs: number
 }
 
@@ -122,18 +130,18 @@ export class OrphanSearch {
     dropped: 0,
     heard: 0,
   }
-  /** Time at which flows were last left without a decision. */
+  /** Time of the last lookup that left flows unresolved. */
   openMs = -Infinity
-  /** Time since which living members have been silent about flows that nobody else has. */
+  /** Time since which live peers have failed to respond to lookups that left flows unresolved. */
   #lateSinceMs = Infinity
-  /** Time at which a member was last silent. */
+  /** Time at which a peer last failed to respond. */
   #lateMs = -Infinity
   readonly #options: OrphanSearchOptions
-  /** Number of flows that each member may still ask about in this second. */
+  /** Remaining per-second lookup quota of each peer, in flows. */
   readonly #allowances = new Map<string, { left: number; untilMs: number }>()
   readonly #waiting: Asked[] = []
   #waitingFlows = 0
-  /** Slots in use: each is a function that frees the slot if a full question waits. */
+  /** Lookup slots in use. Each is a function that frees its slot early if a full batch is queued. */
   readonly #slots = new Set<() => void>()
   readonly #disputes: FlowDisputes
 
@@ -143,14 +151,15 @@ export class OrphanSearch {
     this.#disputes = new FlowDisputes({ tell: tellDispute, now, random })
   }
 
-  /** Numbers of flows that two or more members said to have, and of those among them that none could prove to have. */
+  /** Number of flows claimed by several peers, and number of those for which no claim could be proven. */
   get disputes(): Readonly<Pick<FlowDisputes, 'disputed' | 'unproven'>> {
     return this.#disputes
   }
 
   /**
-   * Whether a living member may yet say that flows are its own: in a large cluster most links are made for the question, which
-   * takes longer than one answer may. It is asked again as long as packets come, but not for ever.
+   * Whether a slow live peer may still claim flows. In a large cluster, a lookup must first connect to most peers,
+   * which can exceed the response timeout. The lookup is repeated while packets keep arriving, for at most
+   * `LATE_MS_MAX`.
    */
   get isAnyLate(): boolean {
     const forMs = this.#options.now() - this.#lateSinceMs
@@ -158,8 +167,8 @@ export class OrphanSearch {
   }
 
   /**
-   * Asks all members, at once or soon, and tells the engine what they said. Never rejects.
-   * @param sinceMs when the engine wanted to know
+   * Queues a lookup on all peers and passes the results to the datapath. Never rejects.
+   * @param sinceMs time at which the datapath reported the flows
    */
   async search(all: FlowTuples, sinceMs: number): Promise<void> {
     for (let from = 0; from < all.length; from += QUESTION_FLOWS_MAX * TUPLE_WORDS) {
@@ -176,8 +185,8 @@ export class OrphanSearch {
   }
 
   /**
-   * Begins questions while slots are free. One silent member must not keep others waiting: a slot is free again long before an
-   * answer is late.
+   * Starts lookups while slots are free. A slot is freed long before the response timeout, so one unresponsive peer
+   * cannot block other lookups.
    */
   async #work(): Promise<void> {
     const begun: Promise<void>[] = []
@@ -206,7 +215,7 @@ export class OrphanSearch {
     }
   }
 
-  /** Makes a question of as many of the flows that wait as it holds. */
+  /** Dequeues as many flows as fit in one request. */
   #nextQuestion(): Asked {
     const parts: FlowTuples[] = []
     let count = 0
@@ -227,13 +236,17 @@ export class OrphanSearch {
     return { flows, sinceMs: oldestMs }
   }
 
-  /** Answers a member's question. @throws CannotAnswer */
+  /**
+   * Answers a peer's flow lookup.
+   * @throws CannotAnswer
+   */
   async answer(from: string, { flows, areSequencesWanted }: AskedFlows): Promise<Uint8Array> {
     const { handoff, indexOf, isAnnouncing, isKnown } = this.#options
     for (let i = 0; i < tupleCount(flows); i++) {
-      if (!isKnown(publishedOf(flows, i))) throw new CannotAnswer('this node does not know that address yet')
+      if (!isKnown(publishedOf(flows, i)))
+        throw new CannotAnswer('this node has not loaded the flows for that address yet')
     }
-    if (!this.#allows(from, tupleCount(flows))) throw new CannotAnswer('too many questions')
+    if (!this.#allows(from, tupleCount(flows))) throw new CannotAnswer('lookup rate limit exceeded')
     this.counters.heard += tupleCount(flows)
     const [words, sequences] = await Promise.all([
       handoff.endHere(flows, indexOf(from)),
@@ -250,7 +263,7 @@ export class OrphanSearch {
     const question = encodeFlows(flows, FLAG_SEQUENCES)
     const asked = living()
     const wasAnyAbsent = isAnyAbsent()
-    // A member that died, or came back, while the others answered has not said no.
+    // A peer that died or returned during the lookup has not denied the flows.
     const isEverybodyAsked = (): boolean =>
       !wasAnyAbsent && !isAnyAbsent() && living().every((id) => asked.includes(id))
     const seen = handoff.nextSequences(flows, 'elsewhere')
@@ -260,7 +273,7 @@ export class OrphanSearch {
       await Promise.all(given.map(([id, theirs]) => this.#take(id, tuplesAt(flows, theirs), sinceMs, ESTABLISHED)))
     }
     const others = new OtherAnswers()
-    /** Members that may be meant, by place; one that is opening the flow comes before others. */
+    /** Tentative backend node by flow index. A peer with a half-open flow takes precedence. */
     const perhaps = new Map<number, string>()
     const opens = new Set<number>()
     let silent = 0
@@ -307,13 +320,13 @@ export class OrphanSearch {
       this.#lateSinceMs = Infinity
       this.#lateMs = -Infinity
     } else if (nobodys.length > 0) {
-      // After a pause the patience begins anew.
+      // Restart the `LATE_MS_MAX` period after a long interval without timeouts.
       if (now() - this.#lateMs >= LATE_MS_MAX) this.#lateSinceMs = now()
       this.#lateMs = now()
     }
     silent += unversed.length
     if (silent > 0 || !isEverybodyAsked()) {
-      // The engine's own bound decides, if the snapshot sets one.
+      // Leave the flows unresolved. The datapath's hold timeout applies, if the snapshot sets one.
       if (nobodys.length > 0) this.openMs = now()
       this.counters.unanswered += nobodys.length
       return
@@ -322,7 +335,11 @@ export class OrphanSearch {
     if (nobodys.length > 0) handoff.deny(tuplesAt(flows, nobodys))
   }
 
-  /** Asks one member. @returns its word on each flow; `unversed`: its version knows no such questions */
+  /**
+   * Sends a lookup to one peer.
+   * @returns the status of each flow; `silent` without a valid response; `unversed` if the peer does not support
+   * lookups
+   */
   async #askOne(id: string, question: Uint8Array, count: number): Promise<FlowsAnswer | 'silent' | 'unversed'> {
     for (let attempt = 1; ; attempt++) {
       try {
@@ -331,7 +348,7 @@ export class OrphanSearch {
       } catch (error) {
         const { code } = error as { code?: unknown }
         if (code === 'E_ASK_NO_HANDLER') return 'unversed'
-        // A member that has just started cannot tell yet.
+        // A peer that has just started rejects lookups until it has loaded its flows, so retry.
         if (code !== 'E_ASK_FAILED' || attempt === ATTEMPTS) return 'silent'
         await sleep(RETRY_MS)
       }
@@ -339,8 +356,8 @@ export class OrphanSearch {
   }
 
   /**
-   * Gives flows of a member to the engine.
-   * @param state unproven where the member is a guess: then a flow is forgotten soon, unless packets confirm it
+   * Adds flow entries that point to a peer.
+   * @param state half-open if the peer is only a guess, so that the entry expires soon unless packets confirm it
    */
   async #take(id: string, flows: FlowTuples, sinceMs: number, state: number): Promise<void> {
     const index = this.#options.indexOf(id)
@@ -359,7 +376,7 @@ export class OrphanSearch {
     await this.#options.handoff.take(handed)
   }
 
-  /** Number of flows that each host may ask about in a second. */
+  /** Per-node lookup limit, in flows per second. */
   #perSecond(): number {
     return asksPerSecond(this.#options.living().length + 1)
   }
@@ -392,7 +409,10 @@ function encodeAnswer(words: Uint8Array, sequences: FlowSequences | undefined): 
   return bytes
 }
 
-/** Reads an answer. @param count number of flows that were asked about */
+/**
+ * Decodes a lookup response.
+ * @param count number of flows in the request
+ */
 export function decodeFlowsAnswer(bytes: Uint8Array, count: number): FlowsAnswer | undefined {
   const sequencesAt = HEADER_BYTES + count
   const areSequencesTold = bytes.length === sequencesAt + count * 4
@@ -413,7 +433,7 @@ export function decodeFlows(bytes: Uint8Array): AskedFlows | undefined {
   return { flows, areSequencesWanted: (bytes[1]! & FLAG_SEQUENCES) !== 0 }
 }
 
-/** Topic of the question which flows a member has. */
+/** Request type for flow lookups. */
 export const TOPIC_WHO: Topic<AskedFlows> = {
   name: 'who',
   questionBytes: HEADER_BYTES + QUESTION_FLOWS_MAX * TUPLE_WORDS * 4,

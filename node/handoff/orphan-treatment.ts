@@ -1,12 +1,12 @@
 /**
- * Decides what the engine does with orphans, packets from the middle of connections that nobody here knows, by published
- * address. The snapshot carries the decision, and rules/orphans.ts acts on it.
+ * Decides for each service address how the datapath handles flow misses (mid-stream packets without a flow entry). The
+ * decision is part of the snapshot, and rules/orphans.ts applies it.
  *
- *   flows of the address are being pulled ───────────▶ hold
- *   the host before this one lives, without a daemon ▶ previous: its kernel may have the socket
- *   somebody who may have it cannot tell yet ────────▶ wait: ask, and hold until there is an answer
- *   all can tell ────────────────────────────────────▶ ask, for 3 s at most (orphan-search.ts)
- *   there is nobody else ────────────────────────────▶ local
+ *   flow sync is in progress ─────────────────────────────▶ hold
+ *   previous owner's daemon is dead, but its host is up ──▶ previous: its kernel may have the socket
+ *   a peer that may have the flow cannot respond yet ─────▶ wait: look the flow up, and hold until it is resolved
+ *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 3 s (orphan-search.ts)
+ *   there are no peers ───────────────────────────────────▶ local
  */
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
@@ -18,46 +18,48 @@ export interface TreatmentFacts {
   view: Pick<HandoffView, 'isAnycast' | 'isOwn' | 'indexOf'>
   pulls: PullTracker
   previous: PreviousAnnouncers
-  /** Whether another member lives; and whether all others have left. */
+  /** Whether any peer is alive. `isAlone` is true if there are no peers or all have left. */
   isAnyLiving: boolean
   isAlone: boolean
-  /** Whether a member may have the socket that is dead without proof, or has not answered yet. */
+  /** Whether the socket may be on a peer that has not responded yet, or that is dead but not confirmed down. */
   isAnybodyOut: boolean
 }
 
 export function orphanTreatment(address: string, facts: TreatmentFacts): SnapshotAddress['orphans'] {
   const { nowMs, view, pulls, isAnyLiving, isAlone, isAnybodyOut } = facts
   if (view.isAnycast(address)) {
-    // Many orphans may come at once, and then no answer in time says nothing: only one that all have denied is refused.
+    // Anycast flow misses come in bursts, so a lookup timeout proves nothing. Reset only flows that all peers have
+    // denied.
     if (pulls.isStarting(nowMs)) return { do: 'hold', elsewhere: true }
     return isAlone ? { do: 'local' } : { do: 'wait' }
   }
   if (view.isOwn(address)) {
-    // Members tell a host that starts which of its clients they serve.
+    // After startup, wait until the peers have reported which of this node's clients they serve.
     if (pulls.isStarting(nowMs)) return { do: 'hold' }
     if (isAlone) return { do: 'local' }
     return isAnybodyOut ? { do: 'wait' } : { do: 'ask' }
   }
-  // An orphan of an address that somebody else announces is not ours to refuse: its sender may find the way, or be a router that
-  // spreads the address over several hosts without our knowing.
+  // Do not reset flows on an address that a peer owns. The sender may switch to the right node, or may be a router that
+  // spreads the address over several nodes by ECMP.
   if (!pulls.has(address)) return isAnyLiving ? { do: 'wait' } : { do: 'hold', elsewhere: true }
   if (pulls.isHolding(address, nowMs)) return { do: 'hold' }
   const previous = pulls.previousOf(address)
   const state = previous === undefined ? undefined : facts.previous.stateOf(previous.id)
-  // It takes a few milliseconds to find out whether the previous host lives.
+  // Probing the previous owner's host takes a few milliseconds.
   if (state === 'unknown' && pulls.isFresh(address, nowMs)) return { do: 'hold' }
   if (state === 'answers') {
     const index = view.indexOf(previous!.id)
     if (index !== undefined) return { do: 'previous', member: index.index }
   }
-  // A "no" of all is not the last word while a dead member may have the socket, nor until one that came back has told its flows.
+  // A denial by all live peers is not final while a dead peer may have the socket, or a returned peer has not synced
+  // its flows.
   if (isAnybodyOut || pulls.isAnyUnheard(nowMs) || pulls.isAwaited(address)) return { do: 'wait' }
   return isAlone ? { do: 'local' } : { do: 'ask' }
 }
 
 const EVERY_MS = 500
 const ANSWER_MS = 400
-/** Number of silences in a row after which a host counts as silent: one answer may get lost. */
+/** Consecutive probe timeouts after which a host counts as unresponsive. A single reply may get lost. */
 const SILENT_MAX = 2
 
 export interface Neighbourly {
@@ -74,9 +76,9 @@ interface Watched {
 }
 
 /**
- * Finds out whether the hosts of previous announcers live: with only its daemon dead, a host's kernel goes on serving its
- * sockets, and orphans may be its own. Hosts are asked by ARP, every half second, as long as the member is dead and its address
- * announced here.
+ * Probes whether the hosts of previous VIP owners are up. If only the daemon has died, the kernel still serves its
+ * sockets, and flow misses may belong to them. A host is probed by ARP every half second while its node is dead and
+ * this node owns its VIP.
  */
 export class PreviousAnnouncers {
   readonly #neighbours: Neighbourly
@@ -87,9 +89,9 @@ export class PreviousAnnouncers {
   }
 
   /**
-   * Asks the hosts whose turn it is. Call it at every round.
-   * @param wanted members of interest, and how to ask them
-   * @param changed called when a host's state has changed
+   * Sends the probes that are due. Call it every round.
+   * @param wanted the ARP request for each node to probe, by node id
+   * @param changed called when a host's state changes
    */
   watch(wanted: ReadonlyMap<string, NeighbourQuestion>, changed: () => void, nowMs: number): void {
     for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
@@ -103,7 +105,7 @@ export class PreviousAnnouncers {
     }
   }
 
-  /** Whether the member's host answered lately; undefined for one that nobody wants to know of. */
+  /** Returns the probe state of a peer's host; undefined if the host is not being probed. */
   stateOf(id: string): HostState | undefined {
     return this.#byMember.get(id)?.state
   }
@@ -116,7 +118,7 @@ export class PreviousAnnouncers {
       if (isThere) watched.state = 'answers'
       else if (watched.silences >= SILENT_MAX) watched.state = 'silent'
     } catch {
-      // A question that was not asked, or not heard, says nothing.
+      // A send or receive error says nothing about the host.
     } finally {
       watched.isOpen = false
       if (watched.state !== before) changed()

@@ -1,10 +1,10 @@
 /**
- * Waits for what the others say, before one member's word about connections is taken: another one may say the same, and packets
- * that are held meanwhile would leave for the wrong host, whose kernel resets what it does not know. Where all answer, that takes
- * milliseconds.
+ * Waits for the responses of all peers before one peer's claim to a connection is accepted. Another peer may claim the
+ * same connection, and held packets forwarded to the wrong node would be answered with a TCP RST. If all peers respond,
+ * the wait takes milliseconds.
  */
 
-/** Longest time for which answers are waited for: half the time after which a client repeats its packet at the soonest. */
+/** Response timeout: half the minimum TCP retransmission timeout of a client. */
 const PATIENCE_MS = 100
 
 export class OtherAnswers {
@@ -13,7 +13,10 @@ export class OtherAnswers {
   #patience: Promise<void> | undefined
   #areOver = false
 
-  /** Counts one more member that is asked. @returns a function to be called when it has answered, or will not */
+  /**
+   * Registers an outstanding request.
+   * @returns a function to call when the peer has responded or the request has failed
+   */
   expect(): () => void {
     this.#left++
     let isHeard = false
@@ -24,12 +27,12 @@ export class OtherAnswers {
     }
   }
 
-  /** Whether nobody waits any more. */
+  /** Whether the wait has ended. */
   get areOver(): boolean {
     return this.#areOver
   }
 
-  /** Resolves when all have been heard, or their time is over, which begins with the first call. */
+  /** Resolves when all peers have responded or the timeout expires. The timeout starts with the first call. */
   wait(): Promise<void> {
     this.#patience ??= new Promise((resolve) => {
       const end = (): void => {

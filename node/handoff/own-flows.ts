@@ -1,7 +1,7 @@
 /**
- * Takes flows that end here from the kernel's sockets. Until the engine knows them this node can tell nobody that it has none;
- * nor about an address that it did not know of before, until the connections are listed that the kernel has accepted there by
- * itself.
+ * Loads the local flows from the kernel's sockets into the datapath. Until that is done, this node cannot deny having a
+ * flow. The same applies to a newly added address, until the connections that the kernel accepted on it before steering
+ * began are loaded.
  */
 import type { Engine } from '../../datapath/engine.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
@@ -22,7 +22,7 @@ export interface OwnFlowsOptions {
   engine: Pick<Engine, 'reconcileLocal' | 'transfer'>
   sockets: SocketSource
   lists: SocketLists
-  /** Scope of the sockets that are served here; undefined before and after. */
+  /** Socket filter for the local services; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
   view: () => HandoffView
   now: () => number
@@ -30,10 +30,10 @@ export interface OwnFlowsOptions {
 }
 
 export class OwnFlows {
-  /** Whether the engine has the flows that there were at the start. */
+  /** Whether the flows that existed at startup have been loaded into the datapath. */
   areKnown = false
   readonly #options: OwnFlowsOptions
-  /** Published addresses about whose flows this node can tell. */
+  /** Service addresses for which this node can answer flow lookups. */
   #told: ReadonlySet<number> = new Set()
   #isTelling = false
 
@@ -46,25 +46,26 @@ export class OwnFlows {
   }
 
   /**
-   * Takes the flows of all sockets: before the steering is put on, and once more when it is.
-   * @returns how many the engine took
+   * Loads the flows of all sockets. Called before steering starts and again afterwards.
+   * @returns the number of flows that the datapath imported
    * @throws DatapathError E_SOCKET_TABLE
    */
   async recover(scope: SocketScope, isSteered: boolean): Promise<number> {
     const listed = await this.#options.sockets.list(scope)
     const taken = await this.take(listed)
-    // This makes the count right at once; and services are known by their sockets, also if all of these end in the next moment.
+    // Reconcile now, so that the flow count is correct at once and the services are known to have sockets even if these
+    // close immediately.
     this.#options.engine.reconcileLocal(listed)
     this.areKnown = true
     if (isSteered) this.#told = new Set(scope.addresses)
     return taken
   }
 
-  /** Lists the sockets of addresses that have been steered since a moment ago, if there are any. */
+  /** Loads the sockets of newly steered addresses, if there are any. */
   async learnToTell(): Promise<void> {
     const scope = this.#options.scope()
     if (!this.areKnown || scope === undefined || this.#isTelling) return
-    // An address that was withdrawn is listed anew when it is published again.
+    // Forget removed addresses, so that their sockets are loaded again if they are re-added.
     if ([...this.#told].some((address) => !scope.addresses.includes(address))) {
       this.#told = new Set(scope.addresses.filter((address) => this.#told.has(address)))
     }
@@ -84,8 +85,8 @@ export class OwnFlows {
   }
 
   /**
-   * Gives the flows of listed sockets to the engine.
-   * @param address published address of the sockets that are taken; undefined: all
+   * Imports the flows of the listed sockets into the datapath.
+   * @param address restricts the import to one service address
    */
   async take(listed: LocalSockets, sinceMs = this.#options.now(), address?: number): Promise<number> {
     const flows = flowsOfSockets(listed, this.#options.view().self.index, sinceMs, address)
@@ -94,25 +95,25 @@ export class OwnFlows {
   }
 }
 
-// -- sockets as flows -------------------------------------------------------------------------------------------------
+// -- converting sockets to flows -------------------------------------------------------------------------------------
 
 const FIN = FLOW_STATES.indexOf('fin')
-/** Places in FLOW_STATES, by a socket's state. */
+/** Maps a TCP socket state to an index into `FLOW_STATES`. */
 const STATE_OF_SOCKET: Record<number, number> = Object.fromEntries(
   Object.entries(SOCKET_STATE_NAMES).map(([state, name]) => [state, FLOW_STATES.indexOf(name)]),
 )
-// A server that has closed may be all that is left of an earlier connection; to others it is no more than ending.
+// A socket that the server has closed may be left over from an earlier connection, so report it to peers as closing.
 for (const state of [TCP_FIN_WAIT1, TCP_FIN_WAIT2]) STATE_OF_SOCKET[state] = FIN
 
-/** Returns the place in FLOW_STATES for a socket's state. */
+/** Returns the index into `FLOW_STATES` for a TCP socket state. */
 export function stateOfSocket(state: number): number | undefined {
   return STATE_OF_SOCKET[state]
 }
 
 /**
- * Returns the flows that a host's own sockets show, as an engine takes them.
- * @param self index of this host
- * @param address published address of the sockets that are taken; undefined: all
+ * Converts local sockets to flows in the datapath's import format.
+ * @param self index of this node
+ * @param address restricts the result to one service address
  */
 export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: number, address?: number): HandedFlows {
   const places: number[] = []
@@ -132,22 +133,26 @@ export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: numb
   return flows
 }
 
-// -- lists of sockets -------------------------------------------------------------------------------------------------
+// -- socket scans ----------------------------------------------------------------------------------------------------
 
-/** Largest age at which a list still serves, ms. */
+/** Maximum age of a socket list that is reused, ms. */
 const FRESH_MS = 50
-/** Rough cost of a list, ms, since the kernel goes through all places of its table; and of each socket in it. */
+/**
+ * Estimated fixed CPU cost of a scan, ms, since the kernel walks its whole hash table. `SOCKET_MS` is the cost per
+ * socket.
+ */
 const LIST_MS = 8
 const SOCKET_MS = 4e-4
-/** Largest number of addresses that are kept of those that were asked about and are not known here; the latest. */
+/** Maximum number of requested but unknown addresses to include in scans. The most recent are kept. */
 const UNKNOWN_MAX = 16
 
 /**
- * Makes one list of the kernel's sockets for all who ask at about the same time: several members pull several addresses after the
- * same death. A list counts only for those who asked before its making began, but for a moment: connections that appear later are
- * told as they appear (new-flow-teller.ts).
+ * Shares one socket scan between concurrent requests, because after a node failure several peers pull several addresses
+ * at once. A scan is reused only for requests that arrive before or just after it starts. Connections that appear later
+ * are reported by new-flow-teller.ts.
  *
- * A host that has just started may be asked about an address before it has heard that it is one: its kernel knows all the same.
+ * A node that has just started may be asked about a VIP that it has not learned yet. Its kernel may have sockets on
+ * that VIP, so the scan includes it.
  */
 export class SocketLists {
   readonly #source: SocketSource
@@ -164,10 +169,10 @@ export class SocketLists {
   }
 
   /**
-   * Lists the sockets of an address, among others.
-   * @param address the published address that is of interest
-   * @param bill of whoever has a list made; others share the list
-   * @returns undefined while there is nothing to list
+   * Lists the sockets on an address. The result may include other addresses.
+   * @param address the service address of interest
+   * @param bill CPU account that is charged if this call starts a scan; callers that share a scan are not charged
+   * @returns undefined while the node is not serving
    * @throws DatapathError E_SOCKET_TABLE
    */
   async list(address: number, bill = NO_BILL): Promise<LocalSockets | undefined> {
@@ -178,7 +183,7 @@ export class SocketLists {
       const isFresh = latest !== undefined && this.#now() - latest.begunMs <= FRESH_MS
       if (isFresh && latest.scope.addresses.includes(address)) return await latest.list
       if (this.#isBusy) {
-        // The source makes one list at a time.
+        // The socket source runs only one scan at a time.
         await latest?.list.catch(() => undefined)
         continue
       }

@@ -1,35 +1,38 @@
 /**
- * Keeps track of which member is to be asked for the flows of which address, which have answered, and how long orphans wait
- * for that. Pure book-keeping: time and views come in, pulls to be started come out.
+ * Tracks the flow sync of each address: which peers to pull from, which have responded, and how long flow misses are
+ * held. Pure: it takes the membership and the time, and returns the pulls to start.
  *
- *   begin(P) ──▶ a pull from every living member ──▶ answered        all answered, or 3 s: P is pulled
- *                        ▲                      └──▶ given up
- *                        └── a member becomes alive, once more
+ *   begin(VIP) ──▶ pull from every live peer ──▶ answered        all answered, or after 3 s: the VIP is synced
+ *                         ▲                  └──▶ given up
+ *                         └── a peer becomes alive again
  *
- * A pull is of an address and of a *life* of a member: the time from when it became alive until it is gone. A member that
- * comes back may have flows by then that others do not know of (a healed partition, a restarted daemon). It is asked a
- * moment later: if it was this host that was away, the news that others have the address now comes along with the members,
- * and whoever gets it back then asks everybody anew.
+ * A pull belongs to an address and to one *life* of a peer: a period in which the peer is continuously alive. A peer
+ * that returns after a partition or a daemon restart may have flows that no other node knows, so it is pulled again
+ * after a short delay. The delay matters if this node was the one cut off: it then learns that a peer has taken over
+ * the VIP, and the failback starts a full sync anyway.
  */
 import type { Member } from '../../gossip/types.ts'
 import type { PreviousAnnouncer } from '../addresses/claims.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 
-/** Longest time for which orphans of an address wait for its pulls, ms. */
+/** Maximum time that flow misses are held during the flow sync of their address, ms. */
 export const HOLD_MS = 3_000
-/** Time that a round of gossip takes, and a claim that is outranked to end, ms. */
+/** Time for a gossip round to complete and for an outranked claim to be dropped, ms. */
 const NEWS_MS = 500
-/** Time after a start in which an unheard member's flows may be there all the same, as those of one that died meanwhile, ms. */
+/**
+ * Time after startup in which a previously known peer that has not been seen may still have flows, like a dead peer,
+ * ms.
+ */
 const UNHEARD_MS = 30_000
 
 export interface Pull {
   address: string
   epoch: number
-  /** Time at which the address was begun, ms. */
+  /** Start time of the address's flow sync, ms. */
   sinceMs: number
   member: string
   life: number
-  /** Whether flows that the member rewrote are asked for, too. */
+  /** Whether to also request the flows that the peer redirected. */
   rewritten: boolean
 }
 
@@ -37,7 +40,7 @@ interface Begun {
   epoch: number
   sinceMs: number
   previous: PreviousAnnouncer | undefined
-  /** Pulls that count, by member: how each ended, and when. */
+  /** Latest pull by peer, with its outcome and end time. */
   asked: Map<string, { pull: Pull; outcome: 'open' | 'answered' | 'given up'; endedMs: number }>
   isPulled: boolean
 }
@@ -45,7 +48,7 @@ interface Begun {
 interface Life {
   number: number
   isLiving: boolean
-  /** Time at which the member became alive once more, ms; −Infinity: this is the first time. */
+  /** Time at which the peer became alive again, ms; -Infinity during its first life. */
   backMs: number
 }
 
@@ -54,11 +57,11 @@ export class PullTracker {
   readonly #startedMs: number
   readonly #begun = new Map<string, Begun>()
   readonly #lives = new Map<string, Life>()
-  /** Members from before this start of which nothing has been heard. */
+  /** Previously known peers that have not been seen since startup. */
   readonly #awaited: Set<string>
   #isStarting: boolean
 
-  /** @param known ids of the members that were there before this start */
+  /** @param known ids of the peers known before this daemon started */
   constructor(self: string, known: Iterable<string>, startedMs: number) {
     this.#self = self
     this.#startedMs = startedMs
@@ -67,7 +70,10 @@ export class PullTracker {
     this.#isStarting = this.#awaited.size > 0
   }
 
-  /** Begins with an address. @returns whether it was not begun before */
+  /**
+   * Starts the flow sync for an address.
+   * @returns false if the sync had already been started
+   */
   begin(address: string, epoch: number, previous: PreviousAnnouncer | undefined, nowMs: number): boolean {
     const begun = this.#begun.get(address)
     if (begun === undefined) {
@@ -75,7 +81,7 @@ export class PullTracker {
       return true
     }
     begun.epoch = Math.max(begun.epoch, epoch)
-    // Another member may have announced the address since: then that one is the previous announcer.
+    // Another node may have owned the VIP since the sync started. That node is now the previous owner.
     if (previous !== undefined && previous.id !== begun.previous?.id) {
       begun.previous = previous
       begun.asked.delete(previous.id)
@@ -99,19 +105,22 @@ export class PullTracker {
     return this.#begun.get(address)?.previous
   }
 
-  /** Takes in a view: which members live, and in which of their lives. */
+  /** Updates the liveness and the life number of each peer. */
   see(members: readonly Member[], nowMs: number): void {
     this.#noteLives(members, nowMs)
   }
 
-  /** Takes in a view. @returns the pulls that are to be started; each ends with `done` */
+  /**
+   * Updates the membership.
+   * @returns the pulls to start; call `done` for each one
+   */
   due(members: readonly Member[], nowMs: number): Pull[] {
     this.#noteLives(members, nowMs)
     const pulls: Pull[] = []
     for (const [address, begun] of this.#begun) {
       const epoch = latestEpoch(members, address)
       for (const { record, self } of members) {
-        // This host's own kernel is asked as well, once.
+        // The local kernel is also a source, and is read once.
         const life = self ? 0 : this.#livingLife(record.id)
         if (life === undefined || begun.asked.get(record.id)?.pull.life === life) continue
         const backMs = this.#lives.get(record.id)?.backMs ?? -Infinity
@@ -133,8 +142,8 @@ export class PullTracker {
   }
 
   /**
-   * Notes how a pull has ended. Only the latest one counts: one of an earlier life, or of before its address ended and was begun
-   * again, does not.
+   * Records the outcome of a pull. Ignores a pull that has been superseded, because the peer has a new life or the sync
+   * was restarted.
    */
   done(pull: Pull, outcome: 'answered' | 'given up', nowMs: number): void {
     const asked = this.#begun.get(pull.address)?.asked.get(pull.member)
@@ -143,19 +152,21 @@ export class PullTracker {
     asked.endedMs = nowMs
   }
 
-  /** Whether a member is being asked about an address, or was at most so long ago: it may then tell of flows unasked. */
+  /**
+   * Whether a pull from this peer is running or ended at most `withinMs` ago. Only then may the peer push new flows.
+   */
   isAskedOf(address: string, member: string, withinMs: number, nowMs: number): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
     return asked !== undefined && (asked.outcome === 'open' || nowMs - asked.endedMs <= withinMs)
   }
 
-  /** Whether any member is being asked about an address, or was at most so long ago. */
+  /** Whether any pull for this address is running or ended at most `withinMs` ago. */
   isAnyAsked(address: string, withinMs: number, nowMs: number): boolean {
     const members = [...(this.#begun.get(address)?.asked.keys() ?? [])]
     return members.some((member) => this.isAskedOf(address, member, withinMs, nowMs))
   }
 
-  /** Whether a pull is still of use: its address is begun, it is the latest, and its member lives the same life. */
+  /** Whether a pull is still needed: its sync is active, it has not been superseded, and the peer has stayed alive. */
   isWanted(pull: Pull): boolean {
     const { address, member, life } = pull
     if (this.#begun.get(address)?.asked.get(member)?.pull !== pull) return false
@@ -167,18 +178,18 @@ export class PullTracker {
     return this.#begun.get(address)?.isPulled ?? false
   }
 
-  /** Members that were asked and have neither answered nor been given up. */
+  /** Returns the peers whose pulls for this address are still running. */
   waitsFor(address: string): string[] {
     return [...(this.#begun.get(address)?.asked ?? [])].flatMap(([id, { outcome }]) => (outcome === 'open' ? [id] : []))
   }
 
-  /** Whether a member has said, in the life that it lives now, which flows of an address end on it, or was given up. */
+  /** Whether the pull from a peer has succeeded or failed during the peer's current life. */
   hasEnded(address: string, member: string): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
     return asked !== undefined && asked.outcome !== 'open' && asked.pull.life === this.#livingLife(member)
   }
 
-  /** Whether a living member has still to say which flows of an address end on it; one that gave up has not. */
+  /** Whether the pull from any live peer is still outstanding. Failed pulls do not count. */
   isAwaited(address: string): boolean {
     const asked = this.#begun.get(address)?.asked
     for (const [id, life] of this.#lives) {
@@ -189,25 +200,27 @@ export class PullTracker {
     return false
   }
 
-  /** Whether a member from before this start may live on without a daemon: nothing has been heard of it. */
+  /**
+   * Whether a previously known peer has not been seen since startup. Its host may still be serving without a daemon.
+   */
   isAnyUnheard(nowMs: number): boolean {
     return this.#awaited.size > 0 && nowMs - this.#startedMs < UNHEARD_MS
   }
 
-  /** Whether an address was begun so lately that orphans may wait for whatever is still to be found out. */
+  /** Whether the sync for an address started less than `HOLD_MS` ago, so that flow misses may still be held. */
   isFresh(address: string, nowMs: number): boolean {
     const begun = this.#begun.get(address)
     return begun !== undefined && nowMs - begun.sinceMs < HOLD_MS
   }
 
-  /** Whether orphans of an address wait. */
+  /** Whether flow misses for an address are held. */
   isHolding(address: string, nowMs: number): boolean {
     if (this.isStarting(nowMs)) return true
     const begun = this.#begun.get(address)
     return begun !== undefined && !this.isPulled(address, nowMs)
   }
 
-  /** Whether members from before this start have still to be heard of. */
+  /** Whether this node is still waiting for previously known peers after startup. */
   isStarting(nowMs: number): boolean {
     if (this.#isStarting) this.#settle(nowMs)
     return this.#isStarting
@@ -226,7 +239,7 @@ export class PullTracker {
         life.isLiving = isLiving
       }
     }
-    // A member that was forgotten begins a new life when it returns, and that must not look like an old one.
+    // Keep the life number of a forgotten peer, so that its next life is not mistaken for an earlier one.
     for (const [id, life] of this.#lives) if (!present.has(id)) life.isLiving = false
     if (this.#lives.size > LIVES_MAX) for (const [id] of this.#lives) if (!present.has(id)) this.#lives.delete(id)
   }
@@ -253,19 +266,19 @@ export class PullTracker {
   #isAnsweredByAll({ asked }: Begun): boolean {
     if (asked.get(this.#self)?.outcome !== 'answered') return false
     for (const [id, { outcome, pull }] of asked) {
-      // A member that is gone is not waited for.
+      // Do not wait for a peer that is gone.
       if (outcome === 'open' && (id === this.#self || this.#livingLife(id) === pull.life)) return false
     }
     return true
   }
 }
 
-/** Largest number of members whose lives are kept, since members come and go; far more than a cluster has. */
+/** Maximum number of tracked peers, including forgotten peers. Far more than any cluster has. */
 const LIVES_MAX = 4_096
 
 /**
- * Returns the epoch of the claim by which another member announces an address, or did until now. A lower one says nothing:
- * anybody can make it.
+ * Returns the highest epoch that any peer claims for an address, which identifies the current or previous owner. Lower
+ * epochs prove nothing, because any node can claim them.
  */
 function latestEpoch(members: readonly Member[], address: string): number {
   return Math.max(1, ...members.map(({ record, self }) => (self ? 0 : epochOf(record, address))))

@@ -1,11 +1,11 @@
 /**
- * Compares which connections of an address members name while its flows are pulled. A member that lies names all of them, and
- * sooner than those that have a kernel to ask; the packets that are held would leave for the liar, and its kernel would reset
- * what it does not know. So the first pages of all members are waited for, though not for long, and then:
+ * Cross-checks the connections that peers report during a flow sync. A compromised peer could claim every connection,
+ * and respond faster than peers that must scan their sockets. The held packets would then go to that peer, whose kernel
+ * would reset them. The sync therefore waits briefly for the first page from every peer, and then decides:
  *
- *   one names it ──────────────────────────────────▶ gets it
- *   two do ────────────────────────────────────────▶ neither; with its next packet all are asked (orphan-search.ts)
- *   a second one does after the first has got it ──▶ the engine takes it away from the first one (rules/handed-flows.ts), once
+ *   one peer claims a connection ──▶ that peer gets it
+ *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (orphan-search.ts)
+ *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handed-flows.ts), once
  */
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
@@ -13,21 +13,30 @@ import { type HandedFlows, handedAt } from '../../datapath/rules/handed-flows.ts
 import { OtherAnswers } from './other-answers.ts'
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')
-/** Largest number of connections that are remembered: 20 MiB. Beyond that, the engine still takes away what two members name. */
+/**
+ * Maximum number of tracked connections (20 MiB). Beyond this limit, the datapath still removes flows that two peers
+ * claim.
+ */
 const CLAIMS_MAX = 2 ** 19
 const DISPUTED = -1
 
 export class PulledClaims {
   readonly #others = new OtherAnswers()
-  /** Number of the member that has an open connection, by its client and port; or `DISPUTED`. */
+  /** Node index of the claimant of each established connection, or `DISPUTED`. Keyed by client address and port. */
   readonly #claimants = new Map<number, number>()
 
-  /** Counts one more member that is asked. @returns a function to be called when it has answered, or will not */
+  /**
+   * Registers an outstanding request.
+   * @returns a function to call when the peer has responded or the request has failed
+   */
   expect(): () => void {
     return this.#others.expect()
   }
 
-  /** Takes in a member's flows. @returns those that the engine is to take, once the others were waited for */
+  /**
+   * Records a peer's flows and waits for the other peers.
+   * @returns the flows to import into the datapath
+   */
   async admit(flows: HandedFlows): Promise<HandedFlows> {
     const isLate = this.#others.areOver
     const all = Array.from(flows.client.keys())
@@ -41,7 +50,10 @@ export class PulledClaims {
     return places.length === all.length ? flows : handedAt(flows, places)
   }
 
-  /** Notes that a member names a connection. @returns whether somebody else has named it before, and nobody else since */
+  /**
+   * Records a peer's claim to a connection.
+   * @returns whether this is the first claim that conflicts with an earlier one
+   */
   #note(flows: HandedFlows, i: number): boolean {
     if (flows.word !== 'destination' || flows.state[i] !== ESTABLISHED) return false
     const key = keyOf(flows, i)
@@ -56,7 +68,10 @@ export class PulledClaims {
   }
 }
 
-/** Returns a key for client and port: connections from one port to two services, on two members, are asked about as well. */
+/**
+ * Keys a connection by client address and port only. Connections from one client port to two services on different
+ * nodes thus look disputed, and a flow lookup resolves them.
+ */
 function keyOf({ client, ports }: HandedFlows, i: number): number {
   return client[i]! * 65_536 + (ports[i]! >>> 16)
 }

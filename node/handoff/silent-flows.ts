@@ -1,9 +1,9 @@
 /**
- * Asks whether connections are still there that this host passes on, and of which no packet has come by for a minute. The member
- * that serves them tells of ends that nobody sees here (end-teller.ts), but not while its daemon restarts, nor if it is of an
- * earlier version; and an anycast address may have sent the client's last packet past this host. So each member is asked about
- * the connections that it has, in the words of orphan-search.ts, which all versions know. One that it does not have is over; one
- * that it has goes on, and is asked about again after a while.
+ * Polls backend nodes about redirected connections that have been idle for a minute, and closes the flows that no
+ * longer exist. A backend node normally reports such flows itself (end-teller.ts), but not during a daemon restart or
+ * if it runs an older version. With anycast, the client's last packet may also have gone to another entry node. The
+ * poll uses the flow lookup request of orphan-search.ts, which all versions support. Flows that still exist are polled
+ * again later.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Engine } from '../../datapath/engine.ts'
@@ -17,23 +17,23 @@ import type { HandoffView } from './handoff-view.ts'
 import { decodeFlowsAnswer, encodeFlows, QUESTION_FLOWS_MAX, TOPIC_WHO } from './orphan-search.ts'
 
 const SILENT_MS = 60_000
-/** Time between two walks through the flow table. */
+/** Interval between flow table scans. */
 const LOOK_EVERY_MS = 60_000
 const ANSWER_MS = 1_500
-/** Share of a host's questions that may be about silent flows: the rest is for packets that wait. */
+/** Share of this node's lookup quota for idle flows. The rest is reserved for flow misses. */
 const ASKED_SHARE = 0.1
 
 export interface SilentFlowsOptions {
   engine: Pick<Engine, 'exportFlows' | 'state' | 'transfer'>
   asking: Pick<Asking, 'ask'>
   view: () => Pick<HandoffView, 'idOf' | 'self'>
-  /** Ids of the living members but this one. */
+  /** Returns the ids of the live peers. */
   living: () => readonly string[]
   now: () => number
 }
 
 export class SilentFlows {
-  /** Numbers of flows that members were asked about, and of those among them that were over. */
+  /** Number of flows polled. `ended` counts those that no longer existed. */
   asked = 0
   ended = 0
   readonly #options: SilentFlowsOptions
@@ -45,7 +45,7 @@ export class SilentFlows {
     this.#lookedMs = options.now()
   }
 
-  /** Looks for silent flows when it is time. Call it every second or so. Rejects if the engine fails. */
+  /** Scans for idle flows if a scan is due. Call it about once a second. Rejects on a datapath error. */
   async tick(): Promise<void> {
     const { engine, now } = this.#options
     if (this.#isLooking || now() - this.#lookedMs < LOOK_EVERY_MS) return
@@ -70,7 +70,7 @@ export class SilentFlows {
     }
   }
 
-  /** Returns the living member that has the flow. */
+  /** Returns the flow's backend node, if it is a live peer. */
   #memberOf(page: FlowPage, i: number): string | undefined {
     const { living, view } = this.#options
     const { idOf, self } = view()

@@ -1,12 +1,11 @@
 /**
- * Finds out after a cut between hosts which connections here are over. While this host was out of reach its clients were told
- * by the others that it is gone, or have given up, and none of that arrived here. A server that only waits for the next request
- * would never learn of it, and such connections would count as load and keep a drain waiting. So every client of a connection
- * that ends here is asked, twice, once members are back that had fallen silent (client-asker.ts); clients that live notice
- * nothing.
+ * Finds dead local connections after a network partition. While this host was unreachable, peers may have reset its
+ * clients' connections, or the clients may have timed out, and this host saw neither. An idle server socket would stay
+ * open forever, count as load and block a drain. When unresponsive peers return, this module therefore probes the
+ * client of every local connection twice (client-asker.ts). Live clients are not affected.
  *
- * A host that was cut off may learn last: the others can have declared this host dead while it only suspected them. So a
- * suspicion counts as well that was long enough for that.
+ * Peers may have declared this node dead while it only suspected them, so a long enough suspicion also triggers the
+ * probes.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Engine } from '../../datapath/engine.ts'
@@ -18,25 +17,25 @@ import type { Member } from '../../gossip/types.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 
 /**
- * Times after the latest return at which clients are asked, ms: by then the announcers of the addresses know where the clients'
- * answers go; one answer may get lost.
+ * Delays after the last peer returns at which clients are probed, ms. By then the VIP owners can forward the clients'
+ * replies. The second probe covers packet loss.
  */
 const ASKED_AT_MS = [1_000, 5_000] as const
 /**
- * Number of clients that are asked between two pauses: before Linux 6.0 kernels answer some 500 such questions a second
+ * Number of clients probed between pauses. Kernels before Linux 6.0 answer only about 500 such probes per second
  * (net.ipv4.tcp_challenge_ack_limit).
  */
 const PER_PAUSE = 40
 const PAUSE_MS = 100
 const IPV6_BYTES = 16
 /**
- * Shortest suspicion after which the others may have declared this host dead: nobody does so before SUSPICION_MIN_MS, but they
- * can have begun to suspect somewhat earlier.
+ * Minimum suspicion time after which peers may have declared this node dead. They wait at least `SUSPICION_MIN_MS`, but
+ * their suspicion may have started earlier.
  */
 const SUSPECTED_MS = SUSPICION_MIN_MS / 2
 
 interface Silence {
-  /** Boot of the member's host. */
+  /** Boot id of the peer's host. */
   bootId: string
   sinceMs: number
   isDead: boolean
@@ -44,22 +43,22 @@ interface Silence {
 
 export interface VanishedClientsOptions {
   engine: Pick<Engine, 'exportFlows'>
-  /** Member index of this host. */
+  /** Returns this node's index. */
   self: () => number
-  /** Returns the published address behind a number of IPv6, 16 bytes. */
+  /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
   ask: (connection: AskedConnection) => void
   now: () => number
 }
 
 export class VanishedClients {
-  /** Number of connections whose clients were asked. */
+  /** Number of client probes sent. */
   asked = 0
   readonly #options: VanishedClientsOptions
-  /** Members that are silent, by id. */
+  /** Unresponsive peers by id. */
   readonly #silent = new Map<string, Silence>()
   #backMs = -Infinity
-  /** Place in ASKED_AT_MS of the next time. */
+  /** Index of the next delay in `ASKED_AT_MS`. */
   #next: number = ASKED_AT_MS.length
   #isAsking = false
 
@@ -67,7 +66,7 @@ export class VanishedClients {
     this.#options = options
   }
 
-  /** Notes which members fall silent and return. Call it with every new list of members. */
+  /** Tracks which peers become unresponsive and return. Call it on every membership change. */
   see(members: readonly Member[]): void {
     const nowMs = this.#options.now()
     for (const { record, status, deadReason, self } of members) {
@@ -78,7 +77,7 @@ export class VanishedClients {
         this.#silent.set(record.id, { bootId, sinceMs, isDead: status === 'dead' || silence?.isDead === true })
       } else if (silence !== undefined) {
         const wasLong = silence.isDead || nowMs - silence.sinceMs >= SUSPECTED_MS
-        // A host that has started anew was gone itself.
+        // A changed boot id means that the peer was really down and there was no partition.
         if (status === 'alive' && wasLong && silence.bootId === record.bootId) this.#begin()
         this.#silent.delete(record.id)
       }
@@ -86,7 +85,7 @@ export class VanishedClients {
     if (this.#silent.size >= members.length) this.#forgetStrangers(members)
   }
 
-  /** Asks the clients when it is time. Call it several times a second. Rejects if the engine fails. */
+  /** Probes the clients when due. Call it several times a second. Rejects on a datapath error. */
   async tick(): Promise<void> {
     const dueMs = ASKED_AT_MS[this.#next]
     if (dueMs === undefined || this.#isAsking || this.#options.now() < this.#backMs + dueMs) return
