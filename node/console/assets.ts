@@ -1,6 +1,6 @@
 /**
- * The files of the page, by the paths at which its modules ask for each other: those of this folder, and what they share with
- * the daemon. In a checkout they are TypeScript, which browsers do not read; installed ones have been stripped.
+ * Static files of the web console, keyed by URL path: the page's own modules and those that it shares with the daemon.
+ * In a checkout, TypeScript types are stripped when a file is served. Installed packages contain JavaScript.
  */
 import { createHash } from 'node:crypto'
 import { existsSync, globSync, readFileSync } from 'node:fs'
@@ -10,7 +10,7 @@ import { fileURLToPath } from 'node:url'
 
 const NODE = join(import.meta.dirname, '..')
 
-/** Modules of the daemon that the page uses, too: pure, and importing only each other. */
+/** Daemon modules that the page also imports. They must be pure and import only each other. */
 export const SHARED_MODULES = [
   'words.ts',
   'hosts/announcing.ts',
@@ -24,7 +24,7 @@ export const SHARED_MODULES = [
   'hosts/troubles.ts',
 ] as const
 export const PAGE = 'console/page'
-/** Libraries, by the names under which the page imports them. */
+/** Libraries, by import name. */
 export const LIBRARIES = ['preact', 'preact/hooks'] as const
 
 const TYPES: Readonly<Record<string, string>> = {
@@ -39,7 +39,7 @@ export interface Asset {
   text: string
 }
 
-/** Files of the page, by the paths of their URLs. */
+/** Returns a loader for each file, keyed by URL path. */
 export function assets(): ReadonlyMap<string, () => Asset> {
   const own = globSync(`${PAGE}/*.{ts,js,css,svg}`, { cwd: NODE })
   const files = [...own, ...SHARED_MODULES.map((name) => (existsSync(join(NODE, name)) ? name : stripped(name)))]
@@ -47,9 +47,9 @@ export function assets(): ReadonlyMap<string, () => Asset> {
   const found = new Map<string, () => Asset>()
   for (const name of files) {
     const make = (): Asset => ({ type: TYPES[extname(name)]!, text: textOf(join(NODE, name)) })
-    // Files of a checkout are read each time, so that an edit shows with the next look.
+    // In a checkout, files are not cached, so that edits appear on the next page load.
     const read = isCheckout ? make : once(make)
-    // Imports name the source, whatever the file has become.
+    // Imports always use the .ts name, even if the installed file is .js.
     found.set(`/${name.replace(/\.js$/u, '.ts')}`, read)
   }
   for (const name of LIBRARIES) {
@@ -61,7 +61,7 @@ export function assets(): ReadonlyMap<string, () => Asset> {
   return found
 }
 
-/** HTML of the page, and the hashes of the scripts in it, by which the browser knows that they are ours. */
+/** Returns the page's HTML, and the hashes of its inline scripts for the Content Security Policy. */
 export function indexPage(): { html: string; scriptHashes: string[] } {
   const html = readFileSync(join(NODE, PAGE, 'index.html'), 'utf8')
   const scripts = [...html.matchAll(/<script type="importmap">([^]*?)<\/script>/gu)].map(([, text]) => text!)
@@ -69,12 +69,12 @@ export function indexPage(): { html: string; scriptHashes: string[] } {
   return { html, scriptHashes: scripts.map(hash) }
 }
 
-/** Name that a module has once it is installed. */
+/** Returns a module's file name in an installed package. */
 export function stripped(name: string): string {
   return name.replace(/\.ts$/u, '.js')
 }
 
-/** Path of a package's module: beside the page, if the program is installed. */
+/** Returns the path of a library's module. An installed package has a copy next to the page. */
 export function libraryFile(name: (typeof LIBRARIES)[number]): string {
   const beside = join(NODE, PAGE, 'lib', `${name}.js`)
   return existsSync(beside) ? beside : fileURLToPath(import.meta.resolve(name))
@@ -85,7 +85,7 @@ function textOf(path: string): string {
   return path.endsWith('.ts') ? stripTypeScriptTypes(text) : text
 }
 
-/** Makes the value when the first browser asks for it: a console that nobody opens costs nothing. */
+/** Computes a value on first use, so that an unused console costs nothing. */
 function once<Value>(make: () => Value): () => Value {
   let value: Value | undefined
   return () => (value ??= make())

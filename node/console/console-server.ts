@@ -1,6 +1,6 @@
 /**
- * The console: the cluster in a browser. Every daemon can serve it; what it shows comes from the same answers that the
- * control socket gives, and nothing of it from another site. The page only reads, unless the configuration allows more.
+ * HTTP server of the web console. Any daemon can serve it. The data comes from the control API routes, and the page
+ * loads nothing from other sites. The console is read-only unless `console.control` is set.
  */
 import { readEndpoint } from '../../gossip/endpoint.ts'
 import type { ConsoleJson } from '../api/control-api.ts'
@@ -12,9 +12,9 @@ import type { ClusterWatch } from '../survey/watch.ts'
 import { assets, indexPage } from './assets.ts'
 import { Gate } from './gate.ts'
 
-/** Largest number of connections; a browser opens six to one host. */
+/** Connection limit. A browser opens up to six connections per host. */
 const CONNECTIONS_MAX = 128
-/** Questions that the page may ask of the control API. */
+/** Control API routes that the page may query. */
 const QUESTIONS = ['/v1/cluster/flows', '/v1/cluster/history', '/v1/cluster/trace', '/v1/cluster/events']
 const READING = ['GET', 'HEAD']
 const ACTIONS = ['/v1/drain', '/v1/undrain']
@@ -22,11 +22,13 @@ const ACTIONS = ['/v1/drain', '/v1/undrain']
 export interface ConsoleOptions {
   config: Config['console'] & { listen: string }
   token: string | undefined
-  /** Secret that actions need where there is no token (gate.ts). */
+  /** Secret that authorizes actions when token authentication is off (gate.ts). */
   proxySecret?: string | undefined
-  /** Told of requests that prove to come from the proxy, and of actions that should and do not. */
+  /**
+   * Called with true for a request that has the proxy secret, and with false for an action that needs it but lacks it.
+   */
   onProxy?: (isProven: boolean) => void
-  /** Facts about this node. */
+  /** Information about this node, served at /about. */
   about: Omit<ConsoleJson, 'control'>
   /** Routes of the control socket. */
   routes: Routes
@@ -84,7 +86,8 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     if (refusal === undefined) return
     await reply.code(refusal.statusCode).send({ error: 'refused', message: refusal.message })
   })
-  // The control socket's limit keeps everybody out who comes late; the console's closes connections of whoever has most.
+  // Replace the control socket's limit, which rejects new clients, with one that evicts the client with most
+  // connections.
   app.server.maxConnections = Infinity
   limitConnections(app.server, CONNECTIONS_MAX)
   const { address: host, port } = readEndpoint(listen)!
@@ -104,7 +107,7 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
   }
 }
 
-/** Headers that allow nothing from elsewhere, no frame around the page, and no copy of what belongs to a cluster. */
+/** Security headers that forbid third-party resources, framing and caching. */
 function headersOf(scriptHashes: readonly string[]): Record<string, string> {
   return {
     'content-security-policy': [

@@ -1,31 +1,31 @@
 /**
- * Gate that decides who may talk to the console. A page of another site can make a browser ask any address, this one
- * included: by a name that the site has pointed to it (DNS rebinding) or directly. So a request must name this console,
- * and come from its own page. Pure.
+ * Access control for the console. A malicious site can make a browser send requests to this address, directly (CSRF) or
+ * through DNS rebinding. A request must therefore have a known Host header and come from the console's own origin.
+ * Pure.
  */
 import { timingSafeEqual } from 'node:crypto'
 import type { IncomingHttpHeaders } from 'node:http'
 
 /**
- * Header that proves a page of this console. A browser sends it to another site, and another port is one, only if that
- * site allows it, which this one does not.
+ * Custom header that proves a same-origin request. A browser sends it cross-origin (including to another port) only
+ * after a CORS preflight, which this server never approves.
  */
 const PAGE_HEADER = 'dpr-page'
-/** Header by which a proxy proves that a request has come through it. */
+/** Header in which the reverse proxy sends its secret. */
 export const PROXY_HEADER = 'DPR-Proxy-Secret'
 
 export interface GateOptions {
-  /** Endpoint of the console: `a.b.c.d:port`. */
+  /** Listen address of the console: `a.b.c.d:port`. */
   listen: string
   /** Host names of the console, with or without port. */
   names: readonly string[]
-  /** Token that requests need; undefined: a proxy has asked who somebody is. */
+  /** Required bearer token; undefined if a reverse proxy authenticates users. */
   token: string | undefined
-  /** Secret that the proxy sends, where there is no token. Whoever lacks it may look, since every user of the host can. */
+  /** The reverse proxy's secret, used if there is no token. Only actions need it; any local user has read access. */
   proxySecret?: string | undefined
 }
 
-/** Purpose of a request: the page itself, which holds nothing of the cluster; what there is to see; or that something be done. */
+/** Type of access: static files without cluster data (`page`), reading cluster data (`look`), or an action (`act`). */
 export type Wish = 'page' | 'look' | 'act'
 
 export interface Refusal {
@@ -47,29 +47,32 @@ export class Gate {
   refusal(headers: IncomingHttpHeaders, wish: Wish): Refusal | undefined {
     const { host, origin, authorization } = headers
     if (host === undefined || !this.#names.has(hostOf(host))) {
-      const message = `${host ?? 'no host'} is no name of this console: add it to console.names, if it is yours`
+      const message = `host name ${host ?? '(missing)'} is not allowed for this console: if it is yours, add it to console.names`
       return { statusCode: 403, message }
     }
     if (wish === 'page') return undefined
-    // Another port of the same host is another site. Proxies often leave the port out of `Host`: then the page must prove itself.
+    // Another port is another origin. Proxies often strip the port from `Host`, in which case `PAGE_HEADER` is
+    // required.
     const isOwn =
       originHost(origin) === host.toLowerCase() ||
       (headers[PAGE_HEADER] !== undefined && hostOf(originHost(origin)) === hostOf(host))
     if (origin !== undefined && !isOwn) {
-      return { statusCode: 403, message: `pages of ${origin} may not ask here` }
+      return { statusCode: 403, message: `cross-origin requests from ${origin} are not allowed` }
     }
     if (this.#token === undefined) {
       if (wish === 'look' || this.isFromProxy(headers)) return undefined
-      const message = `the proxy does not prove itself by the header ${PROXY_HEADER}, so this may be any user of the host: dpr console, there, shows the line that the proxy's configuration lacks`
+      const message =
+        `the ${PROXY_HEADER} header is missing or wrong, so the request may have bypassed the proxy: ` +
+        "run dpr console on this node to see the line to add to the proxy's configuration"
       return { statusCode: 403, message }
     }
     if (isSame(authorization, this.#token)) return undefined
     const what =
-      authorization === undefined || authorization === 'Bearer ' ? 'a token is needed' : 'this is another token'
-    return { statusCode: 401, message: `${what}: dpr console, on the host that serves this page, shows the right one` }
+      authorization === undefined || authorization === 'Bearer ' ? 'a token is required' : 'the token is invalid'
+    return { statusCode: 401, message: `${what}: run dpr console on the node that serves this page to get the token` }
   }
 
-  /** Whether the request has come through the proxy: past it, nobody is asked who he is. */
+  /** Whether the request came through the proxy. Requests that bypass the proxy are unauthenticated. */
   isFromProxy(headers: IncomingHttpHeaders): boolean {
     return this.#proxySecret !== undefined && isSame(headers[PROXY_HEADER.toLowerCase()], this.#proxySecret)
   }
@@ -80,12 +83,12 @@ function isSame(text: string | string[] | undefined, secret: Uint8Array): boolea
   return given.length === secret.length && timingSafeEqual(given, secret)
 }
 
-/** Host of `h1.example:9601`, without the port. */
+/** Strips the port from `h1.example:9601`. */
 function hostOf(text: string): string {
   return text.replace(/:\d+$/u, '').toLowerCase()
 }
 
-/** Host of an origin; empty for `null`, which is said by pages without an address. */
+/** Returns an origin's host, or '' for the opaque origin `null`. */
 function originHost(origin = ''): string {
   return URL.canParse(origin) ? new URL(origin).host : ''
 }

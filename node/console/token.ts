@@ -1,6 +1,6 @@
 /**
- * Secrets of the console, made once: the token by which browsers are let in, and the one by which the operator's proxy
- * proves itself, since every user of the host can come past it.
+ * Loads or generates the console's secrets: the browser's access token, and the reverse proxy's secret. The proxy needs
+ * a secret because any local user can bypass it.
  */
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
@@ -10,22 +10,22 @@ import { readPrivateFile } from '../files/private-file.ts'
 import { PROXY_HEADER } from './gate.ts'
 
 const TOKEN_FILE = 'console.token'
-/** File with the proxy's secret. nginx reads it as it is, by `include`: so the secret stands in no file that others may read. */
+/** File with the proxy secret. nginx loads it with `include`, which keeps the secret out of world-readable files. */
 const PROXY_FILE = 'console-proxy.conf'
 const SECRET_BYTES = 24
 const FILE_BYTES_MAX = 256
-/** Form of a token: whoever writes one himself may like another length. */
+/** Token format. The length is flexible, because operators may supply their own token. */
 const TOKEN = /^([\w-]{16,128})$/u
 const PROXY_LINE = new RegExp(`^proxy_set_header ${PROXY_HEADER} "?([\\w-]{16,128})"?;$`, 'iu')
 
-/** Has a new file written, at once or as soon as the disk takes it. */
+/** Runs a file write, either immediately or once the disk accepts it. */
 export type Keep = (write: () => void) => void
 
 const atOnce: Keep = (write) => write()
 
-/** @throws NodeError E_CONSOLE_TOKEN, and what `keep` throws */
+/** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
 export function loadOrCreateToken(stateDirectory: string, keep = atOnce): string {
-  const file = { path: join(stateDirectory, TOKEN_FILE), harm: 'others could look at the cluster' }
+  const file = { path: join(stateDirectory, TOKEN_FILE), harm: 'other users could view the cluster' }
   return loadOrCreate({ ...file, form: TOKEN, what: 'token', textOf: (token) => token }, keep).secret
 }
 
@@ -33,23 +33,29 @@ export interface ProxySecret {
   secret: string
   /** Path of the file, for nginx to include. */
   path: string
-  /** Whether the secret is new, so that no proxy can know it yet. */
+  /** Whether the secret was just generated, in which case no proxy has it yet. */
   isNew: boolean
 }
 
-/** @throws NodeError E_CONSOLE_TOKEN, and what `keep` throws */
+/** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
 export function loadOrCreateProxySecret(stateDirectory: string, keep = atOnce): ProxySecret {
   const path = join(stateDirectory, PROXY_FILE)
   const textOf = (secret: string): string => `proxy_set_header ${PROXY_HEADER} "${secret}";`
-  const file = { path, harm: 'others could drain this host', form: PROXY_LINE, what: `line "${textOf('…')}"`, textOf }
+  const file = {
+    path,
+    harm: 'other users could drain this node',
+    form: PROXY_LINE,
+    what: `line "${textOf('…')}"`,
+    textOf,
+  }
   return { ...loadOrCreate(file, keep), path }
 }
 
 interface SecretFile {
   path: string
-  /** Harm that others could do who have read the file: a clause. */
+  /** A clause that describes the risk if other users can read the file. */
   harm: string
-  /** Form of the file's text, with the secret as the first group. */
+  /** Pattern of the file's content. The first group captures the secret. */
   form: RegExp
   what: string
   textOf: (secret: string) => string
@@ -61,7 +67,7 @@ function loadOrCreate({ path, harm, form, what, textOf }: SecretFile, keep: Keep
     code: 'E_CONSOLE_TOKEN',
     bytesMax: FILE_BYTES_MAX,
     harm,
-    afterRemoval: 'the next start makes another one',
+    afterRemoval: 'the next start generates a new one',
   })
   if (present === undefined) {
     const secret = randomBytes(SECRET_BYTES).toString('base64url')
@@ -70,8 +76,8 @@ function loadOrCreate({ path, harm, form, what, textOf }: SecretFile, keep: Keep
   }
   const secret = form.exec(Buffer.from(present).toString('latin1').trim())?.[1]
   if (secret === undefined) {
-    const remedy = `remove ${path}: the next start makes another one`
-    throw new NodeError('E_CONSOLE_TOKEN', `${path} holds no ${what}`, { remedy })
+    const remedy = `delete ${path}; the next start generates a new one`
+    throw new NodeError('E_CONSOLE_TOKEN', `${path} does not contain a valid ${what}`, { remedy })
   }
   return { secret, isNew: false }
 }

@@ -120,6 +120,21 @@ export const HOST_COLUMNS = {
 
 export type HostColumnName = keyof typeof HOST_COLUMNS
 
+/** The sortable columns that `dpr top` and the console have in common, in display order. */
+export const MAIN_COLUMNS = [
+  'host',
+  'status',
+  'load',
+  'requests',
+  'p50',
+  'p99',
+  'capacity',
+  'flows',
+  'sent',
+  'new',
+  'packets',
+] as const satisfies readonly HostColumnName[]
+
 const REQUEST_COLUMNS: ReadonlySet<string> = new Set<HostColumnName>(['requests', 'mean', 'p50', 'p99', 'capacity'])
 
 /** Leaves out the request columns unless a node has request figures. */

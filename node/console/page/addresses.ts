@@ -1,4 +1,4 @@
-/** Tables of published addresses, with who holds each, and of services; and a page for each address and service. */
+/** Console tables of VIPs and services, and the detail page of each. */
 import { h } from 'preact'
 import type { AddressJson, ClusterHostJson, ClusterJson, HappeningJson } from '../../api/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
@@ -21,20 +21,20 @@ import {
   type View,
 } from './parts.ts'
 
-/** Largest number of hosts that are named in one cell. */
+/** Maximum number of nodes listed in one cell. */
 const NAMED_MAX = 12
 
 export function Addresses({ cluster }: { cluster: ClusterJson }): View {
   return h(Table<AddressJson>, {
-    label: 'published addresses',
+    label: 'service addresses',
     rows: cluster.addresses,
     id: ({ address }) => address,
-    empty: 'No address is published.',
+    empty: 'No service addresses are configured.',
     columns: [
       { title: 'Address', key: ({ address }) => address, cell: ({ address }) => h(AddressLink, { address }) },
-      { title: 'Announced by', key: ({ announcer }) => announcer ?? '', cell: (one) => h(Announcer, { one }) },
-      { title: 'For', isNumber: true, key: ({ forMs }) => forMs, cell: ({ forMs }) => duration(forMs) },
-      { title: 'Why', cell: ({ why }) => why },
+      { title: 'Owner', key: ({ announcer }) => announcer ?? '', cell: (one) => h(Announcer, { one }) },
+      { title: 'Duration', isNumber: true, key: ({ forMs }) => forMs, cell: ({ forMs }) => duration(forMs) },
+      { title: 'Reason', cell: ({ why }) => why },
     ],
   })
 }
@@ -59,20 +59,20 @@ interface AddressPageProps {
 
 export function AddressPage({ address, cluster, events, connection }: AddressPageProps): View {
   const one = cluster.addresses.find((each) => each.address === address)
-  if (one === undefined) return h('p', null, `${address} is not published in this cluster.`)
+  if (one === undefined) return h('p', null, `${address} is not a service address of this cluster.`)
   return h(
     'div',
     { class: 'columns' },
     h(
       'section',
       { class: 'card' },
-      h('h2', null, 'Who holds it'),
+      h('h2', null, 'Ownership'),
       h(Facts, {
         facts: [
           ['address', h(Copied, { text: address })],
-          ['announced by', h(Announcer, { one })],
-          ['for', `${duration(one.forMs)}: ${one.why}`],
-          ['homes', withCommas(one.homes.map((name) => h(HostLink, { key: name, name })))],
+          ['owner', h(Announcer, { one })],
+          ['duration', `${duration(one.forMs)}: ${one.why}`],
+          ['preferred owners', withCommas(one.homes.map((name) => h(HostLink, { key: name, name })))],
           ...(one.anycast === undefined ? [['epoch', String(one.epoch)] as const] : []),
         ],
       }),
@@ -92,7 +92,7 @@ export function AddressPage({ address, cluster, events, connection }: AddressPag
   )
 }
 
-/** Every service that somebody has, and where it is well. */
+/** Lists all services with their health across the nodes. */
 export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
   const names = [
     ...new Set(
@@ -104,7 +104,7 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
   const health = (host: ClusterHostJson, name: string): string =>
     host.own?.services.find(({ service }) => service === name)?.health ??
     host.services.find(({ service }) => service === name)?.health ??
-    'not there'
+    'not configured'
   const living = cluster.hosts.filter((host) => !isGone(host))
   return h(
     'section',
@@ -117,12 +117,12 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
       columns: [
         { title: 'Service', key: (name) => name, cell: (name) => h('a', { href: place('service', name) }, name) },
         {
-          title: 'Well on',
+          title: 'Healthy nodes',
           isNumber: true,
           cell: (name) => `${living.filter((host) => health(host, name) === 'healthy').length} of ${living.length}`,
         },
         {
-          title: 'Not on',
+          title: 'Unhealthy nodes',
           cell: (name) => {
             const ill = living.filter((host) => health(host, name) !== 'healthy')
             const links = ill.map((host) =>
@@ -158,11 +158,11 @@ function ServiceRequests({ service, hosts }: { service: string; hosts: readonly 
     { class: 'card wide' },
     h('h2', null, 'Requests'),
     h(Table<ClusterHostJson>, {
-      label: `requests of ${service}`,
+      label: `requests to ${service}`,
       rows: hosts,
       id: ({ id }) => id,
       empty: 'No node is running.',
-      columns: [{ title: 'Host', key: ({ name }) => name, cell: ({ name }) => h(HostLink, { name }) }, ...columns],
+      columns: [{ title: 'Node', key: ({ name }) => name, cell: ({ name }) => h(HostLink, { name }) }, ...columns],
     }),
   )
 }
@@ -176,26 +176,26 @@ export function ServicePage({ service, cluster, events, connection }: ServicePag
     h(
       'section',
       { class: 'card' },
-      h('h2', null, 'Where it is well'),
+      h('h2', null, 'Health by node'),
       h(Table<ClusterHostJson>, {
         label: service,
         rows,
         id: ({ id }) => id,
-        empty: 'Nobody is there.',
+        empty: 'No node is running.',
         columns: [
-          { title: 'Host', key: ({ name }) => name, cell: ({ name }) => h(HostLink, { name }) },
+          { title: 'Node', key: ({ name }) => name, cell: ({ name }) => h(HostLink, { name }) },
           {
             title: 'Health',
             key: (host) => own(host)?.health ?? '',
             cell: (host) => {
-              // The column beside this one says for how long.
-              const { text, tone } = serviceState({ health: 'not there', ...own(host), sinceMs: null })
+              // Omit the duration, which has its own column.
+              const { text, tone } = serviceState({ health: 'not configured', ...own(host), sinceMs: null })
               return h(Badge, { tone }, text)
             },
           },
           { title: 'Last check', cell: (host) => own(host)?.answer ?? '–' },
           {
-            title: 'For',
+            title: 'Duration',
             isNumber: true,
             cell: (host) => {
               const since = own(host)?.sinceMs

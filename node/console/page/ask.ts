@@ -1,11 +1,11 @@
-/** Asks the daemon that serves the page. Used by its windows, and by the worker that they share. */
+/** HTTP client for the daemon that serves the console. Used by browser tabs and by their shared worker. */
 import type { LiveJson } from '../../api/control-api.ts'
 
-/** Longest wait for an answer. The daemon waits for other members itself, for four seconds at most. */
+/** Request timeout. The daemon itself waits up to four seconds for its peers. */
 const ANSWER_MS = 10_000
 /**
- * Header that proves where a request comes from, whatever a proxy says of the host: pages of other sites cannot send it
- * before the browser has asked this one.
+ * Custom header that proves a same-origin request even if a proxy rewrites `Host`. Other sites cannot send it without a
+ * CORS preflight.
  */
 const PAGE_HEADER = { 'dpr-page': '1' }
 
@@ -25,8 +25,8 @@ export interface AskOptions {
 }
 
 /**
- * @param token null: a proxy has asked who somebody is, and the browser says it
- * @throws Refused, with what the daemon says; Error in words for people
+ * @param token null if a reverse proxy handles authentication
+ * @throws Refused with the daemon's message, or Error with a user-facing message
  */
 export async function askDaemon(path: string, token: string | null, options: AskOptions = {}): Promise<Response> {
   const { signal = AbortSignal.timeout(ANSWER_MS), body, ...rest } = options
@@ -42,17 +42,17 @@ export async function askDaemon(path: string, token: string | null, options: Ask
   )
   if (response.ok) return response
   const { message } = (await response.json().catch(() => ({}))) as { message?: string }
-  throw new Refused(response.status, message ?? `it answers ${response.status}`)
+  throw new Refused(response.status, message ?? `HTTP status ${response.status}`)
 }
 
-/** Error in words for people: browsers say "Failed to fetch", each in its own way. */
+/** Replaces browser-specific errors such as "Failed to fetch" with a user-facing message. */
 function inWords(error: unknown): unknown {
-  if (error instanceof TypeError) return new Error('the daemon that serves this page does not answer')
+  if (error instanceof TypeError) return new Error('the daemon that serves this page is not responding')
   const isLate = error instanceof DOMException && error.name === 'TimeoutError'
-  return isLate ? new Error(`there was no answer within ${ANSWER_MS / 1_000} s`) : error
+  return isLate ? new Error(`no response within ${ANSWER_MS / 1_000} s`) : error
 }
 
-/** Pictures of the cluster, one a second, until the stream ends. */
+/** Yields the cluster state once per second until the stream ends. */
 export async function* pictures(token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {
   const { body } = await askDaemon('/live', token, { signal })
   const reader = body!.pipeThrough(new TextDecoderStream()).getReader()

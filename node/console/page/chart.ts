@@ -1,4 +1,4 @@
-/** The last hours as lines, to be read with the pointer or the arrow keys; the rest of the page follows the eye. */
+/** Line chart of the history. The pointer or the arrow keys select the time whose values are shown. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import { duration } from '../../words.ts'
@@ -6,7 +6,7 @@ import type { View } from './parts.ts'
 
 export interface Series {
   name: string
-  /** Values from the oldest on; null: not known. */
+  /** Values, oldest first; null where data is missing. */
   values: readonly (number | null)[]
 }
 
@@ -14,7 +14,7 @@ interface ChartProps {
   title: string
   series: readonly Series[]
   stepMs: number
-  /** Time of the latest value, ms since 1970. */
+  /** Time of the latest value, in Unix milliseconds. */
   endMs: number
   text: (value: number) => string
 }
@@ -30,7 +30,7 @@ export function Chart({ title, series, stepMs, endMs, text }: ChartProps): View 
       'figure',
       { class: 'chart' },
       h('figcaption', null, title),
-      h('p', { class: 'quiet' }, 'A point a minute: not yet.'),
+      h('p', { class: 'quiet' }, 'Not enough data yet. One point is recorded per minute.'),
     )
   }
   const top = Math.max(...known) || 1
@@ -88,7 +88,7 @@ export function Chart({ title, series, stepMs, endMs, text }: ChartProps): View 
       'div',
       { class: 'axis' },
       h('span', null, `${duration(count * stepMs)} ago`),
-      h('span', null, `top ${text(top)}`),
+      h('span', null, `max ${text(top)}`),
     ),
   )
 }
@@ -97,7 +97,7 @@ function valueText(value: number | null | undefined, text: (value: number) => st
   return value === null || value === undefined ? '–' : text(value)
 }
 
-/** Path of a line, interrupted where nothing is known. */
+/** Builds the SVG path of a series, with gaps where data is missing. */
 function lineOf(values: readonly (number | null)[], top: number): string {
   let isDown = false
   let path = ''

@@ -1,6 +1,6 @@
 /**
- * Connection of the page to the daemon that serves it, whose live stream is all that the page knows. A stream that
- * falls silent is begun anew: the daemon may have been restarted, or the lid was closed for an hour.
+ * The page's connection to its daemon, which streams the cluster state. A stream that stops delivering updates is
+ * reopened, since the daemon may have restarted or the laptop may have been suspended.
  */
 import type { ClusterJson, ConsoleJson, HappeningJson } from '../../api/control-api.ts'
 import { withoutNamesakes } from '../../hosts/states.ts'
@@ -8,21 +8,21 @@ import { askDaemon, Refused, type AskOptions } from './ask.ts'
 import { livePictures } from './live.ts'
 
 const TOKEN_KEY = 'dpr-token'
-/** Silence after which a stream is begun anew; the daemon says something every second. */
+/** Reconnect after this long without an update. The daemon sends one every second. */
 const SILENT_MS = 6_000
 const RETRY_MS = 1_000
-/** Time after which a hidden page ends its stream: nobody sees it, so the cluster need not be asked for it. */
+/** A hidden tab closes its stream after this time, so that the daemon can stop polling the cluster. */
 const HIDDEN_MS = 30_000
 
 export interface Seen {
   about: ConsoleJson | undefined
   cluster: ClusterJson | undefined
   events: readonly HappeningJson[]
-  /** State of the stream; `token`: none is known that counts. */
+  /** Stream state. `token` means that a valid token is required. */
   state: 'waiting' | 'live' | 'silent' | 'token'
-  /** Time when the cluster was heard of last, by the browser's clock. */
+  /** Time of the last update, by the browser's clock. */
   heardMs: number
-  /** Fault of the last attempt. */
+  /** Error message of the last attempt. */
   trouble: string
 }
 
@@ -31,7 +31,10 @@ export class Connection {
   readonly #changed: (seen: Seen) => void
   #wake: () => void = () => undefined
   #stop = new AbortController()
-  /** Token that was offered, maybe an old one: it takes the place of the stored token once the daemon has accepted it. */
+  /**
+   * A token from the URL or the login form. It may be outdated, so it replaces the stored one only if the daemon
+   * accepts it.
+   */
   #offered: string | undefined = takeToken()
 
   constructor(changed: (seen: Seen) => void) {
@@ -40,7 +43,11 @@ export class Connection {
     const look = (): void => {
       clearTimeout(hiding)
       if (!document.hidden) this.#wake()
-      else hiding = setTimeout(() => this.#stop.abort(new Error('nobody looked at the page')), HIDDEN_MS)
+      else
+        hiding = setTimeout(
+          () => this.#stop.abort(new Error('updates were paused while the tab was hidden')),
+          HIDDEN_MS,
+        )
     }
     document.addEventListener('visibilitychange', look)
     // The page may have been opened in the background.
@@ -61,7 +68,7 @@ export class Connection {
     else this.#wake()
   }
 
-  /** @throws Refused if there is no other token */
+  /** @throws Refused if the offered token is rejected and no token is stored */
   async #tryOffered(): Promise<void> {
     const offered = this.#offered
     if (offered === undefined) return
@@ -75,7 +82,7 @@ export class Connection {
     this.#offered = undefined
   }
 
-  /** @throws Refused, with what the daemon says */
+  /** @throws Refused with the daemon's message */
   async ask<Answer>(path: string, words: Record<string, string> = {}): Promise<Answer> {
     const query = new URLSearchParams(words).toString()
     return (await (await this.#fetch(query === '' ? path : `${path}?${query}`)).json()) as Answer
@@ -108,18 +115,18 @@ export class Connection {
     }
   }
 
-  /** Follows the stream until it ends, or is silent for too long. */
+  /** Reads the stream until it ends or times out. */
   async #listen(): Promise<void> {
     await this.#tryOffered()
     const about = await this.ask<ConsoleJson>('/about')
-    // Another version of the daemon may have another page.
+    // Reload after a daemon upgrade, which may have changed the page.
     if (this.#seen.about !== undefined && this.#seen.about.version !== about.version) location.reload()
     this.#set({ about })
     this.#stop = new AbortController()
     let silence: ReturnType<typeof setTimeout> | undefined
     const listen = (): void => {
       clearTimeout(silence)
-      silence = setTimeout(() => this.#stop.abort(new Error('it says nothing')), SILENT_MS)
+      silence = setTimeout(() => this.#stop.abort(new Error('the daemon stopped sending updates')), SILENT_MS)
     }
     listen()
     try {
@@ -134,7 +141,7 @@ export class Connection {
           ...(events && { events }),
         })
       }
-      throw new Error('it has ended the connection')
+      throw new Error('the daemon closed the connection')
     } finally {
       clearTimeout(silence)
       this.#stop.abort()
@@ -146,7 +153,10 @@ export class Connection {
   }
 }
 
-/** Takes the token from the address that `dpr console` shows; it does not stay there for others to read, or in a bookmark. */
+/**
+ * Takes the token from the URL that `dpr console` prints, and removes it from the address bar so that it is not seen or
+ * bookmarked.
+ */
 function takeToken(): string | undefined {
   const [, token] = /^#token=([\w-]+)$/u.exec(location.hash) ?? []
   if (token !== undefined) history.replaceState(null, '', '#/')

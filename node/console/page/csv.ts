@@ -1,6 +1,6 @@
-/** Tables as files (RFC 4180). Pure. */
+/** CSV export (RFC 4180). Pure. */
 
-/** Table for spreadsheets, in which no text of others begins a formula. */
+/** Formats rows as CSV. Cells that a spreadsheet would run as a formula are escaped, to prevent CSV injection. */
 export function csvOf(rows: readonly (readonly (string | number)[])[]): string {
   const cell = (value: string | number): string => {
     const text = typeof value === 'string' && /^[=+\-@\t\r]/u.test(value) ? `'${value}` : String(value)

@@ -1,24 +1,27 @@
-/** The time line of all hosts: a sentence for each thing that happened, and behind it what every host wrote about it. */
+/**
+ * The cluster's event timeline. Each entry is a one-line summary that expands to the events that the nodes reported.
+ */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { HappeningJson } from '../../api/control-api.ts'
 import { EVENT_WORDS, toneOfEvent, wordsOfEvent } from '../../hosts/event-words.ts'
 import { storiesOf, type Story } from '../../hosts/stories.ts'
+import { SEVERITY_LABELS } from '../../words.ts'
 import { AddressLink, Badge, compareNames, HostLink, matches, Search, type View } from './parts.ts'
 
 interface TimelineProps {
   events: readonly HappeningJson[]
-  /** Number of stories that are shown. */
+  /** Maximum number of summaries shown. */
   most: number
 }
 
-/** Time line with the latest events on top. */
+/** Renders the timeline, newest first. */
 export function Timeline({ events, most }: TimelineProps): View {
   return h(Stories, { stories: storiesOf(events), most })
 }
 
 function Stories({ stories, most }: { stories: readonly Story[]; most: number }): View {
-  if (stories.length === 0) return h('p', { class: 'quiet' }, 'Nothing has happened lately.')
+  if (stories.length === 0) return h('p', { class: 'quiet' }, 'No recent events.')
   return h(
     'ol',
     { class: 'events' },
@@ -40,7 +43,7 @@ function Told({ story: { at, tone, text, events } }: { story: Story }): View {
       h(
         'summary',
         null,
-        tone !== undefined && h(Badge, { tone }, tone === 'bad' ? 'bad' : 'mind'),
+        tone !== undefined && h(Badge, { tone }, SEVERITY_LABELS[tone]),
         tone !== undefined && ' ',
         text,
       ),
@@ -69,7 +72,7 @@ function Line({ event }: { event: HappeningJson }): View {
     address !== null && h(AddressLink, { address }),
     address !== null && ' ',
     why,
-    h('span', { class: 'teller' }, ` says ${[host, ...also].join(', ')}`),
+    h('span', { class: 'teller' }, ` reported by ${[host, ...also].join(', ')}`),
   )
 }
 
@@ -77,7 +80,7 @@ function Time({ at }: { at: number }): View {
   return h('time', { dateTime: new Date(at).toISOString(), title: new Date(at).toLocaleString() }, clock(at))
 }
 
-/** Time such as `13:18:41`, with the day if it was another one. */
+/** Formats a time as `13:18:41`, with the date if it is not today. */
 function clock(at: number): string {
   const time = new Date(at)
   const text = time.toLocaleTimeString('en-GB')
@@ -85,9 +88,9 @@ function clock(at: number): string {
   return isToday ? text : `${time.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} ${text}`
 }
 
-const TONES = { all: 'everything', mind: 'what somebody should mind', bad: 'what is bad' } as const
+const TONES = { all: 'all events', warning: 'warning and critical', critical: 'critical only' } as const
 
-/** Page of all events, to be searched. */
+/** The events page, with search and filters. */
 export function EventsPage({ events }: { events: readonly HappeningJson[] }): View {
   const [text, setText] = useState('')
   const [tone, setTone] = useState<keyof typeof TONES>('all')
@@ -97,7 +100,7 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
   const hosts = [...new Set(stories.flatMap((story) => story.hosts))].toSorted(compareNames)
   const found = stories.filter(
     (story) =>
-      (tone === 'all' || story.tone === 'bad' || (tone === 'mind' && story.tone !== undefined)) &&
+      (tone === 'all' || story.tone === 'bad' || (tone === 'warning' && story.tone !== undefined)) &&
       (host === '' || story.hosts.includes(host)) &&
       matches(text, [story.text, ...story.events.flatMap(({ type, address, why }) => [type, address, why])]),
   )
@@ -109,7 +112,7 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
     h(
       'div',
       { class: 'choices' },
-      h(Search, { text, onText: setText, example: 'address or word' }),
+      h(Search, { text, onText: setText, example: 'address or text' }),
       h(
         'label',
         null,
@@ -123,22 +126,22 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
       h(
         'label',
         null,
-        'of ',
+        'Node ',
         h(
           'select',
           { value: host, onChange: (event: Event) => setHost(chosen(event)) },
-          h('option', { value: '' }, 'all hosts'),
+          h('option', { value: '' }, 'all nodes'),
           hosts.map((name) => h('option', { key: name, value: name }, name)),
         ),
       ),
     ),
     h(Stories, { stories: found, most }),
     found.length > most && h('button', { type: 'button', onClick: () => setMore(true) }, `Show all ${found.length}`),
-    h('p', { class: 'quiet' }, 'Older ones: ', h('code', null, 'dpr events --cluster')),
+    h('p', { class: 'quiet' }, 'For older events, run ', h('code', null, 'dpr events --cluster')),
     h(
       'details',
       null,
-      h('summary', null, 'What the words mean'),
+      h('summary', null, 'Event types'),
       h(
         'dl',
         null,

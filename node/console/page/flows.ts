@@ -1,4 +1,4 @@
-/** Flows of one client, address or host, from the flow tables of all members. */
+/** Searches the flow tables of all nodes by client, service or node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterFlowsJson, ClusterJson } from '../../api/control-api.ts'
@@ -12,7 +12,7 @@ const FLOWS_MORE = 200
 const REFRESH_MS = 5_000
 
 interface FlowsOfProps {
-  /** Words of the search, as the flags of `dpr flows`. */
+  /** Search parameters, named like the flags of `dpr flows`. */
   words: Record<string, string>
   connection: Connection
 }
@@ -24,7 +24,7 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
     words: { ...words, sort: 'seen', limit: String(limit) },
     everyMs: REFRESH_MS,
   })
-  if (answer === undefined) return h('p', { class: 'quiet' }, 'All hosts are asked …')
+  if (answer === undefined) return h('p', { class: 'quiet' }, 'Querying all nodes …')
   if (typeof answer === 'string') return h('p', { class: 'warning', role: 'alert' }, answer)
   const more = answer.matched - answer.shown
   const active = goingOn(answer.active)
@@ -32,12 +32,12 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
     'div',
     null,
     active !== undefined &&
-      h('p', null, `${active}. What was sent on is listed by both hosts, and what is over for some minutes.`),
+      h('p', null, `${active}. Redirected flows are listed on both nodes. Closed flows stay listed for a few minutes.`),
     h(Table<ClusterFlowsJson['flows'][number]>, {
       label: 'flows',
       rows: answer.flows,
       id: ({ host, client, published, protocol }) => `${host} ${protocol} ${client} ${published}`,
-      empty: 'There are none.',
+      empty: 'No matching flows.',
       file: 'flows.csv',
       columns: [
         {
@@ -47,29 +47,29 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
             h('a', { class: 'code', href: place('trace', client, published, protocol) }, client),
         },
         {
-          title: 'Published',
+          title: 'Service',
           key: ({ published }) => published,
           cell: ({ published }) => h('span', { class: 'code' }, published),
         },
         { title: 'State', key: stateText, cell: stateText },
-        { title: 'Known on', key: ({ host }) => host, cell: ({ host }) => h(HostLink, { name: host }) },
+        { title: 'Seen on', key: ({ host }) => host, cell: ({ host }) => h(HostLink, { name: host }) },
         {
           title: 'Served by',
           key: ({ to, host, here }) => (here ? host : (to ?? '')),
           cell: ({ to, host, here }) =>
-            here ? h(HostLink, { name: host }) : to === null ? 'nobody any more' : h(HostLink, { name: to }),
+            here ? h(HostLink, { name: host }) : to === null ? 'node is gone' : h(HostLink, { name: to }),
         },
-        { title: 'Seen', isNumber: true, key: ({ seenMs }) => seenMs, cell: ({ seenMs }) => ago(seenMs) },
+        { title: 'Last packet', isNumber: true, key: ({ seenMs }) => seenMs, cell: ({ seenMs }) => ago(seenMs) },
       ],
     }),
     more > 0 &&
       h(
         'p',
         { class: 'quiet' },
-        `${more} more; the latest are shown. `,
+        `${more} more; the most recent flows are shown. `,
         limit < FLOWS_MORE && h('button', { type: 'button', onClick: () => setLimit(FLOWS_MORE) }, 'Show more'),
       ),
-    answer.silent.map(({ name, why }) => h('p', { key: name, class: 'quiet' }, `No answer from ${name}: ${why}`)),
+    answer.silent.map(({ name, why }) => h('p', { key: name, class: 'quiet' }, `No response from ${name}: ${why}`)),
   )
 }
 
@@ -78,7 +78,7 @@ function stateText({ state, held }: ClusterFlowsJson['flows'][number]): string {
 }
 
 interface FlowsPageProps {
-  /** Two hosts: flows that the first one sends to the second. */
+  /** Optional pair of entry node and backend node to filter by. */
   between: readonly string[]
   cluster: ClusterJson
   connection: Connection
@@ -107,11 +107,11 @@ export function FlowsPage({ between: [on, to], cluster, connection }: FlowsPageP
         'label',
         null,
         'Client ',
-        h('input', { name: 'client', placeholder: '203.0.113.7, a block or with a port', size: 34 }),
+        h('input', { name: 'client', placeholder: '203.0.113.7, prefix or address:port', size: 34 }),
       ),
       h('label', null, 'Service ', h('input', { name: 'service', placeholder: 'tcp/80 or 10.1.0.101:80', size: 24 })),
-      h('label', null, 'Known on ', hosts('on', 'any host')),
-      h('label', null, 'Served by ', hosts('to', 'any host')),
+      h('label', null, 'Seen on ', hosts('on', 'any node')),
+      h('label', null, 'Served by ', hosts('to', 'any node')),
       h(
         'label',
         null,

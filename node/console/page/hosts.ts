@@ -1,8 +1,8 @@
-/** All hosts in a table, to be sorted and searched; and one of them with all that it says of itself. */
+/** The console's sortable, searchable node table, and the detail page of a node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ConsoleJson, HappeningJson, HistoryJson } from '../../api/control-api.ts'
-import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
+import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, toldHosts, type ToldHost } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/troubles.ts'
@@ -29,24 +29,10 @@ import {
 } from './parts.ts'
 import { useAnswer, errorWords } from './use-answer.ts'
 
-/** Interval of asking for the history, which has a point a minute. */
+/** Refresh interval of the history, which has one point per minute. */
 const HISTORY_MS = 60_000
 
-const COLUMNS: readonly HostColumnName[] = [
-  'host',
-  'status',
-  'load',
-  'requests',
-  'p50',
-  'p99',
-  'capacity',
-  'flows',
-  'sent',
-  'new',
-  'packets',
-  'warnings',
-  'version',
-]
+const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'warnings', 'version']
 
 export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   const [text, setText] = useState('')
@@ -60,11 +46,11 @@ export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
     { class: 'card' },
     h(Search, { text, onText: setText }),
     h(Table<ToldHost>, {
-      label: 'hosts',
+      label: 'nodes',
       columns: columnsFor(COLUMNS, hosts).map((name) => columnOf(name, cluster)),
       rows,
       id: ({ id }) => id,
-      empty: 'No host is like that.',
+      empty: 'No matching nodes.',
       file: 'hosts.csv',
     }),
     mixed !== undefined && h('p', { class: 'quiet' }, `Load sources: ${mixed}.`),
@@ -81,7 +67,7 @@ function columnOf(name: HostColumnName, cluster: ClusterJson): ColumnOf<ToldHost
   return { title, ...align, key: value, saved: words, cell }
 }
 
-/** Badge with the worst that there is to say of a host; the rest is for whoever points at it. */
+/** Badge with a node's most severe state. The tooltip lists all states. */
 function Status({ host }: { host: ToldHost }): View {
   const [{ tone, word, explanation }] = host.states
   return h(Badge, { tone, title: `${statesText(host)}: ${explanation}` }, word)
@@ -106,7 +92,7 @@ interface HostPageProps {
 
 export function HostPage({ name, cluster, events, about, connection }: HostPageProps): View {
   const host = toldHosts(cluster.hosts).find((one) => one.name === name)
-  if (host === undefined) return h('p', null, `There is no host ${name} in this cluster.`)
+  if (host === undefined) return h('p', null, `There is no node ${name} in this cluster.`)
   const { own } = host
   const isAbout = ({ member, host: teller }: HappeningJson): boolean => member === name || teller === name
   return h(
@@ -115,16 +101,16 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
     h(
       'section',
       { class: 'card' },
-      h('h2', null, 'What it says'),
+      h('h2', null, 'Details'),
       h(Facts, { facts: factsOf(host, cluster) }),
       (own?.warnings ?? []).map((text) => h('p', { key: text, class: 'warning' }, text)),
       name === about.name && about.control && !isGone(host) && h(DrainButton, { host, connection }),
     ),
-    h('section', { class: 'card' }, h('h2', null, 'The last hours'), h(History, { name, connection })),
+    h('section', { class: 'card' }, h('h2', null, 'History'), h(History, { name, connection })),
     h(
       'section',
       { class: 'card wide' },
-      h('h2', null, 'Flows that it serves'),
+      h('h2', null, 'Flows served'),
       h(FlowsOf, { key: name, words: { to: name }, connection }),
     ),
     h(
@@ -151,11 +137,11 @@ function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View 
         ),
       ),
     ],
-    ['node address', h(Copied, { text: host.address })],
+    ['node IP', h(Copied, { text: host.address })],
     ['segments', host.segments.join(', ') || '–'],
     ['load', h('span', null, h(Load, { host, cluster }), `${source}, average ${cluster.clusterLoad.toFixed(2)}`)],
   ]
-  // The host's states say why it tells nothing of itself.
+  // Without a status report, the states above already explain why it is missing.
   if (!own) return facts
   return [
     ...facts,
@@ -164,18 +150,19 @@ function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View 
     [
       'flows',
       own.requests
-        ? `${shortCount(own.activeFlows)} here`
-        : `${shortCount(own.activeFlows)} here, by ${own.loadSource}; ${own.localLimit === null ? 'all stay' : `above ${own.localLimit}, new ones are sent on`}`,
+        ? `${shortCount(own.activeFlows)} active`
+        : `${shortCount(own.activeFlows)} active; load source ${own.loadSource}; ` +
+          (own.localLimit === null ? 'not redirecting' : `redirecting starts at ${own.localLimit}`),
     ],
     [
-      'sends',
+      'redirects',
       withCommas(
         own.sent.map(({ to, flows }) => h('span', { key: to }, `${shortCount(flows)} to `, h(HostLink, { name: to }))),
       ) as unknown[],
     ],
     [
-      'new each second',
-      perSecond ? `${perSecond.local} stayed, ${perSecond.redirected} sent on, ${perSecond.received} received` : '–',
+      'new flows/s',
+      perSecond ? `${perSecond.local} local, ${perSecond.redirected} redirected, ${perSecond.received} received` : '–',
     ],
     [
       'services',
@@ -183,19 +170,22 @@ function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View 
         .map((one) => `${one.service} ${serviceState(one).text}${one.answer === undefined ? '' : `: ${one.answer}`}`)
         .join(', ') || 'none',
     ],
-    ['engine', `${own.datapath}${own.steering === 'open' ? ', open: nothing is balanced' : ''}; policy ${own.policy}`],
+    [
+      'datapath',
+      `${own.datapath}${own.steering === 'open' ? ', fail-open (not balancing)' : ''}; policy ${own.policy}`,
+    ],
     ['daemon', `${own.version}, up ${duration(own.uptimeMs)}`],
   ]
 }
 
-/** @param props without a name: of the whole cluster */
+/** History charts of one node, or of the whole cluster if `name` is omitted. */
 export function History({ name, connection }: { name?: string; connection: Connection }): View {
   const history = useAnswer<Omit<HistoryJson, 'host'>>(connection, {
     path: '/v1/cluster/history',
     words: name === undefined ? { of: 'all' } : { host: name },
     everyMs: HISTORY_MS,
   })
-  if (history === undefined) return h('p', { class: 'quiet' }, 'It is asked …')
+  if (history === undefined) return h('p', { class: 'quiet' }, 'Loading …')
   if (typeof history === 'string') return h('p', { class: 'warning' }, history)
   const { stepMs, ageMs, load, clusterLoad, activeFlows, rates } = history
   const isWhole = name === undefined
@@ -211,7 +201,7 @@ export function History({ name, connection }: { name?: string; connection: Conne
       series: isWhole
         ? [{ name: 'average', values: clusterLoad }]
         : [
-            { name: 'here', values: load },
+            { name: 'this node', values: load },
             { name: 'average', values: clusterLoad },
           ],
     }),
@@ -219,24 +209,24 @@ export function History({ name, connection }: { name?: string; connection: Conne
       ...time,
       title: 'Flows',
       text: number,
-      series: [{ name: isWhole ? 'all' : 'here', values: activeFlows }],
+      series: [{ name: isWhole ? 'total' : 'this node', values: activeFlows }],
     }),
     h(Chart, {
       ...time,
-      title: 'New flows a second',
+      title: 'New flows per second',
       text: (value) => value.toFixed(1),
       series: [
-        { name: 'stayed', values: rates.local },
-        { name: 'sent on', values: rates.redirected },
+        { name: 'local', values: rates.local },
+        { name: 'redirected', values: rates.redirected },
         { name: 'received', values: rates.received },
       ],
     }),
     h(Chart, {
       ...time,
-      title: 'Packets a second',
+      title: 'Packets per second',
       text: number,
       series: [
-        { name: 'seen', values: rates.packets },
+        { name: 'total', values: rates.packets },
         { name: 'dropped', values: rates.dropped },
       ],
     }),
@@ -244,11 +234,11 @@ export function History({ name, connection }: { name?: string; connection: Conne
   )
 }
 
-/** Button that drains a host. It asks before: connections are at stake. */
+/** Button that drains or undrains this node. Draining asks for confirmation. */
 function DrainButton({ host, connection }: { host: ToldHost; connection: Connection }): View {
   const [said, setSaid] = useState('')
   const act = (): void => {
-    const question = `${host.name} shall take no new connections until you say otherwise. Those that it has go on. Drain it?`
+    const question = `Drain ${host.name}? It will accept no new connections until undrained. Existing connections continue.`
     if (!host.draining && !confirm(question)) return
     connection.act(host.draining ? '/v1/undrain' : '/v1/drain').then(
       () => setSaid(''),
@@ -258,7 +248,7 @@ function DrainButton({ host, connection }: { host: ToldHost; connection: Connect
   return h(
     'p',
     null,
-    h('button', { type: 'button', onClick: act }, host.draining ? 'Take new connections again' : 'Drain this host'),
+    h('button', { type: 'button', onClick: act }, host.draining ? 'Undrain this node' : 'Drain this node'),
     said !== '' && h('span', { class: 'warning', role: 'alert' }, ` ${said}`),
   )
 }

@@ -1,26 +1,26 @@
 /**
- * One stream for all windows of a browser, which opens six connections to a host and no more. A worker that they share
- * reads it, and hands each picture on (live.ts is the other side).
+ * Shared worker that reads one update stream and forwards it to all console tabs, because a browser allows only six
+ * connections per host. live.ts is the tab's side.
  */
 import type { LiveJson } from '../../api/control-api.ts'
 import { pictures, Refused } from './ask.ts'
 
 /**
- * Messages of a window: `listen` with a token that the daemon has accepted; `here` now and then, for nobody tells when
- * a window is gone.
+ * Messages from a tab. `listen` subscribes with a valid token. `here` is a periodic heartbeat, because the worker is
+ * not notified when a tab closes.
  */
 export type ToLiveWorker = { type: 'listen'; token: string | null } | { type: 'here' } | { type: 'stop' }
 export type FromLiveWorker = { type: 'live'; live: LiveJson } | { type: 'ended'; status: number; message: string }
 
-/** Silence after which a window counts as gone; a window says that it is there three times as often. */
+/** A tab counts as closed after this long without a heartbeat, which is three heartbeat intervals. */
 const GONE_MS = 45_000
-/** Silence after which a stream is begun anew; the daemon says something every second. */
+/** The stream counts as stale after this long without an update. The daemon sends one every second. */
 const SILENT_MS = 5_000
 
-/** Time when each window was heard of last. */
+/** Time of each tab's last message. */
 const windows = new Map<MessagePort, number>()
 let reading: { token: string | null; stop: AbortController } | undefined
-/** Latest picture, with events, and the time when it came. */
+/** The latest cluster state, including events. `latestMs` is its arrival time. */
 let latest: LiveJson | undefined
 let latestMs = 0
 
@@ -36,7 +36,7 @@ async function read(token: string | null): Promise<void> {
   const mine = { token, stop: new AbortController() }
   reading = mine
   latestMs = Date.now()
-  let ended: FromLiveWorker = { type: 'ended', status: 0, message: 'the daemon has ended the connection' }
+  let ended: FromLiveWorker = { type: 'ended', status: 0, message: 'the daemon closed the connection' }
   try {
     for await (const live of pictures(token, mine.stop.signal)) {
       latest = { ...live, events: live.events ?? latest?.events ?? [] }
@@ -49,7 +49,7 @@ async function read(token: string | null): Promise<void> {
     ended = { type: 'ended', status, message: error instanceof Error ? error.message : String(error) }
   }
   mine.stop.abort()
-  // Another stream is read by now.
+  // A newer stream has replaced this one.
   if (reading !== mine) return
   reading = undefined
   latest = undefined

@@ -1,4 +1,4 @@
-/** Pictures of the cluster for one window: from the worker that all windows share (live-worker.ts), or by a stream of its own. */
+/** Provides cluster state updates to one tab, from the shared worker (live-worker.ts) or from a direct stream. */
 import type { LiveJson } from '../../api/control-api.ts'
 import { pictures, Refused } from './ask.ts'
 import type { FromLiveWorker, ToLiveWorker } from './live-worker.ts'
@@ -6,12 +6,12 @@ import type { FromLiveWorker, ToLiveWorker } from './live-worker.ts'
 const HERE_MS = 15_000
 const WORKER = '/console/page/live-worker.ts'
 
-/** Whether this window has a stream of its own: some browsers have no shared workers, and some let none of this page's begin. */
+/** Whether this tab uses a direct stream, because shared workers are unsupported or failed to start. */
 let isAlone = typeof SharedWorker === 'undefined'
 
 /**
- * @param version that of the daemon: after an update, windows do not share a stream with older ones
- * @throws Refused; Error in words for people
+ * @param version the daemon's version, so that tabs from before an upgrade use a separate worker
+ * @throws Refused, or Error with a user-facing message
  */
 export async function* livePictures(
   version: string,
@@ -22,7 +22,7 @@ export async function* livePictures(
     try {
       yield* shared(version, token, signal)
     } catch (error) {
-      // A proxy asks who somebody is, and the browser tells it for windows alone, not for workers.
+      // Browsers send the reverse proxy's credentials from tabs, but not from workers. Fall back to a direct stream.
       if (token !== null || !(error instanceof Refused) || error.status !== 401) throw error
       isAlone = true
     }
@@ -41,7 +41,7 @@ async function* shared(version: string, token: string | null, signal: AbortSigna
   worker.port.addEventListener('message', ({ data }: MessageEvent<FromLiveWorker>) => take(data))
   worker.addEventListener('error', () => {
     isAlone = true
-    take({ type: 'ended', status: 0, message: 'windows cannot share a connection here' })
+    take({ type: 'ended', status: 0, message: 'the shared worker failed to start' })
   })
   const say = (message: ToLiveWorker): void => worker.port.postMessage(message)
   const leave = (): void => say({ type: 'stop' })

@@ -1,4 +1,4 @@
-/** The console: what the daemon that serves this page sees of its cluster, second by second. */
+/** Entry point of the web console: routing, page frame and the cluster overview. */
 import { h, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
@@ -20,17 +20,17 @@ import { Troubles } from './troubles.ts'
 
 const PAGES = [
   ['', 'Cluster'],
-  ['hosts', 'Hosts'],
+  ['hosts', 'Nodes'],
   ['services', 'Services'],
   ['flows', 'Flows'],
   ['events', 'Events'],
   ['trace', 'Trace'],
 ] as const
 
-/** Age above which a picture is marked as old. */
+/** The displayed state is marked as stale after this long without an update. */
 const OLD_MS = 3_000
 
-/** Address of the page, such as `#/host/h1`, as its parts. */
+/** Splits the URL fragment, such as `#/host/h1`, into its parts. */
 function route(): string[] {
   return location.hash
     .replace(/^#\/?/u, '')
@@ -51,14 +51,14 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
     const follow = (): void => {
       setRoute(route())
       scrollTo(0, 0)
-      // The focus tells whoever hears the page instead of seeing it that it is another one.
+      // Move the focus, so that screen readers announce the new page.
       heading.current?.focus()
     }
     addEventListener('hashchange', follow)
     return () => removeEventListener('hashchange', follow)
   }, [])
   const title =
-    words.length > 0 && page !== 'trace' ? words.join(' ') : (PAGES.find(([name]) => name === page)?.[1] ?? 'Nothing')
+    words.length > 0 && page !== 'trace' ? words.join(' ') : (PAGES.find(([name]) => name === page)?.[1] ?? 'Not found')
   const { cluster, state } = seen
   const wrong = cluster === undefined ? 0 : troubles(cluster).length
   useEffect(() => void (document.title = `${wrong > 0 ? `(${wrong}) ` : ''}${title} · DPR`), [title, wrong])
@@ -86,14 +86,14 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
       state === 'token'
         ? h(TokenForm, { seen, connection })
         : cluster === undefined
-          ? h('p', { class: 'quiet' }, seen.trouble === '' ? 'The cluster is asked …' : `No answer: ${seen.trouble}`)
+          ? h('p', { class: 'quiet' }, seen.trouble === '' ? 'Querying the cluster …' : `No response: ${seen.trouble}`)
           : h(Page, { page, words, seen: { ...seen, cluster }, connection }),
     ),
     cluster !== undefined &&
       h(
         'footer',
         { class: 'quiet' },
-        `Times are those of this browser, ${Intl.DateTimeFormat().resolvedOptions().timeZone}, by the clock of ${cluster.by}.`,
+        `Times come from the clock of ${cluster.by} and are shown in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`,
       ),
   )
 }
@@ -128,7 +128,7 @@ function Page({ page, words, seen, connection }: PageProps): View {
     case 'trace':
       return h(TracePage, { key: words.join(' '), asked: words, cluster, connection })
     default:
-      return h('p', null, 'There is no such page. ', h('a', { href: '#/' }, 'The cluster'))
+      return h('p', null, 'Page not found. ', h('a', { href: '#/' }, 'Back to the cluster'))
   }
 }
 
@@ -140,8 +140,8 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
     [cluster.clusterLoad.toFixed(2), 'average load'],
     ...(inFlight === undefined ? [] : [[meanCount(inFlight), 'requests in flight'] as const]),
     [shortCount(flows), 'flows'],
-    [shortCount(sentOn), 'sent on'],
-    [shortCount(newPerSecond), 'new each second'],
+    [shortCount(sentOn), 'redirected'],
+    [shortCount(newPerSecond), 'new flows/s'],
   ] as const
   return h(
     'div',
@@ -163,32 +163,32 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
       'div',
       { class: 'columns' },
       h('section', { class: 'card' }, h('h2', null, 'Addresses'), h(Addresses, { cluster })),
-      h('section', { class: 'card' }, h('h2', null, 'What happened'), h(Timeline, { events, most: 20 })),
-      h('section', { class: 'card wide' }, h('h2', null, 'The last hours'), h(History, { connection })),
+      h('section', { class: 'card' }, h('h2', null, 'Recent events'), h(Timeline, { events, most: 20 })),
+      h('section', { class: 'card wide' }, h('h2', null, 'History'), h(History, { connection })),
     ),
   )
 }
 
-/** Explanation of colours, bars and arrows. */
+/** Legend of the topology diagram. */
 function Legend(): View {
   return h(
     'details',
     { class: 'legend' },
-    h('summary', null, 'What the picture shows'),
+    h('summary', null, 'Legend'),
     h(
       'dl',
       null,
       [
-        ['bar', 'how full a host is; the mark in it is the average of all'],
-        ['arrow', 'connections that one host passes on to another, with their number; click it to see them'],
-        ['frame', 'hosts on one network segment'],
+        ['bar', "the node's load; the mark shows the cluster average"],
+        ['arrow', 'connections redirected from one node to another, with their count; click an arrow to list them'],
+        ['frame', 'nodes on the same L2 segment'],
         ...Object.entries(HOST_STATES).map(([word, { explanation }]) => [word, explanation] as const),
       ].map(([word, says]) => h('div', { key: word }, h('dt', null, word), h('dd', null, says))),
     ),
   )
 }
 
-/** Age of the picture, once it is old: a page that stands still looks like a cluster that is well. */
+/** Shows whether the data is live or stale. Without this, a frozen page would look like a healthy cluster. */
 function Freshness({ seen: { state, heardMs, cluster, trouble } }: { seen: Seen }): View {
   const [nowMs, setNow] = useState(Date.now)
   useEffect(() => {
@@ -197,12 +197,12 @@ function Freshness({ seen: { state, heardMs, cluster, trouble } }: { seen: Seen 
   }, [])
   const ageMs = Math.max(0, nowMs - heardMs)
   const isOld = cluster !== undefined && (state !== 'live' || ageMs > OLD_MS)
-  // The status is said once when it changes; the age, which does each second, is for the eye.
+  // Only the status is in the live region, so that screen readers do not announce the age every second.
   return h(
     'p',
     { class: isOld ? 'fresh old' : 'fresh' },
-    h('span', { role: 'status' }, isOld ? 'not up to date' : state === 'live' ? 'live' : ''),
-    isOld && ` for ${duration(ageMs)}: ${trouble || 'no news'}. `,
+    h('span', { role: 'status' }, isOld ? 'stale' : state === 'live' ? 'live' : ''),
+    isOld && ` for ${duration(ageMs)}: ${trouble || 'no updates'}. `,
     isOld && h(Advice, { text: `On ${cluster.by}: \`systemctl status dpr\`` }),
     cluster !== undefined && ` · seen by ${cluster.by}`,
   )
@@ -216,9 +216,9 @@ function TokenForm({ seen, connection }: { seen: Seen; connection: Connection })
   return h(
     'form',
     { class: 'card', onSubmit: submit },
-    h('p', null, 'This cluster is shown to who has the token. ', seen.trouble, '.'),
+    h('p', null, 'Log in to view this cluster (', seen.trouble, ').'),
     h('label', null, 'Token ', h('input', { name: 'token', type: 'password', required: true, autoComplete: 'off' })),
-    h('button', { type: 'submit' }, 'Look'),
+    h('button', { type: 'submit' }, 'Log in'),
   )
 }
 

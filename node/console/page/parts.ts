@@ -1,4 +1,6 @@
-/** Parts of which all pages are made. Texts of others are always children or attributes: Preact puts them in as text. */
+/**
+ * Shared UI components of the console. Untrusted text is only passed as children or attributes, which Preact escapes.
+ */
 import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
@@ -6,15 +8,15 @@ import { isAboveFull, isGone, type ToldHost } from '../../hosts/states.ts'
 import { duration, type Tone } from '../../words.ts'
 import { csvOf } from './csv.ts'
 
-/** Result of a component. */
+/** Return type of a component. */
 export type View = JSX.Element
 
-/** Address of a page, such as `#/host/h1`; every part may be anything. */
+/** Builds a page URL such as `#/host/h1`, encoding each part. */
 export function place(...parts: string[]): string {
   return `#/${parts.map(encodeURIComponent).join('/')}`
 }
 
-/** Text that is to be typed elsewhere, with a button that copies it. */
+/** Shows text with a copy button. */
 export function Copied({ text }: { text: string }): View {
   const [isCopied, setCopied] = useState(false)
   const copy = async (): Promise<void> => {
@@ -37,8 +39,7 @@ export function Copied({ text }: { text: string }): View {
 const COPIED_MS = 1_500
 
 /**
- * Copies a text. Browsers give the clipboard to pages that came by HTTPS or from the same machine; for others there is
- * the older way.
+ * Copies text to the clipboard. The Clipboard API needs HTTPS or localhost, so other pages fall back to `execCommand`.
  */
 async function copyText(text: string): Promise<void> {
   if (navigator.clipboard !== undefined) return navigator.clipboard.writeText(text)
@@ -50,7 +51,7 @@ async function copyText(text: string): Promise<void> {
   field.remove()
 }
 
-/** Words with commands between backticks, each with a button that copies it. */
+/** Renders text in which each command in backticks gets a copy button. */
 export function Advice({ text }: { text: string }): View {
   const pieces = text.split('`').map((piece, at) => (at % 2 === 1 ? h(Copied, { key: at, text: piece }) : piece))
   return h('span', { class: 'advice' }, pieces)
@@ -72,14 +73,14 @@ export function AddressLink({ address }: { address: string }): View {
   return h('a', { href: place('address', address), class: 'code' }, address)
 }
 
-/** Items with commas between them; a dash if there are none. */
+/** Joins items with commas, or returns a dash if there are none. */
 export function withCommas(items: readonly ComponentChildren[]): ComponentChildren {
   return items.length === 0 ? '–' : items.flatMap((item, at) => (at === 0 ? [item] : [', ', item]))
 }
 
 interface BadgeProps {
   tone: Tone
-  /** Text for whoever points at the badge. */
+  /** Tooltip text. */
   title?: string
   children?: ComponentChildren
 }
@@ -88,7 +89,10 @@ export function Badge({ tone, title, children }: BadgeProps): View {
   return h('span', { class: `badge ${tone}`, title }, children)
 }
 
-/** Bar that shows how full a host is, and where the average lies. A full bar is 1.0, or the fullest host if that is more. */
+/**
+ * Load bar with a mark at the cluster average. Full width is 1.0, or the highest load in the cluster if that is
+ * greater.
+ */
 export function LoadBar({ host, average, full }: { host: ToldHost; average: number; full: number }): View {
   const { load } = host
   const part = (value: number): string => `${Math.min(100, (100 * value) / full).toFixed(1)}%`
@@ -116,9 +120,9 @@ export function Facts({ facts }: { facts: readonly (readonly [string, ComponentC
 export interface ColumnOf<Row> {
   title: string
   cell: (row: Row) => ComponentChildren
-  /** Value by which rows can be sorted: first from A on, or from the highest number on. */
+  /** Sort key. The first click sorts strings in ascending order and numbers in descending order. */
   key?: (row: Row) => string | number
-  /** Value as it is saved; the key, unless given. */
+  /** Value for the CSV export. Defaults to the sort key. */
   saved?: (row: Row) => string | number
   isNumber?: boolean
 }
@@ -135,7 +139,7 @@ export function Search({ text, onText, example }: SearchProps): View {
   return h('label', { class: 'search' }, 'Search ', field)
 }
 
-/** Whether all words of the search occur in what is shown. */
+/** Whether every search term occurs in the given values. */
 export function matches(text: string, shown: readonly unknown[]): boolean {
   const all = shown.join(' ').toLowerCase()
   const words = text.toLowerCase().split(/\s+/u)
@@ -148,7 +152,7 @@ interface TableProps<Row> {
   rows: readonly Row[]
   id: (row: Row) => string
   empty: string
-  /** Name of a file in which the table can be saved. */
+  /** File name for the CSV export. Without it, there is no export button. */
   file?: string
 }
 
@@ -202,7 +206,7 @@ export function Table<Row>({ label, columns, rows, id, empty, file }: TableProps
     : h('div', null, table, h('p', null, h('button', { type: 'button', onClick: saveAll }, 'Save as CSV')))
 }
 
-/** Order of names, in which h2 comes before h10. */
+/** Natural sort order, with h2 before h10. */
 export const { compare: compareNames } = new Intl.Collator('en', { numeric: true })
 
 function compare(a: string | number, b: string | number): number {
@@ -213,7 +217,7 @@ export function ago(ms: number): string {
   return `${duration(Math.max(0, ms))} ago`
 }
 
-/** Words that somebody has typed, by the names of the fields; without those that he left empty. */
+/** Returns a form's non-empty values by field name. */
 export function formWords(event: SubmitEvent): Record<string, string> {
   const given = [...new FormData(event.target as HTMLFormElement)].flatMap(([name, value]) =>
     typeof value === 'string' && value.trim() !== '' ? [[name, value.trim()] as const] : [],

@@ -1,4 +1,12 @@
-/** Layout of the picture of the cluster: hosts in their segments, and flows between them. Pure. */
+/**
+ * Layout of the topology diagram. Node tiles are grouped by segment. Arrows run in a band above each row of tiles and in
+ * the gaps between columns, so they never cross a tile, a segment title or a flow count. Pure.
+ *
+ *     lan-a                          segment title
+ *       ┌─────────────┬──────────┐   band, with one track per entry node
+ *       │             ▼ 18       ▼ 19
+ *     [ h1     ]  [ h2     ]  [ h3     ]
+ */
 
 export interface PlacedHost {
   x: number
@@ -19,18 +27,20 @@ export interface PictureLayout {
   hosts: ReadonlyMap<string, PlacedHost>
 }
 
-/** Largest number of hosts that are drawn large: a hundred shall be seen at once. */
+/** Above this number of nodes, tiles are compact, so that a hundred fit on the screen. */
 const LARGE_MAX = 36
-const LARGE = { least: 138, most: 172, height: 84, gap: 28 }
-const SMALL = { least: 96, most: 112, height: 40, gap: 12 }
+/** Tile sizes in px. `above` is the space above each row; tracks lie between the two distances in `tracks`. */
+const LARGE = { least: 138, most: 172, height: 84, gap: 28, above: 50, tracks: [24, 44] } as const
+const SMALL = { least: 96, most: 112, height: 40, gap: 12, above: 20, tracks: [11, 16] } as const
 const PADDING = 14
-const TITLE = 34
+/** Height of a segment's title, including the padding above it (style.css). */
+const TITLE = 30
 const BETWEEN = 16
 
-/** Places segments side by side while there is room, and below each other else. */
+/** Places segments from left to right, and wraps to a new row when the width is used up. */
 export function layOut(groups: readonly Group[], width: number): PictureLayout {
   const isCompact = groups.reduce((sum, { hosts }) => sum + hosts.length, 0) > LARGE_MAX
-  const { least, most, height, gap } = isCompact ? SMALL : LARGE
+  const { least, most, height, gap, above } = isCompact ? SMALL : LARGE
   const room = width - 2 * PADDING + gap
   const columnsMax = Math.max(1, Math.floor(room / (least + gap)))
   const tile = { width: Math.max(least, Math.min(most, Math.floor(room / columnsMax) - gap)), height, gap }
@@ -42,7 +52,7 @@ export function layOut(groups: readonly Group[], width: number): PictureLayout {
     const rows = Math.ceil(names.length / columns)
     const box = {
       width: columns * (tile.width + tile.gap) - tile.gap + 2 * PADDING,
-      height: TITLE + rows * (tile.height + tile.gap) - tile.gap + 2 * PADDING,
+      height: TITLE + rows * (above + tile.height) + PADDING,
     }
     if (left > 0 && left + box.width > width) {
       top += rowHeight + BETWEEN
@@ -53,7 +63,7 @@ export function layOut(groups: readonly Group[], width: number): PictureLayout {
     for (const [place, name] of names.entries()) {
       hosts.set(name, {
         x: left + PADDING + (place % columns) * (tile.width + tile.gap),
-        y: top + TITLE + PADDING + Math.floor(place / columns) * (tile.height + tile.gap),
+        y: top + TITLE + above + Math.floor(place / columns) * (above + tile.height),
         width: tile.width,
         height: tile.height,
       })
@@ -69,79 +79,94 @@ interface Point {
   y: number
 }
 
-export interface Curve {
-  /** Curve as a path of SVG. */
-  path: string
-  /** Four points of the curve (Bézier). */
-  points: readonly [Point, Point, Point, Point]
+/** Flows that one node redirects to another. */
+export interface Redirect {
+  from: string
+  to: string
+  /** The flow count, formatted for display. */
+  text: string
 }
 
-/** Curve from one host to another, over hosts that stand between them in a row. */
-export function curve(from: PlacedHost, to: PlacedHost): Curve {
-  const middle = ({ x, width }: PlacedHost): number => x + width / 2
-  const distance = middle(to) - middle(from)
-  if (from.y === to.y) {
-    // Curves of both directions are seen: one leads above the hosts, the other below.
-    const isAbove = distance > 0
-    const y = isAbove ? from.y : from.y + from.height
-    const bow = (isAbove ? -1 : 1) * Math.min(30, 14 + Math.abs(distance) * 0.04)
-    const [start, end] = [middle(from) + Math.sign(distance) * 30, middle(to) - Math.sign(distance) * 30]
-    return curveOf([
-      { x: start, y },
-      { x: start, y: y + bow },
-      { x: end, y: y + bow },
-      { x: end, y },
-    ])
-  }
-  const isDown = to.y > from.y
-  const [startY, endY] = isDown ? [from.y + from.height, to.y] : [from.y, to.y + to.height]
-  const shift = isDown ? -16 : 16
-  // Curves leave a host apart from each other, in the order of their ends.
-  const start = middle(from) + shift + Math.max(-40, Math.min(40, distance * 0.06))
-  const end = middle(to) + shift
-  const half = (startY + endY) / 2
-  return curveOf([
-    { x: start, y: startY },
-    { x: start, y: half },
-    { x: end, y: half },
-    { x: end, y: endY },
-  ])
+export interface Arrow {
+  /** Corners of the line, from the entry node to the backend node. */
+  points: readonly Point[]
+  /** Box of the flow count; undefined if it does not fit. */
+  label: PlacedHost | undefined
 }
 
-function curveOf(points: Curve['points']): Curve {
-  const [start, ...others] = points.map(({ x, y }) => `${x} ${y}`)
-  return { path: `M${start}C${others.join(' ')}`, points }
-}
-
-/** Places on a curve where a figure may stand, the best one first. */
-const PLACES = [0.5, 0.35, 0.65, 0.25, 0.75, 0.15, 0.85]
+/** Distances from a tile's left edge at which outgoing arrows start and the first incoming arrow ends, in px. */
+const [EXIT_X, ENTRY_X] = [16, 40]
+const TRACK_GAP_MAX = 8
+/** Distance between a vertical line and the tile next to it. */
+const GUTTER = 6
+/** Space kept free around a line, for its stroke and arrowhead. */
+const CLEARANCE = 5
 const LETTER = { width: 7, height: 13 }
 
-/**
- * Places of figures on their curves, none on another one; undefined where there is no room.
- * @param texts one for each curve, those that matter most first
- */
-export function placeFigures(curves: readonly Curve[], texts: readonly string[]): (Point | undefined)[] {
-  const taken: PlacedHost[] = []
-  return curves.map(({ points }, at) => {
-    const width = texts[at]!.length * LETTER.width
-    const boxes = PLACES.map((part) => {
-      const { x, y } = pointAt(points, part)
-      return { x: x - width / 2, y: y - LETTER.height / 2, width, height: LETTER.height }
-    })
-    const free = boxes.find((box) => !taken.some((other) => isOver(box, other)))
-    if (free === undefined) return undefined
-    taken.push(free)
-    return { x: free.x + width / 2, y: free.y + LETTER.height / 2 }
+/** Returns one arrow per redirect. If flow counts compete for space, earlier redirects win. */
+export function routeArrows(layout: PictureLayout, redirects: readonly Redirect[]): Arrow[] {
+  const lines = routeLines(layout, redirects)
+  const taken = lines.flatMap((points) => points.slice(1).map((end, i) => boxAround(points[i]!, end, CLEARANCE)))
+  return lines.map((points, at) => {
+    const head = points.at(-1)!
+    const width = redirects[at]!.text.length * LETTER.width
+    const label = { x: head.x + CLEARANCE + 1, y: head.y - LETTER.height - 2, width, height: LETTER.height }
+    if (layout.isCompact || taken.some((other) => isOver(label, other))) return { points, label: undefined }
+    taken.push(label)
+    return { points, label }
   })
 }
 
-function pointAt([a, b, c, d]: Curve['points'], part: number): Point {
-  const rest = 1 - part
-  const weights = [rest ** 3, 3 * rest ** 2 * part, 3 * rest * part ** 2, part ** 3] as const
-  const sum = (of: (point: Point) => number): number =>
-    [a, b, c, d].reduce((total, point, i) => total + weights[i]! * of(point), 0)
-  return { x: sum(({ x }) => x), y: sum(({ y }) => y) }
+function routeLines({ isCompact, segments, hosts }: PictureLayout, redirects: readonly Redirect[]): Point[][] {
+  const [nearest, farthest] = (isCompact ? SMALL : LARGE).tracks
+  const tiles = [...hosts.values()]
+  const titles = segments.map(({ x, y, width }) => ({ x: x + PADDING, y, width: width - 2 * PADDING, height: TITLE }))
+  // Order by position instead of by flow count, so that arrows do not swap places between updates.
+  const ends = redirects.map(({ from, to }) => [hosts.get(from)!, hosts.get(to)!] as const)
+  const ordered = ends.toSorted(([a], [b]) => a.y - b.y || a.x - b.x)
+  const sourcesWhere = (isMatch: (from: PlacedHost, to: PlacedHost) => boolean): PlacedHost[] => [
+    ...new Set(ordered.filter(([from, to]) => isMatch(from, to)).map(([from]) => from)),
+  ]
+  const trackY = (source: PlacedHost, rowY: number): number => {
+    const sources = sourcesWhere((from, to) => from.y === rowY || to.y === rowY)
+    const step = Math.min(TRACK_GAP_MAX, (farthest - nearest) / Math.max(1, sources.length - 1))
+    return rowY - nearest - step * sources.indexOf(source)
+  }
+  return ends.map(([from, to]) => {
+    const sources = sourcesWhere((_from, target) => target === to)
+    const startX = from.x + EXIT_X
+    const endX = to.x + ENTRY_X + ((to.width - ENTRY_X) * sources.indexOf(from)) / sources.length
+    const start = { x: startX, y: trackY(from, from.y) }
+    const end = { x: endX, y: trackY(from, to.y) }
+    const between = from.y === to.y ? [] : changeRow(start, end, [...tiles, ...titles])
+    return [{ x: startX, y: from.y }, start, ...between, end, { x: endX, y: to.y }]
+  })
+}
+
+/** Connects two tracks by the free vertical gap with the shortest detour. The gap at the left edge is always free. */
+function changeRow(start: Point, end: Point, obstacles: readonly PlacedHost[]): Point[] {
+  const detour = (x: number): number => Math.abs(x - start.x) + Math.abs(x - end.x)
+  const gaps = new Set(obstacles.flatMap(({ x, width }) => [x - GUTTER, x + width + GUTTER]))
+  const free = [...gaps]
+    .toSorted((a, b) => detour(a) - detour(b))
+    .find((x) => {
+      const line = boxAround({ x, y: start.y }, { x, y: end.y }, GUTTER / 2)
+      return !obstacles.some((other) => isOver(line, other))
+    })
+  const x = free ?? PADDING - GUTTER
+  return [
+    { x, y: start.y },
+    { x, y: end.y },
+  ]
+}
+
+function boxAround(a: Point, b: Point, margin: number): PlacedHost {
+  return {
+    x: Math.min(a.x, b.x) - margin,
+    y: Math.min(a.y, b.y) - margin,
+    width: Math.abs(a.x - b.x) + 2 * margin,
+    height: Math.abs(a.y - b.y) + 2 * margin,
+  }
 }
 
 function isOver(a: PlacedHost, b: PlacedHost): boolean {

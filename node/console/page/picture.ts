@@ -1,4 +1,4 @@
-/** The cluster as a picture: hosts on their segments, how full they are, and the flows that they send each other. */
+/** The topology diagram: nodes grouped by L2 segment, their load, and arrows for redirected flows. */
 import { h } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
@@ -7,10 +7,10 @@ import { isGone, statesText, toldHosts, type ToldHost } from '../../hosts/states
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount } from '../../words.ts'
 import { compareNames, fullest, LoadBar, place, type View } from './parts.ts'
-import { curve, layOut, placeFigures, type Group, type PlacedHost } from './picture-layout.ts'
+import { layOut, routeArrows, type Group, type PictureLayout, type PlacedHost } from './picture-layout.ts'
 
-/** Largest number of curves: more would say nothing more, so those with most flows are drawn. */
-const CURVES_MAX = 60
+/** Maximum number of arrows. Those with the most flows are drawn. */
+const ARROWS_MAX = 60
 const WIDTH_FIRST = 960
 
 export function Picture({ cluster }: { cluster: ClusterJson }): View {
@@ -34,7 +34,7 @@ export function Picture({ cluster }: { cluster: ClusterJson }): View {
         h('span', null, segment),
       ),
     ),
-    h(Curves, { hosts, places: layout.hosts, size: [width, layout.height], isCompact: layout.isCompact }),
+    h(Arrows, { hosts, layout, width }),
     hosts.map((host) =>
       h(Tile, {
         key: host.id,
@@ -48,7 +48,7 @@ export function Picture({ cluster }: { cluster: ClusterJson }): View {
   )
 }
 
-/** Hosts by segment: one on several segments stands on its first. There the ill ones come first, and are seen among a hundred. */
+/** Groups nodes by their first segment. Unhealthy nodes come first, so that they stand out in a large cluster. */
 function groupsOf(hosts: readonly ToldHost[]): Group[] {
   const groups = Map.groupBy(hosts, ({ segments }) => segments[0] ?? 'no segment')
   return [...groups]
@@ -78,7 +78,13 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
   const sent = (own?.sent ?? []).map(({ to, flows: some }) => `${some} to ${to}`).join(', ')
   const figures = requestsOf(host)
   const requests = figures && `${meanCount(figures.inFlight)} in flight`
-  const label = [`${name}: ${statesText(host)}`, `load ${load.toFixed(2)}`, requests, flows, sent && `sends ${sent}`]
+  const label = [
+    `${name}: ${statesText(host)}`,
+    `load ${load.toFixed(2)}`,
+    requests,
+    flows,
+    sent && `redirects ${sent}`,
+  ]
     .filter(Boolean)
     .join(', ')
   const announced = own?.announces ?? []
@@ -103,28 +109,25 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
   )
 }
 
-interface CurvesProps {
+interface ArrowsProps {
   hosts: readonly ToldHost[]
-  places: ReadonlyMap<string, PlacedHost>
-  size: readonly [width: number, height: number]
-  isCompact: boolean
+  layout: PictureLayout
+  width: number
 }
 
-function Curves({ hosts, places, size: [width, height], isCompact }: CurvesProps): View {
+function Arrows({ hosts, layout, width }: ArrowsProps): View {
   const sent = hosts
-    .flatMap(({ name, own }) => (own?.sent ?? []).map(({ to, flows }) => ({ from: name, to, flows })))
-    .filter(({ to }) => places.has(to))
+    .flatMap(({ name, own }) =>
+      (own?.sent ?? []).map(({ to, flows }) => ({ from: name, to, flows, text: shortCount(flows) })),
+    )
+    .filter(({ to }) => layout.hosts.has(to))
     .toSorted((a, b) => b.flows - a.flows)
-    .slice(0, CURVES_MAX)
+    .slice(0, ARROWS_MAX)
   const most = sent[0]?.flows ?? 1
-  const curves = sent.map(({ from, to }) => curve(places.get(from)!, places.get(to)!))
-  const figures = placeFigures(
-    curves,
-    sent.map(({ flows }) => shortCount(flows)),
-  )
+  const arrows = routeArrows(layout, sent)
   return h(
     'svg',
-    { width, height, role: 'group', 'aria-label': 'connections that hosts pass on' },
+    { width, height: layout.height, role: 'group', 'aria-label': 'connections redirected between nodes' },
     h(
       'defs',
       null,
@@ -144,7 +147,7 @@ function Curves({ hosts, places, size: [width, height], isCompact }: CurvesProps
       ),
     ),
     sent.map(({ from, to, flows }, at) => {
-      const { path } = curves[at]!
+      const path = `M${arrows[at]!.points.map(({ x, y }) => `${x} ${y}`).join('L')}`
       return h(
         'a',
         {
@@ -152,7 +155,7 @@ function Curves({ hosts, places, size: [width, height], isCompact }: CurvesProps
           href: place('flows', from, to),
           'aria-label': `${shortCount(flows)} from ${from} to ${to}`,
         },
-        // The line alone is too thin to be met.
+        // A wider invisible path makes the arrow easier to click.
         h('path', { class: 'reach', d: path }),
         h('path', {
           class: 'sent',
@@ -162,11 +165,12 @@ function Curves({ hosts, places, size: [width, height], isCompact }: CurvesProps
         }),
       )
     }),
-    // Figures stand above all lines.
-    !isCompact &&
-      sent.map(({ from, to, flows }, at) => {
-        const figure = figures[at]
-        return figure && h('text', { key: `${from} ${to}`, 'aria-hidden': true, ...figure }, shortCount(flows))
-      }),
+    sent.map(({ from, to, text }, at) => {
+      const { label } = arrows[at]!
+      return (
+        label &&
+        h('text', { key: `${from} ${to}`, 'aria-hidden': true, x: label.x, y: label.y + label.height / 2 }, text)
+      )
+    }),
   )
 }

@@ -1,4 +1,4 @@
-/** Answer to "Where would 203.0.113.7, port 51234, go, and why?", from the host that announces the address. */
+/** The trace page: explains which node would serve a given connection and why. Queries the VIP owner by default. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ClusterTraceJson } from '../../api/control-api.ts'
@@ -9,7 +9,7 @@ import { useAnswer, type Question } from './use-answer.ts'
 const TRACE = '/v1/cluster/trace'
 
 interface TracePageProps {
-  /** Client, published address and protocol, if they are known. */
+  /** Client, service address and protocol from the URL, if present. */
   asked: readonly string[]
   cluster: ClusterJson
   connection: Connection
@@ -43,7 +43,7 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
       h(
         'label',
         null,
-        'opens ',
+        'Service ',
         h('input', {
           name: 'published',
           required: true,
@@ -60,21 +60,21 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
       h(
         'label',
         null,
-        'by ',
+        'Protocol ',
         h('select', { name: 'protocol', defaultValue: protocol }, h('option', null, 'tcp'), h('option', null, 'udp')),
       ),
       h(
         'label',
         null,
-        'arriving at ',
+        'Entry node ',
         h(
           'select',
           { name: 'host' },
-          h('option', { value: '' }, 'who announces it'),
+          h('option', { value: '' }, 'VIP owner'),
           cluster.hosts.map(({ name, id }) => h('option', { key: id, value: name }, name)),
         ),
       ),
-      h('button', { type: 'submit' }, 'Where would it go?'),
+      h('button', { type: 'submit' }, 'Trace'),
     ),
     h(
       'div',

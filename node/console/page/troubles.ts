@@ -1,12 +1,12 @@
-/** Troubles, the first thing that anybody sees: what is wrong, since when, and what to do. Silent while all is well. */
+/** The problem list at the top of the overview, with durations and remedies. Hidden while there are no problems. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import { troubles, type Trouble } from '../../hosts/troubles.ts'
 import type { ClusterJson } from '../../api/control-api.ts'
-import { duration } from '../../words.ts'
+import { duration, SEVERITY_LABELS } from '../../words.ts'
 import { AddressLink, Advice, Badge, HostLink, withCommas, type View } from './parts.ts'
 
-/** Largest number of troubles that are seen at once; hosts of one trouble share a line. */
+/** Number of problems shown before "Show all". Nodes with the same problem share one line. */
 const SHOWN_MAX = 8
 const NAMED_MAX = 8
 
@@ -18,7 +18,7 @@ export function Troubles({ cluster }: { cluster: ClusterJson }): View | null {
   return h(
     'section',
     { class: `troubles ${found[0]!.tone}`, 'aria-labelledby': 'troubles' },
-    h('h2', { id: 'troubles' }, 'What is wrong'),
+    h('h2', { id: 'troubles' }, 'Problems'),
     h(
       'ul',
       null,
@@ -36,7 +36,7 @@ function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Trouble
   return h(
     'li',
     { class: tone },
-    h(Badge, { tone }, tone === 'bad' ? 'bad' : 'mind'),
+    h(Badge, { tone }, SEVERITY_LABELS[tone]),
     h(
       'span',
       null,

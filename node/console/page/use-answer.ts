@@ -1,6 +1,6 @@
 /**
- * One answer of the daemon in a component: asked for anew as long as somebody sees it, and never the answer to an older
- * question.
+ * Hook that fetches a daemon response, refreshes it while the tab is visible, and ignores responses to outdated
+ * requests.
  */
 import { useEffect, useState } from 'preact/hooks'
 import type { Connection } from './connection.ts'
@@ -8,13 +8,13 @@ import type { Connection } from './connection.ts'
 export interface Question {
   path: string
   words: Record<string, string>
-  /** Interval at which the question is asked again; without it, it is asked once. */
+  /** Refresh interval. Without it, the request is sent once. */
   everyMs?: number
-  /** Number of the question: with another one the same words are asked again. */
+  /** Change this number to repeat a request with the same parameters. */
   turn?: number
 }
 
-/** Answer to a question. undefined: it is not there yet, or nothing was asked. A text: why there is none. */
+/** The response, an error message, or undefined while loading or without a request. */
 export type Fetched<Answer> = Answer | string | undefined
 
 export function useAnswer<Answer extends object>(
@@ -34,7 +34,7 @@ export function useAnswer<Answer extends object>(
       connection.ask<Answer>(path, words).then(take, (error: unknown) => take(errorWords(error)))
     }
     ask()
-    // All members are asked for an answer, so not again for a page that nobody sees.
+    // Skip the refresh in a hidden tab, because each request queries all nodes.
     const timer = everyMs === undefined ? undefined : setInterval(() => document.hidden || ask(), everyMs)
     return () => {
       isOver = true

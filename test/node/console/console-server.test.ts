@@ -1,4 +1,4 @@
-/** The console over real HTTP, with a cluster that is made up. */
+/** The console server over real HTTP, with a fake cluster. */
 import { request } from 'node:http'
 import { createServer } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
@@ -63,7 +63,7 @@ async function served({ control = false } = {}): Promise<Ask> {
 }
 
 describe('the console', () => {
-  it('is a page of modules that a browser can read, and of nothing from elsewhere', async () => {
+  it('serves browser-readable modules and loads nothing from other sites', async () => {
     const ask = await served()
     const page = await ask('/', { headers: {} })
     expect(page.status).toBe(200)
@@ -83,7 +83,7 @@ describe('the console', () => {
     expect(seen.size).toBeGreaterThan(10)
   })
 
-  it('tells of the cluster to who has the token', async () => {
+  it('serves cluster data only with the token', async () => {
     const ask = await served()
     expect((await ask('/live', { headers: {} })).status).toBe(401)
     const { type, text } = await ask('/live')
@@ -92,7 +92,7 @@ describe('the console', () => {
     expect(JSON.parse((await ask('/v1/cluster/flows?client=1')).text)).toEqual({ client: '1' })
   })
 
-  it('drains this node only where the configuration says so', async () => {
+  it('allows draining only if configured', async () => {
     const ask = await served()
     expect((await ask('/v1/drain', { method: 'POST' })).status).toBe(404)
     await server!.stop()
@@ -108,11 +108,11 @@ describe('the console', () => {
     '/console/page/../token.ts',
     '/errors.ts',
     '/%2e%2e/errors.ts',
-  ])('has no %s', async (path) => {
+  ])('does not serve %s', async (path) => {
     expect((await (await served())(path)).status).toBe(404)
   })
 
-  it('says which port is taken', async () => {
+  it('reports a port that is in use', async () => {
     await served()
     const port = await freePort()
     const holder = createServer().listen(port, '127.0.0.1')

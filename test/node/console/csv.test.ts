@@ -1,8 +1,8 @@
-/** Tables as spreadsheets read them: hosts and clients choose some of their texts. */
+/** CSV export, whose cells may contain untrusted text. */
 import { expect, test } from 'vitest'
 import { csvOf } from '../../../node/console/page/csv.ts'
 
-test('texts stay texts, and numbers numbers', () => {
+test('escapes formulas and leaves numbers unchanged', () => {
   expect(
     csvOf([
       ['Host', 'Flows'],

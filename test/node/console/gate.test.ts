@@ -8,68 +8,68 @@ const HERE = { host: LISTEN }
 const authorization = `Bearer ${TOKEN}`
 
 const cases: { name: string; headers: IncomingHttpHeaders; wish?: Wish; found: number | undefined }[] = [
-  { name: 'the page itself, to anybody', headers: HERE, wish: 'page', found: undefined },
-  { name: 'the cluster without a token', headers: HERE, found: 401 },
-  { name: 'with a wrong one', headers: { ...HERE, authorization: 'Bearer x' }, found: 401 },
+  { name: 'static files without a token', headers: HERE, wish: 'page', found: undefined },
+  { name: 'cluster data without a token', headers: HERE, found: 401 },
+  { name: 'a wrong token', headers: { ...HERE, authorization: 'Bearer x' }, found: 401 },
   {
-    name: 'with one that is as long',
+    name: 'a wrong token of the same length',
     headers: { ...HERE, authorization: `${authorization.slice(0, -1)}y` },
     found: 401,
   },
-  { name: 'with the right one', headers: { ...HERE, authorization }, found: undefined },
-  { name: 'by localhost, through a tunnel', headers: { host: 'localhost:1234', authorization }, found: undefined },
-  { name: 'by a name of the configuration', headers: { host: 'DPR.example.org', authorization }, found: undefined },
-  { name: 'by a name that somebody pointed here', headers: { host: 'evil.example:9601', authorization }, found: 403 },
-  { name: 'the page by such a name', headers: { host: 'evil.example:9601' }, wish: 'page', found: 403 },
+  { name: 'the correct token', headers: { ...HERE, authorization }, found: undefined },
+  { name: 'localhost through an SSH tunnel', headers: { host: 'localhost:1234', authorization }, found: undefined },
+  { name: 'a configured host name', headers: { host: 'DPR.example.org', authorization }, found: undefined },
+  { name: 'an unknown host name (DNS rebinding)', headers: { host: 'evil.example:9601', authorization }, found: 403 },
+  { name: 'static files with an unknown host name', headers: { host: 'evil.example:9601' }, wish: 'page', found: 403 },
   { name: 'without a name', headers: { authorization }, found: 403 },
-  { name: 'its own page asks', headers: { ...HERE, authorization, origin: `http://${LISTEN}` }, found: undefined },
+  { name: 'a same-origin request', headers: { ...HERE, authorization, origin: `http://${LISTEN}` }, found: undefined },
   {
-    name: 'a page at another port of the host asks',
+    name: 'an origin on another port',
     headers: { ...HERE, authorization, origin: 'http://10.1.0.1:8080' },
     found: 403,
   },
   {
-    name: 'a page of another site asks',
+    name: 'a cross-site request',
     headers: { ...HERE, authorization, origin: 'https://evil.example' },
     found: 403,
   },
   {
-    name: 'its own page at another port, of which the proxy says nothing',
+    name: 'a same-origin request through a proxy that strips the port',
     headers: { host: 'dpr.example.org', authorization, origin: 'https://dpr.example.org:8443', 'dpr-page': '1' },
     found: undefined,
   },
   {
-    name: 'a part of the page, by such a proxy',
+    name: 'a static file through a proxy that strips the port',
     headers: { host: 'dpr.example.org', origin: 'http://dpr.example.org:8080' },
     wish: 'page',
     found: undefined,
   },
   {
-    name: 'a page of another site that claims as much',
+    name: 'a cross-site request with the page header',
     headers: { ...HERE, authorization, origin: 'https://evil.example', 'dpr-page': '1' },
     found: 403,
   },
-  { name: 'a page without an address asks', headers: { ...HERE, authorization, origin: 'null' }, found: 403 },
+  { name: 'an opaque origin', headers: { ...HERE, authorization, origin: 'null' }, found: 403 },
 ]
 
-describe('who may look at the console', () => {
+describe('console access control', () => {
   it.each(cases)('$name: $found', ({ headers, wish = 'look', found }) => {
     const gate = new Gate({ listen: LISTEN, names: ['dpr.example.org'], token: TOKEN })
     expect(gate.refusal(headers, wish)?.statusCode).toBe(found)
   })
 
-  it('behind a proxy, whoever comes through; other sites do not', () => {
+  it('behind a proxy, allows reads without a token but rejects other sites', () => {
     const gate = new Gate({ listen: '127.0.0.1:9601', names: ['dpr.example.org'], token: undefined })
     expect(gate.refusal({ host: 'dpr.example.org' }, 'look')).toBeUndefined()
     expect(gate.refusal({ host: 'evil.example' }, 'look')?.statusCode).toBe(403)
   })
 
   it.each([
-    { name: 'whoever comes past the proxy', given: undefined, found: 403 },
+    { name: 'a request that bypasses the proxy', given: undefined, found: 403 },
     { name: 'with another secret', given: 'the-secret-of-the-proxX', found: 403 },
-    { name: 'who adds one to that of the proxy', given: 'x, the-secret-of-the-proxy', found: 403 },
+    { name: 'a request with a second secret header', given: 'x, the-secret-of-the-proxy', found: 403 },
     { name: 'through the proxy', given: 'the-secret-of-the-proxy', found: undefined },
-  ])('behind a proxy, to do something, $name: $found', ({ given, found }) => {
+  ])('an action behind a proxy, $name: $found', ({ given, found }) => {
     const secrets = { token: undefined, proxySecret: 'the-secret-of-the-proxy' }
     const gate = new Gate({ listen: '127.0.0.1:9601', names: [], ...secrets })
     const headers = { host: 'localhost', ...(given !== undefined && { 'dpr-proxy-secret': given }) }
@@ -77,7 +77,7 @@ describe('who may look at the console', () => {
     expect(gate.refusal(headers, 'look')).toBeUndefined()
   })
 
-  it('behind a proxy of which no secret is known, nobody does anything', () => {
+  it('rejects all actions if there is no token and no proxy secret', () => {
     const gate = new Gate({ listen: '127.0.0.1:9601', names: [], token: undefined })
     expect(gate.refusal({ host: 'localhost', 'dpr-proxy-secret': 'undefined' }, 'act')?.statusCode).toBe(403)
   })
