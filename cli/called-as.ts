@@ -1,6 +1,6 @@
 /**
- * Tells how the user can call this program once more: as `dpr` where a shell finds it, else as it was called now, which in a
- * fresh clone is `./cli/dpr`. The script of that name says how it was called.
+ * Returns the command that the user should type to run this program: `dpr` if it is on the PATH, otherwise the path
+ * used for this invocation (`./cli/dpr` in a fresh clone). The `cli/dpr` script passes that path in DPR_CALLED_AS.
  */
 import { realpathSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
@@ -14,7 +14,7 @@ export function calledAs(env: NodeJS.ProcessEnv): string {
   return /^[\w./-]+$/u.test(called) ? called : `'${called.replaceAll("'", String.raw`'\''`)}'`
 }
 
-/** Puts commands to type, as messages quote them, in the words that work here. */
+/** Rewrites the `dpr lab` commands quoted in a message so that they can be pasted into this shell. */
 export function typeable(message: string, env: NodeJS.ProcessEnv): string {
   return message.replaceAll('`dpr lab ', () => `\`${calledAs(env)} lab `)
 }

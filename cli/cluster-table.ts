@@ -1,4 +1,4 @@
-/** `dpr status --cluster`: how the cluster is, what is wrong, and a row for each member. */
+/** Renders `dpr status --cluster`: the health summary, current problems and one row per node. */
 import type { ClusterJson, SilentJson } from '../node/api/control-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { headline } from '../node/hosts/headline.ts'
@@ -28,7 +28,7 @@ const COLUMNS: readonly HostColumnName[] = [
 export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinity): string {
   const { by, hosts } = cluster
   const facts: [string, string][] = [
-    ['average load', `${cluster.clusterLoad.toFixed(2)}, policy ${cluster.policy}, as ${by} sees it`],
+    ['average load', `${cluster.clusterLoad.toFixed(2)}, policy ${cluster.policy}, as seen by ${by}`],
   ]
   const mixed = mixedSourcesText(toldHosts(hosts), by)
   if (mixed !== undefined) facts.push(['load sources', mixed])
@@ -44,14 +44,14 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   ].join('\n')
 }
 
-/** One row per node and service. With a single service, the host table has the same figures. */
+/** One row per node and service. Omitted for a single service, where the node table shows the same values. */
 function serviceTable({ hosts }: ClusterJson, width: number): string[] {
   const figures = hosts.flatMap(({ name, own }) => (own?.requests?.services ?? []).map((one) => ({ name, ...one })))
   const byService = Map.groupBy(figures, ({ service }) => service)
   if (byService.size < 2) return []
   const columns: TextColumn[] = [
     { title: 'SERVICE' },
-    { title: 'HOST' },
+    { title: 'NODE' },
     ...SERVICE_COLUMNS.map(({ title }, i): TextColumn => ({ title: title.toUpperCase(), align: 'right', leave: -i })),
   ]
   const rows = [...byService.values()]
@@ -60,7 +60,7 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
   return [textTable(columns, rows, width), '']
 }
 
-/** Lines about members that gave no answer, for the end of a list that they are missing from. */
+/** Returns one line for each node that did not respond, to append to an incomplete list. */
 export function silentText(silent: readonly SilentJson[], paint: Paint): string {
-  return silent.map(({ name, why }) => `\n${paint('doubtful', `no answer from ${name}: ${why}`)}`).join('')
+  return silent.map(({ name, why }) => `\n${paint('doubtful', `no response from ${name}: ${why}`)}`).join('')
 }

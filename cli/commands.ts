@@ -1,10 +1,10 @@
 /**
- * Every command of `dpr` and the module that holds it. Nothing is imported until it is needed, so that a command which
- * only asks a daemon loads neither libp2p nor the datapath.
+ * Registry of all `dpr` commands. Modules are imported on demand, so a command that only queries the daemon loads
+ * neither libp2p nor the datapath.
  */
 import type { Command } from '@oclif/core'
 
-/** Modules of the commands by id, in which colons separate the words. */
+/** Command modules by id. An id is the command's words joined with colons. */
 export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.Class }>>> = {
   init: () => import('./commands/init.ts'),
   'config:check': () => import('./commands/config/check.ts'),
@@ -39,9 +39,9 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
 }
 
 export const TOPICS = {
-  config: { description: 'The configuration file.' },
-  node: { description: 'Run, drain and stop the daemon on this host.' },
-  policy: { description: 'The policy of the running cluster.' },
-  bench: { description: 'Measure DPR, and write a report with figures.' },
-  lab: { description: 'Run a whole cluster in network namespaces on this machine.' },
+  config: { description: 'Validate the configuration file.' },
+  node: { description: 'Start, drain, reload and stop the daemon on this node.' },
+  policy: { description: 'Show or change the balancing policy of the running cluster.' },
+  bench: { description: 'Run benchmarks and write reports with charts.' },
+  lab: { description: 'Run a test cluster in network namespaces on this machine.' },
 }

@@ -1,30 +1,29 @@
 /**
- * Works out which columns of a table there is room for, and how wide each becomes: first those that can be narrower get narrower,
- * then those that matter least are left out. What becomes of words that are longer than their column is up to whoever draws the
- * table.
+ * Fits table columns to the terminal width. Columns that can shrink are narrowed first, then the least important ones
+ * are hidden. The caller decides whether to wrap or truncate cells that are too long.
  */
 
 export interface Column {
   title: string
   align?: 'left' | 'right'
-  /** Least number of cells of the terminal with which the column can do. Absent: as many as its longest text needs. */
+  /** Minimum width in terminal cells. Defaults to the width of the longest cell. */
   least?: number
-  /** Place in the order in which columns may be left out, the lowest number first. Absent: the column stays. */
+  /** Order in which columns are hidden, lowest first. A column without this field is never hidden. */
   leave?: number
 }
 
 /** Space between two columns. */
 export const GAP = '  '
 
-/** A column with its widths. */
+/** A column with its computed widths. */
 export interface Laid<Of extends Column> {
   column: Of
-  /** Width of its longest text, and after `fitted` the width that it gets. */
+  /** Width of the longest cell. `fitted` replaces it with the assigned width. */
   width: number
   least: number
 }
 
-/** Fits columns into a width. @returns those that have room, and the titles of those that are left out */
+/** Fits columns into a width. @returns the visible columns, and the titles of the hidden ones */
 export function fitted<One extends Laid<Column>>(all: readonly One[], width: number): { laid: One[]; left: string[] } {
   let laid = [...all]
   const left: string[] = []
@@ -36,19 +35,18 @@ export function fitted<One extends Laid<Column>>(all: readonly One[], width: num
   return { laid: spread(laid, width), left }
 }
 
-/** Whether the columns have too little room, even if each is as narrow as it can be. */
+/** Whether the columns exceed the width even at their minimum widths. */
 export function isCrowded(laid: readonly Laid<Column>[], width: number): boolean {
   return total(laid.map(({ least }) => least)) > width
 }
 
-/** Whether there is room for all that stands in the columns. */
+/** Whether all columns fit at their full widths. */
 export function isWideEnough(laid: readonly Laid<Column>[], width: number): boolean {
   return total(laid.map((one) => one.width)) <= width
 }
 
 /**
- * Spreads the width over the columns. Each has the least that it needs; what is left over goes first to those that then have
- * enough.
+ * Gives each column its minimum width, then distributes the rest, starting with the columns that need the least extra.
  */
 function spread<One extends Laid<Column>>(laid: readonly One[], width: number): One[] {
   let spare = Math.max(0, width - total(laid.map(({ least }) => least)))

@@ -1,12 +1,10 @@
-/**
- * Tables of hosts in a terminal: the columns that all tables of hosts share, and what becomes of them where there is little room.
- */
+/** Renders node tables in a terminal, and defines how each column adapts to a narrow one. */
 import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/hosts/columns.ts'
 import { toldHosts, type KnownHost } from '../node/hosts/states.ts'
 import type { Paint } from '../node/words.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
-/** Room that each column needs, and the order in which columns are left out. Host, status and load are always there. */
+/** Minimum width and hiding order of each column. Node, status and load are never hidden. */
 const ROOM: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>> = {
   host: { least: 17 },
   member: { least: 17 },
@@ -41,7 +39,7 @@ export function terminalColumn(name: HostColumnName): TextColumn {
   return { title: title.toUpperCase(), ...(isNumber && { align: 'right' }), ...ROOM[name] }
 }
 
-/** A row for each host, in the order in which they are given. */
+/** Renders one row per node, in the given order. */
 export function hostTable(
   wanted: readonly HostColumnName[],
   hosts: readonly KnownHost[],

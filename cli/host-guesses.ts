@@ -1,6 +1,6 @@
 /**
- * Guesses of `dpr init` about its host where no flag says it: a name, addresses, which seeds are on other networks, and what
- * starts the daemon.
+ * Auto-detection for `dpr init`: the node name, node IPs, which seeds are on other subnets, and how to start the
+ * daemon.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
@@ -8,32 +8,32 @@ import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/config/ip.t
 import { CONFIG_FILE_DEFAULT } from '../node/config/keys.ts'
 import { splitEndpoint } from '../node/config/values.ts'
 
-/** The host's name without its domain, with whatever a node name may not hold left out. */
+/** Returns the hostname without its domain and without characters that are invalid in a node name. */
 export function guessName(host: string = hostname()): string {
   const label = host.split('.', 1)[0]!.replaceAll(/[^A-Za-z0-9_-]/gu, '')
   return label.slice(0, 63).replaceAll(/^[-_]+|[-_]+$/gu, '') || 'node'
 }
 
-/** Directories of units, as in systemd.unit(5); of those that the system brings, distributions have the one or the other. */
+/** Unit directories from systemd.unit(5). Distributions use either /usr/lib or /lib for packaged units. */
 const UNIT_DIRECTORIES = ['/etc/systemd/system', '/usr/lib/systemd/system', '/lib/systemd/system']
 
 /**
- * The command that starts the daemon with this configuration. A unit reads the usual one, and would start a second daemon
- * beside one that was started by hand.
+ * Returns the command that starts the daemon with this configuration. Prefers the systemd unit, which would otherwise
+ * conflict with a manually started daemon. The unit only reads the default configuration file.
  */
 export function startCommand(configFile: string, exists: (path: string) => boolean = existsSync): string {
   if (configFile !== CONFIG_FILE_DEFAULT) return `dpr node start --config ${configFile}`
-  // sd_booted(3) tells by this directory whether systemd runs.
+  // sd_booted(3) uses this directory to detect systemd.
   const hasUnit = exists('/run/systemd/system') && UNIT_DIRECTORIES.some((path) => exists(`${path}/dpr.service`))
   return hasUnit ? 'systemctl start dpr' : 'dpr node start'
 }
 
-/** An interface by name, with its addresses. */
+/** Addresses by interface name. */
 type Interfaces = ReturnType<typeof networkInterfaces>
 
 /**
- * Guesses the node address: that of an interface with a default route, IPv4, else IPv6. Without any such route, the first IPv4
- * address that is none of loopback.
+ * Detects the node IP: an IPv4 address, or else an IPv6 address, of an interface with a default route. Falls back to
+ * the first non-loopback IPv4 address.
  */
 export function guessNodeAddress(
   interfaces = networkInterfaces(),
@@ -52,7 +52,9 @@ export function guessNodeAddress(
   return candidates.find((address) => address !== undefined)
 }
 
-/** Guesses an IPv4 node address: as `guessNodeAddress` without IPv6, and a link-local address as the last resort. */
+/**
+ * Detects an IPv4 node IP. Like `guessNodeAddress`, but ignores IPv6 and uses a link-local address as the last resort.
+ */
 export function guessIpv4Address(
   interfaces = networkInterfaces(),
   preferred = defaultRouteInterface(networkTable('route')),
@@ -62,7 +64,7 @@ export function guessIpv4Address(
   return ipv4.find((address) => !address.startsWith('169.254.')) ?? ipv4[0]
 }
 
-/** Guesses the IPv6 address, that of the default route's interface; undefined if it has none, or several. */
+/** Returns the global IPv6 address of the default route's interface, or undefined unless there is exactly one. */
 export function guessIpv6Address(
   interfaces = networkInterfaces(),
   preferred = defaultRouteInterface(networkTable('route')),
@@ -82,8 +84,8 @@ function globalIpv6Of(interfaces: Interfaces, name: string | undefined, passing:
 const PASSING = 0x21
 
 /**
- * Addresses that are given up after hours (RFC 8981), or are deprecated already.
- * @param known the text of /proc/net/if_inet6: `Address Index Length Scope Flags Iface`
+ * Returns the IPv6 addresses that are temporary (RFC 8981) or deprecated.
+ * @param known contents of /proc/net/if_inet6: `Address Index Length Scope Flags Iface`
  */
 export function passingAddresses(known: string): ReadonlySet<string> {
   return new Set(
@@ -95,7 +97,7 @@ export function passingAddresses(known: string): ReadonlySet<string> {
   )
 }
 
-/** Returns the seeds, ADDRESS:PORT, that are on no network of this host. */
+/** Returns the seeds (ADDRESS:PORT) that are not on a directly connected subnet. */
 export function elsewhere(seeds: readonly string[], interfaces = networkInterfaces()): string[] {
   const networks = Object.values(interfaces)
     .flatMap((entries = []) => entries)
@@ -108,21 +110,25 @@ export function elsewhere(seeds: readonly string[], interfaces = networkInterfac
 }
 
 /**
- * Interface of the default route for IPv4.
- * @param routes the text of /proc/net/route: a head, then `Iface Destination Gateway Flags … Mask`, in little-endian hex
+ * Returns the interface of the IPv4 default route.
+ * @param routes contents of /proc/net/route: a header, then `Iface Destination Gateway Flags … Mask` in little-endian
+ * hex
  */
 export function defaultRouteInterface(routes: string): string | undefined {
   const fields = routes.split('\n').map((line) => line.trim().split(/\s+/u))
   return fields.find(([, destination, , , , , , mask]) => destination === '00000000' && mask === '00000000')?.[0]
 }
 
-/** Interface of the default route for IPv6. @param routes the text of /proc/net/ipv6_route: `Destination Length … Iface` */
+/**
+ * Returns the interface of the IPv6 default route.
+ * @param routes contents of /proc/net/ipv6_route: `Destination Length … Iface`
+ */
 export function defaultIpv6Interface(routes: string): string | undefined {
   const fields = routes.split('\n').map((line) => line.trim().split(/\s+/u))
   return fields.find((route) => /^0{32}$/u.test(route[0]!) && route[1] === '00' && route.at(-1) !== 'lo')?.at(-1)
 }
 
-/** Text of a table of the network; empty if it cannot be read. @param name of a file in /proc/net */
+/** Reads a file in /proc/net. Returns '' if it is unreadable. */
 function networkTable(name: string): string {
   try {
     return readFileSync(`/proc/net/${name}`, 'utf8')

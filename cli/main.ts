@@ -1,7 +1,7 @@
 /**
- * The entry of `dpr`. Finds the command, lets oclif parse its flags and run it, and turns whatever goes wrong into lines
- * `dpr: E_CODE: what is wrong; what to do` on stderr and the exit code of the error table. With `--json` a line of JSON
- * with the same follows them.
+ * Entry point of `dpr`. Resolves the command and lets oclif parse its flags and run it. Errors are printed to stderr as
+ * `dpr: E_CODE: problem; remedy` and mapped to the exit codes of the error table. With `--json`, a JSON line with the
+ * same content follows.
  */
 import { extname } from 'node:path'
 import { Config, Errors, run, settings } from '@oclif/core'
@@ -15,13 +15,13 @@ import { watchStandardOutput } from './standard-output.ts'
 import { asMissingPackage, asUsageError } from './usage-errors.ts'
 
 /**
- * Description of the program. oclif would read it from package.json; it is here, so that sources and compiled files each name
- * their own modules.
+ * oclif configuration. It is defined here instead of in package.json, so that the module path is correct for both the
+ * sources and the compiled files.
  */
 const PROGRAM = {
   name: 'dpr',
   version: VERSION,
-  description: 'Distributed Packet Rewriting: N servers that are their own load balancer.',
+  description: 'Distributed Packet Rewriting: layer 4 load balancing without a separate load balancer.',
   type: 'module',
   oclif: {
     bin: 'dpr',
@@ -45,9 +45,9 @@ const LOAD_OPTIONS = {
 
 async function main(argv: readonly string[]): Promise<void> {
   const request = resolveRequest(Object.keys(COMMANDS), argv)
-  // Otherwise oclif looks for a TypeScript loader; Node needs none.
+  // Stop oclif from looking for a TypeScript loader. Node.js runs the sources directly.
   settings.enableAutoTranspile = false
-  // The daemon's log has its own way to standard output, and outlives a full disk.
+  // The daemon writes its log to stdout itself, and keeps running if the disk is full.
   if (request.kind !== 'command' || request.id !== 'node:start') {
     watchStandardOutput((error) => {
       tell(error)
@@ -61,7 +61,9 @@ async function main(argv: readonly string[]): Promise<void> {
       console.log(`dpr ${VERSION} (Node ${process.versions.node}, ${process.platform}-${process.arch})`)
       return
     case 'help':
-      await run(request.argv, LOAD_OPTIONS)
+      if (request.argv[0] === '--help')
+        await (await import('./root-help.ts')).showRootHelp(await Config.load(LOAD_OPTIONS))
+      else await run(request.argv, LOAD_OPTIONS)
       return
     case 'command':
       await runCommand(request.id, request.argv)
@@ -77,7 +79,7 @@ async function runCommand(id: string, argv: string[]): Promise<void> {
   }
 }
 
-/** Reports an error and ends the process at once: a command that failed may have left sockets or timers open. */
+/** Reports an error and exits immediately, because a failed command may have left sockets or timers open. */
 function fail(error: unknown): never {
   if (error instanceof Errors.ExitError) process.exit(error.oclif.exit ?? 1)
   const told = asMissingPackage(error)
@@ -91,6 +93,6 @@ function tell(error: unknown): void {
   if (wantsJson(process.argv.slice(2))) console.error(seen(errorJson(error)))
 }
 
-// cli/dpr tells Node to open no debugger on this signal. Whoever starts this file in another way gets none either.
+// Keep SIGUSR1 from opening the Node.js debugger, even if this file is run without the cli/dpr wrapper.
 process.on('SIGUSR1', () => undefined)
 await main(process.argv.slice(2)).catch(fail)

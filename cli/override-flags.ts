@@ -1,6 +1,6 @@
 /**
- * The flags that stand over keys of the configuration, made from the table of keys. Their values stay text: the
- * configuration's schema judges them, and its messages name the flag.
+ * Flags that override configuration keys, generated from the key table. Values stay strings here. The configuration
+ * schema validates them and names the flag in its errors.
  */
 import { Flags, type Interfaces } from '@oclif/core'
 import type { FlagValues } from '../node/config/config.ts'
@@ -23,7 +23,8 @@ export function overrideFlags(command: Command): OverrideFlags {
     flagsOf(command).map(({ name, env, kind, summary }) => [
       name,
       Flags.string({
-        // The variable is named, not handed to oclif: it must stay visible that a value came from the environment.
+        // Only mention the variable in the help. If oclif read it, errors could not say that a value came from the
+        // environment.
         summary: env === undefined || command === 'init' ? summary : `${summary} [env: ${env}]`,
         helpValue: HELP_VALUES[kind],
       }),
@@ -31,14 +32,14 @@ export function overrideFlags(command: Command): OverrideFlags {
   )
 }
 
-/** Values of a command's override flags alone. */
+/** Picks the values of a command's override flags. */
 export function overrideValues(command: Command, flags: Readonly<Record<string, unknown>>): FlagValues {
   return Object.fromEntries(
     flagsOf(command).map(({ name }) => [name, typeof flags[name] === 'string' ? flags[name] : undefined]),
   )
 }
 
-/** Flags of a command: first those of this node, then those that are the same on every node. */
+/** Returns a command's override flags: node-specific ones first, then cluster-wide ones. */
 function flagsOf(command: Command): KeyFlag[] {
   return KEYS.flatMap(({ flag }) => (flag?.commands.includes(command) ? [flag] : [])).toSorted(
     (one, other) => Number(OF_THE_CLUSTER.has(one.name)) - Number(OF_THE_CLUSTER.has(other.name)),

@@ -1,20 +1,23 @@
-/** Quantities as people type them into flags: `500ms`, `2s`, `1.5min`; `2%`, `0.02`; `1000`, `1_000`. */
+/** Parsers for flag values: durations (`500ms`, `1.5min`), fractions (`2%`, `0.02`) and integers (`1000`, `1_000`). */
 import { NodeError } from '../node/errors.ts'
 
 const UNITS_MS: Readonly<Record<string, number>> = { us: 0.001, ms: 1, s: 1_000, m: 60_000, min: 60_000, h: 3_600_000 }
 
-/** Reads a time. @throws NodeError E_USAGE that names flag, value and what is right; so do all below */
+/**
+ * Parses a duration. Like all parsers below, throws NodeError E_USAGE with the flag, the value and the expected format.
+ */
 export function milliseconds(flag: string, text: string): number {
   const [, number, unit] = /^(\d+(?:\.\d+)?)\s*([a-z]+)$/u.exec(text) ?? []
   const scale = unit === undefined ? undefined : UNITS_MS[unit]
-  if (number === undefined || scale === undefined) throw wrong(flag, text, 'a time with its unit, as 500ms, 2s or 1min')
+  if (number === undefined || scale === undefined)
+    throw wrong(flag, text, 'a duration with a unit, such as 500ms, 2s or 1min')
   return Number(number) * scale
 }
 
-/** Reads a share, 0 to 1. */
+/** Parses a fraction between 0 and 1. */
 export function share(flag: string, text: string): number {
   const [, number, percent] = /^(\d+(?:\.\d+)?)\s*(%?)$/u.exec(text) ?? []
-  if (number === undefined) throw wrong(flag, text, 'a share, as 2% or 0.02')
+  if (number === undefined) throw wrong(flag, text, 'a percentage or fraction, such as 2% or 0.02')
   return percent === '%' ? Number(number) / 100 : Number(number)
 }
 
@@ -23,14 +26,14 @@ export function wholeNumber(flag: string, text: string): number {
   return Number(text.replaceAll('_', ''))
 }
 
-/** Reads a whole number from 1 to `most`. */
+/** Parses an integer from 1 to `most`. */
 export function countUpTo(flag: string, text: string, most: number): number {
   const value = wholeNumber(flag, text)
   if (value >= 1 && value <= most) return value
   throw wrong(flag, text, `a whole number from 1 to ${most}`)
 }
 
-/** Reads one of the names, several of them with commas between, or `all`. */
+/** Parses a comma-separated list of names, or `all`. */
 export function namesOf<Name extends string>(flag: string, text: string, names: readonly Name[]): Name[] {
   if (text === 'all') return [...names]
   return text.split(',').map((name) => {
@@ -42,5 +45,5 @@ export function namesOf<Name extends string>(flag: string, text: string, names: 
 
 function wrong(flag: string, text: string, right: string): NodeError {
   const comma = /^\d+,\d/u.test(text) ? ', without a comma' : ''
-  return new NodeError('E_USAGE', `--${flag} is ${JSON.stringify(text)}`, { remedy: `give it ${right}${comma}` })
+  return new NodeError('E_USAGE', `--${flag} is ${JSON.stringify(text)}`, { remedy: `use ${right}${comma}` })
 }

@@ -1,9 +1,9 @@
-/** A simulation's report for people: the same bytes for the same seed. */
+/** Renders a simulation report as text. The output is identical for the same seed. */
 import type { DeathReport, SimulationReport } from '../lab/simulate/report.ts'
 import { figures, simulationHeadline, ms, shareText, remarks, thousands } from '../lab/simulate/summary.ts'
 import { textTable } from './tables.ts'
 
-/** Largest number of deaths that are listed one by one. */
+/** Maximum number of node failures listed individually. */
 const DEATHS_SHOWN = 20
 
 export function renderSimulation(report: SimulationReport): string {
@@ -25,7 +25,7 @@ export function renderSimulation(report: SimulationReport): string {
 
 function deaths({ detection }: SimulationReport): string[] {
   if (detection.deaths.length === 0) return []
-  const titles = ['DIED', 'WHAT', 'AT', 'FIRST NOTICED', 'BY HALF', 'BY ALL'].map((title, column) => ({
+  const titles = ['NODE', 'FAILURE', 'AT', 'FIRST DETECTED', 'BY HALF', 'BY ALL'].map((title, column) => ({
     title,
     align: column < 2 ? ('left' as const) : ('right' as const),
   }))
@@ -37,12 +37,12 @@ function deaths({ detection }: SimulationReport): string[] {
 function deathRow({ member, kind, atMs, firstMs, medianMs, allMs, unaware }: DeathReport): string[] {
   const time = (value: number | null): string => (value === null ? '-' : ms(value))
   const all = allMs === null ? `${unaware} unaware` : ms(allMs)
-  return [member, kind === 'daemon' ? 'daemon killed' : 'power cut', ms(atMs), time(firstMs), time(medianMs), all]
+  return [member, kind === 'daemon' ? 'daemon killed' : 'power loss', ms(atMs), time(firstMs), time(medianMs), all]
 }
 
 function policies(report: SimulationReport): string[] {
   if (report.policies.length === 0) return []
-  const titles = ['POLICY', 'MAX ÷ MEAN', 'AT WORST', 'REDIRECTED', 'FLOWS', 'TO DEAD HOSTS'].map((title, column) => ({
+  const titles = ['POLICY', 'MAX ÷ MEAN', 'WORST', 'REDIRECTED', 'FLOWS', 'TO DEAD NODES'].map((title, column) => ({
     title,
     align: column === 0 ? ('left' as const) : ('right' as const),
   }))

@@ -1,19 +1,19 @@
 /**
- * Works out what a command line asks for, from its words alone, before any command is loaded: a command, help, the version, or
- * nothing that exists. oclif then runs it; it would find commands itself, but only by loading them all.
+ * Classifies a command line before any command is loaded: a command, help, the version, or an unknown command. oclif
+ * could find the command itself, but only by loading all of them.
  */
 import { nearest } from '../node/config/did-you-mean.ts'
 
 export type Request =
   | { kind: 'command'; id: string; argv: string[] }
-  /** Help for all commands, or those of a topic, or one; `argv` as oclif is to see it. */
+  /** Help for all commands, a topic or one command. `argv` is what to pass to oclif. */
   | { kind: 'help'; argv: string[]; ids: string[] }
   | { kind: 'version' }
   | { kind: 'unknown'; message: string; remedy: string }
 
 const HELP_FLAGS = new Set(['--help', '-h'])
 const VERSION_WORDS = new Set(['--version', '-v', '-V', 'version'])
-/** Words that people use for commands, and the names that these have here. */
+/** Common synonyms for commands, used for "did you mean" suggestions. */
 const MEANT: ReadonlyMap<string, string> = new Map([
   ['nodes', 'peers'],
   ['members', 'peers'],
@@ -25,7 +25,7 @@ const MEANT: ReadonlyMap<string, string> = new Map([
   ['setup', 'init'],
 ])
 
-/** @param ids of all commands, words separated by colons */
+/** @param ids ids of all commands, with words separated by colons */
 export function resolveRequest(ids: readonly string[], argv: readonly string[]): Request {
   const first = argv[0]
   if (first === undefined) return { kind: 'help', argv: ['--help'], ids: [...ids] }
@@ -48,7 +48,7 @@ export function resolveRequest(ids: readonly string[], argv: readonly string[]):
   return below.length > 0 ? incomplete(words, below) : unknownCommand(ids, words)
 }
 
-/** Whether a command line asks for JSON, even one that nobody understands. */
+/** Whether the command line has `--json`, even if it is otherwise invalid. */
 export function wantsJson(argv: readonly string[]): boolean {
   return beforeDashes(argv).includes('--json')
 }
@@ -80,7 +80,7 @@ function longestId(ids: readonly string[], words: readonly string[]): string | u
 function misplacedFlag(flag: string): Request {
   return {
     kind: 'unknown',
-    message: `${flag} stands before any command`,
+    message: `${flag} was given before a command`,
     remedy: `put flags after the command, as in dpr COMMAND ${flag}; dpr --help lists the commands`,
   }
 }
@@ -100,15 +100,15 @@ function unknownCommand(ids: readonly string[], words: readonly string[]): Reque
   }
 }
 
-/** The command that was probably meant, and how many of the words stand for it; those after them are its arguments. */
+/** Suggests the intended command. `typed` is the number of words that name it; the rest are its arguments. */
 function guessCommand(known: readonly string[], words: readonly string[]): { typed: number; guess?: string } {
   const [first, second] = words as [string, ...string[]]
   // The second word is a command by itself, as in `node status`.
   if (second !== undefined && known.includes(second)) return { typed: 2, guess: second }
-  // `node strat --name x` resembles a command of two words; `perrs x` one of one, with an argument after it.
+  // Try a two-word match (`node strat`). It may also find a one-word command followed by an argument (`perrs x`).
   const pair = second === undefined ? undefined : nearest(`${first} ${second}`, known)
   if (pair !== undefined) return { typed: pair.includes(' ') ? 2 : 1, guess: pair }
-  // The word is a part of a command, or another name for one: `stop`, `stat`, `nodes`.
+  // Try a subcommand, prefix or synonym: `stop`, `stat`, `nodes`.
   const inner = known.find((command) => command.endsWith(` ${first}`))
   const begun = known.filter((command) => first.length > 1 && command.startsWith(first) && !command.includes(' '))
   const near = nearest(first, [...known, 'version', ...MEANT.keys()]) ?? ''

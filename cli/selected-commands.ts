@@ -1,6 +1,7 @@
 /**
- * The commands that this command line needs, in the form of oclif's `explicit` discovery: a map from id to class. oclif
- * imports this module by path and wants classes, not promises; hence the selection while the module is loaded.
+ * Loads only the commands that this command line needs, as the id-to-class map of oclif's `explicit` discovery
+ * strategy. oclif imports this module by path and expects classes, not promises, so the selection happens at import
+ * time.
  */
 import type { Command } from '@oclif/core'
 import { COMMANDS } from './commands.ts'

@@ -1,14 +1,14 @@
-/** Flags of every command that asks a daemon: where its control socket is, and whether people or programs read the answer. */
+/** Flags shared by the commands that query the daemon: the control socket path and JSON output. */
 import { Flags } from '@oclif/core'
 import { CONTROL_SOCKET_DEFAULT } from '../node/api/control-client.ts'
 
-/** Flag of commands that one daemon answers for itself, or for all members. */
+/** Flag of the commands that can query either this node or the whole cluster. */
 export const clusterFlag = {
-  cluster: Flags.boolean({ summary: 'ask all members, not only this node' }),
+  cluster: Flags.boolean({ summary: 'query all nodes instead of only this one' }),
 }
 
 export const socketFlags = {
-  json: Flags.boolean({ summary: 'print the answer of the control API as JSON' }),
+  json: Flags.boolean({ summary: 'print the control API response as JSON' }),
   socket: Flags.string({
     summary: 'control socket of the daemon',
     helpValue: 'PATH',

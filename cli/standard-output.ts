@@ -1,17 +1,17 @@
 /**
- * Watches standard output that lands in a file, for which there may be no room. If a write has room in part, Node drops the rest
- * without a word, and a script would go on with half an answer.
+ * Detects failed writes to stdout, such as on a full disk. Node.js silently drops the rest of a partial write to a
+ * file, so a script would otherwise continue with truncated output.
  */
 import { fstatSync, writeFileSync } from 'node:fs'
 import { NodeError, errnoOf } from '../node/errors.ts'
 
-/** @param tell is called at the end of a process that would have ended well, though not all was written */
+/** @param tell called at exit if the command succeeded but its output was incomplete */
 export function watchStandardOutput(tell: (error: NodeError) => void): void {
   const { stdout } = process
   let errno: string | undefined
-  // oclif's own listener throws, so that Node prints a stack.
+  // Remove oclif's listener, which throws and makes Node.js print a stack trace.
   stdout.removeAllListeners('error')
-  // The reader of a pipe may have seen enough (`| head`).
+  // Ignore EPIPE: a reader such as `head` may close the pipe early.
   stdout.on('error', (error) => {
     if (errnoOf(error) !== 'EPIPE') errno ??= errnoOf(error) ?? 'error'
   })

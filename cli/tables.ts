@@ -1,30 +1,30 @@
 /**
- * Tables as plain text: columns apart by two spaces, no frames, nothing that a script would have to strip. In a terminal
- * that is too narrow, texts go on in further lines, then the columns that matter least are left out and named. No cell is
- * ever cut, and files and pipes get all of it.
+ * Plain-text tables without borders, with columns separated by two spaces, so that scripts can parse them. In a narrow
+ * terminal, cells wrap first, then the least important columns are hidden and listed below the table. Cells are never
+ * truncated, and files and pipes always get the full table.
  */
 import { stripVTControlCharacters } from 'node:util'
 import { fitted, GAP, isCrowded, isWideEnough, type Column, type Laid } from './fitting.ts'
 
-/** A column of texts. With `least` it can be made narrower: words then go on in further lines, and the longest one has room. */
+/** A text column. If `least` is set, the column can wrap, but is never narrower than its longest word. */
 export interface TextColumn extends Column {
   /** Shortens a cell for a narrow terminal. */
   short?: (cell: string) => string
-  /** Whether cells follow their rows in a narrow terminal, in lines of their own. */
+  /** In a narrow terminal, print this column's cells on separate lines below their rows. */
   below?: true
 }
 
-/** Indentation of lines that belong to the one above. */
+/** Indentation of continuation lines. */
 const INDENT = '  '
 
-/** Width of the terminal; Infinity where there is none. */
+/** Terminal width, or Infinity if the stream is not a terminal. */
 export function terminalWidth(stream: Pick<NodeJS.WriteStream, 'isTTY' | 'columns'> = process.stdout): number {
   return stream.isTTY && stream.columns > 0 ? stream.columns : Infinity
 }
 
 /**
- * Formats a table. Without columns' titles there is no head. Ends without a newline; no line ends in spaces.
- * @param width of the terminal
+ * Formats a table, without trailing spaces or a final newline. Omits the header if no column has a title.
+ * @param width terminal width
  */
 export function textTable(
   columns: readonly TextColumn[],
@@ -37,18 +37,18 @@ export function textTable(
     lines.push(...rowLines(laid, ({ cells }) => cells[row]!))
     if (below !== undefined) lines.push(...indented(below.cells[row]!, width))
   }
-  const note = `no room for ${left.join(', ')}: a wider terminal or a pipe shows all`
+  const note = `hidden columns: ${left.join(', ')} (widen the terminal or use a pipe)`
   return [...lines, ...(left.length === 0 ? [] : wrapped(note, width))].join('\n')
 }
 
-/** Formats facts: a name and what there is to say about it, in a line each, or several in a narrow terminal. */
+/** Formats label and value pairs, one per line. Values wrap in a narrow terminal. */
 export function factTable(facts: readonly (readonly [name: string, text: string])[], width = Infinity): string {
   const longest = longestOf(
     facts.map(([name]) => name),
     lengthOf,
   )
   const isWide = facts.every(([, text]) => longest + GAP.length + lengthOf(text) <= width)
-  // One long name is no reason to leave no room for texts.
+  // Limit the label column, so that one long label does not squeeze all values.
   const names = isWide ? longest : Math.min(longest, Math.floor(width / 4))
   const room = width - names - GAP.length
   return facts
@@ -61,12 +61,12 @@ export function factTable(facts: readonly (readonly [name: string, text: string]
     .join('\n')
 }
 
-/** Breaks a text into as many lines as it takes. */
+/** Wraps text to the given width. */
 export function paragraph(text: string, width = Infinity): string {
   return wrapped(text, width).join('\n')
 }
 
-// -- what there is room for ------------------------------------------------------------------------------------------
+// -- column layout ---------------------------------------------------------------------------------------------------
 
 interface Filled extends Laid<TextColumn> {
   cells: readonly string[]
@@ -75,7 +75,7 @@ interface Filled extends Laid<TextColumn> {
 interface Layout {
   laid: readonly Filled[]
   below: Filled | undefined
-  /** Titles of the columns that are left out. */
+  /** Titles of the hidden columns. */
   left: readonly string[]
 }
 
@@ -130,7 +130,7 @@ function indented(text: string, width: number): string[] {
 const COLOUR_OFF = '\u001B[39m'
 
 /**
- * Breaks a text between words; a word that is longer than a line stays whole. Colours end with each line and go on in the next.
+ * Wraps text at spaces, without splitting long words. A color is reset at the end of each line and resumed on the next.
  */
 function wrapped(text: string, width: number): string[] {
   if (lengthOf(text) <= width) return [text]
@@ -157,7 +157,7 @@ function longestWord(text: string): number {
   return longestOf(text.split(' '), lengthOf)
 }
 
-/** Length of a text as it is seen: colours take no room. */
+/** Visible length of a string, excluding color codes. */
 function lengthOf(text: string): number {
   return text.includes('\u001B') ? stripVTControlCharacters(text).length : text.length
 }

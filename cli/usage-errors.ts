@@ -1,21 +1,21 @@
 /**
- * oclif's complaints about flags and arguments, in the form of all our errors: one line with a code, naming the wrong
- * word and the nearest right one.
+ * Converts oclif's flag and argument errors to DPR's error format: one line with a code, the invalid word and the
+ * closest valid one.
  */
 import { stripVTControlCharacters } from 'node:util'
 import { Errors } from '@oclif/core'
 import { NodeError } from '../node/errors.ts'
 import { nearest } from '../node/config/did-you-mean.ts'
 
-/** Beginning of a flag with a dash that word processors and wikis make of two hyphens. */
+/** Matches a typographic dash at the start of a flag. Word processors and wikis substitute it for `--`. */
 const TYPOGRAPHIC_FLAG = /^-?[‐‑‒–—―−]+-?/u
 
-/** Package that draws figures, no dependency of a host. */
+/** The charting package. It is only a development dependency. */
 const FIGURES = 'echarts'
 
-/** The parts of oclif's parse errors that are used here; its classes for them are not exported. */
+/** The fields of oclif's parse errors that are used here. oclif does not export these classes. */
 interface ParseError {
-  /** Flags that do not exist, as they were typed. */
+  /** Unknown flags, as typed. */
   flags?: unknown
   /** Unexpected words, or the specs of missing arguments. */
   args?: unknown
@@ -23,14 +23,14 @@ interface ParseError {
 }
 
 /**
- * The error to report instead of the given one: itself, unless it is oclif's.
- * @param command words of the command, for the hint at its help
+ * Converts an oclif parse error to E_USAGE, and returns any other error unchanged.
+ * @param command the command's name, for the `--help` hint
  */
 export function asUsageError(error: unknown, command: string): unknown {
   const isComplaint = error instanceof Errors.CLIError && !(error instanceof Errors.ExitError)
   if (!isComplaint || error instanceof Errors.ModuleLoadError) return error
   const { flags, args, parse }: ParseError = error as ParseError
-  const help = `dpr ${command} --help lists what it takes`
+  const help = `see dpr ${command} --help`
   if (Array.isArray(flags) && flags.length > 0) {
     return unknownFlags(flags.map(String), Object.keys(parse?.input?.flags ?? {}), command, help)
   }
@@ -38,7 +38,7 @@ export function asUsageError(error: unknown, command: string): unknown {
     const unexpected = args.filter((arg) => typeof arg === 'string')
     const flag = unexpected.find((arg) => TYPOGRAPHIC_FLAG.test(arg))
     if (flag !== undefined) {
-      const remedy = `type its hyphens anew: ${flag.replace(TYPOGRAPHIC_FLAG, '--')}`
+      const remedy = `retype it with plain hyphens: ${flag.replace(TYPOGRAPHIC_FLAG, '--')}`
       return new NodeError('E_USAGE', `dpr ${command}: ${flag} begins with a typographic dash`, { remedy })
     }
     const missing = args.filter(isArgumentSpec).map(({ name }) => name.toUpperCase())
@@ -49,24 +49,26 @@ export function asUsageError(error: unknown, command: string): unknown {
 }
 
 /**
- * Names a missing package, whatever command asks for it first: after `git pull` a clone may need one more. Returns any other
- * error itself.
+ * Converts a failed package import to E_PACKAGES_MISSING, and returns any other error unchanged. This happens when `git
+ * pull` adds a dependency.
  */
 export function asMissingPackage(error: unknown): unknown {
   const name = error instanceof Error ? /Cannot find package '([^']+)'/u.exec(error.message)?.[1] : undefined
   if (name === undefined) return error
   const remedy =
-    name === FIGURES ? 'it draws figures; run npm ci, without --omit=dev, in the directory of the clone' : undefined
+    name === FIGURES
+      ? 'it is needed for charts; run npm ci without --omit=dev in the directory of the clone'
+      : undefined
   return new NodeError('E_PACKAGES_MISSING', `the npm package ${name} is not installed`, { cause: error, remedy })
 }
 
-/** Text of oclif's message, without its heading, colours and hint at the help. */
+/** Strips the heading, colors and help hint from an oclif message. */
 function plainText(message: string): string {
   return stripVTControlCharacters(message)
     .replace(/\s*See more help with --help\s*/u, '')
     .replace(/^The following errors? occurred:\s*/u, '')
     .replaceAll(/All of the following must be provided when using (--\S+): /gu, '$1 needs ')
-    .replaceAll(' cannot also be provided when using ', ' does not go with ')
+    .replaceAll(' cannot also be provided when using ', ' cannot be combined with ')
 }
 
 function unknownFlags(flags: readonly string[], known: readonly string[], command: string, help: string): NodeError {

@@ -1,4 +1,4 @@
-/** `dpr bench NAME …`: what parts of DPR do and cost, in tables; and the list of everything that can be measured. */
+/** `dpr bench NAME …`: runs component benchmarks and prints tables, or lists all benchmarks. */
 import { constants } from 'node:os'
 import { Args, Command, Flags } from '@oclif/core'
 import { watchSignals } from './bench/report-command.ts'
@@ -15,41 +15,47 @@ const number = (summary: string, usual: number) =>
   Flags.string({ summary, helpValue: 'NUMBER', default: String(usual) })
 
 export default class Bench extends Command {
-  static override summary = 'Measure parts of DPR, and print tables; or list all that can be measured.'
+  static override summary = 'Run component benchmarks, or list all benchmarks.'
   static override description =
-    'Builds what it needs in network namespaces, measures DPR and a reference in turns, checks by counters that each run ' +
-    'measured what it should, and removes everything. The machine should have nothing else to do. Most benches need ' +
-    `root. The exit code is 1 if a figure could not be verified.\n\n${benchSentences()}`
+    'Builds a test setup in network namespaces, alternates between DPR and a baseline, validates each run against ' +
+    'counters, and cleans up. Run it on an otherwise idle machine. Most benchmarks need root. ' +
+    `Exits with 1 if a result could not be validated.\n\n${benchSentences()}`
   static override examples = [
     '<%= config.bin %> bench --list',
     '<%= config.bin %> bench get latency --pairs 10',
     '<%= config.bin %> bench all --datapath tun --out results/tun',
   ]
   static override args = {
-    bench: Args.string({ multiple: true, description: 'one or more names of the list, or all: those of an engine' }),
+    bench: Args.string({
+      multiple: true,
+      description: 'benchmark names from --list, or "all" for every benchmark of one datapath',
+    }),
   }
   static override flags = {
-    list: Flags.boolean({ summary: 'list everything that can be measured' }),
+    list: Flags.boolean({ summary: 'list all benchmarks' }),
     datapath: Flags.option({ options: ['bpf', 'tun'] as const })({
-      summary: 'engine that is measured; default: bpf, or tun if a named bench exists only for that',
+      summary: 'datapath to measure; default: bpf, or tun if a selected benchmark supports only tun',
     }),
     encryption: Flags.option({ options: ['none', 'all'] as const })({
-      summary: 'all: the bench own passes connections on through WireGuard',
+      summary: 'with "all", the benchmark "own" redirects connections through WireGuard',
       default: 'none',
     }),
-    pairs: number('runs of each kind, in turns; an interval needs 6, a claim of a few per cent 10', 3),
-    seconds: number('length of each measured run', 5),
-    rounds: number('faults of each kind in detect', 10),
-    minutes: number('length of calm and heap, and virtual minutes of the longest simulation; a verdict needs 10', 2),
-    seeds: number('simulations of each kind; a verdict needs 100', 10),
-    members: number('leave out simulations of more members', MEMBERS_MAX),
-    plots: Flags.string({ summary: 'directory for pictures of the simulations', helpValue: 'DIR' }),
+    pairs: number('number of alternating runs; confidence intervals need 6, and small differences need 10', 3),
+    seconds: number('duration of each run', 5),
+    rounds: number('number of failures of each type in the benchmark "detect"', 10),
+    minutes: number(
+      'duration of "calm" and "heap", and virtual duration of the longest simulation; use 10 for a verdict',
+      2,
+    ),
+    seeds: number('number of simulations of each type; use 100 for a verdict', 10),
+    members: number('skip simulations with more nodes than this', MEMBERS_MAX),
+    plots: Flags.string({ summary: 'output directory for simulation plots', helpValue: 'DIR' }),
     out: Flags.string({
-      summary: 'directory for a report, or a file NAME.json for the figures alone',
+      summary: 'output directory for a report, or NAME.json for the raw results',
       helpValue: 'PATH',
     }),
     lab: Flags.string({
-      summary: 'name of the labs, which are built one after the other',
+      summary: 'name of the labs, which run one at a time',
       helpValue: 'NAME',
       default: 'bench',
     }),
@@ -92,7 +98,7 @@ export default class Bench extends Command {
   }
 }
 
-/** Lists everything that can be measured in columns, each engine's tables together. */
+/** Formats the output of `--list`, grouped by datapath. */
 function benchList(): string {
   const names = [...Object.keys(REPORTS), ...TABLE_BENCHES.map(({ name }) => name)]
   const width = Math.max(...names.map((name) => name.length))
@@ -100,21 +106,21 @@ function benchList(): string {
   const tables = (engine: 'bpf' | 'tun'): string[] =>
     TABLE_BENCHES.filter(({ engines }) => engines.includes(engine)).map(({ name, measures }) => line(name, measures))
   return [
-    'Reports with figures, each with flags of its own (dpr bench paper --help):',
+    'Reports with charts; each has its own flags (see dpr bench paper --help):',
     ...Object.entries(REPORTS).map(([name, what]) => line(name, what)),
     '',
-    'Tables, of the bpf engine:',
+    'Tables for the eBPF datapath:',
     ...tables('bpf'),
     '',
-    "Tables, of the tun engine and of what is no engine's:",
+    'Tables for the TUN datapath and other components:',
     ...tables('tun'),
   ].join('\n')
 }
 
-/** Lists everything that can be measured in sentences, for the help, whose lines are short. */
+/** Lists the benchmarks without columns, because the help text is too narrow for them. */
 function benchSentences(): string {
   return [
-    ...Object.entries(REPORTS).map(([name, what]) => `${name}: ${what} Writes a report, and has flags of its own.`),
+    ...Object.entries(REPORTS).map(([name, what]) => `${name}: ${what} Writes a report and has its own flags.`),
     ...TABLE_BENCHES.map(({ name, engines, measures }) => `${name} (${engines.join(', ')}): ${measures}.`),
   ].join('\n')
 }

@@ -1,4 +1,4 @@
-/** `dpr console`: where a browser finds this node's console. */
+/** `dpr console`: prints the URL of this node's web console. */
 import { Command } from '@oclif/core'
 import type { ConsoleAddressJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
@@ -6,7 +6,7 @@ import { answerText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 
 export default class Console extends Command {
-  static override summary = 'Print the address of this node’s console; anyone who has it can see the whole cluster.'
+  static override summary = "Print the web console's URL. Anyone with the URL can view the whole cluster."
   static override examples = ['<%= config.bin %> console']
   static override flags = socketFlags
 
@@ -17,17 +17,15 @@ export default class Console extends Command {
   }
 }
 
-/** Tells the console's address. Over ssh people need one line more, and so does a proxy. */
+/** Formats the URL, plus instructions for an SSH tunnel or a reverse proxy where they apply. */
 export function renderAddress({ url, listen, proxyFile }: ConsoleAddressJson): string {
   const isNear = /^(?:127\.|\[::1\])/u.test(listen)
   const port = listen.slice(listen.lastIndexOf(':') + 1)
   return [
     url,
-    ...(isNear ? [`From elsewhere, first: ssh -N -L ${port}:${listen} THIS-HOST`] : []),
+    ...(isNear ? [`For remote access, open an SSH tunnel first: ssh -N -L ${port}:${listen} THIS-HOST`] : []),
     ...(proxyFile === undefined
       ? []
-      : [
-          `So that it can drain this host, in the configuration of nginx, beside proxy_pass:\n\n    include ${proxyFile};`,
-        ]),
+      : [`To allow draining from the console, add this next to proxy_pass in nginx:\n\n    include ${proxyFile};`]),
   ].join('\n\n')
 }

@@ -1,4 +1,4 @@
-/** `dpr doctor`: what this host lacks, or what will interfere with DPR, and how to mend it. */
+/** `dpr doctor`: checks the host for missing requirements and conflicts, and suggests fixes. */
 import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../node/errors.ts'
 import type { Paint } from '../../node/words.ts'
@@ -6,10 +6,11 @@ import { jsonText, paint } from '../output.ts'
 import type { Finding } from '../../node/doctor/check.ts'
 
 export default class Doctor extends Command {
-  static override summary = 'Say what this host lacks, what will interfere with DPR, and how to mend it.'
+  static override summary = 'Check this host for missing requirements and conflicts, and suggest fixes.'
   static override description =
-    'Needs no daemon and changes nothing on the host. Checks what the configuration needs; without one, what every daemon ' +
-    'needs. Run it with the rights of the daemon. Ends with 47 if a daemon would not start here, or not work.'
+    'Needs no daemon and changes nothing on the host. Checks the requirements of the configuration, or the basic ' +
+    "requirements if there is no configuration. Run it with the daemon's privileges. Exits with 47 if the daemon " +
+    'would not start or work on this host.'
   static override examples = ['<%= config.bin %> doctor', '<%= config.bin %> doctor --config ./h1.yaml --json']
   static override flags = {
     config: Flags.string({ summary: 'configuration file [env: DPR_CONFIG]', helpValue: 'PATH' }),
@@ -24,7 +25,7 @@ export default class Doctor extends Command {
     const problems = findings.filter(({ status }) => status === 'problem')
     if (problems.length === 0) return
     const names = [...new Set(problems.map(({ check }) => check))].join(', ')
-    throw new NodeError('E_HOST_UNFIT', `a daemon would not start here, or not work: ${names}`)
+    throw new NodeError('E_HOST_UNFIT', `these checks failed: ${names}`)
   }
 }
 
@@ -39,7 +40,7 @@ export function renderFindings(findings: readonly Finding[], paint: Paint): stri
     .flatMap(({ status, check, found, remedy, details = [] }) => [
       [paint(TONES[status], status.padEnd(statusWidth)), check.padEnd(checkWidth), found].join(GAP),
       ...details.map((line) => `${indent}| ${line}`.trimEnd()),
-      ...(remedy === undefined ? [] : [`${indent}do: ${remedy}`]),
+      ...(remedy === undefined ? [] : [`${indent}fix: ${remedy}`]),
     ])
     .join('\n')
 }

@@ -1,4 +1,4 @@
-/** `dpr events`: what happened on this node, or anywhere in the cluster, when and why. */
+/** `dpr events`: lists the recent events of this node or the whole cluster. */
 import { Command, Flags } from '@oclif/core'
 import type { ClusterEventJson, ClusterEventsJson, EventJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
@@ -12,8 +12,7 @@ import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { terminalWidth, textTable, type TextColumn } from '../tables.ts'
 
 export default class Events extends Command {
-  static override summary =
-    'List what happened on this node, or in the whole cluster, and why: members, addresses, paths, settings.'
+  static override summary = 'List recent events, such as membership changes and VIP failovers.'
   static override examples = [
     '<%= config.bin %> events --since 10min',
     '<%= config.bin %> events --follow',
@@ -22,10 +21,10 @@ export default class Events extends Command {
   ]
   static override flags = {
     since: Flags.string({
-      summary: 'how far to go back, as 10min; default: all events that are kept',
+      summary: 'how far to go back, such as 10min; default: all stored events',
       helpValue: 'TIME',
     }),
-    follow: Flags.boolean({ summary: 'then print new events as they happen, one a line' }),
+    follow: Flags.boolean({ summary: 'keep printing new events, one per line' }),
     ...clusterFlag,
     ...socketFlags,
   }
@@ -49,10 +48,10 @@ export default class Events extends Command {
   }
 }
 
-/** Time limit for an answer: the daemon asks others, and waits for them. */
+/** Request timeout. It allows for the daemon waiting on its peers. */
 const CLUSTER_MS = 10_000
 
-/** Renders lines as they come, without the empty ones that keep the connection open. */
+/** Renders streamed events and skips the blank keepalive lines. */
 async function* lines(answered: AsyncIterable<string>, json: boolean): AsyncGenerator<string, void> {
   for await (const line of answered) {
     if (line !== '') yield json ? seen(line) : renderEvent(readAnswer(line) as EventJson, terminalWidth())
@@ -62,24 +61,22 @@ async function* lines(answered: AsyncIterable<string>, json: boolean): AsyncGene
 /** Shortens a time to `11-23 04:02:24`. */
 const shortTime = (time: string): string => time.slice('2026-'.length, '2026-11-23 04:02:24'.length)
 
-const HOST: TextColumn = { title: 'HOST' }
+const HOST: TextColumn = { title: 'NODE' }
 const COLUMNS: readonly TextColumn[] = [
   { title: 'TIME', short: shortTime },
   { title: 'EVENT' },
   { title: 'MEMBER' },
   { title: 'ADDRESS' },
   { title: 'EPOCH', align: 'right', leave: 1 },
-  { title: 'WHY', least: 24, below: true },
+  { title: 'DETAILS', least: 24, below: true },
 ]
-/** Widths for lines that come one by one, when nobody knows how wide the next one is. */
+/** Fixed column widths for `--follow`, where later rows are not known in advance. */
 const WIDTHS = [23, 14, 10, 15, 5]
-/**
- * Width from which on lines have the whole time, with room for a reason beside it. In a narrower terminal all have the short one.
- */
+/** Minimum terminal width for full timestamps. Narrower terminals get the short format, to leave space for the text. */
 const WHOLE_WIDTH = 100
 const HOST_WIDTH = 10
 
-/** Joins events that several members tell into one line: `h1 +3`. */
+/** Merges an event that several nodes reported into one row, with a node column such as `h1 +3`. */
 function told(events: readonly ClusterEventJson[]): ClusterEventJson[] {
   return happenings(events).map((one) => ({
     ...one,
@@ -87,13 +84,12 @@ function told(events: readonly ClusterEventJson[]): ClusterEventJson[] {
   }))
 }
 
-/** An event with the member that tells it, where several were asked. */
+/** An event, with the reporting node if it came from a cluster query. */
 type Told = EventJson & Partial<Pick<ClusterEventJson, 'host'>>
 
-/** @param since how far back was asked */
+/** @param since the value of `--since` */
 export function renderEvents(events: readonly Told[], width = Infinity, since?: string): string {
-  if (events.length === 0)
-    return since === undefined ? 'nothing happened that is still kept' : `nothing in the last ${since}`
+  if (events.length === 0) return since === undefined ? 'no events' : `no events in the last ${since}`
   const columns = events[0]!.host === undefined ? COLUMNS : COLUMNS.toSpliced(1, 0, HOST)
   return textTable(columns, events.map(cells), width)
 }

@@ -1,4 +1,4 @@
-/** `dpr flows`: the flow entries of the running engine, or of all engines in the cluster. */
+/** `dpr flows`: lists the flow table entries of this node or the whole cluster. */
 import { Command, Flags } from '@oclif/core'
 import type { ClusterFlowsJson, FlowJson, FlowsJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
@@ -12,8 +12,7 @@ import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { terminalWidth, textTable, type TextColumn } from '../tables.ts'
 
 export default class Flows extends Command {
-  static override summary =
-    'List the flows that this node, or the whole cluster, knows: client, service, and the member that serves them.'
+  static override summary = 'List flow table entries, with client, service and backend node.'
   static override examples = [
     '<%= config.bin %> flows --client 10.9.0.9',
     '<%= config.bin %> flows --cluster --client 10.9.0.9',
@@ -22,15 +21,15 @@ export default class Flows extends Command {
     '<%= config.bin %> flows --json --limit 1000000 | jq -c ".flows[]"',
   ]
   static override flags = {
-    client: Flags.string({ summary: 'flows of this client', helpValue: 'ADDRESS[/PREFIX][:PORT]' }),
-    service: Flags.string({ summary: 'flows to this service', helpValue: 'tcp/PORT|ADDRESS[:PORT]' }),
-    to: Flags.string({ summary: 'flows that this member serves; `here`: this node', helpValue: 'MEMBER' }),
+    client: Flags.string({ summary: 'only flows from this client', helpValue: 'ADDRESS[/PREFIX][:PORT]' }),
+    service: Flags.string({ summary: 'only flows to this service', helpValue: 'tcp/PORT|ADDRESS[:PORT]' }),
+    to: Flags.string({ summary: 'only flows served by this node; `here` means the local node', helpValue: 'MEMBER' }),
     state: Flags.string({ summary: `one or more of ${FLOW_STATES.join(', ')}`, helpValue: 'STATE,…' }),
     protocol: Flags.string({ summary: 'tcp or udp', helpValue: 'NAME' }),
-    sort: Flags.string({ summary: `order: ${SORT_KEYS.join(', ')}; default: unsorted`, helpValue: 'KEY' }),
+    sort: Flags.string({ summary: `sort key: ${SORT_KEYS.join(', ')}; default: unsorted`, helpValue: 'KEY' }),
     reverse: Flags.boolean({ summary: 'reverse the order' }),
-    limit: Flags.string({ summary: `length of the list, ${FLOWS_DEFAULT} by default`, helpValue: 'NUMBER' }),
-    count: Flags.boolean({ summary: 'only print how many flows there are', exclusive: ['limit', 'sort'] }),
+    limit: Flags.string({ summary: `maximum number of flows; default: ${FLOWS_DEFAULT}`, helpValue: 'NUMBER' }),
+    count: Flags.boolean({ summary: 'print only the number of flows', exclusive: ['limit', 'sort'] }),
     ...clusterFlag,
     ...socketFlags,
   }
@@ -41,7 +40,7 @@ export default class Flows extends Command {
     const asked = { ...words, ...(reverse && { reverse: 'true' }), ...(count && { count: 'true' }) }
     const { limit } = flowsRequest(asked, (name) => `--${name}`)
     if (!json && limit > SORTED_MAX) {
-      const remedy = `give it ${SORTED_MAX} at most, or add --json`
+      const remedy = `use at most ${SORTED_MAX}, or add --json`
       throw new NodeError('E_USAGE', `--limit is ${JSON.stringify(flags.limit)}`, { remedy })
     }
     const query = queryOf(asked)
@@ -61,10 +60,10 @@ export default class Flows extends Command {
   }
 }
 
-/** Time limit for an answer: the daemon asks others, and waits for them. */
+/** Request timeout. It allows for the daemon waiting on its peers. */
 const CLUSTER_MS = 10_000
 
-/** Reads a list of flows. The first line opens it, then comes a flow a line; the last one holds the rest. */
+/** Parses a streamed flow list: an opening line, one flow per line, and a final line with the totals. */
 async function read(lines: AsyncIterable<string>, socket: string): Promise<FlowsJson> {
   const flows: FlowJson[] = []
   let tail: Omit<FlowsJson, 'flows'> | undefined
@@ -72,16 +71,16 @@ async function read(lines: AsyncIterable<string>, socket: string): Promise<Flows
     if (line.startsWith('{"protocol"')) flows.push(readAnswer(line.replace(/\]?,?$/u, '')) as FlowJson)
     else if (line.startsWith('"matched"')) tail = JSON.parse(`{${line}`) as Omit<FlowsJson, 'flows'>
   }
-  if (tail === undefined) throw new NodeError('E_CONTROL_FAILED', `the list of ${socket} broke off`)
+  if (tail === undefined) throw new NodeError('E_CONTROL_FAILED', `the flow list from ${socket} was truncated`)
   return { flows, ...tail }
 }
 
 const COLUMNS: readonly TextColumn[] = [
   { title: 'PROTOCOL' },
   { title: 'CLIENT' },
-  { title: 'PUBLISHED' },
+  { title: 'SERVICE' },
   { title: 'STATE', leave: 4 },
-  { title: 'TO' },
+  { title: 'BACKEND' },
   { title: 'MODE', leave: 2 },
   { title: 'SEEN', align: 'right', leave: 3 },
   { title: 'AGE', align: 'right', leave: 1 },
@@ -97,11 +96,11 @@ export function renderFlows({ flows, ...tail }: FlowsJson, paint: Paint, width =
   return `${table}${moreText(tail)}`
 }
 
-/** Renders flows of all members. One that was sent on has an entry where its packets arrive, and one where it is served. */
+/** Renders the flows of all nodes. A redirected flow appears twice: on its entry node and on its backend node. */
 export function renderClusterFlows(answer: ClusterFlowsJson, paint: Paint, width = Infinity): string {
   const { flows, silent, ...tail } = answer
   const rows = flows.map((flow) => [flow.host, ...cells(flow, paint)])
-  const table = textTable([{ title: 'ON' }, ...COLUMNS], rows, width)
+  const table = textTable([{ title: 'NODE' }, ...COLUMNS], rows, width)
   const found = flows.length === 0 ? matchText(tail.matched) : `${table}${moreText(tail)}`
   const active = goingOn(answer.active)
   return `${found}${active === undefined ? '' : `\n${active}`}${silentText(silent, paint)}`
@@ -122,15 +121,18 @@ function cells(flow: FlowJson, paint: Paint): string[] {
 
 function moreText({ matched, shown }: Pick<FlowsJson, 'matched' | 'shown'>): string {
   const more = matched - shown
-  return more > 0 ? `\n${more} more: narrow the list by a filter, or raise --limit` : ''
+  return more > 0 ? `\n${more} more: add a filter or raise --limit` : ''
 }
 
 /**
- * Text like `12 flows match; 9 connections go on, 7 of them here; the table holds 345 of 1048576, 3 of at most 262144 unproven`
+ * Formats `12 flows match; 9 active connections, 7 local; flow table: 345 of 1048576 entries, 3 of 262144 unverified`
  */
 export function renderCount({ matched, active, entries, unproven }: Omit<FlowsJson, 'flows'>): string {
-  const open = active && `; ${goingOn(active.here + active.elsewhere)}, ${active.here} of them here`
-  return `${matchText(matched)}${open ?? ''}; the table holds ${entries.used} of ${entries.max}, ${unproven.used} of at most ${unproven.max} unproven`
+  const open = active && `; ${goingOn(active.here + active.elsewhere)}, ${active.here} local`
+  return (
+    `${matchText(matched)}${open ?? ''}; ` +
+    `flow table: ${entries.used} of ${entries.max} entries, ${unproven.used} of ${unproven.max} unverified`
+  )
 }
 
 function matchText(matched: number): string {

@@ -1,9 +1,9 @@
 /**
- * `dpr init`: writes a configuration file and, on the cluster's first host, a cluster key. Flags are checked as the
- * configuration's own keys before anything is written. Said twice it does nothing the second time, as scripts want it.
+ * `dpr init`: writes a configuration file and, on the first node, generates the cluster key. Flags are validated like
+ * configuration keys before anything is written. The command is idempotent, so that scripts can repeat it.
  *
- * Where no published address is named, clients are told the host's own one: that works on every network. Where the flags
- * rule that out, the file is for floating-VIP mode, with a placeholder for the VIP range.
+ * Without VIP flags, it configures node-IP mode, which works on any network. If other flags rule that out, it
+ * configures floating-VIP mode with a placeholder VIP range.
  */
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -29,20 +29,20 @@ import { published as isPublished } from '../../node/config/values.ts'
 import { generateClusterKey, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 
 export default class Init extends Command {
-  static override summary = 'Write a commented configuration file and a cluster key.'
+  static override summary = 'Create a commented configuration file and a cluster key.'
   static override description =
-    'On the first host of a cluster this makes the cluster key. On every other host, copy cluster.key into the ' +
-    'directory first: an existing key is checked and kept, even with --force. If an existing configuration agrees with ' +
-    'the flags, nothing changes.'
+    'On the first node, this generates the cluster key. On every other node, copy cluster.key into the directory ' +
+    'first. An existing key is validated and kept, even with --force. If an existing configuration matches the ' +
+    'flags, nothing changes.'
   static override examples = [
     '<%= config.bin %> init --services tcp/80,tcp/443 --seeds 203.0.113.7',
     '<%= config.bin %> init --published 10.1.0.101 --published-ranges 10.1.0.96/28 --seeds 10.1.0.2:7600',
   ]
   static override flags = {
-    dir: Flags.string({ summary: 'directory of the two files', helpValue: 'PATH', default: '/etc/dpr' }),
-    force: Flags.boolean({ summary: 'replace an existing configuration file; the cluster key stays' }),
+    dir: Flags.string({ summary: 'directory for config.yaml and cluster.key', helpValue: 'PATH', default: '/etc/dpr' }),
+    force: Flags.boolean({ summary: 'overwrite an existing configuration file, but keep the cluster key' }),
     'key-only': Flags.boolean({
-      summary: 'make a cluster key and no configuration',
+      summary: 'generate only the cluster key',
       exclusive: ['force', ...Object.keys(overrideFlags('init'))],
     }),
     ...overrideFlags('init'),
@@ -63,38 +63,34 @@ export default class Init extends Command {
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const config: Config = { ...given, encryption, load: { ...given.load, source: 'requests' } }
     const text = renderConfig(config, hasPlaceholder)
-    // The text is parsed as the daemon will parse it, before it is written.
+    // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)
 
     if (!flags.force && existsSync(configFile)) {
       const present = sameAnswers(configFile, answers, given)
-      return this.log(`nothing to do: ${configFile} is there already, for ${present.name} at ${hostAddress(present)}`)
+      return this.log(`nothing to do: ${configFile} already exists, for ${present.name} at ${hostAddress(present)}`)
     }
     const isNew = ensureKey(dir, keyFile)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
-    this.log(`${configFile} written: look through it, then ${startCommand(configFile)}`)
+    this.log(`${configFile} written: review it, then run ${startCommand(configFile)}`)
     this.#tellKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (config.publishNodeAddress === true) {
       const passedOn =
         config.encryption === 'none'
-          ? `travels in clear, to ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'protocol 4'}`
-          : 'is encrypted: it needs wg'
+          ? `is sent unencrypted over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
+          : 'is encrypted, which requires wg'
       this.log(
-        `clients are told ${config.reachedAt ?? hostAddress(config)}, this host's own address; what hosts pass on ${passedOn}`,
+        `node-IP mode: clients connect to ${config.reachedAt ?? hostAddress(config)}; traffic between nodes ${passedOn}`,
       )
     } else if (remote.length > 0) {
-      this.log(
-        `encryption is cross-segment, since ${remote.join(', ')} is on another network: it needs wg, see the file`,
-      )
+      this.log(`encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this requires wg`)
     }
     if (hasPlaceholder) {
-      this.log('publishedRanges holds a placeholder: put your own block there first')
+      this.log('publishedRanges is a placeholder: replace it with your VIP range before starting')
     } else if (config.publishedRanges.length > 0 && flags['published-ranges'] === undefined) {
       const ranges = config.publishedRanges.join(', ')
-      this.log(
-        `publishedRanges is ${ranges}, for this node's addresses: every node needs the same, wide enough for all`,
-      )
+      this.log(`publishedRanges is set to ${ranges}: use the same value on every node, wide enough for all VIPs`)
     }
     if (objections.length > 0) {
       this.logToStderr(
@@ -104,15 +100,15 @@ export default class Init extends Command {
   }
 
   #tellKey(keyFile: string, isNew: boolean, hasSeeds = false): void {
-    const written = `${keyFile} written: copy it to every other host, mode 0600`
+    const written = `${keyFile} written: copy it to every other node with mode 0600`
     const remark = hasSeeds
-      ? '. If the seeds run already, copy theirs here instead: with another key they refuse this host'
+      ? '. If the seed nodes are already running, copy their key here instead, or they will reject this node'
       : ''
     this.log(isNew ? written + remark : `${keyFile} kept`)
   }
 }
 
-/** Makes the cluster key if there is none, and tells whether it did; a file that is there must be a key. */
+/** Generates the cluster key if it is missing, or validates the existing one. Returns whether the key is new. */
 function ensureKey(dir: string, keyFile: string): boolean {
   const isNew = !existsSync(keyFile)
   if (!isNew) readClusterKeyFile(keyFile)
@@ -122,32 +118,33 @@ function ensureKey(dir: string, keyFile: string): boolean {
 }
 
 /**
- * Compares a configuration that is there with the flags. Guesses do not count: the file may have been edited since.
- * @returns the configuration that is there, if it says what the flags say and its key is there, too
- * @throws NodeError E_FILE_EXISTS with what differs
+ * Compares an existing configuration with the flags. Auto-detected values are ignored, since the file may have been
+ * edited.
+ * @returns the existing configuration, if it matches the flags and its cluster key exists
+ * @throws NodeError E_FILE_EXISTS that lists the differences
  */
 function sameAnswers(file: string, answers: FlagValues, given: Config): Config {
   const refuse = (why: string): NodeError =>
-    new NodeError('E_FILE_EXISTS', `${file} is there already${why}; nothing was written`)
+    new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`)
   let present: Config
   try {
     present = loadConfig({ file, env: {}, flags: {} })
   } catch (error) {
-    throw errnoOf(error) === 'E_CONFIG_INVALID' ? refuse(', and wrong (dpr config check says where)') : error
+    throw errnoOf(error) === 'E_CONFIG_INVALID' ? refuse(' and is invalid (see dpr config check)') : error
   }
   const differences = KEYS.flatMap(({ path, flag }) => {
     if (flag === undefined || answers[flag.name] === undefined) return []
     const [there, said] = [present, given].map((config) =>
       inAnyOrder(valueAt(withoutStandIn(withoutChecks(config)), path)),
     )
-    return there === said ? [] : [`${path.join('.')} is ${there} there, not ${said}`]
+    return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
   })
   if (differences.length > 0) throw refuse(`, and ${differences.join(', ')}`)
   readClusterKeyFile(present.clusterKeyFile)
   return present
 }
 
-/** Leaves checks out: no flag says how servers are checked, and earlier versions wrote no checks. */
+/** Strips health checks before comparing: no flag sets them, and earlier versions did not write them. */
 function withoutChecks(config: Config): Config {
   return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
 }
@@ -161,17 +158,17 @@ function byText(one: unknown, other: unknown): number {
 }
 
 /**
- * Makes the configuration from flags and guesses. Node-IP mode is only a guess, so flags that conflict with it, such as a service
- * on the SSH port, are no error.
- * @returns with `objections`, the reasons against node-IP mode, if `publishedRanges` is a placeholder for that reason
- * @throws NodeError E_CONFIG_INVALID that names the flag, or the guess, that is wrong
+ * Builds the configuration from flags and auto-detected values. Node-IP mode is only a default, so a flag that
+ * conflicts with it (such as a service on the SSH port) selects floating-VIP mode instead of failing.
+ * @returns the configuration, and in `objections` the reasons why node-IP mode was not possible
+ * @throws NodeError E_CONFIG_INVALID that names the invalid flag or detected value
  */
 function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config; objections: string[] } {
   const hasVips = flags['published'] !== undefined || flags['published-ranges'] !== undefined
   try {
     return { given: guessConfig(clusterKeyFile, flags, !hasVips), objections: [] }
   } catch (error) {
-    // Only node-IP mode has a use for --node-address-ipv6.
+    // --node-address-ipv6 only applies to node-IP mode, so there is no fallback.
     if (hasVips || flags['node-address-ipv6'] !== undefined) throw error
     const objections = problemsOf(error).map(({ message }) => message.replace(/^guess:\S+ /u, ''))
     return { given: guessConfig(clusterKeyFile, flags, false), objections }
@@ -186,9 +183,11 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   const nodeAddress =
     flags['node-address'] ?? (needsIpv4 ? guessIpv4Address() : undefined) ?? guessNodeAddress() ?? guessIpv4Address()
   if (nodeAddress === undefined) {
-    throw new NodeError('E_USAGE', 'this host has no address but loopback', { remedy: 'name one: --node-address' })
+    throw new NodeError('E_USAGE', 'this host has only loopback addresses', {
+      remedy: 'specify the node IP with --node-address',
+    })
   }
-  // Most networks let neither protocol 4 nor 41 pass, and an address that is translated needs a tunnel that knows it.
+  // Most networks block IP protocols 4 and 41, and a node behind NAT needs a UDP-based tunnel.
   const needsUdp = isOwn || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
   const { encryption = 'all' } = flags
@@ -205,7 +204,9 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   return parseConfig(JSON.stringify(guesses), 'guess', {}, flags)
 }
 
-/** The smallest block of each family that holds the node's own published addresses; other nodes' may need larger ones. */
+/**
+ * Returns the smallest prefix per address family that covers this node's VIPs. Other nodes' VIPs may need a wider one.
+ */
 function rangesOf(published: string | undefined, nodeAddress: string): string[] {
   const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
   if (right.length > 0) return coveringBlocks(right.map((text) => parseIp(text)!)).map(formatIpBlock)
@@ -214,8 +215,7 @@ function rangesOf(published: string | undefined, nodeAddress: string): string[] 
 }
 
 /**
- * Encryption where nobody said it. Replies from an own address go back through a tunnel, across networks that are not the
- * cluster's.
+ * Chooses the default for `encryption`. In node-IP mode, replies are also tunneled, often across untrusted networks.
  */
 function encryptionFor(config: Config, remote: readonly string[]): Config['encryption'] {
   if (config.publishNodeAddress === true || config.reachedAt !== undefined || isStandIn(config.nodeAddress))

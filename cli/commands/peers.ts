@@ -1,4 +1,4 @@
-/** `dpr peers`: the members as this node sees them. */
+/** `dpr peers`: lists the cluster's nodes as this node sees them. */
 import { Command, Flags } from '@oclif/core'
 import type { PeerJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
@@ -10,12 +10,12 @@ import { socketFlags } from '../socket-flags.ts'
 import { terminalWidth } from '../tables.ts'
 
 export default class Peers extends Command {
-  static override summary = 'Show the members of the cluster as this node sees them.'
+  static override summary = 'List the nodes of the cluster as this node sees them.'
   static override examples = ['<%= config.bin %> peers', '<%= config.bin %> peers --json | jq -r ".[].name"']
   static override flags = {
     ...socketFlags,
     'allow-list': Flags.boolean({
-      summary: 'print the members’ ids for `gossip.allow`; check them before you use them',
+      summary: 'print the node ids for `gossip.allow`; verify them before use',
       exclusive: ['json'],
     }),
   }
@@ -44,10 +44,12 @@ const COLUMNS: readonly HostColumnName[] = [
   'report',
 ]
 
-/** Renders an allow list for a configuration. Only the ids are proven; what stands beside them is for whoever checks them. */
+/**
+ * Renders a `gossip.allow` snippet. Only the ids are authenticated; the YAML comments help the operator verify them.
+ */
 export function renderAllowList(peers: readonly PeerJson[]): string {
   return [
-    '# Remove every line that is not of a host of yours. The same list on every host.',
+    '# Remove any node that you do not recognize. Use the same list on every node.',
     'gossip:',
     '  allow:',
     ...peers.map(({ id, name, address, status }) => `    - ${id} # ${name}, ${address}, ${status}`),

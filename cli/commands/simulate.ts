@@ -1,4 +1,4 @@
-/** `dpr simulate`: a cluster of any size in virtual time, and what came of it. */
+/** `dpr simulate`: simulates a cluster of any size in virtual time and prints a report. */
 import { accessSync, constants, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { Command, Flags } from '@oclif/core'
@@ -13,31 +13,31 @@ const ARRIVALS = ['uniform', 'skewed', 'one', 'none'] as const satisfies readonl
 export default class Simulate extends Command {
   static override summary = 'Simulate a cluster of any size in virtual time.'
   static override description =
-    "Runs the daemon's own membership and policies over a simulated network, and touches no real one. The cluster " +
-    'forms; then flows arrive and members stall and die as the flags say. A report tells how fast deaths are noticed, ' +
-    'how many living members are taken for dead, what gossip costs, how old load reports are, and how well each policy ' +
-    'balances. The same options print the same bytes. Needs no root.'
+    "Runs the daemon's real membership and policy code over a simulated network. After the cluster forms, flows " +
+    'arrive and nodes stall or fail as the flags specify. The report shows failure detection time, false ' +
+    'positives, gossip overhead, the age of load reports, and how well each policy balances. The same options ' +
+    'always produce the same output. Does not need root.'
   static override examples = [
     '<%= config.bin %> simulate --members 1000 --arrivals skewed --loss 2% --kill 10 --seed 7',
     '<%= config.bin %> simulate --members 50 --stall 500ms --stall-every 2s --arrivals none',
     '<%= config.bin %> simulate --arrivals one --policy all --plot policies.svg',
   ]
   static override flags = {
-    members: Flags.string({ summary: 'members of the cluster', helpValue: 'NUMBER', default: '100' }),
+    members: Flags.string({ summary: 'number of nodes', helpValue: 'NUMBER', default: '100' }),
     duration: Flags.string({ summary: 'virtual time after the cluster has formed', helpValue: 'TIME', default: '60s' }),
-    seed: Flags.string({ summary: 'seed of everything random', helpValue: 'NUMBER', default: '1' }),
+    seed: Flags.string({ summary: 'random seed', helpValue: 'NUMBER', default: '1' }),
     network: Flags.option({ options: NETWORKS })({
-      summary: 'streams: TCP, where a loss is a delay. datagrams: lost, duplicated, reordered',
+      summary: 'streams: TCP, where loss causes delay; datagrams: messages are lost, duplicated and reordered',
       default: 'streams',
     }),
     latency: Flags.string({
-      summary: 'least latency one way; queues add half as much on average',
+      summary: 'minimum one-way latency; queuing adds 50 % on average',
       helpValue: 'TIME',
       default: '0.2ms',
     }),
-    loss: Flags.string({ summary: 'share of packets that are lost', helpValue: 'SHARE', default: '0%' }),
+    loss: Flags.string({ summary: 'packet loss rate', helpValue: 'SHARE', default: '0%' }),
     arrivals: Flags.option({ options: ARRIVALS })({
-      summary: "where flows arrive: everywhere alike, by Zipf's law, all at one host, nowhere",
+      summary: 'distribution of new flows over the nodes: uniform, skewed (Zipf), all on one node, or none',
       default: 'uniform',
     }),
     policy: Flags.string({
@@ -46,18 +46,18 @@ export default class Simulate extends Command {
       default: 'above-average',
     }),
     kill: Flags.string({
-      summary: 'daemons killed together after a quarter of the time',
+      summary: 'number of daemons killed at once, a quarter into the run',
       helpValue: 'NUMBER',
       default: '0',
     }),
     crash: Flags.string({
-      summary: 'hosts that lose power together after half of the time',
+      summary: 'number of hosts that lose power at once, halfway through the run',
       helpValue: 'NUMBER',
       default: '0',
     }),
-    stall: Flags.string({ summary: 'how long a member stands still', helpValue: 'TIME', default: '0ms' }),
-    'stall-every': Flags.string({ summary: 'how often a member stands still', helpValue: 'TIME', default: '2s' }),
-    plot: Flags.string({ summary: 'write pictures into this SVG file', helpValue: 'FILE' }),
+    stall: Flags.string({ summary: 'duration of each process stall', helpValue: 'TIME', default: '0ms' }),
+    'stall-every': Flags.string({ summary: 'interval between process stalls', helpValue: 'TIME', default: '2s' }),
+    plot: Flags.string({ summary: 'write charts to this SVG file', helpValue: 'FILE' }),
     json: Flags.boolean({ summary: 'print the report as JSON, with all series' }),
   }
 
@@ -79,7 +79,7 @@ export default class Simulate extends Command {
     }
     const spec = await checked(options)
     if (flags.plot !== undefined) checkWritable(flags.plot)
-    // A clone may lack the package that draws pictures, which is better known before.
+    // Load the charting package before the simulation, so that a clone without it fails early.
     const pictures = flags.plot === undefined ? undefined : await import('../../lab/simulate/plot.ts')
     const { writeFileAtomic } = await import('../../node/files/atomic-file.ts')
     const { simulate } = await import('../../lab/simulate/simulate.ts')
@@ -92,7 +92,7 @@ export default class Simulate extends Command {
     if (flags.plot !== undefined && pictures !== undefined) {
       writeFileAtomic(flags.plot, pictures.plot(report), { mode: 0o644 })
     }
-    // The duration is not part of the report: it is different every time.
+    // The elapsed time goes to stderr, which keeps the report deterministic.
     this.logToStderr(`took ${((performance.now() - startMs) / 1_000).toFixed(1)} s`)
   }
 
@@ -102,7 +102,7 @@ export default class Simulate extends Command {
   }
 }
 
-/** Fails before the minutes of simulating, not after them, if a file cannot be written. */
+/** Checks that the file is writable before a simulation that may take minutes. */
 function checkWritable(file: string): void {
   try {
     accessSync(dirname(file), constants.W_OK)
@@ -112,7 +112,7 @@ function checkWritable(file: string): void {
   }
 }
 
-/** Checks the options; an error about one names the flag of that name. */
+/** Validates the options, and reports an invalid one by its flag name. */
 async function checked(options: Partial<SimulationSpec>): Promise<SimulationSpec> {
   const { simulationSpec } = await import('../../lab/simulate/spec.ts')
   const { LabError } = await import('../../lab/errors.ts')

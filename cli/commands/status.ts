@@ -1,4 +1,4 @@
-/** `dpr status`: what this node is doing. */
+/** `dpr status`: shows the state of this node or the whole cluster. */
 import { Command } from '@oclif/core'
 import type {
   ClusterJson,
@@ -23,7 +23,7 @@ import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 
 export default class Status extends Command {
-  static override summary = 'Show what this node, or the whole cluster, is doing: addresses, load, flows, warnings.'
+  static override summary = 'Show the VIPs, load, flows and warnings of this node or the cluster.'
   static override examples = [
     '<%= config.bin %> status',
     '<%= config.bin %> status --cluster',
@@ -53,7 +53,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
       'datapath',
       `${status.datapath}${status.hook === null ? '' : ` at the ${status.hook} hook`}, snapshot ${status.snapshotVersion}`,
     ],
-    ...(status.datapathReason ? [['bpf engine', `off: ${status.datapathReason}`] as [string, string]] : []),
+    ...(status.datapathReason ? [['eBPF datapath', `off: ${status.datapathReason}`] as [string, string]] : []),
     ['steering', paint(status.steering === 'on' ? 'good' : 'bad', status.steering)],
     ['bypass', status.bypass.active ? 'on' : `off: ${status.bypass.reason ?? 'unknown'}`],
     ['workers', workers(status, paint)],
@@ -61,8 +61,8 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['membership', membership(status, paint)],
     ['cluster key', keys(status)],
     ['announces', status.announces.join(', ') || 'nothing'],
-    ['homes', status.homes.join(', ') || 'none'],
-    ...(status.reachedAt === undefined ? [] : [['reached at', reached(status.reachedAt)] as [string, string]]),
+    ['preferred VIPs', status.homes.join(', ') || 'none'],
+    ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
     ...(status.services ? [['services', servicesText(status.services, paint)] as [string, string]] : []),
     ...addressRows(status.addresses, paint),
     ['load', `${status.load.toFixed(2)} by ${status.loadSource} (cluster ${status.clusterLoad.toFixed(2)})`],
@@ -78,10 +78,15 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
   return factTable(facts, width)
 }
 
-/** The local limit is shown beside the figure that it limits: requests in flight or active flows. */
+/** Shows the local limit next to the value that it applies to: requests in flight or active flows. */
 function activityRows({ requests, activeFlows, localLimit }: StatusJson, paint: Paint): [string, string][] {
   if (requests === undefined)
-    return [['active flows', `${activeFlows} (kept here below ${localLimit ?? 'any number'})`]]
+    return [
+      [
+        'active flows',
+        `${activeFlows} (${localLimit === null ? 'not redirecting' : `redirecting starts at ${localLimit}`})`,
+      ],
+    ]
   const rows = requestFacts(requests, requests.services, localLimit)
   if (requests.refusing) {
     const text = 'refusing excess new connections: every node responds more slowly than load.refuseAboveMs'
@@ -90,15 +95,15 @@ function activityRows({ requests, activeFlows, localLimit }: StatusJson, paint: 
   return [...rows, ['active flows', String(activeFlows)]]
 }
 
-/** Tells the daemon's version. A daemon goes on with the one that it was started with, whatever is installed meanwhile. */
+/** Formats the daemon's version, and warns if a different version was installed since the daemon started. */
 function versionText({ version, pid, uptimeMs }: StatusJson, paint: Paint): string {
   const text = `${version}, process ${pid}, up ${duration(uptimeMs)}`
-  // A user who may not read the checkout does not know its commit.
+  // Compare by prefix: `VERSION` lacks the commit hash if this user cannot read the git directory.
   if (version.startsWith(VERSION)) return text
-  return `${text}; ${paint('doubtful', `this command is ${VERSION}: the daemon was not restarted since`)}`
+  return `${text}; ${paint('doubtful', `version ${VERSION} is installed: restart the daemon to use it`)}`
 }
 
-/** Largest number of addresses that are all shown one by one; of more, only those that are not announced by their home are. */
+/** Maximum number of VIP rows. With more VIPs, only those that are not on their preferred owner are listed. */
 const ADDRESSES_MAX = 16
 
 function addressRows(addresses: readonly AddressJson[], paint: Paint): [string, string][] {
@@ -110,16 +115,19 @@ function addressRows(addresses: readonly AddressJson[], paint: Paint): [string, 
     const text = announcingText(one)
     return [one.address, wrong === undefined ? text : paint(wrong.tone, text)]
   })
-  return [...rows, ...others('other addresses', away.length - shown.length, addresses.length - away.length, 'at home')]
+  return [
+    ...rows,
+    ...others('other VIPs', away.length - shown.length, addresses.length - away.length, 'on their preferred owner'),
+  ]
 }
 
-/** Tells how many rows there would be like those that are shown, and how many are as they should be. */
+/** Returns a summary row for the omitted entries: `like` abnormal ones and `fine` normal ones. */
 function others(name: string, like: number, fine: number, how: string): [string, string][] {
-  const facts = [like > 0 && `${like} like these`, fine > 0 && `${fine} ${how}`].filter(Boolean)
+  const facts = [like > 0 && `${like} more like the above`, fine > 0 && `${fine} ${how}`].filter(Boolean)
   return facts.length === 0 ? [] : [[name, facts.join(', ')]]
 }
 
-/** Text like `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s` */
+/** Formats `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s` */
 function servicesText(services: readonly OwnServiceJson[], paint: Paint): string {
   const names = new Map<string, string[]>()
   for (const one of services) {
@@ -135,26 +143,27 @@ const WARNINGS_MAX = 32
 function warningRows(warnings: readonly string[], paint: Paint): [string, string][] {
   const rows = warnings.slice(0, WARNINGS_MAX).map((text): [string, string] => ['warning', paint('doubtful', text)])
   const more = warnings.length - rows.length
-  return more > 0 ? [...rows, ['more warnings', `${more}; dpr status --json has all`]] : rows
+  return more > 0 ? [...rows, ['more warnings', `${more}; see dpr status --json`]] : rows
 }
 
 function workers({ workers: { count, reason } }: StatusJson, paint: Paint): string {
   return reason === undefined ? `${count}` : paint('doubtful', `${count}: ${reason}`)
 }
 
-/** Text like `203.0.113.1, as members say (here it is 10.0.0.2)` */
+/** Formats `203.0.113.1, learned from peers (local address 10.0.0.2)` */
 function reached({ address, nodeAddress, learned }: NonNullable<StatusJson['reachedAt']>): string {
-  return `${address}, as ${learned ? 'members say' : 'the configuration says'} (here it is ${nodeAddress})`
+  return `${address}, ${learned ? 'learned from peers' : 'configured'} (local address ${nodeAddress})`
 }
 
-/** Text like `all, by the kernel’s WireGuard (dprwg0, UDP port 51820, 3 peers)` */
+/** Formats `all, using kernel WireGuard (dprwg0, UDP port 51820, 3 peers)` */
 function encryption({ scope, by, device, port, peers }: EncryptionJson, paint: Paint): string {
-  if (by === null) return `${scope}, ${paint('bad', 'but WireGuard is not at work: nothing is sent that needs it')}`
+  if (by === null)
+    return `${scope}, ${paint('bad', 'but WireGuard is down: traffic that must be encrypted is not sent')}`
   const count = `${peers} ${peers === 1 ? 'peer' : 'peers'}`
-  return `${scope}, by ${by === 'kernel' ? 'the kernel’s WireGuard' : by} (${device}, UDP port ${port}, ${count})`
+  return `${scope}, using ${by === 'kernel' ? 'kernel WireGuard' : by} (${device}, UDP port ${port}, ${count})`
 }
 
-/** Text like `10.1.0.101: healthy for 3 min (status 200)` or `10.1.0.101: refused for 12 s (connection refused)` */
+/** Formats `10.1.0.101: healthy for 3 min (status 200)` or `10.1.0.101: refused for 12 s (connection refused)` */
 function checkText({ address, health, tested, sinceMs, why, answer }: CheckJson, paint: Paint): string {
   const detail = why ?? answer
   const found = tested ? `${health} for ${duration(sinceMs)}` : 'not checked yet'
@@ -162,18 +171,18 @@ function checkText({ address, health, tested, sinceMs, why, answer }: CheckJson,
   return health === 'healthy' ? text : paint('bad', text)
 }
 
-/** Largest number of paths that are all shown one by one; of more, only those that are not as they should be are. */
+/** Maximum number of path rows. With more peers, only degraded or failed paths are listed. */
 const PATHS_MAX = 16
 
-/** Rows like `path to h2: mac, 0.12 ms (common segment)` or `path to h3: ipip, 0.31 ms, MTU 1400 (no answer by mac for 12 s)` */
+/** Returns one row per path, such as `path to h2: mac, 0.12 ms`, with the reason for the forwarding mode. */
 function pathRows(paths: readonly PathJson[], paint: Paint): [string, string][] {
   const odd = paths.length <= PATHS_MAX ? paths : paths.filter((path) => !path.open || path.mac?.state === 'down')
   const shown = odd.slice(0, PATHS_MAX)
   const rows = shown.map((path): [string, string] => [`path to ${path.name}`, pathText(path, paint)])
-  return [...rows, ...others('other paths', odd.length - shown.length, paths.length - odd.length, 'as they should be')]
+  return [...rows, ...others('other paths', odd.length - shown.length, paths.length - odd.length, 'healthy')]
 }
 
-/** Text like `1 local, 2 by mac, …`; counts that only addressing `nat` has are shown where there are any. */
+/** Formats `1 local, 2 by mac, …`. Counters that only apply to NAT mode are omitted when they are zero. */
 function packetCounts({ packets, counters }: StatusJson): string {
   const { tunnelBytes = 0 } = packets
   const facts = [
@@ -192,21 +201,21 @@ function packetCounts({ packets, counters }: StatusJson): string {
 function membership({ members, unsure, lastExchangeAgeMs }: StatusJson, paint: Paint): string {
   const counts = Object.entries(members).filter(([status, count]) => count > 0 || status === 'alive')
   const heard =
-    lastExchangeAgeMs === null ? 'nobody has answered yet' : `last answer ${duration(lastExchangeAgeMs)} ago`
+    lastExchangeAgeMs === null ? 'no response from any peer yet' : `last response ${duration(lastExchangeAgeMs)} ago`
   const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${heard}`
-  return unsure ? `${paint('doubtful', 'unsure')}: announces nothing, new flows stay; ${text}` : text
+  return unsure ? `${paint('doubtful', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
 }
 
-/** Text like `a1b2c3d4 (4 links), accepted besides: 0f0f0f0f (1 link); 5 nodes are allowed` */
+/** Formats `a1b2c3d4 (4 links), also accepted: 0f0f0f0f (1 link); 5 nodes are allowed` */
 function keys({ keys: [first, ...others], allowed }: StatusJson): string {
   if (first === undefined) return 'none'
   const shown = ({ fingerprint, links }: KeyJson): string =>
     `${fingerprint} (${links} ${links === 1 ? 'link' : 'links'})`
-  const besides = others.length === 0 ? '' : `, accepted besides: ${others.map(shown).join(', ')}`
+  const besides = others.length === 0 ? '' : `, also accepted: ${others.map(shown).join(', ')}`
   return `${shown(first)}${besides}${allowed === null ? '' : `; ${allowed} ${allowed === 1 ? 'node is' : 'nodes are'} allowed`}`
 }
 
-/** A row for each count that is not zero, the largest first. */
+/** Returns one row per nonzero counter, largest first. */
 function counted(label: string, counts: Readonly<Record<string, number>>): [string, string][] {
   return Object.entries(counts)
     .filter(([, count]) => count > 0)

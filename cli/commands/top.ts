@@ -1,4 +1,4 @@
-/** `dpr top`: the whole cluster in the terminal, each second anew. */
+/** `dpr top`: a live terminal view of the cluster, updated every second. */
 import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../node/errors.ts'
 import { jsonText } from '../output.ts'
@@ -8,20 +8,21 @@ import { printed } from '../top/screen.ts'
 import { beginning, withLive } from '../top/state.ts'
 import { live, watch } from '../top/top.ts'
 
-/** Number of rounds before printing: what happens each second is known from the second one on. */
+/** Number of polls before printing once. Per-second rates need two samples. */
 const ROUNDS = 2
 
 export default class Top extends Command {
-  static override summary = 'Watch the whole cluster: hosts, load, flows, addresses, events; `?` shows the keys.'
+  static override summary = 'Show a live view of nodes, load, flows, VIPs and events.'
   static override description =
-    'Asks every member each second. Without a terminal, or with --once or --json, it prints one picture and ends.'
+    'Polls every node once per second. Press `?` for the key bindings. With --once or --json, or without a ' +
+    'terminal, prints one snapshot and exits.'
   static override examples = ['<%= config.bin %> top', '<%= config.bin %> top --once']
-  static override flags = { once: Flags.boolean({ summary: 'print once and end' }), ...socketFlags }
+  static override flags = { once: Flags.boolean({ summary: 'print once and exit' }), ...socketFlags }
 
   override async run(): Promise<void> {
     const { once, json, socket } = (await this.parse(Top)).flags
     const isScreen = process.stdin.isTTY && process.stdout.isTTY && process.env['TERM'] !== 'dumb'
-    // The screen stays until somebody ends it, for the daemon tells without end.
+    // The interactive view runs until the user quits.
     if (isScreen && !once && !json) this.exit(await watch(socket))
     let state = beginning(terminalWidth(), Infinity)
     let rounds = 0
@@ -29,7 +30,7 @@ export default class Top extends Command {
       state = withLive(state, told)
       if (++rounds === ROUNDS) break
     }
-    if (state.shown === undefined) throw new NodeError('E_CONTROL_FAILED', `${socket} told nothing of the cluster`)
+    if (state.shown === undefined) throw new NodeError('E_CONTROL_FAILED', `${socket} returned no cluster state`)
     this.log(json ? jsonText(state.shown) : printed(state))
   }
 }

@@ -1,4 +1,4 @@
-/** `dpr trace`: what the running engine would do with a packet of a flow now, and why. */
+/** `dpr trace`: explains how the running datapath would handle a packet of a given flow. */
 import { Args, Command, Flags } from '@oclif/core'
 import type { SightingJson, TraceJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
@@ -11,7 +11,7 @@ import { socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 
 export default class Trace extends Command {
-  static override summary = 'Say what this node would do with a packet of a flow now, and why; it changes nothing.'
+  static override summary = 'Explain how this node would handle a packet of a given flow (dry run).'
   static override examples = [
     '<%= config.bin %> trace 10.9.0.9:40000 10.1.0.101:80',
     '<%= config.bin %> trace 10.9.0.9:40000 10.1.0.101:80 --follow --seconds 10',
@@ -19,13 +19,13 @@ export default class Trace extends Command {
   ]
   static override args = {
     client: Args.string({ description: 'ADDRESS:PORT of the client', required: true }),
-    published: Args.string({ description: 'published ADDRESS:PORT', required: true }),
+    published: Args.string({ description: 'service ADDRESS:PORT (a VIP or node IP)', required: true }),
   }
   static override flags = {
     protocol: Flags.string({ summary: 'tcp or udp', helpValue: 'NAME', default: 'tcp' }),
-    follow: Flags.boolean({ summary: 'then show packets of the flow as they pass the engine' }),
+    follow: Flags.boolean({ summary: "then show the flow's packets as the datapath processes them" }),
     seconds: Flags.string({
-      summary: `how long to follow, ${FOLLOW_SECONDS_DEFAULT} by default`,
+      summary: `how long to follow; default: ${FOLLOW_SECONDS_DEFAULT}`,
       helpValue: 'NUMBER',
       dependsOn: ['follow'],
     }),
@@ -48,7 +48,7 @@ export default class Trace extends Command {
   }
 }
 
-/** Passes on lines without the empty ones that keep the connection open. */
+/** Skips the blank keepalive lines. */
 async function* filled(lines: AsyncIterable<string>): AsyncGenerator<string, void> {
   for await (const line of lines) if (line !== '') yield seen(line)
 }
@@ -61,12 +61,12 @@ export function renderTrace(trace: TraceJson, paint: Paint, width = Infinity): s
   return factTable(traceFacts(trace, paint), width)
 }
 
-/** Text like `12:34:56.789  S    60 bytes  goes to h3 by mac` */
+/** Formats one traced packet: time, TCP flags, size and verdict. */
 export function renderSighting(sighting: SightingJson): string {
   const { at, flags, bytes, verdict, to, reason: why, fromMember, tunnelled, missed } = sighting
   const time = new Date(at).toISOString().slice(11, 23)
-  const from = tunnelled ? ' (from a member, tunnelled)' : fromMember ? ' (from a member)' : ''
+  const from = tunnelled ? ' (from a peer, tunneled)' : fromMember ? ' (from a peer)' : ''
   const text = `${fate({ verdict, to })}${why === null ? '' : `: ${why}`}${from}`
-  const more = missed > 0 ? `\n${missed} packets more, too many to show` : ''
+  const more = missed > 0 ? `\n${missed} more packets not shown` : ''
   return `${time}  ${flags.padEnd(3)} ${String(bytes).padStart(6)} bytes  ${text}${more}`
 }

@@ -1,18 +1,18 @@
-/** A day of a host in a few lines of letters. Pure. */
+/** Draws a node's load history as a small text chart. Pure. */
 import type { HistoryJson } from '../../node/api/control-api.ts'
 import { padded, type ScreenLine } from './lines.ts'
 
 const EIGHTHS = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
-/** Values at which the chart may end: an idle host has a shape as well. */
+/** Possible maximums of the y axis. The small ones keep an idle node's curve visible. */
 const TOPS = [0.1, 0.2, 0.5, 1, 2, 5, 10]
 const AXIS = 6
 const HOUR_MS = 3_600_000
 
-/** Squeezes values into columns: means of so many neighbours that all have room. null: there is none. */
+/** Downsamples values to fit the columns by averaging adjacent ones. A column without data is null. */
 export function squeezed(values: readonly (number | null)[], columns: number): (number | null)[] {
   const each = Math.max(1, Math.ceil(values.length / Math.max(1, columns)))
   return Array.from({ length: Math.ceil(values.length / each) }, (_, at) => {
-    // The latest column is a whole one; the oldest may be short.
+    // Align the buckets to the newest value, so that only the oldest bucket can be partial.
     const end = values.length - (Math.ceil(values.length / each) - 1 - at) * each
     const known = values.slice(Math.max(0, end - each), end).filter((value) => value !== null)
     return known.length === 0 ? null : known.reduce((sum, value) => sum + value, 0) / known.length
@@ -20,8 +20,8 @@ export function squeezed(values: readonly (number | null)[], columns: number): (
 }
 
 /**
- * Draws the load over the last hours, with the time below it.
- * @param at time of the latest value, ms since 1970
+ * Draws the load history with a time axis below it.
+ * @param at time of the latest value, in Unix milliseconds
  */
 export function loadChart({ load, stepMs }: HistoryJson, at: number, width: number, height: number): ScreenLine[] {
   const columns = squeezed(load, Math.max(1, width - AXIS))
@@ -31,7 +31,7 @@ export function loadChart({ load, stepMs }: HistoryJson, at: number, width: numb
     const below = height - 1 - line
     const bars = columns.map((value) => {
       if (value === null) return ' '
-      // A load that is next to nothing is seen as well.
+      // Draw at least one eighth of a cell, so that a very low load is still visible.
       const eighths = Math.max(1, Math.round((value / top) * height * 8)) - below * 8
       return EIGHTHS[Math.min(8, Math.max(0, eighths))]!
     })

@@ -1,5 +1,11 @@
-/** The first page of `dpr top`: a row for each host, the busiest first, and below it what else there is to know. Pure. */
-import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../../node/hosts/columns.ts'
+/** Main page of `dpr top`: one row per node, busiest first, with panels for warnings, VIPs and events below. Pure. */
+import {
+  columnsFor,
+  HOST_COLUMNS,
+  MAIN_COLUMNS,
+  type HostColumn,
+  type HostColumnName,
+} from '../../node/hosts/columns.ts'
 import { storiesOf } from '../../node/hosts/stories.ts'
 import { isGone, statesText, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
@@ -10,18 +16,7 @@ import type { TopPicture, Sort, TopState } from './state.ts'
 import { announcerSpan, timeText } from './words.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
-  'host',
-  'status',
-  'load',
-  'balance',
-  'requests',
-  'p50',
-  'p99',
-  'capacity',
-  'flows',
-  'sent',
-  'new',
-  'packets',
+  ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] => (name === 'load' ? [name, 'balance'] : [name])),
   'announces',
   'drops',
   'up',
@@ -30,7 +25,7 @@ const COLUMNS: readonly (HostColumnName | 'balance')[] = [
 const BALANCE: LineColumn = { title: 'BELOW│ABOVE', leave: 11 }
 
 const HALF = 5
-/** Number of events that are shown in a file or a pipe. */
+/** Number of events printed when the output is a file or pipe. */
 const EVENTS_PRINTED = 10
 
 export function hostsSheet(state: TopState, picture: TopPicture, filter: string): Sheet {
@@ -56,7 +51,7 @@ export function hostsSheet(state: TopState, picture: TopPicture, filter: string)
     chooses: true,
     left,
     below: (room) => panels(picture, columns, room),
-    none: filter === '' ? 'no host is known yet' : `no host matches ${JSON.stringify(filter)}`,
+    none: filter === '' ? 'no nodes known yet' : `no node matches ${JSON.stringify(filter)}`,
   }
 }
 
@@ -67,7 +62,9 @@ function cell(name: HostColumnName | 'balance', host: ToldHost, { cluster }: Top
   return { text: words(host), ...(style && { style }) }
 }
 
-/** Draws a load beside the average, `█████│██   `: the sign in the middle is the average, the end twice as much. */
+/**
+ * Draws a load relative to the average: `█████│██ `. The middle mark is the average, and the right end is twice that.
+ */
 export function balance(load: number, average: number): string {
   const ratio = average > 0 ? load / average : load > 0 ? 2 : 0
   const filled = Math.min(2 * HALF, Math.round(ratio * HALF))
@@ -83,7 +80,7 @@ function matches(host: ToldHost, filter: string): boolean {
 
 const names = new Intl.Collator('en', { numeric: true })
 
-/** Sorts hosts: words from A on, figures from the highest on. */
+/** Sorts nodes by a column: strings ascending, numbers descending. */
 export function sorted(hosts: readonly ToldHost[], sort: Sort, isReversed: boolean): ToldHost[] {
   const sign = isReversed ? -1 : 1
   const { value }: HostColumn = HOST_COLUMNS[sort]
@@ -94,14 +91,16 @@ export function sorted(hosts: readonly ToldHost[], sort: Sort, isReversed: boole
   })
 }
 
-// -- below the hosts --------------------------------------------------------------------------------------------------
+// -- panels below the node table --------------------------------------------------------------------------------------
 
 const NAMES = 9
 
-/** Warnings, addresses and the latest events. Each says how to see what there is no room for. */
+/**
+ * Renders the panels for warnings, VIPs and recent events. A truncated panel names the key that opens the full list.
+ */
 function panels(picture: TopPicture, columns: number, room: number): ScreenLine[] {
   const wrong = troubles(picture.cluster).map((one): ScreenLine => [{ text: troubleText(one), style: one.tone }])
-  // The room is Infinity where there is no end of the screen.
+  // `room` is Infinity when the output is not a terminal.
   const third = Math.floor(room / 3)
   const above = [
     ...panel('warnings', wrong, third, 'w'),
@@ -121,13 +120,13 @@ function panel(name: string, lines: readonly ScreenLine[], most: number, key: st
   return shown.map((line, at) => {
     const isLast = at === shown.length - 1 && shown.length < lines.length
     const more = isLast
-      ? [{ text: `${lines.length - shown.length} lines more: ${key}  `, style: 'quiet' as const }]
+      ? [{ text: `${lines.length - shown.length} more (press ${key})  `, style: 'quiet' as const }]
       : []
     return [{ text: padded(at === 0 ? name : '', NAMES) + '  ', style: 'quiet' }, ...more, ...line]
   })
 }
 
-/** Lists addresses with their announcers, `10.1.0.101 h1   10.1.0.102 h3, home h2`, those first that are not at home. */
+/** Lists VIPs with their owners: `10.1.0.102 h3, preferred owner h2 10.1.0.101 h1`. Abnormal ones come first. */
 function addressLines({ cluster }: TopPicture, width: number): ScreenLine[] {
   const each = cluster.addresses
     .map((one) => ({ address: one.address, by: announcerSpan(one) }))

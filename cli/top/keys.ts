@@ -1,4 +1,4 @@
-/** Works out what a key does: another state, and what shall be done besides. Pure. */
+/** Key handling of `dpr top`: maps a key press to the next state and an optional side effect. Pure. */
 import { SORT_KEYS } from '../../node/api/flow-request.ts'
 import { columnsFor } from '../../node/hosts/columns.ts'
 import { lettersOf } from './lines.ts'
@@ -8,11 +8,11 @@ import { pageOf, selfOf, SORTS, turned, type FlowsPageState, type Page, type Top
 
 export type PressedKey =
   | { key: 'up' | 'down' | 'pageup' | 'pagedown' | 'home' | 'end' | 'enter' | 'back' | 'erase' }
-  /** One typed letter. */
+  /** A typed character. */
   | { text: string }
 
 export type Errand =
-  /** Question to the daemon, for the page with this number. */
+  /** A request to the daemon on behalf of the page with this serial number. */
   | { ask: 'history' | 'flows' | 'trace'; words: Readonly<Record<string, string>>; serial: number }
   | { act: 'drain' | 'undrain' }
   | { end: true }
@@ -103,7 +103,7 @@ function commanded(state: TopState, text: string): Pressed {
       return {
         state: {
           ...state,
-          notice: { text: `${JSON.stringify(text)} does nothing; ? shows the keys`, style: 'doubtful' },
+          notice: { text: `unknown key ${JSON.stringify(text)}; press ? for help`, style: 'doubtful' },
         },
       }
   }
@@ -113,12 +113,12 @@ function next<Item>(items: readonly Item[], item: Item): Item {
   return items[(items.indexOf(item) + 1) % items.length]!
 }
 
-/** Asks for the flows in another order: the hosts sort them, for they have more than come here. */
+/** Requests the flows again in a new order. The nodes must sort them, because the response is only a subset. */
 function sorted(state: TopState, page: FlowsPageState): Pressed {
   return { state: turned(state, { page, at: 0, key: '0', top: 0 }), ...asked(page, pageOf(state).serial) }
 }
 
-// -- moving about -----------------------------------------------------------------------------------------------------
+// -- navigation -------------------------------------------------------------------------------------------------------
 
 function moved(state: TopState, by: number): TopState {
   const { sheet, height, top, at } = viewOf(state)
@@ -142,12 +142,12 @@ function entered(state: TopState): Pressed {
   return flow === undefined ? { state } : opened(state, { kind: 'flow', flow })
 }
 
-/** A page of flows, those first that somebody has just used. */
+/** A flows page, sorted by most recent activity. */
 function flowsOf(of: FlowsPageState['of']): FlowsPageState {
   return { kind: 'flows', of, sort: 'seen', isReversed: false }
 }
 
-/** Largest number of pages that lie open on each other: whoever goes round in circles does not pile them up. */
+/** Maximum depth of the page stack, so that navigating in circles does not grow it forever. */
 const OPEN_MAX = 16
 
 function opened(state: TopState, page: Page): Pressed {
@@ -160,7 +160,7 @@ function opened(state: TopState, page: Page): Pressed {
   }
 }
 
-/** Goes back: first what was typed goes, then the page. */
+/** Clears the filter if there is one, otherwise closes the page. */
 function back(state: TopState): TopState {
   if (pageOf(state).filter !== '') return turned(state, { filter: '' })
   return state.open.length === 1 ? state : { ...state, open: state.open.slice(0, -1) }
@@ -171,7 +171,7 @@ function paused(state: TopState): TopState {
   return { ...state, isPaused: false, ...(state.latest && { shown: state.latest }) }
 }
 
-// -- what the daemon is asked for -------------------------------------------------------------------------------------
+// -- requests to the daemon -------------------------------------------------------------------------------------------
 
 function asked(page: Page, serial: number): { errand?: Errand } {
   switch (page.kind) {
@@ -196,7 +196,7 @@ function asked(page: Page, serial: number): { errand?: Errand } {
   return {}
 }
 
-// -- typing -----------------------------------------------------------------------------------------------------------
+// -- text input -------------------------------------------------------------------------------------------------------
 
 function typed(state: TopState, typing: NonNullable<TopState['typing']>, key: PressedKey): Pressed {
   const { typing: _, ...rest } = state
@@ -233,13 +233,13 @@ function chosenHost(state: TopState): { id: string; name: string; self: boolean 
   return state.shown?.cluster.hosts.find((host) => host.id === id)
 }
 
-/** Asks whether this node shall be drained, or undrained. Each daemon drains itself only. */
+/** Prompts for confirmation of a drain or undrain. A daemon can only drain its own node. */
 function questioned(state: TopState, question: 'drain' | 'undrain'): TopState {
   const host = chosenHost(state) ?? selfOf(state.shown)
   if (host === undefined) return state
   if (host.self) return { ...state, question }
   const self = selfOf(state.shown)?.name
-  const text = `this daemon is ${self}’s; on ${host.name} run: dpr node ${question}`
+  const text = `connected to ${self}; run dpr node ${question} on ${host.name}`
   return { ...state, notice: { text, style: 'doubtful' } }
 }
 
@@ -247,5 +247,5 @@ function answered(state: TopState, question: 'drain' | 'undrain', key: PressedKe
   const { question: _, ...rest } = state
   const isMeant = 'text' in key && key.text.toLowerCase() === 'y'
   if (isMeant) return { state: rest, errand: { act: question } }
-  return { state: { ...rest, notice: { text: 'nothing is changed', style: 'good' } } }
+  return { state: { ...rest, notice: { text: 'canceled', style: 'good' } } }
 }

@@ -1,6 +1,6 @@
 /**
- * Lines of a screen, as pieces of text with a meaning each, and what makes them fit: a cell of a terminal holds one
- * letter, an ideogram takes two, an accent none. Pure.
+ * Screen lines made of styled text spans, and helpers that fit them to a width. Widths are in terminal cells: one per
+ * letter, two per CJK character and none for a combining accent. Pure.
  */
 import stringWidth from 'string-width'
 import { fitted, GAP, type Column } from '../fitting.ts'
@@ -15,22 +15,22 @@ export interface Span {
 export type ScreenLine = readonly Span[]
 
 export const ELLIPSIS = '…'
-/** Letters that are one unit and one cell each: ASCII, and what is drawn here. To measure others takes long. */
+/** Fast path for characters that are one code unit and one cell wide: ASCII and the symbols that `dpr top` draws. */
 const SIMPLE = /^[ -~…’│▁-█·]*$/u
 const segmenter = new Intl.Segmenter('en', { granularity: 'grapheme' })
 
-/** Letters of a text as people count them, each with its accents. */
+/** Splits text into grapheme clusters. */
 export function lettersOf(text: string): string[] {
   return Array.from(segmenter.segment(text), ({ segment }) => segment)
 }
 
-/** Width of a text in cells of the terminal. */
+/** Width of a string in terminal cells. */
 export function widthOf(text: string): number {
   if (SIMPLE.test(text)) return text.length
   return lettersOf(text).reduce((sum, letter) => sum + widthOfLetter(letter), 0)
 }
 
-/** Widths of letters that were measured; when there are too many, all are measured anew. */
+/** Cache of grapheme widths. It is cleared when full. */
 const widths = new Map<string, number>()
 const WIDTHS_MAX = 4_096
 
@@ -54,7 +54,7 @@ export function textOf(line: ScreenLine): string {
     .trimEnd()
 }
 
-/** Cuts a text to the room that there is; what is cut ends in `…`. */
+/** Truncates text to a width, ending with `…` if anything was removed. */
 export function cut(text: string, width: number): string {
   if (widthOf(text) <= width) return text
   if (width < 1) return ''
@@ -78,7 +78,7 @@ export function cutLine(line: ScreenLine, width: number): ScreenLine {
     kept.push({ ...span, text })
     left -= widthOf(text)
     if (text !== span.text) break
-    // The next span would begin where there is no room for the sign that it was cut.
+    // No space is left for the next span's ellipsis, so put the ellipsis in this span.
     if (left === 0) {
       kept[kept.length - 1] = { ...span, text: cut(`${text} `, widthOf(text)) }
       break
@@ -87,21 +87,21 @@ export function cutLine(line: ScreenLine, width: number): ScreenLine {
   return kept
 }
 
-/** Cuts or pads a text so that it is exactly so wide. */
+/** Truncates or pads text to exactly this width. */
 export function padded(text: string, width: number, align: 'left' | 'right' = 'left'): string {
   const fitting = cut(text, width)
   const space = ' '.repeat(Math.max(0, width - widthOf(fitting)))
   return align === 'right' ? space + fitting : fitting + space
 }
 
-/** Puts two texts at the ends of a line; the right one is left out where they would meet. */
+/** Aligns one text left and another right. The right one is dropped if they do not both fit. */
 export function apart(left: ScreenLine, right: ScreenLine, width: number): ScreenLine {
   const space = width - lineWidth(left) - lineWidth(right)
   if (!Number.isFinite(width)) return [...left, { text: GAP }, ...right]
   return space < GAP.length ? cutLine(left, width) : [...left, { text: ' '.repeat(space) }, ...right]
 }
 
-/** Puts as many pieces beside each other as have room. One that is longer than a line has a line of its own. */
+/** Packs pieces into as few lines as possible, in order. A piece longer than the width gets its own line. */
 export function flowing(pieces: readonly ScreenLine[], gap: string, width: number): ScreenLine[] {
   const lines: Span[][] = []
   for (const piece of pieces) {
@@ -112,7 +112,7 @@ export function flowing(pieces: readonly ScreenLine[], gap: string, width: numbe
   return lines
 }
 
-/** Breaks a text between words, and within those that are longer than a line. */
+/** Wraps text at spaces, and splits words that are longer than a line. */
 export function wrapped(text: string, width: number): string[] {
   if (widthOf(text) <= width) return [text]
   const lines = ['']
@@ -152,7 +152,7 @@ function broken(word: string, width: number): string[] {
 
 export type Fact = readonly [name: string, text: string, style?: Style]
 
-/** Lists facts: a name and what there is to say about it, in as many lines as it takes. */
+/** Formats label and value pairs, wrapping long values. */
 export function factLines(facts: readonly Fact[], width: number): ScreenLine[] {
   const longest = facts.reduce((most, [name]) => Math.max(most, widthOf(name)), 0)
   const names = Math.min(longest, Math.max(8, Math.floor(width / 4)))
@@ -167,7 +167,7 @@ export function factLines(facts: readonly Fact[], width: number): ScreenLine[] {
 
 // -- tables -----------------------------------------------------------------------------------------------------------
 
-/** A column whose texts may be cut to `least` cells. */
+/** A column whose cells may be truncated to `least` terminal cells. */
 export interface LineColumn extends Column {
   /** Style of the title. */
   style?: Style
@@ -176,13 +176,11 @@ export interface LineColumn extends Column {
 export interface ScreenTable {
   head: ScreenLine
   rows: ScreenLine[]
-  /** Titles of the columns for which there is no room. */
+  /** Titles of the hidden columns. */
   left: string[]
 }
 
-/**
- * Lays out a table with one line for each row, whatever it takes: whoever looks for a host each second looks for it at its place.
- */
+/** Lays out a table with exactly one line per row, so that rows do not shift between updates. */
 export function table(columns: readonly LineColumn[], rows: readonly ScreenLine[], width: number): ScreenTable {
   const whole = columns.map((column, place) => {
     const widest = rows.reduce((most, row) => Math.max(most, widthOf(row[place]!.text)), widthOf(column.title))

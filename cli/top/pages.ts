@@ -1,4 +1,6 @@
-/** Contents of each page of `dpr top` but the first: one host, flows and one of them, all events, addresses, warnings. Pure. */
+/**
+ * Renders the secondary pages of `dpr top`: node details, flow list, flow trace, events, VIPs, warnings and help. Pure.
+ */
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
@@ -12,14 +14,14 @@ import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { FlowRow, FlowsPageState, Opened, Page, TopPicture, Told, TopState } from './state.ts'
 import { eventText, timeText } from './words.ts'
 
-/** Largest number of names in the lists of hosts that a host sends most to, or gets most from. */
+/** Maximum number of peers listed under "redirects to" and "receives from". */
 const SENT_MAX = 8
 const CHART_HEIGHT = 5
 const CHART_WIDTH_MAX = 150
 
 export function sheetOf(state: TopState, { page, filter }: Opened): Sheet {
   const { shown: picture, columns } = state
-  if (picture === undefined) return { ...text([]), none: 'asking the cluster …' }
+  if (picture === undefined) return { ...text([]), none: 'querying the cluster …' }
   switch (page.kind) {
     case 'hosts':
       return hostsSheet(state, picture, filter)
@@ -30,11 +32,11 @@ export function sheetOf(state: TopState, { page, filter }: Opened): Sheet {
     case 'flow':
       return text(flowLines(page, columns))
     case 'events':
-      return { ...text(eventLines(picture, filter, columns)), none: 'no such event lately' }
+      return { ...text(eventLines(picture, filter, columns)), none: 'no matching events' }
     case 'addresses':
-      return { ...text(addressLines(picture, filter, columns)), none: 'no such address' }
+      return { ...text(addressLines(picture, filter, columns)), none: 'no matching addresses' }
     case 'warnings':
-      return { ...text(warningLines(picture, filter, columns)), none: 'nothing is wrong that the hosts know of' }
+      return { ...text(warningLines(picture, filter, columns)), none: 'no warnings' }
     case 'help':
       break
   }
@@ -44,11 +46,11 @@ export function sheetOf(state: TopState, { page, filter }: Opened): Sheet {
 export function titleOf(page: Page): string {
   switch (page.kind) {
     case 'hosts':
-      return 'hosts'
+      return 'nodes'
     case 'host':
       return page.name
     case 'flows':
-      return 'to' in page.of ? `flows that ${page.of.to} serves` : `flows of ${page.of.client}`
+      return 'to' in page.of ? `flows served by ${page.of.to}` : `flows from ${page.of.client}`
     case 'flow':
       return `${page.flow.client} to ${page.flow.published}`
     case 'events':
@@ -58,7 +60,7 @@ export function titleOf(page: Page): string {
     case 'help':
       break
   }
-  return 'keys'
+  return 'help'
 }
 
 function text(lines: readonly ScreenLine[]): Sheet {
@@ -67,11 +69,11 @@ function text(lines: readonly ScreenLine[]): Sheet {
 
 const has = (filter: string, line: string): boolean => line.toLowerCase().includes(filter.toLowerCase())
 
-// -- one host ---------------------------------------------------------------------------------------------------------
+// -- node details -----------------------------------------------------------------------------------------------------
 
 function hostLines(page: Page & { kind: 'host' }, picture: TopPicture, columns: number): ScreenLine[] {
   const host = toldHosts(picture.cluster.hosts).find(({ id }) => id === page.id)
-  if (host === undefined) return [[{ text: `${page.name} is no member any more`, style: 'bad' }]]
+  if (host === undefined) return [[{ text: `${page.name} is no longer in the cluster`, style: 'bad' }]]
   const told = picture.events.filter(
     ({ host: by, member, also }) => member === page.name || by === page.name || also.includes(page.name),
   )
@@ -83,7 +85,7 @@ function hostLines(page: Page & { kind: 'host' }, picture: TopPicture, columns: 
     [],
     ...historyLines(page.told, columns),
     [],
-    [{ text: events.length === 0 ? 'no events lately' : 'its events, the latest first', style: 'quiet' }],
+    [{ text: events.length === 0 ? 'no recent events' : 'events, newest first', style: 'quiet' }],
     ...events,
   ]
 }
@@ -100,32 +102,33 @@ function hostFacts(host: ToldHost, { cluster }: TopPicture): Fact[] {
       tone,
     ]),
     [
-      'node address',
+      'node IP',
       `${host.address}${host.mode === null || host.self ? '' : `, reached by ${host.mode} from ${cluster.by}`}`,
     ],
   ]
-  // The states of a host that tells nothing say why.
+  // Without a status report, the states above already explain why it is missing.
   if (!own) return facts
-  const limit = own.localLimit === null || own.requests ? '' : `; new ones stay there below ${own.localLimit}`
-  const average = `the average is ${cluster.clusterLoad.toFixed(2)}`
+  const limit = own.localLimit === null || own.requests ? '' : `; redirecting starts at ${own.localLimit}`
+  const average = `cluster average ${cluster.clusterLoad.toFixed(2)}`
   return [
     ...facts,
     ['load', `${host.load.toFixed(2)} ${loadSourceText(host, own.loadSource)}; ${average}`],
     ...hostRequestFacts(host),
-    ['flows', `${shortCount(own.activeFlows)} served there${limit}`],
-    ['sent on to', sentText(own.sent, SENT_MAX) || 'nobody'],
+    ['flows', `${shortCount(own.activeFlows)} active${limit}`],
+    ['redirects to', sentText(own.sent, SENT_MAX) || 'none'],
     [
-      'sent here by',
+      'receives from',
       sentText(
         from.toSorted((a, b) => b.flows - a.flows),
         SENT_MAX,
-      ) || 'nobody',
+      ) || 'none',
     ],
     ...(perSecond
       ? [
           [
-            'each second',
-            `${newPerSecond(perSecond)} new connections, ${perSecond.redirected} sent on, ${perSecond.packets} packets, ${perSecond.dropped} dropped`,
+            'per second',
+            `${newPerSecond(perSecond)} new connections, ${perSecond.redirected} redirected, ` +
+              `${perSecond.packets} packets, ${perSecond.dropped} dropped`,
           ] as const,
         ]
       : []),
@@ -134,16 +137,16 @@ function hostFacts(host: ToldHost, { cluster }: TopPicture): Fact[] {
       const { text: state, tone } = serviceState(one)
       return [one.service, state, tone]
     }),
-    ['daemon', `${own.version}, up ${duration(own.uptimeMs)}, ${own.datapath} engine, policy ${own.policy}`],
+    ['daemon', `${own.version}, up ${duration(own.uptimeMs)}, ${own.datapath} datapath, policy ${own.policy}`],
     ...own.warnings.map((warning): Fact => ['warning', warning, 'doubtful']),
   ]
 }
 
 function historyLines(told: (Page & { kind: 'host' })['told'], columns: number): ScreenLine[] {
-  if (told === undefined) return [[{ text: 'asking for its last hours …', style: 'quiet' }]]
-  if (!told.ok) return [[{ text: `its last hours are not known: ${told.why}`, style: 'doubtful' }]]
+  if (told === undefined) return [[{ text: 'loading history …', style: 'quiet' }]]
+  if (!told.ok) return [[{ text: `history unavailable: ${told.why}`, style: 'doubtful' }]]
   const { answer, at } = told
-  if (answer.load.length === 0) return [[{ text: 'its last hours are known from the next minute on', style: 'quiet' }]]
+  if (answer.load.length === 0) return [[{ text: 'no history yet; one point is recorded per minute', style: 'quiet' }]]
   return [
     [{ text: 'load', style: 'quiet' }],
     ...loadChart(answer, at - answer.ageMs, Math.min(columns, CHART_WIDTH_MAX), CHART_HEIGHT),
@@ -153,18 +156,18 @@ function historyLines(told: (Page & { kind: 'host' })['told'], columns: number):
 // -- flows ------------------------------------------------------------------------------------------------------------
 
 const FLOW_COLUMNS: readonly LineColumn[] = [
-  { title: 'ON', least: 6 },
+  { title: 'NODE', least: 6 },
   { title: 'PROTOCOL', leave: 1 },
   { title: 'CLIENT', least: 15 },
-  { title: 'PUBLISHED', least: 13 },
+  { title: 'SERVICE', least: 13 },
   { title: 'STATE', leave: 4 },
-  { title: 'TO', least: 6 },
+  { title: 'BACKEND', least: 7 },
   { title: 'SEEN', align: 'right', leave: 3 },
   { title: 'AGE', align: 'right', leave: 2 },
 ]
 
 function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, columns: number): Sheet {
-  if (!told?.ok) return { ...text(waiting(told)), none: 'asking all hosts …' }
+  if (!told?.ok) return { ...text(waiting(told)), none: 'querying all nodes …' }
   const { flows, matched, active, silent } = told.answer
   const shown = flows.filter((flow) => filter === '' || Object.values(flow).some((value) => has(filter, String(value))))
   const rows = shown.map((flow): ScreenLine => {
@@ -185,10 +188,10 @@ function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, 
   const entries =
     matched > flows.length ? `the first ${flows.length} of ${matched} entries ${order}` : `${matched} entries ${order}`
   const more = [goingOn(active), entries].filter((one) => one !== undefined).join('; ')
-  const missing = silent.length === 0 ? '' : `; no answer from ${silent.map(({ name }) => name).join(', ')}`
+  const missing = silent.length === 0 ? '' : `; no response from ${silent.map(({ name }) => name).join(', ')}`
   return {
     head: [[{ text: `as of ${timeText(told.at, told.at)}: ${more}${missing}`, style: 'quiet' }], head],
-    // A row is known by its place in the answer: an entry has no name.
+    // Flow entries have no id, so a row's key is its index in the response.
     rows: lines.map((line, at) => ({ key: String(flows.indexOf(shown[at]!)), line })),
     chooses: true,
     left,
@@ -196,16 +199,16 @@ function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, 
   }
 }
 
-/** Finds the flow of a row. @param key of the row */
+/** Returns the flow for a row key. */
 export function flowOfRow({ told }: FlowsPageState, key: string): FlowRow | undefined {
   return told?.ok ? told.answer.flows[Number(key)] : undefined
 }
 
 function flowLines({ flow, told }: Page & { kind: 'flow' }, columns: number): ScreenLine[] {
-  if (!told?.ok) return told === undefined ? [[{ text: `asking ${flow.host} …`, style: 'quiet' }]] : waiting(told)
+  if (!told?.ok) return told === undefined ? [[{ text: `querying ${flow.host} …`, style: 'quiet' }]] : waiting(told)
   const { host, facts } = told.answer
   return [
-    [{ text: `what ${host} does with its packets, as of ${timeText(told.at, told.at)}`, style: 'quiet' }],
+    [{ text: `how ${host} handles this flow, as of ${timeText(told.at, told.at)}`, style: 'quiet' }],
     [],
     ...factLines(facts, columns),
   ]
@@ -217,7 +220,7 @@ function waiting(told: Told<unknown> | undefined): ScreenLine[] {
 
 // -- lists ------------------------------------------------------------------------------------------------------------
 
-/** Lists events whole, the latest first. */
+/** Lists events without summarizing them, newest first. */
 function eventLines({ cluster, events }: TopPicture, filter: string, columns: number): ScreenLine[] {
   return events
     .toReversed()
@@ -248,18 +251,18 @@ function warningLines(picture: TopPicture, filter: string, columns: number): Scr
 
 const KEYS: readonly Fact[] = [
   ['↑ ↓ PgUp PgDn', 'move; also j and k, Home and End'],
-  ['Enter', 'open the host or the flow that is chosen'],
+  ['Enter', 'open the selected node or flow'],
   ['Esc', 'back; also ← and Backspace'],
-  ['s  r', 'sort by the next column; the other way round'],
-  ['/', 'show only what holds the letters that you type; Enter keeps them, Esc takes them back'],
-  ['f', 'flows that the chosen host serves'],
-  ['c', 'flows of one client, by its address: where did it go?'],
-  ['e  a  w', 'all events; all addresses, and who announces them; all warnings'],
-  ['g', 'ask again for flows or for the last hours of a host, which do not change by themselves'],
-  ['p', 'pause: the picture stands still, or goes on'],
-  ['d  u', 'drain this node; undrain it. Both ask first'],
-  ['Ctrl-Z', 'stop; the shell’s fg goes on'],
-  ['q  Ctrl-C', 'end'],
+  ['s  r', 'sort by the next column; reverse the order'],
+  ['/', 'filter rows; Enter keeps the filter, Esc clears it'],
+  ['f', 'show the flows that the selected node serves'],
+  ['c', 'show the flows of a client address'],
+  ['e  a  w', 'show all events; VIPs and their owners; warnings'],
+  ['g', 'refresh the flow list or node history, which do not update automatically'],
+  ['p', 'pause or resume updates'],
+  ['d  u', 'drain or undrain this node, after confirmation'],
+  ['Ctrl-Z', 'suspend; resume with fg'],
+  ['q  Ctrl-C', 'quit'],
 ]
 
 function helpLines(columns: number): ScreenLine[] {

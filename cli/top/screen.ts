@@ -1,4 +1,5 @@
-/** The whole screen of `dpr top`, line by line: what the cluster is, the page that lies on top, and what can be done. Pure. */
+/** Composes the `dpr top` screen: cluster summary, current page and status line. Pure. */
+import { HOST_COLUMNS } from '../../node/hosts/columns.ts'
 import { clusterFigures } from '../../node/hosts/figures.ts'
 import { headline } from '../../node/hosts/headline.ts'
 import { meanCount } from '../../node/hosts/requests.ts'
@@ -12,18 +13,18 @@ import { timeText } from './words.ts'
 const COLUMNS_USUAL = 80
 const COLUMNS_MIN = 40
 const ROWS_MIN = 8
-/** Number of rows from which on there is room for a second line of how the cluster is. */
+/** Minimum terminal height for a two-line health summary. */
 const ROWS_FOR_TWO = 16
-/** Share of the room for a list that is longer; the rest is for what stands below the list. */
+/** Fraction of the height that a long list may use. The rest is for the panels below it. */
 const LIST_SHARE = 0.6
 
 export interface ScreenView {
   lines: ScreenLine[]
   sheet: Sheet
-  /** Number of rows of the sheet that have room, and the first of them. */
+  /** Number of visible rows. `top` is the index of the first one. */
   height: number
   top: number
-  /** Row that is chosen; -1: none. */
+  /** Index of the selected row, or -1. */
   at: number
 }
 
@@ -44,7 +45,7 @@ export function viewOf(state: TopState): ScreenView {
   return { lines: [...filled, footer].map((line) => cutLine(line, columns)), sheet, height, top, at }
 }
 
-/** Renders the first page for a pipe, or to scroll up: all hosts, without a choice and without keys. */
+/** Renders the main page for non-interactive output: all nodes, without selection or key hints. */
 export function printed(state: TopState): string {
   const sheet = sheetOf(state, pageOf(state))
   const titles = state.shown === undefined ? [] : titleLines(state, state.shown)
@@ -52,19 +53,19 @@ export function printed(state: TopState): string {
   return [...titles, [], ...body, [], ...(sheet.below?.(Infinity) ?? [])].map(textOf).join('\n')
 }
 
-/** Number of lines for a list: at least one, though there are no rows, for there it says so. */
+/** Height of a list. It is at least one line, for the message that an empty list shows. */
 function listHeight(room: number, rows: number): number {
   const least = Math.min(room, Math.max(3, Math.floor(room * LIST_SHARE)))
   return Math.max(1, Math.min(rows, least))
 }
 
-/** Row of the choice, wherever that is now. */
+/** Returns the index of the selected row, following the row if the order has changed. */
 function chosenRow({ rows }: Sheet, { key, at }: Opened): number {
   const place = key === undefined ? -1 : rows.findIndex((row) => row.key === key)
   return place === -1 ? Math.min(at, rows.length - 1) : place
 }
 
-/** First row that is shown: as near to where it was as the choice, and the end, allow. */
+/** Returns the scroll position closest to `top` that keeps the selection visible and does not scroll past the end. */
 function topRow(top: number, at: number, height: number, rows: number): number {
   const seen = at === -1 ? top : Math.min(Math.max(top, at - height + 1), at)
   return Math.max(0, Math.min(seen, rows - height))
@@ -85,26 +86,26 @@ function sheetLines(sheet: Sheet, { top, height, at }: Pick<ScreenView, 'top' | 
   ]
 }
 
-// -- above and below --------------------------------------------------------------------------------------------------
+// -- header and footer ------------------------------------------------------------------------------------------------
 
-/** Tells how the cluster is, by whose word, and how much it does. */
+/** Renders the header: health summary, cluster totals and the queried node. */
 function titleLines(state: TopState, { cluster }: TopPicture): ScreenLine[] {
   const { hosts, by, at, clusterLoad } = cluster
   const { flows, newPerSecond, packetsPerSecond, inFlight } = clusterFigures(hosts)
   const mark: Span =
     state.lost !== undefined
-      ? { text: 'OLD, ', style: 'bad' }
+      ? { text: 'STALE, ', style: 'bad' }
       : { text: state.isPaused ? 'PAUSED, ' : '', style: 'doubtful' }
   const requests = inFlight === undefined ? '' : `${meanCount(inFlight)} in flight; `
   const figures =
     `average load ${clusterLoad.toFixed(2)}; ${requests}${shortCount(flows)} flows; ` +
-    `${shortCount(newPerSecond)} new/s, ${shortCount(packetsPerSecond)} packets/s; as ${by} sees it`
+    `${shortCount(newPerSecond)} new/s, ${shortCount(packetsPerSecond)} packets/s; as seen by ${by}`
   const right = [mark, { text: timeText(at, at), style: 'quiet' as const }]
   const left = cutLine([{ text: figures }], state.columns - lineWidth(right) - 2)
   return [...headlineLines(state, hosts), apart(left, right, state.columns)]
 }
 
-/** Tells how the cluster is in two lines at most, and in a low terminal in one: what matters most comes first. */
+/** Renders the health summary in at most two lines, or one in a short terminal. */
 function headlineLines({ columns, rows }: TopState, hosts: TopPicture['cluster']['hosts']): ScreenLine[] {
   const phrases = headline(hosts).map(({ text, tone }): ScreenLine => [{ text, style: tone }])
   const all = flowing(phrases, '; ', columns)
@@ -117,25 +118,31 @@ function footerLine(state: TopState, sheet: Sheet, top: number, height: number):
   const { typing, question, notice, lost, columns } = state
   const { page, filter } = pageOf(state)
   if (typing !== undefined) {
-    const what = typing.what === 'filter' ? 'show only' : 'flows of the client with the address'
+    const what = typing.what === 'filter' ? 'filter' : 'client address'
     return [{ text: `${what}: ` }, { text: `${typing.text}_`, style: 'strong' }]
   }
   if (question !== undefined) {
     const name = selfOf(state.latest)?.name ?? 'this node'
     const text =
       question === 'drain'
-        ? `drain ${name}? It takes nothing new until it is undrained. y or n`
-        : `shall ${name} take new connections again? y or n`
+        ? `drain ${name}? It will accept no new connections until undrained. y or n`
+        : `undrain ${name} and accept new connections again? y or n`
     return [{ text, style: 'strong' }]
   }
   if (notice !== undefined) return [notice]
-  if (lost !== undefined) return [{ text: `the daemon does not answer, trying again: ${lost}`, style: 'bad' }]
+  if (lost !== undefined) return [{ text: `no response from the daemon, retrying: ${lost}`, style: 'bad' }]
   const last = Math.min(sheet.rows.length, top + height)
   const isWhole = sheet.rows.length <= height
   const place = isWhole ? '' : `${top + 1} to ${last} of ${sheet.rows.length}`
-  const facts = [titleOf(page), place, filter === '' ? '' : `only ${JSON.stringify(filter)}`, leftText(sheet, columns)]
-  const order = page.kind === 'hosts' ? `by ${state.sort}${state.isReversed ? ', reversed' : ''}` : ''
-  const keys = page.kind === 'hosts' ? '?: keys  q: end' : 'Esc: back  ?: keys'
+  const facts = [
+    titleOf(page),
+    place,
+    filter === '' ? '' : `filter ${JSON.stringify(filter)}`,
+    leftText(sheet, columns),
+  ]
+  const sortedBy = HOST_COLUMNS[state.sort].title.toLowerCase()
+  const order = page.kind === 'hosts' ? `by ${sortedBy}${state.isReversed ? ', reversed' : ''}` : ''
+  const keys = page.kind === 'hosts' ? '?: help  q: quit' : 'Esc: back  ?: help'
   return apart(
     [{ text: [...facts, order].filter(Boolean).join('; '), style: 'quiet' }],
     [{ text: keys, style: 'quiet' }],
@@ -144,15 +151,14 @@ function footerLine(state: TopState, sheet: Sheet, top: number, height: number):
 }
 
 /**
- * Names the columns that have no room, in a narrow terminal only: with a usual one nobody need read each second that there are
- * wider ones.
+ * Lists the hidden columns, but only below 80 columns. In a normal terminal, a permanent hint would be a distraction.
  */
 function leftText({ left = [] }: Sheet, columns: number): string {
-  return left.length === 0 || columns >= COLUMNS_USUAL ? '' : `no room for ${left.join(', ')}`
+  return left.length === 0 || columns >= COLUMNS_USUAL ? '' : `hidden: ${left.join(', ')}`
 }
 
 function tooSmall(columns: number, rows: number): ScreenLine[] {
-  const text = `dpr top needs ${COLUMNS_MIN} columns and ${ROWS_MIN} rows; here are ${columns} and ${rows}. q ends`
+  const text = `terminal too small (${columns}x${rows}): dpr top needs ${COLUMNS_MIN}x${ROWS_MIN}. q quits`
   return wrapped(text, Math.max(1, columns))
     .slice(0, Math.max(1, rows))
     .map((line) => [{ text: line }])

@@ -1,19 +1,19 @@
-/** A page of `dpr top` without regard to how much of it can be seen: what its makers hand to the screen. */
+/** The full content of a `dpr top` page, before the screen scrolls and clips it. */
 import type { ScreenLine } from './lines.ts'
 
 export interface Sheet {
-  /** Lines above the rows, which stay where they are. */
+  /** Fixed header lines, which do not scroll. */
   head: readonly ScreenLine[]
   rows: readonly { key: string; line: ScreenLine }[]
-  /** Whether a row is chosen, and can be opened; else the sheet is a text. */
+  /** Whether rows can be selected and opened. If false, the page is plain text. */
   chooses: boolean
-  /** Titles of columns for which there is no room. */
+  /** Titles of the hidden columns. */
   left?: readonly string[]
-  /** Lines below the rows, so many at most; Infinity: all that matters. */
+  /** Renders at most `room` lines below the rows. `room` is Infinity for non-interactive output. */
   below?: (room: number) => readonly ScreenLine[]
-  /** Text instead of rows. */
+  /** Message shown if there are no rows. */
   none?: string
 }
 
-/** Width of the sign before a row that is chosen. */
+/** Width of the marker in front of the selected row. */
 export const MARK_WIDTH = 2

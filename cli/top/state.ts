@@ -1,6 +1,4 @@
-/**
- * State of `dpr top`, what it knows and what it shows: a picture of the cluster, and the pages that lie open on each other. Pure.
- */
+/** UI state of `dpr top`: the latest cluster state and the stack of open pages. Pure. */
 import type {
   ClusterFlowsJson,
   ClusterHostJson,
@@ -11,14 +9,15 @@ import type {
   LiveJson,
 } from '../../node/api/control-api.ts'
 import type { SortKey } from '../../node/api/flow-request.ts'
+import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
 
 export interface TopPicture {
   cluster: ClusterJson
-  /** Events, the oldest first. */
+  /** Events, oldest first. */
   events: readonly HappeningJson[]
 }
 
-/** Answer to what the daemon was asked besides. */
+/** Result of a page's own request to the daemon. */
 export type Told<Answer> = { ok: true; answer: Answer; at: number } | { ok: false; why: string }
 
 export type FlowRow = ClusterFlowsJson['flows'][number]
@@ -42,48 +41,39 @@ export type Page =
   | { kind: 'help' }
 
 export interface Opened {
-  /** Number of the page: an answer for it may come after it was closed. */
+  /** Unique page number, which matches a response to its page. The page may be closed before the response arrives. */
   serial: number
   page: Page
-  /** First row that is shown. */
+  /** Index of the first visible row. */
   top: number
-  /** Row that is chosen, and what it stands for: a host keeps the choice when the order changes. */
+  /** Index of the selected row. `key` identifies the row, so that the selection follows it when the order changes. */
   at: number
   key?: string
   filter: string
 }
 
-export const SORTS = [
-  'load',
-  'host',
-  'status',
-  'requests',
-  'p99',
-  'capacity',
-  'flows',
-  'sent',
-  'new',
-  'packets',
-] as const
-export type Sort = (typeof SORTS)[number]
+export type Sort = (typeof MAIN_COLUMNS)[number]
+
+/** Sort keys in the order in which `s` cycles through them. */
+export const SORTS: readonly Sort[] = ['load', ...MAIN_COLUMNS.filter((name) => name !== 'load' && name !== 'p50')]
 
 export interface TopState {
   latest?: TopPicture
-  /** Picture that is seen. It stands still while `isPaused`. */
+  /** The cluster state on screen. It is frozen while `isPaused` is set. */
   shown?: TopPicture
   isPaused: boolean
-  /** Reason why the daemon does not tell any more. */
+  /** Why the connection to the daemon was lost, if it was. */
   lost?: string
-  /** Pages that lie open. The first one is that of all hosts; the last one is seen. */
+  /** Page stack. The first page is the node list, and the last one is visible. */
   open: readonly Opened[]
   serials: number
   sort: Sort
   isReversed: boolean
   typing?: { what: 'filter' | 'client'; text: string }
-  /** A question that waits for `y`. */
+  /** The action that is waiting for confirmation. */
   question?: 'drain' | 'undrain'
   notice?: { text: string; style: 'good' | 'doubtful' | 'bad' }
-  /** Size of the terminal. Infinity: there is none. */
+  /** Terminal size; Infinity if the output is not a terminal. */
   columns: number
   rows: number
 }
@@ -110,14 +100,14 @@ export function pageOf({ open }: TopState): Opened {
   return open.at(-1)!
 }
 
-/** Changes the page that is seen. */
+/** Updates the visible page. */
 export function turned(state: TopState, change: Partial<Opened>): TopState {
   return { ...state, open: state.open.with(state.open.length - 1, { ...pageOf(state), ...change }) }
 }
 
 export function withTold(state: TopState, serial: number, told: Told<unknown>): TopState {
   const open = state.open.map((one) =>
-    // A page gets only answers of its kind, since it has its own number.
+    // The cast is safe: a matching serial number means that this page sent the request.
     one.serial === serial ? { ...one, page: { ...one.page, told } as Page } : one,
   )
   return { ...state, open }

@@ -1,6 +1,6 @@
 /**
- * The terminal of `dpr top`: a screen of its own, which ink draws and takes away again, and keys. Whatever ends it, the
- * terminal is as it was.
+ * Terminal handling of `dpr top`: draws on the alternate screen with ink and reads keys. Restores the terminal on every
+ * kind of exit.
  */
 import { constants } from 'node:os'
 import { styleText } from 'node:util'
@@ -12,14 +12,14 @@ import { lettersOf, type ScreenLine, type Span, type Style } from './lines.ts'
 
 export interface Terminal {
   draw(lines: readonly ScreenLine[]): void
-  /** Settles when the terminal is closed and all is as it was, with the exit code. @throws what went wrong in between */
+  /** Resolves with the exit code once the terminal is restored. Rejects with any uncaught error. */
   closed: Promise<number>
   close(): void
 }
 
 export interface Handlers {
   key: (key: PressedKey) => void
-  /** Called when the terminal has another size, or somebody else has written there: draw again. */
+  /** Called when a redraw is needed: after a resize, or after resuming from suspension. */
   resized: (columns: number, rows: number) => void
 }
 
@@ -32,13 +32,13 @@ const STYLES: Readonly<Record<Style, Parameters<typeof styleText>[0]>> = {
   chosen: 'inverse',
 }
 
-/** Most frames a second: often enough for whoever moves through a list. */
+/** Maximum frame rate, high enough for smooth scrolling. */
 const FPS_MAX = 20
-/** Time to wait after a stop: more than the kernel needs to stop a process. */
+/** Wait after sending SIGTSTP, long enough for the kernel to stop the process. */
 const STOPPED_MS = 50
 const SIGNALS = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const
 
-/** Size of the terminal. Some do not know theirs. */
+/** Returns the terminal size, or 80x24 if the terminal does not report one. */
 export function terminalSize(): { columns: number; rows: number } {
   return { columns: process.stdout.columns || 80, rows: process.stdout.rows || 24 }
 }
@@ -49,14 +49,14 @@ export function openTerminal({ key, resized }: Handlers): Terminal {
   let suspend: (() => Promise<{ resume: () => Promise<void> }>) | undefined
   let isStopped = false
 
-  /** Gives the shell its terminal back, as Ctrl-Z does in any other program, until `fg`. */
+  /** Handles Ctrl-Z: returns the terminal to the shell until `fg`. */
   const pause = async (stop: boolean): Promise<void> => {
     if (isStopped || suspend === undefined) return
     isStopped = true
     const { resume } = await suspend()
     if (stop) {
       process.kill(0, 'SIGTSTP')
-      // Time does not pass for a process that is stopped.
+      // The process stops during this wait, so the code below runs only after it is resumed.
       await new Promise((resolve) => setTimeout(resolve, STOPPED_MS))
     }
     await resume()
@@ -95,16 +95,16 @@ export function openTerminal({ key, resized }: Handlers): Terminal {
     const { columns, rows } = terminalSize()
     resized(columns, rows)
   }
-  /** Draws anew after somebody else has stopped the process: the shell has changed the terminal's modes meanwhile. */
+  /** Reinitializes the screen after an external stop, during which the shell has changed the terminal modes. */
   const onContinue = (): void => void pause(false)
   const onGone = (): void => app.unmount()
-  /** Exit code, from which whoever waits for this process learns what ended it. */
+  /** 0 after a normal exit, or 128 + the signal number. */
   let exitCode = 0
   const onSignal = (name: NodeJS.Signals): void => {
     exitCode = 128 + constants.signals[name]
     app.unmount()
   }
-  /** Closes the screen before the error is told: on a screen that is about to go, nobody would see it. */
+  /** Leaves the alternate screen before the error is printed, so that the message stays visible. */
   const onError = (error: Error): void => app.unmount(error)
   stdout.on('resize', onResize)
   stdout.on('error', onGone)
@@ -126,7 +126,7 @@ function painted({ text, style }: Span): string {
   return style === undefined ? text : styleText(STYLES[style], text, { stream: process.stdout })
 }
 
-/** Keys of a text that was typed: what is typed fast, or pasted, comes as one. */
+/** Converts input to key presses. Pasted or quickly typed text arrives as one chunk. */
 function keysOf(text: string, pressed: InkKey): PressedKey[] {
   if (pressed.upArrow) return [{ key: 'up' }]
   if (pressed.downArrow) return [{ key: 'down' }]

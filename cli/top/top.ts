@@ -1,4 +1,4 @@
-/** Ties `dpr top` together: the daemon tells, keys are pressed, and after each of them the screen is drawn anew. */
+/** Event loop of `dpr top`: redraws the screen after every update from the daemon and every key press. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { DrainJson, LiveJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines, controlPost } from '../../node/api/control-client.ts'
@@ -11,9 +11,9 @@ import { pressed, type Errand } from './keys.ts'
 import { viewOf } from './screen.ts'
 import { beginning, withLive, withTold, type TopState } from './state.ts'
 
-/** Longest line: that of three hundred hosts, each of which sends flows to all others, with warnings and events. */
+/** Maximum size of one update: enough for 300 nodes that all redirect to each other, plus warnings and events. */
 const LINE_BYTES_MAX = 16 * 1_048_576
-/** Time limit for an answer: the daemon asks others, and waits for them. */
+/** Request timeout. It allows for the daemon waiting on its peers. */
 const ANSWER_MS = 10_000
 const RETRY_MS = 1_000
 
@@ -24,17 +24,17 @@ export async function* live(socket: string): AsyncGenerator<LiveJson, void> {
 }
 
 /**
- * Shows the cluster until somebody ends it.
+ * Runs the interactive view until the user quits.
  * @returns the exit code. The connection to the daemon may still be open
- * @throws NodeError if there is no daemon to begin with
+ * @throws NodeError if the daemon is unreachable at startup
  */
 export async function watch(socket: string): Promise<number> {
   const told = live(socket)
-  // Otherwise React loads what helps its own developers, at twice the cost.
+  // React's development build would use twice the CPU time.
   process.env['NODE_ENV'] ??= 'production'
-  // The first answer comes before the screen changes. What draws that is loaded meanwhile.
+  // Wait for the first update before switching screens, and load the UI library in the meantime.
   const [first, { openTerminal, terminalSize }] = await Promise.all([told.next(), import('./terminal.ts')])
-  if (first.done === true) throw new NodeError('E_CONTROL_FAILED', `${socket} told nothing of the cluster`)
+  if (first.done === true) throw new NodeError('E_CONTROL_FAILED', `${socket} returned no cluster state`)
   const { columns, rows } = terminalSize()
   let state = withLive(beginning(columns, rows), first.value)
   let isOpen = true
@@ -78,7 +78,7 @@ interface Follower {
   isOpen: () => boolean
 }
 
-/** Follows what the daemon tells, and asks again when it ends: a daemon that restarts is back in a moment. */
+/** Follows the daemon's update stream and reconnects when it ends, for example during a daemon restart. */
 async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follower): Promise<void> {
   for (let told = begun; to.isOpen(); told = live(socket)) {
     try {
@@ -86,7 +86,7 @@ async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follow
         if (!to.isOpen()) return
         to.live(value)
       }
-      to.lost('it has ended')
+      to.lost('connection closed')
     } catch (error) {
       to.lost(seen(sentenceOf(error)))
     }
@@ -94,7 +94,7 @@ async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follow
   }
 }
 
-/** Asks the daemon something. @returns what the answer makes of the state that is there by then */
+/** Sends a request to the daemon. @returns a function that applies the response to the then-current state */
 async function ask(
   socket: string,
   { ask: what, words, serial }: Extract<Errand, { ask: string }>,
@@ -112,7 +112,7 @@ async function ask(
 async function act(socket: string, what: 'drain' | 'undrain'): Promise<(state: TopState) => TopState> {
   try {
     const left = await controlPost<DrainJson>(socket, `/v1/${what}`)
-    const text = left.draining ? `it drains: ${drainText(left)}` : 'it takes new connections'
+    const text = left.draining ? `draining: ${drainText(left)}` : 'accepting new connections'
     return (state) => ({ ...state, notice: { text: seen(text), style: 'good' } })
   } catch (error) {
     const text = seen(sentenceOf(error))

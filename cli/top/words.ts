@@ -1,4 +1,4 @@
-/** Puts what a picture of the cluster says into few letters, for `dpr top`. Pure. */
+/** Compact formatting of VIP owners, times and events for `dpr top`. Pure. */
 import type { AddressJson, HappeningJson } from '../../node/api/control-api.ts'
 import { announcing } from '../../node/hosts/announcing.ts'
 import type { Span } from './lines.ts'
@@ -8,12 +8,12 @@ export function announcerSpan(address: AddressJson): Span {
   return { text, ...(wrong && { style: wrong.tone }) }
 }
 
-/** Text like `h1 +3`. */
+/** Formats `h1 +3`. */
 function several([first, ...others]: readonly { name: string }[]): string {
   return others.length === 0 ? first!.name : `${first!.name} +${others.length}`
 }
 
-/** Formats a time as `03:12:07`, and one of another day as `12-20 03:12:07`; local time. */
+/** Formats a local time as `03:12:07`, or as `12-20 03:12:07` if it is not today. */
 export function timeText(at: number, now: number): string {
   const two = (value: number): string => String(value).padStart(2, '0')
   const date = new Date(at)
@@ -22,7 +22,7 @@ export function timeText(at: number, now: number): string {
   return isToday ? time : `${two(date.getMonth() + 1)}-${two(date.getDate())} ${time}`
 }
 
-/** Text like `h2 +3 member-dead h4: why`. */
+/** Formats `h2 +3 member-dead h4: reason`. */
 export function eventText({ host, also, type, member, address, why }: HappeningJson): string {
   const about = [member, address].filter((one) => one !== null).join(' ')
   return `${several([{ name: host }, ...also.map((name) => ({ name }))])}  ${type}${about === '' ? '' : ` ${about}`}: ${why}`

@@ -1,4 +1,4 @@
-/** `dpr bench paper`: the experiments that the idea was published with, again. */
+/** `dpr bench paper`: reproduces the experiments of the original DPR paper. */
 import { Command } from '@oclif/core'
 import { benchFlags, carryOut, datapathFlag, datapathsOf } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
@@ -6,10 +6,10 @@ import { REPORTS } from '../../../lab/bench/benches.ts'
 export default class BenchPaper extends Command {
   static override summary = REPORTS.paper
   static override description =
-    'Bestavros, Crovella, Liu, Martin: "Distributed Packet Rewriting", 1998, section 4: throughput and response time of ' +
-    'two hosts with and without DPR, and how it scales from two to five. Whole clusters in network namespaces, with ' +
-    'servers of a fixed capacity. Writes a report with the figures of the paper beside ours. Under three hours, with ' +
-    '--quick under five minutes; the machine should have nothing else to do. Needs root.'
+    'Reproduces section 4 of "Distributed Packet Rewriting" (Bestavros, Crovella, Liu, Martin, 1998): throughput and ' +
+    'response time of two hosts with and without DPR, and scaling from two to five hosts. Runs clusters of ' +
+    "fixed-capacity servers in network namespaces, and writes a report that compares the results with the paper's. " +
+    'Takes up to three hours, or up to five minutes with --quick. Needs root and an otherwise idle machine.'
   static override examples = ['<%= config.bin %> bench paper', '<%= config.bin %> bench paper --quick --datapath tun']
   static override flags = { ...benchFlags('paper'), datapath: datapathFlag }
 

@@ -1,4 +1,4 @@
-/** `dpr bench peers`: DPR beside what people install today. */
+/** `dpr bench peers`: compares DPR with other load balancers. */
 import { Command } from '@oclif/core'
 import { benchFlags, carryOut, datapathFlag, datapathsOf } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
@@ -6,8 +6,9 @@ import { REPORTS } from '../../../lab/bench/benches.ts'
 export default class BenchPeers extends Command {
   static override summary = REPORTS.peers
   static override description =
-    'Sends the same requests to the same hosts through each of them: throughput, response times, CPU time, and what ' +
-    'becomes of connections when the balancer or a server dies. Reports programs that this machine lacks. Needs root.'
+    'Sends the same requests to the same hosts through each load balancer. Measures throughput, response time, CPU ' +
+    'time, and what happens to connections when the load balancer or a server fails. Lists the programs that are ' +
+    'not installed. Needs root.'
   static override examples = ['<%= config.bin %> bench peers', '<%= config.bin %> bench peers --quick --out /tmp/peers']
   static override flags = { ...benchFlags('peers'), datapath: datapathFlag }
 

@@ -1,4 +1,4 @@
-/** Flags of the `dpr bench` commands that write a report, and how these run. The bench itself is the only difference. */
+/** Shared flags and runner for the `dpr bench` commands that write a report. */
 import { constants } from 'node:os'
 import { resolve } from 'node:path'
 import { type Command, Flags } from '@oclif/core'
@@ -10,16 +10,16 @@ import { NodeError } from '../../../node/errors.ts'
 
 const SEED_MAX = 2 ** 32 - 1
 
-/** Flags that each of these commands takes. @param bench word of the command */
+/** Returns the shared flags. @param bench the subcommand's name */
 export function benchFlags(bench: string) {
   return {
     out: Flags.string({
-      summary: 'directory for the report; an earlier one of the same bench is replaced',
+      summary: 'output directory; an earlier report of the same benchmark is replaced',
       helpValue: 'DIR',
       default: `dpr-bench-${bench}`,
     }),
-    quick: Flags.boolean({ summary: 'fewer points, less time for each: to see that it works' }),
-    seed: Flags.string({ summary: 'seed of everything random', helpValue: 'NUMBER', default: '1' }),
+    quick: Flags.boolean({ summary: 'smoke test with fewer and shorter runs' }),
+    seed: Flags.string({ summary: 'random seed', helpValue: 'NUMBER', default: '1' }),
     lab: Flags.string({ summary: 'name of the lab', helpValue: 'NAME', default: `bench-${bench}` }),
   }
 }
@@ -27,7 +27,7 @@ export function benchFlags(bench: string) {
 const DATAPATHS = ['tun', 'bpf'] as const
 
 export const datapathFlag = Flags.option({ options: [...DATAPATHS, 'all'] as const })({
-  summary: 'engine of the daemons',
+  summary: 'datapath to use',
   default: 'all',
 })
 
@@ -39,19 +39,22 @@ export function datapathsOf(flag: 'tun' | 'bpf' | 'all'): readonly ('tun' | 'bpf
 function seedOf(text: string): number {
   const seed = wholeNumber('seed', text)
   if (seed <= SEED_MAX) return seed
-  throw new NodeError('E_USAGE', `--seed is ${text}`, { remedy: `give it a whole number up to ${SEED_MAX}` })
+  throw new NodeError('E_USAGE', `--seed is ${text}`, { remedy: `use a whole number up to ${SEED_MAX}` })
 }
 
 interface BenchCommand {
-  /** Word of the command. */
+  /** The subcommand's name. */
   readonly bench: string
   readonly flags: { readonly out: string; readonly quick: boolean; readonly seed: string; readonly lab: string }
-  /** Options of this bench alone, as its report shows them. */
+  /** Benchmark-specific options, as shown in the report. */
   readonly options: Readonly<Record<string, unknown>>
   readonly needsRoot: boolean
 }
 
-/** Runs a bench, and prints what came out and where it is. A signal ends it with 128 + its number, when everything is removed. */
+/**
+ * Runs a benchmark and prints its summary and report path. On a signal, cleans up and exits with 128 + the signal
+ * number.
+ */
 export async function carryOut(
   command: Command,
   { bench, flags, options, needsRoot }: BenchCommand,
@@ -76,16 +79,16 @@ export async function carryOut(
     const { summary, doubts } = await runBench(run, measure)
     for (const line of summary) command.log(line)
     for (const doubt of doubts) command.log(`WARNING: ${doubt}`)
-    command.log(`\nThe report: ${resolve(flags.out, 'report.html')}`)
+    command.log(`\nReport: ${resolve(flags.out, 'report.html')}`)
   } catch (error) {
     const name = endedBy()
     if (name === undefined) throw error
-    command.logToStderr(`ended by ${name}; there is no report`)
+    command.logToStderr(`interrupted by ${name}; no report was written`)
     command.exit(128 + constants.signals[name])
   }
 }
 
-/** Aborts when the command is told to end, and remembers by which signal. */
+/** Returns an AbortSignal for termination signals, and records which signal arrived first. */
 export function watchSignals(): { signal: AbortSignal; endedBy: () => NodeJS.Signals | undefined } {
   let endedBy: NodeJS.Signals | undefined
   for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(name, () => (endedBy ??= name))

@@ -1,4 +1,4 @@
-/** `dpr config check`: whether a file would do as the daemon's configuration, before it is one. */
+/** `dpr config check`: validates a configuration file before it is deployed. */
 import { Args, Command, Flags } from '@oclif/core'
 import { judgeFile } from '../../../node/doctor/config-file.ts'
 import { NodeError } from '../../../node/errors.ts'
@@ -6,25 +6,26 @@ import { seen } from '../../../node/text.ts'
 import { jsonText } from '../../output.ts'
 
 export default class ConfigCheck extends Command {
-  static override summary = 'Check a configuration file.'
+  static override summary = 'Validate a configuration file.'
   static override description =
-    'Checks the file, and the keys and certificates that it names, as far as this user may read them. dpr doctor checks ' +
-    'the host. Needs no daemon and changes nothing. Ends with 0 or, if anything is wrong, with 4.'
+    'Validates the file, and the keys and certificates that it references if the current user can read them. Needs no ' +
+    'daemon and changes nothing. Exits with 0 if the file is valid, otherwise with 4. To check the host, use ' +
+    'dpr doctor.'
   static override examples = [
     '<%= config.bin %> config check',
     '<%= config.bin %> config check ./h1.yaml && install -m 644 ./h1.yaml /etc/dpr/config.yaml',
   ]
   static override args = {
-    file: Args.string({ description: 'the file; default: DPR_CONFIG, then /etc/dpr/config.yaml' }),
+    file: Args.string({ description: 'configuration file; default: DPR_CONFIG, then /etc/dpr/config.yaml' }),
   }
-  static override flags = { json: Flags.boolean({ summary: 'print the verdict as JSON' }) }
+  static override flags = { json: Flags.boolean({ summary: 'print the result as JSON' }) }
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(ConfigCheck)
     const verdict = judgeFile(args.file, process.env)
     const { file, valid, problems, notes } = verdict
     if (flags.json) this.log(jsonText(verdict))
-    else if (valid) this.log([`${file} is right`, ...notes].map(seen).join('\n'))
-    if (!valid) throw new NodeError('E_CONFIG_INVALID', `${file} is wrong`, { problems })
+    else if (valid) this.log([`${file} is valid`, ...notes].map(seen).join('\n'))
+    if (!valid) throw new NodeError('E_CONFIG_INVALID', `${file} is invalid`, { problems })
   }
 }

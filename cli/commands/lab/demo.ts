@@ -1,4 +1,4 @@
-/** `dpr lab demo`: watch a cluster balance itself and lose a host, in about a minute. */
+/** `dpr lab demo`: a one-minute demonstration of load balancing and failover. */
 import { Command, Flags } from '@oclif/core'
 import type { LabSpec } from '../../../lab/spec.ts'
 import { endSignal } from './end-signal.ts'
@@ -6,12 +6,12 @@ import { endSignal } from './end-signal.ts'
 const DATAPATHS = ['auto', 'bpf', 'tun'] as const satisfies readonly LabSpec['datapath'][]
 
 export default class LabDemo extends Command {
-  static override summary = 'Watch a cluster balance itself and lose a host, in about a minute.'
+  static override summary = 'Demonstrate load balancing and failover in about a minute.'
   static override description =
-    'Starts four hosts on two segments in network namespaces, and compares the response times with one slow host, without ' +
-    'and with DPR. Then it sends HTTP requests to one published address, shows who ' +
-    'serves them, cuts one host off and shows that the site goes on. Removes everything at the end. The exit code is 0 if ' +
-    'everything it claims was true, else 1. Needs root.'
+    'Starts four hosts on two L2 segments in network namespaces, and compares response times with and without DPR ' +
+    'while one host is slow. Then it sends HTTP requests to one VIP, shows which nodes serve them, disconnects one ' +
+    'host and shows that the site stays up. Cleans up at the end. Exits with 0 if all checks passed, otherwise ' +
+    'with 1. Needs root.'
   static override examples = [
     '<%= config.bin %> lab demo',
     '<%= config.bin %> lab demo --provider',
@@ -19,13 +19,13 @@ export default class LabDemo extends Command {
   ]
   static override flags = {
     name: Flags.string({ summary: 'name of the lab', default: 'demo' }),
-    datapath: Flags.option({ options: DATAPATHS })({ summary: 'engine of the daemons' }),
+    datapath: Flags.option({ options: DATAPATHS })({ summary: 'datapath to use' }),
     provider: Flags.boolean({
-      summary: 'the same on rented servers: each has one address, which cannot move',
+      summary: 'demonstrate node-IP mode, as on rented servers with one fixed address each',
       exclusive: ['anycast'],
     }),
     anycast: Flags.boolean({
-      summary: 'instead: a router spreads one address over all hosts, which come and go (needs BIRD 2)',
+      summary: 'demonstrate anycast mode: a router spreads one VIP over nodes that join and leave (needs BIRD 2)',
     }),
   }
 

@@ -1,12 +1,14 @@
-/** Turns the signals that end a command, and a reader that went away, into an AbortSignal: labs clean up first. */
+/**
+ * Turns termination signals and a closed stdout or stderr into an AbortSignal, so that a lab can clean up before exit.
+ */
 
 export function endSignal(): AbortSignal {
   const controller = new AbortController()
   const end = () => controller.abort()
-  // `on`, not `once`: an impatient second Ctrl-C must not cut the clean-up short.
+  // Use `on`, not `once`, so that a second Ctrl-C does not interrupt the cleanup.
   for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(name, end)
   for (const stream of [process.stdout, process.stderr]) {
-    // oclif listens too, and throws whatever is not EPIPE; from a terminal that was closed comes EIO.
+    // Remove oclif's listener, which rethrows every error except EPIPE. A closed terminal reports EIO.
     stream.removeAllListeners('error')
     stream.on('error', end)
   }

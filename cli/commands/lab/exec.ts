@@ -3,10 +3,10 @@ import { Args, Command } from '@oclif/core'
 import { nameFlag } from './name-flag.ts'
 
 export default class LabExec extends Command {
-  static override summary = 'Run a command on a host of a lab.'
+  static override summary = 'Run a command on a lab host.'
   static override description =
     'Runs the command in the network namespace of a host (h1, h2 …), or of `client`, `router` or `switch`. On a ' +
-    "host, `dpr` asks that host's daemon. Input, output and exit code are the command's own."
+    "host, `dpr` connects to that host's daemon. Input, output and exit code are passed through."
   static override usage = 'lab exec [--name NAME] HOST -- COMMAND…'
   static override examples = [
     '<%= config.bin %> lab exec client -- curl -s http://10.1.0.101/',
@@ -22,7 +22,7 @@ export default class LabExec extends Command {
   override async run(): Promise<void> {
     const { args, argv, flags } = await this.parse(LabExec)
     const { labOpen } = await import('../../../lab/up.ts')
-    // The words are taken as typed: parsed, one that is there twice would stand where it was first.
+    // Use the raw arguments, because oclif's parser reorders repeated words.
     const end = this.argv.indexOf('--')
     const command = end < 0 ? argv.slice(1).map(String) : this.argv.slice(end + 1)
     this.exit(await labOpen(flags.name).runAttached(args.host, command))

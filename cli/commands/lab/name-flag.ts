@@ -1,4 +1,4 @@
-/** The flag that tells labs apart; every lab command takes it. */
+/** The `--name` flag that every lab command takes. */
 import { Flags } from '@oclif/core'
 
-export const nameFlag = Flags.string({ summary: 'name of the lab; several run side by side', default: 'lab' })
+export const nameFlag = Flags.string({ summary: 'name of the lab; several labs can run at once', default: 'lab' })

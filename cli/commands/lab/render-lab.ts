@@ -1,4 +1,4 @@
-/** A lab for people: its hosts, and what to try next. */
+/** Renders a lab's host table and suggested next commands. */
 import type { LabHostJson, LabHostStatus, LabJson } from '../../../lab/lab.ts'
 import { urlOf } from '../../../lab/spec.ts'
 import { terminalWidth, textTable, type TextColumn } from '../../tables.ts'
@@ -7,7 +7,7 @@ const PLACE: readonly TextColumn[] = [
   { title: 'HOST' },
   { title: 'SEGMENT', leave: 3 },
   { title: 'ADDRESS', leave: 4 },
-  { title: 'PUBLISHES', least: 9 },
+  { title: 'VIPS', least: 9 },
 ]
 const PROCESSES: readonly TextColumn[] = [
   { title: 'DAEMON', leave: 2 },
@@ -19,8 +19,8 @@ function place(host: LabHostJson): string[] {
 }
 
 /**
- * Renders the lab for the end of `dpr lab up`.
- * @param dpr what the user has to type for `dpr`
+ * Renders the final output of `dpr lab up`.
+ * @param dpr the command that the user types to run `dpr`
  */
 export function renderLab(lab: LabJson, dpr: string): string {
   const rows = lab.hosts.map((host) => [...place(host), pid(host.daemonPid), pid(host.serverPid)])
@@ -30,7 +30,7 @@ export function renderLab(lab: LabJson, dpr: string): string {
   const [anycast] = lab.anycast
   return [
     textTable([...PLACE, ...PROCESSES], rows, terminalWidth()),
-    ...(anycast === undefined ? [] : [`all of them publish ${lab.anycast.join(' and ')} as well`]),
+    ...(anycast === undefined ? [] : [`anycast VIP on all hosts: ${lab.anycast.join(' and ')}`]),
     '',
     ...(anycast === undefined ? [] : [`${dpr} lab exec${name} client -- curl -s ${urlOf(anycast)}`]),
     `${dpr} lab exec${name} client -- curl -s http://${published}/`,
@@ -45,7 +45,7 @@ export function renderLabStatus(hosts: readonly LabHostStatus[]): string {
     ...PLACE,
     { title: 'ANNOUNCES', least: 9 },
     ...PROCESSES,
-    { title: 'SEES ALIVE', least: 6 },
+    { title: 'NODES ALIVE', least: 6 },
     { title: 'LOAD' },
     { title: 'FLOWS' },
   ]

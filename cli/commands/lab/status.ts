@@ -1,10 +1,10 @@
-/** `dpr lab status`: the hosts of a lab, what runs on them and what their daemons see. */
+/** `dpr lab status`: shows a lab's hosts, their processes and each daemon's view of the cluster. */
 import { Command, Flags } from '@oclif/core'
 import { nameFlag } from './name-flag.ts'
 import { renderLabStatus } from './render-lab.ts'
 
 export default class LabStatus extends Command {
-  static override summary = 'Show the hosts of a lab, what runs on them and what their daemons see.'
+  static override summary = "Show a lab's hosts, their processes and each daemon's view of the cluster."
   static override examples = ['<%= config.bin %> lab status', '<%= config.bin %> lab status --json']
   static override flags = { name: nameFlag, json: Flags.boolean({ summary: 'print the status as JSON' }) }
 

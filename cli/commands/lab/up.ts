@@ -1,4 +1,4 @@
-/** `dpr lab up`: a whole cluster in network namespaces, until `dpr lab down`. */
+/** `dpr lab up`: starts a test cluster in network namespaces, which runs until `dpr lab down`. */
 import { Command, Flags } from '@oclif/core'
 import type { LabSpec } from '../../../lab/spec.ts'
 import { calledAs } from '../../called-as.ts'
@@ -15,11 +15,11 @@ const ARRIVALS = ['arp', 'anycast'] as const satisfies readonly LabSpec['arrival
 const ENCRYPTION = ['none', 'cross-segment', 'all'] as const satisfies readonly LabSpec['encryption'][]
 
 export default class LabUp extends Command {
-  static override summary = 'Start a whole cluster in network namespaces on this machine.'
+  static override summary = 'Start a test cluster in network namespaces on this machine.'
   static override description =
-    'The lab has hosts on one or more L2 segments, a router between them and a client in its own subnet; every host runs ' +
-    'a daemon and a web server. Returns when all hosts see each other and every published address answers the client. ' +
-    "Leaves the machine's own network alone. The lab stays up until `dpr lab down`. Needs root."
+    'The lab has hosts on one or more L2 segments, a router between them, and a client on a separate subnet. Every ' +
+    'host runs a daemon and a web server. The command returns when all nodes see each other and the client can ' +
+    "reach every VIP. The machine's own network is not changed. The lab runs until `dpr lab down`. Needs root."
   static override examples = [
     '<%= config.bin %> lab up',
     '<%= config.bin %> lab up --name big --segments 2 --hosts-per-segment 5 --json',
@@ -29,31 +29,31 @@ export default class LabUp extends Command {
     name: nameFlag,
     segments: Flags.integer({ summary: 'L2 segments', default: 2 }),
     'hosts-per-segment': Flags.integer({ summary: 'hosts on each segment', default: 2 }),
-    policy: Flags.option({ options: POLICIES })({ summary: 'policy of the cluster' }),
+    policy: Flags.option({ options: POLICIES })({ summary: 'balancing policy' }),
     'load-source': Flags.option({ options: ['flows', 'requests'] as const })({
-      summary: 'what the daemons balance; default: flows. dpr init writes requests',
+      summary: 'load metric to balance; default: flows (dpr init configures requests)',
     }),
-    'full-at': Flags.integer({ summary: 'flows at which a host is full' }),
-    datapath: Flags.option({ options: DATAPATHS })({ summary: 'engine of the daemons' }),
-    addressing: Flags.option({ options: ADDRESSING })({ summary: 'how packets reach other hosts' }),
-    encryption: Flags.option({ options: ENCRYPTION })({ summary: 'what passes through WireGuard between hosts' }),
+    'full-at': Flags.integer({ summary: "number of flows at which a node's load is 1.0" }),
+    datapath: Flags.option({ options: DATAPATHS })({ summary: 'datapath to use' }),
+    addressing: Flags.option({ options: ADDRESSING })({ summary: 'forwarding mode between nodes' }),
+    encryption: Flags.option({ options: ENCRYPTION })({
+      summary: 'which traffic between nodes is encrypted with WireGuard',
+    }),
     family: Flags.option({ options: FAMILIES })({
-      summary:
-        'IP versions of the published addresses; default: both, but 4 with --server, addressing nat or a kernel without IPv6',
+      summary: 'IP versions of the VIPs; default: both, or 4 with --server, --addressing nat or a kernel without IPv6',
     }),
     network: Flags.option({ options: NETWORKS })({
-      summary: 'own: addresses can move between hosts; provider: each host has one address, which cannot move',
+      summary: 'own: floating VIPs that can move between hosts; provider: one fixed node IP per host',
     }),
     arrivals: Flags.option({ options: ARRIVALS })({
-      summary:
-        'arp: one host announces each address; anycast: a router also spreads an address over all hosts (needs BIRD 2)',
+      summary: 'arp: each VIP has one owner; anycast: a router also spreads one VIP over all hosts (needs BIRD 2)',
     }),
     mtu: Flags.integer({ summary: 'MTU of every link, bytes' }),
     'link-mbit': Flags.integer({ summary: "rate of every host's link, Mbit/s" }),
     server: Flags.string({
-      summary: 'shell command that serves on each host instead of the built-in web server',
+      summary: 'shell command that replaces the built-in web server on each host',
       description:
-        'Runs in the host with DPR_HOST, DPR_ADDRESS, DPR_PUBLISHED, DPR_PORT and DPR_DIR (a directory of its own) set.',
+        'Runs on each host with DPR_HOST, DPR_ADDRESS, DPR_PUBLISHED, DPR_PORT and DPR_DIR (a per-host directory) set.',
       helpValue: 'CMD',
     }),
     json: Flags.boolean({ summary: 'describe the lab as JSON on stdout' }),
@@ -74,7 +74,7 @@ export default class LabUp extends Command {
       datapath: flags.datapath,
       addressing: flags.addressing,
       encryption: flags.encryption,
-      // Many a server listens for IPv4 alone, and the lab waits until all addresses answer.
+      // Custom servers often listen only on IPv4, and the lab waits until every VIP responds.
       family: flags.family ?? (hasIpv6() && isForBoth ? 'both' : '4'),
       network: flags.network,
       arrivals: flags.arrivals,

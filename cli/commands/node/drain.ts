@@ -1,4 +1,4 @@
-/** `dpr node drain`: nothing new comes here, and somebody waits until nothing is left. */
+/** `dpr node drain`: stops new connections to this node and waits for the existing ones to finish. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
 import type { DrainJson } from '../../../node/api/control-api.ts'
@@ -9,21 +9,24 @@ import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
 const LOOK_MS = 500
-/** Time in which peers may not have heard of the drain, and send something yet. */
+/** Minimum wait, because peers keep sending new connections until they learn of the drain. */
 const HEARD_MS = 1_000
-/** Time for addresses to be taken over: one that nobody has by then stays here. */
+/** Maximum wait for peers to take over this node's VIPs. A VIP that no peer takes stays on this node. */
 const HANDOVER_MS = 12_000
 
 export default class NodeDrain extends Command {
-  static override summary = 'Take no new connections on this node, and wait until the open ones have finished.'
+  static override summary = 'Stop accepting new connections and wait for existing ones to finish.'
   static override description =
-    'New connections go to other members, which also take over this node’s published addresses; open ones finish. ' +
-    'Ends with 0 when none is left and others announce its addresses. The node drains until dpr node undrain, even if ' +
-    'this command is interrupted, its time is over, or the daemon is restarted.'
+    "New connections go to other nodes, which also take over this node's VIPs. Existing connections continue. " +
+    'Exits with 0 when no connections remain and all VIPs have moved. The node stays drained until dpr node ' +
+    'undrain, even if this command is interrupted or times out, or the daemon restarts.'
   static override examples = ['<%= config.bin %> node drain', '<%= config.bin %> node drain --timeout 5min']
   static override flags = {
-    timeout: Flags.string({ summary: 'how long to wait, as 30s, 5min or 0s; default: no limit', helpValue: 'TIME' }),
-    force: Flags.boolean({ summary: 'drain even if no other member can take connections' }),
+    timeout: Flags.string({
+      summary: 'how long to wait, such as 30s, 5min or 0s; default: no limit',
+      helpValue: 'TIME',
+    }),
+    force: Flags.boolean({ summary: 'drain even if no other node can accept connections' }),
     ...socketFlags,
   }
 
@@ -42,32 +45,32 @@ export default class NodeDrain extends Command {
       if (isOver || performance.now() >= endMs) break
       await sleep(Math.min(LOOK_MS, endMs - performance.now()))
       left = await controlGet<DrainJson>(flags.socket, '/v1/drain')
-      // Somebody else has taken the drain back.
+      // Another command canceled the drain.
       if (!left.draining) break
     }
     progress?.end()
     if (flags.json) this.log(jsonText(left))
     if (!left.draining) {
-      throw new NodeError('E_DRAIN_TIMEOUT', 'the drain was taken back by another command', {
-        remedy: 'ask who did, or begin anew with dpr node drain',
+      throw new NodeError('E_DRAIN_TIMEOUT', 'the drain was canceled by another command', {
+        remedy: 'run dpr node drain again if the node should be drained',
       })
     }
     if (left.local + left.redirected > 0) {
       throw new NodeError('E_DRAIN_TIMEOUT', `${drainText(left)} after ${flags.timeout ?? ''}`)
     }
     if (left.untaken.length > 0) {
-      throw new NodeError('E_DRAIN_TIMEOUT', `nobody has taken over ${left.untaken.join(', ')} yet`, {
-        remedy: 'dpr status says who announces what; wait for it before you switch this host off',
+      throw new NodeError('E_DRAIN_TIMEOUT', `no peer has taken over ${left.untaken.join(', ')} yet`, {
+        remedy: 'wait until dpr status shows a new VIP owner before you shut down this host',
       })
     }
-    if (!flags.json) this.log('nothing is left; dpr node undrain takes new connections again')
+    if (!flags.json) this.log('drain complete; run dpr node undrain to accept new connections again')
   }
 }
 
-/** Progress of a drain, while somebody waits for it: one line that is rewritten on a terminal, else a line for each change. */
+/** Displays drain progress. Rewrites a single line on a terminal, and prints one line per change otherwise. */
 export interface DrainProgress {
   show(left: DrainJson): void
-  /** Leaves the last line standing. */
+  /** Finishes the output and keeps the last line visible. */
   end(): void
 }
 
@@ -86,8 +89,8 @@ export function progressOn(stream: { isTTY?: boolean; write(text: string): unkno
   }
 }
 
-/** Text like `12 connections here, 3 passed on; announces 10.1.0.101` */
+/** Formats `12 local connections, 3 redirected; announces 10.1.0.101` */
 export function drainText({ local, redirected, announces }: DrainJson): string {
   const addresses = announces.length === 0 ? '' : `; announces ${announces.join(', ')}`
-  return `${local} ${local === 1 ? 'connection' : 'connections'} here, ${redirected} passed on${addresses}`
+  return `${local} local ${local === 1 ? 'connection' : 'connections'}, ${redirected} redirected${addresses}`
 }

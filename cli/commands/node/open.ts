@@ -1,14 +1,15 @@
-/** `dpr node open`: for supervisors, after a daemon has ended in whatever way. */
+/** `dpr node open`: makes the host fail open. Meant to be run by a supervisor after the daemon exits for any reason. */
 import { dirname } from 'node:path'
 import { Command } from '@oclif/core'
 import { errnoOf } from '../../../node/errors.ts'
 import { socketFlags } from '../../socket-flags.ts'
 
 export default class NodeOpen extends Command {
-  static override summary = 'Remove the steering filters of a dead daemon, so that the host serves alone.'
+  static override summary =
+    "Fail open: remove a dead daemon's steering filters so that traffic reaches the local servers."
   static override description =
-    'The guard of the daemon does the same; this is for the case that both were killed. If a daemon runs, or nothing is ' +
-    'left, nothing happens. dpr node stop undoes everything else as well.'
+    'The guard process normally does this. Use this command if both the daemon and the guard were killed. It does ' +
+    'nothing if a daemon is running or no filters remain. To revert all other host changes as well, use dpr node stop.'
   static override examples = ['<%= config.bin %> node open']
   static override flags = { socket: socketFlags.socket }
 
@@ -20,7 +21,7 @@ export default class NodeOpen extends Command {
       await openStoppedHost(dirname(flags.socket), log)
     } catch (error) {
       if (errnoOf(error) !== 'E_HOST_BUSY') throw error
-      this.log('a daemon runs here, or is on its way')
+      this.log('nothing to do: a daemon is running or starting')
     }
   }
 }

@@ -1,4 +1,4 @@
-/** `dpr node stop`: the daemon finishes what is here, hands over, and leaves the host as it was found. */
+/** `dpr node stop`: drains the node, hands over its VIPs and reverts all changes to the host. */
 import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
@@ -11,22 +11,22 @@ import { drainText, progressOn } from './drain.ts'
 import { jsonText } from '../../output.ts'
 
 const LOOK_MS = 200
-/** Time for the daemon to hand its addresses over and undo its changes, once it waits for no connection any more. */
+/** Time allowed after the drain for the daemon to hand over its VIPs and revert its host changes. */
 const UNDO_MS = 45_000
 
 export default class NodeStop extends Command {
-  static override summary = 'Stop the daemon on this host, after its connections have finished.'
+  static override summary = 'Drain this node and stop the daemon.'
   static override description =
-    'Drains the node, waits for its connections (for exits.drainTimeoutMs or --timeout at most), hands its addresses ' +
-    'over, then undoes every change to the host. If no daemon runs, it waits for the connections that the kernel still ' +
-    'serves, and undoes what the last daemon has left. Ends with 0 if nothing was cut.'
+    'Drains the node, waits for its connections (at most exits.drainTimeoutMs or --timeout), hands over its VIPs, ' +
+    'and reverts all changes to the host. If no daemon is running, waits for the connections that the kernel still ' +
+    'handles and cleans up after the last daemon. Exits with 0 if no connections were dropped.'
   static override examples = [
     '<%= config.bin %> node stop',
     '<%= config.bin %> node stop --timeout 5min',
     '<%= config.bin %> node stop --no-drain',
   ]
   static override flags = {
-    timeout: Flags.string({ summary: 'how long to wait for connections, as 30s or 5min', helpValue: 'TIME' }),
+    timeout: Flags.string({ summary: 'how long to wait for connections, such as 30s or 5min', helpValue: 'TIME' }),
     'no-drain': Flags.boolean({ summary: 'do not wait for connections', exclusive: ['timeout'] }),
     ...socketFlags,
   }
@@ -40,21 +40,21 @@ export default class NodeStop extends Command {
     const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
     const { isInstanceAlive } = await import('../../../node/daemon/single-instance.ts')
     const ask = () => answerUnlessGone(() => controlPost<StopJson>(socket, '/v1/stop', words))
-    // If no daemon is there, that is what was wanted.
+    // It is not an error if no daemon is running.
     let asked = await ask()
     let left = asked === undefined ? await this.#finished(dirname(socket), words.drainMs, flags.json) : undefined
-    // A daemon may have started meanwhile.
+    // A daemon may have started in the meantime.
     if (asked === undefined && (await isInstanceAlive())) asked = await ask()
     if (asked !== undefined) left = await this.#follow(socket, asked, flags.json)
     const wasLeft = await this.#undone(dirname(socket))
     if (flags.json) this.log(jsonText({ daemon: asked !== undefined, left: left ?? null }))
     else this.log(told(asked !== undefined, wasLeft))
-    if (left !== undefined && left.untaken.length > 0) this.warn(`nobody has taken over ${left.untaken.join(', ')}`)
+    if (left !== undefined && left.untaken.length > 0) this.warn(`no peer has taken over ${left.untaken.join(', ')}`)
     if (left !== undefined && left.local + left.redirected > 0)
-      throw new NodeError('E_STOP_CUT', `cut: ${drainText(left)}`)
+      throw new NodeError('E_STOP_CUT', `dropped: ${drainText(left)}`)
   }
 
-  /** Follows a daemon that stops until nobody answers any more. @returns what was left when the waiting was over */
+  /** Polls a stopping daemon until its socket is gone. @returns the last drain status */
   async #follow(socket: string, { drainMs }: StopJson, isQuiet: boolean): Promise<DrainJson | undefined> {
     const progress = isQuiet ? undefined : progressOn(process.stdout)
     const endMs = performance.now() + drainMs + UNDO_MS
@@ -73,7 +73,7 @@ export default class NodeStop extends Command {
     return last
   }
 
-  /** Waits for connections of a daemon that is gone. @returns what is left of them, if anything */
+  /** Waits for the connections that outlived the daemon. @returns the remaining connections, if any */
   async #finished(directory: string, drainMs: number | undefined, isQuiet: boolean): Promise<DrainJson | undefined> {
     const { waitForConnections } = await import('../../../node/daemon/stopped-host.ts')
     const progress = isQuiet ? undefined : progressOn(process.stdout)
@@ -84,7 +84,7 @@ export default class NodeStop extends Command {
     return local === 0 ? undefined : withoutDaemon(local)
   }
 
-  /** Undoes what the daemon could not undo, or one that was killed has left. */
+  /** Reverts the host changes that a killed or failed daemon left behind. */
   async #undone(runtimeDirectory: string): Promise<boolean> {
     const { undoStoppedHost } = await import('../../../node/daemon/stopped-host.ts')
     return undoStoppedHost(runtimeDirectory, this.#log, UNDO_MS)
@@ -102,6 +102,6 @@ function drainWords(noDrain: boolean, timeout: string | undefined): { drainMs?: 
 }
 
 function told(daemonRan: boolean, wasLeft: boolean): string {
-  if (daemonRan) return 'the daemon has stopped; the host is as it was found'
-  return wasLeft ? 'no daemon ran; what the last one had left is undone' : 'no daemon runs here'
+  if (daemonRan) return 'daemon stopped; all changes to the host were reverted'
+  return wasLeft ? 'no daemon was running; its leftover changes to the host were reverted' : 'no daemon is running'
 }

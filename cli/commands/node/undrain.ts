@@ -1,4 +1,4 @@
-/** `dpr node undrain`: new connections again. */
+/** `dpr node undrain`: returns a drained node to service. */
 import { Command } from '@oclif/core'
 import type { DrainJson } from '../../../node/api/control-api.ts'
 import { controlPost } from '../../../node/api/control-client.ts'
@@ -6,14 +6,14 @@ import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
 export default class NodeUndrain extends Command {
-  static override summary = 'Take new connections on this node again.'
-  static override description = 'Takes dpr node drain back, at any time. It cannot take back dpr node stop.'
+  static override summary = 'Accept new connections on this node again.'
+  static override description = 'Cancels dpr node drain at any time. It cannot cancel dpr node stop.'
   static override examples = ['<%= config.bin %> node undrain']
   static override flags = socketFlags
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeUndrain)
     const left = await controlPost<DrainJson>(flags.socket, '/v1/undrain')
-    this.log(flags.json ? jsonText(left) : 'this node takes new connections')
+    this.log(flags.json ? jsonText(left) : 'this node accepts new connections')
   }
 }

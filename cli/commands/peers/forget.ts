@@ -1,4 +1,4 @@
-/** `dpr peers forget`: a member that will not come back, and addresses that only it published. */
+/** `dpr peers forget`: removes a decommissioned node, and the VIPs that only it listed. */
 import { Args, Command, Flags } from '@oclif/core'
 import type { ForgetJson, RecallJson } from '../../../node/api/control-api.ts'
 import { controlPost } from '../../../node/api/control-client.ts'
@@ -6,14 +6,14 @@ import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
 export default class PeersForget extends Command {
-  static override summary = 'Forget a member that is dead or has left, on all members at once.'
+  static override summary = 'Remove a dead or stopped node from the member list of the whole cluster.'
   static override description =
-    'Published addresses that no other member lists are given up ten seconds later, so take them out of DNS first. A host ' +
-    'that comes back is a member again.'
+    'VIPs that no other node lists are released ten seconds later, so remove them from DNS first. If the node comes ' +
+    'back, it rejoins the cluster.'
   static override examples = ['<%= config.bin %> peers forget web-3', '<%= config.bin %> peers forget web-3 --undo']
-  static override args = { name: Args.string({ description: 'name or id of the member', required: true }) }
+  static override args = { name: Args.string({ description: 'node name or id', required: true }) }
   static override flags = {
-    undo: Flags.boolean({ summary: 'take it back: the member is listed as dead again, and its addresses are served' }),
+    undo: Flags.boolean({ summary: 'undo the removal: list the node as dead again and keep serving its VIPs' }),
     ...socketFlags,
   }
 
@@ -22,7 +22,7 @@ export default class PeersForget extends Command {
     if (flags.undo) return this.#recall(args.name, flags)
     const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', { name: args.name })
     if (flags.json) return this.log(jsonText(answer))
-    this.log(`${args.name} is forgotten; published addresses that only it listed end in ten seconds`)
+    this.log(`${args.name} removed; VIPs that only this node listed will be released in ten seconds`)
   }
 
   async #recall(name: string, { socket, json }: { socket: string; json: boolean }): Promise<void> {
@@ -31,8 +31,8 @@ export default class PeersForget extends Command {
     const isKept = answer.recalled.some((one) => one.name !== null)
     this.log(
       isKept
-        ? `${name} is known again, as it was; its published addresses are served`
-        : `${name} is not forgotten any more; it is listed once a member tells of it that has kept its record`,
+        ? `${name} restored to the member list; its VIPs are served`
+        : `removal of ${name} undone; it will be listed again once a peer that still has its record gossips it`,
     )
   }
 }

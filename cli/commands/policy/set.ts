@@ -1,4 +1,6 @@
-/** `dpr policy set`: another policy for the whole running cluster, at once; no connection is disturbed by it. */
+/**
+ * `dpr policy set`: changes the balancing policy of the running cluster. Existing connections keep their backend node.
+ */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
 import { POLICY_NAMES } from '../../../node/config/keys.ts'
@@ -10,13 +12,12 @@ import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { isEverywhere, renderPolicy } from './show.ts'
 
-/** Time to wait until the policy is in force everywhere, which it is within 2 s, if everybody is there. */
+/** How long to wait for all nodes to apply the policy. This takes at most 2 s if all of them are reachable. */
 const WAIT_MS = 2_000
 const POLL_MS = 100
 
 export default class PolicySet extends Command {
-  static override summary =
-    'Set the policy of the whole running cluster; settings that you do not name stay as they are.'
+  static override summary = 'Set the cluster-wide balancing policy. Omitted settings keep their values.'
   static override examples = [
     '<%= config.bin %> policy set ring',
     '<%= config.bin %> policy set above-average --tolerance 0.1 --z 2',
@@ -25,14 +26,22 @@ export default class PolicySet extends Command {
     name: Args.string({ description: `one of ${POLICY_NAMES.join(', ')}`, required: true }),
   }
   static override flags = {
-    tolerance: Flags.string({ summary: 'share above the average that is tolerated', helpValue: 'NUMBER' }),
-    z: Flags.string({ summary: 'standard deviations of random arrivals that are tolerated', helpValue: 'NUMBER' }),
-    'min-load': Flags.string({ summary: 'load below which nothing is redirected', helpValue: 'NUMBER' }),
-    'slow-start-ms': Flags.string({
-      summary: 'time over which a member that joined or recovered is ramped up, ms',
+    tolerance: Flags.string({
+      summary: "fraction by which a node's load may exceed the average before it redirects",
       helpValue: 'NUMBER',
     }),
-    force: Flags.boolean({ summary: 'change from hash to another policy, though that breaks redirected connections' }),
+    z: Flags.string({
+      summary: 'additional tolerance for random arrivals, in standard deviations',
+      helpValue: 'NUMBER',
+    }),
+    'min-load': Flags.string({ summary: 'load below which nothing is redirected', helpValue: 'NUMBER' }),
+    'slow-start-ms': Flags.string({
+      summary: 'ramp-up time for a node that joined or recovered, in ms',
+      helpValue: 'NUMBER',
+    }),
+    force: Flags.boolean({
+      summary: 'switch away from the hash policy even though this breaks redirected connections',
+    }),
     ...socketFlags,
   }
 

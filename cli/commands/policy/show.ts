@@ -1,4 +1,4 @@
-/** `dpr policy show`: the policy of the running cluster, who set it, and who follows it. */
+/** `dpr policy show`: shows the cluster's balancing policy, who set it, and which nodes have applied it. */
 import { Command } from '@oclif/core'
 import type { PolicyJson } from '../../../node/api/control-api.ts'
 import { controlGet } from '../../../node/api/control-client.ts'
@@ -9,8 +9,7 @@ import { socketFlags } from '../../socket-flags.ts'
 import { factTable, terminalWidth } from '../../tables.ts'
 
 export default class PolicyShow extends Command {
-  static override summary =
-    'Show the policy of the running cluster: its settings, who set it, and which members follow it.'
+  static override summary = 'Show the balancing policy, who set it, and which nodes have applied it.'
   static override flags = { ...socketFlags }
 
   override async run(): Promise<void> {
@@ -26,8 +25,8 @@ export function isEverywhere({ members }: PolicyJson): boolean {
 
 export function renderPolicy(answer: PolicyJson, width = Infinity): string {
   const { policy, version, setBy, setAt, heardAgeMs, members } = answer
-  const by = setBy === null ? 'the configuration of this node' : (setBy.name ?? setBy.id)
-  const when = setAt === null ? '' : ` at ${new Date(setAt).toISOString()}, heard ${duration(heardAgeMs ?? 0)} ago`
+  const by = setBy === null ? "this node's configuration" : (setBy.name ?? setBy.id)
+  const when = setAt === null ? '' : ` at ${new Date(setAt).toISOString()}, received ${duration(heardAgeMs ?? 0)} ago`
   return factTable(
     [
       ['policy', policy.name],
@@ -37,13 +36,13 @@ export function renderPolicy(answer: PolicyJson, width = Infinity): string {
       ['slowStartMs', String(policy.slowStartMs)],
       ['version', String(version)],
       ['set by', `${by}${when}`],
-      ['in force on', inForce(members)],
+      ['applied on', inForce(members)],
     ],
     width,
   )
 }
 
-/** Text like `4 of 5 members; h3 not yet; h4 does not say` */
+/** Formats `3 of 5 nodes; pending: h3; unknown: h4` */
 function inForce(members: PolicyJson['members']): string {
   const names = (wanted: boolean | null): string =>
     members
@@ -52,12 +51,12 @@ function inForce(members: PolicyJson['members']): string {
       .join(', ')
   const count = members.filter(({ inStep }) => inStep === true).length
   const [behind, silent] = [names(false), names(null)]
-  // In a large cluster this node asks itself alone.
+  // In a large cluster, the daemon does not query its peers.
   const isLarge = members.length > POLICY_ASKED_MAX
   const unasked = isLarge ? members.filter(({ inStep }) => inStep === null).length : undefined
   return [
-    `${count} of ${members.length} members`,
-    ...(behind === '' ? [] : [`not yet: ${behind}`]),
-    ...(silent === '' ? [] : [unasked === undefined ? `not known of: ${silent}` : `${unasked} are not asked`]),
+    `${count} of ${members.length} nodes`,
+    ...(behind === '' ? [] : [`pending: ${behind}`]),
+    ...(silent === '' ? [] : [unasked === undefined ? `unknown: ${silent}` : `${unasked} not queried`]),
   ].join('; ')
 }

@@ -1,0 +1,46 @@
+/** The output of `dpr --help`: all commands grouped by task, starting with the first steps. */
+import { Help, type Config } from '@oclif/core'
+import { TOPICS } from './commands.ts'
+
+/** Command ids and topic names under each heading, in display order. */
+const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = [
+  ['GETTING STARTED', ['init', 'doctor', 'node:start', 'status', 'peers']],
+  ['MONITORING AND TROUBLESHOOTING', ['top', 'console', 'events', 'flows', 'trace']],
+  [
+    'MAINTENANCE',
+    [
+      'config:check',
+      'node:reload',
+      'node:drain',
+      'node:undrain',
+      'node:stop',
+      'node:open',
+      'node:rotate-key',
+      'peers:forget',
+      'policy:show',
+      'policy:set',
+    ],
+  ],
+  ['TESTING AND BENCHMARKS', ['lab', 'simulate', 'bench']],
+]
+
+const NAME_WIDTH = Math.max(...GROUPS.flatMap(([, ids]) => ids.map((id) => id.length)))
+
+class RootHelp extends Help {
+  override showRootHelp(): Promise<void> {
+    const groups = GROUPS.map(([heading, ids]) => {
+      const rows = ids.map((id) => [id.replaceAll(':', ' ').padEnd(NAME_WIDTH), this.#summaryOf(id)])
+      return this.section(heading, this.renderList(rows, { indentation: 2, spacer: '\n', stripAnsi: false }))
+    })
+    this.log([this.formatRoot(), ...groups, 'Run "dpr COMMAND --help" for details.'].join('\n\n'))
+    return Promise.resolve()
+  }
+
+  #summaryOf(id: string): string | undefined {
+    return this.config.findCommand(id)?.summary ?? TOPICS[id as keyof typeof TOPICS].description
+  }
+}
+
+export function showRootHelp(config: Config): Promise<void> {
+  return new RootHelp(config).showRootHelp()
+}
