@@ -1,4 +1,4 @@
-/** Command lines of `dpr bench` that cannot be followed end before anything is measured. */
+/** Invalid `dpr bench` command lines fail before any measurement starts. */
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -31,7 +31,7 @@ test.each([
   expect(readdirSync(root)).toEqual([])
 })
 
-test('bench lists everything that can be measured, with a sentence for each', async () => {
+test('bench lists every benchmark with a description', async () => {
   const { exitCode, stdout } = await runDpr(['bench'])
   expect(exitCode).toBe(0)
   for (const name of ['paper', 'peers', 'cost', 'get', 'simulation']) expect(stdout).toMatch(`\n  ${name} `)

@@ -1,4 +1,4 @@
-/** Commands that `dpr` tells people to type, which must work where they are. */
+/** The example commands that `dpr` prints must work in the user's shell. */
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -20,22 +20,22 @@ afterAll(() => rmSync(directory, { recursive: true }))
 
 test.each([
   ['a fresh clone', './cli/dpr', [], './cli/dpr'],
-  ['a clone of what is installed as well', './cli/dpr', ['installed'], 'dpr'],
-  ['a clone, and another program of that name', './cli/dpr', ['another'], './cli/dpr'],
+  ['a clone that is also on the PATH', './cli/dpr', ['installed'], 'dpr'],
+  ['a clone, with a different dpr on the PATH', './cli/dpr', ['another'], './cli/dpr'],
   ['a directory with a space', 'my clone/cli/dpr', [], "'my clone/cli/dpr'"],
-  ['not by its script', undefined, [], 'dpr'],
+  ['started without the wrapper script', undefined, [], 'dpr'],
 ])('%s', (_, called, found, typed) => {
   const path = found.map((name) => join(directory, name)).join(':')
   expect(calledAs({ DPR_CALLED_AS: called, PATH: path })).toBe(typed)
 })
 
-test('the remedy of a lab error can be typed', () => {
+test('the remedy of a lab error contains a working command', () => {
   const options = { cwd: ROOT, encoding: 'utf8' } as const
   const { stderr } = spawnSync('sh', ['-c', "./cli/dpr lab up --name 'NO NAME'"], options)
   expect(stderr).toContain('`./cli/dpr lab up --help` lists them all')
 })
 
-test('what to do with a lab that is up', () => {
+test('suggested commands after dpr lab up', () => {
   const lines = renderLab(
     { name: 'lab', client: { namespace: 'dpr-lab-client' }, anycast: [], hosts: [] },
     './cli/dpr',

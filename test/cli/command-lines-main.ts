@@ -1,6 +1,6 @@
 /**
- * Runs one command line of `dpr` after another in this process, each by loading the program's entry anew; the modules below the
- * entry stay. Each command's output and exit code are sent back. See run-dpr.ts.
+ * Runs `dpr` command lines one after another in this process. The entry module is reloaded for each, while its imports
+ * stay cached. Sends each command's output and exit code to the parent. See run-dpr.ts.
  */
 import { registerHooks } from 'node:module'
 import { join } from 'node:path'

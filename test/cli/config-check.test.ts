@@ -27,7 +27,7 @@ ${more}`
 }
 
 describe('dpr config check', () => {
-  test('a file that is right, named or by DPR_CONFIG', async () => {
+  test('accepts a valid file, given as an argument or in DPR_CONFIG', async () => {
     write()
     const right = { exitCode: 0, stdout: `${file} is right\n`, stderr: [] }
     expect(await runDpr(['config', 'check', file])).toEqual(right)
@@ -47,7 +47,7 @@ describe('dpr config check', () => {
       () => `no configuration file at ${file}; write one with dpr init, or name it with --config or DPR_CONFIG`,
     ],
     [
-      'a key that others may read',
+      'a key readable by other users',
       () => {
         write()
         chmodSync(key, 0o644)
@@ -56,7 +56,7 @@ describe('dpr config check', () => {
         `${key} has mode 0644: others than its owner can use it; chmod 600 ${key}; if strangers may have read it, give the cluster a new key`,
     ],
     [
-      'another key that is none',
+      'an invalid additional key',
       () => {
         const other = join(dir, 'other.key')
         writeFileSync(other, 'x', { mode: 0o600 })
@@ -66,7 +66,7 @@ describe('dpr config check', () => {
         `${join(dir, 'other.key')}: the cluster key does not begin with the line /key/swarm/psk/1.0.0/; copy it again from another host of the cluster`,
     ],
   ]
-  test('the key of a name server is judged where it can be read', async () => {
+  test('validates the TSIG key if it is readable', async () => {
     const names = join(dir, 'names.key')
     write(`names: { server: 10.1.0.53, zone: example.org, records: [www.example.org], keyFile: ${names} }\n`)
     expect(await runDpr(['config', 'check', file])).toMatchObject({
@@ -82,7 +82,7 @@ describe('dpr config check', () => {
     })
   })
 
-  test('the certificate of a check is judged where it can be read', async () => {
+  test("validates a health check's certificate if it is readable", async () => {
     const ca = join(dir, 'ca.pem')
     write()
     const text = readFileSync(file, 'utf8').replace(
@@ -102,13 +102,13 @@ describe('dpr config check', () => {
     })
   })
 
-  test.each(WRONG)('%s ends with 4', async (_name, prepare, line) => {
+  test.each(WRONG)('%s exits with 4', async (_name, prepare, line) => {
     prepare()
     const expected = `dpr: E_CONFIG_INVALID: ${line()}`
     expect(await runDpr(['config', 'check', file])).toEqual({ exitCode: 4, stdout: '', stderr: [expected] })
   })
 
-  test('a key that is not there yet is no fault of the file, nor what a variable says', async () => {
+  test('a missing key file or an environment override does not invalidate the file', async () => {
     write()
     rmSync(key)
     const { stdout, ...rest } = await runDpr(['config', 'check', file, '--json'], { DPR_NAME: 'h2' })
@@ -121,7 +121,7 @@ describe('dpr config check', () => {
     })
   })
 
-  test('a path that was saved in another encoding is told', async () => {
+  test('reports a path saved in the wrong encoding', async () => {
     write('hooks: { announce: /opt/b\ufffdro }\n')
     expect((await runDpr(['config', 'check', file])).stdout).toBe(
       String.raw`${file} is right
@@ -130,7 +130,7 @@ hooks.announce is "/opt/b\ufffdro", with characters that cannot be seen
     )
   })
 
-  test('--json has the problems as well', async () => {
+  test('--json includes the problems', async () => {
     write('gossip:\n')
     const { exitCode, stdout } = await runDpr(['config', 'check', file, '--json'])
     expect({ exitCode, ...(JSON.parse(stdout) as object) }).toEqual({

@@ -1,6 +1,6 @@
 /**
- * SIGUSR1, which log rotation sends to daemons, opens a debugger in programs of Node: whoever connects to that has the rights of
- * the program's user.
+ * SIGUSR1, which log rotation sends to daemons, opens the Node.js debugger by default. Any user who connects to it
+ * gains the process's privileges.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -31,7 +31,7 @@ async function silentServer(path: string): Promise<Server> {
 test.concurrent.each([
   ['launcher', [DPR]],
   ['main', [process.execPath, MAIN]],
-])('started by its %s, a command opens no debugger and goes on', async (name, [program, ...args]) => {
+])('started through its %s, a command ignores SIGUSR1 and opens no debugger', async (name, [program, ...args]) => {
   const socket = join(directory, name)
   const server = await silentServer(socket)
   const command = spawn(program!, [...args, 'peers', '--socket', socket], { stdio: ['ignore', 'ignore', 'pipe'] })

@@ -13,7 +13,7 @@ beforeAll(() => {
 })
 afterAll(() => rmSync(dir, { recursive: true, force: true }))
 
-test('a finding is a line, with words of others and what to do below it', () => {
+test('prints one line per finding, with details and the fix below it', () => {
   const findings: Finding[] = [
     { check: 'tools', status: 'ok', found: 'ip, tc and nft' },
     { check: 'bpf engine', status: 'problem', found: 'refused', remedy: 'take tun', details: ['R1 is bad'] },
@@ -26,7 +26,7 @@ test('a finding is a line, with words of others and what to do below it', () => 
   ])
 })
 
-test('a wrong configuration is a finding among others, a line for each mistake', async () => {
+test('reports each configuration error as a finding', async () => {
   const file = join(dir, 'bad.yaml')
   writeFileSync(
     file,

@@ -30,8 +30,8 @@ afterAll(async () => {
   rmSync(dir, { recursive: true, force: true })
 })
 
-describe('asking a daemon', () => {
-  test('peers and status as tables, without colours where there is no terminal', async () => {
+describe('querying a daemon', () => {
+  test('prints peers and status as tables, without colors if stdout is not a terminal', async () => {
     const peers = await startDpr(['peers', '--socket', socketPath])
     expect(peers).toMatchObject({ exitCode: 0, stderr: [] })
     expect(peers.stdout.split('\n')[2]).toMatch(/^h2 +suspect +10\.1\.0\.1 +0\.25 +12 +mac +yes /u)
@@ -41,7 +41,7 @@ describe('asking a daemon', () => {
     expect(shown.stdout).toMatch(/^steering +on$/mu)
   })
 
-  test('--json is exactly what the control API says', async () => {
+  test('--json prints the control API response unchanged', async () => {
     const peers = await runDpr(['peers', '--json', '--socket', socketPath])
     expect(JSON.parse(peers.stdout)).toEqual(PEERS)
     const shown = await runDpr(['status', '--json'], { DPR_SOCKET: socketPath })
@@ -49,7 +49,7 @@ describe('asking a daemon', () => {
   })
 })
 
-describe('what is wrong is one line on stderr and an exit code', () => {
+describe('an error produces one stderr line and an exit code', () => {
   const rows: [line: string, exitCode: number, stderr: string[]][] = [
     [
       'peers --socket /nowhere/s',
@@ -101,12 +101,12 @@ describe('what is wrong is one line on stderr and an exit code', () => {
     expect(await runDpr(line.split(' '))).toMatchObject({ exitCode, stderr })
   })
 
-  test('so it is in a process of its own', async () => {
+  test('the same holds in a separate process', async () => {
     const [line, exitCode, stderr] = rows[0]!
     expect(await startDpr(line.split(' '))).toEqual({ exitCode, stdout: '', stderr })
   })
 
-  test('every problem of a configuration has its line, with its origin', async () => {
+  test('each configuration problem gets a line that names its source', async () => {
     const file = join(dir, 'bad.yaml')
     writeFileSync(file, 'name: h1\npublishedRanges: ["10.1.0.96/28"]\nservices: [{ protocol: tcp, port: 0 }]\n')
     const env = { DPR_CONFIG: file, DPR_GOSSIP_PORT: 'x', DPR_NODE_ADDRESS: '10.1.0.2' }
@@ -131,33 +131,30 @@ describe('with --json', () => {
     ['status --json --socket /nowhere/s', 'E_SOCKET_UNREACHABLE', 20],
     ['status --jsn --json', 'E_USAGE', 2],
     ['perrs --json', 'E_USAGE', 2],
-  ])(
-    '%s: standard output stays empty, and the lines are followed by one for programs',
-    async (line, code, exitCode) => {
-      const { stdout, stderr, ...result } = await runDpr(line.split(' '))
-      expect({ stdout, ...result }).toEqual({ stdout: '', exitCode })
-      const { error } = JSON.parse(stderr.at(-1)!) as { error: { problems: { message: string; remedy: string }[] } }
-      expect(error).toMatchObject({ code, exitCode })
-      expect(error.problems.map(({ message, remedy }) => `dpr: ${code}: ${message}; ${remedy}`)).toEqual(
-        stderr.slice(0, -1),
-      )
-    },
-  )
+  ])('%s: stdout stays empty, and a JSON line follows the error lines', async (line, code, exitCode) => {
+    const { stdout, stderr, ...result } = await runDpr(line.split(' '))
+    expect({ stdout, ...result }).toEqual({ stdout: '', exitCode })
+    const { error } = JSON.parse(stderr.at(-1)!) as { error: { problems: { message: string; remedy: string }[] } }
+    expect(error).toMatchObject({ code, exitCode })
+    expect(error.problems.map(({ message, remedy }) => `dpr: ${code}: ${message}; ${remedy}`)).toEqual(
+      stderr.slice(0, -1),
+    )
+  })
 })
 
-describe('an answer for which there is no room', () => {
+describe('output to a full disk', () => {
   const full = [expect.stringMatching(/^dpr: E_FILE_UNWRITABLE: cannot write all of the output \(ENOSPC\); /u)]
   test.each(['--version', '--help', 'status', 'peers --json'])('dpr %s', async (line) => {
     const { exitCode, stderr } = await runScript(`"$DPR" ${line} > /dev/full`, { DPR_SOCKET: socketPath })
     expect({ exitCode, stderr: stderr.slice(0, 1) }).toEqual({ exitCode: 24, stderr: full })
   })
 
-  test('but who reads a pipe may have seen enough', async () => {
+  test('a closed pipe is not an error', async () => {
     const piped = await runScript('{ "$DPR" peers; echo "$?" >&2; } | true', { DPR_SOCKET: socketPath })
     expect(piped.stderr).toEqual(['0'])
   })
 
-  test('a part that fits is not taken for all', async () => {
+  test('a partial write is an error', async () => {
     // The shell limits its files to 512 bytes.
     const script = `trap '' XFSZ; ulimit -f 1; "$DPR" init --help > ${join(dir, 'part')}`
     const { exitCode, stderr } = await runScript(script, { NODE_DISABLE_COMPILE_CACHE: '1' })
@@ -165,7 +162,7 @@ describe('an answer for which there is no room', () => {
   })
 })
 
-test('a clone without its packages says how to get them, before Node prints a stack', async () => {
+test('a clone without npm packages prints the install command instead of a stack trace', async () => {
   const clone = join(dir, 'clone')
   mkdirSync(join(clone, 'cli'), { recursive: true })
   for (const name of ['dpr', 'main.ts']) copyFileSync(join(ROOT, 'cli', name), join(clone, 'cli', name))
@@ -176,7 +173,7 @@ test('a clone without its packages says how to get them, before Node prints a st
   })
 })
 
-test('an installation for another processor says so', async () => {
+test('an installation for another CPU architecture reports the mismatch', async () => {
   const tools = join(dir, 'tools')
   mkdirSync(join(dir, 'other/cli'), { recursive: true })
   copyFileSync(join(ROOT, 'cli/dpr'), join(dir, 'other/cli/dpr'))
@@ -188,7 +185,7 @@ test('an installation for another processor says so', async () => {
   expect(exitCode).toBe(ERROR_CODES.E_NODE_MISSING.exitCode)
 })
 
-test('a package that came with an update is named, whatever wraps the words of Node', () => {
+test('names a missing npm package, even if the Node.js error is wrapped', () => {
   const error = new Error(
     "[MODULE_NOT_FOUND] … Cannot find package 'yaml' imported from /opt/dpr/node/config/config.ts",
   )
@@ -211,12 +208,17 @@ describe('help and version', () => {
     expect(version).toBe(VERSION.split('+')[0])
   })
 
-  test('--help names every topic and every command without one', async () => {
+  test('--help starts with the first steps and lists every command once', async () => {
     const { stdout, exitCode } = await runDpr(['--help'])
     expect(exitCode).toBe(0)
-    for (const word of new Set(Object.keys(COMMANDS).map((id) => id.split(':')[0]!))) {
-      expect(stdout).toMatch(new RegExp(`^  ${word} +[A-Z]`, 'mu'))
-    }
+    const listed = [...stdout.matchAll(/^ {2}([a-z][a-z -]*?) {2,}[A-Z]/gmu)].map(([, name]) => name!)
+    expect(stdout).toMatch(/^GETTING STARTED\n {2}init /mu)
+    expect(listed.slice(0, 5)).toEqual(['init', 'doctor', 'node start', 'status', 'peers'])
+    expect(listed.at(-1)).toBe('bench')
+    // The subcommands of lab and bench are listed in the help of their topic.
+    const all = Object.keys(COMMANDS).map((id) => id.replace(/^(lab|bench):.*/u, '$1').replace(':', ' '))
+    expect(listed.toSorted()).toEqual([...new Set(all)].toSorted())
+    expect((await runDpr([])).stdout).toBe(stdout)
   })
 
   test('the help of a command lists its flags', async () => {

@@ -1,4 +1,4 @@
-/** `dpr events`: what it prints and asks, and what it says to bad input. */
+/** `dpr events`: output, requests and errors for invalid input. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -58,7 +58,7 @@ describe('the command', () => {
 
   const events = (...flags: string[]) => runDpr(['events', '--socket', join(dir, 'control.sock'), ...flags])
 
-  test('lists them for people and for programs', async () => {
+  test('prints events as a table and as JSON', async () => {
     const [people, programs] = await Promise.all([events('--since', '1h'), events('--json')])
     expect(people).toMatchObject({ exitCode: 0, stdout: expect.stringMatching(/path +h3 +- +- +mac: it answers/) })
     expect(JSON.parse(programs.stdout)).toMatchObject([{ seq: 1, type: 'path', member: 'h3' }])
@@ -67,7 +67,7 @@ describe('the command', () => {
   test.each([
     [['--since', '10'], /--since is "10".*give it a time with its unit/],
     [['--until', '10s'], /--until/],
-  ])('%j: says what would be right', async (flags, message) => {
+  ])('%j: reports the expected format', async (flags, message) => {
     const { exitCode, stderr } = await events(...flags)
     expect([exitCode, stderr[0]]).toEqual([2, expect.stringMatching(message)])
   })

@@ -1,4 +1,4 @@
-/** `dpr flows` and `dpr trace`: what they print, what they ask, and what they say to bad input. */
+/** `dpr flows` and `dpr trace`: output, requests and errors for invalid input. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -90,8 +90,8 @@ function trace(changes: Partial<TraceJson> = {}): TraceJson {
   }
 }
 
-describe('flows for people', () => {
-  test('a line for each, and how many there are besides', () => {
+describe('flow table output', () => {
+  test('prints one line per flow and the number of omitted flows', () => {
     const flows = [
       flow(),
       flow({ to: 'h1', here: true, mode: 'self', state: 'half-open', ageMs: 40 }),
@@ -128,14 +128,14 @@ describe('flows for people', () => {
     [1, '\n1 connection goes on'],
     [null, ''],
     [undefined, ''],
-  ])('those of the whole cluster, of which %s are active', (active, text) => {
+  ])('cluster-wide flows, %s of them active', (active, text) => {
     const answer = { flows: [], matched: 30, shown: 0, silent: [], ...(active !== undefined && { active }) }
     expect(renderClusterFlows(answer, plain)).toBe(`30 flows match${text}`)
   })
 })
 
-describe('a trace for people', () => {
-  test('says what is known, what happens now, and why', () => {
+describe('trace output', () => {
+  test('shows the flow entry, the verdict and the reason', () => {
     expect(renderTrace(trace({ mssClamp: 1_440 }), plain)).toBe(
       `flow           tcp 10.9.0.9:40000 to 10.1.0.101:80
 address        10.1.0.101, announced by h1
@@ -151,7 +151,7 @@ member h3      alive; takes new flows; 9 flows of this node; mac, 0.12 ms (commo
     )
   })
 
-  test('names addresses of IPv6 without their brackets', () => {
+  test('shows IPv6 addresses without brackets', () => {
     const text = renderTrace(trace({ client: '[2001:db8::9]:40000', published: '[2001:db8::101]:80' }), plain)
     expect(text.split('\n').slice(0, 3)).toEqual([
       'flow           tcp [2001:db8::9]:40000 to [2001:db8::101]:80',
@@ -160,13 +160,13 @@ member h3      alive; takes new flows; 9 flows of this node; mac, 0.12 ms (commo
     ])
   })
 
-  test('one flow is not many', () => {
+  test('uses the singular for one flow', () => {
     const [member] = trace().members
     const text = renderTrace(trace({ members: [{ ...member!, flows: 1 }] }), plain)
     expect(text).toContain('takes new flows; 1 flow of this node; mac')
   })
 
-  test('a port that is no service', () => {
+  test('a port that is not a service', () => {
     const local: VerdictJson = { verdict: 'local', reason: 'no-service', to: null }
     const text = renderTrace(
       trace({
@@ -192,7 +192,7 @@ a packet now  stays here: port 81 of tcp is no service; it goes to the local sta
     ['steering is open', { steering: 'open' }, '<bad>open: no packet reaches the engine'],
     ['nobody announces', { announcer: null }, '<bad>10.1.0.101: nobody announces it'],
     ['no published address', { isPublished: false, isService: false }, 'is no published address of this cluster'],
-    ['a silent control plane', { leaseFresh: false }, '<bad>silent for more than a second'],
+    ['an unresponsive control plane', { leaseFresh: false }, '<bad>silent for more than a second'],
     ['below the limit', { opening: STAYS }, /a new SYN +stays here: 12 active flows, 10 stay\n/u],
     [
       'the next slot',
@@ -216,7 +216,7 @@ a packet now  stays here: port 81 of tcp is no service; it goes to the local sta
       /entry +established, served here, .*; most of its packets go past the engine/u,
     ],
     [
-      'a member that takes nothing',
+      'a node that accepts no new flows',
       { members: [{ ...trace().members[0]!, eligible: false, why: 'it is suspect', status: 'suspect' }] },
       '<doubtful>takes none (it is suspect)',
     ],
@@ -248,12 +248,12 @@ a packet now  stays here: port 81 of tcp is no service; it goes to the local sta
       { verdict: 'drop', to: null, reason: 'loop', missed: 3 },
       '03:04:05.678  S       60 bytes  dropped: loop\n3 packets more, too many to show',
     ],
-  ])('a packet that passes: %s', (_name, changes, text) => {
+  ])('a traced packet: %s', (_name, changes, text) => {
     expect(renderSighting({ ...sighting, ...changes })).toBe(text)
   })
 })
 
-describe('asking a daemon', () => {
+describe('querying a daemon', () => {
   let dir: string
   let socketPath: string
   let server: ControlServer
@@ -310,7 +310,7 @@ describe('asking a daemon', () => {
   })
   const dpr = (line: string) => runDpr(line.split(' '), { DPR_SOCKET: socketPath })
 
-  test('every filter reaches the daemon as it was meant', async () => {
+  test('passes every filter to the daemon', async () => {
     const line = 'flows --client 10.9.0.0/16:4242 --service 10.1.0.101:80 --to h3 --state fin,rst --protocol tcp'
     const answer = await dpr(`${line} --sort seen --reverse --limit 20`)
     expect(answer).toMatchObject({ exitCode: 0, stderr: [] })
@@ -344,7 +344,7 @@ describe('asking a daemon', () => {
     expect(JSON.parse((await dpr('trace 10.9.0.9:40000 10.1.0.101:80 --json')).stdout)).toEqual(trace())
   })
 
-  test('--follow shows the trace, then packets; as JSON packets only', async () => {
+  test('--follow prints the trace and then packets; with --json, only packets', async () => {
     const shown = await dpr('trace 10.9.0.9:40000 10.1.0.101:80 --follow --seconds 1')
     expect(shown.stdout.trimEnd().split('\n').at(-1)).toBe('00:00:00.000  S       60 bytes  goes to h3 by mac')
     const { stdout } = await dpr('trace 10.9.0.9:40000 10.1.0.101:80 --follow --json')
@@ -404,7 +404,7 @@ describe('asking a daemon', () => {
     expect(answer.stderr[0]).toContain(stderr)
   })
 
-  test('the API says the same to other tools: 400 and 503, with code and remedy', async () => {
+  test('the API returns the same errors as 400 and 503, with code and remedy', async () => {
     const { controlGet } = await import('../../node/api/control-client.ts')
     await expect(controlGet(socketPath, '/v1/flows?client=x')).rejects.toMatchObject({
       code: 'E_USAGE',

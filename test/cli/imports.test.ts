@@ -1,4 +1,4 @@
-/** Modules that commands load: `dpr peers` starts fast because it loads few, which can be tested without a clock. */
+/** Checks which modules each command imports. This keeps `dpr peers` fast without a timing-based test. */
 import { readFileSync } from 'node:fs'
 import { dirname, join, relative, resolve } from 'node:path'
 import { expect, test } from 'vitest'
@@ -44,13 +44,13 @@ test.each([
   expect(rooms).toEqual([])
 })
 
-test('the checks of dpr doctor use the datapath, which they are about, and nothing of libp2p', () => {
+test('dpr doctor imports the datapath but not libp2p', () => {
   const loaded = [...reach('node/doctor/doctor.ts')]
   expect(loaded).toContain('datapath/host/dry-run.ts')
   expect(loaded.filter((name) => /libp2p|multiformats/u.test(name))).toEqual([])
 })
 
-test('the reader of imports sees what is there', () => {
+test('the import scanner finds known imports', () => {
   expect(reach('cli/main.ts')).toContain('node/errors.ts')
   expect(reach('node/log.ts')).toContain('pino')
 })

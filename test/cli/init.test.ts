@@ -36,7 +36,7 @@ function init(...flags: string[]) {
 }
 
 describe('dpr init', () => {
-  test('writes a file that the daemon accepts as it stands, and a key of mode 0600', async () => {
+  test('writes a valid configuration and a key with mode 0600', async () => {
     const { exitCode, stdout, stderr } = await init(...ADDRESS)
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
     expect(stdout).toContain(`${config} written`)
@@ -64,13 +64,13 @@ describe('dpr init', () => {
     expect((await init(...ADDRESS, ...flags.split(' '))).stdout).toContain('nothing to do')
   })
 
-  test('without encryption, what is passed on at an own address travels in UDP', async () => {
+  test('node-IP mode without encryption uses UDP tunnels', async () => {
     const { stdout } = await init(...ADDRESS, '--encryption', 'none')
     expect(stdout).toContain('what hosts pass on travels in clear, to UDP port 7600')
     expect(loadConfig({ file: config, env: {}, flags: {} })).toMatchObject({ encryption: 'none', tunnels: 'udp' })
   })
 
-  test('an IPv6 address of this host is told if it is the only global one', () => {
+  test("uses the host's IPv6 address if it is the only global one", () => {
     const at = (address: string) => ({ address, family: 'IPv6', internal: false }) as NetworkInterfaceInfo
     const found = (...texts: string[]) => guessIpv6Address({ eth0: texts.map(at), eth1: [at('2001:db8::9')] }, 'eth0')
     expect(found('fe80::1', '2001:db8::7')).toBe('2001:db8::7')
@@ -83,22 +83,22 @@ describe('dpr init', () => {
   const PASSING = passingAddresses('20010db8000000000000000000000008 02 40 00 01 eth0\n')
   test.each([
     [
-      'that of the default route',
+      "the default route's address",
       { lan: of('IPv4', '10.0.0.1'), eth0: of('IPv4', '10.1.0.1') },
       ['eth0', undefined],
       '10.1.0.1',
     ],
     ['IPv4 before IPv6', { eth0: [...ETH0, ...of('IPv4', '10.1.0.1')] }, [undefined, 'eth0'], '10.1.0.1'],
     [
-      'IPv6 before a network of containers',
+      'IPv6 in preference to a container network',
       { docker0: of('IPv4', '172.17.0.1'), eth0: ETH0 },
       [undefined, 'eth0'],
       '2001:db8::7',
     ],
     ['no link-local one', { dpr0: of('IPv4', '169.254.77.77'), eth0: ETH0 }, [undefined, 'eth0'], '2001:db8::7'],
-    ['any where there are no routes', { eth0: of('IPv4', '10.1.0.1') }, [undefined, undefined], '10.1.0.1'],
+    ['any address if there are no routes', { eth0: of('IPv4', '10.1.0.1') }, [undefined, undefined], '10.1.0.1'],
     ['none', { eth0: of('IPv6', 'fe80::1') }, [undefined, 'eth0'], undefined],
-  ])('the node address is guessed: %s', (_, interfaces, routed, address) => {
+  ])('detects the node IP: %s', (_, interfaces, routed, address) => {
     expect(guessNodeAddress(interfaces, routed, PASSING)).toBe(address)
   })
 
@@ -108,7 +108,7 @@ describe('dpr init', () => {
     expect(guessIpv4Address(linkLocal, 'eth0')).toBe('169.254.1.1')
   })
 
-  test('writes what the flags say', async () => {
+  test('writes the flag values', async () => {
     const flags = ['--name', 'web-1', '--published', '10.1.0.101,10.1.0.102', '--services', 'tcp/80,tcp/443']
     const more = ['--seeds', '10.1.0.2:7600', '--gossip-port', '7700', '--published-ranges', '10.1.0.96/28']
     expect(await init(...ADDRESS, ...flags, ...more)).toMatchObject({ exitCode: 0, stderr: [] })
@@ -132,7 +132,7 @@ describe('dpr init', () => {
     )
   })
 
-  test('a second time has nothing to do where an earlier version wrote no checks', async () => {
+  test('a second run changes nothing if an earlier version wrote no health checks', async () => {
     const answers = [...ADDRESS, '--services', 'tcp/80,tcp/443']
     await init(...answers)
     const before = readFileSync(config, 'utf8').replaceAll(/, check: \{[^}]*\}/gu, '')
@@ -144,7 +144,7 @@ describe('dpr init', () => {
     expect(readFileSync(config, 'utf8')).toBe(before)
   })
 
-  test('proposes encryption where a seed is on another network', async () => {
+  test('enables encryption if a seed is on another subnet', async () => {
     const flags = ['--published', '10.1.0.101', '--seeds', '203.0.113.9:7600']
     const { stdout } = await init(...ADDRESS, ...flags)
     expect(stdout).toContain('encryption is cross-segment, since 203.0.113.9:7600 is on another network')
@@ -153,12 +153,12 @@ describe('dpr init', () => {
     expect(elsewhere(['10.1.0.2:7600', '10.2.0.2:7600'], { eth0: [own] })).toEqual(['10.2.0.2:7600'])
   })
 
-  test('complains of a wrong address, and of no range that it makes of it', async () => {
+  test('reports an invalid VIP, but not the range derived from it', async () => {
     const { stderr } = await init(...ADDRESS, '--published', 'fe80::1')
     expect(stderr).toEqual([expect.stringContaining('from --published: published[0] is "fe80::1"')])
   })
 
-  test('without ranges takes the smallest block that holds the published addresses', async () => {
+  test('defaults the range to the smallest prefix that covers the VIPs', async () => {
     const { stdout } = await init(...ADDRESS, '--published', '10.1.0.101,10.1.0.103,2001:DB8::1,2001:db8::6')
     expect(stdout).toContain('every node needs the same')
     expect(loadConfig({ file: config, env: {}, flags: {} }).publishedRanges).toEqual([
@@ -167,12 +167,12 @@ describe('dpr init', () => {
     ])
   })
 
-  test('a seed without a port gossips where this node does', async () => {
+  test("a seed without a port uses this node's gossip port", async () => {
     expect(await init(...ADDRESS, '--seeds', '10.1.0.2,10.1.0.3:7700')).toMatchObject({ exitCode: 0, stderr: [] })
     expect(loadConfig({ file: config, env: {}, flags: {} }).gossip.seeds).toEqual(['10.1.0.2:7600', '10.1.0.3:7700'])
   })
 
-  test('with published addresses, or their blocks, the own one stays private', async () => {
+  test('VIPs or VIP ranges turn off node-IP mode', async () => {
     for (const flags of [
       ['--published', '10.1.0.101'],
       ['--published-ranges', '10.1.0.96/28'],
@@ -183,7 +183,7 @@ describe('dpr init', () => {
     }
   })
 
-  test('a wrong flag is named, and nothing is written', async () => {
+  test('names an invalid flag and writes nothing', async () => {
     const { exitCode, stderr } = await init('--node-address', '10.1.0.300', '--services', 'tcp/http')
     expect(exitCode).toBe(4)
     expect(stderr).toEqual([
@@ -193,7 +193,7 @@ describe('dpr init', () => {
     expect(existsSync(dir)).toBe(false)
   })
 
-  test('a second time has nothing to do, whatever was edited that the flags do not name', async () => {
+  test('a second run changes nothing, even if keys without a flag were edited', async () => {
     const answers = [...ADDRESS, '--published', '10.1.0.101,10.1.0.102']
     await init(...answers)
     const edited = readFileSync(config, 'utf8').replace('seeds: []', 'seeds: ["10.1.0.2:7600"]')
@@ -209,7 +209,7 @@ describe('dpr init', () => {
     expect(readFileSync(config, 'utf8')).toBe(before)
   })
 
-  test('a second time without the key, or with a configuration that is wrong, says so', async () => {
+  test('a second run reports a missing key or an invalid configuration', async () => {
     await init(...ADDRESS)
     rmSync(key)
     expect(await init(...ADDRESS)).toMatchObject({ exitCode: 13, stdout: '' })
@@ -223,7 +223,7 @@ describe('dpr init', () => {
     })
   })
 
-  test('--key-only makes a key once, and no configuration', async () => {
+  test('--key-only generates a key once, and no configuration', async () => {
     expect(await init('--key-only')).toMatchObject({ exitCode: 0, stdout: expect.stringContaining(`${key} written`) })
     const made = readFileSync(key, 'utf8')
     expect(await init('--key-only')).toMatchObject({ exitCode: 0, stdout: `${key} kept\n` })
@@ -234,7 +234,7 @@ describe('dpr init', () => {
     }
   })
 
-  test('replaces nothing without --force, and never the key', async () => {
+  test('overwrites the configuration only with --force, and never the key', async () => {
     await init(...ADDRESS, '--name', 'h1')
     const before = [readFileSync(config, 'utf8'), readFileSync(key, 'utf8')]
     const refused = await init(...ADDRESS, '--name', 'other')
@@ -250,7 +250,7 @@ describe('dpr init', () => {
     expect(readFileSync(key, 'utf8')).toBe(before[1])
   })
 
-  test('keeps a key that was copied here, if it is one', async () => {
+  test('keeps an existing key if it is valid', async () => {
     await init(...ADDRESS)
     rmSync(config)
     const copied = generateClusterKey()
@@ -266,14 +266,14 @@ describe('dpr init', () => {
     expect(existsSync(config)).toBe(false)
   })
 
-  test('a directory that cannot be made is named', async () => {
+  test('names a directory that cannot be created', async () => {
     const { exitCode, stderr } = await runDpr(['init', '--dir', '/proc/nowhere', ...ADDRESS])
     expect(exitCode).toBe(24)
     expect(stderr[0]).toContain('cannot create /proc/nowhere')
   })
 })
 
-test('what is rendered is read back as the same configuration', () => {
+test('the rendered file parses to the same configuration', () => {
   const text = `name: "h\\u0031"
 nodeAddress: 10.1.0.1
 publishedRanges: [10.1.0.96/28, 10.2.0.96/28]
@@ -291,17 +291,17 @@ log: { format: pretty }
 })
 
 test.each([
-  ['the unit of the package', '/etc/dpr', ['/run/systemd/system', '/usr/lib/systemd/system'], 'systemctl start dpr'],
-  ['a unit of the operator', '/etc/dpr', ['/run/systemd/system', '/etc/systemd/system'], 'systemctl start dpr'],
+  ['the packaged unit', '/etc/dpr', ['/run/systemd/system', '/usr/lib/systemd/system'], 'systemctl start dpr'],
+  ['a custom unit', '/etc/dpr', ['/run/systemd/system', '/etc/systemd/system'], 'systemctl start dpr'],
   ['no unit', '/etc/dpr', ['/run/systemd/system'], 'dpr node start'],
-  ['a container, where systemd does not run', '/etc/dpr', ['/usr/lib/systemd/system'], 'dpr node start'],
+  ['a container without systemd', '/etc/dpr', ['/usr/lib/systemd/system'], 'dpr node start'],
   [
     'a file that the unit does not read',
     '/srv',
     ['/run/systemd/system', '/usr/lib/systemd/system'],
     'dpr node start --config /srv/config.yaml',
   ],
-])('what starts the daemon: %s', (_, directory, there, command) => {
+])('start command: %s', (_, directory, there, command) => {
   const exists = (path: string): boolean => there.includes(path.replace(/\/dpr\.service$/u, ''))
   expect(startCommand(join(directory, 'config.yaml'), exists)).toBe(command)
 })
@@ -318,14 +318,14 @@ test.each([
 
 test.each([
   ['a default route', 'eth1\t00000000\t0101000A\t0003\t0\t0\t0\t00000000\t0\t0\t0', 'eth1'],
-  ['a route to half of the world', 'tun0\t00000000\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0', undefined],
+  ['a /1 route', 'tun0\t00000000\t00000000\t0001\t0\t0\t0\t00000080\t0\t0\t0', undefined],
   ['no routes', '', undefined],
 ])('the interface of the default route: %s', (_name, line, expected) => {
   const head = 'Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT'
   expect(defaultRouteInterface([head, line].join('\n'))).toBe(expected)
 })
 
-test('the interface of the default route of IPv6', () => {
+test('the interface of the IPv6 default route', () => {
   const none = '0'.repeat(32)
   const lines = [
     `20010db8000000000000000000000000 40 ${none} 00 ${none} 00000100 00000001 00000000 00000001     eth1`,

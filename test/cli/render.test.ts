@@ -11,7 +11,7 @@ const plain = (_tone: string, text: string): string => text
 const toned = (tone: string, text: string): string => `<${tone}>${text}`
 
 describe('peers', () => {
-  test('a line for each member, columns aligned, nothing after the last word', () => {
+  test('prints one aligned line per node, without trailing spaces', () => {
     const table = renderPeers(
       [
         peer('h1', {
@@ -45,7 +45,7 @@ describe('peers', () => {
     )
   })
 
-  test('as a list for the configuration, which takes it as it stands', () => {
+  test('prints an allow list that is valid configuration', () => {
     const ids = [
       '12D3KooWJWoaqZhDaoEFshF7Rh1bpY9ohihFhzcW6d69Lr2NASuq',
       '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1',
@@ -60,20 +60,20 @@ describe('peers', () => {
     expect(parseConfig(rest + text, 'config.yaml').gossip.allow).toEqual(ids)
   })
 
-  test('anycast addresses stand beside the others that a member announces', () => {
+  test("lists anycast VIPs with a node's other VIPs", () => {
     const announces = [{ address: '10.1.0.101', epoch: 2 }]
     const text = renderPeers([peer('h1', { announces, anycast: ['203.0.113.10'] })], plain)
     expect(text).toContain('  10.1.0.101 (epoch 2), 203.0.113.10 (anycast)  ')
   })
 
-  test('each member has the tone of its worst state', () => {
+  test('colors each node by its most severe state', () => {
     const text = renderPeers([peer('h1'), peer('h2', { draining: true }), peer('h3', { status: 'dead' })], toned)
     expect(text).toMatch(/^h1 .*<good>alive .*\nh2 .*<doubtful>draining .*\nh3 .*<bad>dead /mu)
   })
 })
 
 describe('status', () => {
-  test('one fact a line; of drops and events only those that occurred, the most frequent first', () => {
+  test('prints one value per line, and only nonzero drop and event counters, largest first', () => {
     expect(renderStatus(status({ warnings: ['h2: no path', 'limit reached'] }), toned)).toBe(
       `node                       h1 (id-h1)
 version                    ${VERSION}, process 4711, up 1 min
@@ -99,13 +99,13 @@ warning                    <doubtful>limit reached`,
     )
   })
 
-  test('a daemon that runs on after an update', () => {
+  test('warns if the daemon was not restarted after an upgrade', () => {
     expect(renderStatus(status({ version: '0.0.9' }), toned)).toContain(
       `0.0.9, process 4711, up 1 min; <doubtful>this command is ${VERSION}: the daemon was not restarted since\n`,
     )
   })
 
-  test('doubt, and a key that is being changed', () => {
+  test('shows a stalled node and a key rotation in progress', () => {
     const text = renderStatus(
       status({
         unsure: true,
@@ -130,12 +130,12 @@ warning                    <doubtful>limit reached`,
   test.each<[name: string, path: Partial<PathJson>, text: string]>([
     ['mac', {}, 'path to h2                 mac, 0.12 ms (common segment)\n'],
     [
-      'ipip in place of mac is doubtful, and shows its MTU',
+      'a fallback from mac to ipip is a warning, and shows the MTU',
       { mode: 'ipip', mac: way('down'), why: 'no answer by mac for 12 s', tunnelMtu: 1_400 },
       'path to h2                 <doubtful>ipip, 0.12 ms, MTU 1400 (no answer by mac for 12 s)\n',
     ],
     [
-      'ipip across segments is as it should be',
+      'ipip across segments is normal',
       { mode: 'ipip', mac: null, why: 'no common segment' },
       'path to h2                 ipip, 0.12 ms, MTU 1500 (no common segment)\n',
     ],
@@ -145,7 +145,7 @@ warning                    <doubtful>limit reached`,
       'path to h2                 nat, 0.12 ms, MTU 1400 (addressing: nat)\n',
     ],
     [
-      'no way is bad',
+      'no path is critical',
       { open: false, why: 'no answer by mac yet, no answer by ipip yet' },
       'path to h2                 <bad>closed (no answer by mac yet, no answer by ipip yet)\n',
     ],
@@ -161,20 +161,20 @@ warning                    <doubtful>limit reached`,
   test.each([
     [true, 'members say'],
     [false, 'the configuration says'],
-  ])('where others reach this host, and who says so: learned %s', (learned, who) => {
+  ])('shows the public address and its source: learned %s', (learned, who) => {
     const reachedAt = { address: '203.0.113.1', nodeAddress: '10.0.0.2', learned }
     expect(renderStatus(status({ reachedAt }), plain)).toContain(`203.0.113.1, as ${who} (here it is 10.0.0.2)`)
     expect(renderStatus(status(), plain)).not.toContain('reached at')
   })
 
-  test('packets by nat are named where there were any', () => {
+  test('shows the nat packet counter only if it is nonzero', () => {
     const packets = { ...status().packets, nat: 6, restored: 7 }
     expect(renderStatus(status({ packets }), plain)).toContain(
       'packets                    1 local, 2 by mac, 3 by ipip, 6 by nat, 4 decapsulated, 7 restored, 5 held, 3 dropped\n',
     )
   })
 
-  test('of many paths only those that are not as they should be', () => {
+  test('with many paths, lists only the degraded ones', () => {
     const paths = Array.from({ length: 20 }, (_, i) => path(`h${i}`, i === 7 ? { open: false, why: 'cut' } : {}))
     const text = renderStatus(status({ paths }), plain)
     expect(text.split('\n').filter((line) => /^(?:path to|other paths) /u.test(line))).toEqual([
@@ -183,7 +183,7 @@ warning                    <doubtful>limit reached`,
     ])
   })
 
-  test('of a cluster that is cut in two there are a few lines, not hundreds', () => {
+  test('a network partition produces a few lines, not hundreds', () => {
     const names = Array.from({ length: 100 }, (_, i) => `h${i}`)
     const paths = names.map((name, i) => path(name, i < 90 ? { open: false, why: 'cut' } : {}))
     const addresses = names.map((name, i) => ({
@@ -207,7 +207,7 @@ warning                    <doubtful>limit reached`,
 
   test.each<[name: string, services: StatusJson['services'], text: RegExp]>([
     [
-      'those that are alike are named together',
+      'groups services with the same health',
       [
         { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true },
         { service: 'udp/53', health: 'healthy', sinceMs: null, checked: false },
@@ -216,18 +216,18 @@ warning                    <doubtful>limit reached`,
       ],
       /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; tcp\/25 <bad>refused for 12\.0 s$/mu,
     ],
-    ['an older daemon does not tell', undefined, /^homes.*\n10\.1\.0\.101 /mu],
+    ['an older daemon reports no services', undefined, /^homes.*\n10\.1\.0\.101 /mu],
   ])('services: %s', (_name, services, text) => {
     expect(renderStatus(status(services && { services }), toned)).toMatch(text)
   })
 
-  test('why the tun engine runs is said where nobody has asked for it', () => {
+  test('explains a fallback to the TUN datapath', () => {
     const datapathReason = 'addressing is nat, which takes the tun engine; nothing needs to be done'
     expect(renderStatus(status({ datapathReason }), toned)).toMatch(/^bpf engine +off: addressing is nat, which/mu)
     expect(renderStatus(status(), toned)).not.toContain('bpf engine')
   })
 
-  test('what is absent is said in words', () => {
+  test('shows a placeholder for missing values', () => {
     const bypass = { active: false, reason: 'datapath.bypass is false' }
     const workers = { count: 1, reason: 'no BPF' }
     const text = renderStatus(

@@ -4,7 +4,7 @@ import { neededIds, resolveRequest, type Request } from '../../cli/request.ts'
 
 const IDS = ['init', 'node:start', 'peers', 'status', 'lab:up', 'lab:exec']
 
-describe('what a command line asks for', () => {
+describe('command line resolution', () => {
   test.each<[line: string, request: Request]>([
     ['peers', { kind: 'command', id: 'peers', argv: [] }],
     ['peers --json', { kind: 'command', id: 'peers', argv: ['--json'] }],
@@ -45,7 +45,7 @@ describe('what a command line asks for', () => {
     ['logs', 'unknown command "logs"', 'dpr --help lists the commands'],
     ['frobnicate', 'unknown command "frobnicate"', 'dpr --help lists the commands'],
     ['--json peers', '--json stands before any command', 'put flags after the command'],
-  ])('dpr %s: nothing that exists', (line, message, remedy) => {
+  ])('dpr %s: unknown command', (line, message, remedy) => {
     expect(resolveRequest(IDS, line.split(' '))).toEqual({
       kind: 'unknown',
       message,
@@ -53,7 +53,7 @@ describe('what a command line asks for', () => {
     })
   })
 
-  test('only what is needed is loaded', () => {
+  test('loads only the needed commands', () => {
     expect(neededIds(resolveRequest(IDS, ['peers', '--json']))).toEqual(['peers'])
     expect(neededIds(resolveRequest(IDS, ['--version']))).toEqual([])
     expect(neededIds(resolveRequest(IDS, ['frobnicate']))).toEqual([])
@@ -61,7 +61,7 @@ describe('what a command line asks for', () => {
   })
 })
 
-test.each(Object.entries(COMMANDS))('%s: its module holds a command with a summary', async (_id, load) => {
+test.each(Object.entries(COMMANDS))('%s: its module exports a command with a summary', async (_id, load) => {
   const { default: command } = await load()
   expect(command.run).toBeTypeOf('function')
   expect(command.summary).toMatch(/^[A-Z].*\.$/u)

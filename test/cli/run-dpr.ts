@@ -1,7 +1,7 @@
 /**
- * Runs `dpr` as a user would. A start costs half a second of processor time, most of it for loading what all commands share, so
- * one process answers the command lines of many tests, in turn: `runDpr`. Tests of the process itself, such as where its output
- * goes, get one of their own: `startDpr` and `runScript`.
+ * Runs `dpr` as a user would. Each start costs half a second of CPU time, so `runDpr` runs many command lines in one
+ * shared process. Tests of process behavior, such as output redirection, use a separate process through `startDpr` or
+ * `runScript`.
  */
 import { execFile, fork, type ChildProcess } from 'node:child_process'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** Tables in terminals that are too narrow for them. */
+/** Table layout in narrow terminals. */
 import { stripVTControlCharacters } from 'node:util'
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
@@ -58,10 +58,10 @@ describe('in a terminal of 80 and of 60 columns', () => {
       ['tcp', '203.0.113.207:40000', '10.1.0.101:443', 'web-3'],
     ],
     ['events', (width) => renderEvents([EVENT], width), ['11-23 04:02:24', 'member-suspect', 'web-1', '10.1.0.101']],
-    ['an event that follows', (width) => renderEvent(EVENT, width), ['11-23 04:02:24', 'member-suspect', 'web-1']],
+    ['a streamed event', (width) => renderEvent(EVENT, width), ['11-23 04:02:24', 'member-suspect', 'web-1']],
     ['status', (width) => renderStatus(STATUS, red, width), [`(${STATUS.id})`, 'path to web-2', 'warning']],
   ]
-  test.each(tables)('%s: no line is longer, and what names a row is there', (_name, render, rows) => {
+  test.each(tables)('%s: no line exceeds the width, and each row keeps its identifier', (_name, render, rows) => {
     for (const width of [80, 60]) {
       const text = stripVTControlCharacters(render(width))
       expect(text.split('\n').filter((line) => line.length > width)).toEqual([])
@@ -69,7 +69,7 @@ describe('in a terminal of 80 and of 60 columns', () => {
     }
   })
 
-  test('members: what matters least is left out, and named', () => {
+  test('peers: hides the least important columns and lists them', () => {
     expect(renderPeers(PEERS, plain, 80)).toBe(
       `HOST               STATUS      ADDRESS   LOAD  FROM  MODE  NEW      ANNOUNCES
                                                HERE        FLOWS
@@ -83,7 +83,7 @@ no room for REPORT, HOMES: a wider terminal or a pipe shows all`,
     )
   })
 
-  test('events: the reason follows in lines of its own', () => {
+  test('events: details move to separate lines', () => {
     expect(renderEvents([EVENT], 60)).toBe(
       `TIME            EVENT           MEMBER  ADDRESS     EPOCH
 11-23 04:02:24  member-suspect  web-1   10.1.0.101      4
@@ -92,7 +92,7 @@ no room for REPORT, HOMES: a wider terminal or a pipe shows all`,
     )
   })
 
-  test('status: what is said goes on below itself, or on lines of its own', () => {
+  test('status: values wrap or move to separate lines', () => {
     const lines = renderStatus(STATUS, plain, 60).split('\n')
     expect(lines.slice(0, 3)).toEqual([
       'node',
@@ -106,13 +106,13 @@ no room for REPORT, HOMES: a wider terminal or a pipe shows all`,
   })
 })
 
-test('a colour ends with its line and goes on in the next', () => {
+test('a color is reset at the end of a line and resumed on the next', () => {
   expect(factTable([['why', red('', 'one two three')]], 14)).toBe(
     'why  \u001B[31mone two\u001B[39m\n     \u001B[31mthree\u001B[39m',
   )
 })
 
-test('whatever the width, every word of a fact is there', () => {
+test('no word of a value is lost at any width', () => {
   const word = fc.stringMatching(/^[a-z0-9./]{1,20}$/u)
   const text = fc.array(word, { minLength: 1, maxLength: 12 }).map((words) => words.join(' '))
   fc.assert(
@@ -128,7 +128,7 @@ test('whatever the width, every word of a fact is there', () => {
   )
 })
 
-test('thousands of rows take no more time than they need', () => {
+test('renders thousands of rows quickly', () => {
   const rows = Array.from({ length: 10_000 }, (_, i) => [`h${i}`, 'x'])
   const lines = textTable([{ title: 'NAME' }, { title: '', align: 'right' }], rows, 80).split('\n')
   expect([lines.length, lines[0], lines[1], lines.at(-1)]).toEqual([10_001, 'NAME', 'h0     x', 'h9999  x'])

@@ -1,4 +1,4 @@
-/** Units of systemd that the guide tells people to install: what systemd thinks of them, and what they do at a stop. */
+/** The example systemd units: whether systemd accepts them, and what they do on stop. */
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -40,12 +40,11 @@ function complaints(line: string, change: (text: string) => string = (text) => t
 }
 
 describe.skipIf(!hasSystemd)('systemd', () => {
-  it.each(['After=dpr.service', 'Before=dpr.service', ''])(
-    'has nothing against them, beside a server with "%s"',
-    (line) => expect(complaints(line)).toBe(''),
+  it.each(['After=dpr.service', 'Before=dpr.service', ''])('accepts the units next to a server with "%s"', (line) =>
+    expect(complaints(line)).toBe(''),
   )
 
-  it('would not start everything if the unit of the node itself waited for all servers, and one of them for it', () => {
+  it("detects an ordering cycle if the daemon's unit and a server wait for each other", () => {
     const waits = (text: string) => text.replace('After=network-online.target', 'After=multi-user.target')
     expect(complaints('After=dpr.service', waits)).toContain('Found ordering cycle')
   })
@@ -75,19 +74,19 @@ describe.each(UNITS)('when systemd stops %s', (name) => {
     return [...said.split('\n'), ...output.split('\n')].filter((line) => line !== '' && line !== 'there')
   }
 
-  it('the node stops for good if the whole host goes down, and goes on serving if not', async () => {
+  it('the node stops completely on host shutdown, and otherwise keeps serving', async () => {
     expect(await toldIn('running')).toEqual([])
     expect(await toldIn('degraded')).toEqual([])
     // The servers may end at the same moment, so the signal is there before the command has started.
     expect(await toldIn('stopping')).toEqual(STOPPED)
   })
 
-  it('so it does if the host goes down before its boot has finished', async () => {
+  it('the node also stops on a shutdown during boot', async () => {
     expect(await toldIn('starting')).toEqual([])
     expect(await toldIn('starting', '1234 shutdown.target start waiting\\n')).toEqual(STOPPED)
   })
 })
 
-it('the node may lock the memory that BPF maps take on older kernels', () => {
+it('the daemon may lock the memory that eBPF maps need on older kernels', () => {
   expect(unit('dpr.service')).toMatch(/^LimitMEMLOCK=infinity$/mu)
 })

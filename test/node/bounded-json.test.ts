@@ -1,4 +1,4 @@
-/** JSON from others: text that a parser would choke on is refused unparsed, and nothing else is. */
+/** Untrusted JSON: input that is expensive to parse is rejected before parsing, and all other input is accepted. */
 import * as fc from 'fast-check'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { parseJson } from '../../node/bounded-json.ts'
@@ -8,22 +8,22 @@ const names = (count: number) => Array.from({ length: count }, (_, i) => `"n${i}
 
 afterEach(() => void vi.restoreAllMocks())
 
-describe('what costs more than it says', () => {
+describe('input that is expensive to parse', () => {
   it.each([
     { what: 'brackets', text: '['.repeat(500_000) },
     { what: 'brackets that end', text: '['.repeat(17) + ']'.repeat(17) },
-    { what: 'objects within each other', text: '{"a":'.repeat(17) + '1' + '}'.repeat(17) },
+    { what: 'deeply nested objects', text: '{"a":'.repeat(17) + '1' + '}'.repeat(17) },
     { what: 'very many values', text: `[${'1,'.repeat(16_384)}1]` },
-    { what: 'very many empty lists', text: `[${'[],'.repeat(9_000)}[]]` },
-    { what: 'other names in each object', text: `[${Array.from({ length: 600 }, (_, i) => `{"n${i}":1}`).join()}]` },
-    { what: 'very many names in one object', text: `{${names(600)}}` },
+    { what: 'many empty arrays', text: `[${'[],'.repeat(9_000)}[]]` },
+    { what: 'different keys in each object', text: `[${Array.from({ length: 600 }, (_, i) => `{"n${i}":1}`).join()}]` },
+    { what: 'many keys in one object', text: `{${names(600)}}` },
     {
-      what: 'the same names in ever another order',
+      what: 'the same keys in many orders',
       text: `[${Array.from({ length: 720 }, (_, i) => `{${orderOf(i)}}`).join()}]`,
     },
-    { what: 'a number of many digits', text: `0.${'9'.repeat(60)}` },
-    { what: 'more bytes than it may have', text: `"${'x'.repeat(1_048_576)}"` },
-  ])('$what: refused before it is parsed', ({ text }) => {
+    { what: 'a number with many digits', text: `0.${'9'.repeat(60)}` },
+    { what: 'input over the size limit', text: `"${'x'.repeat(1_048_576)}"` },
+  ])('$what: rejected before parsing', ({ text }) => {
     const parse = vi.spyOn(JSON, 'parse')
     expect(parseJson(Buffer.from(text), BOUNDS)).toBeUndefined()
     expect(parse).not.toHaveBeenCalled()
@@ -42,16 +42,19 @@ function orderOf(number: number): string {
   return members.join()
 }
 
-it.each(['', '{', ']', '[1}', '{"a"}', '"', '"\\', 'nul', '[1,]', '\u0000'])('no JSON is none: %j', (text) => {
-  expect(parseJson(Buffer.from(text), BOUNDS)).toBeUndefined()
-})
+it.each(['', '{', ']', '[1}', '{"a"}', '"', '"\\', 'nul', '[1,]', '\u0000'])(
+  'invalid JSON returns undefined: %j',
+  (text) => {
+    expect(parseJson(Buffer.from(text), BOUNDS)).toBeUndefined()
+  },
+)
 
-it('names and brackets within texts are texts', () => {
+it('keys and brackets inside strings are not counted', () => {
   const value = { '[': '{"\\', ']}': ['[[[[[[[[[[[[[[[[[[[[[[', '\\"', ',,,,'], 'é"': { ':': -1.5e-300 } }
   expect(parseJson(Buffer.from(JSON.stringify(value)), { bytes: 1_000, values: 10 })).toEqual(value)
 })
 
-it('whatever JSON writes is read as JSON reads it', () => {
+it('parses JSON.stringify output like JSON.parse', () => {
   const written = fc.jsonValue({ maxDepth: 8, noUnicodeString: false }).map((value) => JSON.stringify(value, null, 1))
   fc.assert(
     fc.property(written, (text) => {

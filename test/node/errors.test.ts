@@ -7,25 +7,22 @@ import { NodeError, errorLines, exitCodeOf, remedyForUnreadable } from '../../no
 const ROOT = join(import.meta.dirname, '../..')
 const ROOMS = ['cli', 'datapath', 'gossip', 'lab', 'node', 'policy']
 
-describe('the table of codes', () => {
+describe('the error table', () => {
   const entries = Object.entries(ERROR_CODES)
 
-  test('gives each code an exit code of its own', () => {
+  test('gives each error code a unique exit code', () => {
     const exitCodes = entries.map(([, { exitCode }]) => exitCode)
     expect(new Set(exitCodes).size).toBe(exitCodes.length)
   })
 
-  test.each(entries)(
-    '%s: exit code, meaning and remedy have the agreed form',
-    (code, { exitCode, meaning, remedy }) => {
-      expect(exitCode).toBeGreaterThanOrEqual(code === 'E_INTERNAL' ? 1 : 2)
-      expect(exitCode).toBeLessThan(126)
-      expect(meaning).toMatch(/^[A-Z/].*\.$/u)
-      expect(remedy).toMatch(/^[a-z].*[^.;]$/u)
-    },
-  )
+  test.each(entries)('%s: exit code, meaning and remedy are well-formed', (code, { exitCode, meaning, remedy }) => {
+    expect(exitCode).toBeGreaterThanOrEqual(code === 'E_INTERNAL' ? 1 : 2)
+    expect(exitCode).toBeLessThan(126)
+    expect(meaning).toMatch(/^[A-Z/].*\.$/u)
+    expect(remedy).toMatch(/^[a-z].*[^.;]$/u)
+  })
 
-  test('knows every code that any room can throw', () => {
+  test('lists every code that any module can throw', () => {
     const used = ROOMS.flatMap((room) => sources(join(ROOT, room)))
       .flatMap((path) => [...readFileSync(path, 'utf8').matchAll(/'(E_[A-Z_]+)'/gu)])
       .map((match) => match[1]!)
@@ -38,9 +35,9 @@ test.each([
   ['EACCES', { remedy: 'run this as root, or as a user who may read the file' }],
   ['EIO', { remedy: 'look at its path and its file system' }],
   ['ENOENT', {}],
-])('a file that cannot be read for %s', (errno, remedy) => expect(remedyForUnreadable(errno)).toEqual(remedy))
+])('a file that is unreadable with %s', (errno, remedy) => expect(remedyForUnreadable(errno)).toEqual(remedy))
 
-describe('what is printed', () => {
+describe('error output', () => {
   class RoomError extends Error {
     readonly code = 'E_NO_TUN'
     readonly remedy = 'Load the driver.'
@@ -48,7 +45,7 @@ describe('what is printed', () => {
   const plain = new TypeError('x is not a function')
   const rows: [name: string, error: unknown, exitCode: number, lines: string[]][] = [
     [
-      'an error of ours, with the remedy of the table',
+      'a NodeError with the default remedy',
       new NodeError('E_NOT_ROOT', 'uid 1000 may not create devices'),
       8,
       ['dpr: E_NOT_ROOT: uid 1000 may not create devices; run it as root or with CAP_NET_ADMIN and CAP_NET_RAW'],
@@ -66,21 +63,26 @@ describe('what is printed', () => {
       ['dpr: E_CONFIG_INVALID: a is 1; use 2', 'dpr: E_CONFIG_INVALID: b is 3; did you mean 4?'],
     ],
     [
-      'an error of another room, by its code',
+      'an error of another class, by its code',
       new RoomError('no such device'),
       9,
       ['dpr: E_NO_TUN: no such device; Load the driver'],
     ],
     ['a bug', plain, 1, ['dpr: E_INTERNAL: x is not a function; run again with DPR_DEBUG=1 and report what it prints']],
     [
-      'a code that is not ours',
+      'an unknown code',
       Object.assign(new Error('open failed'), { code: 'EMFILE' }),
       1,
       ['dpr: E_INTERNAL: open failed; run again with DPR_DEBUG=1 and report what it prints'],
     ],
-    ['no error at all', 'text', 1, ['dpr: E_INTERNAL: text; run again with DPR_DEBUG=1 and report what it prints']],
     [
-      'one line, whatever a tool printed',
+      'a thrown value that is not an Error',
+      'text',
+      1,
+      ['dpr: E_INTERNAL: text; run again with DPR_DEBUG=1 and report what it prints'],
+    ],
+    [
+      'multi-line command output',
       new NodeError('E_HOST_COMMAND', 'tc failed:\nError: \n  Exclusivity flag on.\n', { remedy: 'look' }),
       26,
       ['dpr: E_HOST_COMMAND: tc failed: | Error: | Exclusivity flag on; look'],
@@ -91,7 +93,7 @@ describe('what is printed', () => {
     expect(exitCodeOf(error)).toBe(exitCode)
   })
 
-  test('the cause is kept for those who ask', () => {
+  test('keeps the cause', () => {
     expect(new NodeError('E_INTERNAL', 'm', { cause: plain }).cause).toBe(plain)
   })
 })

@@ -21,8 +21,8 @@ beforeEach(() => {
   book = new EventBook({ log: log as never, now: () => nowMs, wall: () => wallMs })
 })
 
-describe('the book', () => {
-  test('says what happened, when and why, and logs it as one line', () => {
+describe('the event log', () => {
+  test('stores an event with its time and reason, and logs one line', () => {
     book.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'h2 is dead' })
     nowMs += 250
     wallMs -= 3_600_000
@@ -46,7 +46,7 @@ describe('the book', () => {
     ])
   })
 
-  test('lists by age, whatever the clock of the day does, and by number', () => {
+  test('filters by monotonic age and by sequence number', () => {
     for (let i = 0; i < 5; i++) {
       book.note({ type: 'health', why: String(i) })
       nowMs += 1_000
@@ -57,7 +57,7 @@ describe('the book', () => {
     expect([book.last, logged]).toEqual([5, []])
   })
 
-  test('is bounded, in number and in words', () => {
+  test('limits the number of events and the text length', () => {
     for (let i = 0; i < 5 * EVENTS_MAX; i++) book.note({ type: 'stranger', why: 'x'.repeat(10_000) })
     const events = book.list()
     expect(events).toHaveLength(EVENTS_MAX)
@@ -65,7 +65,7 @@ describe('the book', () => {
     expect(events[0]!.why).toHaveLength(512)
   })
 
-  test('what happens without end does not fill the log, and says how much is missing there', () => {
+  test('rate-limits log lines and reports how many were suppressed', () => {
     for (let i = 0; i < 5_000; i++) book.record({ type: 'claimed', why: String(i) })
     book.record({ type: 'released', why: 'of another type' })
     expect([logged.length, logged.at(-2), logged.at(-1)]).toEqual([
@@ -78,7 +78,7 @@ describe('the book', () => {
     expect(logged.at(-1)).toBe('info {"event":"claimed","unlogged":3976} later')
   })
 
-  test('what happens often makes room for itself alone', () => {
+  test('a frequent event type evicts only its own events', () => {
     book.note({ type: 'started', why: 'at first' })
     for (let i = 0; i < 20; i++) book.note({ type: 'claimed', why: String(i) })
     for (let i = 0; i < 5 * EVENTS_MAX; i++) book.note({ type: 'stranger', why: String(i) })
@@ -93,8 +93,8 @@ describe('the book', () => {
   })
 })
 
-describe('asked over the control socket', () => {
-  test('lists them', () => {
+describe('over the control socket', () => {
+  test('lists events', () => {
     book.note({ type: 'health', why: 'old' })
     nowMs += 60_000
     book.note({ type: 'health', why: 'young' })
@@ -103,7 +103,7 @@ describe('asked over the control socket', () => {
     expect(inquiry.answer({})).toHaveLength(2)
   })
 
-  test('goes on with what happens, and says a word now and then', async () => {
+  test('streams new events and keepalives', async () => {
     book.note({ type: 'health', why: 'before' })
     const lines = new EventInquiry(book).answer({ follow: 'true' }) as Readable
     const seen: string[] = []
@@ -122,7 +122,7 @@ describe('asked over the control socket', () => {
     expect(seen).toEqual(['before', 'one', 'two'])
   })
 
-  test('follows for so many, and for others again when one ends', async () => {
+  test('limits the number of followers, and frees a slot when one disconnects', async () => {
     const inquiry = new EventInquiry(book)
     const followers = Array.from({ length: 8 }, () => inquiry.answer({ follow: 'true' }) as Readable)
     expect(() => inquiry.answer({ follow: 'true' })).toThrow('8 others follow')
@@ -143,7 +143,7 @@ describe('asked over the control socket', () => {
   })
 })
 
-describe('what it says about members', () => {
+describe('membership events', () => {
   const h2 = memberOf('h2', { gossipAddress: '10.1.0.2', software: '1.2.3' })
   const become = (status: 'alive' | 'suspect' | 'dead' | 'left', from: typeof status, deadReason?: 'daemon-only') => {
     const member = { ...h2, status, ...(deadReason === undefined ? {} : { deadReason }) }
@@ -178,7 +178,7 @@ describe('what it says about members', () => {
     expect(`${event!.type} ${event!.member}: ${event!.why}`).toBe(text)
   })
 
-  test('nothing about records, which change all the time', () => {
+  test('ignores routine record updates', () => {
     expect(bookedEvent({ type: 'facts', member: h2 })).toBeUndefined()
   })
 })

@@ -1,4 +1,4 @@
-/** Questions between members, for the fake: handlers of this process, and answers a test has prepared for others. */
+/** Fake RPC between nodes: handlers in this process, and canned responses for peers. */
 import { GossipError } from '../../gossip/errors.ts'
 import { NO_BILL, type Topic } from '../../gossip/topic.ts'
 import type { AskHandler } from '../../gossip/types.ts'

@@ -1,4 +1,4 @@
-/** A membership that says what a test tells it to, and remembers what it was told. */
+/** A fake `Membership` that a test controls and that records its calls. */
 import type {
   AskHandler,
   ForgottenMember,

@@ -46,7 +46,7 @@ test('every line arrives if the process ends by itself', async () => {
   expect((await text(child.stdout)).match(/"event":"."/gu)).toEqual(['"event":"a"', '"event":"b"'])
 })
 
-test('a reader that has gone away ends nothing and delays nothing', async () => {
+test('a closed reader causes no exit and no delay', async () => {
   const child = logging(`setTimeout(() => {
       for (let i = 0; i < 10; i++) log.info({ event: 'e', i })
       setTimeout(() => { console.error('alive'); log.info({ event: 'late' }); process.exit(0) }, 100)
@@ -56,7 +56,7 @@ test('a reader that has gone away ends nothing and delays nothing', async () => 
   expect({ err, code }).toEqual({ err: 'alive\n', code: 0 })
 })
 
-test('a reader that stops reading does not stop the process; what is dropped is counted, the rest is whole', async () => {
+test('a stuck reader does not block the process; dropped lines are counted and the rest are intact', async () => {
   const child = logging(`const filler = 'x'.repeat(50_000)
     for (let i = 0; i < 100; i++) log.info({ event: 'e', filler })
     const timer = setInterval(() => console.error('alive'), 10)
@@ -77,7 +77,7 @@ test('a reader that stops reading does not stop the process; what is dropped is 
   expect(written + records.at(-1)!.lines).toBe(100)
 })
 
-test('a process whose reader is stuck still ends when it is told to', async () => {
+test('a process with a stuck reader can still exit', async () => {
   const child = logging(`const filler = 'x'.repeat(1_000)
     for (let i = 0; i < 3_000; i++) log.info({ event: 'e', filler })
     setTimeout(() => process.exit(5), 1_200)`)
@@ -85,10 +85,10 @@ test('a process whose reader is stuck still ends when it is told to', async () =
 })
 
 test.each([
-  { name: 'takes something every 150 ms gets all of it', everyMs: 150, bytes: 50_000, isAll: true, tookMs: 750 },
-  { name: 'takes too little gets what it takes in 3 s', everyMs: 100, bytes: 4_096, isAll: false, tookMs: 3_000 },
-  { name: 'takes nothing is not waited for', everyMs: Infinity, bytes: 0, isAll: false, tookMs: 200 },
-])('at the end, a reader that $name', ({ everyMs, bytes, isAll, tookMs }) => {
+  { name: 'reads every 150 ms gets all lines', everyMs: 150, bytes: 50_000, isAll: true, tookMs: 750 },
+  { name: 'reads too slowly gets 3 s', everyMs: 100, bytes: 4_096, isAll: false, tookMs: 3_000 },
+  { name: 'reads nothing is not waited for', everyMs: Infinity, bytes: 0, isAll: false, tookMs: 200 },
+])('at exit, a reader that $name', ({ everyMs, bytes, isAll, tookMs }) => {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-log-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
   execFileSync('mkfifo', [join(directory, 'pipe')])

@@ -7,7 +7,7 @@ function collect(format: 'json' | 'pretty', level: 'info' | 'debug' = 'info') {
 }
 
 describe('the log', () => {
-  test('json: one object a line, with time, level as a word, event and facts', () => {
+  test('json: one object per line, with time, level name, event and fields', () => {
     const { lines, log } = collect('json')
     log.warn({ event: 'member-suspect', member: 'h2', sinceMs: 1200 }, 'h2 is silent')
     expect(lines).toHaveLength(1)
@@ -41,7 +41,7 @@ describe('the log', () => {
     expect(lines[0]).toMatch(/^\d\d:\d\d:\d\d\.\d{3} DEBUG {2}claim {2}claimed {2}address=10\.1\.0\.101 epoch=3\n$/u)
   })
 
-  test.each(['json', 'pretty'] as const)('%s: what others say is shown, not obeyed', (format) => {
+  test.each(['json', 'pretty'] as const)('%s: escapes control characters', (format) => {
     const { lines, log } = collect(format)
     log.warn({ event: 'member-joined', member: 'h2\u001b[2J\u009b31m\u202e\u200b' }, 'joined\u001b]0;x\u0007')
     expect(lines).toHaveLength(1)
@@ -52,8 +52,8 @@ describe('the log', () => {
   const at = { level: 'info', time: '2026-11-22T12:00:00.123Z' }
   test.each<[name: string, fields: object, line: string]>([
     ['an event alone', { event: 'started' }, '12:00:00.123 INFO   started'],
-    ['words with spaces in quotes', { why: 'no route' }, '12:00:00.123 INFO   why="no route"'],
-    ['a line break stays one line', { why: 'a\nb' }, '12:00:00.123 INFO   why="a\\nb"'],
+    ['values with spaces are quoted', { why: 'no route' }, '12:00:00.123 INFO   why="no route"'],
+    ['a line break is escaped', { why: 'a\nb' }, '12:00:00.123 INFO   why="a\\nb"'],
     ['a list', { to: ['a', 'b'] }, '12:00:00.123 INFO   to=["a","b"]'],
     ['an error by its message', { error: { type: 'Error', message: 'gone' } }, '12:00:00.123 INFO   error="gone"'],
   ])('pretty: %s', (_name, fields, line) => {

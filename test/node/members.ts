@@ -1,4 +1,4 @@
-/** Members for tests: a full record with the few fields that a test cares about changed. */
+/** Test fixture: a complete member record with overridable fields. */
 import type { LoadReport, Member, MemberRecord } from '../../gossip/types.ts'
 
 /** Attachment of the host that the tests look from. */

@@ -1,4 +1,4 @@
-/** Pictures of a cluster for tests: a host that serves, with the few facts that a test cares about changed. */
+/** Test fixture: the cluster state of a serving node, with overridable fields. */
 import { MEMBERS_MAX, readEngineState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
 import type { EnginePaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'

@@ -4,25 +4,25 @@ import { decodeText, seen, visible } from '../../node/text.ts'
 const TEXT = 'name: h1\n# Büro\n'
 const bigEndian = (text: string): Buffer => Buffer.from(text, 'utf16le').swap16()
 
-describe('the same text, as editors save it', () => {
+describe('the same text in different encodings', () => {
   const rows: [name: string, bytes: Buffer][] = [
     ['UTF-8', Buffer.from(TEXT)],
     ['UTF-8 with a byte-order mark', Buffer.from(`\ufeff${TEXT}`)],
-    ['UTF-16 with a mark', Buffer.from(`\ufeff${TEXT}`, 'utf16le')],
+    ['UTF-16 with a BOM', Buffer.from(`\ufeff${TEXT}`, 'utf16le')],
     ['UTF-16 without', Buffer.from(TEXT, 'utf16le')],
-    ['UTF-16, big-endian, with a mark', bigEndian(`\ufeff${TEXT}`)],
+    ['big-endian UTF-16 with a BOM', bigEndian(`\ufeff${TEXT}`)],
     ['UTF-16, big-endian, without', bigEndian(TEXT)],
-    ['lines that end by a carriage return alone', Buffer.from(TEXT.replaceAll('\n', '\r'))],
+    ['CR-only line endings', Buffer.from(TEXT.replaceAll('\n', '\r'))],
   ]
   test.each(rows)('%s', (_name, bytes) => expect(decodeText(bytes)).toBe(TEXT))
 })
 
-test('what is no text in UTF-8 becomes a sign that says so', () => {
+test('invalid UTF-8 becomes the replacement character', () => {
   expect(decodeText(Buffer.from('Büro', 'latin1'))).toBe('B\ufffdro')
   expect(decodeText(new Uint8Array())).toBe('')
 })
 
-test('messages show what nobody could see', () => {
+test('invisible characters are escaped in messages', () => {
   expect(seen('/etc/d\u200bpr\u00a0/Büro – x\ufffd')).toBe(String.raw`/etc/d\u200bpr\u00a0/Büro – x\ufffd`)
 })
 

@@ -10,14 +10,14 @@ it.each<[name: string, files: Record<string, string>, version: string]>([
   ['an installed package', {}, '1.2.3'],
   ['a branch', { HEAD: 'ref: refs/heads/main\n', 'refs/heads/main': `${ONE}\n` }, '1.2.3+1111111'],
   [
-    'a branch that git has packed',
+    'a branch in packed-refs',
     {
       HEAD: 'ref: refs/heads/main\n',
       'packed-refs': `# pack-refs\n${OTHER} refs/heads/not/main\n${ONE} refs/heads/main\n`,
     },
     '1.2.3+1111111',
   ],
-  ['a commit by itself', { HEAD: `${OTHER}\n` }, '1.2.3+aaaaaaa'],
+  ['a detached HEAD', { HEAD: `${OTHER}\n` }, '1.2.3+aaaaaaa'],
   ['a branch without commits', { HEAD: 'ref: refs/heads/main\n' }, '1.2.3'],
 ])('%s', (_name, files, version) => {
   const root = mkdtempSync(join(tmpdir(), 'dpr-version-'))

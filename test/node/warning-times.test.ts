@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { WarningTimes } from '../../node/warning-times.ts'
 
-test('each warning has held since it was first said, whatever durations it names', () => {
+test('a warning keeps its start time when durations in its text change', () => {
   const times = new WarningTimes()
   expect(times.note(['no answer by mac for 2.0 s', 'full'], 1_000)).toEqual([0, 0])
   expect(times.note(['no answer by mac for 3 min', 'new'], 4_000)).toEqual([3_000, 0])

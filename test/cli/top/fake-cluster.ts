@@ -1,4 +1,4 @@
-/** A cluster of any size, as its daemons tell of it; and a Unix socket that answers as the daemon does that is asked. */
+/** Fake cluster state of any size, and a Unix socket that serves it like a daemon. */
 import { createServer, type Server, type ServerResponse } from 'node:http'
 import type {
   ClusterFlowsJson,

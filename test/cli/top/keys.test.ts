@@ -40,18 +40,18 @@ test.each([
   ['by flows', 's s s', 'h3 h2 h1'],
   ['only what matches', '/ H 3', 'h3'],
   ['all again', '/ 3 <back>', 'h2 h3 h1'],
-  ['a filter that is kept until one goes back', '/ 3 <enter> <back>', 'h2 h3 h1'],
-  ['a wrong letter is taken back', '/ h 2 x <erase> <enter>', 'h2'],
+  ['a filter stays until Esc', '/ 3 <enter> <back>', 'h2 h3 h1'],
+  ['Backspace deletes a character', '/ h 2 x <erase> <enter>', 'h2'],
 ])('order: %s', (_name, keys, hosts) => {
   expect(order(after(keys).state)).toBe(hosts)
 })
 
-test('by status, the worst first', () => {
+test('by status, most severe first', () => {
   const hosts = [host(1), host(2, { draining: true }), host(3, { status: 'dead' }), host(4, { load: 1.5 })]
   expect(order(after('s s', withLive(beginning(100, 30), live(hosts))).state)).toBe('h3 h4 h2 h1')
 })
 
-test('the choice stays with its host when the order changes', () => {
+test('the selection follows its node when the order changes', () => {
   const { state } = after('<down>')
   expect(shown(state)).toMatch(/^> h3 /mu)
   const later = withLive(state, live([host(1, { load: 0.9 }), host(2, { load: 0.8 }), host(3, { load: 0 })]))
@@ -60,10 +60,10 @@ test('the choice stays with its host when the order changes', () => {
 })
 
 test.each([
-  ['a host asks for its history', '<enter>', [{ ask: 'history', words: { host: 'h2' }, serial: 1 }]],
+  ['a node page requests the history', '<enter>', [{ ask: 'history', words: { host: 'h2' }, serial: 1 }]],
   ['once more', '<enter> g', [1, 1].map((serial) => ({ ask: 'history', words: { host: 'h2' }, serial }))],
   [
-    'flows of the chosen host',
+    'flows of the selected node',
     'f',
     [{ ask: 'flows', words: { to: 'h2', sort: 'seen', reverse: 'false', limit: '200' }, serial: 1 }],
   ],
@@ -72,14 +72,14 @@ test.each([
     'c 1 0 <enter>',
     [{ ask: 'flows', words: { client: '10', sort: 'seen', reverse: 'false', limit: '200' }, serial: 1 }],
   ],
-  ['nothing typed, nothing asked', 'c <enter>', []],
+  ['empty input sends no request', 'c <enter>', []],
   ['the end', 'q', [{ end: true }]],
-  ['a letter of a filter does nothing else', '/ q d y', []],
+  ['keys typed into a filter trigger no commands', '/ q d y', []],
 ])('errands: %s', (_name, keys, errands) => {
   expect(after(keys).errands).toEqual(errands)
 })
 
-test('a flow is opened from the list, and says what becomes of it', () => {
+test('opening a flow from the list shows its trace', () => {
   const listed = withTold(after('f').state, 1, { ok: true, answer: flows, at: AT })
   expect(shown(listed)).toContain('10.9.0.9:40000')
   const { state, errands } = after('<enter>', listed)
@@ -89,15 +89,15 @@ test('a flow is opened from the list, and says what becomes of it', () => {
   expect(pageOf(after('<back> <back>', state).state).page.kind).toBe('hosts')
 })
 
-test('an answer that comes after its page was closed changes nothing', () => {
+test('a response for a closed page is ignored', () => {
   const { state } = after('f <back>')
   expect(withTold(state, 1, { ok: true, answer: flows, at: AT })).toEqual(state)
 })
 
 describe('draining', () => {
   test.each([
-    ['this node, after a yes', 's d y', [{ act: 'drain' }]],
-    ['not after anything else', 's d n', []],
+    ['this node, after confirmation', 's d y', [{ act: 'drain' }]],
+    ['not after any other key', 's d n', []],
     ['not by Enter', 's d <enter>', []],
     ['back again', 's u y', [{ act: 'undrain' }]],
     ['no other node', 'd y', []],
@@ -105,12 +105,12 @@ describe('draining', () => {
     expect(after(keys).errands).toEqual(errands)
   })
 
-  test('of another node one is told the command', () => {
+  test('another node: shows the command to run there', () => {
     expect(footer(after('d').state)).toBe('this daemon is h1’s; on h2 run: dpr node drain')
   })
 })
 
-test('while it is paused the picture stands still, and then is today’s', () => {
+test('pausing freezes the view, and resuming shows the latest state', () => {
   const { state } = after('p')
   const later = withLive(state, live([host(9)]))
   expect(order(later)).toBe('h2 h3 h1')

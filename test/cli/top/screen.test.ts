@@ -32,7 +32,7 @@ test.each(
       [3, 2],
     ].map((size) => [page.kind, size, page]),
   ),
-)('the page %s fills %j and no more', (_kind, size, page) => {
+)('the page %s fills exactly %j', (_kind, size, page) => {
   const [columns, rows] = size as [number, number]
   const { lines } = viewOf(turned(withLive(beginning(columns, rows), live(many)), { page: page as Page }))
   expect(lines.length).toBeLessThanOrEqual(rows)
@@ -59,22 +59,22 @@ test.each([
   ],
   [40, 24, ['1 of 7 hosts serves; dead: h7', 'refusing tcp/80: h1, h2, h3, h4; …']],
   [40, 8, ['1 of 7 hosts serves; dead: h7; …', 'average load 0.50; 280 flows;…  03:12:07']],
-])('what matters most comes first, in %d columns and %d rows', (columns, rows, lines) => {
+])('the most important facts come first, in %d columns and %d rows', (columns, rows, lines) => {
   const shown = text(withLive(beginning(columns, rows), live(TROUBLED))).split('\n')
   expect(shown.slice(0, lines.length)).toEqual(lines)
 })
 
-test('a picture that is old says so in every terminal', () => {
+test('stale data is marked at every terminal size', () => {
   expect(text({ ...withLive(beginning(40, 8), live(TROUBLED)), lost: 'gone' })).toMatch(/…  OLD, 03:12:07$/mu)
 })
 
-test('a terminal that is too small is told what it takes', () => {
+test('a terminal that is too small shows the required size', () => {
   expect(text(withLive(beginning(39, 24), live(many)))).toBe(
     'dpr top needs 40 columns and 8 rows;\nhere are 39 and 24. q ends',
   )
 })
 
-test('of a name that is wide the columns stand as of any other', () => {
+test('columns stay aligned with wide characters in a name', () => {
   const [, , , first, second] = text(withLive(beginning(80, 24), live([host(1, { name: '東京' }), host(2)]))).split(
     '\n',
   )
@@ -82,13 +82,13 @@ test('of a name that is wide the columns stand as of any other', () => {
   expect(second).toMatch(/^ {2}東京 {2}alive/u)
 })
 
-test('what is wrong stands below the hosts, as everywhere', () => {
+test('problems are listed below the nodes', () => {
   const warned = { ...host(1).own!, warnings: ['the clock is wrong'] }
   const shown = text(withLive(beginning(100, 30), live([host(1, { own: warned }), host(2, { own: warned })])))
   expect(shown).toMatch(/^warnings {3}h1, h2: the clock is wrong$/mu)
 })
 
-test('the page of a host has its services, its load and its events', () => {
+test('a node page shows services, load and events', () => {
   const shown = text(turned(withLive(beginning(100, 40), live(many)), { page: PAGES[1]! }))
   expect(shown).toContain('load          0.30 by flows; the average is 0.50')
   expect(shown).toContain('█')
@@ -97,13 +97,13 @@ test('the page of a host has its services, its load and its events', () => {
   ).toContain('03:11:07')
 })
 
-test('a pipe gets every host, and no keys', () => {
+test('piped output has every node and no key hints', () => {
   const all = printed(withLive(beginning(Infinity, Infinity), live(many)))
   expect(all.match(/^ *h\d+ /gmu)).toHaveLength(300)
   expect(all).not.toContain('q: end')
 })
 
-test('an answer that failed says why', () => {
+test('a failed request shows the reason', () => {
   const state = turned(withLive(beginning(80, 24), live(many)), {
     serial: 5,
     page: { kind: 'host', id: 'id-h3', name: 'h3' },
@@ -132,13 +132,13 @@ test.each([
   expect(shortCount(value)).toBe(written)
 })
 
-test('a chart has means of neighbours where there is no room for each, the latest whole', () => {
+test('a chart averages adjacent values to fit, with a complete last bucket', () => {
   expect(squeezed([9, 1, 3, 5, 7], 3)).toEqual([9, 2, 6])
   expect(squeezed([null, null, 1, null], 2)).toEqual([null, 1])
   expect(squeezed([], 5)).toEqual([])
 })
 
-test('a chart shows nothing where nothing is known, and little where there is little', () => {
+test('a chart leaves gaps for missing data and shows small values', () => {
   const lines = loadChart({ ...history, load: [0, null, 0.5, 1] }, AT, 60, 2).map(textOf)
   expect(lines).toEqual([' 1.0     █', '   0  ▁ ██', '      since 03:08  (4 min)'])
 })

@@ -1,4 +1,4 @@
-/** `dpr top` on a real terminal, as a person uses it, before a socket that answers as a daemon. */
+/** `dpr top` in a real terminal, connected to a fake daemon. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -57,7 +57,7 @@ async function opened() {
   return { screen, shows, ended, tty: tty!, pid: Number(pid), type: (keys: string) => shell!.stdin!.write(keys) }
 }
 
-test('it shows hosts, sorts, opens one, follows the size of the terminal, and leaves all as it was', async () => {
+test('lists, sorts and opens nodes, follows a resize, and restores the terminal', async () => {
   const { screen, shows, ended, tty, type } = await opened()
   await shows(/> h2 .*\n {2}h3 .*\n {2}h1 /u)
   expect(screen).toMatchObject({ hasOwnScreen: true, isCursorSeen: false })
@@ -76,7 +76,7 @@ test('it shows hosts, sorts, opens one, follows the size of the terminal, and le
   await ended(0)
 })
 
-test('Ctrl-C ends it, and the terminal is as it was', async () => {
+test('Ctrl-C exits and restores the terminal', async () => {
   const { shows, ended, type } = await opened()
   await shows('> h2')
   type('\u0003')
@@ -90,7 +90,7 @@ test('so does SIGTERM', { tags: 'long' }, async () => {
   await ended(143)
 })
 
-test('a daemon that restarts is waited for, with the last picture marked as old', { tags: 'long' }, async () => {
+test('waits for a restarting daemon and marks the last state as stale', { tags: 'long' }, async () => {
   const { shows, ended, type } = await opened()
   await shows('> h2')
   await daemon.close()
@@ -102,7 +102,7 @@ test('a daemon that restarts is waited for, with the last picture marked as old'
   await ended(0)
 })
 
-test('this node is drained after a question, another one is not', { tags: 'long' }, async () => {
+test('drains this node after confirmation, but not another node', { tags: 'long' }, async () => {
   const { shows, ended, type } = await opened()
   await shows('> h2')
   type('d')
@@ -116,7 +116,7 @@ test('this node is drained after a question, another one is not', { tags: 'long'
   await ended(0)
 })
 
-test('a pipe gets all of it once', async () => {
+test('prints once to a pipe', async () => {
   daemon.tell(live(Array.from({ length: 100 }, (_, at) => host(at + 1))))
   const { exitCode, stdout, stderr } = await runDpr(['top', '--socket', socket])
   expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
@@ -126,13 +126,13 @@ test('a pipe gets all of it once', async () => {
   expect(stdout).not.toContain('\u001B')
 })
 
-test('what others say is text, whatever it would do to a terminal', async () => {
+test('escapes control sequences from peers', async () => {
   daemon.tell(live(HOSTS, [happening({ type: 'health', member: null, why: 'gone\u001B[2J\u202Eback' })]))
   const { stdout } = await runDpr(['top', '--once', '--socket', socket])
   expect(stdout).toContain(String.raw`gone\u001b[2J\u202eback`)
 })
 
-test('without a daemon it says so, and the screen stays', async () => {
+test('without a daemon, reports an error and leaves the screen unchanged', async () => {
   const { exitCode, stderr } = await runDpr(['top', '--socket', join(dir, 'none.sock')])
   expect(exitCode).not.toBe(0)
   expect(stderr[0]).toMatch(/^dpr: E_SOCKET_UNREACHABLE: /u)

@@ -1,4 +1,4 @@
-/** A terminal as a person sees it, from what a program writes to it: as much of ECMA-48 as full-screen programs need. */
+/** A minimal terminal emulator: the subset of ECMA-48 that full-screen programs need. */
 const ESCAPE = '\u001B'
 const SEQUENCE = new RegExp(
   String.raw`${ESCAPE}\[(?<mark>[?>]?)(?<numbers>[\d;]*)(?<letter>[A-Za-z])|${ESCAPE}[78=>]`,

@@ -7,10 +7,10 @@ const ADDRESS = { address: '10.1.0.101', homes: ['h1'], announcer: 'h1', here: f
 test.each<[name: string, changes: Partial<AddressJson>, text: string, tone: string | undefined]>([
   ['its home', {}, 'h1', undefined],
   ['another member', { announcer: 'h2' }, 'h2, home h1', 'doubtful'],
-  ['a member, though nobody lists it any more', { homes: [] }, 'h1, home unknown', 'doubtful'],
+  ['a node, although the VIP has no preferred owner', { homes: [] }, 'h1, home unknown', 'doubtful'],
   ['nobody', { announcer: null }, 'nobody', 'bad'],
   [
-    'nobody, and it is a host’s own',
+    'no daemon, and it is a node IP',
     { announcer: null, inner: '250.1.0.1', homes: ['h1'] },
     'only h1, whose daemon is away',
     'doubtful',

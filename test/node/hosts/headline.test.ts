@@ -1,4 +1,4 @@
-/** The headline: the first thing that anybody is told of a cluster. */
+/** The one-line summary of cluster health. */
 import { expect, test } from 'vitest'
 import type { ClusterHostJson, HostJson } from '../../../node/api/control-api.ts'
 import { headline } from '../../../node/hosts/headline.ts'
@@ -22,43 +22,47 @@ const clusterOf = (hosts: readonly Changes[]): ClusterHostJson[] =>
 test.each<[name: string, hosts: Changes[], text: string]>([
   ['all well', [{}, {}, {}], 'good: all 3 hosts serve'],
   ['one host, well', [{}], 'good: 1 host serves'],
-  ['one host, and its server is gone', [REFUSED], 'bad: none of 1 host serves; bad: refusing tcp/80: h1'],
+  ['a single node whose server is down', [REFUSED], 'bad: none of 1 host serves; bad: refusing tcp/80: h1'],
   ['one dead', [{}, {}, DEAD], 'doubtful: 2 of 3 hosts serve; bad: dead: h3'],
   [
-    'all refuse but one, which has all the load',
+    'all nodes but one refuse connections',
     [REFUSED, REFUSED, REFUSED, REFUSED, { load: 2.27 }],
     'doubtful: 1 of 5 hosts serves; bad: refusing tcp/80: h1, h2, h3, h4; doubtful: overloaded: h5 (load 2.27)',
   ],
   ['all refuse', [REFUSED, REFUSED], 'bad: none of 2 hosts serves; bad: refusing tcp/80: h1, h2'],
   [
-    'overloaded, the fullest first',
+    'overloaded nodes, highest load first',
     [{ load: 1.1 }, { load: 1.5 }],
     'good: all 2 hosts serve; doubtful: overloaded: h2 (load 1.50), h1 (load 1.10)',
   ],
   ['draining', [{}, { draining: true, eligible: false }], 'doubtful: 1 of 2 hosts serves; doubtful: draining: h2'],
   [
-    'some did not answer',
+    'some nodes did not respond',
     [{}, { own: null, silent: 'late' }, { own: null, silent: 'later' }],
     'good: all 3 hosts serve; doubtful: no answer: h2, h3',
   ],
   [
-    'the one that is asked is cut off',
+    'the queried node is isolated',
     [{}, DEAD, { status: 'suspect', eligible: false }],
     'bad: h1 hears none of the 2 others; doubtful: 1 of 3 hosts serves; bad: dead: h2; doubtful: suspect: h3',
   ],
-  ['of two, one is dead: nobody can say who is cut off', [{}, DEAD], 'doubtful: 1 of 2 hosts serves; bad: dead: h2'],
-  ['another one is cut off', [{}, {}, { eligible: false }], 'doubtful: 2 of 3 hosts serve; doubtful: cut off: h3'],
+  [
+    'one of two nodes is dead, which does not indicate isolation',
+    [{}, DEAD],
+    'doubtful: 1 of 2 hosts serves; bad: dead: h2',
+  ],
+  ['a peer is unreachable', [{}, {}, { eligible: false }], 'doubtful: 2 of 3 hosts serve; doubtful: cut off: h3'],
   ['an older version', [{}, version('0.0.9')], 'good: all 2 hosts serve; doubtful: older version: h2'],
   ['a newer version', [{}, version('0.2.0')], 'good: all 2 hosts serve; doubtful: different versions: 0.1.0, 0.2.0'],
   [
-    'versions without an order',
+    'versions that cannot be ordered',
     [version('0.1.0+aaaaaaa'), version('0.1.0+bbbbbbb')],
     'good: all 2 hosts serve; doubtful: different versions: 0.1.0+aaaaaaa, 0.1.0+bbbbbbb',
   ],
-  ['who left is not missed', [{}, { status: 'left' }], 'good: 1 host serves'],
-  ['nor is who is back under another identity', [{}, { name: 'h1', ...DEAD }], 'good: 1 host serves'],
+  ['a node that left is not counted', [{}, { status: 'left' }], 'good: 1 host serves'],
+  ['the old id of a reinstalled node is not counted', [{}, { name: 'h1', ...DEAD }], 'good: 1 host serves'],
   [
-    'many are not all named',
+    'a long list of nodes is truncated',
     [{}, ...Array.from({ length: 99 }, () => DEAD)],
     'bad: h1 hears none of the 99 others; doubtful: 1 of 100 hosts serves; bad: dead: h2, h3, h4, h5, h6 and 94 more',
   ],

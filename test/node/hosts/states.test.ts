@@ -1,4 +1,4 @@
-/** States of a host: one word, tone and text for each, whoever shows it. */
+/** Node states: the label, severity and text that all views share. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
@@ -20,13 +20,18 @@ describe('a host', () => {
   test.each<[name: string, changes: Partial<KnownHost>, tone: string, text: string]>([
     ['that is well', {}, 'good', 'alive'],
     ['whose daemon is dead', { status: 'dead', deadReason: 'daemon-only' }, 'bad', 'dead (daemon-only)'],
-    ['that is dead is nothing else', { status: 'dead', load: 3, draining: true, services: [REFUSED] }, 'bad', 'dead'],
+    [
+      'that is dead has no other state',
+      { status: 'dead', load: 3, draining: true, services: [REFUSED] },
+      'bad',
+      'dead',
+    ],
     ['that left', { status: 'left', draining: true }, 'doubtful', 'left'],
-    ['that does not answer probes', { status: 'suspect', eligible: false }, 'doubtful', 'suspect'],
+    ['that misses its probes', { status: 'suspect', eligible: false }, 'doubtful', 'suspect'],
     ['that starts', { restarting: true, draining: true, eligible: false }, 'doubtful', 'restarting'],
     ['that drains', { draining: true, drainingForMs: 180_000, eligible: false }, 'doubtful', 'draining (for 3 min)'],
     [
-      'that drains, and whose server was stopped for that',
+      'that is draining with its server stopped',
       { draining: true, services: [REFUSED] },
       'doubtful',
       'draining (tcp/80 refused for 12.0 s)',
@@ -37,7 +42,7 @@ describe('a host', () => {
       'bad',
       'refusing (tcp/80 refused for 12.0 s)',
     ],
-    ['with a wrong answer', { services: [FAILING] }, 'bad', 'failing (tcp/443 failing for 1 min)'],
+    ['that fails a health check', { services: [FAILING] }, 'bad', 'failing (tcp/443 failing for 1 min)'],
     [
       'without one of its servers',
       {
@@ -55,21 +60,21 @@ describe('a host', () => {
       'doubtful',
       'partly refusing (has no tcp/25)',
     ],
-    ['to which no way leads', { eligible: false, mode: null }, 'doubtful', 'cut off'],
+    ['with no working path', { eligible: false, mode: null }, 'doubtful', 'cut off'],
     ['that is this node, alone', { eligible: false, self: true }, 'good', 'alive'],
     ['that is full', { load: 1 }, 'good', 'alive'],
-    ['that has more than it can bear', { load: 2.271 }, 'doubtful', 'overloaded (load 2.27)'],
+    ['that is overloaded', { load: 2.271 }, 'doubtful', 'overloaded (load 2.27)'],
     [
-      'that did not tell of itself',
+      'that did not report its status',
       { own: null, silent: 'it cannot be reached' },
       'doubtful',
       'no answer (it cannot be reached)',
     ],
-    ['that cannot tell of itself', { own: null, silent: TOO_OLD }, 'doubtful', 'older version'],
+    ['that is too old to report its status', { own: null, silent: TOO_OLD }, 'doubtful', 'older version'],
     ['that balances nothing', own({ steering: 'open' }), 'bad', 'steering open'],
     ['that stood still', own({ unsure: true }), 'doubtful', 'unsure'],
     [
-      'with several troubles, the worst first',
+      'with several problems, most severe first',
       { ...own({ steering: 'open' }), load: 1.2, services: [WEB, FAILING] },
       'bad',
       'steering open, overloaded (load 1.20), partly failing (tcp/443 failing for 1 min)',
@@ -89,19 +94,19 @@ test.each([
     ['older version (0.1.0+20261220.2d37f33)', 'alive'],
   ],
   ['commits, which have no order', '0.1.0+2d37f33', ['0.1.0+0a91c51'], ['alive']],
-  ['what is no version', '0.1.0', ['?'], ['alive']],
-])('which version is older than that of the node that is asked: by %s', (_name, asked, versions, texts) => {
+  ['an invalid version', '0.1.0', ['?'], ['alive']],
+])("detects a version older than the queried node's: by %s", (_name, asked, versions, texts) => {
   const hosts = versions.map((version, at) => peer(`h${at}`, own({ version })))
   const [, ...others] = toldHosts([peer('asked', { self: true, ...own({ version: asked }) }), ...hosts])
   expect(others.map(statesText)).toEqual(texts)
 })
 
-test('a daemon that starts calls nobody cut off', () => {
+test('a starting daemon reports no peer as unreachable', () => {
   const hosts = [peer('h1', { self: true, restarting: true }), peer('h2', { eligible: false })]
   expect(toldHosts(hosts).map(statesText)).toEqual(['restarting', 'alive'])
 })
 
-test('full is what is shown as 1.00', () => {
+test('a load displayed as 1.00 is not overload', () => {
   expect([1.004, 1.006].map(isOverloaded)).toEqual([false, true])
 })
 

@@ -1,4 +1,4 @@
-/** Stories: what members write about one thing, told in one sentence. The events are those of a real cluster of three. */
+/** Event summaries. The input events were recorded on a real three-node cluster. */
 import { expect, test } from 'vitest'
 import type { HappeningJson } from '../../../node/api/control-api.ts'
 import { EVENT_TYPES } from '../../../node/event-book.ts'
@@ -40,7 +40,7 @@ const DRAIN = `
 test.each<[name: string, lines: string, said: string[]]>([
   ['a drain', DRAIN, ['doubtful h1 was drained; h2 has 10.1.0.101 now']],
   [
-    'its end, a little later',
+    'an undrain shortly after a drain',
     `${DRAIN}
   6.0 h1 undrained - -: it takes new connections again, as it was told
   6.1 h1 claimed h2 10.1.0.101: its home, got it back from h2
@@ -48,7 +48,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     ['doubtful h1 was drained; h2 has 10.1.0.101 now', '- h1 takes new connections again; it has 10.1.0.101 now'],
   ],
   [
-    'a death, and a return',
+    'a node failure and recovery',
     `
   1.0 h1 member-suspect h3 -: no answer
   2.0 h1 member-dead h3 -: silent
@@ -60,7 +60,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     ['bad h3 is dead; h2 has 10.1.0.103 now', '- h3 is back'],
   ],
   [
-    'a restart; a moment without an answer',
+    'a restart, and a briefly unresponsive node',
     `
   1.0 h2 restarting - -: asked by SIGTERM
   1.5 h1 member-suspect h2 -: no answer
@@ -69,7 +69,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     ['doubtful h2 was restarted', 'doubtful h3 did not answer for a moment'],
   ],
   [
-    'two that join: of others they only tell',
+    'two nodes join and report events about other nodes',
     `
   1.0 h1 member-joined h2 -: new
   1.0 h1 member-joined h3 -: new
@@ -79,7 +79,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     ['- h2 has joined; it has 10.1.0.102 now', '- h3 has joined; it has 10.1.0.103 now'],
   ],
   [
-    'two hosts at once, and h10 is not h1',
+    'two nodes at once, where h10 must not match h1',
     `
   1.0 h1 draining - -: it takes nothing new, as it was told
   1.1 h10 draining - -: it takes nothing new, as it was told
@@ -88,7 +88,7 @@ test.each<[name: string, lines: string, said: string[]]>([
     ['doubtful h1 was drained; h3 has 10.1.0.101 now', 'doubtful h10 was drained; h2 has 10.1.0.110 now'],
   ],
   [
-    'an address that moves by itself, a server, and what stands alone',
+    'a VIP move, a health change and an unrelated event',
     `
   1.0 h3 announcer h2 10.1.0.101: it took it over
   1.2 h4 announcer h2 10.1.0.101: it took it over
@@ -106,13 +106,13 @@ test.each<[name: string, lines: string, said: string[]]>([
   expect(storiesOf(events(lines)).map(({ tone, text }) => `${tone ?? '-'} ${text}`)).toEqual(said)
 })
 
-test('a story names its hosts, the one that it is about first, and keeps every event', () => {
+test('a summary lists its nodes, subject first, and keeps every event', () => {
   const [story] = storiesOf(events(DRAIN))
   expect(story!.hosts).toEqual(['h1', 'h2', 'h3'])
   expect(story!.events).toHaveLength(7)
 })
 
-test('every type of event is explained, and what is well again is not bad', () => {
+test('every event type has a description, and recoveries are informational', () => {
   expect(EVENT_TYPES.filter((type) => wordsOfEvent(type) === undefined)).toEqual([])
   expect(wordsOfEvent('toString')).toBeUndefined()
   expect(toneOfEvent({ type: 'resources', why: 'enough file descriptors again' })).toBeUndefined()

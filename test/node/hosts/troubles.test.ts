@@ -1,4 +1,4 @@
-/** Troubles of a cluster: in whose words, and in which order. */
+/** The cluster's problem list: texts and order. */
 import { expect, test } from 'vitest'
 import type { AddressJson, ClusterHostJson, HostJson } from '../../../node/api/control-api.ts'
 import { troubles, troubleText } from '../../../node/hosts/troubles.ts'
@@ -38,7 +38,7 @@ const NOBODY: AddressJson = {
 test.each<[name: string, hosts: Changes[], said: string[]]>([
   ['all is well', [{}, {}, {}], []],
   [
-    'a daemon has ended, and a host is away',
+    'a dead daemon and a dead host',
     [
       {},
       { status: 'dead', deadReason: 'daemon-only', statusForMs: 3_000 },
@@ -51,7 +51,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'a server that is gone, in the words of its host',
+    "a stopped server, explained by the node's own warning",
     [
       {},
       {
@@ -66,7 +66,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ['bad h2, for 12.0 s: tcp/80 gets no new clients here, because nobody listens. Start it.'],
   ],
   [
-    'a server that fails, which its host does not explain',
+    'a failing server without a warning from its node',
     [{}, { services: ill('failing'), eligible: false }],
     [
       'bad h2, for 9.0 s: its server fails: tcp/80 failing for 9.0 s; look there at the server; dpr status says what its checks find',
@@ -88,7 +88,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'overloaded, and what is wrong at several hosts: once, with the longest time',
+    'overload, and a problem on several nodes listed once with the longest duration',
     [
       { own: { warnings: ['room is short'], warningsForMs: [5_000] } },
       { load: 1.5, own: { warnings: ['room is short'], warningsForMs: [9_000], overloadedForMs: 30_000 } },
@@ -99,7 +99,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'other versions: once, not as every host says it',
+    'a version mismatch is listed once, not once per node',
     [
       { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
       { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
@@ -108,7 +108,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ['doubtful h3: version 1.0.0, where most have 2.0.0; let all have the same, one host after another'],
   ],
   [
-    'a version that says nothing of itself, a check that failed once, and the engine that somebody chose',
+    'a version without status reports, one failed check, and an intentional TUN datapath',
     [
       {},
       { own: { services: [{ ...SERVICE, answer: 'connection refused', isDoubted: true }] } },
@@ -121,7 +121,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'the other engine, and servers without a check, which come last',
+    'a fallback to the TUN datapath, and services without a health check, which come last',
     [
       { own: { services: [{ ...SERVICE, checked: false }] } },
       { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
@@ -132,14 +132,14 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
-    'whoever hears nobody is cut off himself',
+    'a node that reaches no peer is reported as isolated',
     [{}, { status: 'dead', statusForMs: 4_000 }, { status: 'dead', statusForMs: 5_000 }],
     [
       'bad h1, for 4.0 s: it hears none of the 2 others, and is probably cut off itself; look at its network, and at the console of another host',
     ],
   ],
   [
-    'packets do not get there, in the words of whoever sends them',
+    "an unreachable peer, explained by the sender's warning",
     [
       { own: { warnings: ['packets do not reach h2 from here (no answer): it gets nothing new'] } },
       { eligible: false },
@@ -152,7 +152,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ['doubtful h2: it lives, and does not say how it is: no answer within 700 ms; look there: dpr status'],
   ],
   [
-    'who left, starts, or is back under another identity',
+    'nodes that left, are starting or were reinstalled',
     [{}, { status: 'left' }, { restarting: true }, { name: 'h1', status: 'dead' }],
     [],
   ],
@@ -162,7 +162,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
   )
 })
 
-test('an address that nobody announces comes first', () => {
+test('a VIP without an owner comes first', () => {
   const found = troubles(clusterOf([{ status: 'suspect' }, {}], [NOBODY]))
   expect(found.map(troubleText)[0]).toBe(
     '10.1.0.102, for 4.0 s: nobody announces it (h2 is dead); dpr events --cluster says why',

@@ -10,8 +10,8 @@ function noted(minutes: number, { from = 0, history = new HostHistory() } = {}) 
   return history
 }
 
-describe('the last hours of a host', () => {
-  it('has means and rates, a point a minute', () => {
+describe("a node's history", () => {
+  it('records averages and rates, one point per minute', () => {
     const { load, rates, activeFlows, ageMs } = noted(3).json(3 * HISTORY_STEP_MS + 5_000)
     expect(load).toHaveLength(3)
     expect(load[1]).toBeCloseTo(1.58, 1)
@@ -20,7 +20,7 @@ describe('the last hours of a host', () => {
     expect(ageMs).toBe(5_000)
   })
 
-  it('has a gap where the host slept', () => {
+  it('has a gap while the host was suspended', () => {
     const history = noted(1)
     noted(1, { from: 10 * HISTORY_STEP_MS, history })
     const { load } = history.json(11 * HISTORY_STEP_MS)
@@ -28,15 +28,15 @@ describe('the last hours of a host', () => {
     expect(load).toHaveLength(11)
   })
 
-  it('is a day at most', () => {
+  it('keeps at most one day', () => {
     const { load } = noted(1_500).json(1_500 * HISTORY_STEP_MS)
     expect(load).toHaveLength(1_440)
     expect(load.at(-1)).toBeGreaterThan(1_499)
   })
 })
 
-describe('the last hours of a cluster', () => {
-  it('are sums and means minute by minute, whenever each host made its points', () => {
+describe("the cluster's history", () => {
+  it("sums and averages per minute, even if the nodes' points are not aligned", () => {
     const sum = new HistorySum()
     sum.add(noted(3).json(3 * HISTORY_STEP_MS + 5_000))
     // The second host's latest point is two minutes old, and its history began later.
@@ -48,7 +48,7 @@ describe('the last hours of a cluster', () => {
     expect(ageMs).toBe(5_000)
   })
 
-  it('are empty where nobody has any', () => {
+  it('is empty if no node has points', () => {
     expect(new HistorySum().json()).toMatchObject({ load: [], stepMs: HISTORY_STEP_MS })
   })
 })

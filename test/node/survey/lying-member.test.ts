@@ -1,4 +1,4 @@
-/** A member that lies whenever it is asked, over real links, while somebody looks at the cluster. */
+/** A malicious peer sends bad responses over real links while a client watches the cluster. */
 import { afterEach, expect, it } from 'vitest'
 import { hostJson } from '../../../node/survey/answers.ts'
 import { encodeAnswer, TOPIC_SURVEY } from '../../../node/survey/messages.ts'
@@ -39,8 +39,8 @@ const LONGEST = {
 
 it.each([
   { what: 'four megabytes of brackets', answers: { host: BRACKETS, events: BRACKETS }, isBelieved: false },
-  { what: 'as much as it may', answers: LONGEST, isBelieved: true },
-])('that answers with $what leaves the asker time for its probes', async ({ answers, isBelieved }) => {
+  { what: 'the largest allowed response', answers: LONGEST, isBelieved: true },
+])("that responds with $what does not delay the requester's probes", async ({ answers, isBelieved }) => {
   const [asker, liar] = await cleanups.startCluster(2)
   const packed = { host: await encodeAnswer(answers.host), events: await encodeAnswer(answers.events) }
   liar!.membership.onAsk(TOPIC_SURVEY, (_from, { about }) => (about === 'events' ? packed.events : packed.host))

@@ -1,4 +1,4 @@
-/** Members that ask each other after their hosts, over questions as gossip carries them. */
+/** Cluster queries between nodes, over gossip RPC. */
 import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { GossipError, type AskErrorCode } from '../../../gossip/errors.ts'
@@ -102,7 +102,7 @@ function surveyOf(asked: Record<string, Asked | Error>, peers: PeerJson[]): Surv
 const fault = (code: AskErrorCode) => new GossipError(code, 'text', 'remedy')
 
 describe('status of the whole cluster', () => {
-  it('has what each member says of itself, and why others say nothing', async () => {
+  it("includes each node's status report, or the reason why it is missing", async () => {
     const names = ['h1', 'h2', 'h3', 'h4', 'h5', 'h6', 'h7']
     const survey = surveyOf(
       {
@@ -136,7 +136,7 @@ describe('status of the whole cluster', () => {
 })
 
 describe('events of the whole cluster', () => {
-  it('stand in the order of their ages, whatever the clocks of the members say', async () => {
+  it("are ordered by age, regardless of the nodes' wall clocks", async () => {
     const survey = surveyOf(
       {
         'id-h1': member('h1', { events: [event(1, 900), event(2, 100)] }),
@@ -153,7 +153,7 @@ describe('events of the whole cluster', () => {
     expect(silent).toEqual([{ name: 'h3', why: 'it has left' }])
   })
 
-  it('an answer holds the latest for which there is room', async () => {
+  it('a response contains the latest events that fit', async () => {
     const random = (seed: number) =>
       Array.from({ length: 500 }, (_, i) => String.fromCharCode(33 + ((seed * 31 + i * i * 7) % 90)))
     const events = Array.from({ length: 1_000 }, (_, i) => event(i + 1, 1_000 - i, { why: random(i * i).join('') }))
@@ -179,7 +179,7 @@ describe('flows of the whole cluster', () => {
     expect({ matched, shown }).toEqual({ matched: 3, shown: 2 })
   })
 
-  it('count a connection once that was sent on, and one that is over not at all', async () => {
+  it('count a redirected connection once and a closed one not at all', async () => {
     const active = async (theirs: FlowsJson['active']) => {
       const members = {
         'id-h1': member('h1', { active: { here: 3, elsewhere: 2 } }),
@@ -191,12 +191,12 @@ describe('flows of the whole cluster', () => {
     expect(await active(undefined), 'an older version does not say').toBeNull()
   })
 
-  it('are those of one flow table, if that is named', async () => {
+  it("come from one node's flow table if that node is specified", async () => {
     expect((await survey.flows({ on: 'h2' })).flows.map(({ host }) => host)).toEqual(['h2'])
     await expect(survey.flows({ on: 'h3' })).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 
-  it('refuses more than fits into the answers', async () => {
+  it('rejects a limit that does not fit in a response', async () => {
     await expect(survey.flows({ limit: '5000' })).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 })
@@ -204,19 +204,19 @@ describe('flows of the whole cluster', () => {
 describe('a slip', () => {
   const survey = surveyOf({ 'id-h1': member('h1') }, [peer('h1'), peer('h22')])
 
-  it('in the name of a member is told, as one node does', async () => {
+  it('in a node name is reported as in a single-node query', async () => {
     await expect(survey.flows({ to: 'h23' })).rejects.toMatchObject({ code: 'E_USAGE', remedy: 'did you mean h22?' })
     await expect(survey.history('h23')).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 
-  it('that a member finds is told in its words alone', async () => {
+  it('that a peer reports is shown without a prefix', async () => {
     const refused = new GossipError('E_ASK_FAILED', 'id-h1 does not answer about survey: NodeError: no room', 'wait')
     const { hosts } = await surveyOf({ 'id-h1': refused }, [peer('h1')]).status()
     expect(hosts[0]!.silent).toBe('no room')
   })
 })
 
-describe('where a connection would go', () => {
+describe('cluster trace', () => {
   const asked: string[] = []
   const addresses = [
     { address: '10.1.0.102', announcer: 'h2' },
@@ -241,15 +241,15 @@ describe('where a connection would go', () => {
     { published: '10.99.0.1:80', client: '10.9.0.9:1', by: 'h3' },
     { published: '[2001:DB8:0::101]:80', client: '[2001:db8::9]:1', by: 'h3' },
     { published: '10.1.0.199:80', client: '10.9.0.9:1', by: 'h1' },
-  ])('to $published is asked of $by, who announces it', async ({ published, client, by }) => {
+  ])('to $published is sent to its owner $by', async ({ published, client, by }) => {
     asked.length = 0
     expect(await survey.trace({ client, published })).toEqual({ host: by, facts: [['flow', 'text']] })
     expect(asked).toEqual([`id-${by}`])
   })
 })
 
-describe('a member that is asked', () => {
-  it('refuses who asks all the time, until some time has passed', async () => {
+describe('a queried node', () => {
+  it('rate-limits a peer that sends too many requests', async () => {
     let nowMs = 0
     const { ask } = member('h1', { now: () => nowMs })
     const question = Buffer.from('{"about":"host","words":{}}')
@@ -266,7 +266,7 @@ describe('a member that is asked', () => {
     '{"about":"secrets","words":{}}',
     '{"about":"host"}',
     `{"about":"host","words":{"a":"${'x'.repeat(3_000)}"}}`,
-  ])('refuses what is no question: %s', async (text) => {
+  ])('rejects a malformed request: %s', async (text) => {
     await expect(member('h1').ask(Buffer.from(text))).rejects.toThrow('does not know this question')
   })
   /** Words of each subject that has any: right ones, and some wrong ones. */
@@ -305,7 +305,7 @@ describe('a member that is asked', () => {
     },
   }
 
-  it.each(SUBJECTS)('about %s reads its words before it acts, and ignores those of a later version', async (about) => {
+  it.each(SUBJECTS)('validates the parameters for %s first, and ignores unknown ones', async (about) => {
     const { right, wrong } = WORDS[about]
     const asked = member('h1', { events: [event(1, 900), event(2, 100)], flows: [flow('10.9.0.9:1', 1)] })
     const ask = (words: object) => asked.ask(encodeSurveyQuestion(about, words as Record<string, string>))
@@ -319,7 +319,7 @@ describe('a member that is asked', () => {
 it.each([
   ['events', {}],
   ['flows', {}],
-] as const)('nobody works on an answer about %s that nobody waits for', async (about, words) => {
+] as const)('stops working on an abandoned request for %s', async (about, words) => {
   const work = new AbortController()
   const asked = member('h1', { events: [event(1, 900)], flows: [flow('10.9.0.9:1', 1)], signal: work.signal })
   await asked.ask(encodeSurveyQuestion(about, words))
@@ -327,7 +327,7 @@ it.each([
   await expect(asked.ask(encodeSurveyQuestion(about, words))).rejects.toMatchObject({ name: 'AbortError' })
 })
 
-describe('the answer of a member', () => {
+describe("a peer's response", () => {
   afterEach(() => void vi.restoreAllMocks())
 
   const survey = (json: string) => surveyOf({ 'id-h2': { ask: () => encodeAnswer(json) } }, [peer('h2')])
@@ -336,7 +336,7 @@ describe('the answer of a member', () => {
     { what: 'four megabytes of brackets', json: '['.repeat(4 * 1_048_576) },
     { what: 'a megabyte of text', json: `"${'x'.repeat(1_048_576)}"` },
     { what: 'twenty thousand lists', json: `[${'[],'.repeat(20_000)}[]]` },
-  ])('that unpacks to $what is refused unread', async ({ json }) => {
+  ])('that decompresses to $what is rejected before parsing', async ({ json }) => {
     const asked = survey(json)
     const parse = vi.spyOn(JSON, 'parse')
     expect((await asked.status()).hosts[0]!.silent).toBe('its answer is not understood')
@@ -346,21 +346,21 @@ describe('the answer of a member', () => {
     expect(parse).not.toHaveBeenCalled()
   })
 
-  it('has no more than was asked for', async () => {
+  it('is truncated to the requested length', async () => {
     const events = Array.from({ length: 1_000 }, (_, i) => event(i + 1, 1_000 - i))
     const told = await survey(JSON.stringify(events)).eventsOf(peer('h2'), 0, 100)
     expect(told.map(({ seq }) => seq)).toEqual(events.slice(-100).map(({ seq }) => seq))
   })
 
   it.each([
-    { what: 'ages before the beginning of time', changes: { ageMs: 1e300 } },
-    { what: 'numbers beyond all counting', changes: { seq: 1e300 } },
+    { what: 'out-of-range ages', changes: { ageMs: 1e300 } },
+    { what: 'out-of-range numbers', changes: { seq: 1e300 } },
     { what: 'texts without end', changes: { why: 'x'.repeat(2_000) } },
-  ])('with $what is none', async ({ changes }) => {
+  ])('with $what is rejected', async ({ changes }) => {
     expect(await decodeAnswer('events', await encodeAnswer(JSON.stringify([event(1, 1, changes)])))).toBeUndefined()
   })
 
-  it('about flows sorts names by their numbers, whatever else they are', async () => {
+  it('with flows is sorted in natural order, whatever the names contain', async () => {
     const to = ['h10', 'h9', 'H2', '', 'a\u0307\u0323', 'h009'].map((name, i) => ({
       ...flow('10.9.0.9:1', i),
       to: name,
@@ -418,7 +418,7 @@ describe('the largest cluster', () => {
     ],
   }
 
-  it.each(SUBJECTS)('has room in answers about %s', async (about) => {
+  it.each(SUBJECTS)('fits in responses for %s', async (about) => {
     const bytes = await encodeAnswer(JSON.stringify(told[about]))
     expect(bytes.length).toBeLessThanOrEqual(65_536)
     expect(await decodeAnswer(about, bytes)).toBeDefined()

@@ -1,4 +1,4 @@
-/** The cluster as somebody looks at it: rounds once a second, under virtual time. */
+/** The live cluster view, polled once per second in virtual time. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { ClusterEventJson, LiveJson, PeerJson } from '../../../node/api/control-api.ts'
 import { hostJson } from '../../../node/survey/answers.ts'
@@ -55,8 +55,8 @@ async function next(...all: AsyncGenerator<LiveJson, void>[]): Promise<LiveJson[
   return (await Promise.all(lines)).flatMap(({ value }) => value ?? [])
 }
 
-describe('a cluster that somebody looks at', () => {
-  it('is asked once a second however many look, and not at all afterwards', async () => {
+describe('a watched cluster', () => {
+  it('is polled once per second for any number of subscribers, and not after the last one leaves', async () => {
     const { watch, asked } = watched()
     const stop = new AbortController()
     const [one, other] = [watch.follow(stop.signal), watch.follow(stop.signal)]
@@ -71,7 +71,7 @@ describe('a cluster that somebody looks at', () => {
     expect(asked.rounds).toBe(rounds)
   })
 
-  it('has rates from the second round on, and events when there are new ones', async () => {
+  it('has rates from the second poll on, and events only when there are new ones', async () => {
     const { watch, asked, events } = watched({ events: [tell('h1', 1, 0)] })
     const stop = new AbortController()
     const lines = watch.follow(stop.signal)
@@ -90,8 +90,8 @@ describe('a cluster that somebody looks at', () => {
   })
 })
 
-describe('a member that answers late', () => {
-  it('is shown as it was for five seconds, unless it is dead', async () => {
+describe('a node that responds late', () => {
+  it('keeps its last report for five seconds, unless it is dead', async () => {
     const { watch, host } = watched()
     const stop = new AbortController()
     const lines = watch.follow(stop.signal)
@@ -112,8 +112,8 @@ describe('a member that answers late', () => {
   })
 })
 
-describe('events that somebody follows', () => {
-  it('come once though an answer was late, and from the beginning of a new daemon', async () => {
+describe('followed events', () => {
+  it('arrive once despite a late response, and start over after a daemon restart', async () => {
     const { watch, host, events } = watched({ events: [1, 2, 3].map((seq) => tell('h1', seq, seq)) })
     const stop = new AbortController()
     const lines = watch.followEvents(stop.signal)
@@ -143,7 +143,7 @@ describe('events that somebody follows', () => {
     await lines.next()
   })
 
-  it('are no older than was asked for', async () => {
+  it('are no older than requested', async () => {
     const { watch } = watched({ events: [tell('h1', 1, -9_000), tell('h1', 2, -1_000)] })
     const stop = new AbortController()
     const lines = watch.followEvents(stop.signal, 5_000)
@@ -155,11 +155,15 @@ describe('events that somebody follows', () => {
   })
 })
 
-describe('what several members tell', () => {
+describe('events from several nodes', () => {
   it.each([
-    { name: 'of one death is one thing', events: [tell('h1', 1, 0), tell('h2', 1, 900)], found: [['h1', ['h2']]] },
     {
-      name: 'of two deaths is two',
+      name: 'about the same failure are merged',
+      events: [tell('h1', 1, 0), tell('h2', 1, 900)],
+      found: [['h1', ['h2']]],
+    },
+    {
+      name: 'about two failures stay separate',
       events: [tell('h1', 1, 0), tell('h2', 1, 9_000)],
       found: [
         ['h1', []],
@@ -167,7 +171,7 @@ describe('what several members tell', () => {
       ],
     },
     {
-      name: 'of themselves is theirs',
+      name: 'about the reporters themselves stay separate',
       events: [
         tell('h1', 1, 0, { type: 'started', member: null }),
         tell('h2', 1, 0, { type: 'started', member: null }),
@@ -178,7 +182,7 @@ describe('what several members tell', () => {
       ],
     },
     {
-      name: 'of their own servers is what each says',
+      name: 'about their own servers stay separate',
       events: ['tcp/80 is refused', 'tcp/80 is healthy', 'tcp/80 is refused'].map((why, i) =>
         tell(`h${i}`, 1, i, { type: 'health', member: null, address: '10.1.0.101', why }),
       ),
