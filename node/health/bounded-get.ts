@@ -1,6 +1,6 @@
 /**
- * One GET of a server that need not be well: bounded in time and bytes, on a connection of its own that is closed
- * afterwards. Health checks and load sources need no more of HTTP.
+ * A single HTTP GET with time and size limits, safe to use against an unhealthy server. Each request opens and closes
+ * its own connection. Used by health checks and load sources.
  */
 import { request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { request as httpsRequest } from 'node:https'
@@ -13,16 +13,16 @@ export interface Get {
   address: string
   port: number
   path: string
-  /** Address from which the request comes; the kernel's choice, unless given. */
+  /** Source address. By default the kernel chooses it. */
   localAddress?: string | undefined
-  /** Name in the Host header and of the certificate; the address, unless given. */
+  /** Name for the Host header and for certificate verification. Defaults to the address. */
   host?: string | undefined
-  /** Whether any certificate will do. */
+  /** Whether to skip certificate verification. */
   insecure: boolean
-  /** Certificate of the authority, as PEM; the system's authorities, unless given. */
+  /** CA certificate in PEM format. Defaults to the system's CAs. */
   authority?: string | undefined
   timeoutMs: number
-  /** Part of the body that is read; what follows is not, and the answer is complete all the same. */
+  /** Maximum number of body bytes to read. A longer body is truncated, which is not an error. */
   bytesMax: number
   signal: AbortSignal
   /** Called when the status and the headers have arrived. */
@@ -31,15 +31,15 @@ export interface Get {
 
 export interface HttpAnswer {
   status: number
-  /** Body, at most bytesMax of it. */
+  /** Body, truncated to `bytesMax`. */
   body: Buffer
-  /** Whether the body was longer. */
+  /** Whether the body was truncated. */
   cut: boolean
 }
 
 /**
- * @returns the answer; undefined if it was not there in time, as a whole
- * @throws what sockets, TLS and the parser of HTTP throw
+ * @returns the response; undefined if it was not complete within the timeout
+ * @throws socket, TLS and HTTP parser errors
  */
 export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
   const { scheme, address, port, path, host, timeoutMs, bytesMax, signal } = get
@@ -94,12 +94,12 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
   })
 }
 
-/** The name or address in a Host header. */
+/** Extracts the host name or address from a Host header. */
 export function nameIn(host: string): string {
   return host.replace(/:\d+$/u, '').replace(/^\[(.+)\]$/u, '$1')
 }
 
-/** The Host header of a server without a name. */
+/** Builds a Host header from an address and a port. */
 export function hostHeader(address: string, port: number, scheme: string): string {
   const host = isIPv6(address) ? `[${address}]` : address
   return port === (scheme === 'https' ? 443 : 80) ? host : `${host}:${port}`

@@ -1,4 +1,4 @@
-/** What all types of health check share: their settings, the TCP connect, and the meaning of socket errors. */
+/** Code shared by all health check types: settings, the TCP connect check, and the classification of socket errors. */
 import { connect } from 'node:net'
 import type { KnockWay } from '../../datapath/tun/outside-view.ts'
 import { errnoOf } from '../errors.ts'
@@ -7,23 +7,23 @@ import type { CheckResult } from './health-checks.ts'
 export interface CheckSpec {
   readonly type: 'tcp' | 'web' | 'http' | 'https'
   readonly path: string
-  /** Name in the Host header and, with https, in the certificate; the address, unless given. */
+  /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
   readonly host?: string | undefined
-  /** Statuses that are right; 200 to 399, unless given. */
+  /** HTTP status codes that pass. Defaults to 200 to 399. */
   readonly statuses?: readonly number[] | undefined
   readonly intervalMs: number
   readonly timeoutMs: number
   readonly rise: number
   readonly fall: number
   readonly insecure: boolean
-  /** Certificate of the authority that signed the server's one, as PEM. */
+  /** CA certificate that signed the server's certificate, in PEM format. */
   readonly authority?: string | undefined
 }
 
-/** Errors that are about this host's resources, not about the server. */
+/** Errors caused by local resource limits or permissions, which say nothing about the server. */
 const OWN_FAULTS = new Set(['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EPERM', 'EACCES', 'EAGAIN'])
 
-/** Passes if the server accepts. A hung server still accepts until its backlog is full. */
+/** TCP connect check. Note that a hung server still accepts connections until its backlog is full. */
 export function connectCheck(
   spec: CheckSpec,
   { address: host, localAddress }: KnockWay,
@@ -38,21 +38,21 @@ export function connectCheck(
       socket.destroy()
       resolve(result)
     }
-    socket.once('connect', () => end({ outcome: 'passed', answer: 'it accepts' }))
+    socket.once('connect', () => end({ outcome: 'passed', answer: 'connection accepted' }))
     socket.on('error', (error) => end(verdictOn(error)))
   })
 }
 
 export function timedOut({ timeoutMs }: CheckSpec): CheckResult & { why: string } {
-  return { outcome: 'failed', why: `no answer in ${timeoutMs} ms` }
+  return { outcome: 'failed', why: `timed out after ${timeoutMs} ms` }
 }
 
-/** The result for an error that prevented the connection; undefined for any other error. */
+/** Maps a connect error to a check result; undefined for any other error. */
 export function connectVerdict(error: unknown): CheckResult | undefined {
   const code = errnoOf(error)
   if (code === 'ECONNREFUSED') return { outcome: 'refused', why: 'connection refused' }
-  if (code !== undefined && OWN_FAULTS.has(code)) return { outcome: 'unknown', why: `cannot check (${code})` }
-  if (code === 'EADDRNOTAVAIL') return { outcome: 'failed', why: 'the address is not on this host' }
+  if (code !== undefined && OWN_FAULTS.has(code)) return { outcome: 'unknown', why: `cannot run the check (${code})` }
+  if (code === 'EADDRNOTAVAIL') return { outcome: 'failed', why: 'the address is not configured on this host' }
   if (code === 'EHOSTUNREACH' || code === 'ENETUNREACH') return { outcome: 'failed', why: code }
   return undefined
 }

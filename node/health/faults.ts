@@ -1,9 +1,9 @@
 /**
- * Faults of this node: services that refuse connections, at one address or at all of them (listener-states.ts). Peers
- * redirect no new connections of the service here, this node redirects those that arrive, and `dpr status` warns. Failed
- * health checks (health-checks.ts) count in the same way.
+ * Service faults on this node: a service refuses connections on one address or on all addresses (listener-states.ts).
+ * Peers then stop redirecting that service to this node, this node redirects its own new connections, and `dpr status`
+ * warns. Failed health checks (health-checks.ts) have the same effect.
  *
- * A fault takes a node out of service, so it must rest on an observation. Predictions belong in `dpr doctor`.
+ * A fault takes a node out of service, so it must be based on an observation. Predictions belong in `dpr doctor`.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
@@ -13,29 +13,29 @@ import type { CheckStatus } from './health-checks.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface Fault {
-  /** Name of the service: `tcp/80`; one that is not configured is ignored. */
+  /** Service name, such as `tcp/80`. Faults of services that are not configured are ignored. */
   service: string
-  /** Published address; absent: all of them. */
+  /** The affected service address; absent if all addresses are affected. */
   address?: string
-  /** Reason, as a clause after "because": `nobody listens there`. */
+  /** Reason, phrased to follow "because": `nothing is listening on this port`. */
   why: string
-  /** Advice for the operator, in whole sentences. */
+  /** Advice for the operator, in complete sentences. */
   remedy: string
 }
 
-/** State of this host's services, as peers are told. */
+/** Health of this node's services, as advertised to peers. */
 export interface Serving {
-  /** Health by service, to clients of IPv4; a service that is absent is neither checked nor has it a fault. */
+  /** IPv4 health by service. Services with neither a health check nor a fault are omitted. */
   health: ReadonlyMap<string, Health>
-  /** Health by service, to clients of IPv6. */
+  /** IPv6 health by service. */
   ipv6Health: ReadonlyMap<string, Health>
-  /** Services that are refused at some addresses and not at others. */
+  /** Services that refuse connections on only some addresses. */
   unserved: readonly UnservedRecord[]
 }
 
 /**
- * Puts checks and faults together: a service is as well as it is at its worst address.
- * @param accepted published addresses that this host accepts
+ * Combines health check results and faults. The health of a service is that of its worst address.
+ * @param accepted service addresses that this host accepts
  */
 export function servingOf(
   services: readonly OwnService[],
@@ -64,11 +64,11 @@ export function servingOf(
   return { health, ipv6Health, unserved: unserved.slice(0, UNSERVED_MAX) }
 }
 
-/** State of a service to the clients of one family. */
+/** Health of a service in one address family. */
 interface Family {
-  /** Health at the worst address. */
+  /** Worst health over all addresses. */
   worst: Health
-  /** Addresses where the service is refused, if that is not everywhere; and its health at the other ones. */
+  /** Addresses that refuse connections, unless all do. `elsewhere` is the health on the other addresses. */
   refused: string[]
   elsewhere: Health
 }
@@ -84,7 +84,7 @@ function familyOf(
   for (const check of found) if (check.health === 'refused') places.add(check.address)
   const refused = accepted.filter((address) => places.has(address))
   const others = found.filter(({ address }) => !places.has(address)).map(({ health }) => health)
-  // A few of a thousand addresses are checked: they speak for all.
+  // Only a sample of the addresses is checked, so if all checks are refused, assume that every address is.
   const isDead = places.has(undefined) || (found.length > 0 && found.every(({ health }) => health === 'refused'))
   if (isDead || (refused.length > 0 && refused.length === accepted.length)) {
     return { worst: 'refused', refused: [], elsewhere: 'refused' }
@@ -93,17 +93,20 @@ function familyOf(
   return { worst: refused.length > 0 ? 'refused' : elsewhere, refused, elsewhere }
 }
 
-/** Largest number of addresses that are named in one sentence. */
+/** Maximum number of addresses listed in one message. */
 const NAMED_MAX = 3
 
-/** Warnings for `dpr status`: a sentence for each service and reason, and what to do. */
+/** Returns the warnings for `dpr status`: one per service and reason, with a remedy. */
 export function faultWarnings(faults: readonly Fault[]): string[] {
   return together(faults).map(
-    ({ service, at, why, remedy }) => `${service}${at} gets no new clients here, because ${why}. ${remedy}`,
+    ({ service, at, why, remedy }) => `${service}${at} gets no new connections on this node because ${why}. ${remedy}`,
   )
 }
 
-/** Whether clients of a service are served at an address; without one, where nothing else is said about single ones. */
+/**
+ * Whether a service is healthy on an address. Without an address, returns its health on the addresses that have no
+ * fault of their own.
+ */
 export function isServed({ health, ipv6Health, unserved }: Serving, service: string, address?: string): boolean {
   const isIpv6 = address !== undefined && isIpv6Text(address)
   const single = unserved.find((one) => serviceName(one) === service)
@@ -117,7 +120,7 @@ export interface FaultChanges<What> {
   ended: What[]
 }
 
-/** Faults that are new in a report, and those of the report before it that are over. */
+/** Compares two fault lists and returns the faults that began and those that ended. */
 export function faultChanges(before: readonly Fault[], now: readonly Fault[]): FaultChanges<Fault> {
   const isIn = (some: readonly Fault[], keyOf: (fault: Fault) => string) => {
     const keys = new Set(some.map(keyOf))
@@ -142,7 +145,7 @@ function reasonKey(fault: Fault): string {
   return `${placeKey(fault)} ${fault.why}`
 }
 
-/** Faults of one service that have one reason, at all their addresses. */
+/** Groups faults by service and reason, and merges their addresses. */
 function together(faults: readonly Fault[]): { service: string; at: string; why: string; remedy: string }[] {
   const groups = new Map<string, [Fault, ...Fault[]]>()
   for (const fault of faults) {

@@ -1,10 +1,10 @@
 /**
- * The checks of this node's services: which there are, on which addresses, when each is due, and what its results say
- * about the server. Time and sockets come from outside (`tick`, `run`), so that a test can let an hour pass at once.
+ * Schedules the health checks of this node's services, chooses the addresses to check, and derives each server's health
+ * from the results. Time and I/O are injected (`tick`, `run`), so tests can use a fake clock.
  *
- *   tick ─▶ due? ─▶ run ─▶ result ─▶ state (`afterResult`) ─▶ health of the service: the worst of its addresses
+ *   tick ─▶ due? ─▶ run ─▶ result ─▶ state (`afterResult`) ─▶ service health: the worst of its addresses
  *
- * No check begins before its last one has ended, however long that takes.
+ * Runs of the same check never overlap, however long one takes.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
@@ -12,7 +12,7 @@ import type { CheckSpec } from './check-basics.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface CheckedService extends OwnService {
-  /** Check of the service; without one it counts as healthy. */
+  /** Health check settings. A service without a check counts as healthy. */
   readonly check?: CheckSpec | undefined
 }
 
@@ -21,28 +21,28 @@ export interface HealthChange {
   address: string
   from: Health
   to: Health
-  /** Reason of an illness. */
+  /** Why the server is unhealthy. */
   why: string | undefined
-  /** Time for which the health had been what it was before, ms. */
+  /** Time spent in the previous state, ms. */
   afterMs: number
 }
 
-/** State of one service on one address, for `status` and metrics. */
+/** Health check state of one service on one address, for `dpr status` and metrics. */
 export interface CheckStatus {
-  /** Name of the service: `tcp/80` */
+  /** Service name, such as `tcp/80`. */
   service: string
   address: string
   health: Health
-  /** Whether there has been a result. */
+  /** Whether the check has produced a result yet. */
   tested: boolean
-  /** Time when the health became what it is, on the clock of `tick`. */
+  /** Time of the last health change, on the clock passed to `tick`. */
   sinceMs: number
   why: string | undefined
-  /** Answer to the latest check. */
+  /** Summary of the latest check result. */
   answer: string | undefined
 }
 
-/** Runs one check of a service at an address; never rejects. */
+/** Runs one health check of a service on an address. Never rejects. */
 export type RunServiceCheck = (
   spec: CheckSpec,
   address: string,
@@ -53,7 +53,7 @@ export type RunServiceCheck = (
 export interface HealthChecksOptions {
   services: readonly CheckedService[]
   run: RunServiceCheck
-  /** Text of this node, its identity, say: its checks keep out of step with those of others. */
+  /** Per-node seed for the jitter, such as the node id, so that nodes do not check in lockstep. */
   seed: string
   onChange: (change: HealthChange) => void
 }
@@ -65,7 +65,7 @@ interface Check {
   readonly spec: CheckSpec
   readonly jitter: Jitter
   state: CheckState
-  /** Latest answer of the server. */
+  /** Summary of the latest check result. */
   answer: string | undefined
   dueMs: number
   running: AbortController | undefined
@@ -81,7 +81,7 @@ export class HealthChecks {
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
   #addresses: readonly string[] = []
-  /** Lists from which `#addresses` were chosen. */
+  /** The lists from which `#addresses` was chosen. */
   #chosenFrom: { announced: readonly string[]; accepted: readonly string[] } | undefined
   #dueMs = Infinity
   #nowMs = 0
@@ -96,15 +96,16 @@ export class HealthChecks {
     this.#onChange = onChange
   }
 
-  /** Takes over other services, or other checks: what has not changed goes on as it is. */
+  /** Applies a new list of services and checks. Unchanged checks keep their state. */
   update(services: readonly CheckedService[]): void {
     this.#services = services
     this.#adopt(this.#nowMs)
   }
 
   /**
-   * Starts checks that are due; call it often, it costs a comparison. The published addresses are those that this host
-   * announces, and those that it has on its lo.
+   * Starts the checks that are due. Cheap enough to call often.
+   * @param announced service addresses that this node announces
+   * @param accepted service addresses configured on `lo`
    */
   tick(nowMs: number, announced: readonly string[], accepted: readonly string[]): void {
     this.#nowMs = nowMs
@@ -120,17 +121,17 @@ export class HealthChecks {
     this.#planNext()
   }
 
-  /** Health by service that is checked; the very same map while nothing changes. */
+  /** Returns the IPv4 health of each checked service; the same map as long as nothing changes. */
   health(): ReadonlyMap<string, Health> {
     return this.#health
   }
 
-  /** Health by service as clients of IPv6 find it, where that is checked. Another map whenever `health()` is another one. */
+  /** Returns the IPv6 health of each checked service. The map is replaced whenever that of `health()` is. */
   ipv6Health(): ReadonlyMap<string, Health> {
     return this.#ipv6Health
   }
 
-  /** Whether every check has had a result. */
+  /** Whether every check has produced a result. */
   allTested(): boolean {
     return [...this.#checks.values()].every(({ state }) => state.tested)
   }
@@ -147,7 +148,7 @@ export class HealthChecks {
     }))
   }
 
-  /** Number of results so far, for metrics. */
+  /** Returns the number of results by outcome, for metrics. */
   results(): Readonly<Record<CheckResult['outcome'], number>> {
     return { ...this.#results }
   }
@@ -182,7 +183,7 @@ export class HealthChecks {
       address,
       spec,
       jitter: new Jitter(hash32(`${this.#seed} ${key}`)),
-      // A new check may be of a server that is known, at another address, say: what is known of it holds until it has answered.
+      // A new check, for example on another address, inherits the service's known health until its first result.
       state: { ...untested(nowMs), health: this.#healthAt(address).get(serviceName(service)) ?? 'healthy' },
       answer: undefined,
       dueMs: nowMs,
@@ -221,7 +222,9 @@ export class HealthChecks {
     return isIpv6Text(address) ? this.#ipv6Health : this.#health
   }
 
-  /** Works out the health of services, for each family by itself: a server that listens for IPv4 alone is well to its clients. */
+  /**
+   * Computes service health per address family, because a server that listens only on IPv4 is healthy for IPv4 clients.
+   */
   #conclude(): void {
     const checks = [...this.#checks.values()]
     this.#health = worstByService(checks.filter(({ address }) => !isIpv6Text(address)))
@@ -243,24 +246,24 @@ function worstByService(checks: readonly Check[]): Map<string, Health> {
   return health
 }
 
-// -- on which addresses -----------------------------------------------------------------------------------------------
+// -- address selection -----------------------------------------------------------------------------------------------
 
 /**
- * Largest number of announced addresses on which a service is checked. With ten services that is fifty checks a second for each family:
- * 1.3 % of a core for tcp, 3 % for http (`dpr bench checks`: 260 and 590 µs of the daemon's CPU a check).
+ * Maximum number of announced addresses on which a service is checked. Ten services then need fifty checks per second
+ * and address family, which costs 1.3 % of a core for TCP and 3 % for HTTP (`dpr bench checks`: 260 and 590 µs of
+ * daemon CPU per check).
  */
 export const ANNOUNCED_CHECKED_MAX = 4
 
 /**
- * Published addresses on which a service is checked. A host accepts all of the cluster's, a thousand perhaps, and one
- * listener on all addresses serves them all; but a server may listen on single addresses, and then each is another
- * matter.
+ * Chooses the service addresses to check. A host accepts all addresses of the cluster, possibly a thousand. A wildcard
+ * listener serves them all, but a server that binds specific addresses can be healthy on only some.
  *
- * Checked are those that are announced here, which is where clients arrive, up to a bound; and one that is not, since
- * peers redirect flows of any address to this host: a server that listens on its own address only must get none of
- * them. Which one hardly matters, so it is the first by number, the same every time. The families are chosen from one
- * by one, since a server may listen for one alone.
- * @param accepted what the host has on its lo by now: anything else would be answered by another host
+ * The checks cover the addresses that this node announces, up to a limit, and one address that it does not announce.
+ * Peers redirect flows for any address to this node, and a server bound only to its own VIP must not get them. The
+ * lowest such address is used, to keep the choice stable. IPv4 and IPv6 are chosen separately, because a server may
+ * listen on only one family.
+ * @param accepted addresses already configured on `lo`; a check of any other address would reach another host
  */
 export function addressesToCheck(announced: readonly string[], accepted: readonly string[]): string[] {
   return [...checkedOf(announced, accepted, false), ...checkedOf(announced, accepted, true)]
@@ -278,22 +281,25 @@ function byNumber(a: string, b: string): number {
   return parseIp(a)! < parseIp(b)! ? -1 : 1
 }
 
-// -- what results say -------------------------------------------------------------------------------------------------
+// -- health state ----------------------------------------------------------------------------------------------------
 
 export type CheckResult =
   | { outcome: 'passed'; answer?: string }
   | { outcome: 'failed' | 'refused'; why: string }
-  /** No verdict about the server: nothing was found out, for want of descriptors, say. */
+  /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
   | { outcome: 'unknown'; why: string }
 
 export interface CheckState {
   readonly health: Health
   readonly tested: boolean
-  /** Time when the health became what it is, on the caller's clock; while it is untested, time when this state was made. */
+  /**
+   * Time of the last health change, on the caller's clock. Before the first result, the time at which the state was
+   * created.
+   */
   readonly sinceMs: number
-  /** Reason in the latest result that was not good; undefined while all is well. */
+  /** Reason for the latest failed check; undefined while checks pass. */
   readonly why: string | undefined
-  /** Other health that the latest results in a row speak for, and their number. */
+  /** The health that the latest consecutive results indicate, if it differs from `health`. `streak` is their number. */
   readonly leaning: Health | undefined
   readonly streak: number
 }
@@ -310,16 +316,16 @@ export function untested(nowMs: number): CheckState {
 }
 
 /**
- * State of a server after a result. A single bad answer is no verdict (a reload, a lost race), and neither is a single
- * good one: `fall` bad results in a row make a server ill, `rise` good ones well again.
+ * Applies a check result to a server's state. A server becomes unhealthy after `fall` consecutive failed checks, and
+ * healthy again after `rise` consecutive passed checks. A single failure may be just a reload or a lost race.
  *
- *     untested ── first result ──▶ what that says, at once: a daemon that starts must not send anybody to a dead server
- *     healthy  ── fall × failed or refused ──▶ what the last of them was
- *     ill      ── rise × passed ──▶ healthy
- *     failing ◀── fall × the other one ──▶ refused
+ *     untested  ── first result ──▶ applied immediately, so a starting daemon sends no clients to a dead server
+ *     healthy   ── fall × failed or refused ──▶ failing or refused, as the last result indicates
+ *     unhealthy ── rise × passed ──▶ healthy
+ *     failing  ◀── fall × the other result ──▶ refused
  *
- * `refused` is a fact: somebody answered that nobody listens. `failing` (no answer in time, an answer that is not the
- * expected one) may be overload, or the checker's own fault; panic treats the two differently (policy/eligibility.ts).
+ * `refused` is certain: the kernel reported that nothing is listening. `failing` (a timeout or an unexpected response)
+ * may be caused by overload or by the check itself. Panic mode treats the two differently (policy/eligibility.ts).
  */
 export function afterResult(
   state: CheckState,
@@ -333,37 +339,38 @@ export function afterResult(
   const settled = { health: found, tested: true, sinceMs: nowMs, why, leaning: undefined, streak: 0 }
   if (!state.tested) return settled
   if (found === state.health) return { ...state, why, leaning: undefined, streak: 0 }
-  // For a server that was well, a timeout and a refusal are equally bad news; one that is ill leans to one thing at a time.
+  // For a healthy server, timeouts and refusals add to the same streak. For an unhealthy server, only identical results
+  // do.
   const goesOn = state.leaning === found || (state.health === 'healthy' && state.leaning !== undefined)
   const streak = goesOn ? state.streak + 1 : 1
   if (streak >= (found === 'healthy' ? rise : fall)) return settled
   return { ...state, why: why ?? state.why, leaning: found, streak }
 }
 
-// -- when -------------------------------------------------------------------------------------------------------------
+// -- scheduling ------------------------------------------------------------------------------------------------------
 
-/** Part of the interval by which a wait may differ from it, either way. */
+/** Maximum jitter in either direction, as a fraction of the interval. */
 const SPREAD = 0.1
 
 /**
- * Waits for the next check. Checks of many services, on many hosts, that were all started by one restart would go on
- * beating in step for ever; so each waits a little more or less each time, from a seed of its own.
+ * Adds jitter to the check interval, with a separate seed per check. Otherwise all checks started by the same restart
+ * would stay synchronized across services and nodes.
  */
 class Jitter {
   #state: number
 
   /** @param seed different for each check and node */
   constructor(seed: number) {
-    // Zero is the generator's one fixed point.
+    // Xorshift would stay at zero forever.
     this.#state = seed >>> 0 || 1
   }
 
-  /** Next wait, from (1 − SPREAD) to (1 + SPREAD) × interval. */
+  /** Returns the next delay, between (1 − `SPREAD`) and (1 + `SPREAD`) times the interval. */
   waitMs(intervalMs: number): number {
     return intervalMs * (1 - SPREAD + 2 * SPREAD * this.#next())
   }
 
-  /** Next random number, 0 to 1: G. Marsaglia, "Xorshift RNGs" (2003), the triple 13, 17, 5. */
+  /** Returns a random number in [0, 1). Xorshift with shifts 13, 17, 5 (G. Marsaglia, "Xorshift RNGs", 2003). */
   #next(): number {
     let x = this.#state
     x ^= x << 13
@@ -374,7 +381,7 @@ class Jitter {
   }
 }
 
-/** Hash by FNV-1a: seeds of checks that differ by a digit are far apart. */
+/** FNV-1a hash, so that similar check names get very different seeds. */
 function hash32(text: string): number {
   let hash = 0x811c9dc5
   for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)

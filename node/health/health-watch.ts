@@ -1,6 +1,6 @@
 /**
- * Watches this node's services: runs health checks and listener probes from the control loop. The result is gossiped in
- * the node's record, logged when it changes, and shown by `status` and metrics.
+ * Monitors this node's services by running health checks and listener probes from the control loop. The result is
+ * advertised in the member record, logged on every change, and shown in `dpr status` and metrics.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -23,28 +23,28 @@ import { schemeOf, WebCheck } from './web-check.ts'
 import { readAuthority } from '../config/authority.ts'
 import type { Config } from '../config/keys.ts'
 
-/** Longest time for which a start waits for the first results; a server that hangs is found out afterwards. */
+/** Maximum time that startup waits for the first check results. A hung server is detected later. */
 const FIRST_MS = 1_000
 const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions {
   config: Config
   control: Pick<ControlPlane, 'setHealth'> & { readonly picture: Pick<ClusterPicture, 'own' | 'announced'> }
-  /** Identity of this node. */
+  /** Id of this node. */
   id: string
   log: Pick<Logger, 'info' | 'warn'>
-  /** Finds the address by which people know a published one. */
+  /** Returns a function that maps an alias address to its node IP for display. */
   shownBy: () => (address: string) => string
-  /** Own addresses of this host by a configuration, as packets bear them, by the inner ones that stand for them. */
+  /** Returns a map from each of this node's alias addresses to its node IP, as seen in arriving packets. */
   ownOf: (config: Config) => ReadonlyMap<string, string>
   /**
-   * The node's own address if redirected connections of this service and family are translated to it; undefined if they
+   * Returns the node IP if redirected connections of this service and family are translated to it; undefined if they
    * keep the alias address as their destination.
    */
   deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
-  /** Number of handshakes that real clients have completed with this node's server. Only its growth matters. */
+  /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
   completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
-  /** Puts an event into the book, without a line in the log. */
+  /** Records an event in the event log without writing a log line. */
   note: (event: RecordedEvent) => void
 }
 
@@ -59,21 +59,21 @@ export class HealthWatch {
   readonly #ownOf: HealthWatchOptions['ownOf']
   readonly #deliversToOwnAddress: NonNullable<HealthWatchOptions['deliversToOwnAddress']>
   readonly #completedHandshakes: NonNullable<HealthWatchOptions['completedHandshakes']>
-  /** Own addresses in force, by the inner ones. */
+  /** Current node IPs by alias address. */
   #own: ReadonlyMap<string, string>
-  /** Addresses where clients arrive. */
+  /** Service addresses for which this node is the entry node. */
   #arriving: { announced: readonly string[]; all: readonly string[] } = { announced: [], all: [] }
   readonly #listeners: ListenerWatch
   #services: readonly OwnService[]
-  /** Published addresses that the host accepts, or will in a moment. */
+  /** Service addresses that the host accepts or is about to accept. */
   #accepted: readonly string[] = []
-  /** Faults by who observed them. */
+  /** Faults by reporting source. */
   readonly #faults = new Map<string, readonly Fault[]>()
   #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
-  /** Parts from which `#serving` was derived. */
+  /** Inputs from which `#serving` was last derived. */
   #madeOf: readonly unknown[] = []
 
-  /** @throws NodeError E_CONFIG_INVALID if the certificate of an authority cannot be read */
+  /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
   constructor(options: HealthWatchOptions) {
     const { config, control, id, log, shownBy, ownOf, note } = options
     this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
@@ -88,7 +88,11 @@ export class HealthWatch {
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
       report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
-      failed: (error) => log.warn({ event: 'listeners', error }, 'a server that ends is noticed by its checks alone'),
+      failed: (error) =>
+        log.warn(
+          { event: 'listeners', error },
+          'cannot scan listening sockets; only health checks will detect a stopped server',
+        ),
     })
     this.#checks = new HealthChecks({
       services: checkedServices(config),
@@ -98,7 +102,7 @@ export class HealthWatch {
     })
   }
 
-  /** Looks once at every server before anybody is told that its service is served here. Waits for a bounded time. */
+  /** Checks every local server once before the node advertises its services. Waits at most `FIRST_MS`. */
   async first(announced: readonly string[], accepted: readonly string[]): Promise<void> {
     const endMs = boottimeMs() + FIRST_MS
     this.#accepted = accepted
@@ -109,7 +113,7 @@ export class HealthWatch {
     this.#tell()
   }
 
-  /** Looks, and tells what has changed; called with each round of the control loop. */
+  /** Runs the checks that are due and advertises any change. Called every control loop round. */
   tick(): void {
     this.#accepted = this.#control.picture.own.accepts
     this.#checks.tick(boottimeMs(), this.#arrivingAt(this.#control.picture.announced), this.#accepted)
@@ -117,7 +121,7 @@ export class HealthWatch {
     this.#tell()
   }
 
-  /** Addresses where clients arrive: the same list as long as nothing else is announced. */
+  /** Returns the addresses for which this node is the entry node; the same array until `announced` changes. */
   #arrivingAt(announced: readonly string[]): readonly string[] {
     if (announced !== this.#arriving.announced) {
       this.#arriving = { announced, all: [...announced, ...this.#own.keys()] }
@@ -125,7 +129,10 @@ export class HealthWatch {
     return this.#arriving.all
   }
 
-  /** Address at which the server is reached: what arrives at an own address and stays comes to the server as it is. */
+  /**
+   * Returns the address on which the local server sees a connection. Local flows to a node IP keep that IP as their
+   * destination.
+   */
   readonly #served = (address: string): string => this.#own.get(address) ?? address
 
   readonly #known = (fault: Fault): Fault => {
@@ -134,8 +141,9 @@ export class HealthWatch {
   }
 
   /**
-   * Local addresses that connections to an address are delivered to, in order of preference. With transparent delivery,
-   * another node's alias address becomes this node's own address, unless the server listens on the alias address only.
+   * Returns the local addresses that connections to an address are delivered to, in order of preference. With
+   * transparent delivery, another node's alias address is translated to this node's IP, unless the server listens only
+   * on the alias address.
    */
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
     const served = this.#served(address)
@@ -143,7 +151,7 @@ export class HealthWatch {
     return own === undefined ? [served] : [own, served]
   }
 
-  /** Runs checks where clients' connections are delivered, with the Host header that clients send. */
+  /** Wraps a check so that it uses the same destination address and Host header as real client connections. */
   #asClients(run: RunCheck): RunServiceCheck {
     return async (spec, address, service, signal) => {
       const { host = hostHeader(this.#shownBy()(address), service.port, schemeOf(spec, service.port)) } = spec
@@ -154,16 +162,16 @@ export class HealthWatch {
     }
   }
 
-  /** Looks for listeners where no check looks. */
+  /** Scans for listeners on the addresses that no health check covers. */
   #listen(): void {
     const nowMs = boottimeMs()
     if (!this.#listeners.isDue(nowMs)) return
     const checks = this.#checks.states()
     const isChecked = (service: string, address: string): boolean => {
       const ofIt = checks.filter((check) => check.service === service)
-      // A dead server is no matter of single addresses.
+      // If all checks are refused, the server is down, and per-address faults would add nothing.
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
-      // A refused check does not say what to do for clients that other hosts pass on.
+      // On an alias address, prefer the listener fault, whose remedy explains how to accept redirected connections.
       const isToldBetter = (health: Health): boolean => health === 'refused' && isInnerAddress(address)
       return isDead || ofIt.some((check) => this.#served(check.address) === address && !isToldBetter(check.health))
     }
@@ -181,8 +189,8 @@ export class HealthWatch {
   }
 
   /**
-   * Takes over other services or checks, from a configuration that was read anew. Checks that are the same go on.
-   * @throws NodeError E_CONFIG_INVALID as at the start; then nothing has changed
+   * Applies the services and checks of a reloaded configuration. Unchanged checks keep their state.
+   * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case nothing has changed
    */
   update(config: Config): void {
     this.#checks.update(checkedServices(config))
@@ -193,8 +201,8 @@ export class HealthWatch {
   }
 
   /**
-   * Replaces the faults that one source has observed (faults.ts), and reports those that began or ended.
-   * @param by name of the source: `listeners`
+   * Replaces the faults from one source (faults.ts), and reports those that began or ended.
+   * @param by name of the source, such as `listeners`
    */
   setFaults(by: string, faults: readonly Fault[]): void {
     const before = this.#faults.get(by) ?? []
@@ -208,24 +216,24 @@ export class HealthWatch {
     })
     for (const why of begun) {
       this.#note({ type: 'health', why })
-      this.#log.warn({ event: 'health', why }, 'a service is not served here: its new flows go to peers')
+      this.#log.warn({ event: 'health', why }, 'a local service refuses connections; new flows are redirected to peers')
     }
     for (const why of ended) {
       this.#note({ type: 'health', why })
-      this.#log.info({ event: 'health', why }, 'a service is served here again')
+      this.#log.info({ event: 'health', why }, 'a local service accepts connections again')
     }
   }
 
   /**
-   * Whether the end of a fault is to be told. Where a check has found out the same as whoever reported the fault, or
-   * has still to find out, it is the check that tells.
+   * Whether to report the end of a fault. If a health check has found the same problem or has no result yet, the check
+   * reports the recovery instead.
    */
   readonly #isServed = ({ service, address }: Fault): boolean => {
     const isUntested = this.#checks.states().some((check) => check.service === service && !check.tested)
     return !isUntested && isServed(this.#serving, service, address)
   }
 
-  /** Warnings about the faults there are, for `status`. */
+  /** Warnings about the current faults, for `dpr status`. */
   get warnings(): string[] {
     return faultWarnings(this.#shown(this.#allFaults()))
   }
@@ -247,12 +255,12 @@ export class HealthWatch {
     }))
   }
 
-  /** Health and results for metrics. */
+  /** Returns service health and check result counts for metrics. */
   figures(): MetricSource['health'] {
     return { services: this.#serving.health, results: this.#checks.results() }
   }
 
-  /** Faults of services that are configured. */
+  /** Returns the faults of the configured services. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
     return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
@@ -266,7 +274,7 @@ export class HealthWatch {
     this.#control.setHealth(this.#serving)
   }
 
-  /** Replaces addresses by those that people know. */
+  /** Replaces alias addresses with node IPs for display. */
   #shown<About extends { address?: string }>(some: readonly About[]): About[] {
     const shown = this.#shownBy()
     return some.map((one) => (one.address === undefined ? one : { ...one, address: shown(one.address) }))
@@ -276,15 +284,14 @@ export class HealthWatch {
     const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
     this.#note({ type: 'health', address, why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}` })
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
-    if (to === 'healthy') this.#log.info(facts, 'the server is well again')
-    else this.#log.warn(facts, 'the server is ill: its new flows go to peers')
+    if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
+    else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
   }
 }
 
 /**
- * Services of the configuration, as they are checked: with defaults that depend on the type, and the authority's
- * certificate.
- * @throws NodeError E_CONFIG_INVALID for a certificate that cannot be read
+ * Returns the configured services with their check defaults applied and CA certificates loaded.
+ * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
 export function checkedServices({ services, names }: Pick<Config, 'services' | 'names'>): CheckedService[] {
   return services.map(({ protocol, port, check }) => {

@@ -1,9 +1,9 @@
 /**
- * Finds the addresses at which a service refuses connections. Pure: time, listening sockets and probe results come in
- * once a second, faults go out.
+ * Finds the addresses on which a service refuses connections. Pure: once a second it takes the time, the listening
+ * sockets and the probe results, and returns faults.
  *
  * The socket table only selects what to probe, because a server in a container has no socket on the host. A fault
- * always rests on observed refusals (RST, ICMP port unreachable):
+ * always requires observed refusals (TCP RST or ICMP port unreachable):
  *
  *     a socket listens ─────────────────────────────────▶ served
  *     no socket ─▶ probe ─┬─ accepted ──────────────────▶ served
@@ -18,21 +18,23 @@ import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
 import { serviceName, type OwnService } from './service-groups.ts'
 
-/** Consecutive results that change a verdict. A server that restarts is back before `fall` probes have missed it. */
+/**
+ * Consecutive probe results needed to change the state. A restarting server is back before `fall` probes have failed.
+ */
 const THRESHOLDS = { rise: 2, fall: 3 }
-/** Probe interval while the verdict is stable, to notice a container that starts or stops. */
+/** Probe interval while the state is stable, to detect a container that starts or stops. */
 const STABLE_PROBE_MS = 3_000
-/** How long a refusal outlasts unanswered probes whose answers are rate-limited. */
+/** How long a refusal stays valid if later probes get no reply because of ICMP rate limiting. */
 const REFUSAL_LIFETIME_MS = 15_000
 /** Scans with new handshakes that overrule refused probes. One is not enough: a server's last handshakes are reported late. */
 const OVERRULING_SCANS = 2
-/** Most probes per scan; addresses take turns. */
+/** Maximum number of probes per scan. Addresses are probed round-robin. */
 export const PROBES_MAX = 32
 
-/** Undefined: no answer, or none that says what clients get. */
+/** Undefined if there was no reply, or if the reply may differ from what clients get. */
 export type ProbeResult = 'open' | 'closed' | undefined
 
-/** A service at an address without a listening socket. */
+/** A service and address without a listening socket. */
 export interface ProbeTarget extends OwnService {
   readonly address: string
   /** Local addresses that connections to `address` may be delivered to, in order of preference. */
@@ -43,7 +45,7 @@ export interface ProbeTarget extends OwnService {
 
 export interface ListenerScan {
   services: readonly OwnService[]
-  /** VIPs, alias addresses and own addresses that this node accepts. */
+  /** VIPs, alias addresses and node IPs that this node accepts. */
   accepted: readonly string[]
   listeners: Pick<Listeners, 'has'>
   destinationsOf: (service: OwnService, address: string) => readonly string[]
@@ -56,31 +58,34 @@ export interface ListenerScan {
 interface Tracked {
   readonly service: OwnService
   readonly address: string
-  /** Undefined while a socket listens. */
+  /** Undefined while there is a listening socket. */
   destinations: readonly string[] | undefined
   state: CheckState
   probedMs: number
   answeredMs: number
-  /** Whether the latest answer was a refusal. */
+  /** Whether the latest probe was refused. */
   isRefusing: boolean
 }
 
-/** Real traffic of a service and address family while probes are refused at all its addresses. */
+/** Client handshake counts for a service and address family in which every address refuses probes. */
 interface Traffic {
   completed: number
   scansWithHandshakes: number
 }
 
 export class ListenerStates {
-  /** By `placeKey`. An address is absent while it has a socket and no fault. */
+  /** Tracked addresses by `placeKey`. An address with a listening socket and no fault is not tracked. */
   readonly #tracked = new Map<string, Tracked>()
-  /** By service name. */
+  /** How each service's server was found, by service name. */
   readonly #seenBy = new Map<string, 'socket' | 'probe'>()
-  /** By `familyKey`. */
+  /** Client traffic by `familyKey`. */
   #traffic = new Map<string, Traffic>()
   #last: Omit<ListenerScan, 'listeners'> | undefined
 
-  /** Takes in one scan of the socket table. @returns what to probe; pass each result to `probed` */
+  /**
+   * Processes one scan of the socket table.
+   * @returns the targets to probe; pass each result to `probed`
+   */
   scan({ listeners, ...scan }: ListenerScan, nowMs: number): ProbeTarget[] {
     const knownServices = new Set(this.#last?.services.map(serviceName))
     const knownAddresses = new Set(this.#last?.accepted)
@@ -164,7 +169,7 @@ export class ListenerStates {
     const isDue = ({ destinations, state, probedMs }: Tracked): boolean =>
       destinations !== undefined && nowMs - probedMs >= (state.tested && state.streak === 0 ? STABLE_PROBE_MS : 0)
     const due = [...this.#tracked.values()].filter(isDue).toSorted((a, b) => a.probedMs - b.probedMs)
-    // Under the ICMP rate limit only the first probes are answered: the longest unanswered go first.
+    // With ICMP rate limiting only the first probes get a reply, so probe the addresses with the oldest reply first.
     const chosen = due.slice(0, PROBES_MAX).toSorted((a, b) => a.answeredMs - b.answeredMs)
     return chosen.map((tracked) => {
       tracked.probedMs = nowMs
@@ -194,17 +199,17 @@ const placeKey = (service: OwnService, address: string): string => `${serviceNam
 const familyKey = (service: OwnService, isIpv6: boolean): string => `${serviceName(service)} ${isIpv6 ? 6 : 4}`
 
 const PASSED: CheckResult = { outcome: 'passed' }
-const REFUSED: CheckResult = { outcome: 'refused', why: 'nobody listens' }
+const REFUSED: CheckResult = { outcome: 'refused', why: 'nothing is listening' }
 
 const NO_SERVER = {
-  why: 'nobody listens at this port',
-  remedy: 'Start its server, or take the service out of the configuration.',
+  why: 'nothing is listening on this port',
+  remedy: 'Start the server, or remove the service from the configuration.',
 }
 const AT_ADDRESS = {
-  why: 'nobody listens there',
-  remedy: 'Let its server listen on all addresses (0.0.0.0 and [::]), or on these as well.',
+  why: 'the server is not listening on every VIP',
+  remedy: 'Configure the server to listen on all addresses (0.0.0.0 and [::]), or add the missing VIPs.',
 }
 const AT_ALIAS = {
-  why: 'its server refuses connections that other nodes redirect',
-  remedy: 'Let it listen on all addresses (0.0.0.0 and [::]).',
+  why: 'the server refuses connections that other nodes redirect to it',
+  remedy: 'Configure the server to listen on all addresses (0.0.0.0 and [::]).',
 }

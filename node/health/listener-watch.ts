@@ -1,6 +1,6 @@
 /**
- * Scans the listening sockets once a second, and probes the service ports that have none (port-probe.ts). A shell around
- * listener-states.ts, which turns the results into faults.
+ * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
+ * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
 import { createCommands } from '../../datapath/linux/command.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -12,14 +12,14 @@ import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { probeAll, probeByLoopback } from './port-probe.ts'
 
 const SCAN_MS = 1_000
-/** Shortest time between two readings of the rules; it is longer where reading takes long. */
+/** Minimum interval between reads of the host's DNAT rules. The interval grows if reading is slow. */
 const TRANSLATIONS_MS = 10_000
 const TRANSLATIONS_SHARE = 0.005
 
 export interface ListenerWatchOptions {
   outside: Pick<OutsideView, 'knock'>
   report: (faults: readonly Fault[]) => void
-  /** Called when the kernel's table cannot be read. */
+  /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
 }
 
@@ -42,7 +42,7 @@ export class ListenerWatch {
     return this.#running === undefined && nowMs >= this.#dueMs && !this.#isClosed
   }
 
-  /** Starts a scan; only if one is due. */
+  /** Starts a scan. Call it only if `isDue` is true. */
   scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
     this.#dueMs = nowMs + SCAN_MS
     this.#running = this.#scan(what)

@@ -1,21 +1,21 @@
 /**
- * Sources by which a host's load can be measured: the kernel's files, a file or an HTTP endpoint of the server. Each is
- * read once when asked, bounded in bytes and time, and gives a number, or in words why there is none. What follows from
- * the numbers (smoothing, the reported load, the local limit) is in own-load.ts and the same for all.
+ * Load sources: readers for kernel statistics, and for a file or HTTP endpoint provided by the local server. Each read
+ * is limited in size and time, and returns a number or an error message. own-load.ts does the common processing:
+ * smoothing, the reported load and the local limit.
  *
  * To add a source:
  *
- *  1. put its name into `LOAD_SOURCES` of node/config/keys.ts, and say there what is full of it (`load.fullAt`);
- *  2. in `loadFits` of node/config/rules.ts say which keys it must have (`needs`) and which it may have (`has`: `fullAtFlows`
- *     for every source, or it is refused);
- *  3. write a function below that reads it, and name that in `SOURCES`: until then types do not pass;
- *  4. run `npm run reference`, which writes the new value into the table of keys in docs/reference/config.md. By hand: the
- *     table of sources below that one, "What load is" in docs/guide.md, and the comment in cli/config-template.ts.
+ *  1. Add its name to `LOAD_SOURCES` in node/config/keys.ts, and document what `load.fullAt` means for it.
+ *  2. In `loadFits` in node/config/rules.ts, list its required keys (`needs`) and optional keys (`has`). Include
+ *     `fullAtFlows`, or that key is rejected.
+ *  3. Write a reader below and add it to `SOURCES`. Type checking fails until you do.
+ *  4. Run `npm run reference` to update the key table in docs/reference/config.md. Update by hand the table of sources
+ *     below it, "What load is" in docs/guide.md, and the comment in cli/config-template.ts.
  *
- * Members hear the name as text, whatever it is.
+ * Peers treat the source name as opaque text.
  *
- * Everything that is read here was written by somebody else. /proc/stat, /proc/pressure and cgroup v2's cpu.stat count
- * up, so a value needs two looks: their meters remember one.
+ * All input here is untrusted. /proc/stat, /proc/pressure and cgroup v2's cpu.stat are cumulative counters, so a value
+ * needs two samples, and their meters keep the previous one.
  */
 import { closeSync, constants, openSync, readFileSync, readSync } from 'node:fs'
 import { open } from 'node:fs/promises'
@@ -26,14 +26,14 @@ import { decodeText } from '../text.ts'
 
 export type LoadReading = { value: number } | { problem: string }
 
-/** Looks at a source once; undefined if there is nothing new. Never rejects. */
+/** Reads a source once; undefined if there is no new value. Never rejects. */
 export type ReadSource = (nowMs: number, signal: AbortSignal) => Promise<LoadReading | undefined>
 
 type Load = Config['load']
-/** Reads a source. An error that it throws is a reading, too. */
+/** Reads a source. A thrown error is converted to a `problem` reading. */
 type Read = (nowMs: number, signal: AbortSignal) => LoadReading | undefined | Promise<LoadReading | undefined>
 
-/** Readers of all sources but flows and requests, which the datapath counts. */
+/** Readers for all sources except flows and requests, which the datapath counts. */
 const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (load: Load) => Read>> = {
   cpu: cpuReader,
   psi: pressureReader,
@@ -41,17 +41,20 @@ const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (l
   file: fileReader,
 }
 
-/** Longest text that is read: a number, or a JSON object of a screen or two. */
+/** Maximum input size: enough for a number or a small JSON object. */
 const TEXT_BYTES_MAX = 4_096
-/** Part of a kernel's file that is read: of /proc/stat the first line is all that counts, and with many cores it has more. */
+/**
+ * Bytes read from a kernel file. Only the first line of /proc/stat is needed, and the file is long on a host with many
+ * cores.
+ */
 const KERNEL_BYTES_MAX = 1_024
 const CGROUP = '/sys/fs/cgroup'
-/** Form of a number: what is longer is none. */
+/** Accepted number format, with limited length. */
 const NUMBER = /^[+-]?\d{1,20}(?:\.\d{1,20})?(?:[eE][+-]?\d{1,3})?$/u
-/** Shortest time between two looks: closer ones measure the clock's grain. */
+/** Minimum interval between samples. Shorter intervals would mostly measure clock granularity. */
 const LOOKS_APART_MS_MIN = 20
 
-/** @returns undefined where flows or requests are the load */
+/** @returns undefined for the load sources `flows` and `requests` */
 export function sourceReader(load: Load): ReadSource | undefined {
   if (load.source === 'flows' || load.source === 'requests') return undefined
   const read = SOURCES[load.source](load)
@@ -66,7 +69,7 @@ export function sourceReader(load: Load): ReadSource | undefined {
 
 // -- cpu --------------------------------------------------------------------------------------------------------------
 
-/** Reads the use of the processor: in a container with a quota, its share of that; else of the machine's cores. */
+/** Reads CPU utilization, relative to the cgroup's CPU quota if there is one, otherwise to all cores. */
 function cpuReader(): Read {
   const cores = quota()
   if (cores === undefined) {
@@ -77,7 +80,9 @@ function cpuReader(): Read {
   return (nowMs) => meter.read(kernelText(`${CGROUP}/cpu.stat`), cores, nowMs)
 }
 
-/** Quota of a container, in cores; undefined without one: the root of the machine's own hierarchy has no such file. */
+/**
+ * Returns the container's CPU quota in cores; undefined without a quota. The host's root cgroup has no cpu.max file.
+ */
 function quota(): number | undefined {
   try {
     return quotaCores(readFileSync(`${CGROUP}/cpu.max`, 'latin1'))
@@ -86,22 +91,22 @@ function quota(): number | undefined {
   }
 }
 
-/** Cores that `cpu.max` grants; undefined: no less than there are. */
+/** Parses `cpu.max` into a number of cores; undefined if unlimited. */
 export function quotaCores(text: string): number | undefined {
   const [, quota, period] = /^(\d+) (\d+)\s*$/u.exec(text) ?? []
   const cores = Number(quota) / Number(period)
   return Number.isFinite(cores) && cores > 0 ? cores : undefined
 }
 
-/** Share of all cores that was not idle, of /proc/stat (proc(5)). Time that the hypervisor took is not ours: busy. */
+/** Non-idle share of all cores, from /proc/stat (proc(5)). Steal time counts as busy. */
 export class CpuMeter {
   readonly #meter = new Meter()
 
   read(text: string): LoadReading | undefined {
     const line = /^cpu +([\d ]+)/u.exec(text)?.[1]
     const ticks = line?.trim().split(/ +/u).map(Number) ?? []
-    if (ticks.length < 4) return { problem: 'no line of all cores in /proc/stat' }
-    // The numbers are user nice system idle iowait irq softirq steal; guest time is in user already.
+    if (ticks.length < 4) return { problem: '/proc/stat has no aggregate cpu line' }
+    // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is already included in user.
     const used = ticks.slice(0, 8)
     const total = used.reduce((sum, value) => sum + value, 0)
     const idle = (used[3] ?? 0) + (used[4] ?? 0)
@@ -110,7 +115,7 @@ export class CpuMeter {
   }
 }
 
-/** Share of its quota that a container used, which may be less than the machine: used ÷ granted, of its cpu.stat and cpu.max. */
+/** A container's CPU usage (cpu.stat) as a share of its quota (cpu.max). */
 export class QuotaMeter {
   readonly #meter = new Meter()
 
@@ -129,13 +134,13 @@ function pressureReader(): Read {
   return (nowMs) => meter.read(kernelText('/proc/pressure/cpu'), nowMs)
 }
 
-/** Share of time in which somebody waited for a core, of /proc/pressure/cpu (Documentation/accounting/psi.rst). */
+/** Share of time in which some task waited for a CPU, from /proc/pressure/cpu (Documentation/accounting/psi.rst). */
 export class PressureMeter {
   readonly #meter = new Meter()
 
   read(text: string, nowMs: number): LoadReading | undefined {
     const micros = Number(/^some .*\btotal=(\d+)$/mu.exec(text)?.[1])
-    if (!Number.isFinite(micros)) return { problem: 'no total of "some" in /proc/pressure/cpu' }
+    if (!Number.isFinite(micros)) return { problem: '/proc/pressure/cpu has no "some" total' }
     const rate = this.#meter.rate(micros / 1_000, nowMs, LOOKS_APART_MS_MIN)
     return rate === undefined ? undefined : { value: rate }
   }
@@ -158,7 +163,7 @@ function urlReader({ url: text, key, timeoutMs }: Load): Read {
       bytesMax: TEXT_BYTES_MAX,
       signal,
     })
-    if (answer === undefined) return { problem: `no answer in ${timeoutMs} ms` }
+    if (answer === undefined) return { problem: `timed out after ${timeoutMs} ms` }
     if (answer.status !== 200) return { problem: `status ${answer.status}` }
     if (answer.cut) return { problem: `more than ${TEXT_BYTES_MAX} bytes` }
     return readNumber(decodeText(answer.body), key)
@@ -168,17 +173,17 @@ function urlReader({ url: text, key, timeoutMs }: Load): Read {
 // -- file -------------------------------------------------------------------------------------------------------------
 
 /**
- * Reads a file of the server. A dead server writes nothing any more, so only a file that has changed since the last
- * look is news.
+ * Reads a file that the server writes. An unchanged file yields no new value, so that a dead server's last value
+ * expires.
  */
 function fileReader({ path, key }: Load): Read {
   let seen = ''
   return async () => {
-    // The file is opened without waiting for the other end, should it be a pipe.
+    // Open with O_NONBLOCK in case the path is a named pipe.
     const file = await open(path!, constants.O_RDONLY | constants.O_NONBLOCK)
     try {
       const found = await file.stat()
-      if (!found.isFile()) return { problem: 'no plain file' }
+      if (!found.isFile()) return { problem: 'not a regular file' }
       const { ino, size, mtimeMs, ctimeMs } = found
       const version = `${ino} ${size} ${mtimeMs} ${ctimeMs}`
       if (version === seen) return undefined
@@ -193,9 +198,9 @@ function fileReader({ path, key }: Load): Read {
   }
 }
 
-// -- for several ------------------------------------------------------------------------------------------------------
+// -- shared helpers --------------------------------------------------------------------------------------------------
 
-/** Text of a file that the kernel makes in memory while it is read: nothing to wait for. */
+/** Reads a procfs or cgroup file synchronously. The kernel generates it in memory, so the read does not block. */
 function kernelText(path: string): string {
   const descriptor = openSync(path, 'r')
   try {
@@ -206,11 +211,11 @@ function kernelText(path: string): string {
   }
 }
 
-/** Turns a counter into a rate; the first look, and one after the counter went backwards, give none. */
+/** Turns a counter into a rate. The first sample, and the first after a counter reset, yield no rate. */
 class Meter {
   #last: { counter: number; per: number } | undefined
 
-  /** @param per what the counter is divided by: elapsed time, or ticks */
+  /** @param per the denominator: elapsed time or clock ticks */
   rate(counter: number, per: number, apartMin: number): number | undefined {
     const last = this.#last
     if (last === undefined || counter < last.counter || per < last.per) {
@@ -224,22 +229,22 @@ class Meter {
 }
 
 /**
- * Reads what a server wrote: a number alone, or JSON with the number at `key`.
- * @param key names separated by dots
+ * Parses a server's load value: a plain number, or JSON with the number at `key`.
+ * @param key dot-separated path into the JSON object
  */
 export function readNumber(text: string, key: string | undefined): LoadReading {
-  if (text.trim() === '') return { problem: 'there is nothing in it' }
+  if (text.trim() === '') return { problem: 'the content is empty' }
   if (key === undefined) {
     const number = text.trim()
     if (NUMBER.test(number)) return { value: Number(number) }
-    const why = /^[+-]?\d+,\d+$/u.test(number) ? ', for its comma: decimals have a point' : ''
-    return { problem: `${excerpt(number)} is no number${why}` }
+    const why = /^[+-]?\d+,\d+$/u.test(number) ? ': use a decimal point instead of a comma' : ''
+    return { problem: `${excerpt(number)} is not a number${why}` }
   }
   let value: unknown
   try {
     value = JSON.parse(text)
   } catch {
-    return { problem: `${excerpt(text)} is no JSON` }
+    return { problem: `${excerpt(text)} is not valid JSON` }
   }
   for (const name of key.split('.')) {
     const isMapping = typeof value === 'object' && value !== null && Object.hasOwn(value, name)
@@ -247,7 +252,8 @@ export function readNumber(text: string, key: string | undefined): LoadReading {
   }
   if (typeof value === 'number') return { value }
   return {
-    problem: value === undefined ? `nothing at ${key}` : `${shortened(JSON.stringify(value))} at ${key}, no number`,
+    problem:
+      value === undefined ? `key ${key} not found` : `key ${key} is ${shortened(JSON.stringify(value))}, not a number`,
   }
 }
 

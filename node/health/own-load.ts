@@ -1,10 +1,10 @@
 /**
- * The load of this host: read from the configured source with the control loop's rounds, never twice at once; told to the
- * members as a report; and, where it is not counted in flows, turned into a local limit. Readings and time come in
- * (load-sources.ts has what is read), so a test can let a minute pass at once.
+ * Measures this node's load. Reads the configured source from the control loop, one read at a time, and produces the
+ * load report for peers. For sources not measured in flows, it also derives the local limit. The readers
+ * (load-sources.ts) and the time are injected, so tests can use a fake clock.
  *
- *     reading ──▶ absurd? ──no──▶ smoothed with τ = 2 s ──▶ report, while the last good reading is younger than 5 s
- *                    └─ yes ─▶ as if there were none                else flows ÷ fullAtFlows, and a warning
+ *     reading ──▶ valid? ──yes──▶ smoothed (τ = 2 s) ──▶ reported while the last valid reading is under 5 s old;
+ *                   └─ no ─▶ ignored                     after that, flows ÷ fullAtFlows and a warning
  */
 import { nextLimit } from '../../policy/limit-integrator.ts'
 import type { LoadReport } from '../../gossip/types.ts'
@@ -15,26 +15,29 @@ import type { LoadReading, ReadSource } from './load-sources.ts'
 
 type Load = Config['load']
 
-/** Time constant of smoothing: a single reading of CPU or of a server's queue is mostly noise. */
+/** Smoothing time constant. A single reading of CPU usage or queue length is mostly noise. */
 export const SMOOTHING_MS = 2_000
-/** Time for which the last good reading stands for those that fail to come. */
+/** How long the last valid reading is used if no new reading arrives. */
 export const KEEP_MS = 5_000
-/** Largest utilisation; whatever is above is a wrong unit or a wrong file. */
+/** Maximum plausible load. A higher value indicates a wrong unit or a wrong file. */
 const LOAD_MAX = 1_000
 
-/** Flows at which this host is full, whatever its load is measured by. */
+/** Returns the number of flows at which this node is full, regardless of the load source. */
 export function flowsFullAt({ source, fullAt, fullAtFlows }: Load): number {
   return (source === 'flows' ? fullAt : fullAtFlows) ?? FLOWS_FULL_AT
 }
 
-/** Value of another source at which this host is full; a share of time is full at 1. */
+/**
+ * Returns the value at which this node is full, for sources other than flows. The default for time shares (CPU, PSI) is
+ * 1.
+ */
 export function valueFullAt({ source, fullAt }: Load): number {
   return fullAt ?? (source === 'requests' ? REQUESTS_FULL_AT : 1)
 }
 
 export interface OwnLoadOptions {
   config: Pick<Config, 'load'>
-  /** Finds the reader of a source; undefined: flows are the load. */
+  /** Returns the reader for a load source; undefined if the datapath measures the load. */
   reader: (load: Load) => ReadSource | undefined
   nowMs: number
 }
@@ -46,7 +49,7 @@ export class OwnLoad {
   #gauge: LoadGauge
   #dueMs = -Infinity
   #running: AbortController | undefined
-  /** Local limit, in flows; undefined before the first sample, and while flows count. */
+  /** Local limit in flows; undefined before the first reading and while load is measured in flows. */
   #limit: { flows: number; count: number; atMs: number } | undefined
 
   constructor({ config, nowMs, reader }: OwnLoadOptions) {
@@ -56,7 +59,7 @@ export class OwnLoad {
     this.#gauge = new LoadGauge(config.load.source, valueFullAt(config.load), nowMs)
   }
 
-  /** Takes over another source, or other figures; the same ones go on as they are. */
+  /** Applies new load settings. Does nothing if they are unchanged. */
   update({ load }: Pick<Config, 'load'>, nowMs: number): void {
     if (JSON.stringify(load) === JSON.stringify(this.#load)) return
     this.stop()
@@ -66,7 +69,7 @@ export class OwnLoad {
     this.#dueMs = -Infinity
   }
 
-  /** Starts a look if one is due; call it with every round. */
+  /** Starts a read if one is due. Call it every round. */
   tick(nowMs: number): void {
     if (this.#read === undefined || this.#running !== undefined || nowMs < this.#dueMs) return
     this.#dueMs = nowMs + this.#load.intervalMs
@@ -75,15 +78,16 @@ export class OwnLoad {
     void this.#finish(this.#read(nowMs, running.signal), running, nowMs)
   }
 
-  /** @param activeFlows flows that end here */
+  /** @param activeFlows number of active local flows */
   report(activeFlows: number, nowMs: number): LoadReport {
     return this.#gauge.report(activeFlows / flowsFullAt(this.#load), nowMs)
   }
 
   /**
-   * The local limit, in flows; undefined where the policy works it out by itself, since load is counted in flows.
-   * @param target utilisation at which this host is above the average, and the limit that flows would give; asked for
-   *   with a fresh sample only
+   * Returns the local limit in flows; undefined if load is measured in flows, in which case the policy computes the
+   * limit.
+   * @param target returns the load above which this node exceeds the average, and the limit that a flow count would
+   * give; called only for a new reading
    */
   limit(activeFlows: number, nowMs: number, target: () => { load: number; flows: number }): number | undefined {
     if (this.#read === undefined || !this.#gauge.isGood(nowMs)) {
@@ -115,7 +119,7 @@ export class OwnLoad {
     const reading = await look
     if (this.#running !== running) return
     this.#running = undefined
-    // The reading is of the time at which it was asked for: a slow answer is an old one.
+    // Timestamp the reading with the time of the request, so that a slow response counts as old.
     if (reading !== undefined) this.#gauge.heard(reading, nowMs)
   }
 }
@@ -142,9 +146,9 @@ export class LoadGauge {
       return
     }
     const load = reading.value / this.#fullAt
-    // The condition is written so that NaN is absurd too.
+    // The negated condition also rejects NaN.
     if (!(load >= 0 && load <= LOAD_MAX)) {
-      this.#problem = `${reading.value} is no load with fullAt ${this.#fullAt}`
+      this.#problem = `${reading.value} is out of range for fullAt ${this.#fullAt}`
       return
     }
     const isFirst = this.#goodMs === undefined || nowMs - this.#goodMs > KEEP_MS
@@ -155,34 +159,34 @@ export class LoadGauge {
     this.#problem = undefined
   }
 
-  /** Number of good readings so far: a limit may be moved once for each. */
+  /** Number of valid readings so far. The local limit is adjusted once per reading. */
   get count(): number {
     return this.#count
   }
 
-  /** Whether the source counts; else flows do. */
+  /** Whether the source has a recent valid reading. If not, the flow count is used instead. */
   isGood(nowMs: number): boolean {
     return this.#goodMs !== undefined && nowMs - this.#goodMs <= KEEP_MS
   }
 
-  /** @param flowsLoad the load by flows, which counts in place of a source that fails */
+  /** @param flowsLoad load by flow count, used as a fallback if the source fails */
   report(flowsLoad: number, nowMs: number): LoadReport {
     return this.isGood(nowMs)
       ? { load: this.#load, source: this.#source, ageMs: nowMs - this.#goodMs! }
       : { load: flowsLoad, source: 'flows', ageMs: 0 }
   }
 
-  /** Warning for `status`: what is wrong with the source, once flows count in its place. */
+  /** Returns the warning for `dpr status` once the source has failed and the flow count is used instead. */
   warning(nowMs: number): string | undefined {
     if (this.isGood(nowMs) || nowMs - (this.#goodMs ?? this.#startedMs) <= KEEP_MS) return undefined
-    const what = this.#problem ?? 'it says nothing new'
-    return `load source ${this.#source}: ${what}; flows count in its place`
+    const what = this.#problem ?? 'no new value'
+    return `load source ${this.#source}: ${what}; falling back to the flow count`
   }
 }
 
 /**
- * Says when the source fails, and when it is back: a warning in `status`, a line in the log, an event. Call it once a
- * second or so.
+ * Reports when the load source fails and recovers, as a `dpr status` warning, a log line and an event. Call it about
+ * once a second.
  */
 export function watchLoad(
   source: Pick<OwnLoad, 'warning'>,
@@ -194,6 +198,6 @@ export function watchLoad(
   if (warning !== undefined) {
     if (warnings.raise('load-source', warning)) book.record({ type: 'load-source', why: warning }, 'warn')
   } else if (warnings.clear('load-source')) {
-    book.record({ type: 'load-source', why: 'the load source is well again' })
+    book.record({ type: 'load-source', why: 'the load source works again' })
   }
 }

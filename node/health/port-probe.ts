@@ -1,9 +1,10 @@
 /**
- * Probes a port that has no listening socket on the host. `closed` always means an observed RST or ICMP port unreachable.
+ * Probes a port that has no listening socket on the host. `closed` always means an observed TCP RST or ICMP port
+ * unreachable.
  *
- * A probe does not take a client's path: it enters by a TUN device (outside-view.ts, IPv4 only) or by loopback. Where
- * DNAT rules could send clients to a server that the probe misses, its refusal is discarded. NAT rules can only
- * discard a refusal; they never exclude a node.
+ * A probe does not take the same path as a client: it enters through a TUN device (outside-view.ts, IPv4 only) or
+ * through loopback. If DNAT rules could send clients to a server that the probe cannot reach, a refusal is ignored. NAT
+ * rules can only cause a refusal to be ignored; they never take a node out of service.
  */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
@@ -22,7 +23,7 @@ interface Endpoint extends OwnService {
 export interface ProbePaths {
   outside: Pick<OutsideView, 'knock'>
   loopback: (endpoint: Endpoint) => Promise<ProbeResult>
-  /** Expensive; called only when the result depends on it. */
+  /** Reads the host's DNAT rules. Expensive, so it is called only when the result depends on them. */
   translations: () => Promise<Translations>
 }
 

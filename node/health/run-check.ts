@@ -1,8 +1,8 @@
 /**
- * One check of one server, from this host to a published address, which is on its lo: what clients reach, without the
- * network between. Where nobody listens there, clients may still reach a container, by rules for packets that arrive:
- * then the check is done again as from outside. A shell: sockets in, a result out, never a rejection, and always an
- * end.
+ * Runs one health check from this host against a service address on its own `lo`. This reaches the same server as
+ * clients do, without the network in between. If the connection is refused, clients may still reach a container through
+ * DNAT rules for incoming packets, so the check is repeated as if it came from outside. A check never rejects and
+ * always terminates.
  */
 import { isIPv6 } from 'node:net'
 import type { OutsideView, KnockWay } from '../../datapath/tun/outside-view.ts'
@@ -11,10 +11,10 @@ import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basic
 import type { CheckResult } from './health-checks.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
 
-/** @param signal ends it early; the result does not matter then */
+/** @param signal aborts the check; the result is then meaningless */
 export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: AbortSignal) => Promise<CheckResult>
 
-/** Part of an answer that is read: a page is no check, and what is longer was an answer all the same. */
+/** Maximum number of response bytes to read. A longer response is truncated and still counts. */
 const ANSWER_BYTES_MAX = 65_536
 
 export function checkRunner(outside: Pick<OutsideView, 'use'>, web: WebCheck): RunCheck {
@@ -28,14 +28,15 @@ export function checkRunner(outside: Pick<OutsideView, 'use'>, web: WebCheck): R
     }
   }
   return async (spec, address, port, signal) => {
-    // The check comes from the address itself: if that is not on this host, it fails, and nobody else's server is asked.
+    // Use the target as the source address too. If the address is not local, the check then fails instead of reaching
+    // another host.
     const result = await check(spec, { address, localAddress: address }, port, signal)
-    // Checks as from outside are for IPv4 alone.
+    // Checks from outside support only IPv4.
     if (result.outcome !== 'refused' || isIPv6(address)) return result
     const { host = hostHeader(address, port, schemeOf(spec, port)) } = spec
     const seen = await outside.use(address, (way) => check({ ...spec, host }, way, port, signal))
     if (seen?.outcome === 'passed') return seen
-    // Silence may be a firewall's answer to our device.
+    // Ignore a timeout: the host firewall may drop packets from the probe's TUN device.
     return seen?.outcome === 'failed' && seen.why !== timedOut(spec).why ? seen : result
   }
 }

@@ -1,14 +1,12 @@
 /**
- * Groups of services that share a routing table, since their servers are equally well everywhere; a dead server on port
- * 8443 must not take port 80 along. While nobody is ill, and that is nearly always, there is one group and one table
- * for everything.
+ * Groups services that can share a routing table. Services need separate tables when their health differs, because a
+ * dead server on port 8443 must not affect port 80. Normally everything is healthy, and all services share one group
+ * and one table.
  *
- *     a group = services for which every member has the same health, and has recovered at the same time
+ *     group = services that have the same health and the same recovery time on every node
  *
- * Where both families are published, each service counts twice, and a member refuses clients of a family that it cannot
- * serve.
- *
- * Pure: records in, groups out.
+ * In a dual-stack cluster each service is grouped once per address family, and a node counts as refusing a family that
+ * it cannot serve. Pure.
  */
 import type { MemberStatus, ServiceRecord } from '../../gossip/types.ts'
 import type { MemberHistory } from '../control/member-history.ts'
@@ -18,21 +16,23 @@ const WORST: readonly Health[] = ['refused', 'failing', 'healthy']
 export type OwnService = Pick<ServiceRecord, 'protocol' | 'port'>
 
 export interface ServiceGroup {
-  /** Text that is the same for the same health and times. */
+  /** Key that is equal for groups with the same health and recovery times. */
   readonly key: string
-  /** Health of each member, by its place, and the time when it recovered last (-Infinity: long ago, or not at all). */
+  /**
+   * Health on each node, in member order. `sinceMs` is each node's last recovery time; -Infinity if long ago or never.
+   */
   readonly health: readonly Health[]
   readonly sinceMs: readonly number[]
 }
 
 export interface ServiceGroups {
-  /** Groups, at least one. */
+  /** Never empty. */
   readonly groups: readonly ServiceGroup[]
-  /** Group of each service of this node. */
+  /** Group index of each configured service. */
   readonly groupOf: readonly number[]
-  /** Group of each service for flows of IPv6; absent while no such address is published. */
+  /** Group index of each service for IPv6 flows; absent if the cluster has no IPv6 service address. */
   readonly ipv6GroupOf?: readonly number[]
-  /** Time from which groups may differ no longer, and are to be made anew; Infinity: never by time alone. */
+  /** Time at which a slow start ends and the groups must be recomputed; Infinity if there is none. */
   readonly staleMs: number
 }
 
@@ -41,7 +41,7 @@ interface Grouped {
   readonly status: MemberStatus
   readonly health: readonly Health[]
   readonly hasIpv4?: boolean
-  /** Health to clients of IPv6; absent: the member serves none. */
+  /** IPv6 health; absent if the node does not serve IPv6 clients. */
   readonly ipv6Health?: readonly Health[] | undefined
 }
 
@@ -49,14 +49,14 @@ export function worstOf(some: readonly Health[]): Health {
   return WORST.find((one) => some.includes(one)) ?? 'healthy'
 }
 
-/** Name of a service: `tcp/80` */
+/** Formats a service name: `tcp/80` */
 export function serviceName({ protocol, port }: OwnService): string {
   return `${protocol}/${port}`
 }
 
 /**
- * @param services those of this node, at least one; `members` have the health of each, in this order
- * @param published whether there are addresses of either family
+ * @param services this node's services, at least one; each entry of `members` lists its health in this order
+ * @param published which address families have service addresses
  */
 export function groupServices(
   services: readonly OwnService[],
@@ -76,7 +76,7 @@ export function groupServices(
       const rampedMs = history.rampedMs(since)
       if (rampedMs > nowMs) staleMs = Math.min(staleMs, rampedMs)
     }
-    // Nobody sends anything to members that are gone: what they could serve parts no groups.
+    // Nodes that are dead or have left get no traffic, so their health must not split a group.
     const key = members.map(({ status }, m) => (isGone(status) ? 'gone' : `${health[m]} ${sinceMs[m]}`)).join(' ')
     const known = groups.findIndex((group) => group.key === key)
     if (known !== -1) return known

@@ -1,6 +1,6 @@
 /**
- * The health check of type `web`: it needs no knowledge of the site, so it fails only on a refusal, a timeout or a 5xx status.
- * Any other answer passes, also one that is not HTTP. The reasons are in docs/design/placing.md.
+ * The `web` health check. It needs no site-specific configuration, so it fails only on a refused connection, a timeout
+ * or a 5xx status. Any other response passes, even if it is not HTTP. docs/design/placing.md gives the reasons.
  */
 import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
@@ -10,7 +10,7 @@ import { boundedGet, hostHeader, nameIn } from './bounded-get.ts'
 import { connectCheck, connectVerdict, timedOut, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
 
-/** Ports that `dpr init` gives a web check. On others, a GET would disturb servers of other protocols. */
+/** Ports for which `dpr init` configures a web check. On other ports, a GET could disturb a non-HTTP server. */
 export const WEB_PORTS: ReadonlyMap<number, Scheme> = new Map([
   [80, 'http'],
   [443, 'https'],
@@ -22,14 +22,17 @@ const REDIRECTS_MAX = 3
 /** A working server sends these 5xx statuses for a request that it does not support. */
 const UNSUPPORTED = [501, 505]
 const BODY_BYTES_MAX = 65_536
-/** The timeout is at least this multiple of the slowest of the last response times, and at most `PATIENCE_MS`. */
+/** The timeout is at least this multiple of the slowest recent response time, capped at `PATIENCE_MS`. */
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
 const PATIENCE_MS = 30_000
 /** After a response, the next request waits this multiple of the fastest recent response time, but at most `REST_MS_MAX`. */
 const REST_FACTOR = 20
 const REST_MS_MAX = 10_000
-/** Checks within this part of an interval share one request. It is below the shortest wait between two runs of one check. */
+/**
+ * Checks within this fraction of an interval share one request. It is below the minimum delay between two runs of one
+ * check.
+ */
 const SHARED_PART = 0.8
 
 type Scheme = 'http' | 'https'
@@ -39,7 +42,7 @@ interface Target {
   readonly port: number
   responseTimesMs: number[]
   running: Promise<CheckResult> | undefined
-  /** The last result, and the time until which it stands in for a new request. */
+  /** Cached result, reused instead of a new request until `untilMs`. */
   last: { result: CheckResult; untilMs: number } | undefined
   /** Whether a request that has timed out is still open. */
   hasStraggler: boolean
@@ -50,7 +53,7 @@ export function schemeOf({ type }: Pick<CheckSpec, 'type'>, port: number): Schem
 }
 
 export interface WebCheckOptions {
-  /** Ends all requests. */
+  /** Aborts all requests. */
   signal: AbortSignal
   now?: () => number
   schemeOf?: typeof schemeOf
@@ -66,7 +69,10 @@ export class WebCheck {
     this.#options = { now: () => performance.now(), schemeOf, ...options }
   }
 
-  /** Never rejects. @param signal of this check; a request may be shared with other checks, and outlives it */
+  /**
+   * Runs the check. Never rejects.
+   * @param signal aborts this check only; the HTTP request may be shared with other checks and continues
+   */
   async run(spec: CheckSpec, way: KnockWay, port: number, signal: AbortSignal): Promise<CheckResult> {
     const target = this.#target(spec, way, port)
     const { last } = target
@@ -99,7 +105,10 @@ export class WebCheck {
     return result
   }
 
-  /** One request at a time stays open after its timeout: if it is answered, the server is slow, and gets more time. */
+  /**
+   * Applies the timeout. One timed-out request at a time is kept open: if it completes, the server is merely slow, and
+   * later timeouts are longer.
+   */
   async #withinTimeout(spec: CheckSpec, target: Target): Promise<CheckResult> {
     const { responseTimesMs: times, hasStraggler } = target
     const learnedMs = Math.min(PATIENCE_MS, Math.round(TIMEOUT_FACTOR * Math.max(0, ...times)))
@@ -139,12 +148,14 @@ export class WebCheck {
       }
     } catch (error) {
       const needsName = scheme === 'https' && isIP(nameIn(given)) !== 0
-      const advice = needsName ? '; if the server needs a name for TLS, set `host`' : ''
-      return connectVerdict(error) ?? { outcome: 'passed', answer: `it accepts, but sends no HTTP response${advice}` }
+      const advice = needsName ? '; if the server requires SNI, set `host`' : ''
+      return (
+        connectVerdict(error) ?? { outcome: 'passed', answer: `connection accepted, but no HTTP response${advice}` }
+      )
     }
   }
 
-  /** Resolves with the response's head. The body is read afterwards, so that the server sees no aborted request. */
+  /** Resolves with the response headers. The body is still read, so that the server does not see an aborted request. */
   #head({ way, port }: Target, scheme: Scheme, page: Page, timeoutMs: number): Promise<IncomingMessage | undefined> {
     const { signal } = this.#options
     return new Promise((resolve, reject) => {
@@ -173,7 +184,7 @@ interface Page {
   readonly path: string
 }
 
-/** Returns undefined for another site, scheme or port, which this server may not serve. */
+/** Returns the redirect target; undefined for another site, scheme or port, which this server may not serve. */
 function redirectWithinSite(head: IncomingMessage, scheme: Scheme, from: Page, port: number): Page | undefined {
   const { statusCode = 0, headers } = head
   if (statusCode < 300 || statusCode >= 400 || headers.location === undefined) return undefined

@@ -1,13 +1,13 @@
 /**
- * DNS messages that ask a name server for the addresses of a name and replace them: queries (RFC 1035), updates (RFC
- * 2136), and the signatures of both (TSIG, RFC 8945). Pure: the time and the id come in as arguments. The package
- * dns-packet writes and reads records; what it lacks is here: to delete a set of records, and to sign.
+ * Builds and parses DNS queries (RFC 1035) and dynamic updates (RFC 2136) for address records, signed with TSIG (RFC
+ * 8945). Pure: the time and the message id are arguments. The dns-packet package encodes the records; this file adds
+ * RRset deletion and TSIG, which the package lacks.
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, decode, encode, type Answer, type DecodedPacket } from 'dns-packet'
 import { canonicalIp, parseIp } from '../config/ip.ts'
 
-/** Hashes, by the names that TSIG has for the algorithms (RFC 8945, section 6); none for MD5, GSS and shortened signatures. */
+/** Hash function for each TSIG algorithm name (RFC 8945, section 6). MD5, GSS and truncated MACs are not supported. */
 export const TSIG_ALGORITHMS = {
   'hmac-sha1': 'sha1',
   'hmac-sha224': 'sha224',
@@ -18,7 +18,7 @@ export const TSIG_ALGORITHMS = {
 export type TsigAlgorithm = keyof typeof TSIG_ALGORITHMS
 
 export interface TsigKey {
-  /** Name of the key, without a dot at the end. */
+  /** Key name, without a trailing dot. */
   name: string
   algorithm: TsigAlgorithm
   secret: Uint8Array
@@ -26,12 +26,12 @@ export interface TsigKey {
 
 export type AddressType = 'A' | 'AAAA'
 
-/** Set of all addresses of one type that a name has. */
+/** An A or AAAA RRset: all addresses of one type for a name. */
 export interface AddressSet {
   name: string
   type: AddressType
   ttlSeconds: number
-  /** Addresses in canonical spelling. */
+  /** Addresses in canonical notation. */
   addresses: readonly string[]
 }
 
@@ -40,25 +40,22 @@ const TYPE_NUMBERS: Readonly<Record<AddressType, number>> = { A: 1, AAAA: 28 }
 const TYPE_TSIG = 250
 const CLASS_ANY = 255
 const HEADER_BYTES = 12
-/** Place of the count of additional records in the header. */
+/** Offset of ARCOUNT in the header. */
 const ARCOUNT_AT = 10
-/** Time by which clocks may differ, seconds: what RFC 8945, section 10, recommends. */
+/** Permitted clock skew in seconds, as recommended by RFC 8945, section 10. */
 const FUDGE_SECONDS = 300
 
 export function queryFor(id: number, name: string, type: AddressType | 'SOA'): Buffer {
   return encode({ type: 'query', id, flags: 0, questions: [{ name, type }] })
 }
 
-/**
- * Update that puts each of these sets in the place of what the name has of that type (RFC 2136, sections 2.5.2 and
- * 2.5.1); all of them or none.
- */
+/** Builds an update that atomically replaces these RRsets (RFC 2136, sections 2.5.2 and 2.5.1). */
 export function updateOf(id: number, zone: string, sets: readonly AddressSet[]): Buffer {
   const changes = sets.flatMap(({ name, type, ttlSeconds, addresses }) => [
     deletionOf(name, type),
     ...addresses.map((data): Answer => ({ name, type, ttl: ttlSeconds, class: 'IN', data })),
   ])
-  // The zone stands where questions do, and changes where authorities do.
+  // An update carries the zone in the question section and the changes in the authority section.
   return encode({
     type: 'query',
     id,
@@ -68,7 +65,10 @@ export function updateOf(id: number, zone: string, sets: readonly AddressSet[]):
   })
 }
 
-/** Record without data, which deletes a set: the package writes such a one only for a type that it does not know, by number. */
+/**
+ * Builds the empty record that deletes an RRset. dns-packet encodes empty data only for unknown types, so the type is
+ * given by number.
+ */
 function deletionOf(name: string, type: AddressType): Answer {
   return {
     name,
@@ -79,15 +79,15 @@ function deletionOf(name: string, type: AddressType): Answer {
   } as unknown as Answer
 }
 
-// -- signatures ---------------------------------------------------------------------------------------------------------
+// -- TSIG ------------------------------------------------------------------------------------------------------------
 
 export interface Signed {
   bytes: Buffer
-  /** Signature of the request, which the answer's one covers as well. */
+  /** MAC of the request, which is an input to the MAC of the response. */
   mac: Buffer
 }
 
-/** @param nowSeconds since 1970 */
+/** @param nowSeconds Unix time */
 export function sign(message: Buffer, key: TsigKey, nowSeconds: number): Signed {
   const times = timesOf(nowSeconds, FUDGE_SECONDS)
   const mac = macOf([message], key, times, NO_ERROR)
@@ -99,10 +99,10 @@ export function sign(message: Buffer, key: TsigKey, nowSeconds: number): Signed 
   return { bytes, mac }
 }
 
-/** Bytes for error 0, and no other data. */
+/** TSIG error code 0 and an empty Other Data field. */
 const NO_ERROR = Buffer.alloc(4)
 
-/** Signature by RFC 8945, section 4.3.3: of what comes before, then of the variables of the record. */
+/** Computes the MAC over `before` and the TSIG variables (RFC 8945, section 4.3.3). */
 function macOf(before: readonly Uint8Array[], key: TsigKey, times: Uint8Array, errorAndOther: Uint8Array): Buffer {
   const hmac = createHmac(TSIG_ALGORITHMS[key.algorithm], key.secret)
   const variables = [wireName(key.name), uint16(CLASS_ANY), uint32(0), wireName(key.algorithm), times, errorAndOther]
@@ -110,7 +110,7 @@ function macOf(before: readonly Uint8Array[], key: TsigKey, times: Uint8Array, e
   return hmac.digest()
 }
 
-/** Time of the signature (48 bits), and the fudge. */
+/** Encodes the Time Signed (48 bits) and Fudge fields. */
 function timesOf(seconds: number, fudge: number): Buffer {
   const bytes = Buffer.alloc(8)
   bytes.writeUIntBE(seconds, 0, 6)
@@ -118,7 +118,7 @@ function timesOf(seconds: number, fudge: number): Buffer {
   return bytes
 }
 
-/** Name in canonical form: in small letters, and not compressed. */
+/** Encodes a name in canonical wire format: lower case and uncompressed. */
 function wireName(name: string): Buffer {
   const labels = name.toLowerCase().split('.')
   return Buffer.concat([
@@ -139,22 +139,22 @@ function uint32(value: number): Buffer {
   return bytes
 }
 
-// -- answers ------------------------------------------------------------------------------------------------------------
+// -- responses -------------------------------------------------------------------------------------------------------
 
 export interface DnsReply {
-  /** Code of the reply: `NOERROR`, `NXDOMAIN`, `REFUSED` … */
+  /** Response code, such as `NOERROR`, `NXDOMAIN` or `REFUSED`. */
   code: string
-  /** Whether the server has the zone itself, and does not ask others. */
+  /** Whether the server is authoritative for the zone. */
   isAuthoritative: boolean
   answers: readonly Answer[]
   /**
-   * Verdict on the signature. `right`: signed by whoever has the key. `bad-…`: the server refuses our signature.
-   * `wrong`: somebody else's.
+   * TSIG verification result. `right`: the signature is valid. `wrong`: the signature does not match the key. `bad-…`:
+   * the server rejected the request's signature.
    */
   signature: 'right' | 'none' | 'wrong' | 'bad-signature' | 'bad-key' | 'bad-time'
 }
 
-/** Errors of TSIG (RFC 8945, section 3). */
+/** TSIG error codes (RFC 8945, section 3). */
 const TSIG_ERRORS: Readonly<Record<number, DnsReply['signature']>> = {
   16: 'bad-signature',
   17: 'bad-key',
@@ -162,8 +162,8 @@ const TSIG_ERRORS: Readonly<Record<number, DnsReply['signature']>> = {
 }
 
 /**
- * @param request the one that is to be answered
- * @returns the reply; undefined for what is no answer to the request
+ * Parses a response and verifies its signature.
+ * @returns undefined if the message is malformed or is not a response to `request`
  */
 export function readReply(bytes: Buffer, request: Signed, key: TsigKey): DnsReply | undefined {
   let packet: DecodedPacket & { rcode?: string }
@@ -184,12 +184,14 @@ export function readReply(bytes: Buffer, request: Signed, key: TsigKey): DnsRepl
   }
 }
 
-/** Whether an address is whole: the package reads addresses beyond the end of a message. */
+/**
+ * Whether an address record is complete. dns-packet does not detect addresses that extend past the end of the message.
+ */
 function isWhole(answer: Answer): boolean {
   return (answer.type !== 'A' && answer.type !== 'AAAA') || parseIp(answer.data) !== undefined
 }
 
-/** @throws RangeError for a record that ends too early */
+/** @throws RangeError if a record is truncated */
 function signatureOf(bytes: Buffer, packet: DecodedPacket, request: Signed, key: TsigKey): DnsReply['signature'] {
   const last = packet.additionals?.at(-1)
   if (last?.type !== 'TSIG') return 'none'
@@ -208,7 +210,7 @@ function signatureOf(bytes: Buffer, packet: DecodedPacket, request: Signed, key:
   return mac.length === right.length && timingSafeEqual(mac, right) ? 'right' : 'wrong'
 }
 
-/** Place where the last record of a message begins. */
+/** Returns the offset of the last record in a message. */
 function startOfLast(bytes: Buffer): number {
   const [questions, ...records] = [4, 6, 8, 10].map((at) => bytes.readUInt16BE(at)) as [number, ...number[]]
   let at = HEADER_BYTES
@@ -222,7 +224,7 @@ function startOfLast(bytes: Buffer): number {
   return start
 }
 
-/** Place after a name, which ends with an empty label, or with a pointer to the rest. */
+/** Returns the offset after a name, which ends with an empty label or a compression pointer. */
 function endOfName(bytes: Buffer, start: number): number {
   let at = start
   for (;;) {
@@ -233,7 +235,7 @@ function endOfName(bytes: Buffer, start: number): number {
   }
 }
 
-/** Addresses that an answer has for a name; `alias`: there is a CNAME instead. */
+/** Extracts a name's addresses from a response. Returns `alias` if the name has a CNAME record. */
 export function addressesIn(
   { answers }: DnsReply,
   name: string,
@@ -243,7 +245,7 @@ export function addressesIn(
   if (own.some((answer) => answer.type === 'CNAME')) return 'alias'
   const records = own.flatMap((answer) => (answer.type === type ? [answer] : []))
   return {
-    // All records of one set have the same TTL (RFC 2181, section 5.2).
+    // All records in an RRset have the same TTL (RFC 2181, section 5.2).
     ttlSeconds: records[0]?.ttl ?? 0,
     addresses: records.map(({ data }) => canonicalIp(data)),
   }

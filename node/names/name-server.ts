@@ -1,9 +1,9 @@
 /**
- * The name server that has the zone: asked for the addresses of each name, and told to replace those that are not right. All of
- * that over one TCP connection, so that long lists fit and nobody answers in its place who has not seen the question.
+ * Client for the zone's primary name server. Queries the address records of each name and updates those that differ.
+ * Uses a single TCP connection, so that large RRsets fit and off-path attackers cannot spoof responses.
  *
- *     query for each name and type ─▶ nothing differs: done
- *                                  ╰▶ one update with all that differs ─▶ the same queries again: has it done so?
+ *     query each name and type ─▶ nothing differs: done
+ *                              ╰▶ one update with all differences ─▶ query again to verify
  */
 import { randomInt } from 'node:crypto'
 import { connect, type Socket } from 'node:net'
@@ -19,30 +19,30 @@ import {
   type TsigKey,
 } from './dns-messages.ts'
 
-/** Longest time for all questions and answers together: a server that takes longer is tried again later, ms. */
+/** Timeout for the whole exchange, ms. After a timeout the update is retried later. */
 const CONVERSATION_MS = 10_000
 const LENGTH_BYTES = 2
-/** Size of the longest message; there is one answer at a time. */
+/** Maximum size of a DNS message with its length prefix. Only one response is outstanding at a time. */
 const BYTES_MAX = LENGTH_BYTES + 65_535
 
 export interface ZoneAccess {
-  /** Address of the server, IPv4 or IPv6. */
+  /** IPv4 or IPv6 address of the name server. */
   address: string
   port: number
-  /** Name of the zone, in small letters, as all names are here. */
+  /** Zone name. Like all names in this module, it is in lower case. */
   zone: string
   key: TsigKey
 }
 
-/** A set that the server had otherwise. */
+/** An RRset that differed on the server, with its previous addresses. */
 export interface Replaced {
   set: AddressSet
   before: readonly string[]
 }
 
 /**
- * Makes the server have these sets, and leaves it alone if it has them. Other names and types stay as they are.
- * @returns what was not right
+ * Updates the RRsets that differ on the server. Other names and record types are not touched.
+ * @returns the RRsets that were replaced
  * @throws NodeError E_NAMES_SERVER
  */
 export async function putAddresses(access: ZoneAccess, sets: readonly AddressSet[]): Promise<Replaced[]> {
@@ -53,12 +53,15 @@ export async function putAddresses(access: ZoneAccess, sets: readonly AddressSet
     const [still] = await server.differing(different.map(({ set }) => set))
     if (still === undefined) return different
     const { name, type } = still.set
-    throw server.fault(`has taken an update of ${name} ${type}, and answers as before`, 'see its log')
+    throw server.fault(
+      `accepted an update of ${name} ${type} but still returns the old records`,
+      "check the name server's log",
+    )
   })
 }
 
 /**
- * Checks that the server knows the key and has the zone. Changes nothing.
+ * Sends an empty update to check that the server accepts the key and has the zone.
  * @throws NodeError E_NAMES_SERVER
  */
 export async function checkZone(access: ZoneAccess): Promise<void> {
@@ -80,19 +83,19 @@ class Conversation {
   readonly #access: ZoneAccess
   readonly #socket: Socket
   readonly #timer: NodeJS.Timeout
-  /** Bytes that have arrived and nobody has read yet. */
+  /** Received bytes that have not been consumed yet. */
   #bytes: Buffer = Buffer.alloc(0)
   #failure: NodeError | undefined
-  /** Wakes the reader: there is more, or there will be none. */
+  /** Wakes the reader when data arrives or the connection fails. */
   #news: () => void = () => undefined
 
   constructor(access: ZoneAccess) {
     this.#access = access
     this.#socket = connect({ host: access.address, port: access.port, noDelay: true })
-    this.#timer = setTimeout(() => this.#fail(`gives no answer within ${CONVERSATION_MS / 1_000} s`), CONVERSATION_MS)
+    this.#timer = setTimeout(() => this.#fail(`did not respond within ${CONVERSATION_MS / 1_000} s`), CONVERSATION_MS)
     this.#socket.on('data', (bytes: Buffer) => {
       if (this.#bytes.length + bytes.length > BYTES_MAX) {
-        this.#fail('sends more than an answer')
+        this.#fail('sent more data than a DNS response can contain')
         this.#socket.destroy()
         return
       }
@@ -100,7 +103,7 @@ class Conversation {
       this.#news()
     })
     this.#socket.on('error', (error) => this.#fail(`cannot be reached (${errnoOf(error) ?? error.message})`))
-    this.#socket.on('close', () => this.#fail('ends the connection without an answer'))
+    this.#socket.on('close', () => this.#fail('closed the connection without a response'))
   }
 
   close(): void {
@@ -114,18 +117,24 @@ class Conversation {
     return new NodeError('E_NAMES_SERVER', `the name server ${host}:${port} ${what}`, { remedy })
   }
 
-  /** Sets that the server does not have as they stand here. */
+  /** Returns the RRsets whose addresses or TTL differ on the server. */
   async differing(sets: readonly AddressSet[]): Promise<Replaced[]> {
     const different: Replaced[] = []
     for (const set of sets) {
       const reply = await this.#ask((id) => queryFor(id, set.name, set.type))
-      if (reply.code !== 'NOERROR' && reply.code !== 'NXDOMAIN') throw this.#refusal(reply, 'a question')
+      if (reply.code !== 'NOERROR' && reply.code !== 'NXDOMAIN') throw this.#refusal(reply, 'a query')
       const found = addressesIn(reply, set.name, set.type)
       if (found === 'alias') {
-        throw this.fault(`has a CNAME for ${set.name}, beside which there can be no addresses`, 'remove the CNAME')
+        throw this.fault(
+          `has a CNAME record for ${set.name}, which cannot coexist with A or AAAA records`,
+          'remove the CNAME',
+        )
       }
       if (!reply.isAuthoritative) {
-        throw this.fault(`has no zone ${this.#access.zone} of its own`, 'name the primary of the zone')
+        throw this.fault(
+          `is not authoritative for zone ${this.#access.zone}`,
+          "set names.server to the zone's primary name server",
+        )
       }
       const isSame = found.ttlSeconds === set.ttlSeconds && sameAddresses(found.addresses, set.addresses)
       if (!isSame) different.push({ set, before: found.addresses })
@@ -136,18 +145,24 @@ class Conversation {
   async replace(sets: readonly AddressSet[]): Promise<void> {
     const reply = await this.#ask((id) => updateOf(id, this.#access.zone, sets))
     if (reply.code !== 'NOERROR') throw this.#refusal(reply, 'an update')
-    if (reply.signature !== 'right') throw this.fault('answers an update without a right signature')
+    if (reply.signature !== 'right') throw this.fault('answered an update without a valid TSIG signature')
   }
 
   #refusal({ code, signature }: DnsReply, what: string): NodeError {
     const { key, zone } = this.#access
     switch (signature) {
       case 'bad-key':
-        return this.fault(`does not know the key ${key.name}`, 'give it the key of names.keyFile, under this name')
+        return this.fault(
+          `does not know the TSIG key ${key.name}`,
+          'add the key in names.keyFile to the name server under this name',
+        )
       case 'bad-signature':
-        return this.fault(`has another secret for the key ${key.name}`, 'give it the key of names.keyFile')
+        return this.fault(
+          `has a different secret for the TSIG key ${key.name}`,
+          'configure the name server with the key in names.keyFile',
+        )
       case 'bad-time':
-        return this.fault('has a clock more than 5 minutes from this host’s', 'set both clocks')
+        return this.fault("has a clock that differs from this host's by more than 5 minutes", 'synchronize both clocks')
       case 'right':
       case 'none':
       case 'wrong':
@@ -155,11 +170,17 @@ class Conversation {
     }
     const isForeign = code === 'NOTAUTH' || code === 'NOTZONE'
     if (isForeign) {
-      const what = `has no zone ${zone} of its own, or none that the key ${key.name} may change (${code})`
-      return this.fault(what, 'name the primary of the zone, and let the key change it')
+      const what = `is not authoritative for zone ${zone}, or does not allow the key ${key.name} to update it (${code})`
+      return this.fault(
+        what,
+        "set names.server to the zone's primary name server, and allow the key to update the zone",
+      )
     }
-    const remedy = `let the key ${key.name} change A and AAAA records of ${zone}`
-    return this.fault(`refuses ${what} about ${zone} (${code})`, code === 'REFUSED' ? remedy : 'see its log')
+    const remedy = `allow the key ${key.name} to update the A and AAAA records in ${zone}`
+    return this.fault(
+      `refused ${what} for zone ${zone} (${code})`,
+      code === 'REFUSED' ? remedy : "check the name server's log",
+    )
   }
 
   async #ask(question: (id: number) => Buffer): Promise<DnsReply> {
@@ -169,8 +190,8 @@ class Conversation {
     length.writeUInt16BE(request.bytes.length)
     this.#socket.write(Buffer.concat([length, request.bytes]))
     const reply = readReply(await this.#message(), request, key)
-    if (reply === undefined) throw this.fault('answers with what is no answer')
-    if (reply.signature === 'wrong') throw this.fault('signs its answers with another key')
+    if (reply === undefined) throw this.fault('sent an invalid DNS response')
+    if (reply.signature === 'wrong') throw this.fault('signs its responses with a different TSIG key')
     return reply
   }
 
@@ -188,7 +209,7 @@ class Conversation {
   }
 
   #fail(what: string): void {
-    this.#failure ??= this.fault(what, 'see whether it runs, and whether this host reaches it by TCP')
+    this.#failure ??= this.fault(what, 'check that the name server is running and that this host can reach it over TCP')
     this.#news()
   }
 }

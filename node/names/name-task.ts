@@ -1,35 +1,36 @@
 /**
- * Task of telling the addresses that answer to a name server, or to a program of the operator. One member does it, of
- * those that can. It makes one attempt at a time, with the latest list; after a failure again, with growing pauses.
+ * Schedules the updates that publish the healthy addresses to a name server or to the operator's hook. One of the
+ * capable nodes is the DNS updater. It runs one attempt at a time with the latest address list, and retries failures
+ * with exponential back-off.
  *
- *                       list changed, or time to look again
- *     waiting ──────────────────────────────────────────────▶ telling ──▶ told
- *        ▲                                                       │
- *        ╰── pause: 1 s, 2 s … 1 min; 5 min if another one tells ┴── failed
+ *                       list changed, or periodic check due
+ *     waiting ──────────────────────────────────────────────────▶ updating ──▶ done
+ *        ▲                                                          │
+ *        ╰── back-off: 1 s, 2 s … 1 min; 5 min if a peer took over ─┴── failed
  *
- * A member that fails twice says so to the others, and the next one goes on in its place; the first keeps trying, to be
- * of use again.
+ * After two failures a node advertises that it is failing, and the next node takes over. The failing node keeps
+ * retrying so that it can become eligible again.
  */
 import type { NameTask } from '../../gossip/types.ts'
 
 const FIRST_PAUSE_MS = 1_000
 const PAUSE_MAX_MS = 60_000
-/** Pause while another member does it. */
+/** Retry delay while a peer is the DNS updater. */
 const ASIDE_PAUSE_MS = 300_000
-/** Failures in a row after which another member takes over: a single one may be a name server that restarts. */
+/** Consecutive failures after which a peer takes over. A single failure may just be a name server restart. */
 const FAILURES_TO_GIVE_WAY = 2
 
 export interface NameRound {
-  /** Sentences on what has changed; none: all was as it should be. */
+  /** Descriptions of the changes made; empty if the records were already correct. */
   changes: readonly string[]
-  /** Time after which it is worth looking again although nothing has changed here; Infinity: never. */
+  /** Delay until the next check even if the address list is unchanged; Infinity for no periodic check. */
   againMs: number
 }
 
 export interface NameTaskOptions {
-  /** Name of the task, which all members share that can do it. */
+  /** Task name, which is the same on all nodes that can perform this update. */
   task: string
-  /** Tells the addresses; rejects with what is wrong. */
+  /** Publishes the addresses. Rejects on failure. */
   tell: (addresses: readonly string[]) => Promise<NameRound>
   succeeded: (told: NameRound, wasFailing: boolean) => void
   failed: (error: unknown, isFirst: boolean) => void
@@ -48,13 +49,13 @@ export class RunningTask {
   readonly #counts: NameTaskCounts = { changed: 0, unchanged: 0, failed: 0 }
   #isTelling = false
   #isOurs = false
-  /** List that this node told last; undefined: it has told none since it is its turn. */
+  /** Address list that this node last published; undefined if it has published none since it became the updater. */
   #told: string | undefined
   #failures = 0
-  /** Time when the latest attempt ended, and the list that was told. */
+  /** End time of the latest attempt. `#tried` is the address list of that attempt. */
   #triedMs = -Infinity
   #tried = ''
-  /** Time after which the same list is told again, ms. */
+  /** Delay before the same list is published again, ms. */
   #pauseMs = 0
 
   constructor(options: NameTaskOptions) {
@@ -71,11 +72,11 @@ export class RunningTask {
   }
 
   /**
-   * Tells the addresses if it is time for that; call it often.
-   * @param isOurs whether it is this node's turn
+   * Publishes the addresses if an update is due. Call it often.
+   * @param isOurs whether this node is the DNS updater
    */
   look(addresses: readonly string[], isOurs: boolean): void {
-    // A turn begins at once, whatever became of the last attempt: all others have failed, or are gone.
+    // On becoming the updater, skip any back-off: all other candidates have failed or are gone.
     if (isOurs && !this.#isOurs) this.#pauseMs = 0
     this.#isOurs = isOurs
     if (!isOurs) this.#told = undefined

@@ -1,14 +1,14 @@
 /**
- * Addresses that clients are to be told: those that answer at the moment. Pure: rows of the picture in
- * (node/control/picture.ts), a list out.
+ * Selects the addresses to publish in DNS: those that currently serve clients. Pure; reads the cluster state
+ * (node/control/picture.ts).
  *
- *   an address that can move         somebody announces it, or will in a moment
- *   a host's own, which cannot       that host answers, serves and does not drain
+ *   VIP        included if a node announces it or a failover is in progress
+ *   node IP    included if the node is responsive, healthy and not draining
  *
- * A host is left out before it is dead: as soon as several members have not heard it for a while. To be wrong for a
- * moment costs nothing in a name, while a death moves addresses. A daemon that restarts leaves its host serving, so
- * that what was named stays so. If all addresses of a family look ill, all are named: an answer without any would be
- * worse than a wrong one, and whoever sees everybody ill may be ill himself.
+ * A node is removed from DNS before it is declared dead, as soon as several peers have suspected it for a while. A
+ * brief false positive is harmless in DNS, whereas declaring a node dead moves VIPs. Addresses stay listed during a
+ * daemon restart, because the host keeps serving. If all addresses of a family appear unhealthy, all are published: an
+ * empty answer is worse than a wrong one, and the fault may be on this node.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { wanConfig } from '../../gossip/config.ts'
@@ -19,16 +19,16 @@ import type { Config } from '../config/keys.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 import type { Health } from '../health/service-groups.ts'
 
-/** Share of the time in which a suspect may refute before it counts as dead: after that it counts as silent. */
+/** Fraction of the suspicion timeout after which a suspect node is removed from DNS. */
 const SILENT_SHARE = 2 / 3
-/** Least number of accusers: one alone may be cut off itself. */
+/** Minimum number of peers that must suspect a node. A single peer may itself be isolated. */
 const ACCUSERS_MIN = 2
-/** Time for which an address that moves may have nobody. */
+/** Grace period for a VIP without an owner during a failover. */
 const MOVING_MS = 500
 
 export type NameableAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'announcers' | 'gone' | 'sinceMs'>
 
-/** Conclusions of the picture about a member. */
+/** The derived state of a node that DNS selection needs. */
 export interface NameableHost {
   readonly member: Member
   /** Health of each service. */
@@ -44,7 +44,7 @@ export interface Nameable {
   readonly known: readonly NameableHost[]
 }
 
-/** Whether clients reach a member, as far as the others can say. */
+/** Whether a node is probably reachable by clients, judging by its gossip status. */
 export function isAnswering(
   { status, accusers = 0, statusSinceMs }: Member,
   { nowMs, config }: Pick<Nameable, 'nowMs' | 'config'>,
@@ -55,14 +55,14 @@ export function isAnswering(
 }
 
 /**
- * Addresses that clients are to be told, in the order of the rows.
- * @param before those that were named until then
+ * Returns the addresses to publish in DNS, in the order of `picture.addresses`.
+ * @param before the addresses published so far
  */
 export function namedAddresses(picture: Nameable, before: ReadonlySet<string>): string[] {
   const { nowMs, addresses, known, members } = picture
   const hosts = new Map(known.map((host) => [host.member.record.id, host]))
   const hostOf = ({ record }: Member): NameableHost | undefined => hosts.get(record.id)
-  // Rows may have been made when fewer members accused the host.
+  // Use the current member state, because the cached address rows may have an older count of accusers.
   const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, picture)
   const serves = (home: Member): boolean =>
     isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true
@@ -81,7 +81,7 @@ export function namedAddresses(picture: Nameable, before: ReadonlySet<string>): 
   return listed.flatMap(({ address, isWell }) => (isWell || !hasWell[familyOf(address)] ? [address] : []))
 }
 
-/** Whether another member can take the address over. */
+/** Whether the address can fail over to another node. */
 function canMove(row: NameableAddress, members: readonly Member[]): boolean {
   const segments = segmentsFor(row, row.announcers[0] ?? row.gone)
   // The order of the successors does not matter.

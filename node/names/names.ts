@@ -1,11 +1,11 @@
 /**
- * Names that know who lives: as soon as other addresses than before answer clients (named-addresses.ts), one member tells a name
- * server so, or a program of the operator.
+ * Health-based DNS updates. When the set of healthy addresses changes (named-addresses.ts), one node updates a name
+ * server or runs the operator's hook.
  *
- *     picture ─▶ list ─▶ whose turn is it? ─▶ records of `names` at the name server (name-server.ts)
- *                        (teller.ts)       ╰▶ the program `hooks.names`
+ *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (name-server.ts)
+ *                                   (teller.ts)       ╰▶ run the `hooks.names` program
  *
- * Both may take long or fail: the rest of the daemon never waits for them.
+ * Both can be slow or fail, so the rest of the daemon never waits for them.
  */
 import { createHash } from 'node:crypto'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -24,15 +24,18 @@ import { namedAddresses } from './named-addresses.ts'
 import { tellerOf } from './teller.ts'
 import { readTsigKeyFile } from './tsig-key.ts'
 
-/** Time for which an address that comes waits: others may come with it, or it may go again. One that goes does so at once. */
+/** Delay before a new address is published, to batch changes and damp flapping. Removals are published immediately. */
 const SETTLED_MS = 500
-/** Time after a start for which nothing is told: by then this node knows its cluster, and others have what it announces. */
+/**
+ * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned
+ * its addresses.
+ */
 const LEARNT_MS = 3_000
-/** Interval of asking the name server whether it still has the right records. */
+/** Interval between checks that the name server still has the correct records. */
 const CHECK_MS = 60_000
-/** Time after a change until the name server is asked: another member may have written at the same time what it knew before. */
+/** Delay of the first check after an update, because a peer may have written outdated records at the same time. */
 const CHECK_SOON_MS = 5_000
-/** Longest run of the program: an API behind it may need several calls. */
+/** Hook timeout. The hook may need several API calls. */
 const HOOK_TIMEOUT_MS = 30_000
 const TASK_DIGITS = 16
 
@@ -49,9 +52,9 @@ export interface NamesOptions {
 }
 
 export interface NamesFigures {
-  /** Number of addresses that clients are to be told; undefined: this node has nobody to tell. */
+  /** Number of addresses to publish in DNS; undefined if this node has no DNS updates configured. */
   addresses: number | undefined
-  /** Whether it is this node’s turn, by who is told. */
+  /** Whether this node is the DNS updater, by target (`server` or `hook`). */
   tells: Readonly<Record<string, boolean>>
   results: Readonly<Record<string, NameTaskCounts>>
 }
@@ -66,7 +69,7 @@ export class Names {
   #ours: ReadonlySet<About> = new Set()
   #firstMs: number | undefined
   #seen: ClusterPicture | undefined
-  /** Addresses that answer as of this moment, and the time since when they do, ms. */
+  /** The currently healthy addresses, each with the time since which it has been healthy, ms. */
   #sinceMs: ReadonlyMap<string, number> = new Map()
 
   constructor(options: NamesOptions) {
@@ -75,7 +78,7 @@ export class Names {
     this.#tasks = this.#tasksOf(options.config)
   }
 
-  /** Takes over another configuration: what has changed in it begins anew. */
+  /** Applies a reloaded configuration. The update tasks restart if the DNS settings have changed. */
   update(config: Settings): void {
     const before = this.#config
     this.#config = config
@@ -84,11 +87,11 @@ export class Names {
     if (isSame) return
     for (const about of this.#tasks.keys()) this.#options.warnings.clear(warningOf(about))
     this.#tasks = this.#tasksOf(config)
-    // A node that has nobody to tell any more must not be waited for.
+    // Withdraw the old tasks, so that peers do not rely on this node for updates that it no longer performs.
     this.#options.control.setNames([])
   }
 
-  /** Looks at the picture, and tells what is due; call it every round. */
+  /** Starts any update that is due. Call it every round. */
   tick(picture: ClusterPicture): void {
     if (this.#ended.signal.aborted) return
     const nowMs = this.#options.now()
@@ -124,7 +127,7 @@ export class Names {
     }
   }
 
-  /** Ends what a program is just doing: somebody else tells the rest. */
+  /** Aborts a running hook. Another node takes over the updates. */
   close(): void {
     this.#ended.abort()
   }
@@ -160,7 +163,7 @@ export class Names {
       },
       failed(error, isFirst) {
         if (!isCurrent()) return
-        const text = `clients may be told of dead hosts: ${sentenceOf(error)}`
+        const text = `DNS update failed, so records may point to dead nodes: ${sentenceOf(error)}`
         if (warnings.raise(warningOf(about), text) || isFirst) book.record({ type: 'names', why: text }, 'warn')
       },
     })
@@ -172,17 +175,20 @@ export class Names {
     const run = { path, args: addresses, env, timeoutMs: HOOK_TIMEOUT_MS, signal: this.#ended.signal }
     const failure = await runHookProgram(run)
     if (failure !== undefined) throw new Error(`the hook ${path} failed: ${failure}`)
-    return { changes: [`the hook ${path} was told ${someOf(addresses)}`], againMs: Infinity }
+    return { changes: [`ran the hook ${path} with ${someOf(addresses)}`], againMs: Infinity }
   }
 }
 
-const SUBJECTS: Readonly<Record<About, string>> = { server: 'the name server', hook: 'the hook for names' }
+const SUBJECTS: Readonly<Record<About, string>> = { server: 'the name server', hook: 'the names hook' }
 
 function warningOf(about: About): string {
   return `names ${about}`
 }
 
-/** Name of the task. Members with the same zone and names do each other’s work; the way to the server may differ. */
+/**
+ * Returns the task name. Nodes with the same zone and records can replace each other, even if they reach the server at
+ * different addresses.
+ */
 function zoneTask({ zone, records }: ZoneSettings): string {
   return createHash('sha256')
     .update(JSON.stringify([zone, records.toSorted()]))
@@ -196,17 +202,15 @@ async function tellServer(names: ZoneSettings, addresses: readonly string[]): Pr
 }
 
 /**
- * Access to the zone. The key is read each time: one that was mended, or replaced, counts at once.
+ * Returns the zone's server and key. The key file is read on every call, so that a changed key takes effect
+ * immediately.
  * @throws NodeError E_NAMES_KEY
  */
 export function accessOf({ server, zone, keyFile }: ZoneSettings): ZoneAccess {
   return { ...parseNameServer(server)!, zone, key: readTsigKeyFile(keyFile) }
 }
 
-/**
- * Sets for the name server. Of a family without addresses nothing is said: its records, if there are any, are somebody
- * else’s.
- */
+/** Builds the RRsets. An address family without addresses is skipped, because its records may be managed elsewhere. */
 function setsOf({ records, ttlSeconds }: ZoneSettings, addresses: readonly string[]): AddressSet[] {
   const families = [
     { type: 'A' as const, own: addresses.filter((address) => !isIpv6Text(address)) },
@@ -215,13 +219,13 @@ function setsOf({ records, ttlSeconds }: ZoneSettings, addresses: readonly strin
   return records.flatMap((name) => families.map(({ type, own }) => ({ name, type, ttlSeconds, addresses: own })))
 }
 
-/** Words such as `www.example.org A: without 10.1.0.103; 2 in all` */
+/** Describes a change: `www.example.org A: removed 10.1.0.103; 2 in total` */
 function changeText({ set: { name, type, addresses }, before }: Replaced): string {
   const gone = before.filter((address) => !addresses.includes(address))
   const added = addresses.filter((address) => !before.includes(address))
   const changes = [
-    ...(gone.length > 0 ? [`without ${someOf(gone)}`] : []),
-    ...(added.length > 0 ? [`with ${someOf(added)}`] : []),
+    ...(gone.length > 0 ? [`removed ${someOf(gone)}`] : []),
+    ...(added.length > 0 ? [`added ${someOf(added)}`] : []),
   ]
-  return `${name} ${type}: ${changes.length === 0 ? 'another TTL' : changes.join(', ')}; ${addresses.length} in all`
+  return `${name} ${type}: ${changes.length === 0 ? 'TTL changed' : changes.join(', ')}; ${addresses.length} in total`
 }

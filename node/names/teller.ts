@@ -1,12 +1,12 @@
 /**
- * Choice of the member that carries out a task which several have: of those that answer the one that has not failed,
- * and of several the one with the lowest id. All that see the same members choose the same one without a word; while
- * their views differ there may be two, who tell the same. Pure.
+ * Elects the DNS updater among the responsive nodes that advertise a task. Nodes whose updates work are preferred, then
+ * the lowest id. Nodes with the same membership view agree without coordination. While views differ, two nodes may send
+ * the same update. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
 import { isAnswering, type Nameable } from './named-addresses.ts'
 
-/** @returns the member; undefined: nobody has the task */
+/** @returns the elected node; undefined if no responsive node advertises the task */
 export function tellerOf(task: string, picture: Pick<Nameable, 'members' | 'nowMs' | 'config'>): Member | undefined {
   let chosen: { member: Member; works: boolean } | undefined
   for (const member of picture.members) {

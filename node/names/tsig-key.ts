@@ -1,6 +1,6 @@
 /**
- * The key by which a name server knows this cluster: a file that only its owner can read, as BIND's `tsig-keygen` or Knot's
- * `keymgr -t` has printed it.
+ * Reads the TSIG key that authenticates this cluster to the name server. The file must be accessible only to its owner,
+ * and contain the output of BIND's `tsig-keygen` or Knot's `keymgr -t`:
  *
  *     key "dpr" {                        key:
  *       algorithm hmac-sha256;             - id: dpr
@@ -17,32 +17,32 @@ const FILE_BYTES_MAX = 4_096
 const KEY_NAME = /^[\w-]{1,63}(?:\.[\w-]{1,63})*$/u
 const NAME_MAX = 253
 
-/** @throws NodeError E_NAMES_KEY; never shows the secret */
+/** @throws NodeError E_NAMES_KEY, whose message never contains the secret */
 export function readTsigKeyFile(path: string): TsigKey {
   const keys = keysIn(readText(path))
   const [key, another] = keys
-  if (key === undefined) throw new NodeError('E_NAMES_KEY', `${path} holds no TSIG key`)
+  if (key === undefined) throw new NodeError('E_NAMES_KEY', `${path} contains no TSIG key`)
   if (another !== undefined) {
-    const remedy = `leave only the one that is for ${seen(path)}`
-    throw new NodeError('E_NAMES_KEY', `${path} holds ${keys.length} TSIG keys`, { remedy })
+    const remedy = `keep only the key for this cluster in ${seen(path)}`
+    throw new NodeError('E_NAMES_KEY', `${path} contains ${keys.length} TSIG keys`, { remedy })
   }
   const { id = '', algorithm = '', secret = '' } = key
   const name = id.toLowerCase().replace(/\.$/u, '')
   if (!KEY_NAME.test(name) || name.length > NAME_MAX) {
-    throw new NodeError('E_NAMES_KEY', `${path}: the key’s name is ${seen(id) || 'missing'}, which is none`)
+    throw new NodeError('E_NAMES_KEY', `${path}: the key name is ${seen(id) || 'missing'}; it must be a valid DNS name`)
   }
   const known = algorithm.toLowerCase().replace(/\.$/u, '')
   if (!isAlgorithm(known)) {
-    const remedy = `make one with ${Object.keys(TSIG_ALGORITHMS).join(', ')}`
+    const remedy = `generate a key with one of these algorithms: ${Object.keys(TSIG_ALGORITHMS).join(', ')}`
     throw new NodeError(
       'E_NAMES_KEY',
-      `${path}: the key has ${algorithm === '' ? 'no algorithm' : `the algorithm ${seen(algorithm)}`}`,
+      `${path}: the key has ${algorithm === '' ? 'no algorithm' : `the unsupported algorithm ${seen(algorithm)}`}`,
       { remedy },
     )
   }
   const bytes = Buffer.from(secret, 'base64')
   if (bytes.length === 0 || bytes.toString('base64') !== secret) {
-    throw new NodeError('E_NAMES_KEY', `${path}: the key’s secret is no Base64`)
+    throw new NodeError('E_NAMES_KEY', `${path}: the key's secret is not valid Base64`)
   }
   return { name, algorithm: known, secret: new Uint8Array(bytes) }
 }
@@ -62,7 +62,7 @@ function keysIn(text: string): WrittenKey[] {
   return Array.isArray(listed) ? listed.map(writtenKey) : []
 }
 
-/** Keys that Knot’s configuration has below `key`. */
+/** Returns the `key` list of a Knot configuration. */
 function listedKeys(text: string): unknown {
   try {
     const tree: unknown = parse(text)
@@ -92,7 +92,7 @@ function isAlgorithm(name: string): name is TsigAlgorithm {
 function readText(path: string): string {
   let descriptor: number
   try {
-    // A named pipe would hold up the whole daemon until somebody writes to it.
+    // Without O_NONBLOCK, opening a named pipe would block the daemon.
     descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
@@ -100,17 +100,17 @@ function readText(path: string): string {
     throw new NodeError('E_NAMES_KEY', what, { cause: error, ...remedyForUnreadable(errno) })
   }
   try {
-    // The open file is examined, not the path, which might name another one by now.
+    // Check the open descriptor instead of the path, to avoid a race with a file replacement.
     const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new NodeError('E_NAMES_KEY', `${path} is no file`)
+    if (!stats.isFile()) throw new NodeError('E_NAMES_KEY', `${path} is not a regular file`)
     if ((stats.mode & 0o077) !== 0) {
       const bits = (stats.mode & 0o777).toString(8).padStart(4, '0')
-      throw new NodeError('E_NAMES_KEY', `${path} has mode ${bits}: others than its owner can use it`, {
-        remedy: `chmod 600 ${path}; if strangers may have read it, give the name server a new key`,
+      throw new NodeError('E_NAMES_KEY', `${path} has mode ${bits}: other users can access it`, {
+        remedy: `chmod 600 ${path}; if other users may have read it, replace the key on the name server`,
       })
     }
     if (stats.size > FILE_BYTES_MAX)
-      throw new NodeError('E_NAMES_KEY', `${path} has ${stats.size} bytes: it is no TSIG key`)
+      throw new NodeError('E_NAMES_KEY', `${path} is too large for a TSIG key (${stats.size} bytes)`)
     return decodeText(readFileSync(descriptor))
   } finally {
     closeSync(descriptor)

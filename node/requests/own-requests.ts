@@ -1,4 +1,4 @@
-/** Measures this node's requests for load source `requests`, and says when that is not possible. */
+/** Measures this node's requests for load source `requests`, and reports why if they cannot be measured. */
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
@@ -6,20 +6,22 @@ import { serviceName } from '../health/service-groups.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
-  /** Undefined if the host cannot run the eBPF programs of transparent delivery, and with addressing `nat`. */
+  /** Undefined in NAT mode, and if the host cannot run the eBPF programs for transparent delivery. */
   meter: RequestMeter | undefined
-  /** Whether all attachments have the egress filter; undefined until the filters are attached. */
+  /** Whether all interfaces have the tc egress filter; undefined until the filters are attached. */
   seesReplies: () => boolean | undefined
   monotonicMs: () => number
 }
 
-/** Rounds of the control plane may be closer together than it is useful to read the meter. */
+/** Minimum interval between meter reads. Control loop rounds can be more frequent than is useful. */
 const READING_GAP_MS = 80
-/** Requests that time out before the first response, after which responses are assumed to leave unseen. */
+/** If this many requests time out before any response is seen, responses are assumed to bypass the meter. */
 const UNANSWERED_MAX = 20
 
 export class OwnRequests {
-  /** What the live count lacks, or has too much: running transfers, less the usual number of half-open connections. */
+  /**
+   * Correction to the datapath's in-flight count: running transfers minus the average number of half-open connections.
+   */
   uncounted = 0
   readonly #access: MeterAccess
   #key = ''
@@ -48,7 +50,10 @@ export class OwnRequests {
     this.#responses = this.#unanswered = 0
   }
 
-  /** Reads the meter if that is due. @returns this node's report; undefined while it counts flows */
+  /**
+   * Reads the meter if a read is due.
+   * @returns this node's request load; undefined while load is measured in flows
+   */
   measure(): RequestLoad | undefined {
     const { meter, monotonicMs } = this.#access
     if (meter === undefined || this.#services.length === 0) return undefined
@@ -60,7 +65,7 @@ export class OwnRequests {
   /** Why requests cannot be measured although the configuration asks for it. */
   get problem(): string | undefined {
     if (this.#services.length === 0) return undefined
-    if (this.#access.meter === undefined) return 'it needs eBPF, and does not work with addressing nat'
+    if (this.#access.meter === undefined) return 'request metering needs eBPF and does not work with addressing: nat'
     if (this.#access.seesReplies() === false) return 'an interface has no tc egress hook, so responses cannot be seen'
     if (this.#responses === 0 && this.#unanswered >= UNANSWERED_MAX) return 'no response has been seen so far'
     return undefined

@@ -1,6 +1,6 @@
 /**
- * Balancing with load source `requests` (docs/design/requests.md). In each round of the control plane it learns the nodes'
- * capacities from their reports, and writes the terms by which the datapath places new connections.
+ * Balancing with load source `requests` (docs/design/requests.md). Every control loop round, it estimates each node's
+ * capacity from the load reports and writes the score parameters that the datapath uses to place new connections.
  */
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { Admission } from '../../policy/requests/admission.ts'
@@ -15,28 +15,31 @@ import { type MeterAccess, OwnRequests } from './own-requests.ts'
 import type { ServiceFigures } from './service-times.ts'
 import { ShareHistory } from './share-history.ts'
 
-/** What the latest round has learned. */
+/** The estimates of the latest round. */
 export interface RequestState {
-  /** By node id. */
+  /** Estimated capacity and load by node id. */
   readonly nodes: ReadonlyMap<string, LearnedNode>
-  /** Requests in flight per unit of capacity. */
+  /** Cluster average of requests in flight per unit of capacity. */
   readonly average: number
-  /** Requests in flight up to which a new connection stays on this node; undefined with other policies than `above-average`. */
+  /**
+   * Number of requests in flight up to which new connections stay local; undefined unless the policy is
+   * `above-average`.
+   */
   readonly localLimit: number | undefined
   /** Whether admission control limits new connections. */
   readonly isRefusing: boolean
 }
 
 /**
- * Queueing time at which a node counts as full when deciding whether the healthy nodes can do without the failing ones
- * (policy/eligibility.ts). Health checks begin to time out at about twice that.
+ * Queueing delay at which a node counts as full when deciding whether the healthy nodes can absorb the load of the
+ * failing nodes (policy/eligibility.ts). Health checks start to time out at about twice this delay.
  */
 const FULL_QUEUE_MS = 1_000
 
 const NO_METER: MeterAccess = { meter: undefined, seesReplies: () => false, monotonicMs: () => 0 }
 
 export class RequestBalancer {
-  /** Undefined while this node counts flows. */
+  /** Undefined while load is measured in flows. */
   state: RequestState | undefined
   readonly #meter: RequestMeter | undefined
   readonly #own: OwnRequests
@@ -51,7 +54,7 @@ export class RequestBalancer {
     this.#own = new OwnRequests(access)
   }
 
-  /** @returns this node's report; undefined while it counts flows */
+  /** @returns this node's request load; undefined while load is measured in flows */
   measure(config: Pick<Config, 'load' | 'services'>): RequestLoad | undefined {
     if (this.#meter?.isClosed === true) return undefined
     this.#own.configure(config)
@@ -65,12 +68,13 @@ export class RequestBalancer {
   /** The warning for `dpr status` while flows are counted instead of requests. */
   get warning(): string | undefined {
     const { problem } = this.#own
-    return problem && `load source requests: ${problem}; flows are counted instead`
+    return problem && `load source requests: ${problem}; falling back to the flow count`
   }
 
   /**
-   * Writes the terms for a round. Call it before the round's snapshot is published, since every member of a ring needs terms.
-   * @returns the policy's views, adapted to placement by live counts
+   * Writes this round's score parameters to the datapath. Call it before publishing the snapshot, because every node in
+   * a ring needs them.
+   * @returns the policy's views, adapted to placement by in-flight request counts
    */
   balance(picture: ClusterPicture, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
     const { known, self, config, engine, nowMs } = picture
@@ -111,7 +115,7 @@ export class RequestBalancer {
       ...(Number.isFinite(refuseAbove) && { isRefusing: true as const }),
       members: members.map((member, i) => ({
         ...member,
-        // In steps, so that the routing table is not computed again in every round.
+        // Quantized, so that the routing table is not recomputed every round.
         load: Math.floor((10 * Math.max(0, cluster.nodes[i]!.responseMs - cluster.usualMs)) / FULL_QUEUE_MS) / 10,
         myFlows: 0,
         myFlowsAtReport: 0,
@@ -123,7 +127,8 @@ export class RequestBalancer {
   #reportOf({ member, policy }: KnownMember, views: readonly PolicyView[], place: number): ReportingNode {
     const { report, status, self } = member
     const isFresh = report.ageMs < REPORT_STALE_MS
-    // A node that fails its checks because it queues still serves (panic mode); one that fails fast must not lower the average.
+    // A node that fails its checks because of queueing still serves (panic mode). A node that fails fast must not lower
+    // the average.
     const isQueueing = (report.requests?.responseMs ?? 0) >= FULL_QUEUE_MS / 2
     const serves = views.some(({ members }) => {
       const { health, share } = members[place]!

@@ -1,4 +1,7 @@
-/** One service's response times on this node: recent percentiles for people and for the meter, and totals for metrics. */
+/**
+ * Response time statistics for one local service: recent percentiles for status output and the request meter, and
+ * totals for metrics.
+ */
 import { build, type Histogram } from 'hdr-histogram-js'
 import { type ServiceReading, WAIT_MS_MAX } from '../../datapath/requests/request-meter.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
@@ -7,30 +10,30 @@ import { smooth } from '../../policy/requests/request-load.ts'
 export const RESPONSE_BUCKETS_MS = [1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000] as const
 
 export interface ServiceFigures {
-  /** Such as `tcp/443`. */
+  /** Service name, such as `tcp/443`. */
   service: string
-  /** Waiting clients and large transfers, smoothed. */
+  /** Smoothed number of waiting clients and large transfers. */
   inFlight: number
   /** Responses since the service was configured. */
   responses: number
   /** Time to the first response byte during the last 10 to 20 s; undefined without responses. */
   p50Ms: number | undefined
   p99Ms: number | undefined
-  /** Totals of the timed responses; `buckets` is cumulative, by RESPONSE_BUCKETS_MS. */
+  /** Histogram of all timed responses. `buckets` is cumulative, with the limits in `RESPONSE_BUCKETS_MS`. */
   histogram: { buckets: number[]; count: number; sumMs: number }
 }
 
 const WINDOW_MS = 10_000
-/** A waiting request is taken for a long poll when it has been overtaken by this multiple of the 90th percentile. */
+/** A request counts as a long poll once it is overtaken by this multiple of the 90th percentile response time. */
 const PATIENCE_FACTOR = 3
 const PATIENCE_MS_MIN = 500
 const PATIENCE_EVERY_MS = 500
 
 export class ServiceTimes {
-  /** See `RequestMeter.read`. */
+  /** Long-poll threshold. See `RequestMeter.read`. */
   patienceMs = PATIENCE_MS_MIN
   readonly #service: string
-  /** Both get every value, and they are reset in turn. The first is the older one. */
+  /** Two overlapping windows. Both record every value, and they are reset alternately. The first is the older one. */
   readonly #recent = [histogram(), histogram()]
   readonly #total = { buckets: RESPONSE_BUCKETS_MS.map(() => 0), count: 0, sumMs: 0 }
   #inFlight = 0
@@ -79,7 +82,7 @@ export class ServiceTimes {
   }
 }
 
-/** In microseconds. */
+/** Creates a histogram of values in microseconds. */
 function histogram(): Histogram {
   return build({ highestTrackableValue: 2 ** 25, numberOfSignificantValueDigits: 2, bitBucketSize: 32 })
 }

@@ -1,10 +1,13 @@
-/** This node's smoothed live count for each peer during the last seconds, to take it out of a peer's report of that time. */
+/**
+ * Recent history of this node's smoothed in-flight count for each peer. Used to subtract this node's own share from a
+ * peer's load report, as of the time of that report.
+ */
 import { METER_MEMBERS } from '../../datapath/requests/layout.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
 import { LOAD_SAMPLE_MS, REPORT_STALE_MS } from '../constants.ts'
 
 export class ShareHistory {
-  /** Oldest first. */
+  /** Samples, oldest first. */
   readonly #samples: { atMs: number; shares: Float32Array }[] = []
 
   record(nowMs: number, members: readonly number[], liveOf: (member: number) => number): void {
