@@ -1,16 +1,16 @@
-/** Maps of IPv4 addresses for the programs that tunnels pass: those of fallback.bpf.c and udp.bpf.c. */
+/** IPv4 address maps for the tunnel programs in fallback.bpf.c and udp.bpf.c. */
 import { isIPv4 } from 'node:net'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { refused } from './refusal.ts'
 import { DatapathError } from '../errors.ts'
 import { errno } from '../linux/libc.ts'
 
-/** Largest number of addresses in a map. The kernel takes memory for entries in use only. */
+/** Maximum addresses per map. The kernel allocates memory only for entries in use. */
 export const ADDRESS_MAP_ENTRIES_MAX = 4_096
 
 /**
- * IPv4 addresses that a program can look up, each with a port where one belongs to it: the wanted ones are kept here, and in a
- * kernel map while there is one. Changes go to the map as differences, so an address that stays is never absent for a moment.
+ * A set of IPv4 addresses, each with an optional port, that is mirrored into an eBPF map while one is open. Updates are
+ * applied as a diff, so an unchanged address is never briefly missing.
  */
 export class AddressMap {
   readonly #name: string
@@ -24,7 +24,7 @@ export class AddressMap {
   }
 
   /**
-   * Fills a new kernel map, which has the wanted addresses from now on; the one before is left as it is.
+   * Switches to a new eBPF map and fills it with the current addresses. The previous map is left unchanged.
    * @throws DatapathError E_NO_BPF
    */
   fill(fd: number): void {
@@ -34,10 +34,10 @@ export class AddressMap {
   }
 
   /**
-   * Sets the wanted addresses.
-   * @param addresses without ports, or by address
-   * @throws DatapathError E_HOST_PLAN if one is no IPv4 address or there are too many, and nothing has changed then; E_NO_BPF if
-   * the kernel refuses, and the next call makes up for it.
+   * Replaces the set of addresses.
+   * @param addresses a list of addresses, or a map from address to port
+   * @throws DatapathError E_HOST_PLAN for an invalid address or too many addresses, in which case nothing has changed.
+   * E_NO_BPF if a map update fails, in which case the next call retries it.
    */
   replace(addresses: readonly string[] | ReadonlyMap<string, number>): void {
     const wanted =
@@ -45,15 +45,15 @@ export class AddressMap {
     if (wanted.size > ADDRESS_MAP_ENTRIES_MAX) {
       throw new DatapathError(
         'E_HOST_PLAN',
-        `${wanted.size} addresses for ${this.#name}, which holds ${ADDRESS_MAP_ENTRIES_MAX}`,
-        'Split the cluster, or publish fewer addresses.',
+        `too many addresses for eBPF map ${this.#name}: ${wanted.size} (limit ${ADDRESS_MAP_ENTRIES_MAX})`,
+        'Split the cluster, or configure fewer VIPs.',
       )
     }
     const changed = [...wanted].filter(([address, port]) => this.#wanted.get(address) !== port)
     const removed = [...this.#wanted.keys()].filter((address) => !wanted.has(address))
     for (const [address] of changed) addressBytes(address)
 
-    // Removals come first: a full map has room for the others then.
+    // Remove first, so that a full map has space for the additions.
     for (const address of removed) {
       this.#remove(address)
       this.#wanted.delete(address)
@@ -64,7 +64,7 @@ export class AddressMap {
     }
   }
 
-  /** Leaves the kernel's map as it is; a loaded program goes on with it. The wanted addresses stay. */
+  /** Stops updating the eBPF map, which loaded programs keep using. The address set is kept for the next `fill`. */
   release(): void {
     this.#isOpen = false
   }
@@ -72,26 +72,30 @@ export class AddressMap {
   #put(address: string, port: number): void {
     this.#entry.keys.bytes.set(addressBytes(address))
     this.#entry.values.view.setUint16(0, port)
-    if (this.#isOpen && !this.#map.addOne(this.#entry, 0)) throw this.#refused('add to')
+    if (this.#isOpen && !this.#map.addOne(this.#entry, 0)) throw this.#refused('add an entry to')
   }
 
   #remove(address: string): void {
     this.#entry.keys.bytes.set(addressBytes(address))
-    if (this.#isOpen && !this.#map.removeOne(this.#entry, 0)) throw this.#refused('remove from')
+    if (this.#isOpen && !this.#map.removeOne(this.#entry, 0)) throw this.#refused('remove an entry from')
   }
 
   #refused(what: string): DatapathError {
-    return refused({ what: `cannot ${what} the BPF map ${this.#name}`, errno: errno() })
+    return refused({ what: `cannot ${what} eBPF map ${this.#name}`, errno: errno() })
   }
 }
 
 /**
- * Bytes of an IPv4 address in network order.
- * @throws DatapathError E_HOST_PLAN if the text is no IPv4 address.
+ * Parses an IPv4 address into bytes in network order.
+ * @throws DatapathError E_HOST_PLAN if the text is not an IPv4 address
  */
 export function addressBytes(address: string): Uint8Array<ArrayBuffer> {
   if (!isIPv4(address)) {
-    throw new DatapathError('E_HOST_PLAN', `${address} is no IPv4 address`, 'Name it as four numbers with dots.')
+    throw new DatapathError(
+      'E_HOST_PLAN',
+      `${address} is not an IPv4 address`,
+      'Use dotted-decimal notation, such as 192.0.2.1.',
+    )
   }
   return Uint8Array.from(address.split('.'), Number)
 }

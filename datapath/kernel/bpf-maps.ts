@@ -1,26 +1,26 @@
 /**
- * BPF maps from this side: `HashMap` reads and changes entries by bpf(2), `Mapping` shows the memory of an array as the programs
- * see it. Maps are made by libbpf (libbpf.ts), and known here by their descriptors.
+ * User space access to eBPF maps. `HashMap` reads and updates entries through bpf(2), and `Mapping` memory-maps an
+ * array map. libbpf creates the maps (libbpf.ts), and this file only uses their file descriptors.
  */
 import koffi from 'koffi'
 import * as libc from '../linux/libc.ts'
 import { DatapathError } from '../errors.ts'
 
-/** Commands of bpf(2), from `enum bpf_cmd`. */
+/** bpf(2) commands, from `enum bpf_cmd`. */
 const MAP_LOOKUP_ELEM = 1
 const MAP_UPDATE_ELEM = 2
 const MAP_DELETE_ELEM = 3
 const MAP_LOOKUP_BATCH = 24
 const MAP_UPDATE_BATCH = 26
 const MAP_DELETE_BATCH = 27
-/** Size of the members of `union bpf_attr` for one element; that for a batch is below. */
+/** Size of `union bpf_attr` for single-element commands. */
 const ELEMENT_ATTRIBUTES_BYTES = 32
-/** Size up to the key: the kernel refuses a deletion that names a value. */
+/** Size of `union bpf_attr` up to the key. The kernel rejects a delete command that includes a value. */
 const DELETION_ATTRIBUTES_BYTES = 16
 const BATCH_ATTRIBUTES_BYTES = 56
 const BATCH_COUNT_AT = 32
 
-/** Keys and their values side by side, for one call. */
+/** Key and value buffers for one batched bpf(2) call. */
 export class Entries {
   count = 0
   readonly max: number
@@ -41,7 +41,7 @@ export class Entries {
     return this.count === this.max
   }
 
-  /** Whether the last key here equals the key behind the last one of `other`. */
+  /** True if this batch's last key equals the key staged at index `other.count` in `other`. */
   endsLike(other: Entries): boolean {
     if (this.count === 0) return false
     const here = (this.count - 1) * this.keyBytes
@@ -54,41 +54,41 @@ export class Entries {
 }
 
 /**
- * A hash map in the kernel, whose entries are read and changed many in one call, since a call costs as much as a packet. bpf(2)
- * is called with addresses of memory made once, so that nothing is allocated per entry.
+ * An eBPF hash map. Updates are batched, because one system call costs as much as processing a packet. All buffers are
+ * preallocated, so nothing is allocated per entry.
  */
 export class HashMap {
   readonly #batch = new libc.NativeMemory(BATCH_ATTRIBUTES_BYTES)
   readonly #element = new libc.NativeMemory(ELEMENT_ATTRIBUTES_BYTES)
-  /** Cursor of a walk: the kernel's business, and wide enough for it. */
+  /** Opaque cursor for batched iteration, sized for what the kernel stores in it. */
   readonly #cursor = new libc.NativeMemory(16)
 
-  /** @param fd of the map; -1: none yet */
+  /** @param fd the map's file descriptor, or -1 if there is no map yet */
   constructor(fd: number) {
     this.use(fd)
   }
 
-  /** Goes over to another map of the same shape. */
+  /** Switches to another map with the same key and value sizes. */
   use(fd: number): void {
     this.#batch.view.setInt32(36, fd, true)
     this.#element.view.setInt32(0, fd, true)
   }
 
-  /** Whether the kernel changes several entries in one call, as it does since Linux 5.6; errno says why not. */
+  /** True if the kernel supports batched map operations (Linux 5.6). Sets errno if not. */
   takesBatches(): boolean {
     return this.#run(MAP_DELETE_BATCH, new Entries(0, 0, 0), 0)
   }
 
-  /** Adds entries. @returns the index from which on keys may be missing; the count if none is */
+  /** Adds entries. Returns the first index that may not have been added, or `entries.count` on success. */
   add(entries: Entries): number {
     return this.#run(MAP_UPDATE_BATCH, entries, 0) ? entries.count : 0
   }
 
-  /** Removes entries; keys that are not there are fine. @returns whether all are gone now; errno says why not */
+  /** Removes entries and ignores missing keys. Returns false and sets errno on failure. */
   remove(entries: Entries): boolean {
     for (let done = 0; done < entries.count;) {
       if (this.#run(MAP_DELETE_BATCH, entries, done)) return true
-      // The call ends at a key that a full map has forgotten already; those behind it are still to be told.
+      // The batch stops at a key that the LRU map has already evicted. Continue with the remaining keys.
       const before = this.#batch.view.getUint32(BATCH_COUNT_AT, true)
       if (libc.errno() === libc.ENOENT && done + before < entries.count) {
         done += before + 1
@@ -103,20 +103,20 @@ export class HashMap {
     return this.#runOne(MAP_UPDATE_ELEM, entries, index, ELEMENT_ATTRIBUTES_BYTES)
   }
 
-  /** Removes the entry at `index`. @returns whether it is gone now; errno says why not */
+  /** Removes the entry at `index` and ignores a missing key. Returns false and sets errno on failure. */
   removeOne(entries: Entries, index: number): boolean {
     return this.#runOne(MAP_DELETE_ELEM, entries, index, DELETION_ATTRIBUTES_BYTES) || libc.errno() === libc.ENOENT
   }
 
-  /** Reads the value of the key at `index` into its place. @returns whether there is one */
+  /** Looks up the key at `index` and stores its value at the same index. Returns false if the key is missing. */
   find(entries: Entries, index: number): boolean {
     return this.#runOne(MAP_LOOKUP_ELEM, entries, index, ELEMENT_ATTRIBUTES_BYTES)
   }
 
   /**
-   * Fills `entries` with some of the map; a map that changes meanwhile may show an entry twice or not at all.
-   * @param isFirst begins anew
-   * @returns whether there may be more
+   * Reads the next batch of map entries into `entries`. Concurrent updates may cause duplicates or omissions.
+   * @param isFirst true to restart from the beginning
+   * @returns true if more entries may follow
    */
   walk(entries: Entries, isFirst: boolean): boolean {
     const { view } = this.#batch
@@ -124,7 +124,7 @@ export class HashMap {
     putAddress(view, 0, isFirst ? 0 : this.#cursor.address)
     putAddress(view, 8, this.#cursor.address)
     const more = this.#run(MAP_LOOKUP_BATCH, entries, 0)
-    // The last entries come with an ENOENT.
+    // The last batch is returned with ENOENT.
     entries.count = more || libc.errno() === libc.ENOENT ? view.getUint32(BATCH_COUNT_AT, true) : 0
     putAddress(view, 0, 0)
     putAddress(view, 8, 0)
@@ -147,7 +147,7 @@ export class HashMap {
   }
 }
 
-/** Writes a pointer into a structure for the kernel. */
+/** Writes a 64-bit pointer into a kernel ABI structure. */
 export function putAddress(view: DataView, at: number, address: number): void {
   view.setUint32(at, address >>> 0, true)
   view.setUint32(at + 4, Math.floor(address / 0x1_0000_0000), true)
@@ -164,11 +164,11 @@ const mmap = library.func('mmap', 'uint64', ['uintptr_t', 'size_t', 'int', 'int'
 ) => number | bigint
 const munmap = library.func('munmap', 'int', ['uintptr_t', 'size_t']) as (address: number, bytes: number) => number
 
-/** Memory of an array map: reading and writing it takes no system call. */
+/** A memory-mapped array map. Reads and writes need no system call. */
 export class Mapping {
   readonly view: DataView
   readonly bytes: Uint8Array
-  /** View for words that both sides write, with Atomics. */
+  /** View for atomic access to words that both user space and the eBPF programs write. */
   readonly words: Int32Array
   readonly #address: number
   readonly #length: number
@@ -180,8 +180,8 @@ export class Mapping {
     if (BigInt(address) === FAILED) {
       throw new DatapathError(
         'E_NO_BPF',
-        `cannot map a BPF map into memory: ${libc.describeErrno(koffi.errno())}`,
-        'It takes Linux 5.5 or later, and memory for some megabytes.',
+        `cannot mmap an eBPF map: ${libc.describeErrno(koffi.errno())}`,
+        'Use Linux 5.5 or later, and make sure that several megabytes of memory are free.',
       )
     }
     this.#address = Number(address)
@@ -191,7 +191,7 @@ export class Mapping {
     this.words = new Int32Array(buffer)
   }
 
-  /** Unmaps the memory. Whoever reads or writes it afterwards crashes the process: call it last. */
+  /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     munmap(this.#address, this.#length)
   }

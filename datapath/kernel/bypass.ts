@@ -1,11 +1,12 @@
 /**
- * The shortcut for flows that end on this host: a classifier ahead of the steering filters (bypass.bpf.c) and its map of flows.
- * `BypassProgram` loads it, and it is put on interfaces as classifier.ts says; the engine's worker says by `BypassFlows` which
- * flows the kernel may hand to the local stack. The bypass only saves time: where the host does not allow it, every packet takes
- * the way through the engine, and nothing here throws.
+ * The TUN datapath's fast path for local flows: a tc classifier (bypass.bpf.c) that runs before the steering filters,
+ * and its flow map. `BypassProgram` loads the classifier, and classifier.ts attaches it. The worker uses `BypassFlows`
+ * to list the flows that may go directly to the local stack. The bypass is only an optimization: if it cannot be
+ * loaded, all packets pass through user space and no error is thrown.
  *
- * A daemon that dies leaves the classifier behind. It does no harm then, since all that it does is what happens anyway while
- * nothing is steered; but its map is nobody's any more, so whoever steers next takes the classifier off first (steering.ts).
+ * A crashed daemon leaves the classifier attached. That is harmless, because without steering all packets go to the
+ * local stack anyway. Its map is stale, however, so the next daemon detaches the classifier before it steers traffic
+ * (steering.ts).
  */
 import { errno } from '../linux/libc.ts'
 import { Classifier, type ClassifierLog } from './classifier.ts'
@@ -17,19 +18,19 @@ import { put32 } from '../packet/bytes.ts'
 import { FlowMirror, type MirrorShape } from './flow-mirror.ts'
 import type { FlowTable } from '../rules/flow-table.ts'
 
-/** Descriptors for the worker, which shares this process's table of them. */
+/** Map file descriptors for the worker thread, which shares the process's descriptor table. */
 export interface BypassMaps {
   flows: number
   counter: number
 }
 
-/** The control side: loads the program and its maps, for interfaces to be put on. */
+/** The control plane's side of the bypass: loads the program and its maps. */
 export class BypassProgram extends Classifier {
   readonly #log: ClassifierLog
   readonly #isWanted: boolean
   #object: KernelObject<'dpr_bypass', 'flows' | '.bss'> | undefined
 
-  /** @param isWanted false: there is no bypass, by configuration */
+  /** @param isWanted false if the configuration disables the bypass */
   constructor(isWanted: boolean, log: ClassifierLog) {
     super(BYPASS_NAME, log, isWanted ? 'not loaded' : 'datapath.bypass is false')
     this.#log = log
@@ -37,9 +38,9 @@ export class BypassProgram extends Classifier {
   }
 
   /**
-   * Loads maps and program.
-   * @param meter descriptor of the request meter's map
-   * @returns what the worker needs; nothing if the host refuses, which is logged
+   * Loads the program and its maps.
+   * @param meter file descriptor of the request meter's map
+   * @returns the maps for the worker, or an empty object if loading fails (the error is logged)
    */
   open(meter?: number): { bypass?: BypassMaps } {
     if (!this.#isWanted) return {}
@@ -48,7 +49,7 @@ export class BypassProgram extends Classifier {
       this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'], reused })
       const { flows, '.bss': counter } = this.#object.maps
       if (!new HashMap(flows).takesBatches()) {
-        throw refused({ what: 'cannot change several entries of a BPF map at once', errno: errno() })
+        throw refused({ what: 'batched eBPF map updates are unavailable', errno: errno() })
       }
       this.use(this.#object.programs.dpr_bypass)
       return { bypass: { flows, counter } }
@@ -57,13 +58,13 @@ export class BypassProgram extends Classifier {
       this.use(error instanceof Error ? error.message.split('\n', 1)[0]! : String(error))
       this.#log.warn(
         { event: 'bypass', error },
-        'all packets pass through the engine, also those of flows that end here',
+        'eBPF bypass unavailable; all packets pass through user space, including those of local flows',
       )
       return {}
     }
   }
 
-  /** Lets program and maps go. Take the program off the interfaces first. Idempotent. */
+  /** Closes the program and its maps. Detach the program from all interfaces first. Idempotent. */
   close(): void {
     this.use('closed')
     this.#object?.close()
@@ -71,13 +72,13 @@ export class BypassProgram extends Classifier {
   }
 }
 
-/** Size of `struct connection`: both addresses, both ports. */
+/** Size of `struct connection`: two addresses and two ports. */
 export const FLOW_KEY_BYTES = 12
 /** Size of `struct bypassed`. */
 export const FLOW_VALUE_BYTES = 12
 const SEQUENCE_AT = 4
 
-/** Shape of the map `flows`, whose values stay all zeros. */
+/** Layout of the `flows` map. New entries have all-zero values. */
 const SHAPE: MirrorShape = {
   keyBytes: FLOW_KEY_BYTES,
   valueBytes: FLOW_VALUE_BYTES,
@@ -89,17 +90,17 @@ const SHAPE: MirrorShape = {
   },
 }
 
-/** The worker's side of the bypass: the kernel sees to a flow by itself after it has shown us one packet more of it. */
+/** The worker's side of the bypass. After a flow is added, one more packet is punted and the rest bypass user space. */
 export class BypassFlows extends FlowMirror {
-  /** Map with the count of packets: an array with one entry, 64 bits. */
+  /** Counter of bypassed packets: an array map with a single 64-bit entry. */
   readonly #counter: HashMap
   readonly #count = new Entries(1, 4, 8)
   readonly #flows: HashMap
-  /** Memory for one flow at a time. */
+  /** Buffer for single-flow lookups. */
   readonly #one = new Entries(1, FLOW_KEY_BYTES, FLOW_VALUE_BYTES)
   #last = 0
 
-  /** @param capacity of the flow table */
+  /** @param capacity flow table capacity */
   constructor(maps: BypassMaps, capacity: number) {
     super(maps.flows, SHAPE, capacity)
     this.#counter = new HashMap(maps.counter)
@@ -111,7 +112,7 @@ export class BypassFlows extends FlowMirror {
     return this.#flows.find(this.#one, 0) ? this.#one.values.view.getUint32(SEQUENCE_AT, true) : 0
   }
 
-  /** Packets that went past us since the last call. */
+  /** Returns the number of packets that bypassed user space since the last call. */
   passed(): number {
     if (!this.#counter.find(this.#count, 0)) return 0
     const { view } = this.#count.values

@@ -1,10 +1,11 @@
 /**
- * A program on the host's interfaces, ahead of the steering filters: the bypass (bypass.ts), or the programs of the bpf engine
- * (programs.ts). Packets that the program leaves go on to those filters, and by them to the engine's worker.
+ * Attaches an eBPF classifier to the host's interfaces, before the steering filters. The classifier is either the
+ * bypass (bypass.ts) or the eBPF datapath (programs.ts). Packets that it punts reach the worker through the steering
+ * filters.
  *
- * An interface with strict reverse-path filtering is left out. The engine delivers on its own device, whose filter is
- * loose; a flow whose replies leave by another interface would lose exactly the packets that the program hands to the
- * host's own stack.
+ * Interfaces with strict rp_filter are skipped. The worker delivers packets on its own device, which uses loose
+ * rp_filter. With asymmetric routing, strict rp_filter would drop exactly the packets that the classifier delivers
+ * directly.
  */
 import { type FilterPlace, filterName, putFilter, removeFilter } from './tc-filter.ts'
 import { readSysctl } from '../linux/sysctl.ts'
@@ -14,15 +15,15 @@ import type { InterfaceIdentity } from '../linux/links.ts'
 const RP_FILTER_STRICT = 1
 
 /**
- * The bit of a packet's mark which says that the engine wants the host's own stack to have it; frame.h has the same. Not
- * one of those that Kubernetes, Cilium, Calico, Tailscale and flannel take.
+ * Packet mark bit that means "the datapath has decided to deliver this packet locally". It must match frame.h.
+ * Kubernetes, Cilium, Calico, Tailscale and flannel do not use this bit.
  */
 export const JUDGED_MARK = 0x2000
 
 export interface ClassifierStatus {
-  /** Whether every steered interface has the program. */
+  /** True if the program is attached to every steered interface. */
   active: boolean
-  /** Reason why it is not active. */
+  /** Why the classifier is inactive. */
   reason?: string
 }
 
@@ -30,7 +31,7 @@ export interface ClassifierLog {
   warn(fields: object, message: string): void
 }
 
-/** Place of the bpf engine's program that returns replies to the home of their address (dpr.bpf.c, `dpr_reply`). */
+/** Returns the tc filter position of `dpr_reply` (dpr.bpf.c), which tunnels replies back to the entry node. */
 export function replyPlace({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIpv6 = false): FilterPlace {
   const place = { ifindex, isEgress: true } as const
   return isIpv6
@@ -38,7 +39,9 @@ export function replyPlace({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIp
     : { ...place, priority: BYPASS_PREFERENCE }
 }
 
-/** Takes the programs for replies off an interface, be they an earlier daemon's. Other people's filters stay. */
+/**
+ * Detaches the reply programs from an interface, even those of an earlier daemon. Third-party filters are not touched.
+ */
 export function removeReplies(link: Pick<InterfaceIdentity, 'ifindex'>): void {
   for (const place of [replyPlace(link), replyPlace(link, true)]) {
     if (filterName(place) === PROGRAMS_NAME) removeFilter(place)
@@ -46,9 +49,9 @@ export function removeReplies(link: Pick<InterfaceIdentity, 'ifindex'>): void {
 }
 
 export class Classifier {
-  /** Name by which the program is recognised among filters. */
+  /** The name that identifies the program among the tc filters. */
   readonly name: string
-  /** Programs in drivers that are ours, by the kernel's numbers: this daemon's, and those that the journal knows of. */
+  /** Kernel IDs of DPR's XDP programs: this daemon's and those recorded in the journal. */
   readonly drivers = new Set<number>()
   readonly #log: ClassifierLog
   readonly #on = new Set<number>()
@@ -56,20 +59,23 @@ export class Classifier {
   #program: number | undefined
   #refusal: string
 
-  /** @param refusal why there is no program yet */
+  /** @param refusal the status reason to report until a program is loaded */
   constructor(name: string, log: ClassifierLog, refusal: string) {
     this.name = name
     this.#log = log
     this.#refusal = refusal
   }
 
-  /** Sets the program to attach from now on, by descriptor, or the reason why there is none. */
+  /** Sets the file descriptor of the program to attach, or the reason why no program is available. */
   use(program: number | string): void {
     this.#program = typeof program === 'number' ? program : undefined
     if (typeof program === 'string') this.#refusal = program
   }
 
-  /** Puts the program on an interface that has a clsact qdisc and nothing at its preference, or an earlier one of ours. */
+  /**
+   * Attaches the program. The interface must have a clsact qdisc, and the tc priority must be free or hold a DPR
+   * filter.
+   */
   async attach({ name, ifindex }: InterfaceIdentity): Promise<void> {
     if (this.#program === undefined) return
     const reason = (await strictFilter(name)) ?? this.#refusalOf(ifindex, this.#program)
@@ -78,31 +84,28 @@ export class Classifier {
     this.#leftOut.delete(ifindex)
   }
 
-  /**
-   * Puts the program for IPv6, if there is one, on an interface that has the classifier. Call it where addresses of IPv6 are
-   * published.
-   */
+  /** Attaches the IPv6 program, if any, to an interface that has the classifier. Call it if there are IPv6 VIPs. */
   attachIpv6(_link: InterfaceIdentity): void {
-    // The bypass leaves packets of IPv6 to the engine's worker.
+    // The bypass punts all IPv6 packets to user space.
   }
 
   /**
-   * Puts the program for replies, if there is one, where they leave, or in the place of an earlier daemon's. Call it where other
-   * hosts' own addresses are published, since this host may serve what is sent there. The interface has a clsact qdisc.
-   * @param _hasIpv6 whether some of these addresses are of IPv6
+   * Attaches the reply program, if any, on egress and replaces an earlier daemon's program. Call it in node-IP mode,
+   * where this node may serve traffic sent to a peer's IP. The interface must have a clsact qdisc.
+   * @param _hasIpv6 true if any peer publishes an IPv6 address
    */
   attachReplies(_link: InterfaceIdentity, _hasIpv6?: boolean): void {
-    // The engine's worker sends replies back.
+    // In the TUN datapath, the worker tunnels the replies.
   }
 
-  /** Leaves an interface without the program, for this reason. */
+  /** Skips an interface, and records and logs the reason. */
   leaveOut({ name, ifindex }: InterfaceIdentity, reason: string): void {
     if (this.#program === undefined) return
     const why = `${name}: ${reason}`
     if (this.#leftOut.get(ifindex) !== why) {
       this.#log.warn(
         { event: 'bypass', interface: name, reason },
-        'packets that arrive there pass through the engine’s worker',
+        'eBPF program not attached; packets on this interface pass through user space',
       )
     }
     this.#leftOut.set(ifindex, why)
@@ -112,12 +115,12 @@ export class Classifier {
     return this.#on.has(ifindex)
   }
 
-  /** Whether some interface does without the program. */
+  /** True if any interface was skipped. */
   get hasLeftOut(): boolean {
     return this.#leftOut.size > 0
   }
 
-  /** Forgets an interface that is steered no more, and from which the program has been taken. */
+  /** Clears the state of an interface that is no longer steered. The program must already be detached. */
   forget(ifindex: number): void {
     this.#on.delete(ifindex)
     this.#leftOut.delete(ifindex)
@@ -125,24 +128,24 @@ export class Classifier {
 
   #refusalOf(ifindex: number, programFd: number): string | undefined {
     const { errno, reason } = putFilter({ ifindex, priority: BYPASS_PREFERENCE }, programFd, this.name)
-    return errno === 0 ? undefined : `the kernel does not attach it: ${reason}`
+    return errno === 0 ? undefined : `cannot attach the eBPF program: ${reason}`
   }
 
   status(): ClassifierStatus {
     if (this.#program === undefined) return { active: false, reason: this.#refusal }
     if (this.#leftOut.size > 0) return { active: false, reason: [...this.#leftOut.values()].join('; ') }
-    return this.#on.size > 0 ? { active: true } : { active: false, reason: 'nothing is steered' }
+    return this.#on.size > 0 ? { active: true } : { active: false, reason: 'no interface has steering filters' }
   }
 }
 
 /**
- * Reason why an interface's reverse-path filter rules the program out, if it does. The larger of the two values counts, as in the
- * kernel.
+ * Returns a reason if strict rp_filter rules out the program. As in the kernel, the larger of the `all` and
+ * per-interface values applies.
  */
 async function strictFilter(name: string): Promise<string | undefined> {
   const values = await Promise.all(
     ['all', name].map((scope) => readSysctl(`net/ipv4/conf/${scope}/rp_filter`).catch(() => undefined)),
   )
   if (Math.max(...values.map((value) => value ?? 0)) !== RP_FILTER_STRICT) return undefined
-  return `rp_filter is ${RP_FILTER_STRICT} there; with 2, or 0, packets could bypass the engine`
+  return `rp_filter is ${RP_FILTER_STRICT} (strict); set it to 2 or 0 so that packets can bypass user space`
 }

@@ -1,11 +1,11 @@
 /**
- * The decapsulator that serves while no daemon does. When a daemon is killed its guard removes the redirect filters and
- * the host's own stack takes over; a flow that arrives as IPIP would find nobody to strip its outer header there. So a
- * small classifier waits behind the redirect filters, at a later priority, and meets IPIP only once they are gone. With
- * addressing `nat` it is another classifier, which puts the published address back (fallback.bpf.c).
+ * The fallback decapsulator, which keeps redirected flows working while no daemon runs. When a daemon is killed, its
+ * guard process removes the steering filters, and the host's network stack cannot decapsulate IPIP by itself. This
+ * small tc classifier has a later priority than the steering filters, so it sees IPIP packets only after they are
+ * removed. In NAT mode, a different classifier restores the VIP instead (fallback.bpf.c).
  *
- * The filter alone keeps program and maps alive: they outlive this process, with the members and addresses it knew
- * last, until the next daemon replaces the filter or `tc filter del dev IF ingress prio 48120` removes it.
+ * The tc filter keeps the program and its maps alive after this process exits, with the last known peers and VIPs. It
+ * stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
  */
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './address-map.ts'
 import { Entries, HashMap } from './bpf-maps.ts'
@@ -19,11 +19,11 @@ import type { NodePort } from '../linux/tc.ts'
 import { formatIpv4 } from '../packet/bytes.ts'
 import { ipNumber, isIpv6Text } from '../packet/ip-text.ts'
 
-/** Priority behind every redirect filter of ours. */
+/** tc priority that runs after all steering filters. */
 export const FALLBACK_DECAP_PRIORITY = 48_120
 
 const FILTER_NAME = 'dpr-decap'
-/** Names of the address maps in fallback.bpf.c; those of its programs are below. */
+/** Names of the address maps in fallback.bpf.c. */
 const ADDRESS_MAPS = ['own', 'members', 'clear', 'published'] as const
 type MapName = (typeof ADDRESS_MAPS)[number] | 'services'
 type ProgramName = 'dpr_decap' | 'dpr_decap_inlet' | 'dpr_restore'
@@ -34,43 +34,43 @@ const EINVAL = 22
 export interface FallbackInterface {
   name: string
   ifindex: number
-  /** An address of this host in which tunnels end, whichever of the interfaces they arrive on. */
+  /** A tunnel endpoint address of this node. It is accepted on any of the interfaces. */
   address: string
-  /** Whether only WireGuard delivers there: any member may send to such an interface, in clear only those named for that. */
+  /** True for the WireGuard ingress device, which accepts any peer. Other interfaces accept only unencrypted peers. */
   isInlet?: true
 }
 
 export interface FallbackDecap {
   /**
-   * Loads the program and puts it on these interfaces, and on these only; each has a clsact qdisc already. A filter that
-   * an earlier daemon left is replaced without a gap, so name members and published addresses first.
-   * @throws DatapathError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN; nothing is attached then.
+   * Loads the program and attaches it to exactly these interfaces, which must have a clsact qdisc. An earlier daemon's
+   * filter is replaced atomically, so set the peers and VIPs first.
+   * @throws DatapathError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN, in which case nothing is attached
    */
   attach(interfaces: FallbackInterface[]): void
   /**
-   * Sets the node addresses that may send tunnels, without our own; holds for a later attach too.
-   * @param clear those of them that may do so in clear; all of them, unless given
-   * @throws DatapathError E_HOST_PLAN (no address, or more than ADDRESS_MAP_ENTRIES_MAX), E_NO_BPF
+   * Sets the peer addresses that may send tunneled packets. They also apply to later `attach` calls.
+   * @param clear the peers that may send unencrypted packets. Default: all peers.
+   * @throws DatapathError E_HOST_PLAN (invalid address, or more than ADDRESS_MAP_ENTRIES_MAX), E_NO_BPF
    */
   setMembers(addresses: string[], clear?: string[]): void
-  /** Sets the published addresses; otherwise like `setMembers`. */
+  /** Sets the VIPs. Otherwise behaves like `setMembers`. */
   setPublished(addresses: string[]): void
-  /** Whether one of these interfaces has lost the filter. */
+  /** True if the filter is missing from any of these interfaces. */
   isMissing(interfaces: readonly Pick<FallbackInterface, 'ifindex'>[]): boolean
   /**
-   * Takes the filters away and lets the program go. Idempotent; an interface that is gone is no error.
-   * @throws DatapathError E_NO_BPF if the kernel would not let go of a filter.
+   * Removes the filters and closes the program. Idempotent. Ignores interfaces that no longer exist.
+   * @throws DatapathError E_NO_BPF if a filter cannot be removed
    */
   detach(): void
 }
 
-/** Options of the stand-in with addressing `nat`: nobody tunnels, and it puts the published address back instead. */
+/** Options for NAT mode, in which the fallback program restores the VIP instead of decapsulating. */
 export interface FallbackRestoring {
   published: string
   services: readonly NodePort[]
 }
 
-/** @param hasDelivery whether the filters of transparent delivery follow, and deliver what this one decapsulates */
+/** @param hasDelivery true if the transparent delivery filters run next and deliver the decapsulated packets */
 export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery = false): FallbackDecap {
   const addresses = {
     own: new AddressMap('own'),
@@ -79,10 +79,10 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
     published: new AddressMap('published'),
   }
   let object: ReturnType<typeof load> | undefined
-  /** Interface indices that may carry our filter. */
+  /** Indices of the interfaces that may have the filter. */
   let attached = new Set<number>()
 
-  /** Takes the filters off and lets the programs go. @returns the interfaces that still carry the filter */
+  /** Removes the filters and closes the programs. Returns the interfaces that still have the filter. */
   function release(): Set<number> {
     attached = new Set([...attached].filter((ifindex) => !takeOff(ifindex)))
     for (const map of Object.values(addresses)) map.release()
@@ -96,7 +96,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
     if (left.size === 0) return
     throw new DatapathError(
       'E_NO_BPF',
-      `the fallback decapsulator is still on interface ${[...left].join(', ')}`,
+      `cannot remove the fallback decapsulator from the interface with index ${[...left].join(', ')}`,
       `Run: tc filter del dev IF ingress protocol ip prio ${FALLBACK_DECAP_PRIORITY}`,
     )
   }
@@ -135,7 +135,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
       addresses.clear.replace(inClear)
     },
     setPublished: (all) =>
-      // The programs know addresses of IPv6 by their numbers.
+      // The eBPF programs represent IPv6 addresses by their 32-bit numbers.
       addresses.published.replace(
         all.map((address) => (isIpv6Text(address) ? formatIpv4(ipNumber(address)) : address)),
       ),
@@ -143,7 +143,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
   }
 }
 
-/** Loads new maps, empty, and the programs that read them. */
+/** Loads the programs with new, empty maps. */
 function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
   const sizes = ADDRESS_MAPS.map((name) => [name, ADDRESS_MAP_ENTRIES_MAX] as const)
   return loadObject({
@@ -158,14 +158,18 @@ function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): K
 const serviceMap = new HashMap(-1)
 const service = new Entries(1, 4, 4)
 
-/** Adds services to a BPF map. @throws DatapathError E_NO_BPF */
+/**
+ * Adds services to an eBPF map.
+ * @throws DatapathError E_NO_BPF
+ */
 export function putServices(fd: number, services: readonly NodePort[]): void {
   serviceMap.use(fd)
   for (const { protocol, port } of services) {
-    // `struct service` has the port in network order.
+    // `struct service` stores the port in network byte order.
     service.keys.view.setUint16(0, port)
     service.keys.view.setUint16(2, protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP, true)
-    if (!serviceMap.addOne(service, 0)) throw refused({ what: 'cannot add to the BPF map services', errno: errno() })
+    if (!serviceMap.addOne(service, 0))
+      throw refused({ what: 'cannot add an entry to eBPF map services', errno: errno() })
   }
 }
 
@@ -174,19 +178,23 @@ function putOn({ name, ifindex }: FallbackInterface, programFd: number): void {
   if (errno === 0) return
   const what = `cannot attach the fallback decapsulator to ${name}: ${reason}`
   if (errno === ENODEV) {
-    throw new DatapathError('E_INTERFACE_GONE', what, `Name an interface that exists; index ${ifindex} does not.`)
+    throw new DatapathError(
+      'E_INTERFACE_GONE',
+      what,
+      `Interface index ${ifindex} does not exist. Configure an existing interface.`,
+    )
   }
   throw new DatapathError(
     'E_NO_BPF',
     what,
-    `It needs CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, a clsact qdisc on ${name} (tc qdisc add dev ${name} ` +
-      `clsact), and priority ${FALLBACK_DECAP_PRIORITY} of its ingress to itself.`,
+    `Check that the daemon has CAP_NET_ADMIN, the kernel has CONFIG_NET_CLS_BPF, ${name} has a clsact qdisc ` +
+      `(tc qdisc add dev ${name} clsact), and tc ingress priority ${FALLBACK_DECAP_PRIORITY} is free.`,
   )
 }
 
 /**
- * Takes our filter off an interface. True if none is there any more; no filter, no qdisc and no interface each give another
- * errno.
+ * Removes the filter from an interface and returns true if it is gone. A missing filter, qdisc or interface each
+ * produce a different errno, and all count as success.
  */
 function takeOff(ifindex: number): boolean {
   const { errno } = removeFilter({ ifindex, priority: FALLBACK_DECAP_PRIORITY })

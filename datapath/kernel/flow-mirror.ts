@@ -1,12 +1,12 @@
 /**
- * A map of flows in the kernel that follows the worker's flow table. Changes gather during a batch of packets and go to
- * the kernel in one call, since a call costs as much as a packet.
+ * Mirrors the worker's flow table into an eBPF map. Changes are collected during a packet batch and applied in one
+ * system call, because a call costs as much as processing a packet.
  *
- *   per entry of the flow table:   out ──admit──▶ pending ──flush──▶ in ──revoke──▶ out
+ *   per flow table entry:   out ──admit──▶ pending ──flush──▶ in ──revoke──▶ out
  *
- * A flow that the kernel does not take makes the detour and nothing else. One that it does not let go would keep a later flow of
- * the same client port where this one was, so such a refusal ends the engine. None has been seen: the kernel has no reason to
- * refuse but want of a few bytes of memory.
+ * If an insertion fails, the flow's packets simply pass through user space. A failed deletion is fatal to the datapath,
+ * because the stale entry would misroute a later flow from the same client port. That has never been observed and could
+ * only happen if the kernel ran out of memory.
  */
 import { Entries, HashMap } from './bpf-maps.ts'
 import { DatapathError } from '../errors.ts'
@@ -19,18 +19,18 @@ const OUT = 0
 const PENDING = 1
 const IN = 2
 
-/** Shape of the kernel's map: its sizes, and how its entries are written. */
+/** Layout of an eBPF flow map: key and value sizes, and their serializers. */
 export interface MirrorShape {
   keyBytes: number
   valueBytes: number
-  /** Writes the key of an entry of the flow table to a place. */
+  /** Writes a flow entry's key to `entries` at `index`. */
   writeKey(entries: Entries, index: number, flows: FlowTable, entry: number): void
-  /** Writes the value of the same entry; without this all values are zeros. */
+  /** Writes a flow entry's value. If omitted, all values are zero. */
   writeValue?(entries: Entries, index: number, flows: FlowTable, entry: number): void
 }
 
 export class FlowMirror {
-  /** Flows that the kernel did not take. */
+  /** Number of flows that could not be inserted into the eBPF map. */
   refused = 0
   readonly #state: Uint8Array
   readonly #pending = new Int32Array(BATCH)
@@ -39,10 +39,10 @@ export class FlowMirror {
   readonly #map: HashMap
   readonly #shape: MirrorShape
   #flows: FlowTable | undefined
-  /** Whether the kernel still has a flow that is over: another one may use its client port by now. */
+  /** True while the eBPF map still has a closed flow, whose client port may already be reused. */
   #isStale = false
 
-  /** @param capacity of the flow table */
+  /** @param capacity flow table capacity */
   constructor(mapFd: number, shape: MirrorShape, capacity: number) {
     this.#state = new Uint8Array(capacity)
     this.#added = new Entries(BATCH, shape.keyBytes, shape.valueBytes)
@@ -55,28 +55,28 @@ export class FlowMirror {
     return this.#state[entry] !== OUT
   }
 
-  /** Notes that the kernel has the flow of an entry by itself, or has let it go. */
+  /** Records that the eBPF programs have added or removed the flow themselves. */
   know(entry: number, isIn: boolean): void {
     this.#state[entry] = isIn ? IN : OUT
   }
 
-  /** Has the kernel see to this flow's packets from the next flush on. A flow that is there already begins anew. */
+  /** Queues the flow for insertion at the next flush. An existing map entry is overwritten. */
   admit(flows: FlowTable, entry: number): void {
     if (this.#state[entry] === PENDING) return
     if (this.#added.full) this.flush()
     this.#shape.writeKey(this.#added, this.#added.count, flows, entry)
     this.#flows = flows
-    // If a client port is used again, the old flow has just gone, and the new one takes its place in the kernel.
+    // On port reuse, the new flow overwrites the old map entry, so cancel the pending deletion.
     if (this.#removed.endsLike(this.#added)) this.#removed.count--
     this.#pending[this.#added.count++] = entry
     this.#state[entry] = PENDING
   }
 
-  /** Has all packets of the entry's 5-tuple come here again, from the next flush on. */
+  /** Queues the flow for deletion at the next flush. Its packets are then punted to user space again. */
   revoke(flows: FlowTable, entry: number): void {
-    // Removals are sent before additions: a flow that came and went between two flushes would stay.
+    // Deletions are applied before insertions, so flush a pending insertion first. Otherwise the entry would remain.
     if (this.#removed.full || this.#state[entry] === PENDING) this.flush()
-    // The kernel may just have refused the flow.
+    // The insertion may have just failed.
     if (this.#state[entry] === OUT) return
     this.#shape.writeKey(this.#removed, this.#removed.count, flows, entry)
     this.#removed.count++
@@ -85,16 +85,16 @@ export class FlowMirror {
   }
 
   /**
-   * Tells the kernel of flows that are over. Call it before a single packet leaves: what answers that may meet the kernel before
-   * the next flush.
+   * Flushes pending deletions. Call it before sending a single packet, because the response may reach the eBPF program
+   * before the next regular flush.
    */
   correct(): void {
     if (this.#isStale) this.flush()
   }
 
   /**
-   * Sends the gathered changes to the kernel. Call it when a batch of packets has been decided, before they are sent: the answer
-   * to a SYN that left here may meet the kernel before the next call.
+   * Applies the queued changes to the eBPF map. Call it after deciding a packet batch and before sending it, because
+   * the response to a forwarded SYN may reach the eBPF program before the next flush.
    */
   flush(): void {
     this.#isStale = false
@@ -104,12 +104,12 @@ export class FlowMirror {
     }
     const count = this.#added.count
     if (count === 0) return
-    // Values are written only here, for an entry may have changed since it was admitted.
+    // Serialize values only now, because an entry may have changed since it was queued.
     for (let i = 0; i < count; i++) this.#shape.writeValue?.(this.#added, i, this.#flows!, this.#pending[i]!)
     const refusedFrom = this.#map.add(this.#added)
     for (let i = 0; i < count; i++) this.#state[this.#pending[i]!] = IN
-    // The rest is added one by one: a part may be in already, and what the kernel has of an earlier flow has to go if it refuses
-    // the new one.
+    // Retry the rest individually, since some may already be inserted. If an insertion fails, delete any stale entry
+    // with the same key.
     for (let i = refusedFrom; i < count; i++) {
       if (this.#map.addOne(this.#added, i)) continue
       this.refused++
@@ -123,7 +123,8 @@ export class FlowMirror {
 function notForgotten(): DatapathError {
   return new DatapathError(
     'E_ENGINE',
-    `the kernel does not forget a flow: ${libc.describeErrno(libc.errno())}`,
-    'Look for want of memory. With the tun engine and `datapath.bypass: false` the daemon does without.',
+    `cannot delete a flow from the eBPF map: ${libc.describeErrno(libc.errno())}`,
+    'Check whether the host is out of memory. To run without this map, use the TUN datapath with ' +
+      '`datapath.bypass: false`.',
   )
 }

@@ -1,10 +1,10 @@
 /**
- * Snapshots as the programs in the kernel read them. There are two images: a new one is written while the other is in
- * force, and then one word switches over. A packet that began under an image of two snapshots ago would read a mixture;
- * it had some 100 ms, and all it could meet is a wrong destination, since every index is masked.
+ * Serializes snapshots for the eBPF programs. There are two buffers (`struct image`): the inactive one is written, and
+ * a single store then activates it. A packet that is still being processed two snapshots later (about 100 ms) could
+ * read a mix of both. Every index is masked, so the worst case is a wrong backend node.
  *
- * What finds no room (more services, members or longer tables than layout.h has room for) is left out, and its packets
- * take the way through the worker.
+ * Services, nodes and tables that exceed the limits in layout.h are omitted, and their packets are punted to user
+ * space.
  */
 import {
   MODE_IPIP as BY_IPIP,
@@ -25,28 +25,28 @@ import { ticksOf } from './layout.ts'
 import type { NextHop } from '../linux/routes.ts'
 import * as at from './layout.ts'
 
-/** Share of the limit up to which half-open flows count towards it; see active-flows.ts. */
+/** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
 const OPENING_SHARE = 0.1
-/** Limit for further source addresses: a fuller table would slow down the lookup for every packet. */
+/** Maximum number of additional source addresses. A fuller hash table would slow down the lookup for every packet. */
 const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
 const HASH = 0x9e37_79b1
 const MAC_BYTES = 6
-/** Size of a sender: a MAC, and whether it is this host's own. */
+/** Size of a `senders` entry: a MAC and a flag that marks this node's own MACs. */
 const SENDER_BYTES = 8
-/** Time by which the programs' clock may lag: it goes by the kernel's timer, 100 to 1,000 times a second. */
+/** Maximum lag of the eBPF programs' coarse clock, which advances 100 to 1,000 times per second. */
 const CLOCK_LAG_MS = 20
 
 export interface ImageSource {
   snapshot: Snapshot
-  /** Routing with that snapshot in force. */
+  /** Routing state with this snapshot loaded. */
   routing: Routing
   ownAddresses: Iterable<number>
   macOfInterface: ReadonlyMap<number, Uint8Array>
   links: readonly EngineLink[]
-  /** Largest packet that a tunnel has proved to carry, by the index of the member at its end. */
+  /** Discovered path MTU of each tunnel, by node index. */
   tunnelMtu: Int32Array
   nextHop(address: number): NextHop | undefined
-  /** Whether the interface of `uplinkOf` offloads the segmentation of IP-in-IP packets. */
+  /** True if the interface from `uplinkOf` has IP-in-IP segmentation offload. */
   offloadsTunnels: boolean
 }
 
@@ -58,14 +58,14 @@ export class Images {
   }
 
   /**
-   * Writes a snapshot and puts it in force.
-   * @param kept what the daemon before this one knew, and this one has not heard of yet: so flows go on
+   * Writes a snapshot to the inactive buffer and activates it.
+   * @param kept the previous daemon's peers and addresses, which keep flows working until gossip rediscovers them
    */
   publish(source: ImageSource, nowMs: number, kept?: KeptImage): void {
     const { view, words, bytes } = this.#shared
     const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
     const base = at.SHARED.images + next * at.IMAGE.bytes
-    // The slots are not cleared, for they are only read where a table says so.
+    // The slots need no clearing, because only ranges that a table refers to are read.
     bytes.fill(0, base, base + at.IMAGE.slots)
     view.setUint32(base + at.IMAGE.version, source.snapshot.version, true)
     view.setUint32(base + at.IMAGE.self, source.snapshot.self, true)
@@ -100,7 +100,7 @@ export class Images {
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue
       }
-      // Nothing is sent to a host that is proven to be gone: the worker answers in its place.
+      // Do not forward to a dead node. Its packets are punted, and the worker answers them with a RST.
       const mode = routing.existing[index] === EXISTING_RESET ? undefined : routing.mode[index]
       const ownMac = macOfInterface.get(member.ifindex)
       if (mode === BY_MAC && ownMac !== undefined) {
@@ -141,17 +141,19 @@ export class Images {
 
   #keepAddresses(base: number, { addresses, members: before }: KeptImage, { members }: Snapshot): void {
     const { view } = this.#shared
-    /** Whether an index is another member's by now, which has no use for replies from the earlier member's inner address. */
+    /**
+     * True if the index now belongs to another node, which must not get replies from the earlier node's alias address.
+     */
     const isOther = (index: number): boolean =>
       members[index] !== undefined && members[index].generation !== before.get(index)?.generation
     for (const { address, flags: all, successor: last, oursSince } of addresses) {
-      // This host knows its own addresses by itself.
+      // This node's own addresses always come from the current configuration.
       const flags = all & ~(at.ADDRESS_OWN | at.ADDRESS_HAS_INNER)
       const successor = (all & at.ADDRESS_INNER) !== 0 && isOther(last) ? at.HERE : last
       const slot = flags === 0 ? -1 : this.#address(base, address, 0)
       if (slot < 0) continue
       const known = view.getUint16(slot + at.ADDRESS.flags, true)
-      // For a member that is known, the snapshot says whether it sends in clear.
+      // For a known peer, the snapshot decides whether unencrypted tunnels are accepted.
       const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_PUBLISHED
       view.setUint16(slot + at.ADDRESS.flags, known | added, true)
       if ((known & at.ADDRESS_PUBLISHED) !== 0) continue
@@ -180,15 +182,12 @@ export class Images {
     }
   }
 
-  /** Enters the nodes' further source addresses, without flags. Call it last, so that they take only slots that are left over. */
+  /** Adds the nodes' additional source addresses, without flags. Call it last, so that they use only leftover slots. */
   #sourceAddresses(base: number, { sourceAddresses }: Routing): void {
     for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) this.#address(base, address, 0)
   }
 
-  /**
-   * Marks a published address that stands for a host's own address, and has the two refer to each other where this host is its
-   * home.
-   */
+  /** Marks an alias address. If it belongs to this node, also links the alias and node IP entries to each other. */
   #inner(base: number, slot: number, { address, own, home }: SnapshotAddress): void {
     if (own === undefined && home === undefined) return
     const { view } = this.#shared
@@ -201,7 +200,7 @@ export class Images {
     view.setUint32(ownSlot + at.ADDRESS.counterpart, address)
   }
 
-  /** Enters an address. @returns where it lies now; −1 if there is no room near its place */
+  /** Inserts an address by linear probing. Returns the entry's byte offset, or −1 if all probed slots are taken. */
   #address(base: number, address: number, flag: number): number {
     const { view } = this.#shared
     const first = Math.imul(swap(address), HASH) >>> 20
@@ -216,7 +215,7 @@ export class Images {
     return -1
   }
 
-  /** Enters the MAC of a sender. @param own 1 for a MAC of this host: OWN_MAC */
+  /** Inserts a MAC into the `senders` table. `own` is 1 for this node's MACs (`OWN_MAC`). */
   #sender(base: number, mac: Uint8Array, own: 0 | 1): void {
     const { view, bytes } = this.#shared
     const upper = (mac[2]! | (mac[3]! << 8) | (mac[4]! << 16) | (mac[5]! << 24)) >>> 0
@@ -274,7 +273,9 @@ export class Images {
   }
 }
 
-/** Room for the slots of all tables. Tables often share their stable slots: those are written once. */
+/**
+ * Allocates slot storage for all rings and Maglev tables. A Maglev table shared by several services is written once.
+ */
 class SlotRoom {
   readonly #view: DataView
   readonly #base: number
@@ -286,7 +287,7 @@ class SlotRoom {
     this.#base = base
   }
 
-  /** Writes slots, unless they are there already. @returns the first slot, or −1 if there is no room */
+  /** Writes a slot array unless it is already stored. Returns its first index, or −1 if it does not fit. */
   put(slots: Uint16Array): number {
     const placed = this.#placed.get(slots)
     if (placed !== undefined) return placed
@@ -299,7 +300,7 @@ class SlotRoom {
   }
 }
 
-/** The interface through which relayed replies leave: the one with the node IP. */
+/** Returns the interface for relayed replies, which is the one that has the node IP. */
 export function uplinkOf(snapshot: Snapshot, links: readonly EngineLink[]): EngineLink | undefined {
   const owns = snapshot.addresses.flatMap(({ own }) => own?.address ?? [])
   if (owns.length === 0) return undefined
@@ -307,7 +308,7 @@ export function uplinkOf(snapshot: Snapshot, links: readonly EngineLink[]): Engi
   return outside.find(({ address }) => owns.includes(address)) ?? outside[0]
 }
 
-/** MAC for WireGuard's device, which takes packets without MACs: it only says that none has to be found. */
+/** Placeholder MAC for the WireGuard device, which has no L2 header. A nonzero value skips the neighbor lookup. */
 const NO_NEIGHBOUR = Uint8Array.of(2, 0, 0, 0, 0, 0)
 
 function wireguardHop({ wireguard }: Snapshot): NextHop | undefined {

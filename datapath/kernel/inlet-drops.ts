@@ -1,17 +1,17 @@
 /**
- * Counts packets that are dropped in front of the inlet (inlet.bpf.c) because the kernel could not put an Ethernet header on
- * them. The program belongs to the host and outlives daemons, so it is found by its place; a host that does not show its maps
- * shows no drops.
+ * Counts packets that inlet.bpf.c drops because it cannot add an Ethernet header for the WireGuard ingress device. The
+ * program outlives the daemon, so it is located by its tc filter position. If its maps are inaccessible, the count
+ * stays 0.
  */
 import { close } from '../linux/libc.ts'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { mapsOf } from './program-info.ts'
 import { filterProgram } from './tc-filter.ts'
 
-/** Priority of the program at the WireGuard device; wireguard.ts puts it there. */
+/** tc priority of the program on the WireGuard device. wireguard.ts attaches the program. */
 export const INLET_PRIORITY = 1
 const COUNT_BYTES = 8
-/** Name of the map with the count: libbpf puts the object's name in front. */
+/** Name of the counter map. libbpf prefixes `.bss` with the object name. */
 const MAP_NAME = 'inlet.bss'
 
 export class InletDrops {
@@ -21,7 +21,7 @@ export class InletDrops {
   #program: number | undefined
   #last = 0
 
-  /** Finds the program and its count. @param ifindex of the WireGuard device; 0: there is none */
+  /** Locates the program and its counter map. `ifindex` is the WireGuard device, or 0 if there is none. */
   follow(ifindex: number): void {
     const program = ifindex === 0 ? undefined : filterProgram({ ifindex, priority: INLET_PRIORITY })
     if (program === this.#program) return
@@ -36,7 +36,7 @@ export class InletDrops {
     this.#last = this.#read()
   }
 
-  /** Packets dropped since the last call. */
+  /** Returns the number of packets dropped since the last call. */
   grown(): number {
     if (this.#fd < 0) return 0
     const now = this.#read()

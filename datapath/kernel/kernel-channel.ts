@@ -1,10 +1,11 @@
 /**
- * The worker's end of the programs in the kernel: snapshots and the lease go down, and what became of packets comes up,
- * through memory that both sides share. No system call is made for any of it.
+ * Shared-memory channel between the worker and the eBPF programs. The worker writes snapshots and the lease, and reads
+ * flow events and counters, all without system calls.
  *
- *   worker ── image, lease, correction ──▶ shared ──▶ programs ── events, counters ──▶ worker
+ *   worker ── snapshot, lease, count correction ──▶ shared memory ──▶ programs ── events, counters ──▶ worker
  *
- * Events are followed before each packet is decided: one that was passed on comes after the news that preceded it.
+ * Pending events are applied before each packet, so a punted packet is always processed after the events that preceded
+ * it.
  */
 import { randomBytes } from 'node:crypto'
 import type { RewritingCore } from '../rules/core.ts'
@@ -48,27 +49,27 @@ import { HANDSHAKES_BYTES } from '../rules/handshakes.ts'
 import type { KernelNews } from '../rules/kernel-flow-table.ts'
 import * as libc from '../linux/libc.ts'
 
-/** Interval at which next hops are looked up: routes and neighbours change without notice. */
+/** Next hop refresh interval. Routes and neighbor entries change without notification. */
 const HOPS_EVERY_MS = 1_000
 /**
- * Age at which an image is written anew. Its times are good for 13 days, but a host that has left counts as a member's for a
- * minute only.
+ * Maximum age of the serialized snapshot before it is rewritten. Its timestamps stay valid for 13 days, but the grace
+ * period for departed peers is only one minute.
  */
 const IMAGE_MS_MAX = 60_000
-/** Difference between two clocks that is put up with, ticks. */
+/** Tolerated error in the offset between the two clocks, in ticks. */
 const CLOCK_SLACK = 8
-/** Time by which the programs' clock may be behind, ticks; see maps.h. */
+/** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
 const CLOCK_LAG = 20
 /**
- * Interval at which ports with connections of QUIC are noted. The programs believe a note for a minute and a half; but an address
- * may have come here just now, with its connections.
+ * Interval for marking ports that have QUIC connections. A mark is valid for 90 s, but it must appear quickly after a
+ * VIP and its connections have moved to this node.
  */
 const QUIC_EVERY_MS = 1_000
-/** Longest time in which two clocks are read. */
+/** Maximum time between the two clock readings for a valid comparison. */
 const CLOCKS_MS_MAX = 2
 const CLOCK_TRIES = 16
 
-/** Counters to which each of the kernel's counts is added. */
+/** Maps each eBPF counter to the datapath counters that it is added to. */
 const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason)[]>> = {
   here: ['packetsLocal', 'packetsBypassed'],
   mac: ['packetsMac', 'packetsBypassed'],
@@ -101,7 +102,7 @@ const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason
 const COUNTER_AT: Readonly<Record<CounterName | DropReason, number>> = { ...COUNTER, ...DROP }
 const COUNTERS = KERNEL_COUNTERS.map((name) => COUNTED[name].map((counter) => COUNTER_AT[counter]))
 
-/** Descriptors for the worker, which shares this process's table of them. */
+/** Map file descriptors for the worker thread, which shares the process's descriptor table. */
 export interface KernelMaps {
   flows: number
   known: number
@@ -109,20 +110,20 @@ export interface KernelMaps {
   lanes: number
   shared: number
   handshakes: number
-  /** Number of processors, each of which has a lane. */
+  /** Number of possible CPUs. Each has its own counters in the `lanes` map. */
   processors: number
-  /** Numbers of buckets in `openings` and in `known`, powers of two. */
+  /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
   buckets: number
   knownBuckets: number
-  /** Time after its start in which a daemon may not have heard of every member whose flows the programs know, ms. */
+  /** How long after startup the previous daemon's peers are kept while gossip rediscovers them. */
   awaitsMembersMs: number
-  /** Maps of programs that are at work, if these are laid out or sized otherwise. */
+  /** Maps of the previous daemon's programs, if their layout or size differs from the new maps. */
   predecessor?: PredecessorMaps
 }
 
 const FACTORS = 3
 
-/** The maps that the worker and the programs both read and write, in the worker's memory. */
+/** The worker's memory mappings of the maps that it shares with the eBPF programs. */
 export class KernelMemory {
   readonly maps: KernelMaps
   readonly shared: Mapping
@@ -130,9 +131,9 @@ export class KernelMemory {
   readonly openings: Mapping
   readonly known: Mapping
   readonly handshakes: Mapping
-  /** Whether the programs were at work before this daemon, with flows of their own in these maps. */
+  /** True if these maps were inherited from the previous daemon and may already contain flows. */
   readonly isContinued: boolean
-  /** The programs of the daemon before this one, until their flows are taken. */
+  /** The previous daemon's maps, until their flows have been migrated. */
   predecessor: Predecessor | undefined
 
   /** @throws DatapathError E_NO_BPF */
@@ -157,7 +158,7 @@ export class KernelMemory {
     view.setUint32(SHARED.layout, LAYOUT, true)
   }
 
-  /** Unmaps the memory. Whoever reads or writes it afterwards crashes the process: call it last. */
+  /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.forgetPredecessor()
     for (const mapping of [this.shared, this.lanes, this.openings, this.known, this.handshakes]) mapping.close()
@@ -180,11 +181,11 @@ export interface KernelChannelOptions {
   macOfInterface: ReadonlyMap<number, Uint8Array>
   links: readonly EngineLink[]
   tunnelMtu: Int32Array
-  /** Time of CLOCK_BOOTTIME, ms. */
+  /** Returns CLOCK_BOOTTIME in ms. */
   now: () => number
-  /** Next hops, by the kernel's routes unless a test has its own. */
+  /** Next hop resolver. Defaults to the kernel's routing table, and tests can override it. */
   hops?: Pick<NextHops, 'follow' | 'to'>
-  /** Reads an interface's offload setting, from the kernel unless a test has its own. */
+  /** Reads an interface's tunnel offload setting. Tests can override it. */
   offloadsTunnels?: typeof offloadsTunnels
 }
 
@@ -212,16 +213,16 @@ export class KernelChannel {
   }
   #links: readonly EngineLink[]
   #snapshot: Snapshot | undefined
-  /** End of the time in which members count that the daemon before this one knew. */
+  /** Until this time, the previous daemon's peers stay in the serialized snapshot. */
   #keepMembersUntilMs = -Infinity
   #kept: KeptImage | undefined
   #publishedMs = -Infinity
   #hopsMs = -Infinity
-  /** Next hops and packet sizes of the tunnels, as the image has them. */
+  /** Next hops and MTUs of all tunnels as last written, for change detection. */
   #ways = ''
-  /** `ImageSource.offloadsTunnels`, as the image has it. */
+  /** `ImageSource.offloadsTunnels` as last written. */
   #isOffloading = false
-  /** Handshakes that end here and began within the last second; `#asked` is the same of first packets over UDP. */
+  /** Local half-open TCP flows from the last second. `#asked` is the same count for new UDP flows. */
   #opening = 0
   #asked = 0
   #quicMs = -Infinity
@@ -237,7 +238,7 @@ export class KernelChannel {
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
     const { view } = memory.shared
-    // The cursors are shared: whoever places a flow takes the next slot.
+    // The worker and the eBPF programs share the ring cursors, because both place new flows.
     core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, TABLES))
     this.#crowded = view.getUint32(SHARED.crowded, true)
     for (let isSet = false; !isSet;) isSet = this.#setClock()
@@ -249,7 +250,7 @@ export class KernelChannel {
     this.#write(nowMs)
   }
 
-  /** Puts a snapshot in force, which the core has loaded. */
+  /** Publishes a snapshot to the eBPF programs. The core must already have loaded it. */
   publish(snapshot: Snapshot, nowMs: number): void {
     const { memory, flows, core } = this.#options
     const isFirst = this.#snapshot === undefined
@@ -266,9 +267,9 @@ export class KernelChannel {
   }
 
   /**
-   * Lets the flow table follow what the kernel has decided. Call it after a packet was read and before it is decided, but not
-   * while one is: the core's `packet` changes. Without news it costs a comparison. Events from before the first snapshot wait for
-   * it: flows of members that are not known yet count for nobody.
+   * Applies pending eBPF events to the flow table. Call it after reading a packet and before deciding on it, but never
+   * during a decision, because it overwrites the core's `packet`. With no events it costs one comparison. Events stay
+   * queued until the first snapshot, because flows of unknown nodes could not be counted.
    */
   drain(nowMs: number): void {
     if (this.#snapshot === undefined) return
@@ -278,7 +279,7 @@ export class KernelChannel {
     for (;;) {
       const at = SHARED.events + (read & (EVENTS - 1)) * EVENT.bytes
       const next = (read + 1) | 0
-      // Another processor may still be writing this event, and the ones behind it wait.
+      // Another CPU may still be writing this event. Later events must wait for it.
       if (Atomics.load(words, (at + EVENT.stamp) / 4) !== next) break
       this.#follow(view, at, nowMs)
       read = next
@@ -286,11 +287,13 @@ export class KernelChannel {
     Atomics.store(words, SHARED.read / 4, read)
   }
 
-  /** Passes on the lease, counts, and what changes without a snapshot. Call it at least every 50 ms. */
+  /**
+   * Periodic sync of the lease, counters and other state that changes without a snapshot. Call at least every 50 ms.
+   */
   tick(nowMs: number): void {
     const { values, load, core, flows } = this.#options
     const { view, words } = this.#shared
-    // Setting the clock may take several tries on a host that starves it.
+    // On a CPU-starved host, comparing the clocks may take several attempts.
     for (let tries = 0; tries < CLOCK_TRIES && !this.#setClock(); tries++);
     view.setUint32(SHARED.lease, ticksOf(values[COUNTER.leaseUntilMs]!, nowMs), true)
     const opening = this.#recent(SPAN.here, nowMs)
@@ -299,12 +302,13 @@ export class KernelChannel {
     const asked = this.#recent(SPAN.asked, nowMs)
     load.addActive(asked - this.#asked)
     this.#asked = asked
-    // First packets over UDP are left out: the programs count them by themselves.
+    // Exclude new UDP flows, which the eBPF programs count themselves.
     Atomics.store(words, SHARED.correction / 4, load.active - asked - Atomics.load(words, SHARED.active / 4))
     if (nowMs - this.#quicMs >= QUIC_EVERY_MS) this.#noteQuic(nowMs)
     flows.tidy(core.flows)
     flows.followPredecessor(core, nowMs)
-    // Tidying may have lost the marks of flows that the kernel has just opened: its events set them again.
+    // `tidy` may have cleared the presence bits of flows that were just opened. Applying their events sets the bits
+    // again.
     this.drain(nowMs)
     this.#readCounters((index, count) => {
       const grown = count - this.#counted[index]!
@@ -313,7 +317,7 @@ export class KernelChannel {
     })
     const crowded = view.getUint32(SHARED.crowded, true)
     if (crowded !== this.#crowded) core.flows.crowdedMs = nowMs
-    // Flows that find no entry here must be found by the stable table.
+    // While the flow table is full, new flows must be placed by Maglev hash so that they need no entry.
     if (core.flows.isFull(nowMs)) {
       view.setUint32(SHARED.crowded, ticksOf(nowMs, nowMs), true)
       core.noteFull(nowMs)
@@ -360,21 +364,24 @@ export class KernelChannel {
   }
 
   /**
-   * Tells the programs how long the host was suspended: by how much two clocks differ, if that is more than reading them takes.
-   * @returns whether they could be compared
+   * Publishes the host's total suspend time (CLOCK_BOOTTIME − CLOCK_MONOTONIC) if it has changed significantly.
+   * @returns false if the two clock readings were too far apart to compare
    */
   #setClock(): boolean {
     const { view } = this.#shared
     const monotonicMs = libc.monotonicMs()
     const nowMs = this.#options.now()
-    // Time between the two readings would count as sleep: another try, then.
+    // A delay between the two readings would look like suspend time, so retry.
     if (libc.monotonicMs() - monotonicMs > CLOCKS_MS_MAX) return false
     const slept = (ticksOf(nowMs, nowMs) - ticksOf(monotonicMs, monotonicMs)) | 0
     if (Math.abs(slept - view.getInt32(SHARED.slept, true)) > CLOCK_SLACK) view.setInt32(SHARED.slept, slept, true)
     return true
   }
 
-  /** Notes ports where connections of QUIC are known: the programs leave packets that may bear their ids to the worker. */
+  /**
+   * Marks ports with known QUIC connections, so that the eBPF programs punt packets that may carry their connection
+   * IDs.
+   */
   #noteQuic(nowMs: number): void {
     const { addresses = [], services = [] } = this.#snapshot ?? {}
     const { ids } = this.#options.core.flows
@@ -386,7 +393,7 @@ export class KernelChannel {
     this.#quicMs = nowMs
   }
 
-  /** Sum of a field over the spans of the last second. */
+  /** Sums a counter over the time buckets (`struct span`) of the last second. */
   #recent(field: number, nowMs: number): number {
     const { view } = this.#shared
     const now = ticksOf(nowMs, nowMs)
@@ -426,24 +433,24 @@ export class KernelChannel {
   }
 
   /**
-   * Moves the time at which there was last no room for flows along with now, if it is long past. Ticks go round: left alone, it
-   * would be now again after 52 days.
+   * Advances the `crowded` timestamp (the last flow table overflow) if it is very old. Ticks wrap around, so an
+   * unchanged timestamp would look current again after 52 days.
    */
   #keepCrowdedPast(): void {
     const { view, words } = this.#shared
     const crowded = view.getUint32(SHARED.crowded, true)
-    // Read after that: the round may have begun long before a program noted the time.
+    // Read the clock after the timestamp, which an eBPF program may have set after this round began.
     const nowMs = this.#options.now()
     const past = ticksOf(-Infinity, nowMs)
     const now = ticksOf(nowMs, nowMs)
-    // Reckoned as the programs do: a time that one of them has just noted may be a little ahead.
+    // Use the same arithmetic as the eBPF programs. A timestamp that was just set may be slightly in the future.
     if ((now - crowded + CLOCK_LAG) >>> 0 <= (now - past + CLOCK_LAG) >>> 0) return
-    // A program may just have noted that there is no room.
+    // Use compare-and-swap, because an eBPF program may just have recorded an overflow.
     const isMoved = Atomics.compareExchange(words, SHARED.crowded / 4, crowded | 0, past | 0) === (crowded | 0)
     if (isMoved) this.#crowded = past
   }
 
-  /** Whether tunnels leave by another neighbour, or carry packets of another size, than the image says, or offloads changed. */
+  /** True if a tunnel's next hop or MTU, or the offload setting, has changed since the snapshot was last written. */
   #haveWaysChanged(nowMs: number): boolean {
     if (this.#tunnels().length === 0) return false
     return this.#waysNow(this.#nextHops(nowMs)) !== this.#ways || this.#offloadsTunnels() !== this.#isOffloading

@@ -1,9 +1,9 @@
 /**
- * The flows that the programs in the kernel see to, as the flow table has them. Those that the worker opened itself or was handed
- * over go there with the next flush, and those that the table forgets are forgotten there. The kernel tells us of those that it
- * has opened (kernel-channel.ts); then the table follows, and nothing has to go back.
+ * Keeps the eBPF flow maps in sync with the flow table. Flows that the worker opened or imported are written at the
+ * next flush, and flows removed from the table are deleted. Flows that the eBPF programs opened arrive as events
+ * (kernel-channel.ts) and need no write-back.
  *
- *   an entry ──flush──▶ its places in the map `known` (known.ts) ──no room──▶ the map `flows` (flow-mirror.ts)
+ *   entry ──flush──▶ its bucket in the `known` map (known.ts) ──bucket full──▶ overflow map `flows` (flow-mirror.ts)
  */
 import { Entries, HashMap } from './bpf-maps.ts'
 import {
@@ -33,22 +33,22 @@ import { FlowHash, Openings } from './openings.ts'
 import type { KernelFlowTable, KernelOpening } from '../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
-/** Number of flows that are looked at in one go between packets. */
+/** Flows whose last-seen time is copied in one step between packets. */
 const NOTED_AT_ONCE = 256
-/** Number of flows that have to be gone before bits of openings.ts are written anew: so many fill three places in a hundred. */
+/** Flow removals after which the presence bits (openings.ts) are rebuilt. This many flows set about 3 % of the bits. */
 const TIDY_AFTER = 65_536
 /**
- * Largest table for which that is done: with more flows, telling the kernel of them would keep packets waiting for milliseconds,
- * and SYNs rather look.
+ * Presence bits are not rebuilt above this many flows, because that would block packets for milliseconds. Stale bits
+ * only cost each SYN an extra lookup.
  */
 const TIDY_ENTRIES_MAX = 65_536
-/** States of the flow table, by `enum state`. */
+/** Maps `enum state` to flow table states. */
 const FLOW_STATES = [HALF_OPEN, OPENED, ESTABLISHED, FIN, RST] as const
 
-/** Bits of an entry's state: what the programs know of it is to be written with the next flush; they know it. */
+/** Per-entry sync flags: queued for the next flush (`PENDING`), and present in the eBPF maps (`KNOWN_THERE`). */
 const PENDING = 1
 const KNOWN_THERE = 2
-/** Largest number of entries that wait for a flush. */
+/** Maximum entries queued for a flush. */
 const PENDING_MAX = 256
 
 type Rules = Pick<RewritingCore, 'flows' | 'routing'>
@@ -56,7 +56,7 @@ type Rules = Pick<RewritingCore, 'flows' | 'routing'>
 export class KernelFlows implements KernelFlowTable {
   readonly handshakes: HandshakeMemory
   readonly #known: KnownFlows
-  /** Flows that find no room in `#known`. */
+  /** Overflow map for flows whose bucket in `#known` is full. */
   readonly #apart: FlowMirror
   readonly #flows: HashMap
   readonly #openings: Openings
@@ -65,25 +65,25 @@ export class KernelFlows implements KernelFlowTable {
   readonly #state: Uint8Array
   readonly #pending = new Int32Array(PENDING_MAX)
   #pendingCount = 0
-  /** Whether an entry was removed since the last flush: the programs may still have its half-open flow. */
+  /** True if an entry was removed since the last flush, so the eBPF programs may still have its half-open flow. */
   #isStale = false
-  /** Table of the pending entries. */
+  /** The flow table that the pending entries belong to. */
   #table: FlowTable | undefined
-  /** Memory for one flow at a time; `#view` and `#at` say where a flow was found. */
+  /** Buffer for single-flow lookups. `#view` and `#at` point to the last lookup's result. */
   readonly #one = new Entries(1, KEY.bytes, KNOWN.bytes)
   #view: DataView
   #at = 0
   #noting: Iterator<number> | undefined
-  /** Flows that have left the table since the kernel was told which ones are there. */
+  /** Number of flows removed since the presence bits were last rebuilt. */
   #gone = 0
-  /** Flow of which the kernel has just told, and whether it is apart. */
+  /** Key of the eBPF event being applied, and whether its flow is in the overflow map. */
   #told: Tuple = [0, 0, 0, 0]
   #isToldApart = false
   #isTelling = false
-  /** Whether the flows of the predecessor are gone through for the last time. */
+  /** True during the final pass over the previous daemon's flows. */
   #isLast = false
 
-  /** @param capacity of the flow table */
+  /** @param capacity flow table capacity */
   constructor(memory: KernelMemory, capacity: number, nowMs: () => number) {
     const { maps, known, openings, shared } = memory
     const shape = {
@@ -123,7 +123,7 @@ export class KernelFlows implements KernelFlowTable {
     return this.#state[entry] !== 0 || this.#apart.has(entry)
   }
 
-  /** Whether the programs have the flow already, not only after the next flush. */
+  /** True if the flow is already in the eBPF maps and not merely queued. */
   #isThere(entry: number): boolean {
     return (this.#state[entry]! & KNOWN_THERE) !== 0 || this.#apart.has(entry)
   }
@@ -137,9 +137,9 @@ export class KernelFlows implements KernelFlowTable {
     const flows = this.#table!
     for (let i = 0; i < this.#pendingCount; i++) {
       const entry = this.#pending[i]!
-      // The entry may be gone, and another one in its place that the kernel has told of.
+      // The entry may have been removed, or reused for a flow that the eBPF programs reported.
       if ((this.#state[entry]! & PENDING) === 0) continue
-      // An entry is written only here, for it may have changed since it was admitted.
+      // Serialize the entry only now, because it may have changed since it was queued.
       this.#openings.notePresent(...tupleOf(flows, entry))
       const hasRoom = this.#known.put(flows, entry, this.#nowMs())
       this.#state[entry] = hasRoom ? KNOWN_THERE : 0
@@ -150,7 +150,7 @@ export class KernelFlows implements KernelFlowTable {
     this.#apart.flush()
   }
 
-  /** Has the programs see to the flow from the next flush on, as the table has it then. */
+  /** Queues the entry. The next flush writes its state at that time to the eBPF maps. */
   #admit(flows: FlowTable, entry: number): void {
     if ((this.#state[entry]! & PENDING) !== 0) return
     if (this.#pendingCount === PENDING_MAX) this.flush()
@@ -168,9 +168,8 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /**
-   * Notes the flow of which the kernel tells. Until `toldAll`, what happens to it in the table is the kernel's own word, and
-   * needs no way back.
-   * @param isApart whether the flow has found no room but in the map `flows`
+   * Starts applying an eBPF event. Until `toldAll`, table changes to this flow are not written back to the eBPF maps.
+   * @param isApart true if the flow is in the overflow map `flows`
    */
   telling(client: number, published: number, ports: number, protocol: number, isApart: boolean): void {
     this.#told[0] = client
@@ -193,13 +192,13 @@ export class KernelFlows implements KernelFlowTable {
       flows.ports[entry] === this.#told[2] &&
       flows.published[entry] === this.#told[1] &&
       flows.protocol[entry] === this.#told[3]
-    // A flow that had strayed is marked so in the kernel, and has to be written there.
+    // A strayed flow is flagged in the eBPF map, so it must be written back to clear the flag.
     if (isTold && from !== STRAYED) this.#follow(entry, from, to)
     else if (to === FREE) {
       if (this.has(entry)) this.#revoke(flows, entry)
     } else if (flows.protocol[entry] !== PROTOCOL_TCP) {
-      // States of a UDP flow say how long it lasts, which is nothing to the programs. A flow that a packet has made is still
-      // young, and its connection's id perhaps not known yet; any other was handed over.
+      // UDP states only select timeouts, which the eBPF programs do not need. A flow created by a packet starts as
+      // `UDP_YOUNG` and may lack its QUIC connection ID. A flow created in any other state was handed off.
       const isHanded = from === FREE && to !== UDP_YOUNG
       if (!this.has(entry) && (isHanded || flows.ids.isSettled(entry))) this.#admit(flows, entry)
     } else {
@@ -208,12 +207,10 @@ export class KernelFlows implements KernelFlowTable {
     }
   }
 
-  /**
-   * Notes that the kernel has the flow of this entry by itself, or that the entry makes room for another one of the same flow.
-   */
+  /** Updates the sync flags when an eBPF event creates, changes or replaces the flow's entry. */
   #follow(entry: number, from: number, to: number): void {
     if (to === FREE) {
-      // Two processors may have opened the flow at once, and only one have found room.
+      // Two CPUs may have added the flow concurrently, one of them to the overflow map.
       this.#isToldApart ||= this.#apart.has(entry)
       this.#apart.know(entry, false)
       this.#state[entry] = 0
@@ -222,11 +219,11 @@ export class KernelFlows implements KernelFlowTable {
     this.#state[entry]! |= KNOWN_THERE
     if (from !== FREE) return
     this.#apart.know(entry, this.#isToldApart)
-    // The kernel has noted the flow, but perhaps just before it was told anew which ones are there.
+    // The eBPF program has set the presence bit, but a rebuild may have cleared it since.
     this.#openings.notePresent(...this.#told)
   }
 
-  /** Frees places of flows that are gone, so that SYNs of new flows need not look for those. Call it now and then. */
+  /** Frees the slots and presence bits of removed flows, so that SYNs can skip the lookup. Call periodically. */
   tidy(flows: FlowTable): void {
     this.#known.free(this.#nowMs())
     if (this.#gone < TIDY_AFTER || flows.entries > TIDY_ENTRIES_MAX) return
@@ -246,12 +243,12 @@ export class KernelFlows implements KernelFlowTable {
     )
   }
 
-  /** Gives the table, and with that the programs, every flow of the programs before ours. */
+  /** Migrates all of the previous daemon's flows into the flow table, and from there into the new eBPF maps. */
   inherit(rules: Rules, nowMs: number): void {
     while (this.#inheritSome(rules, nowMs));
   }
 
-  /** Takes some flows of the predecessor once more, when its programs are gone: some have begun or ended since. */
+  /** After the previous daemon's programs are detached, rescans a batch of their flows for late opens and closes. */
   followPredecessor(rules: Rules, nowMs: number): void {
     const { predecessor } = this.#memory
     if (predecessor === undefined) return
@@ -281,7 +278,7 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /**
-   * Gives the table every flow that the kernel has had since before this daemon; those without room are forgotten in the kernel.
+   * Rebuilds the flow table from inherited eBPF maps. Flows that do not fit into the table are deleted from the maps.
    */
   recover(rules: Rules, nowMs: number): void {
     this.#known.walk(0, Infinity, nowMs, (flow) => this.#recoverOne(rules, flow, false, nowMs))
@@ -319,7 +316,7 @@ export class KernelFlows implements KernelFlowTable {
   seenAtMs(flows: FlowTable, entry: number): number {
     const seenMs = flows.seenAtMs(entry)
     if (!this.#isThere(entry) || !this.#find(...tupleOf(flows, entry))) return seenMs
-    // Packets of a flow that is watched come to the worker, so the table may know a later time.
+    // Packets of a traced flow are punted, so the flow table may have the newer time.
     const nowMs = this.#nowMs()
     return Math.max(seenMs, timeOf(seenAt(KNOWN, this.#view, this.#at, nowMs), nowMs))
   }
@@ -334,7 +331,7 @@ export class KernelFlows implements KernelFlowTable {
     return true
   }
 
-  /** Sets `#view` and `#at` to where the programs have the flow. */
+  /** Looks up a flow in the eBPF maps and points `#view` and `#at` to it. */
   #find(client: number, published: number, ports: number, protocol: number): boolean {
     this.#at = this.#known.find(client, published, ports, protocol)
     this.#view = this.#known.view
@@ -346,18 +343,17 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /**
-   * Brings an entry up to date that is to take the place of one in the kernel, and must not know less: a reset needs what was
-   * acknowledged last.
+   * Copies a newer ACK number from the eBPF map before the map entry is overwritten. A RST needs the latest ACK number.
    */
   #catchUp(flows: FlowTable, entry: number): void {
     const there = this.acknowledged(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
     const here = flows.lastAck[entry]!
     const isSame = there !== 0 && this.#view.getUint32(this.#at + KNOWN.initial, true) === flows.initialSequence[entry]
-    // 0 was set on purpose: nobody is to be told of the end, or not with what was known.
+    // A value of 0 was set deliberately, so that no RST is sent with the old ACK number.
     if (isSame && here !== 0 && ((there - here) | 0) > 0) flows.lastAck[entry] = there
   }
 
-  /** Shows the worker every packet of a flow, or no longer. Nothing happens to a flow that the kernel does not have. */
+  /** Starts or stops punting all packets of a flow. Does nothing if the flow is not in the eBPF maps. */
   watch(client: number, published: number, ports: number, protocol: number, isWatched: boolean): void {
     if (!this.#find(client, published, ports, protocol)) return
     if (this.#view === this.#known.view) {
@@ -380,7 +376,7 @@ function entryOf(flows: FlowTable, { client, published, ports, protocol }: Found
   return flows.find(flows.hashOf(client, published, ports, protocol), client, published, ports, protocol)
 }
 
-/** Enters a flow into the table. @returns whether there is room for it */
+/** Inserts a flow from an eBPF map into the flow table. Returns false if the table is full. */
 function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boolean {
   const { client, published, ports, protocol, destination } = found
   const hash = flows.hashOf(client, published, ports, protocol)
@@ -401,7 +397,7 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
   return true
 }
 
-/** State in the flow table of a flow that was found. @param silentMs time since its last packet */
+/** Returns the flow table state for a flow from an eBPF map. `silentMs` is the time since its last packet. */
 function stateOf({ protocol, state, hasStrayed }: FoundFlow, silentMs: number): number {
   const shown = FLOW_STATES[state]!
   if (protocol === PROTOCOL_TCP) return hasStrayed && shown === ESTABLISHED ? STRAYED : shown
@@ -409,7 +405,7 @@ function stateOf({ protocol, state, hasStrayed }: FoundFlow, silentMs: number): 
   return silentMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
 }
 
-/** Key by which a flow is found: client, published address, ports as in the flow table, and protocol. */
+/** A flow key. `ports` is packed as in the flow table. */
 type Tuple = [client: number, published: number, ports: number, protocol: number]
 
 function tupleOf(flows: FlowTable, entry: number): Tuple {

@@ -1,6 +1,7 @@
 /**
- * Known flows, where the programs in the kernel look for them first (`struct known` in layout.h): memory that both sides share,
- * so nothing here takes a system call. Flows that find no room are in the map `flows`, as the same bytes (kernel-flows.ts).
+ * User space access to the primary eBPF flow map, `known` (`struct known` in layout.h). The map is memory-mapped, so no
+ * system calls are needed. Flows whose bucket is full go to the overflow map `flows`, in the same format
+ * (kernel-flows.ts).
  */
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import {
@@ -41,24 +42,24 @@ import {
 } from './layout.ts'
 import { FlowHash, swap } from './openings.ts'
 
-/** How long the place of a flow that is gone is kept back: a program may still hold it. */
+/** Grace period before a removed flow's slot is reused. A running eBPF program may still point to the slot. */
 const KEPT_BACK_MS = 1_000
-/** Number of places that are freed in one go between packets. */
+/** Slots freed in one step between packets. */
 const FREED_AT_ONCE = 1_024
 const NOWHERE = -1
 
-/** A flow as it was found in the kernel. */
+/** A flow read from an eBPF map. */
 export interface FoundFlow extends KernelOpening {
   client: number
   published: number
   ports: number
   protocol: number
-  /** State, by `enum state`. */
+  /** A value of `enum state`. */
   state: number
   hasStrayed: boolean
   next: number
   acknowledged: number
-  /** Time of the last packet, ticks. */
+  /** Time of the last packet, in ticks. */
   seen: number
 }
 
@@ -67,15 +68,15 @@ export class KnownFlows {
   readonly #at: KnownLayout
   readonly #hash: FlowHash
   readonly #shift: number
-  /** Size of the places among which a flow has one, and of all places. */
+  /** Size of one bucket and of the whole map. */
   readonly #bucketBytes: number
   readonly #bytes: number
-  /** Places whose flows are gone: `#left` from before `#turnedMs`, `#leaving` since then. */
+  /** Slots awaiting reuse. `#left` holds those released before `#turnedMs`, and `#leaving` those released since. */
   #left: number[] = []
   #leaving: number[] = []
   #turnedMs = -Infinity
 
-  /** @param layout of the maps; only those of this version are written to */
+  /** @param layout the map layout. Maps with an older layout are only read, never written. */
   constructor(memory: Mapping, shared: Pick<Mapping, 'view'>, layout: Layout) {
     this.#memory = memory
     this.#at = layout.flow as KnownLayout
@@ -89,14 +90,14 @@ export class KnownFlows {
     return this.#memory.view
   }
 
-  /** @returns where the flow lies in `view`; less than 0: nowhere */
+  /** Returns the flow's byte offset in `view`, or a negative number if it is not found. */
   find(client: number, published: number, ports: number, protocol: number): number {
     return this.#find(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
   }
 
   /**
-   * Shows the programs an entry of the flow table, in the place of what they know of the flow.
-   * @returns whether there is room for it
+   * Writes a flow table entry to the map, replacing any existing entry for the flow.
+   * @returns false if the bucket is full
    */
   put(flows: FlowTable, entry: number, nowMs: number): boolean {
     const [client, published, ports] = [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!]
@@ -113,11 +114,11 @@ export class KnownFlows {
     return true
   }
 
-  /** Removes a flow. @returns whether it was here */
+  /** Removes a flow. Returns true if it was in the map. */
   remove(client: number, published: number, ports: number, protocol: number): boolean {
     const bucket = this.#bucket(client, published, ports, protocol)
     let isHere = false
-    // Two processors may have added the flow at once.
+    // Two CPUs may have added the flow concurrently, so remove all copies.
     for (let at; (at = this.#find(bucket, client, published, ports, protocol)) >= 0; isHere = true) {
       Atomics.store(this.#memory.words, at / 4, TAKEN | 0)
       this.#leaving.push(at)
@@ -125,14 +126,14 @@ export class KnownFlows {
     return isHere
   }
 
-  /** Sets whether the worker is to see all packets of the flow at `at`. */
+  /** Starts or stops punting all packets of the flow at offset `at`. */
   watch(at: number, isWatched: boolean): void {
     const word = (at + KNOWN.what) / 4
     if (isWatched) Atomics.or(this.#memory.words, word, KNOWN_WATCHED)
     else Atomics.and(this.#memory.words, word, ~KNOWN_WATCHED)
   }
 
-  /** Frees the places of flows that are gone for long enough, some at a time. */
+  /** Frees a batch of slots whose grace period has ended. */
   free(nowMs: number): void {
     if (nowMs - this.#turnedMs < KEPT_BACK_MS) return
     const { words, bytes } = this.#memory
@@ -143,36 +144,36 @@ export class KnownFlows {
         this.#turnedMs = nowMs
         return
       }
-      // A place that was taken when this daemon began may have been a program's, which has shown its flow since.
+      // A slot that was `TAKEN` at startup may have been reserved by an eBPF program, which has since filled it.
       if (words[at / 4] !== (TAKEN | 0)) continue
       bytes.fill(0, at + 4, at + KNOWN.bytes)
       Atomics.store(words, at / 4, 0)
     }
   }
 
-  /** Reads the flow at a place. */
+  /** Reads the flow at a byte offset. */
   read(at: number, nowMs: number): FoundFlow {
     return readKnown(this.#at, this.view, at, nowMs)
   }
 
   /**
-   * Passes some of the flows to `each`.
-   * @param from where the last call has ended; 0 begins anew
-   * @returns where the next call goes on; less than 0: these were the last
+   * Calls `each` for the flows in the next `places` slots.
+   * @param from 0, or the cursor that the previous call returned
+   * @returns the next cursor, or a negative number at the end
    */
   walk(from: number, places: number, nowMs: number, each: (flow: FoundFlow) => void): number {
     const { words } = this.#memory
     const end = Math.min(this.#bytes, from + places * this.#at.bytes)
     for (let at = from; at < end; at += this.#at.bytes) {
       const client = words[(at + this.#at.client) / 4]!
-      // A daemon may have ended before such a place was free again.
+      // The previous daemon may have exited before freeing this slot.
       if (client === (TAKEN | 0)) this.#leaving.push(at)
       else if (client !== 0) each(this.read(at, nowMs))
     }
     return end === this.#bytes ? NOWHERE : end
   }
 
-  /** Unmaps the memory. Whoever reads or writes it afterwards crashes the process: call it last. */
+  /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.#memory.close()
   }
@@ -199,14 +200,14 @@ export class KnownFlows {
   }
 }
 
-/** Writes a flow but for its client, which is written last where others look on. */
+/** Writes all fields except the client address, which the caller writes last to publish the entry. */
 export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: number, nowMs: number): void {
   const state = flows.state[entry]!
   const now = ticksOf(nowMs, nowMs)
   const isUdp = flows.protocol[entry] === PROTOCOL_UDP
   const inKernel = stateOf(state)
   const flags = (state === STRAYED ? KNOWN_STRAYED : 0) | (isUdp ? KNOWN_UDP : 0)
-  // The next packet is reported, since an entry that was handed over waits for it. The programs' clock may be a little behind.
+  // Request an event for the next packet, which a handed-off entry needs. Subtract 1 because the eBPF clock may lag.
   const due =
     isUdp && inKernel === STATE_OPENED ? dueOf(flows.initialSequence[entry]!, nowMs) : (now >>> UNIT_SHIFT) - 1
   const report = inKernel === STATE_OPENING ? now >>> SPAN_SHIFT : due
@@ -226,15 +227,15 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
 }
 
 /**
- * Time at which a flow of UDP may be a conversation, and the programs report it.
- * @param firstMs low 32 bits of when the flow began
+ * Returns the time at which the eBPF programs report a UDP flow because its next packet confirms it.
+ * @param firstMs low 32 bits of the flow's start time
  */
 function dueOf(firstMs: number, nowMs: number): number {
   const ageMs = (nowMs - firstMs) >>> 0
   return ticksOf(nowMs - ageMs + UDP_CONFIRMED_AFTER_MS, nowMs) >>> UNIT_SHIFT
 }
 
-/** Places for the id of a QUIC connection, where TCP has its numbers: the next daemon finds it there. */
+/** UDP flows store their QUIC connection ID in the TCP sequence number fields, so that it survives a daemon restart. */
 const ID_PLACES = [KNOWN.initial, KNOWN.next, KNOWN.acknowledged] as const
 const id = new Uint32Array(ID_WORDS)
 
@@ -243,7 +244,7 @@ function writeId(view: DataView, at: number, flows: FlowTable, entry: number): v
   for (const [i, place] of ID_PLACES.entries()) view.setUint32(at + place, id[i]!, true)
 }
 
-/** Gives an entry the id of the flow that was found. */
+/** Restores an entry's QUIC connection ID from a flow read from an eBPF map. */
 export function takeId(flows: FlowTable, entry: number, { initialSequence, next, acknowledged }: FoundFlow): void {
   id.set([initialSequence, next, acknowledged])
   flows.ids.take(entry, id, 0)
@@ -258,7 +259,7 @@ export function readKnown(at: KnownLayout, view: DataView, place: number, nowMs:
     protocol: (what & KNOWN_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
     state: (what & KNOWN_STATE) - 1,
     hasStrayed: (what & KNOWN_STRAYED) !== 0,
-    // `HERE` has all bits set, those above the field's as well.
+    // Sign-extend the field, so that all ones becomes `HERE` (0xffff).
     destination: ((what | 0) >> DESTINATION_SHIFT) & 0xffff,
     generation: (what >>> GENERATION_SHIFT) & GENERATION_MASK,
     initialSequence: view.getUint32(place + at.initial, true),
@@ -268,17 +269,17 @@ export function readKnown(at: KnownLayout, view: DataView, place: number, nowMs:
   }
 }
 
-/** Time of a flow's last packet, ticks: the end of the unit in which that came. */
+/** Returns the time of a flow's last packet in ticks, rounded up to the end of its time unit. */
 export function seenAt(at: KnownLayout, view: DataView, place: number, nowMs: number): number {
   const now = ticksOf(nowMs, nowMs) >>> UNIT_SHIFT
   const age = ((now - view.getUint16(place + at.seen, true)) << 16) >> 16
   return (((now - age + 1) << UNIT_SHIFT) - 1) >>> 0
 }
 
-/** Completes a generation, of which the kernel keeps the lower bits. @param now generation of the same member */
+/** Reconstructs a generation from the low bits stored in the eBPF map. `now` is the node's current generation. */
 export function wholeGeneration(kept: number, now: number): number {
   const whole = now - ((now - kept) & GENERATION_MASK)
-  // The member is not known yet.
+  // The result is negative if the node is not in the snapshot yet.
   return whole < 0 ? kept : whole
 }
 

@@ -1,6 +1,7 @@
 /**
- * Layout of the memory that the worker shares with the programs in the kernel: the numbers of layout.h, which explains them.
- * test/datapath/kernel/layout.test.ts asks a compiler whether the two agree. Below are the layouts of released versions.
+ * Layout of the memory that the worker shares with the eBPF programs. The constants mirror layout.h, which documents
+ * them, and test/datapath/kernel/layout.test.ts checks that both agree. The layouts of released versions are at the
+ * end.
  */
 
 export const LAYOUT = 3
@@ -44,10 +45,10 @@ export const ADDRESS_INNER = 64
 export const ADDRESS_HAS_INNER = 128
 export const ADDRESS_TAKEN_OVER = 256
 
-/** enum news, in its order. */
+/** Values of `enum news`, in order. */
 export const NEWS = ['syn', 'opened', 'packet', 'client'] as const
 
-/** struct flow_key: network order throughout, but for the protocol. */
+/** Offsets in `struct flow_key`. All fields except the protocol are in network byte order. */
 export const KEY = { client: 0, published: 4, clientPort: 8, publishedPort: 10, protocol: 12, bytes: 16 } as const
 
 export const TAKEN = 0xffff_ffff
@@ -60,7 +61,7 @@ export const GENERATION_MASK = 0x1fff
 export const DESTINATION_SHIFT = 21
 export const PLACES = 4
 
-/** struct known. */
+/** Offsets in `struct known`. */
 export const KNOWN = {
   client: 0,
   clientPort: 4,
@@ -74,13 +75,13 @@ export const KNOWN = {
   bytes: 32,
 } as const
 
-/** struct opening. */
+/** Offsets in `struct opening`. */
 export const OPENING = { hash: 0, generation: 8, initial: 12, created: 16, destination: 20, bytes: 24 } as const
 export const BUCKET_OPENINGS = 2
-/** struct bucket. */
+/** Offsets in `struct bucket`. */
 export const BUCKET = { openings: 0, present: 48, bytes: 64 } as const
 
-/** struct member. */
+/** Offsets in `struct member`. */
 export const MEMBER = {
   generation: 0,
   address: 4,
@@ -94,10 +95,10 @@ export const MEMBER = {
   bytes: 32,
 } as const
 
-/** struct address. */
+/** Offsets in `struct address`. */
 export const ADDRESS = { address: 0, flags: 4, successor: 6, ours_since: 8, counterpart: 8, bytes: 12 } as const
 
-/** struct table. */
+/** Offsets in `struct table`. */
 export const TABLE = {
   limit: 0,
   opening_max: 4,
@@ -111,7 +112,7 @@ export const TABLE = {
   bytes: 160,
 } as const
 
-/** struct image. */
+/** Offsets in `struct image`. */
 export const IMAGE = {
   version: 0,
   self: 4,
@@ -127,10 +128,10 @@ export const IMAGE = {
   bytes: 510_480,
 } as const
 
-/** struct span. */
+/** Offsets in `struct span`. */
 export const SPAN = { number: 0, here: 4, all: 8, asked: 12, bytes: 16 } as const
 
-/** struct shared. */
+/** Offsets in `struct shared`. */
 export const SHARED = {
   layout: 0,
   current: 4,
@@ -153,7 +154,7 @@ export const SHARED = {
   bytes: 1_873_208,
 } as const
 
-/** struct event. */
+/** Offsets in `struct event`. */
 export const EVENT = {
   key: 0,
   sequence: 16,
@@ -169,7 +170,7 @@ export const EVENT = {
   bytes: 48,
 } as const
 
-/** enum counter, in its order. */
+/** Values of `enum counter`, in order. */
 export const KERNEL_COUNTERS = [
   'here',
   'mac',
@@ -201,38 +202,38 @@ export const KERNEL_COUNTERS = [
 ] as const
 export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 
-/** struct lane. */
+/** Offsets in `struct lane`. */
 export const LANE = { counters: 0, clock: 248, bytes: 256 } as const
 
 const TICK_MS = 2 ** TICK_SHIFT / 1e6
-/** Greatest distance of a time, a quarter of the way round: what is farther away, or never, is so far away. */
+/** Times are clamped to within a quarter of the tick range from now. Infinite times map to this limit too. */
 const HORIZON_MS = 2 ** 30 * TICK_MS
 
 /**
- * Turns a time of CLOCK_BOOTTIME, ms, into the ticks in which the programs count.
- * @param nowMs what `timeMs` is near, or far away from
+ * Converts CLOCK_BOOTTIME in ms to the 32-bit ticks that the eBPF programs use.
+ * @param nowMs the current time, used to clamp `timeMs`
  */
 export function ticksOf(timeMs: number, nowMs: number): number {
   const near = Math.max(nowMs - HORIZON_MS, Math.min(nowMs + HORIZON_MS, timeMs))
   return Math.floor(near / TICK_MS) >>> 0
 }
 
-/** Time that so many ticks last, ms. */
+/** Converts a duration in ticks to ms. */
 export function lastingMs(ticks: number): number {
   return ticks * TICK_MS
 }
 
 /**
- * Turns ticks into a time of CLOCK_BOOTTIME, ms.
- * @param nowMs what the time is near; the programs' clock may be ahead by a moment
+ * Converts ticks to CLOCK_BOOTTIME in ms.
+ * @param nowMs the current time, which resolves wraparound. Times slightly in the future are clamped to it.
  */
 export function timeOf(ticks: number, nowMs: number): number {
   return nowMs - Math.max(0, (ticksOf(nowMs, nowMs) - ticks) | 0) * TICK_MS
 }
 
-// ── layouts of other versions ────────────────────────────────────────────────────────────────────────────────────────
+// ── layouts of released versions ─────────────────────────────────────────────────────────────────────────────────────
 
-/** Places within a flow in the kernel, in every layout. `seen` is the time of its last packet. */
+/** Flow entry field offsets that all layouts have. `seen` is the time of the last packet. */
 interface FlowPlaces {
   initial: number
   next: number
@@ -240,29 +241,31 @@ interface FlowPlaces {
   seen: number
   bytes: number
 }
-/** struct known: with its key, and in one word what decides about packets. `seen` has 16 bits. */
+/**
+ * `struct known` (since layout 3). It includes the key and packs the forwarding state into `what`. `seen` has 16 bits.
+ */
 export interface KnownLayout extends FlowPlaces {
   client: number
   clientPort: number
   published: number
   what: number
 }
-/** struct flow, until layout 2. `seen` has 32 bits. */
+/** `struct flow` (up to layout 2). `seen` has 32 bits. */
 export interface FlowLayout extends FlowPlaces {
   generation: number
   destination: number
   state: number
 }
 
-/** Offsets and sizes of one layout, bytes. Byte orders and the numbers of states, modes and flags are those of layout.h. */
+/** Byte offsets and sizes of one layout version. Byte order and state, mode and flag values are as in layout.h. */
 export interface Layout {
   key: { client: number; published: number; clientPort: number; bytes: number }
-  /** Value of the map `flows`. */
+  /** Value type of the `flows` map. */
   flow: FlowLayout | KnownLayout
-  /** Number of flows in a value of the map `known`, which came with layout 3. */
+  /** Flows per bucket of the `known` map (since layout 3). */
   places?: number
   opening: { hash: number; generation: number; initial: number; created: number; destination: number; bytes: number }
-  /** Bucket of openings, whose number is `count`. */
+  /** A bucket of `count` half-open flows. */
   bucket: { openings: number; count: number; bytes: number }
   shared: { current: number; buckets: number; factors: number; places_shift?: number; images: number; bytes: number }
   image: { members: number; addresses: number; senders: number; bytes: number }
@@ -275,16 +278,16 @@ export interface Layout {
     own_mac: number
     mode: number
     flags: number
-    /** Port for tunnels in UDP; zeros before there were any. */
+    /** UDP encapsulation port. Zero in versions without UDP encapsulation. */
     port: number
     bytes: number
   }
   address: { address: number; flags: number; successor: number; ours_since: number; bytes: number }
-  /** Numbers of entries in an image. */
+  /** Array lengths in `struct image`. */
   counts: { members: number; addresses: number; senders: number }
 }
 
-/** Places that layouts 2 and 3 have in common. */
+/** Offsets that layouts 2 and 3 share. */
 const SINCE_2 = {
   key: { client: 0, published: 4, clientPort: 8, bytes: 16 },
   opening: { hash: 0, generation: 8, initial: 12, created: 16, destination: 20, bytes: 24 },
@@ -307,12 +310,12 @@ const SINCE_2 = {
 } as const
 
 /**
- * Where flows, handshakes and members lie in the maps of each version whose programs a daemon may find at work: an upgrade takes
- * them from there (predecessor.ts). An entry never changes; a new layout in layout.h gets one of its own. The first word of
- * `shared` is the number of the layout, in all of them.
+ * Map layouts of all versions whose programs may still be attached during an upgrade. predecessor.ts uses them to
+ * migrate flows, handshakes and peers. Never change an existing entry: add a new one for each new layout in layout.h.
+ * In every layout, the first word of `shared` is the layout number.
  */
 export const LAYOUTS: Readonly<Record<number, Layout>> = {
-  // Layout 2 is that of version 0.1.0.
+  // Version 0.1.0 uses layout 2.
   2: {
     ...SINCE_2,
     flow: { generation: 0, destination: 4, state: 6, initial: 8, next: 12, acknowledged: 16, seen: 24, bytes: 32 },

@@ -1,7 +1,6 @@
 /**
- * The compiled programs and their maps in the kernel, by the system's libbpf and an FFI (koffi). libbpf reads the object
- * file, makes the maps, and fits the programs to the kernel that runs; what is done with maps afterwards needs no library
- * (bpf-maps.ts).
+ * Loads compiled eBPF programs through libbpf, using the koffi FFI. libbpf parses the object file, creates the maps and
+ * relocates the programs for the running kernel. Later map access does not need libbpf (bpf-maps.ts).
  */
 import { createHash } from 'node:crypto'
 import { existsSync, readFileSync } from 'node:fs'
@@ -13,8 +12,8 @@ import { DatapathError } from '../errors.ts'
 import { refused, type LinuxVersion } from './refusal.ts'
 
 /**
- * Libraries to try: the system's first, then the one that we bring along (lib/build.sh): 1.0 came in 2022, and Debian 11 and
- * Ubuntu 22.04 have an older one, if any.
+ * Libraries to try: the system's libbpf first, then the bundled copy (lib/build.sh). libbpf 1.0 was released in 2022,
+ * and Debian 11 and Ubuntu 22.04 ship older versions.
  */
 const LIBRARIES = [
   'libbpf.so.1',
@@ -23,33 +22,33 @@ const LIBRARIES = [
 const LOG_BYTES = 1024 * 1024
 const LOG_LINES = 30
 const COMPILE = 'Run `sh datapath/kernel/compile.sh`, which needs clang, llvm and libbpf-dev.'
-/** Flag of linux/if_link.h for a program in the driver. */
+/** Flag for native (driver mode) XDP, from linux/if_link.h. */
 const XDP_FLAGS_DRV_MODE = 4
-/** Length of an array that V8 does not move, as it does smaller buffers (linux/libc.ts). */
+/** Array length at which V8 no longer moves the buffer in memory (see linux/libc.ts). */
 const UNMOVED_WORDS = 32
 
-/** Loaded programs and their maps, by descriptors that are close-on-exec. */
+/** File descriptors (close-on-exec) of loaded programs and their maps. */
 export interface KernelObject<Program extends string, Map extends string> {
   readonly programs: Readonly<Record<Program, number>>
   readonly maps: Readonly<Record<Map, number>>
-  /** Lets go of programs and maps; what is attached stays in the kernel, and keeps its maps. Idempotent. */
+  /** Closes all descriptors. Attached programs stay loaded and keep their maps. Idempotent. */
   close(): void
 }
 
 export interface ObjectOptions<Program extends string, Map extends string> {
-  /** Path of the object file; a name alone is that of one beside this module. */
+  /** Path of the object file, relative to this module's directory. */
   path: string
-  /** Programs of the object that are loaded. */
+  /** Names of the programs to load. */
   programs: readonly Program[]
-  /** Maps of the object whose descriptors are wanted. `.bss` holds its global variables. */
+  /** Names of the maps to return descriptors for. `.bss` holds the global variables. */
   maps: readonly Map[]
-  /** Most entries of maps, instead of what the source says. */
+  /** Overrides of `max_entries`, by map name. */
   entries?: Readonly<Record<string, number>>
-  /** Values of the object's constants (`.rodata`): all their bytes, as the source lays them out. */
+  /** Complete contents of `.rodata`, in the layout that the C source defines. */
   constants?: NodeJS.ArrayBufferView
-  /** Maps of an earlier load that are used again, by name and descriptor: with the same layout only. */
+  /** Existing maps to reuse, as file descriptors by name. Their layout must match. */
   reused?: Readonly<Record<string, number>>
-  /** Version of Linux from which on the programs load. */
+  /** Minimum Linux version that can load the programs. */
   since?: LinuxVersion
 }
 
@@ -58,12 +57,12 @@ let library: Library | undefined
 
 type Call<Arguments extends unknown[]> = (...args: Arguments) => number
 
-/** Binds the functions of libbpf. Handles are addresses; 0 stands for none. */
+/** Binds the libbpf functions. Handles are pointers, and 0 is NULL. */
 function bind(path: string) {
   const lib = koffi.load(path)
   const object = 'uintptr_t'
   const handle = 'uintptr_t'
-  // Complaints of libbpf would go to the daemon's standard error; the reason is asked for where something fails.
+  // Silence libbpf, which would write to the daemon's stderr. Errors are reported from return codes instead.
   const setPrint = lib.func('libbpf_set_print', 'uintptr_t', ['void *']) as Call<[print: null]>
   setPrint(null)
   return {
@@ -99,12 +98,12 @@ function bind(path: string) {
   }
 }
 
-/** Attaches an XDP program in the driver, in the place of what is there. @returns errno, or 0 */
+/** Attaches a native XDP program and replaces any existing one. Returns 0 or an errno. */
 export function attachXdp(ifindex: number, programFd: number): number {
   return -libbpf().attachXdp(ifindex, programFd, XDP_FLAGS_DRV_MODE, null)
 }
 
-/** The id of the XDP program on an interface, in whichever mode; 0 if there is none. */
+/** Returns the ID of an interface's XDP program in any mode, or 0 if there is none. */
 export function xdpProgram(ifindex: number): number {
   const id = new Uint32Array(UNMOVED_WORDS)
   return libbpf().xdpProgram(ifindex, 0, Number(koffi.address(id.buffer))) < 0 ? 0 : id[0]!
@@ -125,13 +124,13 @@ function libbpf(): Library {
   throw new DatapathError(
     'E_NO_LIBBPF',
     `libbpf cannot be loaded: ${refusal}`,
-    'Install libelf and zlib, which it needs (Debian and Ubuntu: apt install libelf1 zlib1g), or libbpf 1.0 or later.',
+    'Install libelf and zlib (Debian and Ubuntu: apt install libelf1 zlib1g), or install libbpf 1.0 or later.',
   )
 }
 
 /**
- * Loads programs and makes their maps.
- * @throws DatapathError E_NO_LIBBPF; E_NO_BPF, with the end of the verifier's log if it refused a program
+ * Loads programs and creates their maps.
+ * @throws DatapathError E_NO_LIBBPF or E_NO_BPF. If the verifier rejects a program, the message ends with its log.
  */
 export function loadObject<Program extends string, Map extends string>({
   path: name,
@@ -145,7 +144,7 @@ export function loadObject<Program extends string, Map extends string>({
   const lib = libbpf()
   const path = resolve(import.meta.dirname, name)
   if (!existsSync(path)) throw new DatapathError('E_NO_BPF', `${path} is missing`, COMPILE)
-  if (isStale(path)) throw new DatapathError('E_NO_BPF', `${path} is not made from the sources beside it`, COMPILE)
+  if (isStale(path)) throw new DatapathError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
   const object = lib.open(path, null)
   if (object === 0) throw refused({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
   let isOpen = true
@@ -159,20 +158,20 @@ export function loadObject<Program extends string, Map extends string>({
   }
   try {
     for (const [name, count] of Object.entries(entries)) {
-      check(`size the BPF map ${name}`, lib.setEntries(lib.map(object, name), count))
+      check(`set the size of eBPF map ${name}`, lib.setEntries(lib.map(object, name), count))
     }
     if (constants !== undefined) {
       const { byteLength } = constants
-      check('set the constants of BPF programs', lib.setInitialValue(lib.map(object, '.rodata'), constants, byteLength))
+      check('set the eBPF program constants', lib.setInitialValue(lib.map(object, '.rodata'), constants, byteLength))
     }
     for (const [name, fd] of Object.entries(reused)) {
-      check(`use the BPF map ${name} again`, lib.reuse(lib.map(object, name), fd))
+      check(`reuse eBPF map ${name}`, lib.reuse(lib.map(object, name), fd))
     }
     const wanted = programs.map((name) => lib.program(object, name))
     for (let program = lib.nextProgram(object, 0); program !== 0; program = lib.nextProgram(object, program)) {
-      check('choose a BPF program', lib.autoload(program, wanted.includes(program)))
-      // The log is written only when the verifier refuses; then libbpf asks it for reasons.
-      check('log for a BPF program', lib.setLog(program, Number(koffi.address(log)), log.length))
+      check('select the eBPF programs to load', lib.autoload(program, wanted.includes(program)))
+      // libbpf requests the verifier log only after a program has been rejected.
+      check('set the eBPF verifier log buffer', lib.setLog(program, Number(koffi.address(log)), log.length))
     }
     check(`load ${programs.join(', ')} into the kernel`, lib.load(object))
     return {
@@ -187,14 +186,14 @@ export function loadObject<Program extends string, Map extends string>({
 }
 
 /**
- * Whether a program is not made from the sources beside it: a checkout that was updated may still have the programs of the
- * version before. Published versions have no sources.
+ * True if an object file does not match its sources, as can happen after updating a checkout. Published packages
+ * contain no C sources and are never stale.
  */
 function isStale(object: string): boolean {
   if (!existsSync(object.replace(/o$/u, 'c'))) return false
   const kept = `${object}.sum`
   if (!existsSync(kept)) return true
-  // The lines are as `sha256sum` writes them for compile.sh: a sum, two spaces, a name.
+  // Each line has `sha256sum` format: a checksum, two spaces and a file name.
   const lines = readFileSync(kept, 'latin1').trim().split('\n')
   return lines.some((line) => {
     const [sum, name = ''] = line.split('  ')
@@ -207,7 +206,7 @@ function record<Name extends string>(names: readonly Name[], of: (name: Name) =>
   return Object.fromEntries(names.map((name) => [name, of(name)])) as Record<Name, number>
 }
 
-/** Last lines of the verifier's log, which say what is wrong. */
+/** Returns the last lines of the verifier log, which contain the error. */
 function lastLines(log: Buffer): string {
   return log.toString('latin1', 0, log.indexOf(0)).trim().split('\n').slice(-LOG_LINES).join('\n')
 }

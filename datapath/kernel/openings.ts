@@ -1,28 +1,25 @@
 /**
- * The worker's view of the table in which the programs keep handshakes that are under way, and in which they see that a flow is
- * not known (layout.h).
+ * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
+ * bits that let a SYN skip the flow lookup.
  */
 import { BUCKET, BUCKET_OPENINGS, OPENING, SHARED, ticksOf } from './layout.ts'
 import type { Mapping } from './bpf-maps.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 
-/** How long a handshake may go on, ms. */
+/** Half-open flow timeout. */
 const OPENING_MS = 60_000
-/** How much later than now an opening may be, since clocks are set back, ms. */
+/** Tolerance for half-open flows with a future timestamp, which a clock correction can cause. */
 const AHEAD_MS = 1_000
 const PRESENT_WORDS = (BUCKET.bytes - BUCKET.present) / 4
-/**
- * Shift that leaves the uppermost bits of a hash, which say at which of the places a flow is; its lowest bits would not depend on
- * the client's port.
- */
+/** Shift that selects the presence bit from the top bits of the hash. The low bits do not depend on the client port. */
 const PLACE_SHIFT = 32 - Math.log2(PRESENT_WORDS * 32)
 
 export class Openings {
   readonly #openings: Mapping
   readonly #hash: FlowHash
   readonly #buckets: number
-  /** Next value of `present` in all buckets. */
+  /** The new `present` bitmaps of all buckets, during a rebuild. */
   readonly #kept: Int32Array
 
   constructor(openings: Mapping, shared: Mapping) {
@@ -40,7 +37,7 @@ export class Openings {
       const at = this.#bucket(high) + i * OPENING.bytes
       if (view.getUint32(at + OPENING.hash, true) !== low || view.getUint32(at + OPENING.hash + 4, true) !== high)
         continue
-      // Unsigned, as one that nobody has cleared may be a month old.
+      // Use unsigned arithmetic, because a stale entry may be a month old.
       const age = (ticksOf(nowMs + AHEAD_MS, nowMs) - view.getUint32(at + OPENING.created, true)) >>> 0
       if (age > ticksOf(OPENING_MS + AHEAD_MS, OPENING_MS)) continue
       return {
@@ -52,7 +49,7 @@ export class Openings {
     return undefined
   }
 
-  /** Notes that the programs know the flow, or will in a moment. */
+  /** Sets the presence bit of a flow that is, or is about to be, in the eBPF flow maps. */
   notePresent(client: number, published: number, ports: number, protocol: number): void {
     this.#hash.of(client, published, ports, protocol)
     const place = this.#hash.high >>> PLACE_SHIFT
@@ -61,9 +58,9 @@ export class Openings {
   }
 
   /**
-   * Begins to write the bits of known flows anew: from here to `endTidying` every flow that the programs know is named by
-   * `keepPresent`. Then the bits of all others go, and those of the flows that stay are never missing: a SYN on one of them would
-   * be placed anew, and its ACK go elsewhere.
+   * Starts rebuilding the presence bits. Call `keepPresent` for every flow in the eBPF maps, then `endTidying`, which
+   * clears all other bits. A live flow's bit is never cleared, even briefly: its SYN could otherwise go to another
+   * backend node than its ACK.
    */
   beginTidying(): void {
     this.#kept.fill(0)
@@ -84,26 +81,26 @@ export class Openings {
     }
   }
 
-  /** Place of the bucket of a hash. */
+  /** Returns the byte offset of a hash's bucket. */
   #bucket(high: number): number {
     return (high & (this.#buckets - 1)) * BUCKET.bytes
   }
 }
 
-/** Computes `opening_hash` of openings.h, which reads the whole key in the packet's byte order. */
+/** Computes the same hash as `opening_hash` in openings.h, which reads the key in network byte order. */
 export class FlowHash {
-  /** Upper half of the hash that was computed last. */
+  /** Upper 32 bits of the last computed hash. */
   high = 0
   readonly #view: DataView
   readonly #factors: number
 
-  /** @param factors where the factors lie in `view` */
+  /** @param factors byte offset of the hash multipliers in `view` */
   constructor(view: DataView, factors: number) {
     this.#view = view
     this.#factors = factors
   }
 
-  /** Computes the hash of a flow. @returns its lower half */
+  /** Hashes a flow. Returns the lower 32 bits and stores the upper 32 bits in `high`. */
   of(client: number, published: number, ports: number, protocol: number): number {
     let low = 0
     let high = 0
@@ -116,14 +113,14 @@ export class FlowHash {
       low = sum >>> 0
       high = (high + upperHalf(word, factorLow) + Math.imul(word, factorHigh) + (sum > 0xffff_ffff ? 1 : 0)) >>> 0
     }
-    // Without this both protocols would meet in the same places.
+    // Invert the hash for UDP, so that TCP and UDP flows with the same ports do not collide.
     const isUdp = protocol === PROTOCOL_UDP
     this.high = isUdp ? ~high >>> 0 : high
     return isUdp ? ~low >>> 0 : low
   }
 }
 
-/** Upper half of the product of two 32-bit numbers. */
+/** Returns the upper 32 bits of the product of two 32-bit numbers. */
 function upperHalf(a: number, b: number): number {
   const low = (a & 0xffff) * (b & 0xffff)
   const middle = (a >>> 16) * (b & 0xffff) + Math.floor(low / 0x1_0000)

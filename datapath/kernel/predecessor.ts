@@ -1,13 +1,14 @@
 /**
- * The programs of a daemon before this one, whose maps are not what this version would make: another layout, or another size.
- * They go on with their flows until ours take their place, interface by interface. So that no packet meets a program that does
- * not know its flow:
+ * Migrates flows from the previous daemon's eBPF maps when their layout or size differs from this version's. The old
+ * programs keep forwarding until the new ones replace them, one interface at a time. Three steps ensure that no flow is
+ * lost:
  *
- *   before   all flows are taken from there into the flow table, and with that into our own map (kernel-flows.ts)
- *   since    a packet of which our programs know nothing comes to the worker, which looks here, too
- *   after    the flows are gone through once more, a part at a time: some have begun or ended meanwhile
+ *   before   All old flows are copied into the flow table, and from there into the new maps (kernel-flows.ts).
+ *   during   The new programs punt unknown flows to the worker, which also checks the old maps.
+ *   after    The old maps are scanned again, in batches, for flows that opened or closed in the meantime.
  *
- * What its programs knew of members serves until this daemon has heard of them; also where the maps are the same.
+ * The previous daemon's peer list is used until gossip rediscovers the peers. That also applies when the maps are
+ * reused.
  */
 import { close } from '../linux/libc.ts'
 import { put32 } from '../packet/bytes.ts'
@@ -19,25 +20,25 @@ import { FlowHash } from './openings.ts'
 import { type FilterPlace, filterProgram } from './tc-filter.ts'
 import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 
-/** Number of entries that are read at a time, which takes some 2 ms. */
+/** Overflow map entries read per batch. A batch takes about 2 ms. */
 const WALK_ENTRIES = 4_096
-/** Number of places that are read at a time: at most half of them are in use, mostly. */
+/** Slots of the `known` map read per batch. Usually at most half of them are in use. */
 const WALK_PLACES = 2 * WALK_ENTRIES
 const LOOK_EVERY_MS = 100
-/** How long a handshake may go on, ms. */
+/** Half-open flow timeout. */
 const OPENING_MS = 60_000
 
-/** Maps of the predecessor, by descriptors that whoever reads them closes. */
+/** File descriptors of the previous daemon's maps. The receiver must close them. */
 export interface PredecessorMaps {
   flows: number
-  /** Map that came with layout 3. */
+  /** Present since layout 3. */
   known?: number
   openings: number
   shared: number
   layout: Layout
-  /** Most entries of each map. */
+  /** `max_entries` of each map. */
   sizes: { flows: number; known?: number; openings: number }
-  /** Places where its program is, or was, and that program's id. */
+  /** The tc filter positions where the old program may be attached, and its program ID. */
   places: readonly FilterPlace[]
   program: number
 }
@@ -46,7 +47,7 @@ export function descriptorsOf({ flows, known, openings, shared }: PredecessorMap
   return [flows, openings, shared, ...(known === undefined ? [] : [known])]
 }
 
-/** A member as the programs saw it; numbers as in layout.h. An address is kept likewise. */
+/** A node from the previous daemon's snapshot. Field values are as in layout.h. */
 export interface KeptMember {
   generation: number
   address: number
@@ -56,7 +57,7 @@ export interface KeptMember {
   ownMac: Uint8Array
   mode: number
   flags: number
-  /** Port for its tunnels in UDP, or 0. */
+  /** UDP encapsulation port, or 0. */
   port: number
 }
 export interface KeptAddress {
@@ -66,16 +67,16 @@ export interface KeptAddress {
   oursSince: number
 }
 export interface KeptImage {
-  /** Members by index. */
+  /** Nodes by index. */
   members: ReadonlyMap<number, KeptMember>
   addresses: readonly KeptAddress[]
-  /** MACs of members. */
+  /** Peer MACs. */
   senders: readonly Uint8Array[]
 }
 
 const MAC_BYTES = 6
 
-/** Reads the image in force. */
+/** Reads the active snapshot from the shared map. */
 export function readImage({ view, bytes }: Pick<Mapping, 'view' | 'bytes'>, layout: Layout): KeptImage {
   const { shared, image, member, address, counts } = layout
   const base = shared.images + (view.getUint32(shared.current, true) & 1) * image.bytes
@@ -111,7 +112,7 @@ export function readImage({ view, bytes }: Pick<Mapping, 'view' | 'bytes'>, layo
   const senders: Uint8Array[] = []
   for (let i = 0; i < counts.senders; i++) {
     const at = base + image.senders + i * 8
-    // The byte behind a MAC says that it is this host's own.
+    // A nonzero byte after the MAC marks it as this node's own.
     if (bytes[at + MAC_BYTES] === 0 && mac(at).some((byte) => byte !== 0)) senders.push(mac(at))
   }
   return { members, addresses, senders }
@@ -128,7 +129,7 @@ export class Predecessor {
   readonly #buckets: number
   readonly #found: Entries
   readonly #one: Entries
-  /** Place where the walk through the map `known` goes on; less than 0: it is over, and that through `flows` goes on. */
+  /** Scan cursor in the `known` map. Negative once that scan is done and the `flows` map is being scanned. */
   #walked = 0
   #isFirst = true
   #lookedMs = -Infinity
@@ -152,19 +153,19 @@ export class Predecessor {
     this.#one = new Entries(1, layout.key.bytes, layout.flow.bytes)
   }
 
-  /** Whether the predecessor's programs are on no interface any more: a look every now and then is enough. */
+  /** True once the old program is detached from all interfaces. Checks at most every `LOOK_EVERY_MS`. */
   isReplaced(nowMs: number): boolean {
     if (nowMs - this.#lookedMs < LOOK_EVERY_MS) return false
     this.#lookedMs = nowMs
     const wasGone = this.#isGone
     this.#isGone = this.#maps.places.every((place) => filterProgram(place) !== this.#maps.program)
-    // Programs that it may have in drivers go a moment later.
+    // Require two consecutive checks, because the old XDP programs are replaced slightly later.
     return wasGone && this.#isGone
   }
 
   /**
-   * Reads some of the predecessor's flows; the next call goes on.
-   * @returns whether there may be more; if not, the next call begins anew
+   * Reads the next batch of the previous daemon's flows.
+   * @returns true if more flows may follow. After false, the next call starts over.
    */
   walk(nowMs: number, each: (flow: FoundFlow) => void): boolean {
     if (this.#known !== undefined && this.#walked >= 0) {
@@ -178,7 +179,7 @@ export class Predecessor {
     return more
   }
 
-  /** Finds a flow that the predecessor knows, or a handshake that is under way. */
+  /** Looks up an established or half-open flow in the previous daemon's maps. */
   find(client: number, published: number, ports: number, protocol: number, nowMs: number): KernelOpening | undefined {
     const { key } = this.layout
     const { bytes, view } = this.#one.keys
@@ -192,7 +193,7 @@ export class Predecessor {
     return this.#opening(client, published, ports, protocol, nowMs)
   }
 
-  /** Closes the maps, once their flows are taken. Nothing may be read any more. */
+  /** Closes the maps after the migration. They must not be read afterward. */
   close(): void {
     this.shared.close()
     this.#openings.close()

@@ -1,29 +1,29 @@
 /**
- * Finds the maps of a program that is attached to an interface, by name. They live as long as the program does, so whoever
- * attaches the next one can go on with them, and nothing has to be pinned in a file system that may be missing.
+ * Finds the maps of an attached eBPF program. Maps live as long as their program, so the next daemon can reuse them
+ * without pinning them in bpffs, which may not be mounted.
  */
 import * as libc from '../linux/libc.ts'
 import { putAddress } from './bpf-maps.ts'
 
-/** Commands of bpf(2), from `enum bpf_cmd`. */
+/** bpf(2) commands, from `enum bpf_cmd`. */
 const PROG_GET_FD_BY_ID = 13
 const MAP_GET_FD_BY_ID = 14
 const OBJ_GET_INFO_BY_FD = 15
 const PROG_QUERY = 16
-/** Place of programs, from `enum bpf_attach_type`. */
+/** Attach type, from `enum bpf_attach_type`. */
 const TCX_INGRESS = 46
 const ATTRIBUTES_BYTES = 16
-/** Size of the part of `bpf_attr` that asks for attached programs, and where it says how many there are. */
+/** Size of the `bpf_attr` variant for BPF_PROG_QUERY, and the offset of its program count. */
 const QUERY_BYTES = 64
 const QUERY_COUNT = 24
 const MAPS_MAX = 16
-/** Size of `struct bpf_prog_info` up to its name, and places in it. */
+/** Size of `struct bpf_prog_info` through its name field, and field offsets. */
 const PROGRAM_INFO_BYTES = 80
 const PROGRAM_ID = 4
 const PROGRAM_MAP_COUNT = 52
 const PROGRAM_MAP_IDS = 56
 const PROGRAM_NAME = 64
-/** Size of `struct bpf_map_info` up to its name, and places in it. */
+/** Size of `struct bpf_map_info` through its name field, and field offsets. */
 const MAP_INFO_BYTES = 40
 const MAP_VALUE_BYTES = 12
 const MAP_ENTRIES = 16
@@ -37,7 +37,7 @@ export interface AttachedMap {
   entriesMax: number
 }
 
-/** Maps of a program, by its id; none if it is gone, or the kernel does not tell. The caller closes them. */
+/** Opens the maps of a program ID. Returns none if the program is gone or inaccessible. The caller must close them. */
 export function mapsOf(id: number): AttachedMap[] {
   const program = byId(PROG_GET_FD_BY_ID, id)
   if (program < 0) return []
@@ -51,14 +51,14 @@ export function mapsOf(id: number): AttachedMap[] {
   }
 }
 
-/** Id by which the kernel names a program that is loaded. */
+/** Returns the kernel ID of a loaded program. */
 export function programId(fd: number): number {
   info.bytes.fill(0)
   readInfo(fd, PROGRAM_INFO_BYTES)
   return info.view.getUint32(PROGRAM_ID, true)
 }
 
-/** Name of a program, by its id; undefined if it is gone, or if this process lacks CAP_SYS_ADMIN. */
+/** Returns the name of a program ID. Undefined if the program is gone or this process lacks CAP_SYS_ADMIN. */
 export function programName(id: number): string | undefined {
   const fd = byId(PROG_GET_FD_BY_ID, id)
   if (fd < 0) return undefined
@@ -68,7 +68,7 @@ export function programName(id: number): string | undefined {
   return isKnown ? nameAt(PROGRAM_NAME) : undefined
 }
 
-/** Whether an interface has programs at tcx ingress, where they see packets before any filter does. Linux 6.6 and later. */
+/** True if an interface has tcx ingress programs (Linux 6.6 and later), which run before all tc filters. */
 export function hasEarlyProgram(ifindex: number): boolean {
   query.bytes.fill(0)
   query.view.setUint32(0, ifindex, true)

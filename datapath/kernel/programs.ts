@@ -1,7 +1,7 @@
 /**
- * The control side of the bpf engine's programs: loads them, with maps of the right size, or with those of a daemon before this
- * one. The programs of that daemon are still at work then, and go on until ours take their place on each interface at once
- * (classifier.ts): no packet of a redirected flow waits for a daemon that restarts.
+ * Loads and attaches the eBPF datapath, either with new maps or with those of the previous daemon. The previous
+ * daemon's programs keep forwarding until each is replaced atomically (classifier.ts), so a daemon restart does not
+ * interrupt redirected flows.
  */
 import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { totalmem } from 'node:os'
@@ -24,14 +24,14 @@ import type { InterfaceIdentity } from '../linux/links.ts'
 
 const OBJECT = 'dpr.bpf.o'
 
-/** Names of the programs, by the hook for which they are made. */
+/** Program names, one per hook. */
 export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_tc_ipv6', 'dpr_reply', 'dpr_reply_ipv6'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss'] as const
 type MapName = (typeof MAPS)[number]
-/** Maps that every daemon creates for itself. */
+/** All loaded maps. Each daemon creates its own `handshakes` map, whereas the others can be inherited. */
 type LoadedMap = MapName | 'handshakes'
-/** Names of the maps in the kernel: libbpf puts the object's name in front of `.bss`. */
+/** Map names as the kernel reports them. libbpf prefixes `.bss` with the object name. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   flows: 'flows',
   known: 'known',
@@ -41,29 +41,30 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
 }
 
 /**
- * Largest number of handshakes that are remembered at a time, 1 MB of them: more would lie outside of a processor's caches, and
- * cost each new flow as much as all the rest. Within a second of a flood new flows are placed by the stable table, which needs
- * none.
+ * Maximum number of half-open flows (1 MB). A larger table would not fit in the CPU cache and would double the cost of
+ * a new flow. Within a second of a SYN flood, new flows are placed by Maglev hash, which needs no entry.
  */
 const OPENINGS_MAX = 32_768
 /**
- * Number of the flow table's entries that have the 128 bytes of four places. When the table is full, one flow in ten finds none
- * free where it may lie, and is in the map `flows`, which has room for a quarter of all.
+ * Flow table entries per 128-byte, four-slot bucket. With a full table, one flow in ten finds its bucket full and goes
+ * to the overflow map `flows`, which is sized for a quarter of all flows.
  */
 const ENTRIES_PER_BUCKET = 2
 const APART_SHARE = 0.25
-/** Share of the host's memory that these places may take: 64 MiB where there are 4 GiB. */
+/** Fraction of the host's memory that the `known` map may use: 64 MiB on a 4 GiB host. */
 const PLACES_MEMORY_SHARE = 1 / 64
 
 export interface ProgramsOptions {
   flowTableEntries: number
-  /** Share of unproven flows, see flow-table.ts. */
+  /** Maximum fraction of half-open and unconfirmed flows. See flow-table.ts. */
   unprovenShare?: number | undefined
-  /** Hook where packets meet the programs, see `wantsXdp`. */
+  /** The hook to attach to. See `wantsXdp`. */
   hook?: XdpHook
-  /** Time to hear of members, see `KernelMaps`; 10 s unless given. */
+  /** How long to keep the previous daemon's peers (see `KernelMaps`). Default: 10 s. */
   awaitsMembersMs?: number
-  /** Maps that the programs share with the delivery programs (delivery.ts), by name. Absent: delivery is unchanged. */
+  /**
+   * Maps shared with the transparent delivery programs (delivery.ts), by name. If omitted, packets are delivered as is.
+   */
   deliveryMaps?: Readonly<Record<string, number>> | undefined
   log: ClassifierLog
 }
@@ -72,9 +73,9 @@ export class Programs extends Classifier {
   readonly #options: ProgramsOptions
   #object: KernelObject<ProgramName, LoadedMap> | undefined
   readonly #hooks = new Map<number, 'tc' | 'xdp'>()
-  /** Whether the programs have the flows of a daemon before this one, and have gone on with them. */
+  /** True if the flows of the previous daemon were inherited. */
   isContinued = false
-  /** Whether they have done so in maps of their own: those of before have another layout or size. */
+  /** True if the inherited flows were migrated to new maps because the old maps have a different layout or size. */
   isAnew = false
 
   constructor(options: ProgramsOptions) {
@@ -82,7 +83,10 @@ export class Programs extends Classifier {
     this.#options = options
   }
 
-  /** Tries whether this host can run the programs. @throws DatapathError as `open` */
+  /**
+   * Checks that this host can load the programs.
+   * @throws DatapathError as `open` does
+   */
   try(): void {
     const entries = { flows: 1, known: 1, openings: 1, lanes: 1 }
     loadObject({ path: OBJECT, programs: ['dpr_tc'], maps: MAPS, entries, since: sinceAtomics() }).close()
@@ -90,7 +94,7 @@ export class Programs extends Classifier {
 
   /**
    * Loads the programs.
-   * @param interfaces by index, on which a daemon before this one may have left its programs
+   * @param interfaces indices of the interfaces that may still have the previous daemon's programs
    * @throws DatapathError E_NO_LIBBPF, E_NO_BPF
    */
   open(interfaces: readonly number[] = []): { kernel: KernelMaps } {
@@ -130,13 +134,13 @@ export class Programs extends Classifier {
     }
   }
 
-  /** Attaches the program by traffic control always, and in the driver where that is wanted and goes. */
+  /** Attaches the tc program, and also the XDP program if it is configured and the driver supports it. */
   override async attach(link: InterfaceIdentity): Promise<void> {
     await super.attach(link)
     const { hook = 'tc', log } = this.#options
     const program = this.#object?.programs.dpr_xdp
     if (program === undefined || !this.isOn(link.ifindex) || !wantsXdp(hook, link.name)) {
-      // A program in the driver would go on with the flows and snapshots of a daemon that is gone.
+      // A leftover XDP program would keep forwarding with the previous daemon's flows and snapshot.
       removeXdp(link, this.drivers)
       return
     }
@@ -145,7 +149,7 @@ export class Programs extends Classifier {
     if (reason === undefined) return
     log.warn(
       { event: 'hook', interface: link.name, reason },
-      'packets that arrive there are decided about by tc, not by xdp',
+      'XDP unavailable on this interface; using the tc hook instead',
     )
   }
 
@@ -157,7 +161,7 @@ export class Programs extends Classifier {
     if (errno === 0) return
     this.#options.log.warn(
       { event: 'hook', interface: name, reason },
-      'packets of IPv6 that arrive there pass through the engine’s worker',
+      'IPv6 eBPF program not attached; IPv6 packets on this interface pass through user space',
     )
   }
 
@@ -167,16 +171,16 @@ export class Programs extends Classifier {
   }
 
   #attachReplies({ name }: InterfaceIdentity, place: FilterPlace, program: number | undefined): void {
-    // Replacing the program by itself would be news to whoever hears of filters.
+    // Skip replacing the program with itself, which would send a needless netlink notification.
     if (program === undefined || filterProgram(place) === programId(program)) return
     const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
     const { errno, reason } = isForeign
-      ? { errno: -1, reason: `preference ${place.priority} at egress holds another filter` }
+      ? { errno: -1, reason: `tc egress priority ${place.priority} is used by another filter` }
       : putFilter(place, program, PROGRAMS_NAME)
     if (errno === 0) return
     this.#options.log.warn(
       { event: 'hook', interface: name, reason },
-      'replies that other hosts have to send on pass through the engine’s worker',
+      'eBPF reply program not attached; replies to entry nodes pass through user space',
     )
   }
 
@@ -185,17 +189,17 @@ export class Programs extends Classifier {
     this.#hooks.delete(ifindex)
   }
 
-  /** Hook in use: `xdp` if any interface has the program in its driver. */
+  /** The hook in use: `xdp` if any interface has the XDP program attached. */
   get hook(): 'tc' | 'xdp' {
     return [...this.#hooks.values()].includes('xdp') ? 'xdp' : 'tc'
   }
 
-  /** Descriptor of a program that is loaded. */
+  /** Returns the file descriptor of a loaded program. */
   fd(name: ProgramName): number | undefined {
     return this.#object?.programs[name]
   }
 
-  /** Lets programs and maps go. Take them off the interfaces first, or they stay at work. Idempotent. */
+  /** Closes the programs and maps. Attached programs keep running, so detach them first. Idempotent. */
   close(): void {
     this.use('closed')
     this.#object?.close()
@@ -203,26 +207,29 @@ export class Programs extends Classifier {
   }
 }
 
-/** Loads the program for drivers as well, which needs Linux 5.18; an older kernel does without it. */
+/** Loads the programs with the XDP program, which needs Linux 5.18. Falls back to tc only on older kernels. */
 export function loadWithXdp<Loaded>(load: (programs: readonly ProgramName[]) => Loaded, log: ClassifierLog): Loaded {
   try {
     return load([...ALWAYS, 'dpr_xdp'])
   } catch (error) {
     if (!(error instanceof DatapathError) || error.code !== 'E_NO_BPF') throw error
     const withoutXdp = load(ALWAYS)
-    log.warn({ event: 'hook', reason: error.message }, 'packets are decided about by tc on every interface, not by xdp')
+    log.warn(
+      { event: 'hook', reason: error.message },
+      'cannot load the XDP program; using the tc hook on all interfaces',
+    )
     return withoutXdp
   }
 }
 
 interface MapsBefore {
-  /** Maps that are as this version would make them. */
+  /** Maps with the current layout and size, which are reused. */
   kept?: Record<MapName, number>
-  /** Other maps, of a layout that this version knows. */
+  /** Maps with a known but different layout or size, which are migrated. */
   predecessor?: PredecessorMaps
 }
 
-/** Finds the maps of programs that are at work on one of the interfaces. */
+/** Finds the maps of the previous daemon's programs on any of the interfaces. */
 function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapName, number>>): MapsBefore {
   const sizes: Readonly<Record<MapName, number>> = {
     flows: KNOWN.bytes,
@@ -264,7 +271,7 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
   return {}
 }
 
-/** Reads the number of a layout: the first word, whatever is behind it. */
+/** Reads the layout number, which is the first word in every layout. */
 function layoutOf(sharedFd: number): number {
   const shared = new Mapping(sharedFd, 4)
   const layout = shared.view.getUint32(SHARED.layout, true)
@@ -272,38 +279,41 @@ function layoutOf(sharedFd: number): number {
   return layout
 }
 
-/** Reads which processors there may ever be: virtual machines get more while they run. @throws DatapathError E_NO_BPF where there is no /sys */
+/**
+ * Reads the list of possible CPUs, which includes CPUs that a virtual machine may hot-plug later.
+ * @throws DatapathError E_NO_BPF if /sys is not mounted
+ */
 function readPossible(): string {
   const path = '/sys/devices/system/cpu/possible'
   try {
     return readFileSync(path, 'latin1')
   } catch (error) {
-    throw new DatapathError('E_NO_BPF', `${path} cannot be read`, 'Mount /sys, read-only will do.', error)
+    throw new DatapathError('E_NO_BPF', `cannot read ${path}`, 'Mount /sys. A read-only mount is sufficient.', error)
   }
 }
 
-/** Number of buckets in the map `known`, a power of 2. @param memoryBytes of the host */
+/** Returns the bucket count of the `known` map, a power of two. `memoryBytes` is the host's total memory. */
 export function knownBucketsOf(flowTableEntries: number, memoryBytes: number): number {
   const affordable = (memoryBytes * PLACES_MEMORY_SHARE) / (PLACES * KNOWN.bytes)
   return 2 ** Math.round(Math.log2(Math.min(flowTableEntries / ENTRIES_PER_BUCKET, affordable)))
 }
 
-/** Number of processors: `0-3,8-11` → 12, since numbers go up to the last one that can run. */
+/** Returns the highest CPU number plus 1. For example, `0-3,8-11` gives 12. */
 export function processorsOf(possible: string): number {
   return Math.max(...possible.trim().split(/[-,]/).map(Number)) + 1
 }
 
-// ── in the driver ────────────────────────────────────────────────────────────────────────────────────────────────────
+// ── XDP ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 /**
- * Hook where packets meet the programs. `xdp` is in the driver, ahead of everything else of the kernel: `dpr_xdp` forwards what
- * leaves this host and passes the rest, which `dpr_tc` sees a moment later. So `dpr_xdp` only saves time, and an interface may do
- * without.
+ * The hook for the eBPF datapath. `dpr_xdp` forwards redirected packets in the NIC driver and passes all others to
+ * `dpr_tc`. XDP is therefore only an optimization, and an interface works without it.
  *
- * Never the generic mode, which costs more than the hook of traffic control. `auto` takes drivers of network cards that are known
- * to send back (XDP_TX) what they receive; virtual ones do so only if their other end takes part. A program of somebody else
- * stays where it is. A program's name says whether it is ours, but only to processes with CAP_SYS_ADMIN; so the journal has the
- * numbers of ours as well.
+ * Generic XDP is never used, because it is slower than tc. `auto` selects XDP for NIC drivers that are known to support
+ * XDP_TX. Virtual NICs support it only if the other end cooperates.
+ *
+ * A third-party XDP program is never replaced. DPR recognizes its own program by name, but reading the name needs
+ * CAP_SYS_ADMIN, so the journal also records the program IDs.
  */
 export type XdpHook = 'auto' | 'tc' | 'xdp'
 
@@ -323,14 +333,14 @@ const CARDS: ReadonlySet<string> = new Set([
   'sfc',
 ])
 
-/** Whether the hook is to be tried on an interface. */
+/** True if XDP should be tried on an interface. */
 export function wantsXdp(hook: XdpHook, name: string): boolean {
   return hook === 'xdp' || (hook === 'auto' && CARDS.has(driverOf(name)) && !hasUpper(name))
 }
 
 /**
- * Whether an interface has others on top, as for a VLAN. A card may take a VLAN's tag off before the program sees the frame,
- * which would then be anybody's.
+ * True if an interface has upper devices, such as VLANs. The NIC may strip the VLAN tag before XDP runs, so the program
+ * could not tell which VLAN a frame belongs to.
  */
 function hasUpper(name: string): boolean {
   try {
@@ -341,9 +351,9 @@ function hasUpper(name: string): boolean {
 }
 
 /**
- * Puts the program into an interface's driver, or in the place of an earlier one of ours.
- * @param ours numbers of our programs
- * @returns the reason if it is not there
+ * Attaches the XDP program to an interface, replacing an earlier DPR program.
+ * @param ours IDs of DPR's XDP programs
+ * @returns the reason on failure, otherwise undefined
  */
 export function putXdp(
   { ifindex }: InterfaceIdentity,
@@ -353,21 +363,20 @@ export function putXdp(
   const there = xdpProgram(ifindex)
   if (there !== 0 && !ours.has(there)) {
     const name = programName(there)
-    if (name === undefined)
-      return `it has an XDP program, number ${there}, and whose it is only CAP_SYS_ADMIN could tell`
-    if (name !== OWN) return `it has the XDP program ${name} of somebody else`
+    if (name === undefined) return `XDP program ${there} is already attached, and identifying it requires CAP_SYS_ADMIN`
+    if (name !== OWN) return `third-party XDP program ${name} is already attached`
   }
   const errno = attachXdp(ifindex, programFd)
-  return errno === 0 ? undefined : `its driver takes no XDP program: ${getSystemErrorMessage(-errno)}`
+  return errno === 0 ? undefined : `the driver rejected the XDP program: ${getSystemErrorMessage(-errno)}`
 }
 
-/** Takes our program out of an interface's driver, if an earlier daemon has put one there. */
+/** Detaches an XDP program that an earlier daemon left on an interface. */
 export function removeXdp({ ifindex }: InterfaceIdentity, ours: ReadonlySet<number>): void {
   const there = xdpProgram(ifindex)
   if (there !== 0 && (ours.has(there) || programName(there) === OWN)) attachXdp(ifindex, NO_PROGRAM)
 }
 
-/** Driver of an interface; empty for one without hardware. */
+/** Returns an interface's driver name, or an empty string for a virtual interface. */
 function driverOf(name: string): string {
   try {
     return basename(readlinkSync(`/sys/class/net/${name}/device/driver`))

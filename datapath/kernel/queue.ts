@@ -1,20 +1,20 @@
 /**
- * Number of the worker to which a client belongs. The client's address alone decides it, so that everything of a client meets one
- * flow table, one memory of fragments, one bypass bookkeeping, whatever form it arrives in. The kernel computes the same in
- * queue.bpf.c; golden vectors hold the two together.
+ * Assigns clients to TUN workers. Only the client address is hashed, so all of a client's packets reach the same flow
+ * table, fragment table and bypass state, whether they are fragments, ICMP errors or tunneled. queue.bpf.c computes the
+ * same hash in the kernel, and golden vectors keep the two in sync.
  *
  *   h = address ⊕ seed;  h ⊕= h ≫ 16;  h ·= c₁;  h ⊕= h ≫ 13;  h ·= c₂;  h ⊕= h ≫ 16;  worker = h mod workers
  *
- * That is MurmurHash3's finalizer (Appleby, 2011; all on 32 bits, unsigned). The seed is drawn at each start and never
- * leaves the host: whoever can choose source addresses shall not find out which of them share a worker.
+ * This is the 32-bit MurmurHash3 finalizer (Appleby, 2011). The seed is random at each start and never leaves the host,
+ * so an attacker cannot choose source addresses that all map to one worker.
  */
 import { type KernelObject, loadObject } from './libbpf.ts'
 
-/** Largest number of workers: more than hosts of this kind have cores. The kernel allows 256 queues (MAX_TAP_QUEUES). */
+/** Maximum number of workers, above the core count of typical hosts. The kernel allows 256 queues (MAX_TAP_QUEUES). */
 export const WORKERS_MAX = 64
 
 export interface QueueChoice {
-  /** Seed of 32 bits, unsigned. */
+  /** Unsigned 32-bit hash seed. */
   seed: number
   /** Number of workers, 1 to `WORKERS_MAX`. */
   workers: number
@@ -30,9 +30,9 @@ export function workerOf(client: number, { seed, workers }: QueueChoice): number
 }
 
 /**
- * Loads the program that makes the same choice for the TUN/TAP driver.
+ * Loads the eBPF program that selects the TUN/TAP queue with the same hash as `workerOf`.
+ * @param headerBytes offset of the IP header in the frame
  * @throws DatapathError E_NO_BPF, E_NO_LIBBPF
- * @param headerBytes in front of the IP header
  */
 export function loadQueueProgram(
   { seed, workers }: QueueChoice,

@@ -1,10 +1,10 @@
 /**
- * Why a kernel takes no BPF program or map of ours, and what to do about it: the one place that says so, for the log,
- * `dpr status` and `dpr doctor` alike.
+ * Explains why the kernel rejected an eBPF program or map, and how to fix it. The log, `dpr status` and `dpr doctor`
+ * all use these messages.
  *
- * bpf(2) has few errors for many reasons. EPERM is a missing right, a limit, a container's profile or a locked-down kernel; and
- * what the verifier says of an instruction that came with a later kernel does not mention kernels. So the reason is looked up in
- * what the process can read about itself.
+ * bpf(2) has few error codes for many causes. EPERM may mean a missing capability, a resource limit, a seccomp profile
+ * or kernel lockdown, and verifier errors do not say that the kernel is too old. The cause is therefore inferred from
+ * /proc and /sys.
  */
 import { readFileSync } from 'node:fs'
 import { constants, arch as ownArch, release as ownRelease } from 'node:os'
@@ -12,53 +12,53 @@ import { getSystemErrorMessage } from 'node:util'
 import { DatapathError } from '../errors.ts'
 import { missingCapabilities, type Capability } from '../linux/preflight.ts'
 
-/** Major and minor version of Linux. */
+/** Major and minor Linux version. */
 export type LinuxVersion = readonly [number, number]
 
-/** Facts that the process can know about itself and its kernel. */
+/** Facts about this process and its kernel that can explain a bpf(2) error. */
 export interface Circumstances {
-  /** Release of the kernel, as `uname -r` says it. */
+  /** Kernel release, as printed by `uname -r`. */
   release: string
-  /** Rights that the process lacks, of those that programs and maps take. */
+  /** Capabilities that eBPF needs and this process lacks. */
   missing: readonly Capability[]
-  /** Whether the rights of the process count in a user namespace only, as in most rootless containers. */
+  /** True if the process's capabilities apply only inside a user namespace, as in most rootless containers. */
   isInUserNamespace: boolean
-  /** Whether bpf(2) is in the kernel, whether or not this process may call it. */
+  /** True if the kernel has bpf(2), whether or not this process may call it. */
   hasBpf: boolean
-  /** Whether system calls are filtered. */
+  /** True if a seccomp filter is active. */
   isFiltered: boolean
-  /** Lockdown of the kernel: `none`, `integrity`, `confidentiality`; undefined where it is not shown. */
+  /** Kernel lockdown mode: `none`, `integrity` or `confidentiality`. Undefined if it cannot be read. */
   lockdown: string | undefined
-  /** Limit for locked memory, RLIMIT_MEMLOCK; Infinity: there is none. */
+  /** RLIMIT_MEMLOCK, or Infinity if unlimited. */
   lockedBytesMax: number
 }
 
 export interface KernelRefusal {
-  /** Attempt that was refused, in words that a colon and the reason can follow. */
+  /** Description of the failed operation. The message appends a colon and the cause. */
   what: string
-  /** Error number as the kernel says it, above 0. */
+  /** Positive errno value. */
   errno: number
-  /** Words of the verifier. */
+  /** End of the verifier log. */
   words?: string | undefined
-  /** Version from which on the programs load. */
+  /** Minimum Linux version that can load the programs. */
   since?: LinuxVersion | undefined
 }
 
-/** First version with CAP_BPF and CAP_PERFMON; before, there is only CAP_SYS_ADMIN. */
+/** First Linux version with CAP_BPF and CAP_PERFMON. Older kernels require CAP_SYS_ADMIN. */
 const OWN_RIGHTS: LinuxVersion = [5, 8]
-/** First version whose maps and programs are no locked memory, but a control group's. */
+/** First Linux version that charges eBPF memory to the cgroup instead of RLIMIT_MEMLOCK. */
 const UNLOCKED: LinuxVersion = [5, 11]
 const { EPERM, EACCES, ENOSYS, ENOMEM } = constants.errno
 
 /**
- * First version with atomic instructions that return the value before: Linux 5.12; what compiles them for arm64 followed with
- * 5.18. Distributions put them into older kernels as well, so a version alone refuses nobody.
+ * First Linux version with eBPF atomic fetch instructions: 5.12, or 5.18 for the arm64 JIT. Distributions backport
+ * them, so the version is used only to explain a failure, never to reject a kernel.
  */
 export function sinceAtomics(arch: string = ownArch()): LinuxVersion {
   return arch === 'arm64' ? [5, 18] : [5, 12]
 }
 
-/** Returns E_NO_BPF with the reason, the verifier's words from the second line on, and the remedy. */
+/** Builds an E_NO_BPF error with the cause on the first line, the verifier log after it, and a remedy. */
 export function refused(refusal: KernelRefusal, host: Circumstances = circumstances()): DatapathError {
   const { what, errno, words = '' } = refusal
   const kernelSays = getSystemErrorMessage(-errno)
@@ -75,8 +75,8 @@ function explained(
     return host.hasBpf
       ? filtered
       : {
-          reason: 'this kernel has no BPF',
-          remedy: 'Boot a kernel with CONFIG_BPF_SYSCALL, as those of distributions are.',
+          reason: 'this kernel has no BPF support',
+          remedy: 'Boot a kernel built with CONFIG_BPF_SYSCALL, such as a standard distribution kernel.',
         }
   }
   if (errno === EPERM || errno === EACCES) {
@@ -84,10 +84,10 @@ function explained(
     if (forbidden !== undefined) return forbidden
   }
   if (errno === EPERM) {
-    return { remedy: 'Something on this host forbids it: look for bpf in the log of SELinux or AppArmor.' }
+    return { remedy: 'A security policy may be blocking bpf(2). Check the SELinux or AppArmor log for bpf denials.' }
   }
   if (errno === ENOMEM) {
-    return { remedy: 'Give the daemon more memory, or set datapath.flowTableEntries lower.' }
+    return { remedy: 'Give the daemon more memory, or lower datapath.flowTableEntries.' }
   }
   if (since !== undefined && isOlder(host.release, since)) {
     return {
@@ -97,47 +97,49 @@ function explained(
   }
   if (words !== '') {
     return {
-      reason: 'refused by the verifier of this kernel',
-      remedy: 'Report it with the verifier’s words, which are in the daemon’s log and in dpr doctor.',
+      reason: "rejected by the kernel's eBPF verifier",
+      remedy: 'Report a bug and include the verifier output from the daemon log or from dpr doctor.',
     }
   }
   return {
-    remedy: 'Look at the kernel’s configuration: it takes CONFIG_BPF_SYSCALL, CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF.',
+    remedy: 'Check that the kernel is built with CONFIG_BPF_SYSCALL, CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF.',
   }
 }
 
 const filtered = {
-  reason: 'a filter of system calls forbids bpf(2) to this process',
-  remedy: 'Allow bpf(2) in the container’s seccomp profile, or in SystemCallFilter= of the systemd unit.',
+  reason: 'a seccomp filter blocks bpf(2) for this process',
+  remedy: "Allow bpf(2) in the container's seccomp profile, or in SystemCallFilter= in the systemd unit.",
 }
 
-/** Finds what forbids BPF to the process, in the order in which one hindrance hides the next. */
+/** Finds what denies this process access to eBPF. Causes that would mask others are checked first. */
 function forbiddenBy(host: Circumstances): { reason: string; remedy: string } | undefined {
   const { missing, isInUserNamespace, isFiltered, lockdown, lockedBytesMax, release } = host
   if (missing.length > 0) {
     const names = isOlder(release, OWN_RIGHTS) ? 'CAP_SYS_ADMIN' : missing.join(', ').replace(/, (?=\w+$)/u, ' and ')
     return {
       reason: `this process lacks ${names}`,
-      remedy: `Run it with ${names}: as root, by CapabilityBoundingSet= of its systemd unit, or with --cap-add in a container.`,
+      remedy:
+        `Run the daemon with ${names}: run it as root, set CapabilityBoundingSet= in the systemd unit, ` +
+        'or start the container with --cap-add.',
     }
   }
   if (isInUserNamespace) {
     return {
-      reason: 'the rights of this process count in its user namespace only',
-      remedy: 'Run the container without a user namespace, as root of the host.',
+      reason: 'this process has its capabilities only inside a user namespace',
+      remedy: 'Run the container as root on the host, without a user namespace.',
     }
   }
   if (lockedBytesMax < Infinity && isOlder(release, UNLOCKED)) {
     return {
-      reason: `this process may lock ${Math.floor(lockedBytesMax / 1024)} KB of memory only`,
-      remedy: 'Run it with LimitMEMLOCK=infinity in its systemd unit, or after `ulimit -l unlimited`.',
+      reason: `the locked memory limit (RLIMIT_MEMLOCK) is only ${Math.floor(lockedBytesMax / 1024)} KB`,
+      remedy: 'Set LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited` before starting the daemon.',
     }
   }
   if (isFiltered) return filtered
   if (lockdown === 'confidentiality') {
     return {
-      reason: 'this kernel is locked down',
-      remedy: 'Boot it without lockdown=confidentiality.',
+      reason: 'the kernel is in lockdown mode',
+      remedy: 'Boot the kernel without lockdown=confidentiality.',
     }
   }
   return undefined
@@ -150,7 +152,7 @@ function isOlder(release: string, [major, minor]: LinuxVersion): boolean {
 
 function circumstances(): Circumstances {
   const status = readOr('/proc/self/status', '')
-  // CAP_SYS_ADMIN is older and holds the other two.
+  // CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON.
   const missing = missingCapabilities(status, true, ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMIN', 'CAP_NET_ADMIN'])
   const isAdministrator = !missing.includes('CAP_SYS_ADMIN')
   const needed = missing.filter((name) => name === 'CAP_NET_ADMIN' || (name !== 'CAP_SYS_ADMIN' && !isAdministrator))
@@ -159,7 +161,7 @@ function circumstances(): Circumstances {
     release: ownRelease(),
     missing: needed,
     isInUserNamespace: !/^\s*0\s+0\s+4294967295\s*$/u.test(readOr('/proc/self/uid_map', '0 0 4294967295')),
-    // This file comes with the same option of the kernel as the system call.
+    // This sysctl exists exactly if the kernel has CONFIG_BPF_SYSCALL.
     hasBpf: readOr('/proc/sys/kernel/unprivileged_bpf_disabled', '') !== '',
     isFiltered: /^Seccomp:\s*2$/mu.test(status),
     lockdown: /\[(\w+)\]/u.exec(readOr('/sys/kernel/security/lockdown', ''))?.[1],

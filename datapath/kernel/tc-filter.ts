@@ -1,8 +1,7 @@
 /**
- * Puts a loaded classifier on an interface, mostly on its ingress, and takes it off again: rtnetlink messages by hand, because
- * tc(8) cannot take a program from a descriptor that another process holds. A filter is named by interface, priority
- * and handle; these three and the kind are all that is ever replaced or deleted, so other people's filters are safe.
- * Layouts: linux/rtnetlink.h, linux/pkt_cls.h.
+ * Attaches and detaches eBPF tc filters through hand-built rtnetlink messages, because tc(8) cannot use a file
+ * descriptor that another process holds. Only a filter with the same interface, priority, handle and kind is ever
+ * replaced or deleted, so third-party filters are safe. The layouts are from linux/rtnetlink.h and linux/pkt_cls.h:
  *
  *     nlmsghdr 16: length u32, type u16, flags u16, sequence u32, port u32
  *     tcmsg    20: family u8, pad 3, ifindex s32, handle u32, parent u32, priority u16 and protocol be16 in one u32
@@ -12,7 +11,7 @@ import { getSystemErrorMessage } from 'node:util'
 import koffi from 'koffi'
 import { close } from '../linux/libc.ts'
 
-/** Numbers that are fixed by the kernel's ABI. */
+/** Constants from the kernel ABI. */
 const AF_NETLINK = 16
 const SOCK_RAW = 3
 const SOCK_CLOEXEC = 0o2000000
@@ -50,13 +49,13 @@ const REPLY_BYTES = 4_096
 export interface FilterPlace {
   ifindex: number
   priority: number
-  /** Whether the filter is for frames of IPv6, and no others. */
+  /** True to match IPv6 frames instead of IPv4. */
   isIpv6?: true
-  /** Whether the filter is where packets leave. */
+  /** True to attach on egress instead of ingress. */
   isEgress?: true
 }
 
-/** Answer of the kernel: errno (0 = done), and why, in its own words where it gives them. */
+/** The kernel's response: an errno (0 on success) and its extended ACK message or the errno description. */
 export interface KernelAnswer {
   errno: number
   reason: string
@@ -76,8 +75,8 @@ const send = libc.func('send', 'long', ['int', 'void *', 'size_t', 'int']) as Tr
 const recv = libc.func('recv', 'long', ['int', 'void *', 'size_t', 'int']) as Transfer
 
 /**
- * Attaches a program with direct action, for untagged frames of one family; a filter of ours that is already there is replaced at
- * once.
+ * Attaches a direct-action program for untagged frames of one address family. An existing DPR filter is replaced
+ * atomically.
  */
 export function putFilter(place: FilterPlace, programFd: number, name: string): KernelAnswer {
   return request(encodePut(place, programFd, name))
@@ -87,13 +86,13 @@ export function removeFilter(place: FilterPlace): KernelAnswer {
   return request(encodeRemove(place))
 }
 
-/** The id of the program in a filter of ours; undefined if there is none. */
+/** Returns the ID of the eBPF program at a filter position, or undefined if there is none. */
 export function filterProgram(place: FilterPlace): number | undefined {
   const options = filterOptions(place)
   return options && valueOf(options, TCA_BPF_ID)?.readUInt32LE(0)
 }
 
-/** Name of the classifier at a place, whoever has put it there; undefined if there is none. */
+/** Returns the name of the eBPF filter at a position, even a third-party one, or undefined if there is none. */
 export function filterName(place: FilterPlace): string | undefined {
   const options = filterOptions(place)
   return options && valueOf(options, TCA_BPF_NAME)?.toString('latin1').replace(/\0.*$/su, '')
@@ -131,9 +130,10 @@ export function encodeRemove(place: FilterPlace): Buffer {
   return encode(RTM_DELTFILTER, 0, place, [attribute(TCA_KIND, text(KIND))])
 }
 
-/** Reads the kernel's NLMSG_ERROR: -errno, the request's header, then (NETLINK_EXT_ACK) attributes with the reason. */
+/** Parses an NLMSG_ERROR: the negative errno, the request's header, then optional NETLINK_EXT_ACK attributes. */
 export function decodeKernelAnswer(reply: Buffer): KernelAnswer {
-  if (reply.length < 36 || reply.readUInt16LE(4) !== NLMSG_ERROR) throw new Error('rtnetlink gave no acknowledgement')
+  if (reply.length < 36 || reply.readUInt16LE(4) !== NLMSG_ERROR)
+    throw new Error('rtnetlink reply is not an acknowledgment')
   const errno = Math.abs(reply.readInt32LE(16))
   const end = Math.min(reply.length, reply.readUInt32LE(0))
   let at = (reply.readUInt16LE(6) & NLM_F_ACK_TLVS) === 0 ? end : 36
@@ -149,20 +149,19 @@ export function decodeKernelAnswer(reply: Buffer): KernelAnswer {
 }
 
 /**
- * Sends a request and returns its acknowledgement. rtnetlink handles a request inside send(), so that is there when send()
- * returns.
+ * Sends a request and returns its acknowledgment. rtnetlink is synchronous, so the reply is ready when send() returns.
  */
 function request(message: Buffer): KernelAnswer {
   const reply = exchange(message)
   return Buffer.isBuffer(reply) ? decodeKernelAnswer(reply) : reply
 }
 
-/** Sends a message and returns the kernel's first one, or why there is none. */
+/** Sends a message and returns the first reply, or the socket error. */
 function exchange(message: Buffer): Buffer | KernelAnswer {
   const fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_ROUTE)
   if (fd < 0) return lastError()
   try {
-    // Older kernels lack these two options and then give no reason; the acknowledgement itself stays the same.
+    // Older kernels lack these two options. They still acknowledge requests, but without an error message.
     setsockopt(fd, SOL_NETLINK, NETLINK_CAP_ACK, word(1), 4)
     setsockopt(fd, SOL_NETLINK, NETLINK_EXT_ACK, word(1), 4)
     if (send(fd, message, message.length, 0) < 0) return lastError()

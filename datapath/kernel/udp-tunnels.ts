@@ -1,7 +1,7 @@
 /**
- * Tunnels in UDP, for networks that let neither protocol 4 nor 41 pass: puts the programs of udp.bpf.c on the interfaces, and
- * tells them which members take such tunnels. The filters keep programs and maps alive, so what goes on without a daemon goes on
- * in UDP; the next daemon replaces them, or takes them off.
+ * UDP encapsulation for networks that block IP protocols 4 (IPIP) and 41 (6in4). Attaches the programs in udp.bpf.c and
+ * maintains their map of peers that use UDP. The tc filters keep the programs and maps alive, so UDP encapsulation
+ * continues while no daemon runs. The next daemon replaces or removes the filters.
  */
 import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './address-map.ts'
 import { type KernelObject, loadObject } from './libbpf.ts'
@@ -10,14 +10,14 @@ import { DatapathError } from '../errors.ts'
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 
 const NAME = 'dpr-udp'
-/** Preferences ahead of all that reads tunnels, and behind all that makes them. */
+/** tc priorities: before IPIP decapsulation on ingress, after encapsulation on egress. */
 const ARRIVING_PREFERENCE = 48_099
 const LEAVING_PREFERENCE = 48_105
 /** Size of `here` in udp.bpf.c: two addresses and a port. */
 const CONSTANTS_BYTES = 12
 
 export interface UdpTunnelsOptions {
-  /** Address of this host, as its packets bear it on the wire. */
+  /** This node's IP as it appears in packets on the local network. */
   own: string
   port: number
 }
@@ -33,10 +33,10 @@ export class UdpTunnels {
   }
 
   /**
-   * Puts the programs on interfaces, each of which has a clsact qdisc already. Filters that an earlier daemon or call left there
-   * are replaced without a gap. An interface without an egress hook only decapsulates.
-   * @param knownAs the address of this host by which members know it
-   * @throws DatapathError E_NO_BPF, also where somebody else has a filter
+   * Attaches the programs to interfaces, which must have a clsact qdisc. Existing DPR filters are replaced atomically.
+   * An interface without an egress hook only decapsulates.
+   * @param knownAs the address that peers use for this node
+   * @throws DatapathError E_NO_BPF, also if a third-party filter has the same priority
    */
   attach(links: readonly InterfaceIdentity[], knownAs: string): void {
     const before = this.#object
@@ -58,15 +58,15 @@ export class UdpTunnels {
   }
 
   /**
-   * Sets the addresses to and from which tunnels are in UDP.
-   * @param ports of the members there
-   * @throws DatapathError as `AddressMap`
+   * Sets the peers that use UDP encapsulation.
+   * @param ports maps each peer's address to its UDP port
+   * @throws DatapathError as `AddressMap` does
    */
   setMembers(ports: ReadonlyMap<string, number>): void {
     this.#members.replace(ports)
   }
 
-  /** Whether one of these interfaces has lost a filter. */
+  /** True if a filter is missing from any of these interfaces. */
   isMissing(links: readonly InterfaceIdentity[]): boolean {
     return links.some((link) => {
       const [arriving, leaving] = placesOn(link)
@@ -74,7 +74,7 @@ export class UdpTunnels {
     })
   }
 
-  /** Lets programs and maps go, which stay at work where they are attached. Idempotent. */
+  /** Closes the programs and maps. Attached programs keep running. Idempotent. */
   close(): void {
     this.#members.release()
     this.#object?.close()
@@ -100,7 +100,7 @@ export class UdpTunnels {
   }
 }
 
-/** Takes the programs off an interface, be they an earlier daemon's. Other people's filters stay. */
+/** Detaches the programs from an interface, even those of an earlier daemon. Third-party filters are not touched. */
 export function removeUdpTunnels(link: Pick<InterfaceIdentity, 'ifindex'>): void {
   for (const place of placesOn(link)) if (filterName(place) === NAME) removeFilter(place)
 }
@@ -118,11 +118,12 @@ function put({ name }: InterfaceIdentity, place: FilterPlace, programFd: number)
   const { errno, reason } =
     there === undefined || there === NAME
       ? putFilter(place, programFd, NAME)
-      : { errno: -1, reason: `preference ${place.priority} at ${direction} holds the filter ${there}` }
+      : { errno: -1, reason: `tc ${direction} priority ${place.priority} is used by the filter ${there}` }
   if (errno === 0) return
   throw new DatapathError(
     'E_NO_BPF',
-    `cannot put tunnels into UDP on ${name}: ${reason}`,
-    `It needs CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and preference ${place.priority} at ${direction} to itself.`,
+    `cannot enable UDP encapsulation on ${name}: ${reason}`,
+    'Check that the daemon has CAP_NET_ADMIN, the kernel has CONFIG_NET_CLS_BPF, ' +
+      `and tc ${direction} priority ${place.priority} is free.`,
   )
 }
