@@ -71,10 +71,12 @@ describe('configuration reference', () => {
       'minimal',
     )
   const statedOf = (key: string) => rows.find(([, other]) => other === key)![3]!
+  /** Whether a default is a single value rather than a description. */
+  const isLiteral = (text: string) => /^`[^`]*`$/u.test(text)
   const asText = (value: unknown) => (typeof value === 'string' ? value : JSON.stringify(value))
 
   test('gives the actual defaults', () => {
-    const stated = rows.filter(([, key, , text]) => text!.startsWith('`') && !key!.includes('[]'))
+    const stated = rows.filter(([, key, , text]) => isLiteral(text!) && !key!.includes('[]'))
     expect(stated.length).toBeGreaterThan(15)
     for (const [, key, , text] of stated) {
       const names =
@@ -87,7 +89,7 @@ describe('configuration reference', () => {
   test('gives the actual health check defaults', () => {
     const [given] = checkedServices(minimal('', ', check: { type: https }'))
     const prefix = 'services[].check.'
-    const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && text!.startsWith('`'))
+    const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && isLiteral(text!))
     expect(stated.length).toBeGreaterThan(5)
     for (const [, key, , text] of stated) {
       const value = (given!.check as unknown as Record<string, unknown>)[key!.slice(prefix.length)]
