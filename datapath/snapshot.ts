@@ -37,8 +37,8 @@ export interface SnapshotMember {
   /** Node IP, as an unsigned 32-bit IPv4 number in host byte order. */
   address: number
   /**
-   * Further source addresses of the node's host, such as secondary and temporary ones; IPv4 as unsigned numbers, IPv6 as
-   * `ipv6Number`. Connections from them to a node IP are served on the entry node. Absent: none.
+   * Additional source addresses of the node, such as secondary and temporary addresses, as unsigned numbers or
+   * `ipv6Number`. Connections from them to a node IP are served on the entry node.
    */
   sourceAddresses?: readonly number[]
   /**

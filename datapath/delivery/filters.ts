@@ -45,7 +45,8 @@ export function attachFilter({ name, ifindex }: InterfaceIdentity, hook: Hook, p
     throw new DatapathError(
       'E_NO_BPF',
       `cannot attach the delivery filter to ${name}: ${reason}`,
-      `The filter requires CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and exclusive use of tc priority ${place.priority}.`,
+      `The filter requires CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and exclusive use of ` +
+        `tc priority ${place.priority}.`,
     )
   }
 }

@@ -34,7 +34,7 @@ export class TranslationTable implements SocketTranslations {
   readonly #found = { destination: 0, clientPort: 0 }
   #isClosed = false
 
-  /** The descriptors may be closed afterwards. @throws DatapathError E_NO_BPF */
+  /** Maps the tables into memory. The caller may close the descriptors afterwards. @throws DatapathError E_NO_BPF */
   constructor(stateFd: number, translationsFd: number, buckets: number) {
     this.state = new Mapping(stateFd, DELIVERY.bytes)
     this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
@@ -165,7 +165,7 @@ export class TranslationTable implements SocketTranslations {
     return -1
   }
 
-  /** `nat_hash` of translations.h, which reads the key's bytes as little-endian words. */
+  /** Same hash as `nat_hash` in translations.h, which reads the key's bytes as little-endian words. */
   #bucketOf(client: number, ports: number): number {
     const { view } = this.state
     const seed = view.getUint32(DELIVERY.seed, true)

@@ -4,7 +4,7 @@
  * for example if the guard process is late or a restart is slow. Two hosts would then answer for one VIP, with no
  * daemon to detect it. Two nftables rules prevent this. They stay installed as long as the node owns a VIP:
  *
- *   another host announces the VIP ─▶ VIP enters the set `taken` (with a timeout) ─▶ kernel's replies for it are dropped
+ *   another host announces the VIP ─▶ VIP is added to the set `taken` ─▶ kernel replies for it are dropped
  *
  * The datapath's own replies use a packet socket and bypass these rules.
  *

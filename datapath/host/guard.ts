@@ -9,13 +9,14 @@
  *
  * When the guard fires, it:
  *
- * 1. Runs the `ip` commands. If eBPF programs keep forwarding the flows, these commands make the kernel answer ARP for a few
- *    seconds (interfaces.ts). This comes first, before a peer finds the VIPs unanswered. They also set a lifetime on the
- *    anycast routes (routes.ts).
- * 2. Sets a timeout on the nft table that suppresses RSTs (nft.ts), since no daemon is left to recognize legitimate RSTs.
+ * 1. Runs the `ip` commands. If eBPF programs keep forwarding the flows, these commands make the kernel answer ARP for
+ *    a few seconds (interfaces.ts). This comes first, before a peer finds the VIPs unanswered. The commands also set a
+ *    lifetime on the anycast routes (routes.ts).
+ * 2. Sets a timeout on the nft table that suppresses RSTs (nft.ts), since no daemon is left to allow legitimate RSTs.
  * 3. Removes DPR's tc filters by exact priority and kind.
  * 4. Repeats step 3 after a short delay, because a tc command started by the daemon may still be adding filters.
- * 5. Exits. systemd does not restart a unit until its last process has exited, so the kernel enforces the timeout of step 2.
+ * 5. Exits. systemd does not restart a unit until its last process has exited, so the guard cannot wait for the timeout
+ *    of step 2; the kernel enforces it.
  *
  * The guard runs in its own session and ignores the signals that a terminal or service manager sends to a process
  * group. These include SIGABRT, which systemd sends to the whole unit on a watchdog timeout, when the guard is needed
@@ -213,8 +214,8 @@ function guardError(message: string, cause?: Error): DatapathError {
   return new DatapathError(
     'E_GUARD',
     cause === undefined ? message : `${message}: ${cause.message}`,
-    'The guard is a /bin/sh child process that removes the steering filters if the daemon dies. DPR steers no traffic ' +
-      'without it. Check the process limits (ulimit -u, TasksMax).',
+    'The guard is a /bin/sh child process that removes the steering filters if the daemon dies. DPR steers no ' +
+      'traffic without it. Check the process limits (ulimit -u, TasksMax).',
     cause,
   )
 }

@@ -201,7 +201,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       if (!isStubborn)
         log.warn(
           { event: 'arp', error },
-          'cannot install ARP suppression rules; after a daemon crash, two hosts may answer ARP for a VIP for a few seconds',
+          'cannot install ARP suppression rules; after a daemon crash, two hosts may briefly answer ARP for a VIP',
         )
       isStubborn = true
     }

@@ -216,8 +216,9 @@ function journalError(message: string, cause: unknown): DatapathError {
   return new DatapathError(
     'E_JOURNAL',
     `${message}: ${String(cause)}`,
-    'The runtimeDirectory must be writable only by the daemon. You can delete a corrupt journal; afterwards, check the ' +
-      'addresses on lo, arp_ignore, arp_announce, and the tc filters at priorities 48101 to 48103, 48110 and 48111.',
+    'The runtimeDirectory must be writable only by the daemon. You can delete a corrupt journal; afterwards, ' +
+      'check the addresses on lo, arp_ignore, arp_announce, and the tc filters at priorities 48101 to 48103, ' +
+      '48110 and 48111.',
     cause,
   )
 }

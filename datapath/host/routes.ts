@@ -2,10 +2,10 @@
  * Signals to the operator's routing daemon that this host should announce an anycast VIP. Two signals are used, because
  * neither works for all routing daemons:
  *
- *     a kernel route    for BIRD. No traffic uses the route. It has its own protocol number, so that an export filter can
- *                       select it alone.
- *     the VIP on `lo`   for FRR, which prefers connected addresses to kernel routes. The host also accepts the VIP while it
- *                       is not on `lo` (anycast-device.ts).
+ *     a kernel route    for BIRD. No traffic uses the route. It has its own protocol number, so that an export filter
+ *                       can select it alone.
+ *     the VIP on `lo`   for FRR, which prefers connected addresses to kernel routes. The host also accepts the VIP
+ *                       while it is not on `lo` (anycast-device.ts).
  *
  * Both signals outlive the daemon for a lease time, because the kernel keeps serving connections. After that, the
  * kernel removes them on its own. Addresses and IPv6 routes support a lifetime. IPv4 routes do not, but are removed

@@ -230,7 +230,7 @@ const FILTER_NAME = 'dpr-inlet'
 /**
  * The WireGuard ingress device, on which decrypted tunnel packets arrive.
  *
- *     dprwg0 ── inlet.bpf.c: adds an Ethernet header, drops non-IPIP ──▶ dprwg0-in ── steering filters, as on any interface
+ *     dprwg0 ── inlet.bpf.c: adds an Ethernet header, drops non-IPIP ──▶ dprwg0-in ── steering filters
  *                                                                                        └─ everything else: dropped
  *
  * WireGuard packets have no Ethernet header, but the datapath expects one. The device's MAC also proves that a frame

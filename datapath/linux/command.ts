@@ -146,7 +146,7 @@ function commandFailed(
   return new DatapathError(
     'E_HOST_COMMAND',
     `${tool} ${line ?? args.join(' ')}: ${reason}`,
-    'Run the command by hand to reproduce the error. Common causes are a missing kernel module (sch_ingress, cls_u32, ' +
-      'act_mirred, nf_tables) or another program that changed the same setting at the same time.',
+    'Run the command by hand to reproduce the error. Common causes are a missing kernel module (sch_ingress, ' +
+      'cls_u32, act_mirred, nf_tables) or another program that changed the same setting at the same time.',
   )
 }

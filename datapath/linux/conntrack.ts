@@ -9,8 +9,8 @@
  *   request    nlmsghdr 16 | nfgenmsg 4: family, version, resource | CTA_STATUS, CTA_STATUS_MASK: a filter (Linux 5.17)
  *   response   nlmsghdr 16 | nfgenmsg 4 | attributes, of which these are used:
  *
- *     CTA_TUPLE_ORIG    client:port → VIP:port                              CTA_STATUS      IPS_… bits
- *     CTA_TUPLE_REPLY   real server address:port → …                        CTA_PROTOINFO   CTA_PROTOINFO_TCP: state, flags
+ *     CTA_TUPLE_ORIG    client:port → VIP:port                      CTA_STATUS      IPS_… bits
+ *     CTA_TUPLE_REPLY   real server address:port → …                CTA_PROTOINFO   CTA_PROTOINFO_TCP: state, flags
  *
  * Only ASSURED entries (completed handshake) are listed, because a stray mid-stream packet also creates an entry. The
  * state of the server's socket is derived from which side closed first:

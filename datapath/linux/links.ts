@@ -194,8 +194,9 @@ export class LinkTable {
 }
 
 /**
- * Whether tc egress filters can be attached to an interface: it has a `clsact` qdisc, or can be given one. The older `ingress`
- * qdisc occupies the same slot and has no egress hook. The kernel then attaches "egress" filters to ingress, without an error.
+ * Whether tc egress filters can be attached to an interface: it has a `clsact` qdisc, or can be given one. The older
+ * `ingress` qdisc occupies the same slot and has no egress hook. The kernel then attaches "egress" filters to ingress,
+ * without an error.
  * @throws DatapathError E_LINK_TABLE
  */
 export function hasEgressHook({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): boolean {

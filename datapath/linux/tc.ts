@@ -6,7 +6,7 @@
  *     priority 48100   eBPF classifier, if the kernel accepts it                        → local stack, or next filter
  *     priority 48101   destination is a VIP (one filter per VIP)                        → TUN device
  *     priority 48102   destination is the node IP, protocol 4 (IPIP)                    → TUN device
- *                      In NAT mode also path probes (protocol 253), and packets whose ports are not at the usual offset:
+ *                      In NAT mode also path probes (protocol 253) and packets without ports at the usual offset:
  *                      fragments (one filter per offset bit and for "more fragments") and headers with options
  *     priority 48103   destination is the node IP; in NAT mode, service ports and ICMP errors
  *

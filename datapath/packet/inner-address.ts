@@ -4,7 +4,7 @@
  * appear only inside tunnels:
  *
  *   IPv4   first four bits 1111    203.0.113.7 → 251.0.113.7        240.0.0.0/4 (RFC 1112, 4)
- *   IPv6   first three bits 101    2001:db8::7 → a001:db8::7        a000::/3 (RFC 4291, 2.4); Linux treats it as unicast
+ *   IPv6   first three bits 101    2001:db8::7 → a001:db8::7        a000::/3 (RFC 4291, 2.4); unicast to Linux
  *
  * IPv4 addresses that differ only in the first four bits, such as 10.0.0.7 and 26.0.0.7, have the same alias and cannot
  * be used in one cluster. Currently assigned IPv6 addresses do not collide: global addresses start with 001, and unique

@@ -147,8 +147,8 @@ export class IpView {
       protocol = bytes[at]!
       headerBytes += bytesHere
     }
-    // Routers never fragment IPv6, but a fragment can be split further without its sender noticing. A tunnel that refused it
-    // would lose a datagram that fits the direct path.
+    // Routers never fragment IPv6, but an existing fragment can be split further without the sender noticing. Dropping
+    // it at the tunnel would lose a datagram that fits the direct path.
     const isFragment = this.moreFragments || this.fragmentOffset > 0
     this.dontFragment = !isFragment || headerBytes !== IPV6_HEADER_BYTES + FRAGMENT_HEADER_BYTES
     this.protocol = protocol

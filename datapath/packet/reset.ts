@@ -1,11 +1,12 @@
 /**
  * Builds the TCP segments that close a client's connection when its backend is gone. There are three kinds:
  *
- *   `reset`      a RST without ACK, with exactly the sequence number that the client expects (RFC 9293, 3.5.2 and 3.10.7.4).
- *                If the number is only within the window, the client sends a challenge ACK (RFC 5961, 3.2), which gives the
- *                exact number for the next RST.
- *   `question`   an empty ACK with an arbitrary sequence number, used if the expected number is unknown. It is almost always
- *                outside the window, so the client just replies with an ACK that reveals the number (RFC 9293, 3.10.7.4).
+ *   `reset`      a RST without ACK, with exactly the sequence number that the client expects (RFC 9293, 3.5.2 and
+ *                3.10.7.4). If the number is only within the window, the client sends a challenge ACK (RFC 5961, 3.2),
+ *                which gives the exact number for the next RST.
+ *   `question`   an ACK probe: an empty segment with an arbitrary sequence number, used if the expected number is
+ *                unknown. It is almost always outside the window, so the client just replies with an ACK that reveals
+ *                the number (RFC 9293, 3.10.7.4).
  *   `refusal`    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1).
  */
 import { put16, put32 } from './bytes.ts'

@@ -51,7 +51,7 @@ export interface ArpOutcome {
 /** A VIP whose announcement is due. */
 export interface DueAddress {
   address: number
-  /** True during the initial announcements after a takeover, when the gateways are also notified directly. */
+  /** True during the initial announcements after a failover, when the gateways are also notified directly. */
   isEarly: boolean
 }
 

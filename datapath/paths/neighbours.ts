@@ -196,7 +196,7 @@ interface Open extends ArpQuestion {
  * queries.
  *
  *   received frame                                 settles
- *   ARP reply from the target                      requests and probes; with `mustHearUs`, only if sent to our MAC and IP
+ *   ARP reply from the target                      requests and probes; with `mustHearUs`, only if sent to us
  *   ARP request from the target                    requests and probes, because the address is evidently in use
  *   another host's ARP probe for the target        probes without `heedless`: two hosts want the same address
  *   NDP advertisement for the target,              probes. Other hosts' NDP probes are not seen, because they go to a

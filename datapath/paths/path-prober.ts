@@ -4,11 +4,11 @@
  * firewall that blocks IPIP. No I/O: it takes packets and the current time, and produces packets and path states.
  *
  * - A new peer, or a peer whose MAC or IP has changed, is probed immediately on all paths.
- * - The `mac` and `nat` paths are probed every second. So is `ipip` if it is the only path or `mac` is suspect; otherwise it is
- *   probed every ten seconds.
+ * - The `mac` and `nat` paths are probed every second. So is `ipip` if it is the only path or `mac` is suspect;
+ *   otherwise it is probed every ten seconds.
  * - While this node redirects no flows, a cluster of more than six nodes is probed less often.
- * - A reply is sent on a path that is up. If the sender suspects its path, the reply is sent on all paths and also by normal
- *   routing, so that loss is attributed to the right direction.
+ * - A reply is sent on a path that is up. If the sender suspects its path, the reply is sent on all paths and also by
+ *   normal routing, so that loss is attributed to the right direction.
  * - In node-IP mode, server replies return through the tunnel, so a probe reply counts only if it did the same.
  *
  * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.

@@ -4,7 +4,7 @@
  *   1. `run` reads a batch of frames from the TAP device.
  *   2. `#handle` gets a verdict for each frame from the rules (rules/core.ts).
  *   3. `#handle` delivers the frame to the local stack immediately, or queues it for a peer (transmit.ts).
- *   4. `run` flushes the queued frames as one batch, because system calls dominate the cost. The slots can then be reused.
+ *   4. `run` flushes the queued frames as one batch, because system calls dominate the cost. This frees their slots.
  *
  * A buffered packet (a fragment that arrived before the first fragment, or a flow miss during a flow lookup) repeats
  * stages 2 and 3 later.

@@ -4,8 +4,8 @@
  *
  *   struct mmsghdr (64 bytes): name | namelen | iov | iovlen | control | controllen | flags | sent length
  *   struct iovec (16 bytes): base | length; two per message, so that headers and payload can be in separate buffers
- *   struct cmsghdr (16 bytes): length | level | type, and struct in_pktinfo: interface | source | unused. Present only if each
- *   message has its own source address for the route lookup
+ *   struct cmsghdr (16 bytes): length | level | type, and struct in_pktinfo: interface | source | unused. Present
+ *   only if each message has its own source address for the route lookup
  */
 import * as libc from '../linux/libc.ts'
 

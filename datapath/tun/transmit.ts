@@ -240,7 +240,7 @@ export class Transmitter {
     }
     decrementTtl(slot, packet.offset)
     replaceDestination(slot, packet, routing.address[member]!, isPartial(slot))
-    // ICMP errors come from routers, and a router drops a packet that has its own address as the source.
+    // Use the node IP as the source. ICMP errors come from routers, which drop packets from their own address.
     if (packet.protocol === PROTOCOL_ICMP) replaceIcmpSource(slot, packet, this.#nodeAddress)
     if (ownMac !== undefined && largest <= mtu) this.#queueFrame(slot, slotAddress, frameBytes, ownMac)
     else {

@@ -228,7 +228,10 @@ function runUntilClosed(opened: Opened): void {
 
   let tickedMs = 0
   let reportedMs = 0
-  /** Whether the last report had rows. Half-open flows in the kernel have no entries here, but their counts are urgent. */
+  /**
+   * Whether the last handshake report was non-empty. If so, the worker must not idle: half-open flows in eBPF have no
+   * entries in the flow table, but their counts must be reported promptly.
+   */
   let hasHandshakes = false
   /** Whether a received message needs the next tick to take effect. */
   let isTickDue = false

@@ -1,4 +1,4 @@
-/** Lets a C compiler check constants, sizes and offsets against a header in datapath/kernel. */
+/** Uses a C compiler to check constants, sizes and offsets against a header in datapath/kernel. */
 import { execFileSync } from 'node:child_process'
 import { arch } from 'node:os'
 import { join } from 'node:path'

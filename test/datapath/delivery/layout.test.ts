@@ -1,4 +1,4 @@
-/** The delivery maps as TypeScript reads them, against the C definitions: a C compiler checks the assertions. */
+/** Checks the TypeScript layout of the delivery maps against the C definitions, using a C compiler. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'

@@ -1,4 +1,7 @@
-/** The delivery programs, packet by packet: what they make of a frame must equal, byte for byte, the frame built from scratch. */
+/**
+ * Packet-level tests of the delivery eBPF programs. Each translated frame must equal a frame built from scratch, byte
+ * for byte.
+ */
 import { execFileSync } from 'node:child_process'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
@@ -77,7 +80,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   const clientPortOf = (packet: Uint8Array | undefined): number =>
     Buffer.from(packet!).readUInt16BE(family === 4 ? 20 : 40)
 
-  it('a redirected connection gets the own address, and its replies the alias address', () => {
+  it('translates a redirected connection to the node IP, and its replies back to the alias address', () => {
     expect(redirected(request(ALIAS))).toEqual(request(OWN))
     expect(departs(reply(OWN, { flags: 'SA' }))).toEqual(reply(ALIAS, { flags: 'SA' }))
     const data = { flags: 'PA', payload: pattern(333), options: Uint8Array.of(1, 1, 1, 0) }
@@ -85,7 +88,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(departs(reply(OWN, data))).toEqual(reply(ALIAS, data))
   })
 
-  it('leaves direct connections, other ports and connections that are older than the table alone', () => {
+  it('does not translate direct connections, other ports or connections that predate the table', () => {
     expect(direct(request(OWN))).toEqual(request(OWN))
     expect(departs(reply(OWN))).toEqual(reply(OWN))
     for (const fields of [{ sourcePort: 40_001, flags: 'A' }, { destinationPort: 81 }]) {
@@ -93,7 +96,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     }
   })
 
-  it.each([[[]], [[1]]])('lowers the MSS in both directions, behind the options %j', (before) => {
+  it.each([[[]], [[1]]])('clamps the MSS in both directions, after the options %j', (before) => {
     const [large, small] = [1_460, MSS].map((mss) => ({ tcpOptions: mssOption(mss, ...before) }))
     expect(redirected(request(ALIAS, large))).toEqual(request(OWN, small))
     expect(departs(reply(OWN, { flags: 'SA', ...large }))).toEqual(reply(ALIAS, { flags: 'SA', ...small }))
@@ -105,7 +108,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     [OWN, ALIAS],
     [ALIAS, OWN],
     [ALIAS, OTHER_ALIAS],
-  ])('one client port towards %s and then %s: the later connection gets another port', (first, second) => {
+  ])('one client port to %s and then %s: the later connection is remapped to another port', (first, second) => {
     const send = (to: string, fields = {}) => (to === OWN ? direct : redirected)(request(to, fields))
     expect(send(first)).toEqual(request(OWN))
     const port = clientPortOf(send(second))
@@ -124,7 +127,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect([published[0], ports[0]! >>> 16]).toEqual([second === OWN ? 7 : number(second), 40_000])
   })
 
-  it('a closed connection leaves its port to the next one', () => {
+  it('the port of a closed connection can be reused', () => {
     redirected(request(ALIAS))
     redirected(request(ALIAS, { flags: 'FA' }))
     departs(reply(OWN, { flags: 'FA' }))
@@ -161,20 +164,20 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(departs(refusal(OWN, port))).toEqual(refusal(ALIAS, 40_000))
   })
 
-  it('a UDP flow from before translation began keeps its alias address', () => {
+  it('a UDP flow that predates translation keeps its alias address', () => {
     delivery.table.keepUdpFlow(number(CLIENT), number(ALIAS), 40_000 * 65_536 + 53)
     expect(redirected(datagram(ALIAS))).toEqual(datagram(ALIAS))
     expect(redirected(datagram(ALIAS, { sourcePort: 40_001 }))).toEqual(datagram(OWN, { sourcePort: 40_001 }))
   })
 
-  it('the next daemon continues with the table', () => {
+  it('the next daemon reuses the table', () => {
     redirected(request(ALIAS))
     delivery.close()
     delivery = open()
     expect(departs(reply(OWN))).toEqual(reply(ALIAS))
   })
 
-  it('a SYN flood of four times the table evicts no open connection', () => {
+  it('a SYN flood of four times the table size evicts no open connection', () => {
     redirected(request(ALIAS))
     departs(reply(OWN))
     for (let port = 1; port <= 32_768; port++) {

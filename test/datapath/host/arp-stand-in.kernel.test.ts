@@ -1,6 +1,6 @@
 /**
- * ARP answers of the kernel for published addresses while no daemon gives any: for as long as it was told, and until another host
- * answers.
+ * The kernel answers ARP for the VIPs while no daemon runs, until its lifetime expires or another host announces the
+ * VIP.
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -35,7 +35,7 @@ function isFound(address: string): boolean {
   return neighbour.includes(host.eth0.mac)
 }
 
-it('answers until it is told to stop, and goes on accepting on lo', async () => {
+it('answers ARP until stopped, and keeps the VIP on lo', async () => {
   expect(isFound(P1)).toBe(false)
   await standIn.begin(['eth0'], [P1, P2], 60)
   expect([P1, P2].map(isFound)).toEqual([true, true])
@@ -44,19 +44,19 @@ it('answers until it is told to stop, and goes on accepting on lo', async () => 
   expect(host.run('ip address show dev lo')).toContain(P1)
 })
 
-it('stops by itself when the time is over', async () => {
+it('stops when the lifetime expires', async () => {
   await standIn.begin(['eth0'], [P1], 1)
   await eventually('the address is gone', () => !host.run('ip address show dev eth0').includes(P1), Boolean)
   expect(isFound(P1)).toBe(false)
 })
 
-it('leaves an address alone that somebody has put there for good', async () => {
+it('does not remove a permanent address added by another program', async () => {
   host.run(`ip address add ${P1}/32 dev eth0`)
   await standIn.end([P1])
   expect(isFound(P1)).toBe(true)
 })
 
-it('gives way to another host that announces an address, until this one does so again', async () => {
+it('stops answering when another host announces the VIP, until this node announces it again', async () => {
   const before = host.state()
   const program = host.program()
   const announce = () => program.must({ do: 'announced', announced: { interfaces: [host.eth0], addresses: [P1, P2] } })
@@ -79,7 +79,7 @@ it('gives way to another host that announces an address, until this one does so 
   expect(host.state()).toBe(before)
 })
 
-it('a kernel without tables for ARP is no obstacle', async () => {
+it('works on a kernel without nftables ARP support', async () => {
   const before = host.state()
   const nft = join(host.runtimeDirectory, 'nft')
   const script = `#!/bin/sh

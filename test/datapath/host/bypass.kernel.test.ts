@@ -1,4 +1,4 @@
-/** The bypass on interfaces: where it is put, when it is taken off, and what it does to real frames. */
+/** The eBPF bypass on real interfaces: where it is attached, when it is removed, and how it handles frames. */
 import { once } from 'node:events'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -51,8 +51,8 @@ const STEERED = ['48100 bpf', '48101 u32', '48102 u32']
 const status = async (program: HostProgram): Promise<unknown> =>
   JSON.parse((await program.must({ do: 'bypass' }))[0]!) as unknown
 
-describe('is ahead of the filters', () => {
-  it('while they are there, however often that is asked for, and gone with them', async () => {
+describe('runs before the steering filters', () => {
+  it('is attached idempotently with the filters and removed with them', async () => {
     const host = newHost()
     const before = host.state()
     const program = await steered(host)
@@ -71,7 +71,7 @@ describe('is ahead of the filters', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('on every interface, also on one that was made anew', async () => {
+  it('on every interface, including a re-created one', async () => {
     const host = newHost()
     const make = (): HostPlan => {
       host.run('ip link add eth1 type veth peer name far1; ip address add 10.78.0.1/24 dev eth1; ip link set eth1 up')
@@ -90,8 +90,8 @@ describe('is ahead of the filters', () => {
   })
 })
 
-describe('of a daemon that was killed', () => {
-  it('stays, and goes before the next one steers', async () => {
+describe('bypass of a killed daemon', () => {
+  it('stays attached, and is removed before the next daemon steers', async () => {
     const host = newHost()
     const first = await steered(host)
     await first.kill()
@@ -101,32 +101,35 @@ describe('of a daemon that was killed', () => {
     expect(filtersOf(host)).toEqual([])
   })
 
-  it.each([{}, { NO_BYPASS: '1' }])('goes even if the journal was lost, before a filter is there: %o', async (env) => {
-    const host = newHost()
-    const first = await steered(host)
-    await first.must({ do: 'admit', client: CLIENT_ADDRESS, published: P1, clientPort: PORT })
-    await first.kill()
-    await eventually('the guard has opened the steering', () => filtersOf(host).join() === '48100 bpf', Boolean)
-    rmSync(join(host.runtimeDirectory, 'host.json'))
-    const old = /id (\d+)/.exec(host.run('tc filter show dev eth0 ingress'))![1]
-    const second = await steered(host, env)
-    const listing = host.run('tc filter show dev eth0 ingress')
-    expect(listing).not.toMatch(new RegExp(`dpr-bypass .*id ${old}\\b`))
-    expect(filtersOf(host)).toEqual('NO_BYPASS' in env ? STEERED.slice(1) : STEERED)
-    await second.must({ do: 'undo' })
-    expect(filtersOf(host)).toEqual([])
-  })
+  it.each([{}, { NO_BYPASS: '1' }])(
+    'is removed before any filter is installed, even if the journal was lost: %o',
+    async (env) => {
+      const host = newHost()
+      const first = await steered(host)
+      await first.must({ do: 'admit', client: CLIENT_ADDRESS, published: P1, clientPort: PORT })
+      await first.kill()
+      await eventually('the guard has opened the steering', () => filtersOf(host).join() === '48100 bpf', Boolean)
+      rmSync(join(host.runtimeDirectory, 'host.json'))
+      const old = /id (\d+)/.exec(host.run('tc filter show dev eth0 ingress'))![1]
+      const second = await steered(host, env)
+      const listing = host.run('tc filter show dev eth0 ingress')
+      expect(listing).not.toMatch(new RegExp(`dpr-bypass .*id ${old}\\b`))
+      expect(filtersOf(host)).toEqual('NO_BYPASS' in env ? STEERED.slice(1) : STEERED)
+      await second.must({ do: 'undo' })
+      expect(filtersOf(host)).toEqual([])
+    },
+  )
 })
 
-describe('is left out, and the steering goes on', () => {
+describe('is skipped without affecting steering', () => {
   it.each<[string, string, RegExp]>([
     [
-      'where somebody else has a filter',
+      'if another filter uses its priority',
       'tc qdisc add dev eth0 clsact; tc filter add dev eth0 ingress protocol ip pref 48100 u32 match ip dst 10.9.9.9/32 classid 1:1',
-      /^eth0: preference 48100 holds another filter$/,
+      /^eth0: tc priority 48100 is in use by another filter$/,
     ],
-    ['where reverse paths are checked strictly', 'sysctl -qw net.ipv4.conf.eth0.rp_filter=1', /^eth0: rp_filter is 1/],
-    ['where they are everywhere', 'sysctl -qw net.ipv4.conf.all.rp_filter=1', /^eth0: rp_filter is 1/],
+    ['if the interface has strict rp_filter', 'sysctl -qw net.ipv4.conf.eth0.rp_filter=1', /^eth0: rp_filter is 1/],
+    ['if all interfaces have strict rp_filter', 'sysctl -qw net.ipv4.conf.all.rp_filter=1', /^eth0: rp_filter is 1/],
   ])('%s', async (_name, command, reason) => {
     const host = newHost()
     host.run(command)
@@ -140,14 +143,14 @@ describe('is left out, and the steering goes on', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('with loose reverse paths on the interface it is not', async () => {
+  it('but not if the interface has loose rp_filter', async () => {
     const host = newHost()
     host.run('sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.eth0.rp_filter=2')
     await steered(host)
     expect(filtersOf(host)).toEqual(STEERED)
   })
 
-  it('and without the capability to load programs it is off, with the reason', async () => {
+  it('and is disabled with a reason if the capability to load programs is missing', async () => {
     const host = newHost()
     const program = host.program({
       wrapper: ['capsh', '--drop=cap_bpf,cap_sys_admin', '--', '-c', 'exec "$0" "$@"'],
@@ -159,7 +162,7 @@ describe('is left out, and the steering goes on', () => {
   })
 })
 
-it('takes frames of a flow of this host, and no other', async () => {
+it('handles only frames of local flows', async () => {
   const host = newHost()
   const program = await steered(host)
   const clientIfindex = host.runInClient('ip -o link show eth0').split(':')[0]!

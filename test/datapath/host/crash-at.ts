@@ -1,7 +1,7 @@
 /**
- * A module for `--import` that kills its own process with SIGKILL just before the n-th act that leaves a trace outside of it: a
- * sysctl or journal written, the journal put in place or removed, a command, the guard's start. CRASH_AT says n; the process may
- * set it itself, and is counted from there on.
+ * A module for `--import` that kills its own process with SIGKILL just before the n-th side effect: writing a sysctl,
+ * writing, renaming or removing the journal, running a command, or starting the guard. CRASH_AT sets n. If the process
+ * sets it at run time, counting starts then.
  */
 import childProcess from 'node:child_process'
 import fsPromises from 'node:fs/promises'

@@ -1,4 +1,7 @@
-/** A daemon that dies before any of its acts: the next one repairs, serves, and undoes everything. */
+/**
+ * Crashes the daemon before each of its side effects. The next daemon must repair the host, serve traffic and undo
+ * everything.
+ */
 import { join } from 'node:path'
 import { afterEach, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
@@ -58,7 +61,7 @@ function life(plan: HostPlan): HostRequest[] {
  * Crashes before every act, by two hosts at a time. The steering opens by itself, whatever comes next. Half of the crashes are
  * followed by a plain `undo`, half by a start; then the same process lives on to the next crash.
  */
-it('killed before any of its acts: the next life undoes it all', { timeout: 600_000 }, async () => {
+it('after a crash at any step, the next daemon undoes everything', { timeout: 600_000 }, async () => {
   const tried = await Promise.all([everySecondAct(1), everySecondAct(2)])
   expect(Math.min(...tried)).toBeGreaterThan(50)
 })

@@ -1,4 +1,4 @@
-/** The dry run: it asks this very kernel, says what it refuses, and leaves the thread where it was. */
+/** The dry run tests the running kernel, reports failures, and returns the thread to its original namespace. */
 import { chmodSync, mkdtempSync, readlinkSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
@@ -19,11 +19,11 @@ afterEach(() => {
   expect(namespace()).toBe(home)
 })
 
-it.each([1, 4])('finds that this kernel does everything for %i workers', async (workers) => {
+it.each([1, 4])('finds all required kernel features for %i workers', async (workers) => {
   expect(await dryRun(createCommands(), workers)).toEqual({})
 })
 
-it('says what a step of it was refused', async () => {
+it('reports the error of a failed step', async () => {
   const tc = join(directory, 'tc')
   writeFileSync(tc, '#!/bin/sh\necho "Error: Specified qdisc kind is unknown." >&2\nexit 2\n')
   chmodSync(tc, 0o755)

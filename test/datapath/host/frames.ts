@@ -1,4 +1,4 @@
-/** Frames that read like what they are. Checksums of IPv4 headers are right, those of payloads are not. */
+/** Builders for test frames. IPv4 header checksums are valid; L4 checksums are not. */
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { gratuitousRequest } from '../../../datapath/packet/arp.ts'

@@ -36,7 +36,7 @@ const tables = () => host.run('nft list tables')
 const guardIsGone = (pid: number) => eventually('the guard is gone', () => !isAlive(pid), Boolean)
 
 describe('when the daemon is killed', () => {
-  it('a connection to the own server, black-holed before, goes on; redirected flows are spared resets', async () => {
+  it('a blackholed local connection recovers, and redirected flows are not reset', async () => {
     await (await preparedOnly()).kill()
     host.runInClient(`ip neigh replace ${P1} lladdr ${host.eth0.mac} dev eth0`)
     const server = host.start([process.execPath, PEER, 'serve', P1, '80'])
@@ -72,7 +72,7 @@ describe('when the daemon is killed', () => {
     return program
   }
 
-  it('it knows what the last update said', async () => {
+  it('the guard uses the latest plan', async () => {
     const program = await steering()
     await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P1, P2] } })
     await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P2] } })
@@ -85,7 +85,7 @@ describe('when the daemon is killed', () => {
     expect(rule).not.toContain(P1)
   })
 
-  it("only our filters go: those of others and clsact stay, and others' tables", async () => {
+  it("only DPR's filters are removed; other filters, clsact and other tables stay", async () => {
     host.run(`tc qdisc add dev eth0 clsact
       tc filter add dev eth0 ingress protocol ip pref 48100 u32 match ip dst 10.9.9.9/32 classid 1:1
       tc filter add dev eth0 egress protocol ip pref 48101 u32 match ip dst 10.9.9.9/32 classid 1:1
@@ -100,7 +100,7 @@ describe('when the daemon is killed', () => {
     expect(tables()).toContain('table ip other')
   })
 
-  it('the next daemon takes over: it steers again, refusals are held back without an end, undo leaves nothing', async () => {
+  it('the next daemon steers again, suppresses RSTs without a timeout, and its undo leaves nothing', async () => {
     const before = host.state()
     await (await steering()).kill()
     const next = await steering()
@@ -112,7 +112,7 @@ describe('when the daemon is killed', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('a guard that is late does not open the steering of the next daemon', async () => {
+  it("a late guard does not remove the next daemon's filters", async () => {
     const program = await steering()
     const late = guardPid(host)
     process.kill(-late, 'SIGSTOP')
@@ -123,7 +123,7 @@ describe('when the daemon is killed', () => {
     expect(filters()).toContain(`device ${DEVICE}`)
   })
 
-  it('the fallback decapsulator stays when the steering opens, and goes with the undo of a later daemon', async () => {
+  it("the fallback decapsulator survives fail-open and is removed by a later daemon's undo", async () => {
     const before = host.state()
     const program = await steering()
     await program.must({ do: 'fallback', plan })
@@ -138,7 +138,7 @@ describe('when the daemon is killed', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('when even the guard is dead, the next daemon repairs', async () => {
+  it('the next daemon repairs the host if the guard was killed too', async () => {
     const program = await steering()
     const guard = guardPid(host)
     program.child.kill('SIGSTOP')
@@ -155,7 +155,7 @@ describe('when the daemon is killed', () => {
     expect(tables()).toBe('')
   })
 
-  it('from outside, as after a stop by the service manager: open, for a daemon and a guard that are both dead', async () => {
+  it('another process can fail open after the service manager has killed both daemon and guard', async () => {
     const program = await steering()
     const guard = guardPid(host)
     program.child.kill('SIGSTOP')
@@ -168,9 +168,9 @@ describe('when the daemon is killed', () => {
   })
 })
 
-describe('while the daemon lives', () => {
+describe('while the daemon is running', () => {
   it.each(['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGABRT', 'SIGPIPE', 'SIGUSR1', 'SIGTSTP'] as const)(
-    'the guard survives %s, to itself and to its group, and still fires',
+    'the guard survives %s sent to it or its process group, and still fires',
     async (signal) => {
       const program = await steering()
       const guard = guardPid(host)
@@ -197,7 +197,7 @@ describe('while the daemon lives', () => {
     expect(filters()).toBe('')
   })
 
-  it('the guard holds no descriptor of the daemon but its two pipes', async () => {
+  it('the guard inherits no daemon descriptors except its two pipes', async () => {
     await steering()
     const linkOf = (pid: number | 'self', descriptor: string) => {
       try {
@@ -212,7 +212,7 @@ describe('while the daemon lives', () => {
     expect(opened.filter((one) => linkOf(guard, one) !== linkOf('self', one))).toEqual(['0', '1', '2'])
   })
 
-  it('it has a session of its own', async () => {
+  it('the guard runs in its own session', async () => {
     const program = await steering()
     const [own, daemon] = [guardPid(host), program.pid].map((pid) => host.run(`ps -o sid= -p ${pid}`).trim())
     expect(own).toBe(String(guardPid(host)))
@@ -220,7 +220,7 @@ describe('while the daemon lives', () => {
   })
 })
 
-it.each(['open', 'undo'] as const)('after %s the guard goes without effect', async (step) => {
+it.each(['open', 'undo'] as const)('after %s the guard exits without firing', async (step) => {
   const program = await steering()
   const guard = guardPid(host)
   await program.must(step === 'open' ? { do: 'open', holdResets: false } : { do: 'undo' })

@@ -1,4 +1,4 @@
-/** The guard's script in every shell that may be a host's /bin/sh, with tools that write down what they are told, or hang. */
+/** Runs the guard script in every shell that may be /bin/sh, with fake tools that record their input or hang. */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -45,7 +45,7 @@ async function fire(shell: string, orders: string, hanging: readonly string[] = 
 }
 
 describe.concurrent.each(SHELLS)('in %s', (shell) => {
-  it('every tool gets its lines, and the filters of every interface go, twice', async () => {
+  it('passes each tool its commands and removes the filters of every interface twice', async () => {
     const [ip, nft, ...tc] = await fire(shell, ORDERS)
     expect([ip, nft]).toEqual(['ip:link show;address show;', 'nft:add table ip x;;'])
     expect(tc).toHaveLength(2)
@@ -53,16 +53,16 @@ describe.concurrent.each(SHELLS)('in %s', (shell) => {
     expect(tc[1]).toBe(tc[0])
   })
 
-  it('the filters go though ip and nft hang', async () => {
+  it('removes the filters even if ip and nft hang', async () => {
     const told = await fire(shell, ORDERS, ['ip', 'nft'])
     expect(told.map((line) => line.slice(0, 3))).toEqual(['tc:', 'tc:'])
   })
 
-  it('it ends though the filters cannot be taken away', async () => {
+  it('exits even if the filters cannot be removed', async () => {
     expect(await fire(shell, ORDERS, ['tc'])).toHaveLength(2)
   })
 
-  it('nothing happens after an orderly end', async () => {
+  it('does nothing after a clean shutdown', async () => {
     expect(await fire(shell, `${ORDERS}done\n`)).toEqual([])
   })
 })

@@ -1,6 +1,6 @@
 /**
- * A daemon reduced to its host setup, to be run inside a namespace and killed there: requests as JSON lines on stdin,
- * one answer line each.
+ * A minimal daemon that only does host setup, to be run and killed inside a namespace. It reads JSON requests from
+ * stdin and writes one response line for each.
  *
  *     node host-program.ts RUNTIME_DIRECTORY DEVICE [PATH]          NO_BYPASS=1: without the bypass
  *     {"do":"steer","plan":{…}}  →  {"ok":true} | {"code":"E_…","message":"…","remedy":"…"}

@@ -46,7 +46,7 @@ const steered = (of = 'eth0') =>
 const onLoopback = () => host.run('ip -o address show dev lo').match(/10\.77\.0\.\d+/g) ?? []
 
 describe('a full cycle', () => {
-  it('leaves the namespace as it was, byte for byte', async () => {
+  it('restores the namespace exactly', async () => {
     const before = host.state()
     const program = await steering()
     expect(sysctl('all/arp_ignore')).toBe('1')
@@ -64,7 +64,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('leaves alone what others have in the same places', async () => {
+  it("leaves other programs' configuration untouched", async () => {
     host.run(`
       ip address add ${P1}/32 dev lo
       sysctl -qw net.ipv4.conf.all.arp_ignore=2 net.ipv4.conf.eth0.arp_announce=1
@@ -80,7 +80,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('works where the older ingress qdisc holds the place of clsact', async () => {
+  it('works with the older ingress qdisc instead of clsact', async () => {
     host.run('tc qdisc add dev eth0 ingress')
     const before = host.state()
     const program = await steering()
@@ -89,7 +89,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('each step may be repeated, and several may be called at once', async () => {
+  it('steps are idempotent and may be called concurrently', async () => {
     const before = host.state()
     const program = await steering()
     const once = host.state()
@@ -105,7 +105,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('gives back a setting that the last release still made', async () => {
+  it('restores a sysctl that the previous release set', async () => {
     await (await steering()).kill()
     host.run('sysctl -qw net.ipv4.fwmark_reflect=1')
     const file = join(host.runtimeDirectory, 'host.json')
@@ -120,7 +120,7 @@ describe('a full cycle', () => {
     await undoAndEnd(program)
   })
 
-  it('keeps what somebody else changed after us', async () => {
+  it('keeps settings that another program changed later', async () => {
     const program = await steering()
     host.run(`
       sysctl -qw net.ipv4.conf.all.arp_announce=1
@@ -135,7 +135,7 @@ describe('a full cycle', () => {
     expect(filters()).not.toContain('pref 48')
   })
 
-  it('opens and steers again, the same as before', async () => {
+  it('restores the same state after failing open and steering again', async () => {
     const program = await steering()
     const on = filters()
     await program.must({ do: 'open', holdResets: true })
@@ -149,7 +149,7 @@ describe('a full cycle', () => {
     await program.kill()
   })
 
-  it('holds resets back for as long as a restart may take; the next daemon has a whole minute, who only looks changes nothing', async () => {
+  it('suppresses RSTs during a restart; a starting daemon extends this to a minute, and an inspection changes nothing', async () => {
     const left = (): number => {
       const [, minutes = '0', seconds = '0'] = /10\.77\.0\.101 (?:timeout \S+ )?expires (?:(\d+)m)?(?:(\d+)s)?/.exec(
         host.run('nft list table ip dpr_guard'),
@@ -171,7 +171,7 @@ describe('a full cycle', () => {
 })
 
 describe('update', () => {
-  it('adds what is new before it removes what is not named any more', async () => {
+  it('adds new items before it removes obsolete ones', async () => {
     const program = await steering()
     await program.must({
       do: 'update',
@@ -186,7 +186,7 @@ describe('update', () => {
     await program.kill()
   })
 
-  it('does not take an address from lo that was there before', async () => {
+  it('does not remove a preexisting address from lo', async () => {
     host.run(`ip address add ${P1}/32 dev lo`)
     const program = await steering()
     await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P2] } })
@@ -194,7 +194,7 @@ describe('update', () => {
     await program.kill()
   })
 
-  it('follows a changed MAC, and interfaces that come and go', async () => {
+  it('handles a changed MAC and added or removed interfaces', async () => {
     host.run('ip link add eth1 type veth peer name far1; ip address add 10.78.0.1/24 dev eth1; ip link set eth1 up')
     const before = host.state()
     const [link] = JSON.parse(host.run('ip -j link show eth1')) as { ifindex: number; address: string }[]
@@ -219,7 +219,7 @@ describe('update', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('a MAC that is back before the host could follow keeps its filters', async () => {
+  it('keeps the filters of a MAC that changes back before the update', async () => {
     const program = await steering()
     const changed = { ...host.eth0, mac: '02:00:00:00:77:99' }
     // The plan is a moment old: the interface has its earlier MAC again.
@@ -232,7 +232,7 @@ describe('update', () => {
     await undoAndEnd(program)
   })
 
-  it('holds refusals back on an interface that is gone: it may return at any time', async () => {
+  it('keeps suppressing RSTs on a deleted interface, which may return at any time', async () => {
     const program = await steering()
     host.run('ip link del eth0')
     await program.must({ do: 'update', plan: { ...plan, interfaces: [] } })
@@ -253,7 +253,7 @@ describe('update', () => {
     expect(sysctl('all/arp_ignore')).toBe('0')
   })
 
-  it('makes the device carry what an interface carries by now', async () => {
+  it("raises the device's MTU to that of the interfaces", async () => {
     const program = await steering()
     host.run('ip link set eth0 mtu 9000')
     await program.must({ do: 'update', plan })
@@ -261,7 +261,7 @@ describe('update', () => {
     await undoAndEnd(program)
   })
 
-  it('mends what others broke: a clsact deleted, an address and a sysctl taken away', async () => {
+  it('repairs a deleted clsact, a removed address and a changed sysctl', async () => {
     const before = host.state()
     const program = await steering()
     const on = host.state().replaceAll(/index \d+/g, '')
@@ -273,7 +273,7 @@ describe('update', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('mends a reload of sysctls that checks reverse paths strictly: the own device and the inlet stay open', async () => {
+  it('resets strict rp_filter on the TUN device and the WireGuard ingress device after a sysctl reload', async () => {
     host.run('ip tuntap add dev inlet0 mode tap; ip address add 10.79.0.1/32 dev inlet0; ip link set inlet0 up')
     const [link] = JSON.parse(host.run('ip -j link show inlet0')) as { ifindex: number; address: string }[]
     const inlet = { name: 'inlet0', ifindex: link!.ifindex, mac: link!.address, address: '10.79.0.1' }
@@ -288,7 +288,7 @@ describe('update', () => {
   })
 })
 
-describe('faults have a code and change nothing that stays', () => {
+describe('failures have an error code and leave no changes behind', () => {
   it('an interface that does not exist', async () => {
     const before = host.state()
     const program = host.program()
@@ -302,7 +302,7 @@ describe('faults have a code and change nothing that stays', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('an interface that was made anew under its old name', async () => {
+  it('an interface that was re-created with the same name', async () => {
     const program = await steering()
     host.run('ip link del eth0; ip link add eth0 type veth peer name far0; ip link set eth0 up')
     const fresh = host.state()
@@ -314,7 +314,7 @@ describe('faults have a code and change nothing that stays', () => {
     expect(sysctl('all/arp_ignore')).toBe('0')
   })
 
-  it('a device that is missing: the steering is open afterwards, and undo cleans up', async () => {
+  it('a missing device: the host fails open, and undo cleans up', async () => {
     const before = host.state()
     const program = host.program()
     await program.must({ do: 'prepare', plan })
@@ -328,7 +328,7 @@ describe('faults have a code and change nothing that stays', () => {
     expect(host.state()).toBe(before)
   })
 
-  it("somebody else's filter at our preference", async () => {
+  it("a foreign filter at DPR's tc priority", async () => {
     host.run(`tc qdisc add dev eth0 clsact
       tc filter add dev eth0 ingress protocol ip pref 48101 u32 match ip dst 10.9.9.9/32 classid 1:1`)
     const program = host.program()
@@ -341,7 +341,7 @@ describe('faults have a code and change nothing that stays', () => {
     expect(filters()).toBe(before)
   })
 
-  it('a foreign filter that came to our preference later survives the undo', async () => {
+  it("undo keeps a foreign filter that was added at DPR's priority later", async () => {
     const program = await steering()
     host.run('tc filter add dev eth0 ingress protocol ip pref 48101 u32 match ip dst 10.9.9.9/32 classid 1:1')
     await undoAndEnd(program)
@@ -349,7 +349,7 @@ describe('faults have a code and change nothing that stays', () => {
     expect(filters()).not.toContain('mirred')
   })
 
-  it('a second daemon, while the first one lives', async () => {
+  it('a second daemon while the first is running', async () => {
     const first = await steering()
     const on = host.state()
     const second = host.program()
@@ -393,7 +393,7 @@ describe('faults have a code and change nothing that stays', () => {
     })
   })
 
-  it('preflight passes here and changes nothing', async () => {
+  it('preflight passes and changes nothing', async () => {
     const before = host.state()
     await host.program().must({ do: 'preflight' })
     expect(host.state()).toBe(before)

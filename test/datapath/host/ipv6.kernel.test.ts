@@ -1,4 +1,4 @@
-/** Published addresses of IPv6 on a host: what is set up for them, what reaches the engine, and that all of it goes again. */
+/** IPv6 VIPs on a host: their setup, the frames that reach the datapath, and the cleanup. */
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -81,7 +81,7 @@ function packet(to: string, nextHeader: number, payload: Buffer, mac = HOST_MAC)
 }
 
 describe('a full cycle', () => {
-  it('leaves the host as it was', async () => {
+  it('restores the host', async () => {
     const before = await settledState()
     const program = await steering()
     expect(host.run('ip -o address show dev lo')).toMatch(/2001:db8:77::65\/128 scope global deprecated/)
@@ -104,7 +104,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('that ends with the daemon’s death: the guard opens the steering, the next daemon undoes the rest', async () => {
+  it('after a crash, the guard fails open and the next daemon undoes the rest', async () => {
     const before = await settledState()
     const program = await steering()
     await program.kill()
@@ -120,7 +120,7 @@ describe('a full cycle', () => {
     expect(host.state()).toBe(before)
   })
 
-  it('without an address of IPv6 the host has nothing of all this', async () => {
+  it('makes no IPv6 changes without an IPv6 VIP', async () => {
     const settled = await settledState()
     const program = await steering({ ...plan, publishedAddresses: [P4], clamps: [] })
     const only4 = host.state()
@@ -142,7 +142,7 @@ describe('a full cycle', () => {
   })
 })
 
-it('new connections never begin at a published address', async () => {
+it('outgoing connections never use a VIP as their source', async () => {
   await settledState()
   host.run('ip -6 route add default via fe80::9 dev eth0')
   const program = await steering()
@@ -156,7 +156,7 @@ it('new connections never begin at a published address', async () => {
   await program.kill()
 })
 
-it('goes to the device: all for a published address but questions of neighbours, and IPv6 in IPv4', async () => {
+it('steers IPv6 in IPv4 and all VIP traffic except neighbor solicitations', async () => {
   const program = await steering()
   const ifindex = host.runInClient('ip -o link show eth0').split(':')[0]!
   const question = Buffer.from(solicitation(parseMac(CLIENT_MAC), parseIpv6(CLIENT6), parseIpv6(P6)!))
@@ -200,7 +200,7 @@ it('goes to the device: all for a published address but questions of neighbours,
   await program.kill()
 })
 
-it('the host accepts what the device delivers for an address on lo, and answers by its own way', async () => {
+it('the host accepts packets from the device for a VIP on lo, and replies by its own routes', async () => {
   await settledState()
   // The host has no more of IPv6 than a route to its clients.
   host.run('ip -6 route add 2001:db8:77::/64 dev eth0')
@@ -219,7 +219,7 @@ it('the host accepts what the device delivers for an address on lo, and answers 
   await program.kill()
 })
 
-it('a refusal leaves only if the engine has judged what it answers', async () => {
+it('a rejection is sent only if the packet has passed the datapath', async () => {
   await settledState()
   host.run(`ip -6 route add 2001:db8:77::/64 dev eth0
     nft 'table ip6 engine { chain pre { type filter hook prerouting priority -400
@@ -240,7 +240,7 @@ it('a refusal leaves only if the engine has judged what it answers', async () =>
   await program.kill()
 })
 
-it('the kernel answers for an address while no daemon does, until another host announces it', async () => {
+it('the kernel answers NDP for a VIP while no daemon runs, until another host announces it', async () => {
   await settledState()
   host.run(`ip address add ${P6}/128 dev lo`)
   const run: Commands['run'] = async (tool, args, input = '') =>
@@ -266,9 +266,9 @@ it('the kernel answers for an address while no daemon does, until another host a
 })
 
 it.each([
-  ['an address that is not written as ip shows it', '2001:DB8::1', 'E_HOST_PLAN'],
-  ['a host whose IPv6 is turned off', P6, 'E_NO_IPV6'],
-])('%s is refused', async (_name, address, code) => {
+  ['an address that is not in canonical form', '2001:DB8::1', 'E_HOST_PLAN'],
+  ['a host with IPv6 disabled', P6, 'E_NO_IPV6'],
+])('%s is rejected', async (_name, address, code) => {
   host.run('sysctl -qw net.ipv6.conf.all.disable_ipv6=1')
   const before = host.state()
   const program = host.program()

@@ -30,7 +30,7 @@ beforeEach(() => {
 })
 afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
-it('is no file before the first change, outlives its writer, and is gone when nothing is left', async () => {
+it('is created by the first change, outlives its writer, and is deleted when empty', async () => {
   const journal = await openIt()
   expect(existsSync(file())).toBe(false)
   await journal.record((draft) => void draft.addresses.push('10.1.0.101'))
@@ -42,7 +42,7 @@ it('is no file before the first change, outlives its writer, and is gone when no
   await journal.discard()
 })
 
-it('keeps apart what belongs to IPv6, so that released versions can read the rest', async () => {
+it('stores IPv6 entries separately, so that older releases can read the rest', async () => {
   const sysctl = { key: 'net/ipv4/conf/all/arp_ignore', before: 0, ours: 1 }
   const journal = await openIt()
   await journal.record((draft) => {
@@ -66,7 +66,7 @@ it('keeps apart what belongs to IPv6, so that released versions can read the res
   expect(sysctls).toHaveLength(2)
 })
 
-it('a change whose write fails is not taken as made', async () => {
+it('a failed write does not change the entries', async () => {
   const journal = await openIt()
   rmSync(directory, { recursive: true })
   writeFileSync(directory, 'a file where the directory was')
@@ -79,7 +79,7 @@ it('a change whose write fails is not taken as made', async () => {
 it.each([
   ['another boot', { bootId: '00000000-0000-0000-0000-000000000000' }, /boot/],
   ['another network namespace', { namespace: 'net:[1]' }, /namespace/],
-])('of %s is void', async (_name, change, why) => {
+])('from %s is ignored as stale', async (_name, change, why) => {
   const journal = await openIt()
   await journal.record((draft) => void draft.addresses.push('10.1.0.101'))
   writeFileSync(file(), JSON.stringify({ ...(JSON.parse(readFileSync(file(), 'utf8')) as object), ...change }))
@@ -90,14 +90,14 @@ it.each([
 it.each<[string, (entries: Record<string, unknown>) => unknown]>([
   ['cut off', (entries) => JSON.stringify(entries).slice(0, 50)],
   ['empty', () => ''],
-  ['of a later version', (entries) => JSON.stringify({ ...entries, version: 2 })],
-  ['with a command for an interface', (entries) => JSON.stringify({ ...entries, device: '$(reboot)' })],
+  ['with a newer version', (entries) => JSON.stringify({ ...entries, version: 2 })],
+  ['with a command as an interface name', (entries) => JSON.stringify({ ...entries, device: '$(reboot)' })],
   [
-    'with a sysctl that is not ours',
+    'with a sysctl that DPR does not manage',
     (entries) => JSON.stringify({ ...entries, sysctls: [{ key: 'kernel/core_pattern', before: 0, ours: 1 }] }),
   ],
-  ['with init as guard', (entries) => JSON.stringify({ ...entries, guard: { pid: 1, startTicks: 0 } })],
-])('%s is refused, and left for the operator to see', async (_name, damage) => {
+  ['with PID 1 as the guard', (entries) => JSON.stringify({ ...entries, guard: { pid: 1, startTicks: 0 } })],
+])('%s is rejected and kept for inspection', async (_name, damage) => {
   await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
   const damaged = String(damage(JSON.parse(readFileSync(file(), 'utf8')) as Record<string, unknown>))
   writeFileSync(file(), damaged)
@@ -105,7 +105,7 @@ it.each<[string, (entries: Record<string, unknown>) => unknown]>([
   expect(readFileSync(file(), 'utf8')).toBe(damaged)
 })
 
-it.each(['host.json', 'host.json.new'])('%s, if somebody has put a link there, is not followed', async (name) => {
+it.each(['host.json', 'host.json.new'])('a symlink at %s is not followed', async (name) => {
   const theirs = join(directory, 'theirs')
   writeFileSync(theirs, 'theirs')
   const journal = await openIt()
@@ -115,19 +115,22 @@ it.each(['host.json', 'host.json.new'])('%s, if somebody has put a link there, i
   expect((await openIt()).entries.addresses).toEqual(['10.1.0.101'])
 })
 
-it('a link in its place is not read either', async () => {
+it('a symlink in place of the journal is not read', async () => {
   await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
   renameSync(file(), join(directory, 'theirs'))
   symlinkSync(join(directory, 'theirs'), file())
-  await expect(openIt()).rejects.toMatchObject({ code: 'E_JOURNAL', message: expect.stringContaining('it is a link') })
+  await expect(openIt()).rejects.toMatchObject({
+    code: 'E_JOURNAL',
+    message: expect.stringContaining('it is a symlink'),
+  })
 })
 
-it.runIf(isRoot)('of another user is refused: root would undo what it says', async () => {
+it.runIf(isRoot)('a journal owned by another user is rejected, because root would undo its entries', async () => {
   await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
   chownSync(file(), STRANGER, STRANGER)
   await expect(openIt()).rejects.toMatchObject({
     code: 'E_JOURNAL',
-    message: `${file()} is by no daemon of this user: it belongs to user ${STRANGER}`,
+    message: `${file()} was not written by a daemon running as this user: it is owned by user ${STRANGER}`,
     remedy: `rm ${file()}`,
   })
   // The journal is refused as well if the directory is his, too.
@@ -135,19 +138,19 @@ it.runIf(isRoot)('of another user is refused: root would undo what it says', asy
   await expect(openIt()).rejects.toMatchObject({ code: 'E_JOURNAL' })
 })
 
-it('what a writer that was killed has left goes with the next start', async () => {
+it('temporary files of a killed writer are removed at the next start', async () => {
   writeFileSync(`${file()}.0123456789ab.tmp`, '{"vers')
   await openIt()
   expect(readdirSync(directory)).toEqual([])
 })
 
-it('the lock is no file to which a link leads', () => {
+it('the lock does not follow a symlink', () => {
   symlinkSync(join(directory, 'theirs'), join(directory, 'host.lock'))
   expect(() => takeHostLock(directory)).toThrow(expect.objectContaining({ code: 'E_JOURNAL' }))
   expect(existsSync(join(directory, 'theirs'))).toBe(false)
 })
 
-it.runIf(isRoot)('the lock is none that another user could hold for ever', () => {
+it.runIf(isRoot)('another user cannot block the lock by creating its file', () => {
   writeFileSync(join(directory, 'host.lock'), '')
   chownSync(join(directory, 'host.lock'), STRANGER, STRANGER)
   const lock = takeHostLock(directory)
@@ -156,7 +159,7 @@ it.runIf(isRoot)('the lock is none that another user could hold for ever', () =>
   expect(readdirSync(directory)).toEqual(['host.lock.untrusted-1'])
 })
 
-it('the lock has one holder, and the next when that lets go', () => {
+it('the lock is exclusive and can be taken again after release', () => {
   const lock = takeHostLock(directory)
   expect(() => takeHostLock(directory)).toThrow(expect.objectContaining({ code: 'E_HOST_BUSY' }))
   lock.release()

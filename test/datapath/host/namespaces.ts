@@ -1,6 +1,6 @@
 /**
- * Two network namespaces joined by a cable: a host with lo and eth0, and a client. Names are unique per process, and
- * everything is removed again.
+ * Two network namespaces joined by a veth pair: a host with lo and eth0, and a client. Names are unique per process,
+ * and everything is removed afterwards.
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'

@@ -12,22 +12,22 @@ const PLAN: HostPlan = {
 }
 const own = PLAN.interfaces[0]!
 
-describe('a plan is refused if', () => {
+describe('a plan is rejected if', () => {
   it.each<[string, Partial<HostPlan>, RegExp]>([
-    ['its device is another one', { device: 'dpr1' }, /dpr1 is not dpr0/],
-    ['an interface name holds a command', { interfaces: [{ ...own, name: 'a;reboot' }] }, /a;reboot/],
+    ['its device differs', { device: 'dpr1' }, /dpr1 is not dpr0/],
+    ['an interface name contains a command', { interfaces: [{ ...own, name: 'a;reboot' }] }, /a;reboot/],
     ['an interface name is a path', { interfaces: [{ ...own, name: '../all' }] }, /\.\.\/all/],
-    ['a MAC is short', { interfaces: [{ ...own, mac: '02:00:00:00:77' }] }, /no MAC/],
-    ['a node address is none', { interfaces: [{ ...own, address: '10.1.0' }] }, /10\.1\.0 of eth0/],
-    ['a published address has a prefix length', { publishedAddresses: ['10.1.0.101/24'] }, /10\.1\.0\.101\/24/],
-    ['a node address is IPv6', { interfaces: [{ ...own, address: 'fd00::1' }] }, /fd00::1 of eth0/],
-    ['one of IPv6 is in capitals', { publishedAddresses: ['FD00::1'] }, /FD00::1/],
-    ['one of IPv6 is longer than it need be', { publishedAddresses: ['fd00:0::1'] }, /fd00:0::1/],
-    ['one of IPv6 names an interface', { publishedAddresses: ['fe80::1%eth0'] }, /eth0/],
-    ['one of IPv6 is IPv4 in disguise', { publishedAddresses: ['::ffff:10.1.0.1'] }, /::ffff/],
-    ['a node address is published', { publishedAddresses: ['10.1.0.1'] }, /published and a node address/],
-    ['an MSS is absurdly small', { clamps: [{ address: '10.1.0.101', mss: 40 }] }, /MSS of 40/],
-    ['an MSS is no integer', { clamps: [{ address: '10.1.0.101', mss: 1_440.5 }] }, /1440\.5/],
+    ['a MAC is too short', { interfaces: [{ ...own, mac: '02:00:00:00:77' }] }, /not a valid MAC/],
+    ['a node IP is invalid', { interfaces: [{ ...own, address: '10.1.0' }] }, /10\.1\.0 on eth0/],
+    ['a VIP has a prefix length', { publishedAddresses: ['10.1.0.101/24'] }, /10\.1\.0\.101\/24/],
+    ['a node IP is IPv6', { interfaces: [{ ...own, address: 'fd00::1' }] }, /fd00::1 on eth0/],
+    ['an IPv6 VIP is in upper case', { publishedAddresses: ['FD00::1'] }, /FD00::1/],
+    ['an IPv6 VIP is not compressed', { publishedAddresses: ['fd00:0::1'] }, /fd00:0::1/],
+    ['an IPv6 VIP has a zone ID', { publishedAddresses: ['fe80::1%eth0'] }, /eth0/],
+    ['an IPv6 VIP is IPv4-mapped', { publishedAddresses: ['::ffff:10.1.0.1'] }, /::ffff/],
+    ['a node IP is also a VIP', { publishedAddresses: ['10.1.0.1'] }, /both a VIP and a node IP/],
+    ['an MSS is too small', { clamps: [{ address: '10.1.0.101', mss: 40 }] }, /MSS 40 /],
+    ['an MSS is not an integer', { clamps: [{ address: '10.1.0.101', mss: 1_440.5 }] }, /1440\.5/],
     [
       'there are too many addresses',
       { publishedAddresses: Array.from({ length: 1_025 }, (_, i) => `10.2.${i >> 8}.${i & 255}`) },
@@ -57,7 +57,7 @@ it.each([
   expect(isInterfaceName(name)).toBe(valid)
 })
 
-it('MACs and addresses are whole', () => {
+it('MACs and addresses must be complete', () => {
   expect([isMacText('02:AA:00:00:77:01'), isMacText('02:aa:00:00:77:01 '), isMacText('02-aa-00-00-77-01')]).toEqual([
     true,
     false,
@@ -66,7 +66,7 @@ it('MACs and addresses are whole', () => {
   expect([isAddress('10.1.0.1'), isAddress('10.1.0.01'), isAddress('10.1.0.1\n')]).toEqual([true, false, false])
 })
 
-it('a journal can name only the sysctls that are ours', () => {
+it('a journal may contain only sysctls that DPR manages', () => {
   expect(isSysctlKey('net/ipv4/conf/eth0.100/arp_ignore')).toBe(true)
   expect(isSysctlKey('net/ipv4/conf/../../core/arp_ignore')).toBe(false)
   expect(isSysctlKey('net/ipv4/conf/all/forwarding')).toBe(false)
@@ -77,7 +77,7 @@ it('a journal can name only the sysctls that are ours', () => {
   expect(isSysctlKey('net/ipv4/conf/eth0/use_oif_addrs_only')).toBe(false)
 })
 
-it('of two clamps of an address the smaller counts, and equal ones share a rule', () => {
+it('the lower of two clamps applies, and equal clamps share a rule', () => {
   const rules = clampTables([
     { address: '10.1.0.101', mss: 1_440 },
     { address: '10.1.0.102', mss: 1_400 },
@@ -88,7 +88,7 @@ it('of two clamps of an address the smaller counts, and equal ones share a rule'
   ])
 })
 
-it('each family has tables of its own, and none without addresses', () => {
+it('each address family has its own tables, and none without addresses', () => {
   const text = clampTables([
     { address: '10.1.0.101', mss: 1_440 },
     { address: 'fd00::1', mss: 1_420 },
@@ -111,7 +111,7 @@ describe('capabilities', () => {
     ['root without NET_ADMIN', '000001ffffffefff', '0000000000000000', true, ['CAP_NET_ADMIN']],
     ['a user', '0000000000000000', '0000000000000000', false, ['CAP_NET_ADMIN', 'CAP_NET_RAW']],
     [
-      'a user whose children would not inherit',
+      'a user without ambient capabilities',
       '0000000000003000',
       '0000000000000000',
       false,

@@ -1,4 +1,4 @@
-/** Answers of a host to packets for which it has no socket, and whether they leave: nft.ts. */
+/** RST suppression (nft.ts): which rejections of packets without a socket leave the host. */
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -97,15 +97,15 @@ const datagram = (port: number, from: number) =>
   frame({ to: P1, protocol: 17, payload: Buffer.from([from >> 8, from & 255, port >> 8, port & 255, 0, 8, 0, 0]) })
 
 describe.each([
-  ['a packet that the engine has not judged', 40_000, 'held back'],
-  ['one that it has left to the host', 50_000, 'sent'],
-] as const)('the answer to %s', (_name, firstPort, expected) => {
+  ['a packet that has not passed the datapath', 40_000, 'held back'],
+  ['a packet that the datapath delivered locally', 50_000, 'sent'],
+] as const)('the response to %s', (_name, firstPort, expected) => {
   it.each([
-    ['from the middle of a connection, to the own stack', middle, 80, 'tcp', '[R]'],
-    ['from the middle of a connection, to a container', middle, CONTAINER_PORT, 'tcp', '[R]'],
-    ['that opens one, to a port where nobody listens', opening, 80, 'tcp', '[R.]'],
-    ['that opens one, to a container that does not listen', opening, CONTAINER_PORT, 'tcp', '[R.]'],
-    ['a datagram to a port where nobody listens', datagram, 53, 'icmp', 'unreachable'],
+    ['mid-stream, to the local stack', middle, 80, 'tcp', '[R]'],
+    ['mid-stream, to a container', middle, CONTAINER_PORT, 'tcp', '[R]'],
+    ['SYN to a closed port', opening, 80, 'tcp', '[R.]'],
+    ['SYN to a container that is not listening', opening, CONTAINER_PORT, 'tcp', '[R.]'],
+    ['datagram to a closed port', datagram, 53, 'icmp', 'unreachable'],
   ] as const)(`%s: ${expected}`, async (_what, make, port, filter, words) => {
     sourcePort++
     const from = firstPort + (sourcePort % 1_000)
@@ -115,7 +115,7 @@ describe.each([
   })
 })
 
-it('the MSS that a container offers is clamped as well', async () => {
+it('the MSS of a container is clamped too', async () => {
   const server = host.start([
     'nsenter',
     `--net=/var/run/netns/${host.namespace}-c`,
@@ -131,7 +131,7 @@ it('the MSS that a container offers is clamped as well', async () => {
   expect(text).toMatch(/Flags \[S\.\].*mss 1000/)
 })
 
-it('from the host itself, and from interfaces that are not steered, answers come at once', async () => {
+it('local traffic and traffic from unsteered interfaces is rejected immediately', async () => {
   const script = `require('net').connect({ host: '${P1}', port: 9 }).on('error', (error) => console.log(error.code))`
   for (const where of [[], ['nsenter', `--net=/var/run/netns/${host.namespace}-c`]]) {
     const [answer] = (await once(host.start([...where, process.execPath, '-e', script]).stdout!, 'data')) as [Buffer]
@@ -139,7 +139,7 @@ it('from the host itself, and from interfaces that are not steered, answers come
   }
 })
 
-it('without a daemon they pass again by themselves; opened for good, at once', async () => {
+it('suppression expires without a daemon, and ends immediately after a permanent fail-open', async () => {
   await program.must({ do: 'open', holdResets: true })
   const expires = /10\.77\.0\.101 expires (?:1m|(\d+)s)/.exec(host.run('nft list table ip dpr_guard'))
   expect(Number(expires?.[1] ?? 60)).toBeLessThanOrEqual(RESET_HOLD_SECONDS)
@@ -152,7 +152,7 @@ it('without a daemon they pass again by themselves; opened for good, at once', a
 
 const hasBridgeFilter = existsSync('/proc/sys/net/bridge/bridge-nf-call-iptables')
 
-describe.skipIf(!hasBridgeFilter)('on a bridge that is filtered like a router (needs br_netfilter)', () => {
+describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs br_netfilter)', () => {
   beforeAll(async () => {
     // What the engine sends back comes out of a device of its own: back1 stands for that.
     host.run(`
@@ -168,10 +168,10 @@ describe.skipIf(!hasBridgeFilter)('on a bridge that is filtered like a router (n
   })
 
   describe.each([
-    ['that the engine has not judged', '', 'held back'],
-    ['that a program in the kernel has left to the host', `meta mark set ${JUDGED_MARK}`, 'sent'],
-    ['that the engine has sent back', 'fwd to back0', 'sent'],
-  ] as const)('the answer to a packet %s', (_name, action, expected) => {
+    ['that has not passed the datapath', '', 'held back'],
+    ['that an eBPF program delivered locally', `meta mark set ${JUDGED_MARK}`, 'sent'],
+    ['that the TUN worker delivered locally', 'fwd to back0', 'sent'],
+  ] as const)('the response to a packet %s', (_name, action, expected) => {
     beforeAll(() => {
       // The place is that of the engine's programs and filters: behind the bridge, ahead of the host's stack.
       const rule = action === '' ? '' : `meta protocol ip ${action};`
@@ -180,9 +180,9 @@ describe.skipIf(!hasBridgeFilter)('on a bridge that is filtered like a router (n
     })
 
     it.each([
-      ['from the middle of a connection, to the own stack', middle, 80, 'tcp', '[R]'],
-      ['that opens one, to a port where nobody listens', opening, 80, 'tcp', '[R.]'],
-      ['a datagram to a port where nobody listens', datagram, 53, 'icmp', 'unreachable'],
+      ['mid-stream, to the local stack', middle, 80, 'tcp', '[R]'],
+      ['SYN to a closed port', opening, 80, 'tcp', '[R.]'],
+      ['datagram to a closed port', datagram, 53, 'icmp', 'unreachable'],
     ] as const)(`%s: ${expected}`, async (_what, make, port, filter, words) => {
       const from = 41_000 + (sourcePort++ % 1_000)
       const { text, fate } = await answerTo(make(port, from), port, filter)

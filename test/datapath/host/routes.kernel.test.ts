@@ -1,4 +1,4 @@
-/** Routes for anycast addresses: there while a daemon serves, for a lease after it, and gone when it stops. */
+/** Anycast routes: present while the daemon runs, kept for a lease time after it exits, and removed by a stop. */
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { hasIpv6 } from '../../../lab/spec.ts'
@@ -56,8 +56,8 @@ beforeEach(() => {
 })
 afterEach(() => host.destroy())
 
-describe('routes for anycast addresses', () => {
-  it('follow the plan, and a stop leaves nothing', async () => {
+describe('anycast routes', () => {
+  it('follow the plan and are removed by a stop', async () => {
     const before = host.run('ip address show lo; ip route; ip -br link')
     program = await steer(plan(A))
     expect(routes()).toEqual([A])
@@ -112,7 +112,7 @@ describe('routes for anycast addresses', () => {
       (left) => left === 0,
     )
 
-  it('go after a crash whatever other devices of ours there are', async () => {
+  it('expire after a crash even if other DPR devices exist', async () => {
     otherDevices()
     program = await steer(plan(A, B))
     await program.kill()
@@ -120,9 +120,9 @@ describe('routes for anycast addresses', () => {
   })
 
   it.each([
-    ['whose time is over, go', ''],
-    ['go when their time is over', 'ip address add 169.254.77.78/32 dev lo scope host valid_lft 3 preferred_lft 3;'],
-  ])('those of a crashed daemon of the last release, %s', async (_what, lease) => {
+    ['are removed if already expired', ''],
+    ['are removed when they expire', 'ip address add 169.254.77.78/32 dev lo scope host valid_lft 3 preferred_lft 3;'],
+  ])('left by a crashed daemon of the previous release %s', async (_what, lease) => {
     otherDevices()
     program = await steer(plan(A, B))
     await program.kill()
@@ -141,7 +141,7 @@ describe('routes for anycast addresses', () => {
     expect(host.run('ip address show dev lo; ip route')).not.toContain('169.254.77.7')
   })
 
-  it.runIf(hasIpv6())('of IPv6 have a lifetime of their own', async () => {
+  it.runIf(hasIpv6())('have their own lifetime for IPv6', async () => {
     program = await steer(plan(A6))
     expect(routes()).toEqual([A6])
     await program.kill()

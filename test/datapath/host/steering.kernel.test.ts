@@ -79,19 +79,19 @@ async function steeredOf(...frames: string[]): Promise<string[]> {
   return seen.filter((one) => one !== mark)
 }
 
-describe('goes to the device, byte for byte', () => {
+describe('is redirected to the device unchanged', () => {
   it.each([
-    ['TCP to a published address', frame({ to: P1, protocol: 6, payload: syn(P1) })],
-    ['UDP to another one', frame({ to: P2, protocol: 17, payload: Buffer.from('9c4000350008000000', 'hex') })],
+    ['TCP to a VIP', frame({ to: P1, protocol: 6, payload: syn(P1) })],
+    ['UDP to another VIP', frame({ to: P2, protocol: 17, payload: Buffer.from('9c4000350008000000', 'hex') })],
     [
-      'a later fragment, without ports',
+      'a non-first fragment without ports',
       frame({ to: P1, protocol: 6, fragment: MIDDLE_FRAGMENT, payload: Buffer.alloc(64, 7) }),
     ],
     ['an echo request', frame({ to: P1, protocol: 1, payload: Buffer.from('0800f7fd00010001', 'hex') })],
     ['an ICMP error', frame({ to: P1, protocol: 1, payload: Buffer.alloc(36, 3) })],
-    ['protocol 4 to the node address', frame({ to: HOST_ADDRESS, protocol: 4, payload: Buffer.alloc(40, 1) })],
+    ['IPIP to the node IP', frame({ to: HOST_ADDRESS, protocol: 4, payload: Buffer.alloc(40, 1) })],
     [
-      'a fragment of protocol 4',
+      'an IPIP fragment',
       frame({ to: HOST_ADDRESS, protocol: 4, fragment: MIDDLE_FRAGMENT, payload: Buffer.alloc(40, 1) }),
     ],
     ['a full-sized packet', frame({ to: P1, protocol: 6, payload: Buffer.alloc(1_480, 9) })],
@@ -100,23 +100,23 @@ describe('goes to the device, byte for byte', () => {
   })
 })
 
-describe('stays in the path of the kernel', () => {
+describe("stays in the kernel's network stack", () => {
   it.each([
-    ["a published address at another host's MAC", frame({ mac: FOREIGN_MAC, to: P1, protocol: 6, payload: syn(P1) })],
+    ["a VIP with another host's MAC", frame({ mac: FOREIGN_MAC, to: P1, protocol: 6, payload: syn(P1) })],
     ['a broadcast frame', frame({ mac: 'ff:ff:ff:ff:ff:ff', to: P1, protocol: 17, payload: Buffer.alloc(8) })],
-    ['TCP to the node address', frame({ to: HOST_ADDRESS, protocol: 6, payload: syn(HOST_ADDRESS) })],
+    ['TCP to the node IP', frame({ to: HOST_ADDRESS, protocol: 6, payload: syn(HOST_ADDRESS) })],
     [
-      'a fragment to the node address',
+      'a fragment to the node IP',
       frame({ to: HOST_ADDRESS, protocol: 6, fragment: MIDDLE_FRAGMENT, payload: Buffer.alloc(64) }),
     ],
-    ['an address that is not published', frame({ to: ELSEWHERE, protocol: 6, payload: syn(ELSEWHERE) })],
+    ['an address that is not a VIP', frame({ to: ELSEWHERE, protocol: 6, payload: syn(ELSEWHERE) })],
     [
-      "protocol 4 at another host's MAC",
+      "IPIP with another host's MAC",
       frame({ mac: FOREIGN_MAC, to: HOST_ADDRESS, protocol: 4, payload: Buffer.alloc(40) }),
     ],
-    ['protocol 4 to another address', frame({ to: ELSEWHERE, protocol: 4, payload: Buffer.alloc(40) })],
-    ['a frame of a VLAN, tagged', tagged(100, frame({ to: P1, protocol: 6, payload: syn(P1) }))],
-    ['protocol 4 of a VLAN, tagged', tagged(100, frame({ to: HOST_ADDRESS, protocol: 4, payload: Buffer.alloc(40) }))],
+    ['IPIP to another address', frame({ to: ELSEWHERE, protocol: 4, payload: Buffer.alloc(40) })],
+    ['a VLAN-tagged frame', tagged(100, frame({ to: P1, protocol: 6, payload: syn(P1) }))],
+    ['VLAN-tagged IPIP', tagged(100, frame({ to: HOST_ADDRESS, protocol: 4, payload: Buffer.alloc(40) }))],
     ['a frame with a priority tag', tagged(0, frame({ to: P1, protocol: 6, payload: syn(P1) }))],
     ['another EtherType with the same bytes', frame({ etherType: 0x88b5, to: P1, protocol: 6, payload: syn(P1) })],
   ])('%s', async (_name, one) => {
@@ -124,7 +124,7 @@ describe('stays in the path of the kernel', () => {
   })
 })
 
-describe('with nat, what may be redirected to the node address', () => {
+describe('in NAT mode, traffic to the node IP', () => {
   const at = (protocol: number, payload: Buffer, more: Partial<Parameters<typeof frame>[0]> = {}) =>
     frame({ to: HOST_ADDRESS, protocol, payload, ...more })
   const udp = (port: number) => Buffer.from([0x9c, 0x40, port >> 8, port & 255, 0, 8, 0, 0])
@@ -143,7 +143,7 @@ describe('with nat, what may be redirected to the node address', () => {
     expect(host.run('tc filter show dev eth0 ingress')).not.toMatch(/pref 48103 .* terminal|at [04]$/m)
   })
 
-  it('goes to the device: services, ICMP errors, path probes, fragments of any place, headers with options', async () => {
+  it('redirects services, ICMP errors, path probes, all fragments and headers with options to the device', async () => {
     const ssh = tcp({ port: 22 }, CLIENT_ADDRESS, HOST_ADDRESS)
     const taken = [
       at(6, syn(HOST_ADDRESS)),
@@ -160,7 +160,7 @@ describe('with nat, what may be redirected to the node address', () => {
     expect(await steeredOf(...taken)).toEqual(taken)
   })
 
-  it('stays in the path of the kernel: everything else', async () => {
+  it('leaves everything else to the kernel', async () => {
     const left = [
       at(6, tcp({ port: 22 }, CLIENT_ADDRESS, HOST_ADDRESS)),
       at(6, tcp({ sourcePort: 80, port: 7_600 }, CLIENT_ADDRESS, HOST_ADDRESS)),
@@ -175,13 +175,13 @@ describe('with nat, what may be redirected to the node address', () => {
     expect(await steeredOf(...left)).toEqual([])
   })
 
-  it('a plan that is followed already changes nothing', async () => {
+  it('reapplying the same plan changes nothing', async () => {
     const before = host.run('tc filter show dev eth0 ingress')
     await program.must({ do: 'update', plan: { ...plan, nodePorts } })
     expect(host.run('tc filter show dev eth0 ingress')).toBe(before)
   })
 
-  it('filters of an earlier version are replaced, which had all of these at one preference', async () => {
+  it("replaces an older version's filters, which all had one priority", async () => {
     const { mac, address } = host.eth0
     const steered = (keys: string) =>
       `tc filter add dev eth0 ingress protocol ip pref 48103 u32 match ether dst ${mac} match ip dst ${address}/32 ` +
@@ -199,7 +199,7 @@ describe('with nat, what may be redirected to the node address', () => {
   })
 })
 
-it('the node address answers as before while published addresses are silent to ARP', async () => {
+it('the kernel answers ARP for the node IP but not for the VIPs', async () => {
   const connecting = async (to: string) => {
     const script = `require('net').connect({ host: '${to}', port: 9 }).on('error', (error) => console.log(error.code))`
     const [answer] = (await once(host.start([process.execPath, '-e', script], 'client').stdout!, 'data')) as [Buffer]
@@ -209,7 +209,7 @@ it('the node address answers as before while published addresses are silent to A
   expect(await connecting(P1)).toBe('EHOSTUNREACH')
 })
 
-describe('with the steering open', () => {
+describe('without steering filters', () => {
   const capture = (filter: string) => host.start(['tcpdump', '-lnni', 'eth0', '-c', '1', filter], 'client')
 
   /** First packet that the client gets back, in tcpdump's words. */
@@ -239,9 +239,9 @@ describe('with the steering open', () => {
 
   it.each([
     ['clamped', P1, 1_460, 'mss 1000'],
-    ['below the clamp already', P1, 700, 'mss 1000'],
+    ['already below the clamp', P1, 700, 'mss 1000'],
     ['not clamped', P2, 1_460, 'mss 1460'],
-  ])('the MSS in the answer to a SYN is lowered only where asked: %s', async (_name, to, offered, expected) => {
+  ])('the MSS in a SYN-ACK is clamped only if configured: %s', async (_name, to, offered, expected) => {
     const options = Buffer.from([2, 4, offered >> 8, offered & 0xff])
     const sourcePort = 41_000 + offered + Number(to.at(-1))
     const segment = tcp({ sourcePort, flags: SYN, options }, CLIENT_ADDRESS, to)
@@ -250,7 +250,7 @@ describe('with the steering open', () => {
     expect(answer).toContain(expected)
   })
 
-  it('a clamp never raises what the server offers by itself', async () => {
+  it("a clamp never raises the server's MSS", async () => {
     host.run(`ip route add ${CLIENT_ADDRESS}/32 dev eth0 advmss 600`)
     const segment = tcp({ sourcePort: 44_444, flags: SYN, options: Buffer.from([2, 4, 5, 0xb4]) }, CLIENT_ADDRESS, P1)
     const answer = await answerTo(frame({ to: P1, protocol: 6, payload: segment }), `src ${P1} and dst port 44444`)

@@ -1,4 +1,4 @@
-/** Writing of our nftables tables: when it changes something, and whenever others may have changed them. */
+/** DPR's nftables tables are written only if they differ or another program may have changed them. */
 import { beforeEach, expect, it } from 'vitest'
 import { TableWriter } from '../../../datapath/host/table-writer.ts'
 
@@ -20,7 +20,7 @@ beforeEach(() => {
   tables = new TableWriter({ run }, () => generation)
 })
 
-it('the same text is written once, each purpose by itself', async () => {
+it('writes an unchanged script only once per purpose', async () => {
   for (let i = 0; i < 3; i++) {
     await tables.write('plan', 'A')
     await tables.write('other', 'B')
@@ -31,7 +31,7 @@ it('the same text is written once, each purpose by itself', async () => {
   expect(written).toEqual(['A', 'B', 'C'])
 })
 
-it('after a change of others everything is written again', async () => {
+it("rewrites everything after another program's change", async () => {
   await tables.write('plan', 'A')
   await tables.write('other', 'B')
   generation!++
@@ -40,7 +40,7 @@ it('after a change of others everything is written again', async () => {
   expect(written).toEqual(['A', 'B', 'B', 'A'])
 })
 
-it('a change of others while ours is written counts as one after it', async () => {
+it("detects another program's change during a write", async () => {
   meanwhile = 1
   await tables.write('plan', 'A')
   meanwhile = 0
@@ -49,7 +49,7 @@ it('a change of others while ours is written counts as one after it', async () =
   expect(written).toEqual(['A', 'A'])
 })
 
-it('after a write that failed nobody knows what is in place', async () => {
+it('rewrites after a failed write', async () => {
   await tables.write('plan', 'A')
   isBroken = true
   await expect(tables.write('plan', 'B')).rejects.toThrow('no')
@@ -58,21 +58,21 @@ it('after a write that failed nobody knows what is in place', async () => {
   expect(written).toEqual(['A', 'B', 'A'])
 })
 
-it('what must be new is written, with what comes before it', async () => {
+it('a forced write includes its preceding commands', async () => {
   await tables.write('plan', 'A')
   await tables.write('plan', 'A', { before: 'delete; ', anew: true })
   await tables.write('plan', 'A', { before: 'flush; ' })
   expect(written).toEqual(['A', 'delete; A'])
 })
 
-it('a kernel that tells no generation has it written each time', async () => {
+it('always writes if the kernel reports no generation', async () => {
   generation = undefined
   await tables.write('plan', 'A')
   await tables.write('plan', 'A')
   expect(written).toEqual(['A', 'A'])
 })
 
-it('the generation after the last one of 32 bits is 1', async () => {
+it('the 32-bit generation wraps around to 1', async () => {
   generation = 0xffff_ffff
   const run = async (): Promise<string> => {
     generation = 1

@@ -1,6 +1,6 @@
 /**
- * A TAP that collects frames, and delivers some, in a few lines of its own, so that these tests do not rest on the engine. Like
- * an engine's, it is gone when its process is.
+ * A minimal TAP that collects and injects frames, so that these tests do not depend on the datapath. Like the
+ * datapath's device, it disappears when its process exits.
  */
 import { constants, openSync, readSync, writeSync } from 'node:fs'
 import koffi from 'koffi'

@@ -1,6 +1,6 @@
 /**
- * One connection that never stops talking. `serve ADDRESS PORT` answers each byte with the same byte; `talk ADDRESS PORT`
- * sends one, waits for its echo, prints a line, and goes on.
+ * A continuously active TCP connection. `serve ADDRESS PORT` echoes each byte. `talk ADDRESS PORT` sends a byte, waits
+ * for the echo, prints a line and repeats.
  */
 import { connect, createServer } from 'node:net'
 

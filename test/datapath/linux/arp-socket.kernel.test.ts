@@ -1,4 +1,7 @@
-/** Packet sockets for ARP on an interface that others stand on: each hears only what is its own. */
+/**
+ * ARP packet sockets on an interface with VLANs and macvlans on top. Each socket receives only its own interface's
+ * frames.
+ */
 import { execFileSync } from 'node:child_process'
 import { beforeEach, expect, it } from 'vitest'
 import { interfaceIndex } from '../../../datapath/linux/libc.ts'
@@ -41,7 +44,7 @@ beforeEach(() => {
   ip('link add eth0 type veth peer name far0', 'link set eth0 up', 'link set far0 up')
 })
 
-it('what is for a macvlan is not for the interface below it', () => {
+it('the parent interface ignores frames for a macvlan', () => {
   expect(ip(`link add link eth0 name upper0 address ${UPPER_MAC} type macvlan mode bridge`, 'link set upper0 up')).toBe(
     true,
   )
@@ -53,7 +56,7 @@ it('what is for a macvlan is not for the interface below it', () => {
   expect(heardOn(eth0!)).toEqual([2])
 })
 
-it('what comes with a VLAN’s tag is not for the interface below it', ({ skip }) => {
+it('the parent interface ignores VLAN-tagged frames', ({ skip }) => {
   const vlans = ['eth0', 'far0'].flatMap((name) => [
     `link add link ${name} name ${name}.10 type vlan id 10`,
     `link set ${name}.10 up`,
@@ -71,15 +74,15 @@ it('what comes with a VLAN’s tag is not for the interface below it', ({ skip }
 const addresses = (count: number): number[] => Array.from({ length: count }, (_, i) => parseIpv4('10.9.0.0') + i)
 
 it.each<[string, number[], number[]]>([
-  ['one address: questions about it, and whatever comes from it', [TARGET], [1, 2]],
-  ['an address that nobody speaks of: nothing', [parseIpv4('10.1.0.9')], []],
+  ['one address: receives frames from it or about it', [TARGET], [1, 2]],
+  ['an unrelated address: receives nothing', [parseIpv4('10.1.0.9')], []],
   ['no address: nothing', [], []],
   ['a sender', [2], [2]],
-  ['a hundred addresses, the first asked about', [TARGET, ...addresses(99)], [1, 2]],
-  ['a hundred addresses, the last asked about', [...addresses(99), TARGET], [1, 2]],
-  ['a hundred others: nothing', addresses(100), []],
-  ['more than a filter holds: everything', addresses(101), [1, 2]],
-])('who hears only messages about %s', (_name, about, heard) => {
+  ['a hundred addresses, with a request for the first', [TARGET, ...addresses(99)], [1, 2]],
+  ['a hundred addresses, with a request for the last', [...addresses(99), TARGET], [1, 2]],
+  ['a hundred unrelated addresses: receives nothing', addresses(100), []],
+  ['more addresses than the filter supports: receives everything', addresses(101), [1, 2]],
+])('a socket filtered to %s', (_name, about, heard) => {
   const [eth0, far0] = ['eth0', 'far0'].map((name) => new ArpSocket(interfaceIndex(name)))
   eth0!.hearOnly([1_234])
   eth0!.hearOnly(about)

@@ -1,4 +1,4 @@
-/** The host's own tools, with a script in the place of one. */
+/** Running external commands, with a script in place of the real tool. */
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -22,14 +22,14 @@ function runIp(script: string): Promise<string> {
 
 const runs = (): number => readFileSync(join(directory, 'runs'), 'utf8').split('\n').length - 1
 
-it('is run again when a supervisor ends it together with the daemon', async () => {
+it('retries a command that a supervisor killed together with the daemon', async () => {
   expect(await runIp(`[ $(wc -l <${directory}/runs) = 2 ] || kill -TERM $$; cat`)).toBe('address show\n')
   expect(runs()).toBe(2)
 })
 
 it.each([
-  ['kill -TERM $$', 'it ended with SIGTERM', 3],
-  ['kill -KILL $$', 'it ended with SIGKILL', 1],
+  ['kill -TERM $$', 'exited with SIGTERM', 3],
+  ['kill -KILL $$', 'exited with SIGKILL', 1],
   ['echo no such device >&2; exit 1', 'no such device', 1],
 ])('%s: fails with the reason', async (script, reason, times) => {
   await expect(runIp(script)).rejects.toMatchObject({ message: `ip -batch -: ${reason}` })

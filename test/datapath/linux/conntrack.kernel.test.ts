@@ -1,5 +1,5 @@
 /**
- * Connections to a server in a container, as the real kernel tracks them. Three network namespaces:
+ * Connections to a server in a container, tracked by the real conntrack. Uses three network namespaces:
  *
  *   client 10.77.9.9 ── eth0 10.77.9.1, 10.1.9.1 on lo: port 80 is the container's, 81 another port of the host ── ct0
  *                                                                                    172.17.0.2:8080 container ─┘
@@ -113,12 +113,12 @@ async function connected(id: number, port = 80): Promise<Socket> {
 /** Number of this namespace's sockets of processes for netlink's protocol 12, NETLINK_NETFILTER. */
 const netfilterSockets = (): number => command('cat', '/proc/net/netlink').match(/^\S+ 12 +[1-9]/gmu)?.length ?? 0
 
-it('nobody asks conntrack where it is not at work', async () => {
+it('conntrack is not queried if it is not in use', async () => {
   expect(await listed()).toEqual([])
   expect([netfilterSockets(), reader.counters().translated]).toEqual([0, 0])
 })
 
-it('it is asked seldom until it has shown a translation, but whenever connections are missing', async () => {
+it('conntrack is queried rarely until it shows DNAT, but always if connections are missing', async () => {
   command(
     'nft',
     '-f -',
@@ -150,7 +150,7 @@ it('it is asked seldom until it has shown a translation, but whenever connection
   accepted.get(41_005)!.resetAndDestroy()
 })
 
-it('a connection to a container is listed like a socket of the host, in whatever state it is', async () => {
+it('a connection to a container is listed like a local socket, in every state', async () => {
   await connected(41_001)
   await connected(41_002)
   const serverEnds = await connected(41_003)
@@ -172,13 +172,13 @@ it('a connection to a container is listed like a socket of the host, in whatever
   expect(reader.counters()).toMatchObject({ ignored: 0, interrupted: 0 })
 })
 
-it('one that ends is no longer listed', async () => {
+it('a closed connection is no longer listed', async () => {
   client.send({ do: 'end', id: 41_003 } satisfies ClientRequest)
   accepted.get(41_002)!.resetAndDestroy()
   await untilPasses(async () => expect(await listed()).toHaveLength(2), DEADLINE)
 })
 
-it('a knock as from outside finds what is open, without a word to the server', async () => {
+it('a port probe finds open ports without the server noticing', async () => {
   const outside = new OutsideView()
   onTestFinished(() => outside.close())
   command(
@@ -198,7 +198,7 @@ it('a knock as from outside finds what is open, without a word to the server', a
   expect([...accepted.keys()]).toEqual(known)
 })
 
-it('a connection made as from outside reaches the container, though the host itself finds the port closed', async () => {
+it('a reflected connection reaches the container although the port looks closed locally', async () => {
   const outside = new OutsideView()
   const ask = (address: string, localAddress: string): Promise<string> =>
     new Promise((resolve) => {
@@ -219,7 +219,7 @@ it('a connection made as from outside reaches the container, though the host its
   expect(devices()).toBe(0)
 })
 
-it('connections whose container has lost its network are no longer listed, until it is back', async () => {
+it('connections of a container without a network are not listed until it returns', async () => {
   const both = [`${CLIENT}:41001 ${P}:80 1`, `${CLIENT}:41004 ${P}:81 1`]
   expect(await listed()).toEqual(both)
   at(container, `address del ${CONTAINER}/16 dev peer0`)

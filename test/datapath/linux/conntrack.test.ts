@@ -1,4 +1,4 @@
-/** Bytes of conntrack dumps, as Linux 6.18 sends them and broken ones: what is listed, and that nothing throws. */
+/** Parsing of conntrack dumps from Linux 6.18 and of malformed dumps: checks what is listed and that nothing throws. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { connectionsRequest, CT_NEW, takeConnections } from '../../../datapath/linux/conntrack.ts'
@@ -105,31 +105,39 @@ describe('a connection', () => {
     { name: 'to a container', entry: {}, texts: shown(1) },
     { name: 'to another port of the same address', entry: { server: P }, texts: shown(1) },
     { name: 'to the same port of another address', entry: { serverPort: 80 }, texts: shown(1) },
-    { name: 'to a socket of this host, which is in its table', entry: { server: P, serverPort: 80 }, texts: [] },
+    { name: 'to a local socket, which sock_diag already lists', entry: { server: P, serverPort: 80 }, texts: [] },
     { name: 'that the client has closed', entry: { state: FIN_WAIT, clientFlags: CLOSED_FIRST }, texts: shown(8) },
-    { name: '… and the server knows it', entry: { state: CLOSE_WAIT, clientFlags: CLOSED_FIRST }, texts: shown(8) },
-    { name: '… and the server as well', entry: { state: LAST_ACK, clientFlags: CLOSED_FIRST }, texts: shown(9) },
+    {
+      name: '… and the server has acknowledged the FIN',
+      entry: { state: CLOSE_WAIT, clientFlags: CLOSED_FIRST },
+      texts: shown(8),
+    },
+    { name: '… and the server has closed too', entry: { state: LAST_ACK, clientFlags: CLOSED_FIRST }, texts: shown(9) },
     { name: 'that the server has closed', entry: { state: FIN_WAIT, serverFlags: CLOSED_FIRST }, texts: shown(4) },
-    { name: '… and the client knows it', entry: { state: CLOSE_WAIT, serverFlags: CLOSED_FIRST }, texts: shown(5) },
-    { name: '… and the client as well', entry: { state: LAST_ACK, serverFlags: CLOSED_FIRST }, texts: [] },
+    {
+      name: '… and the client has acknowledged the FIN',
+      entry: { state: CLOSE_WAIT, serverFlags: CLOSED_FIRST },
+      texts: shown(5),
+    },
+    { name: '… and the client has closed too', entry: { state: LAST_ACK, serverFlags: CLOSED_FIRST }, texts: [] },
     { name: 'in TIME_WAIT', entry: { state: 7 }, texts: [] },
     { name: 'that was reset', entry: { state: 8 }, texts: [] },
-    { name: 'of which only a packet from the middle was seen', entry: { status: CONFIRMED }, texts: [] },
-    { name: 'that is being forgotten', entry: { status: ASSURED | DYING }, texts: [] },
-    { name: 'to a port that is no service', entry: { publishedPort: 81 }, texts: [] },
-    { name: 'to an address that is not published', entry: { published: '10.1.0.1' }, texts: [] },
+    { name: 'created by a mid-stream packet', entry: { status: CONFIRMED }, texts: [] },
+    { name: 'that is being deleted', entry: { status: ASSURED | DYING }, texts: [] },
+    { name: 'to a port that is not a service', entry: { publishedPort: 81 }, texts: [] },
+    { name: 'to an address that is not a VIP', entry: { published: '10.1.0.1' }, texts: [] },
     { name: 'of UDP', entry: { protocol: 17 }, texts: [] },
-    { name: 'of a family that is no IP', entry: { family: 7 }, texts: [] },
+    { name: 'of a non-IP address family', entry: { family: 7 }, texts: [] },
   ]
   it.each(rows)('$name', ({ entry: one, texts }) => {
     expect(read([entry(one)])).toEqual([texts, true])
   })
 
-  it('whose server is gone is left out', () => {
+  it('is skipped if its server is gone', () => {
     expect(read([entry(), entry({ server: '172.17.0.3' })], [CONTAINER])).toEqual([shown(1), true])
   })
 
-  it('of IPv6 is listed by its numbers, and its server taken to be there', () => {
+  it('over IPv6 is listed by address number, and its server is assumed to exist', () => {
     const ipv6 = { family: 10, client: '2001:db8::9', published: P6, server: 'fd00::2' }
     const scope = new SocketScope([ipNumber(P6)], [80])
     const list = new SocketList(scope, 1)
@@ -139,18 +147,18 @@ describe('a connection', () => {
     expect([client[0], published[0]]).toEqual([ipNumber('2001:db8::9'), ipNumber(P6)])
   })
 
-  it('says nothing about the next', () => {
+  it('does not affect the next entry', () => {
     const bare = [2, 0, 0, 0, ...tuple(1, '10.9.0.9', 40_001, P, 80)]
     expect(read([entry(), bare])).toEqual([shown(1), true])
   })
 })
 
-it('messages of another kind, or too short, are of no use', () => {
+it('ignores messages of another type and truncated messages', () => {
   expect(read([entry()], [], 0x101)).toEqual([[], false])
   expect(read([[2, 0, 0]])).toEqual([[], false])
 })
 
-it('an entry survives being cut anywhere, and any bytes', () => {
+it('does not throw on truncated or random entries', () => {
   const whole = entry()
   for (let length = 4; length < whole.length; length++) expect(() => read([whole.slice(0, length)])).not.toThrow()
   const harmed = fc.tuple(fc.nat(whole.length - 1), fc.nat(255))
@@ -164,7 +172,7 @@ it('an entry survives being cut anywhere, and any bytes', () => {
   )
 })
 
-it('the request asks for both families, and for what is assured and has another destination', () => {
+it('the request selects assured DNAT entries of both families', () => {
   const parts = [
     '24000000 0101 0103 04030201 00000000', // length, type, REQUEST | DUMP, sequence, port id
     '00000000', // AF_UNSPEC

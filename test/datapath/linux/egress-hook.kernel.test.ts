@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { hasEgressHook, LinkTable } from '../../../datapath/linux/links.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 
-it('finds an egress hook on every interface but one with the ingress qdisc', () => {
+it('finds an egress hook on every interface except one with the ingress qdisc', () => {
   enterOwnNetworkNamespace()
   execFileSync('ip', ['link', 'add', 'eth0', 'type', 'veth', 'peer', 'name', 'eth1'])
   const hooks = (): boolean[] => {

@@ -1,8 +1,8 @@
-/** Clocks of the kernel, read without a detour. */
+/** Kernel clocks, read directly through libc. */
 import { expect, it } from 'vitest'
 import { threadCpuMs } from '../../../datapath/linux/libc.ts'
 
-it('the processor time of a thread grows with its work, not with the ticks of the scheduler', () => {
+it('thread CPU time has a finer resolution than the scheduler tick', () => {
   const steps = Array.from({ length: 20 }, () => {
     const before = threadCpuMs()
     let now = before

@@ -1,4 +1,4 @@
-/** News of changes to a host's network that a daemon hears, and what it is spared. */
+/** Which network changes trigger an rtnetlink notification to the daemon, and which are filtered out. */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { LinkTable } from '../../../datapath/linux/links.ts'
@@ -17,14 +17,14 @@ beforeAll(() => {
 afterAll(() => table.close())
 
 it.each([
-  ['an address comes', 'ip address add 10.1.0.101/32 dev lo', true],
-  ['a queueing discipline comes', 'tc qdisc add dev eth0 clsact', true],
-  ['a filter comes', 'tc filter add dev eth0 ingress protocol ip pref 7 u32 match u32 0 0 classid 1:1', true],
-  ['a route of ours comes', 'ip route add blackhole 10.99.0.1/32 proto 205', true],
-  ['it goes', 'ip route del blackhole 10.99.0.1/32 proto 205', true],
-  ['one of ours comes, of IPv6', 'ip -6 route add 2001:db8::1/128 dev eth0 proto 205', true],
+  ['an address is added', 'ip address add 10.1.0.101/32 dev lo', true],
+  ['a qdisc is added', 'tc qdisc add dev eth0 clsact', true],
+  ['a filter is added', 'tc filter add dev eth0 ingress protocol ip pref 7 u32 match u32 0 0 classid 1:1', true],
+  ['a DPR route is added', 'ip route add blackhole 10.99.0.1/32 proto 205', true],
+  ['it is removed', 'ip route del blackhole 10.99.0.1/32 proto 205', true],
+  ['an IPv6 DPR route is added', 'ip -6 route add 2001:db8::1/128 dev eth0 proto 205', true],
   [
-    'somebody else has routes',
+    'another program adds routes',
     'ip route add 10.5.0.0/16 via 10.1.0.9; ip -6 route add 2001:db8:5::/48 dev eth0',
     false,
   ],

@@ -1,6 +1,6 @@
 /**
- * Interfaces, routes and neighbours as the kernel tells them: bytes of rtnetlink, written by hand, and files of /proc. What is
- * read, what is passed over, and that nothing throws.
+ * Parsing of interfaces, routes and neighbors from handwritten rtnetlink messages and /proc files: checks what is read,
+ * what is skipped, and that nothing throws.
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
@@ -86,7 +86,7 @@ function readRoutesOf(...messages: number[][]) {
 
 const ETH0 = { name: 'eth0', ifindex: 3, mac: '02:00:00:00:00:ab', mtu: 1_500, up: true, addresses: [] }
 
-it('routers of IPv6 are those of the routes by one interface, of several next hops as well', () => {
+it('reads the IPv6 gateways of one interface, including multipath routes', () => {
   const router = (last: number) => [0xfe, 0x80, ...Array.from({ length: 13 }, () => 0), last]
   const ipv6 = (...attributes: number[][]) => [10, ...route(attributes).slice(1)]
   const hop = (ifindex: number, last: number) => {
@@ -107,7 +107,7 @@ it('routers of IPv6 are those of the routes by one interface, of several next ho
 })
 
 describe('rtnetlink', () => {
-  it('asks for links without statistics, and for IPv4 addresses', () => {
+  it('requests links without statistics, and IPv4 addresses', () => {
     expect([...requestLinks(SEQUENCE)]).toEqual([
       ...u32(40),
       ...u16(18),
@@ -140,12 +140,12 @@ describe('rtnetlink', () => {
     expect(read(message(NEWLINK, link(3, 'eth0', { flags: 0x40 }))).links).toEqual([{ ...ETH0, up: false }])
   })
 
-  it('gives no MAC to a link without Ethernet header', () => {
+  it('reports no MAC for a non-Ethernet link', () => {
     const tunnel = link(4, 'tun0', { hardware: 0xfffe, mac: [10, 0, 0, 1] })
     expect(read(message(NEWLINK, tunnel)).links).toMatchObject([{ mac: '00:00:00:00:00:00' }])
   })
 
-  it('reads the own address of a point-to-point link, not the other end', () => {
+  it('reads the local address of a point-to-point link, not the remote one', () => {
     const messages = [
       message(NEWLINK, link(3, 'eth0')),
       message(NEWADDR, address(3, 32, attribute(1, [10, 0, 0, 2]), attribute(2, [10, 0, 0, 1]))),
@@ -158,7 +158,7 @@ describe('rtnetlink', () => {
     ])
   })
 
-  it('asks for the route of a packet by both its ends', () => {
+  it('requests a route by source and destination', () => {
     expect([...requestRoute(SEQUENCE, 0x0a010203, 0x0a010001)]).toEqual([
       ...u32(44),
       ...u16(26),
@@ -174,7 +174,7 @@ describe('rtnetlink', () => {
     ])
   })
 
-  it('reads routes to where packets go, each next hop by itself', () => {
+  it('reads unicast routes, with one entry per next hop', () => {
     const hop = (ifindex: number, ...attributes: number[][]): number[] => {
       const rest = attributes.flat()
       return [...u16(8 + rest.length), 0, 0, ...u32(ifindex), ...rest]
@@ -200,21 +200,17 @@ describe('rtnetlink', () => {
   const odd: [name: string, messages: number[][], expected: object][] = [
     ['an error', [message(2, u32(-13 >>> 0))], { done: true, errno: 13 }],
     ['an error at the end', [done(12)], { done: true, errno: 12 }],
-    [
-      'a table that changed meanwhile',
-      [message(NEWLINK, link(3, 'eth0'), { flags: 0x12 }), done()],
-      { interrupted: true },
-    ],
+    ['an interrupted dump', [message(NEWLINK, link(3, 'eth0'), { flags: 0x12 }), done()], { interrupted: true }],
     ['lost messages', [message(4, []), done()], { interrupted: true }],
-    ['a message of another request', [message(3, u32(0), { sequence: 6 })], { done: false, interrupted: false }],
-    ['a length that leads nowhere', [[...u32(3), ...u32(0), ...u32(0), ...u32(0)]], { interrupted: true }],
-    ['a message that is cut off', [message(NEWLINK, link(3, 'eth0')).slice(0, 30)], { interrupted: true }],
+    ['a response to another request', [message(3, u32(0), { sequence: 6 })], { done: false, interrupted: false }],
+    ['an invalid length', [[...u32(3), ...u32(0), ...u32(0), ...u32(0)]], { interrupted: true }],
+    ['a truncated message', [message(NEWLINK, link(3, 'eth0')).slice(0, 30)], { interrupted: true }],
   ]
   it.each(odd)('%s', (_name, messages, expected) => {
     expect(read(...messages).dump).toMatchObject(expected)
   })
 
-  it('takes any bytes without throwing', () => {
+  it('does not throw on random bytes', () => {
     const whole = [
       message(NEWLINK, link(3, 'eth0')),
       message(NEWADDR, address(3, 24, attribute(2, [10, 1, 0, 1]))),
@@ -242,7 +238,7 @@ const ARP_CACHE = `IP address       HW type     Flags       HW address          
 `
 
 describe('the ARP cache', () => {
-  it('those with a MAC are known, by interface; who never answered is not', () => {
+  it('lists resolved entries by interface and skips unresolved ones', () => {
     expect(parseNeighbours(ARP_CACHE)).toEqual(
       new Map([
         [
@@ -264,7 +260,7 @@ describe('the ARP cache', () => {
     expect(parseNeighbours(text)).toEqual(new Map())
   })
 
-  it('an interface that is not there knows nobody', () => {
+  it('a missing interface has no neighbors', () => {
     expect(neighboursOf('no-such-interface', 8)).toEqual([])
   })
 })

@@ -1,4 +1,4 @@
-/** Pages of the program that are let go of. */
+/** Releasing the executable's unused pages. */
 import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { releaseProgramPages, unchangedMappings } from '../../../datapath/linux/program-pages.ts'
@@ -6,7 +6,7 @@ import { releaseProgramPages, unchangedMappings } from '../../../datapath/linux/
 const mapping = (range: string, rights: string, file: string, anonymousKb: number): string =>
   `${range} ${rights} 00000000 08:01 123    ${file}\nSize:  4 kB\nAnonymous:      ${anonymousKb} kB\nVmFlags: rd mr mw me`
 
-it('are those of the file itself, read-only and never written', () => {
+it('selects only read-only, unmodified mappings of the executable', () => {
   const smaps = [
     mapping('00400000-00500000', 'r--p', '/opt/my node', 0),
     mapping('00500000-00600000', 'r-xp', '/opt/my node', 0),
@@ -21,7 +21,7 @@ it('are those of the file itself, read-only and never written', () => {
   ])
 })
 
-it('leave the memory of this process, which goes on', async () => {
+it('reduces the memory of this process, which keeps running', async () => {
   const fromFilesKb = (): number => Number(/^RssFile:\s+(\d+)/mu.exec(readFileSync('/proc/self/status', 'utf8'))?.[1])
   const before = fromFilesKb()
   await releaseProgramPages()

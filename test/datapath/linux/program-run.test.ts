@@ -1,4 +1,4 @@
-/** Programs that are started without a fork. */
+/** Child processes started with posix_spawn. */
 import { readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { runProgram } from '../../../datapath/linux/program-run.ts'
@@ -9,13 +9,13 @@ const sh = (script: string, more = {}) => runProgram('/bin/sh', ['-c', script], 
 
 it.each([
   [
-    'its output and code',
+    'its output and exit code',
     'echo $WORD; echo no >&2; exit 3',
     { code: 3, signal: null, stdout: 'grün\n', stderr: 'no\n' },
   ],
-  ['the signal that ended it', 'kill -TERM $$', { code: null, signal: 'SIGTERM' }],
-  ['an end long after its last output', 'exec >&- 2>&-; sleep 0.1; exit 4', { code: 4 }],
-  ['signals as programs expect them', 'grep -c "SigIgn:.0*$" /proc/self/status', { stdout: '1\n' }],
+  ['the signal that killed it', 'kill -TERM $$', { code: null, signal: 'SIGTERM' }],
+  ['an exit long after its last output', 'exec >&- 2>&-; sleep 0.1; exit 4', { code: 4 }],
+  ['default signal handling', 'grep -c "SigIgn:.0*$" /proc/self/status', { stdout: '1\n' }],
 ])('%s', async (_, script, expected) => {
   expect(await sh(script)).toMatchObject({ killed: false, ...expected })
 })
@@ -27,12 +27,12 @@ it('reads more than a pipe holds', async () => {
 
 it.each([
   ['late', 'sleep 60 & sleep 60', { timeoutMs: 50 }],
-  ['without an end to its output', 'yes & yes', { outputBytesMax: 100_000 }],
-])('is killed with all that it has started: %s', async (_, script, limits) => {
+  ['endless output', 'yes & yes', { outputBytesMax: 100_000 }],
+])('is killed together with its children: %s', async (_, script, limits) => {
   expect(await sh(script, limits)).toMatchObject({ killed: true, code: null, signal: 'SIGKILL' })
 })
 
-it('a program that is not there is an error, and no descriptor is left behind', async () => {
+it('a missing program is an error and leaks no descriptor', async () => {
   await sh('true')
   const before = readdirSync('/proc/self/fd').length
   await expect(runProgram('/nowhere', [], LIMITS)).rejects.toMatchObject({ code: 'ENOENT' })

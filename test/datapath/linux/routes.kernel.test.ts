@@ -1,4 +1,4 @@
-/** A host with two uplinks, as its kernel sees it: rules choose a table by the source of a packet. */
+/** Route lookups on a host with two uplinks and source-based policy routing. */
 import { execFileSync } from 'node:child_process'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { interfaceIndex } from '../../../datapath/linux/libc.ts'
@@ -44,7 +44,7 @@ function way(hops: NextHops, to: string): string {
   return `${name} ${hop.mac === undefined ? 'unknown' : formatMac(hop.mac)}`
 }
 
-describe('the way to another host', () => {
+describe('the next hop to another host', () => {
   it.each([
     ['10.1.0.1', '203.0.113.9', 'eth1 02:00:00:00:01:fe'],
     ['10.2.0.1', '203.0.113.9', 'eth2 02:00:00:00:02:fe'],
@@ -60,7 +60,7 @@ describe('the way to another host', () => {
     expect(way(hops, to)).toBe(expected)
   })
 
-  it('follows rules and routes within a second, and new members at once', () => {
+  it('picks up rule and route changes within a second, and new peers immediately', () => {
     const hops = new NextHops(parseIpv4('10.1.0.1'))
     const members = Array.from({ length: 100 }, (_, i) => `203.0.113.${i}`)
     const all = links()
@@ -79,7 +79,7 @@ describe('the way to another host', () => {
     expect(by('eth1'), 'with other links').toBe(100)
   })
 
-  it('to one host alone is found when that has its turn', () => {
+  it("a change to a single host's route is found by the periodic refresh", () => {
     const hops = new NextHops(parseIpv4('10.1.0.1'))
     const members = Array.from({ length: 20 }, (_, i) => `203.0.113.${i}`)
     const all = links()
@@ -95,7 +95,7 @@ describe('the way to another host', () => {
   })
 })
 
-it('the kernel may choose the source as well', () => {
+it('the kernel can also choose the source address', () => {
   const [, second] = links()
   expect(routeTo(parseIpv4('10.2.0.9'))).toEqual({ ifindex: second!.ifindex, gateway: 0, isOdd: false })
   expect(routeTo(parseIpv4('127.0.0.1')), 'this host').toBeUndefined()
@@ -103,7 +103,7 @@ it('the kernel may choose the source as well', () => {
   expect(routeTo(parseIpv4('198.18.0.1'))).toBeUndefined()
 })
 
-it('routers are those of all tables, each named once', () => {
+it('lists the gateways of all tables without duplicates', () => {
   const routers = (name: string): string[] => gatewaysOf(name).map(formatIpv4).toSorted()
   expect(routers('eth1')).toEqual(['10.1.0.254'])
   expect(routers('eth2')).toEqual(['10.2.0.254'])
@@ -114,16 +114,16 @@ it('routers are those of all tables, each named once', () => {
   expect(routers('lo')).toEqual([])
 })
 
-describe('clients of IPv6 can be answered', () => {
+describe('IPv6 clients are reachable', () => {
   const NONE = { toClients: false, gateways: [] }
   it.each([
-    ['not with published addresses alone', 'address add 2001:db8::1/128 dev lo', NONE],
-    ['not by a route that refuses', 'route add unreachable 2001:db8:9::/48', NONE],
-    ['on a network of their own', 'address add 2001:db8:1::1/64 dev eth1 nodad', { ...NONE, toClients: true }],
-    ['not on a network of containers', 'address add 2001:db8:2::1/64 dev eth2 nodad', NONE],
+    ['not with only VIPs', 'address add 2001:db8::1/128 dev lo', NONE],
+    ['not by a reject route', 'route add unreachable 2001:db8:9::/48', NONE],
+    ['on a connected network', 'address add 2001:db8:1::1/64 dev eth1 nodad', { ...NONE, toClients: true }],
+    ['not on a container network', 'address add 2001:db8:2::1/64 dev eth2 nodad', NONE],
     ['by a router', 'route add default via fe80::1 dev eth1', { ...NONE, toClients: true }],
     [
-      'by a router whose address others may know',
+      'through a gateway with a global address',
       'route add default via 2001:db8:1::fe dev eth1 table 2',
       { toClients: true, gateways: ['2001:db8:1::fe'] },
     ],

@@ -1,4 +1,4 @@
-/** Bytes of socket dumps, written by hand: what is read, what is passed over, and that nothing throws. */
+/** Parsing of handwritten sock_diag dumps: checks what is read, what is skipped, and that nothing throws. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import {
@@ -82,12 +82,12 @@ describe('sockets', () => {
       payload: socket(AF_INET6, 8, [...MAPPED, ...LOCAL], 80, [...MAPPED, ...CLIENT], 40_000),
       texts: ['10.9.0.9:40000 10.1.0.101:80 8'],
     },
-    { name: 'a handshake without a socket is SYN_RECV', payload: INET(12), texts: ['10.9.0.9:40000 10.1.0.101:80 3'] },
-    { name: 'of a port that is no service', payload: INET(1, 81), texts: [] },
-    { name: 'of an address that is not published', payload: INET(1, 80, [10, 1, 0, 1]), texts: [] },
+    { name: 'a request socket is SYN_RECV', payload: INET(12), texts: ['10.9.0.9:40000 10.1.0.101:80 3'] },
+    { name: 'on a port that is not a service', payload: INET(1, 81), texts: [] },
+    { name: 'on an address that is not a VIP', payload: INET(1, 80, [10, 1, 0, 1]), texts: [] },
     { name: 'in TIME_WAIT', payload: INET(6), texts: [] },
     { name: 'listening', payload: INET(10), texts: [] },
-    { name: 'of a state that nobody knows', payload: INET(33), texts: [] },
+    { name: 'in an unknown state', payload: INET(33), texts: [] },
     {
       name: 'of IPv6 proper',
       payload: socket(AF_INET6, 1, [32, 1, ...MAPPED.slice(2), ...LOCAL], 80, [...MAPPED, ...CLIENT], 40_000),
@@ -100,7 +100,7 @@ describe('sockets', () => {
     },
     { name: 'of another family', payload: socket(17, 1, LOCAL, 80, CLIENT, 40_000), texts: [] },
     {
-      name: 'with attributes behind it',
+      name: 'followed by attributes',
       payload: [...INET(), 5, 0, 8, 0, 0],
       texts: ['10.9.0.9:40000 10.1.0.101:80 1'],
     },
@@ -111,7 +111,7 @@ describe('sockets', () => {
     expect(dump).toEqual({ sequence: SEQUENCE, done: true, interrupted: false, errno: 0, ignored: 0 })
   })
 
-  it('are counted when established, and grow past the first arrays', () => {
+  it('are counted when established, and can exceed the initial array size', () => {
     const many = Array.from({ length: 700 }, (_, i) =>
       listed(socket(AF_INET, i < 500 ? 1 : 4, LOCAL, 80, CLIENT, i + 1)),
     )
@@ -125,17 +125,17 @@ describe('a dump', () => {
   const good = { done: true, interrupted: false, errno: 0, ignored: 0 }
   const rows: { name: string; bytes: number[]; dump: Partial<DumpProgress>; sockets: number }[] = [
     { name: 'ends with DONE, whatever follows', bytes: [...done(), ...listed(INET())], dump: good, sockets: 0 },
-    { name: 'goes on in the next datagram', bytes: listed(INET()), dump: { ...good, done: false }, sockets: 1 },
+    { name: 'continues in the next datagram', bytes: listed(INET()), dump: { ...good, done: false }, sockets: 1 },
     {
-      name: 'ends with an error of the kernel',
+      name: 'ends with a kernel error',
       bytes: message(NLMSG_ERROR, [254, 255, 255, 255]),
       dump: { ...good, errno: 2 },
       sockets: 0,
     },
     { name: 'ends with an error within DONE', bytes: done(22), dump: { ...good, errno: 22 }, sockets: 0 },
-    { name: 'ends with an error that is cut off', bytes: message(NLMSG_ERROR, []), dump: good, sockets: 0 },
+    { name: 'ends with a truncated error', bytes: message(NLMSG_ERROR, []), dump: good, sockets: 0 },
     {
-      name: 'is told that it was interrupted',
+      name: 'is flagged as interrupted',
       bytes: [...listed(INET(), { flags: 2 | NLM_F_DUMP_INTR }), ...done()],
       dump: { ...good, interrupted: true },
       sockets: 1,
@@ -146,21 +146,21 @@ describe('a dump', () => {
       dump: { ...good, interrupted: true },
       sockets: 0,
     },
-    { name: 'passes over nothing', bytes: [...message(NLMSG_NOOP, []), ...done()], dump: good, sockets: 0 },
+    { name: 'skips NLMSG_NOOP', bytes: [...message(NLMSG_NOOP, []), ...done()], dump: good, sockets: 0 },
     {
-      name: 'passes over unknown types',
+      name: 'skips unknown types',
       bytes: [...message(99, [1, 2, 3, 4]), ...done()],
       dump: { ...good, ignored: 1 },
       sockets: 0,
     },
     {
-      name: 'passes over answers to another request',
+      name: 'skips responses to another request',
       bytes: [...listed(INET(), { sequence: 6 }), ...message(NLMSG_DONE, [], { sequence: 6 })],
       dump: { ...good, done: false, ignored: 2 },
       sockets: 0,
     },
     {
-      name: 'passes over a socket that is too short',
+      name: 'skips a truncated socket',
       bytes: [...listed(INET().slice(0, 71)), ...done()],
       dump: { ...good, ignored: 1 },
       sockets: 0,
@@ -172,7 +172,7 @@ describe('a dump', () => {
       sockets: 0,
     },
     {
-      name: 'stops at a length below a header',
+      name: 'stops at a length shorter than a header',
       bytes: [...listed(INET(), { length: 15 }), ...done()],
       dump: { done: false, interrupted: true, ignored: 1 },
       sockets: 0,
@@ -202,7 +202,7 @@ describe('a dump', () => {
     expect(result.sockets.client).toHaveLength(sockets)
   })
 
-  it('survives being cut anywhere', () => {
+  it('does not throw when truncated anywhere', () => {
     const bytes = [...listed(INET()), ...listed(INET(12)), ...done()]
     for (let length = 0; length <= bytes.length; length++) {
       const { dump, sockets } = read(bytes, length)
@@ -211,7 +211,7 @@ describe('a dump', () => {
     }
   })
 
-  it('survives a length beyond the buffer, and any bytes', () => {
+  it('does not throw on an oversized length or random bytes', () => {
     expect(read(listed(INET()), 1_000_000).sockets.client).toHaveLength(1)
     fc.assert(
       fc.property(
@@ -266,9 +266,9 @@ describe('the filter', () => {
   const rows = [
     { name: 'one port, one address', ports: [80], addresses: [P] },
     { name: 'three ports, two addresses', ports: [80, 443, 65_535], addresses: [P, P + 1] },
-    { name: 'as many as are filtered', ports: range(FILTER_PORTS_MAX), addresses: range(FILTER_ADDRESSES_MAX) },
+    { name: 'the maximum number of values', ports: range(FILTER_PORTS_MAX), addresses: range(FILTER_ADDRESSES_MAX) },
   ]
-  it.each(rows)('lets through what is in scope and nothing else: $name', { tags: 'long' }, ({ ports, addresses }) => {
+  it.each(rows)('matches only sockets in scope: $name', { tags: 'long' }, ({ ports, addresses }) => {
     const program = scopeFilter(new SocketScope(addresses, ports))
     for (const port of [...ports, 79, 81, 22, 0]) {
       for (const address of [...addresses, P - 1, 0, 0xffff_ffff]) {
@@ -278,7 +278,7 @@ describe('the filter', () => {
     }
   })
 
-  it('lets through sockets at the host’s own address, which are listed under its inner one', () => {
+  it('matches sockets on the node IP and lists them under its alias address', () => {
     const own = P + 1
     const scope = new SocketScope([P, P + 2], [80], new Map([[own, P + 2]]))
     const program = scopeFilter(scope)
@@ -290,7 +290,7 @@ describe('the filter', () => {
     expect([...found.addresses], 'of whose flows it speaks').toEqual([P, P + 2])
   })
 
-  it('leaves out a part that would be too long', () => {
+  it('omits a test with too many values', () => {
     const manyPorts = scopeFilter(new SocketScope([P], range(FILTER_PORTS_MAX + 1)))
     expect(manyPorts).toHaveLength(16)
     expect([runsThrough(manyPorts, P, 7), runsThrough(manyPorts, P + 1, 7)]).toEqual([true, false])
@@ -299,7 +299,7 @@ describe('the filter', () => {
     expect(dumpRequest(AF_INET, manyBoth, 1)).toHaveLength(72)
   })
 
-  it('stands in the request as an attribute', () => {
+  it('is included in the request as an attribute', () => {
     const request = dumpRequest(AF_INET6, SCOPE, 0x01020304)
     expect(Buffer.from(request).toString('hex')).toBe(
       '64000000' +

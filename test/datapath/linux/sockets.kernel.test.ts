@@ -1,4 +1,4 @@
-/** Lists of the kernel's sockets, with real ones: by sock_diag and by text, which must say the same. */
+/** Lists real kernel sockets through sock_diag and through /proc, which must agree. */
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
@@ -71,7 +71,7 @@ const sorted = (sockets: LocalSockets): string[] => socketTexts(sockets).sort()
 describe('sock_diag and /proc/net/tcp', () => {
   const scope = new SocketScope([parseIpv4(P)], [80, 443])
 
-  it('say the same of sockets in every state, of plain and of dual-stack servers', async () => {
+  it('agree on sockets in every state, for IPv4 and dual-stack servers', async () => {
     const plain = await serve(80, P)
     // Without an address Node listens on ::, and its sockets are of IPv6.
     const dual = await serve(443)
@@ -107,13 +107,13 @@ describe('sock_diag and /proc/net/tcp', () => {
     expect((await listFromDiag(scope)).established).toBe(2)
   })
 
-  it('say so when there are none, in time and twice', async () => {
+  it('return an empty list promptly and repeatedly', async () => {
     const none = new SocketScope([parseIpv4(P)], [444])
     for (let i = 0; i < 2; i++) expect(sorted(await listFromDiag(none))).toEqual([])
     expect(sorted(await listFromText(none))).toEqual([])
   })
 
-  it('list what the filter has no room for all the same', async () => {
+  it('list sockets correctly if the scope is too large for the filter', async () => {
     await serve(82, P)
     await open(P, 82, 40_011)
     const many = Array.from({ length: 60 }, (_, i) => i + 1_000)
@@ -122,7 +122,7 @@ describe('sock_diag and /proc/net/tcp', () => {
   })
 })
 
-describe('connections that are ended', () => {
+describe('resetting connections', () => {
   const scope = new SocketScope([parseIpv4(P)], [84, 85])
   const FAST = 10_000
   const ends = async (socket: Socket): Promise<string> => {
@@ -130,7 +130,7 @@ describe('connections that are ended', () => {
     return error.code!
   }
 
-  it('are those of the scope, of plain and of dual-stack servers: clients are told, whatever they do', async () => {
+  it('resets the connections in scope, for IPv4 and dual-stack servers, whatever the clients are doing', async () => {
     const plain = await serve(84, P)
     await serve(85)
     await serve(81, P)
@@ -158,7 +158,7 @@ describe('connections that are ended', () => {
     expect(await diag.end(new SocketScope([parseIpv4(P)], [444]), FAST)).toEqual({ ended: 0, left: 0 })
   })
 
-  it('never take the listening socket along when they are over before their turn comes', async () => {
+  it('never closes the listening socket if a connection has already ended', async () => {
     const accepted = await serve(84, P)
     const clients = await Promise.all(Array.from({ length: 130 }, (_, i) => open(P, 84, 42_000 + i)))
     await untilPasses(() => expect(accepted.size).toBe(clients.length), DEADLINE)
@@ -174,7 +174,7 @@ describe('connections that are ended', () => {
 })
 
 describe('20,000 connections', () => {
-  it('are listed each once, by either way, while other work goes on', async () => {
+  it('are each listed once by both methods, without blocking other work', async () => {
     const held = await holdSockets(20_000)
     endings.push(() => held.release())
     const scope = new SocketScope(held.addresses.map(parseIpv4), [HELD_PORT])
@@ -199,7 +199,7 @@ describe('20,000 connections', () => {
 describe('a reader', () => {
   const scope = new SocketScope([parseIpv4(P)], [83])
 
-  it('reads the text for good where the kernel does not offer sock_diag', async () => {
+  it('falls back to /proc permanently if the kernel has no sock_diag', async () => {
     await serve(83, P)
     await open(P, 83, 40_021)
     let asked = 0
@@ -216,7 +216,7 @@ describe('a reader', () => {
     expect([asked, reader.counters()]).toMatchObject([1, { lists: 2, fromText: 2 }])
   })
 
-  it('asks the kernel where it can, and may be closed in the middle', async () => {
+  it('uses sock_diag if available, and can be closed during a dump', async () => {
     const reader = new SocketReader()
     const listing = reader.list(scope)
     reader.close()
@@ -243,7 +243,7 @@ describe('listeners', () => {
     return socket
   }
 
-  it('are found at the addresses where clients find them', async () => {
+  it('are found at the addresses that clients can reach', async () => {
     await serve(80, P)
     await serve(443)
     await serve(8_080, '0.0.0.0')

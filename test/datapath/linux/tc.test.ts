@@ -67,7 +67,7 @@ filter protocol ipv6 pref 48111 u32 chain 0 fh 801::800 order 2048 key ht 801 bk
 
 const MAC = '42:5a:f9:97:4b:24'
 
-describe('reading tc filter show', () => {
+describe('parsing tc filter show', () => {
   const filters = parseFilters(LISTING)
 
   it('finds the filters, not the hash tables', () => {
@@ -80,7 +80,7 @@ describe('reading tc filter show', () => {
     ])
   })
 
-  it('reads what each of ours steers', () => {
+  it("parses the match conditions of DPR's filters", () => {
     expect(filters.map(({ steered }) => steered)).toEqual([
       undefined,
       { preference: 48101, mac: MAC, address: '10.1.0.101', keys: '' },
@@ -93,7 +93,7 @@ describe('reading tc filter show', () => {
   it.each([
     ['a filter without action', 0, false],
     ['a redirect to our device', 1, true],
-    ['a redirect to a device that is gone', 2, true],
+    ['a redirect to a deleted device', 2, true],
     ['a program', 4, false],
   ])('%s: ours is %3$s', (_name, index, ours) => {
     expect(isOurs(filters[index]!, ['dpr0'])).toBe(ours)
@@ -104,13 +104,10 @@ describe('reading tc filter show', () => {
   })
 
   it.each([
-    ['a tunnel match at the preference of addresses', LISTING.replaceAll('pref 48102', 'pref 48101')],
-    [
-      'one match more than ours have',
-      LISTING.replace('  match 0a010001', '  match 00500000/ffff0000 at 20\n  match 0a010001'),
-    ],
+    ['a tunnel match at the VIP priority', LISTING.replaceAll('pref 48102', 'pref 48101')],
+    ['an additional match', LISTING.replace('  match 0a010001', '  match 00500000/ffff0000 at 20\n  match 0a010001')],
     ['a shorter prefix', LISTING.replace('0a010001/ffffffff', '0a010001/ffffff00')],
-  ])('%s is not taken for one of ours in place', (_name, listing) => {
+  ])('%s is not treated as an installed steering filter', (_name, listing) => {
     const isWanted = (one: ListedFilter) =>
       wantedFilters({ mac: MAC }, ['10.1.0.1'], ['10.1.0.101']).some(
         (wanted) => one.steered !== undefined && sameSteered(one.steered, wanted),
@@ -119,7 +116,7 @@ describe('reading tc filter show', () => {
     expect(parseFilters(listing).map(isWanted)).toEqual([false, true, false, false, false])
   })
 
-  it('an emptied hash table still occupies its preference', () => {
+  it('an empty hash table still occupies its priority', () => {
     const listing =
       'filter protocol ip pref 48101 u32 chain 0 \nfilter protocol ip pref 48101 u32 chain 0 fh 801: ht divisor 1 \n'
     expect(parseFilters(listing)).toEqual([])
@@ -127,7 +124,7 @@ describe('reading tc filter show', () => {
     expect(mentionsPreference(listing, 4_810)).toBe(false)
   })
 
-  it('knows the fallback decapsulator by preference, kind and name', () => {
+  it('identifies the fallback decapsulator by priority, kind and name', () => {
     expect(mentionsFallback(LISTING)).toBe(true)
     expect(mentionsFallback(LISTING.replace('dpr-decap', 'other'))).toBe(false)
     expect(mentionsFallback(LISTING.replaceAll('pref 48120', 'pref 48121'))).toBe(false)
@@ -135,7 +132,7 @@ describe('reading tc filter show', () => {
 })
 
 describe('the filters of an interface', () => {
-  it('each matches the own MAC; addresses named twice count once', () => {
+  it("each filter matches the interface's MAC, and duplicate addresses count once", () => {
     const wanted = wantedFilters({ mac: MAC.toUpperCase() }, ['10.1.0.1'], ['10.1.0.101', '10.1.0.101'])
     expect(wanted.map((steered) => addLine('eth0', steered, 'dpr0'))).toEqual([
       `filter add dev eth0 ingress protocol ip pref 48101 u32 match ip dst 10.1.0.101/32 match ether dst ${MAC} ` +
@@ -148,7 +145,7 @@ describe('the filters of an interface', () => {
     expect(sameSteered(wanted[0]!, parseFilters(LISTING)[2]!.steered!)).toBe(false)
   })
 
-  it('addresses of IPv6 bring their own, and tunnels that carry it', () => {
+  it('IPv6 VIPs add their own filters and one for IPv6 in IPv4', () => {
     const wanted = wantedFilters({ mac: MAC }, ['10.1.0.1'], ['2001:db8::65'])
     expect(wanted.map((steered) => addLine('eth0', steered, 'dpr0'))).toEqual([
       'filter add dev eth0 ingress protocol ipv6 pref 48110 u32 match u32 0x00003a00 0x0000ff00 at 4 ' +
@@ -172,7 +169,7 @@ describe('the filters of an interface', () => {
     ])
   })
 
-  it('with nat, the ports of services at own addresses too, and all that may hide such a port', () => {
+  it("NAT mode adds the node IP's service ports and packets without visible ports", () => {
     const ports = [
       { protocol: 'tcp', port: 80 },
       { protocol: 'udp', port: 53 },
@@ -209,7 +206,7 @@ describe('the filters of an interface', () => {
     )
   })
 
-  it('at an own address of IPv6: ports of services, errors, and headers that hide a port', () => {
+  it('an IPv6 node IP gets filters for service ports, ICMP errors and extension headers', () => {
     const ports = [{ protocol: 'tcp', port: 80 }] as const
     const wanted = wantedFilters({ mac: MAC }, ['10.1.0.1'], ['a001:db8::7'], ports, ['2001:db8::7'])
     const own = wanted.filter(({ address }) => address === '2001:db8::7')
@@ -226,7 +223,7 @@ describe('the filters of an interface', () => {
   })
 
   it.each([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15])(
-    'a header of %i words: steered for its options above 5',
+    'a header of %i words is steered if it has options (more than 5)',
     (words) => {
       const nat = wantedFilters({ mac: MAC }, ['10.1.0.1'], [], [{ protocol: 'tcp', port: 80 }])
       const first = (0x40 | words) * 2 ** 24

@@ -1,6 +1,6 @@
 /**
- * A TCP client that does what it is told over the IPC channel, connection by connection. It is forked into a namespace of its own
- * by tests; it ends with the channel.
+ * A TCP client controlled over IPC, one connection at a time. Tests fork it into its own namespace. It exits when the
+ * IPC channel closes.
  */
 import { connect, type Socket } from 'node:net'
 

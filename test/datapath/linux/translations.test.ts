@@ -1,4 +1,7 @@
-/** Rulesets as nft lists them: may a connection be led to a server that a knock from another interface does not find? */
+/**
+ * Detects from `nft list ruleset` output whether DNAT may lead to a server that a port probe from another interface
+ * would miss.
+ */
 import { expect, it } from 'vitest'
 import { translationsIn } from '../../../datapath/linux/translations.ts'
 
@@ -34,12 +37,12 @@ const redirect = (match: string) => `table ip nat {
 it.each([
   ['no rules at all', '', 'none'],
   ['a firewall', filter, 'none'],
-  ['what DPR has itself', own, 'none'],
+  ["only DPR's own tables", own, 'none'],
   ['Docker', docker, 'any'],
-  ['a port redirected for everybody', redirect('fib daddr type local'), 'any'],
+  ['a port redirected for all interfaces', redirect('fib daddr type local'), 'any'],
   ['a port redirected for one interface', redirect('iifname "eth0"'), 'by-interface'],
   ['a port redirected for some interfaces', redirect('iif { "eth0", "eth1" }'), 'by-interface'],
-  ['chains of interfaces, as firewalld has them, and Docker', `${filter}\n${docker}`, 'by-interface'],
+  ['per-interface chains as in firewalld, with Docker', `${filter}\n${docker}`, 'by-interface'],
 ] as const)('%s: %s', (_name, ruleset, expected) => {
   expect(translationsIn(ruleset)).toBe(expected)
 })

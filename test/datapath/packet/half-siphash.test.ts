@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { halfSipHash4, halfSipKey, sipKey } from '../../../datapath/packet/siphash.ts'
 
-/** HalfSipHash from the words of its definition, for any length: 32-bit words, c rounds a block, d at the end. */
+/** Reference HalfSipHash for any input length: 32-bit words, c rounds per block and d finalization rounds. */
 function slowHalfSipHash(key: readonly [number, number], message: Uint8Array, c: number, d: number): number {
   const rotate = (x: number, bits: number): number => ((x << bits) | (x >>> (32 - bits))) >>> 0
   const v = [key[0], key[1], key[0] ^ 0x6c796765, key[1] ^ 0x74656462].map((x) => x >>> 0)
@@ -33,7 +33,7 @@ function slowHalfSipHash(key: readonly [number, number], message: Uint8Array, c:
 }
 
 describe('HalfSipHash-1-3', () => {
-  it('gives the Linux kernel’s vector for key 0 … 7 and bytes 0 … 15', () => {
+  it("matches the Linux kernel's test vector for key 0 … 7 and bytes 0 … 15", () => {
     expect(halfSipHash4({ low: 0x03020100, high: 0x07060504 }, 0x03020100, 0x07060504, 0x0b0a0908, 0x0f0e0d0c)).toBe(
       0x8b31d501 | 0,
     )
@@ -49,12 +49,12 @@ describe('HalfSipHash-1-3', () => {
     }
   })
 
-  it('takes unsigned words as it takes signed ones', () => {
+  it('treats signed and unsigned words alike', () => {
     const key = { low: 1, high: 2 }
     expect(halfSipHash4(key, 0xffff_fffe, 1, 0x8000_0000, 3)).toBe(halfSipHash4(key, -2, 1, -0x8000_0000, 3))
   })
 
-  it('has another key for each purpose and secret', () => {
+  it('derives a different key for each purpose and secret', () => {
     const secret = (fill: number) => sipKey(new Uint8Array(16).fill(fill))
     const keys = [halfSipKey(secret(1), 1), halfSipKey(secret(1), 2), halfSipKey(secret(2), 1)]
     expect(new Set(keys.map(({ low, high }) => `${low} ${high}`)).size).toBe(3)

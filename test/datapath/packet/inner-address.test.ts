@@ -9,19 +9,19 @@ test.each([
   ['2001:db8::7', 'a001:db8::7'],
   ['2A01:4F8:0:1::1', 'aa01:4f8:0:1::1'],
   ['fd12:3456::1', 'bd12:3456::1'],
-])('%s is known as %s', (own, inner) => {
+])('%s has the alias address %s', (own, inner) => {
   expect(innerAddressOf(own)).toBe(inner)
   expect(innerAddressOf(inner)).toBe(inner)
   expect(isInnerAddress(own)).toBe(false)
   expect(isInnerAddress(inner)).toBe(true)
 })
 
-test.each(['', '10.0.0', '10.0.0.256', 'fe80::1%eth0', 'host:80'])('%j is no address', (text) => {
+test.each(['', '10.0.0', '10.0.0.256', 'fe80::1%eth0', 'host:80'])('%j is not an address', (text) => {
   expect(() => innerAddressOf(text)).toThrow(RangeError)
   expect(() => isInnerAddress(text)).toThrow(RangeError)
 })
 
-test('the own addresses behind inner ones are found again', () => {
+test('node IPs are recognized from their alias addresses', () => {
   const addressOf = (text: string) => {
     const ipv6 = text.includes(':') ? parseIpv6(text)! : undefined
     return { address: ipNumber(text), ...(ipv6 && { ipv6 }) }

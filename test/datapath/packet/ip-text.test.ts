@@ -23,13 +23,13 @@ describe('IPv6 as text', () => {
   })
 
   test.each(['fe80::1%eth0', '[::1]', '2001:db8::1/64', '10.1.0.1', '1::2::3', '1:2:3:4:5:6:7:8:9', ''])(
-    '%j is none',
+    '%j is invalid',
     (text) => {
       expect(parseIpv6(text)).toBeUndefined()
     },
   )
 
-  test('comes back as it was, whatever the bytes', () => {
+  test('round-trips any address', () => {
     fc.assert(
       fc.property(fc.uint8Array({ minLength: 16, maxLength: 16 }), (address) => {
         expect(parseIpv6(formatIpv6(address))).toEqual(address)

@@ -1,6 +1,6 @@
 /**
- * Addressing `nat`: golden packets both ways against another implementation, checksums against a slow sum, and packets to a node
- * address of the destination.
+ * NAT mode: compares packets in both directions with golden packets from another implementation, checks checksums
+ * against a reference sum, and tests packets addressed to the backend node's IP.
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
@@ -84,7 +84,7 @@ const GOLDEN: readonly [name: string, before: string, after: string][] = [
   ],
 ]
 
-describe('a packet with another destination, one hop on', () => {
+describe('a packet with a rewritten destination and decremented TTL', () => {
   it.each(GOLDEN)('%s', (_name, before, after) => {
     expect(text(redirected(hex(before), N, { hop: true }))).toBe(text(hex(after)))
   })
@@ -119,7 +119,7 @@ function asPartial(packet: Uint8Array): Uint8Array {
 }
 
 describe('checksums', () => {
-  it('are right for every packet, destination and hop, by a slow sum', () => {
+  it('match a reference sum for every packet, destination and TTL', () => {
     fc.assert(
       fc.property(anyPacket, address, fc.boolean(), (packet, to, hop) => {
         expect(isRight(packet)).toBe(true)
@@ -131,7 +131,7 @@ describe('checksums', () => {
     )
   })
 
-  it('partial ones hold the sum of the new pseudo-header', () => {
+  it('partial checksums hold the sum of the new pseudo-header', () => {
     fc.assert(
       fc.property(anyPacket, address, (packet, to) => {
         const out = redirected(asPartial(packet), to, { partial: true })
@@ -141,7 +141,7 @@ describe('checksums', () => {
     )
   })
 
-  it('what is redirected and restored is what it was, one hop older', () => {
+  it('a redirected and restored packet is unchanged except for its TTL', () => {
     fc.assert(
       fc.property(anyPacket, address, fc.boolean(), (packet, node, partial) => {
         const before = partial ? asPartial(packet) : packet
@@ -157,7 +157,7 @@ describe('checksums', () => {
     )
   })
 
-  it('UDP: none stays none, and a sum of zero is written as all ones', () => {
+  it('UDP: a missing checksum stays 0, and a computed 0 is written as 0xffff', () => {
     const none = redirected(udpPacket({ checksum: 0, payload: pattern(9) }), N)
     expect(u16(none, 26)).toBe(0)
     // The payload takes every 16-bit value once: with one of them the checksum for the new destination comes out as zero.
@@ -173,7 +173,7 @@ describe('checksums', () => {
     expect(sums.has(0xffff)).toBe(true)
   })
 
-  it('later fragments and ICMP errors change nothing behind the IP header', () => {
+  it('non-first fragments and ICMP errors are unchanged after the IP header', () => {
     const later = ipPacket({ protocol: 17, fragmentOffset: 1_480, dontFragment: false }, pattern(33))
     const error = icmpError({}, 3, 4, tcpPacket({ source: P1 }))
     for (const packet of [later, error]) {
@@ -188,12 +188,12 @@ describe('checksums', () => {
   })
 })
 
-describe('the identification', () => {
+describe('the IP ID', () => {
   it.each<[what: string, fields: IpFields, id: number]>([
-    ['0 of a first fragment', { id: 0, dontFragment: false, moreFragments: true }, 0xffff],
-    ['0 of a later fragment', { id: 0, dontFragment: false, fragmentOffset: 80 }, 0xffff],
-    ['0 of what may be fragmented', { id: 0, dontFragment: false }, 0xffff],
-    ['0 of what may not', { id: 0 }, 0],
+    ['0 in a first fragment', { id: 0, dontFragment: false, moreFragments: true }, 0xffff],
+    ['0 in a non-first fragment', { id: 0, dontFragment: false, fragmentOffset: 80 }, 0xffff],
+    ['0 without DF', { id: 0, dontFragment: false }, 0xffff],
+    ['0 with DF', { id: 0 }, 0],
     ['any other', { id: 7, dontFragment: false }, 7],
   ])('%s', (_what, fields, id) => {
     const packet = ipPacket({ protocol: 17, ...fields }, udpPacket({ payload: pattern(64) }).subarray(20))
@@ -212,8 +212,8 @@ function rewriter(): Harness {
   return h
 }
 
-describe('the rewriter', () => {
-  it('sends a flow to its destination, and needs a hop for that', () => {
+describe('the entry node', () => {
+  it('forwards a flow to its backend node if the TTL allows it', () => {
     const h = rewriter()
     expect(h.send(tcpPacket())).toBe('nat c')
     expect(h.send(tcpPacket({ flags: 'A', sequence: 1_001 }))).toBe('nat c')
@@ -222,7 +222,7 @@ describe('the rewriter', () => {
     expect(h.count('packetsNat')).toBe(3)
   })
 
-  it('sends ICMP errors after the flow that they quote, and later fragments after the first', () => {
+  it('forwards ICMP errors like the quoted flow, and non-first fragments like the first', () => {
     const h = rewriter()
     h.send(tcpPacket({ sourcePort: 4_000 }))
     const quoted = tcpPacket({
@@ -264,51 +264,51 @@ const fragment = (fields: IpFields) => ipPacket({ ...to, protocol: 17, dontFragm
 const first = (port: number) =>
   udpPacket({ ...to, destinationPort: port, dontFragment: false, moreFragments: true, id: 9, payload: pattern(72) })
 
-describe('the destination: what names a node address', () => {
+describe('the backend node: packets to the node IP', () => {
   it.each<[what: string, packet: Uint8Array, fromMember: boolean, verdict: string, changes?: Partial<Snapshot>]>([
     ['a SYN to a service', tcpPacket(to), false, 'local, restored'],
-    ['the same from a member', tcpPacket(to), true, 'local, restored'],
+    ['the same from a peer', tcpPacket(to), true, 'local, restored'],
     ['a datagram to a service', udpPacket(to), false, 'local, restored'],
     ['an ACK of an unknown flow', tcpPacket({ ...to, flags: 'A' }), false, 'local, restored'],
     ['options in the header', tcpPacket({ ...to, options: new Uint8Array(8).fill(1) }), false, 'local, restored'],
-    ['a port of no service', tcpPacket({ ...to, destinationPort: 22 }), false, 'local'],
+    ['a port that is not a service', tcpPacket({ ...to, destinationPort: 22 }), false, 'local'],
     ['a service of the other protocol', udpPacket({ ...to, destinationPort: 80 }), false, 'local'],
-    ['ICMP about a flow of a service', quoting(P1), false, 'local, restored'],
-    ['ICMP about a flow of a service, in a router’s name', quoting(P1, 80, '10.9.0.254'), false, 'local'],
-    ['ICMP about what this host sent itself', quoting(HERE), false, 'local'],
+    ['ICMP about a service flow', quoting(P1), false, 'local, restored'],
+    ["ICMP about a service flow, with a router's source address", quoting(P1, 80, '10.9.0.254'), false, 'local'],
+    ["ICMP about this host's own traffic", quoting(HERE), false, 'local'],
     ['ICMP about another port', quoting(P1, 22), false, 'local'],
     ['an echo request', ipPacket({ ...to, protocol: 1 }, Uint8Array.of(8, 0, 0, 0, 0, 0, 0, 0)), false, 'local'],
     ['another protocol', ipPacket({ ...to, protocol: 47 }, pattern(8)), false, 'local'],
-    ['a member in its own name', tcpPacket({ ...to, source: '10.2.0.1' }), true, 'local'],
+    ["a peer's own traffic", tcpPacket({ ...to, source: '10.2.0.1' }), true, 'local'],
     [
-      'a client whose address a member names that was met elsewhere',
+      'a client whose address is advertised by an unverified peer',
       tcpPacket({ ...to, source: '192.0.2.77' }),
       false,
       'local, restored',
       { members: [...new Harness().snapshot.members, named] },
     ],
     ['this host as source', tcpPacket({ ...to, source: HERE }), false, 'drop nat-source'],
-    ['the published address as source', tcpPacket({ ...to, source: P1 }), true, 'drop nat-source'],
+    ['the VIP as source', tcpPacket({ ...to, source: P1 }), true, 'drop nat-source'],
     ['loopback as source', tcpPacket({ ...to, source: '127.0.0.1' }), true, 'drop ip-source'],
-    ['a probe of a stranger', ipPacket({ ...to, protocol: 253 }, pattern(24)), false, 'drop probe-stranger'],
-    ['a probe of a member', ipPacket({ ...to, protocol: 253, source: '10.2.0.1' }, pattern(24)), false, 'probe'],
+    ['a probe from an unknown host', ipPacket({ ...to, protocol: 253 }, pattern(24)), false, 'drop probe-stranger'],
+    ['a probe from a peer', ipPacket({ ...to, protocol: 253, source: '10.2.0.1' }, pattern(24)), false, 'probe'],
     [
-      'a probe of a member from another MAC, where all share a segment',
+      "a peer's probe from another MAC, on a single L2 segment",
       ipPacket({ ...to, protocol: 253, source: '10.1.0.2' }, pattern(24)),
       false,
       'drop probe-stranger',
       onSegment,
     ],
-    ['a stranger, where all members share a segment', tcpPacket(to), false, 'local', onSegment],
-    ['a member, where all share a segment', tcpPacket(to), true, 'local, restored', onSegment],
-    ['anything, in another addressing', tcpPacket(to), true, 'local', { restores: undefined! }],
-    ['anything, while the address is not accepted', tcpPacket(to), true, 'local', { addresses: [] }],
-    ['its own TTL does not matter any more', tcpPacket({ ...to, ttl: 1 }), false, 'local, restored'],
+    ['an unknown host, on a single L2 segment', tcpPacket(to), false, 'local', onSegment],
+    ['a peer, on a single L2 segment', tcpPacket(to), true, 'local, restored', onSegment],
+    ['any packet outside NAT mode', tcpPacket(to), true, 'local', { restores: undefined! }],
+    ['any packet while the VIP is not accepted', tcpPacket(to), true, 'local', { addresses: [] }],
+    ['the TTL is not checked', tcpPacket({ ...to, ttl: 1 }), false, 'local, restored'],
   ])('%s', (_what, packet, fromMember, verdict, changes = {}) => {
     expect(destination(changes).send(packet, { fromMember })).toBe(verdict)
   })
 
-  it('a broken checksum is seen with the address that is on the wire', () => {
+  it('the checksum is verified with the address on the wire', () => {
     const h = destination()
     const broken = tcpPacket(to)
     broken[36] = broken[36]! ^ 1
@@ -316,7 +316,7 @@ describe('the destination: what names a node address', () => {
     expect(h.send(broken, { checksumKnown: true })).toBe('local, restored')
   })
 
-  it('flows are those of the published address, and end here: nothing of them is ever sent on', () => {
+  it('flows are keyed by the VIP, served locally and never redirected again', () => {
     const h = destination()
     expect(h.send(tcpPacket(to))).toBe('local, restored')
     expect([h.count('flowsReceived'), h.count('packetsRestored')]).toEqual([1, 1])
@@ -325,7 +325,7 @@ describe('the destination: what names a node address', () => {
     expect(h.count('orphansLocal')).toBe(0)
   })
 
-  it('later fragments follow the first: back to the service, or to the stack as they came', () => {
+  it('non-first fragments follow the first: restored to the VIP, or delivered unchanged', () => {
     const h = destination()
     const later = fragment({ id: 9, fragmentOffset: 80 })
     expect(h.send(first(53))).toBe('local, restored')
@@ -336,7 +336,7 @@ describe('the destination: what names a node address', () => {
     expect(h.send(later)).toBe('local')
   })
 
-  it('a later fragment that comes first waits, from whomever, under the address that is on the wire', () => {
+  it('an out-of-order fragment from any sender is buffered under its wire address', () => {
     const h = destination()
     expect(h.send(fragment({ id: 9, fragmentOffset: 80 }), { fromMember: true })).toBe('wait')
     expect(h.core.packet.destination).toBe(parseIpv4(HERE))

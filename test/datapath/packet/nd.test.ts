@@ -1,4 +1,4 @@
-/** Neighbour discovery as Linux 6.18 speaks it: whole frames, captured between two network namespaces. */
+/** Neighbor discovery frames from Linux 6.18, captured between two network namespaces. */
 import { describe, expect, it } from 'vitest'
 import { formatMac, parseMac, put16, u16 } from '../../../datapath/packet/bytes.ts'
 import { formatIpv6, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
@@ -37,13 +37,13 @@ function summed(frame: Uint8Array): Uint8Array {
 }
 
 describe('frames', () => {
-  it('are written as the kernel writes them', () => {
+  it('are built exactly as the kernel builds them', () => {
     expect(solicitation(ASKER, OF_ASKER, P)).toEqual(QUESTION)
     expect(advertisementTo(parseNd(QUESTION)!, OWNER, P)).toEqual(ANSWER)
     expect(unsolicitedAdvertisement(OWNER, parseIpv6('fe80::ff:fe00:2')!)).toEqual(ANNOUNCEMENT)
   })
 
-  it('are read', () => {
+  it('are parsed', () => {
     expect(parseNd(QUESTION)).toEqual({ type: 135, source: OF_ASKER, target: P, mac: ASKER })
     expect(parseNd(ANSWER)).toEqual({ type: 136, source: P, target: P, mac: OWNER })
     expect(parseNd(PROBE)).toEqual({ type: 135, source: undefined, target: P, mac: OWNER })
@@ -52,35 +52,35 @@ describe('frames', () => {
     expect(parseNd(Uint8Array.from([...QUESTION, 0, 0, 0, 0]))).toEqual(parseNd(QUESTION))
   })
 
-  it('who asks from nowhere is answered in front of everybody', () => {
+  it('a solicitation from the unspecified address gets a multicast reply', () => {
     expect(advertisementTo(parseNd(PROBE)!, OWNER, P)).toEqual(unsolicitedAdvertisement(OWNER, P))
   })
 
-  it('the sender of a question without his MAC is the one of the frame', () => {
+  it("a solicitation without a link-layer option uses the frame's source MAC", () => {
     const bare = solicitation(ASKER, undefined, P)
     bare.set(OF_ASKER, 22)
     expect(parseNd(summed(bare))).toMatchObject({ source: OF_ASKER, mac: ASKER })
   })
 
   it.each<[string, number, number]>([
-    ['a hop limit that a router has lowered', 21, 254],
+    ['a hop limit below 255', 21, 254],
     ['another ICMPv6 type', 54, 134],
     ['a code', 55, 1],
-    ['an option without length', 79, 0],
-    ['an option that goes on behind the packet', 79, 2],
-    ['a length that ends in an option', 19, 30],
+    ['an option of length 0', 79, 0],
+    ['an option that extends past the packet', 79, 2],
+    ['a length that ends inside an option', 19, 30],
     ['a length beyond the frame', 19, 40],
-    ['a length without a target', 19, 8],
+    ['a length too short for the target', 19, 8],
     ['another next header', 20, 17],
-    ["a group's address for a target", 62, 0xff],
+    ['a multicast target', 62, 0xff],
     ['another EtherType', 12, 8],
-  ])('%s: not read', (_name, at, value) => {
+  ])('%s: rejected', (_name, at, value) => {
     const damaged = QUESTION.slice()
     damaged[at] = value
     expect(parseNd(summed(damaged))).toBeUndefined()
   })
 
-  it('cut short, damaged, or from nobody with a MAC to learn: not read', () => {
+  it('truncated, corrupt, or a link-layer option with an unspecified source: rejected', () => {
     const damaged = QUESTION.slice()
     damaged[70]! ^= 1
     const fromNobody = summed(QUESTION.slice().fill(0, 22, 38))
@@ -88,7 +88,7 @@ describe('frames', () => {
   })
 })
 
-it('the solicited-node group has the last three bytes', () => {
+it("the solicited-node group uses the address's last three bytes", () => {
   expect(formatIpv6(solicitedNode(parseIpv6('2001:db8::aa:12:3456')!))).toBe('ff02::1:ff12:3456')
   expect(formatMac(solicitation(ASKER, undefined, P).subarray(0, 6))).toBe('33:33:ff:00:00:65')
 })

@@ -30,7 +30,7 @@ describe('checksums', () => {
     expect(checksum.fold(checksum.addWords(0, hex('0001 f203 f4f5 f6f7'), 0, 8))).toBe(0xddf2)
   })
 
-  it('agrees with the slow one for every length and alignment', () => {
+  it('agrees with the reference for every length and alignment', () => {
     for (let length = 0; length < 70; length++) {
       for (let offset = 0; offset < 4; offset++) {
         const bytes = pattern(length + offset)
@@ -45,7 +45,7 @@ describe('checksums', () => {
     expect(~checksum.fold(checksum.addWords(131_070, bytes, 0, bytes.length)) & 0xffff).toBe(slowChecksum(bytes))
   })
 
-  it('adjusts incrementally as a full computation would (RFC 1624)', () => {
+  it('an incremental update equals a full computation (RFC 1624)', () => {
     for (const ttl of [255, 64, 2, 1]) {
       const packet = tcpPacket({ ttl, id: 0xffff })
       checksum.decrementTtl(packet, 0)
@@ -57,8 +57,8 @@ describe('checksums', () => {
   })
 })
 
-describe('cutting', () => {
-  it('segments a super-packet as the kernel would', () => {
+describe('segmentation and fragmentation', () => {
+  it('segments a GSO packet as the kernel would', () => {
     const payload = pattern(3_000)
     const tcpOptions = Uint8Array.from([1, 1, 8, 10, 0, 0, 0, 1, 0, 0, 0, 2])
     const packet = tcpPacket({ flags: 'APFC', payload, sequence: 0xfffffc00, id: 0xffff, tcpOptions })
@@ -84,7 +84,7 @@ describe('cutting', () => {
     expect(Uint8Array.from(rebuilt)).toEqual(payload)
   })
 
-  it('fragments so that the pieces make the packet again', () => {
+  it('produces fragments that reassemble to the original packet', () => {
     const packet = tcpPacket({ payload: pattern(2_000), dontFragment: false })
     const parsed = view(packet)
     const size = segment.fragmentPayloadBytes(parsed, 1_000)
@@ -128,17 +128,17 @@ describe('cutting', () => {
 })
 
 describe('addresses', () => {
-  it.each(['0.0.0.0', '10.1.0.101', '255.255.255.255'])('%s comes back as it went in', (text) => {
+  it.each(['0.0.0.0', '10.1.0.101', '255.255.255.255'])('%s round-trips', (text) => {
     expect(formatIpv4(parseIpv4(text))).toBe(text)
   })
-  it.each(['', '1.2.3', '1.2.3.4.5', '1.2.3.256', 'a.b.c.d', '1.2.3.-4'])('"%s" is refused', (text) => {
+  it.each(['', '1.2.3', '1.2.3.4.5', '1.2.3.256', 'a.b.c.d', '1.2.3.-4'])(`"%s" is rejected`, (text) => {
     expect(() => parseIpv4(text)).toThrow(RangeError)
   })
-  it('refuses what is no MAC', () => {
+  it('rejects an invalid MAC', () => {
     expect(() => parseMac('02:00:00:00:00')).toThrow(RangeError)
     expect([...parseMac('02:00:00:00:00:FF')]).toEqual([2, 0, 0, 0, 0, 255])
   })
-  it('has no header fields left from the packet before', () => {
+  it('keeps no header fields from the previous packet', () => {
     const parsed = view(tcpPacket({ flags: 'SA' }))
     expect(parsed.flags).toBe(0x12)
     const udp = ipPacket({ protocol: 17 }, pattern(4))

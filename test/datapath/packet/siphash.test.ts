@@ -70,7 +70,7 @@ describe('SipHash-2-4', () => {
     expect(fast).toBe(hex(sipHashBytes(KEY, new Uint8Array(words.buffer))))
   })
 
-  it('refuses a key that has not 16 bytes', () => {
+  it('rejects a key that is not 16 bytes long', () => {
     expect(() => sipKey(new Uint8Array(15))).toThrow(/16 bytes/)
   })
 })

@@ -1,6 +1,6 @@
 /**
- * An obviously right parser, written from the RFCs with a DataView and without a thought for speed: the fast one
- * (datapath/packet/ip-view.ts) must say the same of every packet. Words as in RFC 791, 768 and 9293.
+ * A simple, slow reference parser written directly from RFC 791, 768 and 9293, using their field names. The fast parser
+ * (datapath/packet/ip-view.ts) must agree with it on every packet.
  */
 import { DROP, type DropReason } from '../../../datapath/counters.ts'
 

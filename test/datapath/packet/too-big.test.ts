@@ -33,18 +33,18 @@ function message(change: (bytes: Uint8Array) => void = () => undefined, quoted =
   return bytes
 }
 
-describe('ICMP about a packet of ours in an outer header', () => {
-  it('says where it was going, and what would fit', () => {
+describe('ICMP "fragmentation needed" for a tunnel packet', () => {
+  it('gives the destination and the MTU', () => {
     expect(readTooBig(message(), NODE)).toEqual({ destination: MEMBER, mtu: 1_400 })
     expect(readTooBig(message(undefined, 500), NODE)).toEqual({ destination: MEMBER, mtu: 1_400 })
   })
 
-  it('may quote a path probe by nat, too', () => {
+  it('may quote a NAT mode path probe', () => {
     const probe = message((b) => void (b[37] = 253))
     expect(readTooBig(probe, NODE)).toEqual({ destination: MEMBER, mtu: 1_400 })
   })
 
-  it('may quote a tunnel in UDP: says to which port, and what fits beside that header', () => {
+  it('may quote a UDP tunnel packet: gives the port, and the MTU minus the UDP header', () => {
     const udp = (mtu: number) =>
       message((b) => {
         b[37] = 17
@@ -62,26 +62,26 @@ describe('ICMP about a packet of ours in an outer header', () => {
     ['no ICMP', message((b) => void (b[9] = 17))],
     ['no IPv4', message((b) => void (b[0] = 0x65))],
     ['a header length beyond the packet', message((b) => void (b[0] = 0x4f))],
-    ['a header length that is none', message((b) => void (b[0] = 0x41))],
-    ['a quote of TCP', message((b) => void (b[37] = 6))],
-    ['a quote of somebody else’s packet', message((b) => put32(b, 40, MEMBER))],
+    ['an invalid header length', message((b) => void (b[0] = 0x41))],
+    ['a quoted TCP packet', message((b) => void (b[37] = 6))],
+    ['a quoted packet from another host', message((b) => put32(b, 40, MEMBER))],
     ['a quoted fragment', message((b) => put16(b, 34, 0x2000))],
     ['a quoted header with options', message((b) => void (b[28] = 0x46))],
     ['a tunnel that does not carry IPv4', message((b) => void (b[48] = 0x60))],
-    ['a figure that the packet does not exceed', message((b) => put16(b, 26, 1_500))],
-    ['a quote that ends too soon', message().subarray(0, 55)],
+    ['an MTU that the packet does not exceed', message((b) => put16(b, 26, 1_500))],
+    ['a truncated quote', message().subarray(0, 55)],
     ['nothing', new Uint8Array(0)],
-  ])('%s is not one', (_name, bytes) => {
+  ])('%s is ignored', (_name, bytes) => {
     expect(readTooBig(bytes, NODE)).toBeUndefined()
   })
 
-  it('a wrong checksum makes it none', () => {
+  it('a wrong checksum is ignored', () => {
     const bytes = message()
     put16(bytes, 22, u16(bytes, 22) ^ 1)
     expect(readTooBig(bytes, NODE)).toBeUndefined()
   })
 
-  it('any bytes are read without a complaint', () => {
+  it('does not throw on random bytes', () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 80 }), fc.nat(79), fc.nat(255), (noise, at, value) => {
         readTooBig(noise, NODE)

@@ -27,8 +27,8 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
   return frame
 }
 
-describe('announcer', () => {
-  it('answers "who has" for an announced address only, to the asker', () => {
+describe('ARP announcements', () => {
+  it('sends a unicast ARP reply for announced VIPs only', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     const { answer } = announcer.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0)
@@ -40,7 +40,7 @@ describe('announcer', () => {
     expect(announcer.receive(arp(ARP_REPLY, '10.1.0.9', CLIENT, '10.1.0.101'), 0)).toEqual({})
   })
 
-  it('announces at once, at 0.2, 1 and 3 s, then every 5 s; gateways are asked in the early ones', () => {
+  it('announces at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also query the gateways', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 1_000)
     const times: number[] = []
@@ -58,14 +58,14 @@ describe('announcer', () => {
     expect(asked).toEqual([0, 200, 1_000, 3_000])
   })
 
-  it('gives the gratuitous reply its own MAC as target: others are ignored for a second', () => {
+  it('uses its own MAC as the target of a gratuitous reply, because Linux ignores others for a second', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     const reply = announcer.due(0).find((frame) => parseArp(frame)!.operation === ARP_REPLY)!
     expect(reply.slice(32, 38)).toEqual(MAC)
   })
 
-  it('is silent about an address that it no longer announces', () => {
+  it('does not answer for a VIP that it no longer announces', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     announcer.update(new Set(), 10)
@@ -74,7 +74,7 @@ describe('announcer', () => {
     expect(announcer.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0).answer).toBeUndefined()
   })
 
-  it('defends an address by one announcement in ten seconds (RFC 5227, 2.4), and reports every conflict', () => {
+  it('defends a VIP at most once per ten seconds (RFC 5227, 2.4), and reports every conflict', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     const stranger = arp(ARP_REPLY, '10.1.0.101', CLIENT, '10.1.0.9')
@@ -89,7 +89,7 @@ describe('announcer', () => {
     expect(defended).toEqual([0, 10_000, 20_000, 30_000])
   })
 
-  it('does not wait for that at a takeover: the last of a former announcer is answered by all announcements', () => {
+  it('the defend interval does not delay failover announcements after a late frame from the previous owner', () => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     const former = arp(ARP_REQUEST, '10.1.0.101', CLIENT, '10.1.0.101')
@@ -101,7 +101,7 @@ describe('announcer', () => {
     expect(sent).toEqual([0, 200, 1_000, 3_000])
   })
 
-  it.each([MAC, OTHER])('takes nothing that comes from this host for a conflict: %s', (mac) => {
+  it.each([MAC, OTHER])("does not treat this host's own frames as a conflict: %s", (mac) => {
     const announcer = new Announcer(LINK, SCHEDULE)
     announcer.update(new Set([P]), 0)
     expect(announcer.receive(arp(ARP_REPLY, '10.1.0.101', mac, '10.1.0.9'), 0)).toEqual({})
@@ -110,7 +110,7 @@ describe('announcer', () => {
   it.each([
     ['too short', new Uint8Array(41)],
     ['no ARP', new Uint8Array(60)],
-  ])('passes over a frame that is %s', (_name, frame) => {
+  ])('ignores a frame that is %s', (_name, frame) => {
     expect(new Announcer(LINK, SCHEDULE).receive(frame, 0)).toEqual({})
   })
 })

@@ -21,24 +21,24 @@ function packet(key: Int32Array, { ttl = 254, about = ADDRESS, bytes = 36 } = {}
 }
 
 describe('a greeting', () => {
-  it('of another cluster tells who it is from', () => {
+  it('a beacon from another cluster identifies its sender', () => {
     expect(readForeignGreeting(packet(THEIRS), [OURS, OLD])).toEqual({ address: ADDRESS, from: '10.8.0.7' })
   })
 
-  it('of our own is no news, whichever of its keys it has', () => {
+  it('a beacon from this cluster is ignored, with any of its keys', () => {
     for (const key of [OURS, OLD]) expect(readForeignGreeting(packet(key), [OURS, OLD])).toBeUndefined()
   })
 
-  it('counts for its own address only', () => {
+  it('a beacon is valid only for its own VIP', () => {
     expect(readForeignGreeting(packet(OURS, { about: '203.0.113.11' }), [OURS])).toBeDefined()
   })
 
-  it('is not believed from far away', () => {
+  it('a beacon from too many hops away is ignored', () => {
     expect(readForeignGreeting(packet(THEIRS, { ttl: 238 }), [OURS])).toBeUndefined()
     expect(readForeignGreeting(packet(THEIRS, { ttl: 239 }), [OURS])).toBeDefined()
   })
 
-  it('is whole, and nothing else is one', () => {
+  it('only a complete beacon is accepted', () => {
     const other = packet(THEIRS)
     other[20] = 8
     for (const wrong of [packet(THEIRS, { bytes: 35 }), other, other.subarray(0, 30), new Uint8Array(0)])

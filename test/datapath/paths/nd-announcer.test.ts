@@ -34,8 +34,8 @@ function told(frame: Uint8Array): string {
   return `${type} ${formatIpv6(target)} from ${source === undefined ? 'nobody' : formatIpv6(source)} at ${formatMac(mac)}`
 }
 
-describe('an announcer of IPv6 addresses', () => {
-  it('tells everybody at once, at 0.2, 1 and 3 s, then every 5 s, and asks routers in the early ones', () => {
+describe('NDP announcements of IPv6 VIPs', () => {
+  it('advertises at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also solicit the gateways', () => {
     const announcer = announcing(P)
     const times: number[] = []
     const asked: number[] = []
@@ -59,14 +59,19 @@ describe('an announcer of IPv6 addresses', () => {
     solicitation(mac, source, target)
   const claims = (address: Uint8Array, mac = CLIENT) => unsolicitedAdvertisement(mac, address)
   it.each<[string, Uint8Array, Uint8Array | undefined, boolean]>([
-    ['who has P?', asks(P), advertisementTo(parseNd(asks(P))!, MAC, P), false],
-    ['who has another address?', asks(Q), undefined, false],
-    ['does anybody have P?', solicitation(CLIENT, undefined, P), unsolicitedAdvertisement(MAC, P), false],
-    ['I have P', claims(P), unsolicitedAdvertisement(MAC, P), true],
-    ['I, P, look for somebody', asks(OF_CLIENT, P), unsolicitedAdvertisement(MAC, P), true],
-    ['I have another address', claims(Q), undefined, false],
-    ['I have P, from another link of this host', claims(P, OTHER), undefined, false],
-    ['our own question to a router, come back', asks(GATEWAY, P, MAC), undefined, false],
+    ['a solicitation for the VIP', asks(P), advertisementTo(parseNd(asks(P))!, MAC, P), false],
+    ['a solicitation for another address', asks(Q), undefined, false],
+    [
+      'duplicate address detection for the VIP',
+      solicitation(CLIENT, undefined, P),
+      unsolicitedAdvertisement(MAC, P),
+      false,
+    ],
+    ['an advertisement for the VIP', claims(P), unsolicitedAdvertisement(MAC, P), true],
+    ['a solicitation from the VIP', asks(OF_CLIENT, P), unsolicitedAdvertisement(MAC, P), true],
+    ['an advertisement for another address', claims(Q), undefined, false],
+    ['an advertisement for the VIP from another interface of this host', claims(P, OTHER), undefined, false],
+    ['our own solicitation, looped back', asks(GATEWAY, P, MAC), undefined, false],
     ['half a frame', asks(P).subarray(0, 60), undefined, false],
   ])('"%s"', (_name, frame, answer, conflict) => {
     expect(announcing(P).receive(frame, 0)).toEqual({
@@ -75,7 +80,7 @@ describe('an announcer of IPv6 addresses', () => {
     })
   })
 
-  it('contradicts a stranger once in ten seconds, and counts him every time', () => {
+  it('defends against a conflicting host once per ten seconds, and reports every conflict', () => {
     const announcer = announcing(P)
     const defended: number[] = []
     for (let now = 0; now <= 25_000; now += 500) {
@@ -86,13 +91,13 @@ describe('an announcer of IPv6 addresses', () => {
     expect(defended).toEqual([0, 10_000, 20_000])
   })
 
-  it('compares whole addresses, not only their numbers', () => {
+  it('compares full addresses, not only their numbers', () => {
     const announcer = announcing()
     announcer.update(new Map([[ipv6Number(Q, 0), P]]), 0)
     expect(announcer.receive(asks(Q), 0).answer).toBeUndefined()
   })
 
-  it('after an interruption everything is due again; what is not announced any more is not', () => {
+  it('restarts the schedule after an interruption, except for removed VIPs', () => {
     const announcer = announcing(P, Q)
     expect(announcer.due(0)).toHaveLength(4)
     expect(announcer.due(100)).toEqual([])
@@ -103,7 +108,7 @@ describe('an announcer of IPv6 addresses', () => {
     expect(announcer.receive(asks(P), 9_000)).toEqual({})
   })
 
-  it('addresses with the same end share a group', () => {
+  it('addresses with the same suffix share a multicast group', () => {
     const groups = groupsOf([P, Q, bytes('2001:db8:1::65')])
     expect(groups.map((group) => formatIpv6(group))).toEqual(['ff02::1:ff00:65', 'ff02::1:ff00:66'])
   })

@@ -1,4 +1,4 @@
-/** Questions to real neighbours: a host behind a veth pair, which is set down, loses its interface and gets another MAC. */
+/** ARP and NDP queries to a real host behind a veth pair, which goes down, loses its interface and changes its MAC. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -61,8 +61,8 @@ afterAll(() => {
   peer.kill('SIGKILL')
 })
 
-describe('neighbours', () => {
-  it('answer questions and probes, several at a time', async () => {
+describe('neighbors', () => {
+  it('answer concurrent ARP requests and probes', async () => {
     const mac = peerMac()
     const before = neighbours.counters()
     const answers = await Promise.all([
@@ -78,7 +78,7 @@ describe('neighbours', () => {
     expect([asked - before.asked, answered - before.answered, silent - before.silent]).toEqual([5, 3, 2])
   })
 
-  it('answer for addresses of IPv6 as well, asked for at the same time', async () => {
+  it('answer concurrent IPv6 queries too', async () => {
     atPeer(`ip address add 2001:db8:78::2/64 dev ${theirs} nodad`)
     const mac = peerMac()
     const answers = await Promise.all([
@@ -93,14 +93,14 @@ describe('neighbours', () => {
     expect(await ask('2001:db8:78::2', ANSWER_MS)).toBe(mac)
   })
 
-  it('that are set down are silent, and heard again', async () => {
+  it('time out while they are down, and answer again afterwards', async () => {
     atPeer(`ip link set ${theirs} down`)
     expect(await ask(PEER, 50)).toBeUndefined()
     atPeer(`ip link set ${theirs} up`)
     expect(await ask(PEER, ANSWER_MS)).toBe(peerMac())
   })
 
-  it('cannot be asked on a link that is down, nor heard if it goes down: that is no silence', async () => {
+  it('a local link that is down or goes down causes an error, not a timeout', async () => {
     ip(`link set ${ours} down`)
     await expect(ask(PEER, ANSWER_MS)).rejects.toMatchObject({ code: 'E_INTERFACE_GONE' })
     ip(`link set ${ours} up`)
@@ -111,7 +111,7 @@ describe('neighbours', () => {
     expect(await ask(PEER, ANSWER_MS)).toBe(peerMac())
   })
 
-  it('are asked on whatever the link is by now: another index, another MAC', async () => {
+  it("are queried with the link's current index and MAC", async () => {
     ip(`link del ${ours}`)
     connect()
     expect(await ask(PEER, ANSWER_MS)).toBe(peerMac())
@@ -120,17 +120,17 @@ describe('neighbours', () => {
   })
 })
 
-describe('a host is reached', () => {
+describe('host ping', () => {
   const ping = new HostPing()
   const ask = (target: string, timeoutMs: number) => ping.ask({ address: target, port: 7_600 }, timeoutMs)
 
-  it('by ICMP echo; where that is filtered, by a port that refuses; several at a time', async () => {
+  it('succeeds by ICMP echo, or by a refused connection if ICMP is filtered, and runs concurrently', async () => {
     expect(await Promise.all([ask(PEER, ANSWER_MS), ask(PEER, ANSWER_MS)])).toEqual(['answers', 'answers'])
     atPeer('sysctl -qw net.ipv4.icmp_echo_ignore_all=1')
     expect(await ask(PEER, ANSWER_MS)).toBe('refuses')
   })
 
-  it('not, if nobody is there; and if there is no way to ask, that is no silence', async () => {
+  it('times out for a missing host, and fails if the probe cannot be sent', async () => {
     expect(await ask('10.78.0.77', 700)).toBe('silent')
     expect(await ask('10.99.0.1', ANSWER_MS)).toBe('failed')
   })

@@ -58,7 +58,7 @@ function answeredBy(frame: Uint8Array): { question: boolean; probe: boolean; ign
   return { ...answered, ignored: questions.ignored }
 }
 
-it("somebody else's probe does not answer a heedless one, his announcement does", () => {
+it("a query that ignores other hosts' probes is still answered by their announcements", () => {
   const questions = new NeighbourQuestions()
   const answers: unknown[] = []
   const probe = { mac: OURS, sender: 0, target: parseIpv4(TARGET), heedless: true }
@@ -69,15 +69,15 @@ it("somebody else's probe does not answer a heedless one, his announcement does"
   expect(answers).toEqual([parseMac(THEIRS)])
 })
 
-describe('whether a neighbour hears us is proven', () => {
+describe('that a neighbor receives our frames is proven', () => {
   const everybody = 'ff:ff:ff:ff:ff:ff'
   it.each<[string, Frame, boolean]>([
     ['by its reply to us', {}, true],
     ['not by a reply to another address', { target: '10.1.0.77' }, false],
     ['not by a gratuitous reply', { to: everybody, target: TARGET }, false],
-    ['not by a reply to everybody', { to: everybody }, false],
+    ['not by a broadcast reply', { to: everybody }, false],
     ['not by its request for another host', { to: everybody, operation: ARP_REQUEST, target: '10.1.0.9' }, false],
-    ['not by its request for ourselves', { operation: ARP_REQUEST }, false],
+    ['not by its request for our address', { operation: ARP_REQUEST }, false],
   ])('%s', (_name, frame, isProof) => {
     const questions = new NeighbourQuestions()
     const answers: unknown[] = []
@@ -89,16 +89,16 @@ describe('whether a neighbour hears us is proven', () => {
   })
 })
 
-describe('an address of IPv6 is probed for, and answered by', () => {
+describe('an IPv6 probe is answered by', () => {
   const [has, other] = ['2001:db8::65', '2001:db8::66'].map((text) => parseIpv6(text)!) as [Uint8Array, Uint8Array]
   const theirs = parseMac(THEIRS)
   it.each<[string, Uint8Array, boolean]>([
-    ['an advertisement to everybody', unsolicitedAdvertisement(theirs, has), true],
-    ['a question from there', solicitation(theirs, has, other), true],
+    ['a multicast advertisement', unsolicitedAdvertisement(theirs, has), true],
+    ['a solicitation from the target', solicitation(theirs, has, other), true],
     ["somebody else's probe", solicitation(theirs, undefined, has), false],
-    ['an advertisement of another address', unsolicitedAdvertisement(theirs, other), false],
-    ['one with our own MAC', unsolicitedAdvertisement(OURS, has), false],
-    ["one with a group's MAC", unsolicitedAdvertisement(parseMac('33:33:00:00:00:01'), has), false],
+    ['an advertisement for another address', unsolicitedAdvertisement(theirs, other), false],
+    ['an advertisement with our own MAC', unsolicitedAdvertisement(OURS, has), false],
+    ['an advertisement with a multicast MAC', unsolicitedAdvertisement(parseMac('33:33:00:00:00:01'), has), false],
   ])('%s: %3$s', (_name, frame, isAnswer) => {
     const questions = new NeighbourQuestions()
     const heard: unknown[] = []
@@ -113,18 +113,18 @@ describe('an address of IPv6 is probed for, and answered by', () => {
 describe('a frame', () => {
   const rows: [string, Frame, 'both' | 'probe' | 'none'][] = [
     ['the reply', {}, 'both'],
-    ['a reply that is not to our address: who says it has it', { target: '10.1.0.77' }, 'both'],
+    ["a reply from the target to another address", { target: '10.1.0.77' }, 'both'],
     ['a gratuitous reply', { target: TARGET }, 'both'],
-    ['a request from the address: whoever asks from it uses it', { operation: ARP_REQUEST, target: '10.1.0.9' }, 'both'],
+    ["a request from the target", { operation: ARP_REQUEST, target: '10.1.0.9' }, 'both'],
     ['an announcement, RFC 5227', { operation: ARP_REQUEST, target: TARGET }, 'both'],
     ["somebody else's probe", { operation: ARP_REQUEST, sender: '0.0.0.0', target: TARGET }, 'probe'],
-    ["somebody else's probe for another address", { operation: ARP_REQUEST, sender: '0.0.0.0', target: OWN }, 'none'],
-    ['our own probe, come back', { operation: ARP_REQUEST, sender: '0.0.0.0', target: TARGET, from: '02:00:00:00:00:01' }, 'none'],
+    ["another host's probe for another address", { operation: ARP_REQUEST, sender: '0.0.0.0', target: OWN }, 'none'],
+    ["our own probe, looped back", { operation: ARP_REQUEST, sender: '0.0.0.0', target: TARGET, from: '02:00:00:00:00:01' }, 'none'],
     ['a reply with our own MAC', { from: '02:00:00:00:00:01' }, 'none'],
-    ["a request for the address by somebody who does not have it", { operation: ARP_REQUEST, sender: '10.1.0.9', target: TARGET }, 'none'],
+    ["another host's request for the target", { operation: ARP_REQUEST, sender: '10.1.0.9', target: TARGET }, 'none'],
     ['a reply about another address', { sender: '10.1.0.3' }, 'none'],
     ['a reply from 0.0.0.0 that looks like a probe', { sender: '0.0.0.0', target: TARGET }, 'none'],
-    ['an operation that nobody knows', { operation: 3 }, 'none'],
+    ["an unknown operation", { operation: 3 }, 'none'],
     ["a group's MAC", { from: '03:00:00:00:00:02' }, 'none'],
     ['the broadcast MAC', { from: 'ff:ff:ff:ff:ff:ff' }, 'none'],
     ['no MAC', { from: '00:00:00:00:00:00' }, 'none'],
@@ -142,8 +142,8 @@ describe('a frame', () => {
   })
 })
 
-describe('questions', () => {
-  it('are answered once, however many ask for the same, and by their own target', () => {
+describe('queries', () => {
+  it('are settled once each, and only by their own target', () => {
     const questions = new NeighbourQuestions()
     const heard: string[] = []
     for (const [i, target] of [TARGET, TARGET, '10.1.0.3'].entries()) {
@@ -157,7 +157,7 @@ describe('questions', () => {
     expect(questions.count).toBe(1)
   })
 
-  it('end when their time is over, each at its own, or all when the link was down', () => {
+  it('time out individually, or all fail if the link was down', () => {
     const questions = new NeighbourQuestions()
     const heard: (Uint8Array | Unanswered)[] = []
     const asked = { mac: OURS, sender: 0, target: parseIpv4(TARGET) }
@@ -171,7 +171,7 @@ describe('questions', () => {
     expect(questions.count).toBe(0)
   })
 
-  it('are bounded', () => {
+  it('are limited in number', () => {
     const questions = new NeighbourQuestions()
     const ask = (i: number): boolean => questions.ask({ mac: OURS, sender: 0, target: i }, 1_000, () => undefined)
     for (let i = 1; i <= QUESTIONS_MAX; i++) expect(ask(i)).toBe(true)
@@ -180,7 +180,7 @@ describe('questions', () => {
     expect([questions.count, ask(1)]).toEqual([0, true])
   })
 
-  it('are RFC 826 on the wire, to everybody', () => {
+  it('are broadcast in RFC 826 format', () => {
     const message = parseArp(whoHas(OURS, 0, parseIpv4(TARGET)))!
     expect(message).toMatchObject({ operation: ARP_REQUEST, sender: 0, target: parseIpv4(TARGET), senderMac: OURS })
     expect([...message.frameDestination]).toEqual(Array(6).fill(255))

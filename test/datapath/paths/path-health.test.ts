@@ -9,7 +9,7 @@ function leastAfter(roundTripsMs: readonly number[]): number {
 
 const times = (count: number, rttMs: number) => Array.from({ length: count }, () => rttMs)
 
-it('the least round trip falls at once, ignores a busy half minute, and follows a longer route', () => {
+it('the minimum RTT falls immediately, ignores 30 s of congestion, and adapts to a longer route', () => {
   expect(leastAfter([30, 0.25])).toBeCloseTo(0.25)
   expect(leastAfter([0.25, ...times(30, 20)])).toBeLessThan(0.7)
   expect(leastAfter([0.25, ...times(400, 80)])).toBeGreaterThan(79)

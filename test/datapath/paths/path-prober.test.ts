@@ -22,8 +22,8 @@ function until(n: Net, isSo: () => boolean, maxMs = 60_000): number {
 }
 
 it.each([
-  ['stays open in the other direction with DSR', false, 'unknown up'],
-  ['is closed in both directions in node-IP mode', true, 'unknown down'],
+  ['stays up in the other direction with DSR', false, 'unknown up'],
+  ['is down in both directions in node-IP mode', true, 'unknown down'],
 ])('a tunnel that is blocked in one direction %s', (_, isNodeIp, fromA) => {
   const n = net(2, { probe: { mac: false }, isNodeIp })
   n.run(2_000)
@@ -34,8 +34,8 @@ it.each([
   until(n, () => n.hosts[A]!.sees(B) === 'unknown up' && n.hosts[B]!.sees(A) === 'unknown up')
 })
 
-describe('a new member', () => {
-  it('is not known, asked at once by both ways, and used after the first answer', () => {
+describe('a new peer', () => {
+  it('starts unknown, is probed immediately on both paths, and is up after the first reply', () => {
     const n = net()
     expect(n.hosts[A]!.sees(B)).toBe('unknown unknown')
     n.run(50)
@@ -44,7 +44,7 @@ describe('a new member', () => {
     expect([n.hosts[A]!.sees(B), n.hosts[B]!.sees(A)]).toEqual(['up up', 'up up'])
   })
 
-  it('that never answers is down after three misses, and up with its first answer', () => {
+  it('that never replies is down after three timeouts, and up after its first reply', () => {
     const n = net()
     n.loses = () => true
     expect(until(n, () => n.hosts[A]!.sees(B) === 'down down')).toBeLessThanOrEqual(1_600)
@@ -52,7 +52,7 @@ describe('a new member', () => {
     expect(until(n, () => n.hosts[A]!.sees(B) === 'up up')).toBeLessThanOrEqual(1_200)
   })
 
-  it('whose engine starts later is found by its own first probe', () => {
+  it('whose datapath starts later is detected by its first probe', () => {
     const n = net()
     n.loses = () => true
     n.run(10_030)
@@ -61,7 +61,7 @@ describe('a new member', () => {
     expect(until(n, () => n.hosts[A]!.sees(B) === 'up up')).toBeLessThanOrEqual(600)
   })
 
-  it('with the index of another one inherits nothing', () => {
+  it('inherits no state from a reused index', () => {
     const n = net()
     n.run(2_000)
     n.hosts[A]!.prober.tooBig(addressOf(B), 1_000, n.nowMs)
@@ -81,7 +81,7 @@ describe('a new member', () => {
     ['another interface', { ifindex: 9 }, 'unknown up'],
     ['another address', { address: addressOf(7) }, 'unknown unknown'],
     ['another MTU, another state', { mtu: 1_400, eligible: false }, 'up up'],
-  ])('that has %s: what leads elsewhere now is not known', (_name, change, sees) => {
+  ])('with %s: changed paths become unknown', (_name, change, sees) => {
     const n = net()
     n.run(500)
     n.loses = () => true
@@ -94,13 +94,13 @@ describe('a new member', () => {
   })
 })
 
-describe('a way that breaks', () => {
+describe('a failing path', () => {
   it.each([
     ['by mac', [BY_MAC], 'down up', 'up up', 2_700],
     // A spare way is asked about only every ten seconds, but at once when the other one is in doubt.
     ['by ipip', [BY_IPIP], 'up down', 'up up', 12_700],
     ['by both', [BY_MAC, BY_IPIP], 'down down', 'up up', 3_200],
-  ] as const)('from A to B %s alone is charged to A, who finds out soon', (_name, ways, atA, atB, maxMs) => {
+  ] as const)('from A to B only (%s) is detected quickly and attributed to A', (_name, ways, atA, atB, maxMs) => {
     for (let phaseMs = 0; phaseMs < 1_000; phaseMs += 100) {
       const n = net()
       n.run(12_000 + phaseMs)
@@ -116,7 +116,7 @@ describe('a way that breaks', () => {
     }
   })
 
-  it('keeps its state through a stall shorter than a second and a half', () => {
+  it('stays up through a stall shorter than 1.5 s', () => {
     const n = net()
     n.run(5_000)
     const states = new Set<string>()
@@ -131,7 +131,7 @@ describe('a way that breaks', () => {
     expect([...states]).toEqual(['up up, up up'])
   })
 
-  it('comes back after two answers in a row, later if it falls again and again', () => {
+  it('recovers after two consecutive replies, and more slowly if it flaps', () => {
     const n = net()
     n.run(3_000)
     const waits: number[] = []
@@ -162,7 +162,7 @@ describe('a way that breaks', () => {
     expect(down * 50).toBeLessThan(30_000)
   })
 
-  it('is asked at once when three SYNs have gone unacknowledged for 300 ms, once a second at most', () => {
+  it('is probed immediately after three SYNs are unacknowledged for 300 ms, at most once per second', () => {
     const n = net()
     n.run(5_000)
     const { silent } = n.hosts[A]!
@@ -186,22 +186,25 @@ describe('a way that breaks', () => {
   })
 })
 
-describe('what it costs', () => {
+describe('probe overhead', () => {
   it.each([
     ['all on one segment', 5, {}, 600],
-    ['all across', 5, { mac: false }, 700],
-  ])('an idle cluster of five, %s: bytes a second and host, Ethernet headers included', (_name, hosts, probe, max) => {
-    const n = net(hosts, { probe })
-    n.run(10_000)
-    const before = n.sent.length
-    n.run(600_000)
-    const bytes = n.sent.slice(before).filter(({ from }) => from === A)
-    const rate = bytes.reduce((sum, flight) => sum + flight.bytes + 14, 0) / 600
-    expect(rate).toBeGreaterThan(0.7 * max)
-    expect(rate).toBeLessThan(max)
-  })
+    ['all routed', 5, { mac: false }, 700],
+  ])(
+    'an idle five-node cluster, %s: bytes per second per node, including Ethernet headers',
+    (_name, hosts, probe, max) => {
+      const n = net(hosts, { probe })
+      n.run(10_000)
+      const before = n.sent.length
+      n.run(600_000)
+      const bytes = n.sent.slice(before).filter(({ from }) => from === A)
+      const rate = bytes.reduce((sum, flight) => sum + flight.bytes + 14, 0) / 600
+      expect(rate).toBeGreaterThan(0.7 * max)
+      expect(rate).toBeLessThan(max)
+    },
+  )
 
-  it('a host asks all others at once, and no two hosts at the same time', () => {
+  it('a node probes all peers in one batch, and nodes do not synchronize', () => {
     const n = net(5)
     n.run(60_000)
     const asked = new Map([A, B].map((host) => [host, new Set<number>()]))
@@ -214,11 +217,11 @@ describe('what it costs', () => {
   })
 })
 
-describe('a host of thirty', () => {
+describe('a node in a 30-node cluster', () => {
   const asked = (n: Net, sinceMs: number): Flight[] =>
     n.sent.filter((f) => f.from === A && f.way === BY_MAC && !isAnswer(f) && f.atMs > sinceMs)
 
-  it('asks few others while it passes nothing on, and each of them in time', () => {
+  it('probes at a low rate while it redirects nothing, and still covers every peer', () => {
     const n = net(30)
     n.run(20_000)
     const sinceMs = n.nowMs
@@ -228,7 +231,7 @@ describe('a host of thirty', () => {
     expect(new Set(asked(n, n.nowMs - 7_500).map(({ to }) => to)).size).toBe(29)
   })
 
-  it('asks all others every second as soon as it passes a flow on', () => {
+  it('probes all peers every second once it redirects a flow', () => {
     const n = net(30)
     n.run(20_000)
     n.hosts[A]!.counters.flowsByMember[B] = 1
@@ -240,7 +243,7 @@ describe('a host of thirty', () => {
   })
 })
 
-describe('strangers and liars', () => {
+describe('unauthenticated and forged probes', () => {
   /** Delivers to A a packet from B that claims to be what it is not. */
   function deliver(n: Net, flight: Flight, change: (packet: Uint8Array) => void, came = flight.way) {
     const packet = flight.packet.slice()
@@ -258,20 +261,20 @@ describe('strangers and liars', () => {
   const rows: [string, (packet: Uint8Array) => void][] = [
     ['another sequence', (p) => put32(p, 28, 77)],
     ['another nonce', (p) => put32(p, 24, 77)],
-    ['an answer made of a probe', (p) => void (p[23]! ^= PROBE_ANSWER)],
-    ['another way', (p) => void (p[23]! ^= 2)],
+    ['the reply flag added', (p) => void (p[23]! ^= PROBE_ANSWER)],
+    ['another path', (p) => void (p[23]! ^= 2)],
     ['another size', (p) => put16(p, 32, 1_501)],
-    ['a flag that nobody knows', (p) => void (p[23]! |= 128)],
-    ['a version that nobody knows', (p) => void (p[22] = 2)],
+    ['an unknown flag', (p) => void (p[23]! |= 128)],
+    ['an unknown version', (p) => void (p[22] = 2)],
     ['another magic', (p) => void p[20]!++],
     ['a tag of zeros', (p) => p.fill(0, 36, 44)],
     ['half a tag', (p) => p.fill(0, 40, 44)],
-    ['a source that is no member', (p) => put32(p, 12, addressOf(9))],
-    ['the source of another member', (p) => put32(p, 12, addressOf(2))],
+    ['a source that is not a peer', (p) => put32(p, 12, addressOf(9))],
+    ["another peer's source address", (p) => put32(p, 12, addressOf(2))],
     ['our own source', (p) => put32(p, 12, addressOf(A))],
     ['a first fragment', (p) => put16(p, 6, 0x2000)],
   ]
-  it.each(rows)('a probe with %s is refused', (_name, change) => {
+  it.each(rows)('a probe with %s is rejected', (_name, change) => {
     const n = net(3)
     n.run(1_000)
     const probe = lastFrom(n, (f) => f.to === A && !isAnswer(f))
@@ -279,7 +282,7 @@ describe('strangers and liars', () => {
     expect(deliver(n, probe, change)).toEqual({ answers: 0, refused: 1 })
   })
 
-  it('a truncated probe, one that took another way than it says, and one for another host are refused', () => {
+  it('rejects a truncated probe, a probe on the wrong path and a probe for another node', () => {
     const n = net(3)
     n.run(1_000)
     const probe = lastFrom(n, (f) => f.to === A && !isAnswer(f))
@@ -294,7 +297,7 @@ describe('strangers and liars', () => {
     expect(deliver(n, forC, () => undefined).refused).toBe(1)
   })
 
-  it('an answer counts once, and not for a probe of long ago or of another life', () => {
+  it('a reply counts once, and not for an old probe or a probe from before a restart', () => {
     const n = net()
     n.run(1_000)
     const answer = lastFrom(n, (f) => isAnswer(f) && !isSize(f))
@@ -316,14 +319,14 @@ describe('strangers and liars', () => {
     expect(reborn.hosts[A]!.sees(B)).toBe('unknown unknown')
   })
 
-  it('nobody with another key is answered or believed', () => {
+  it('probes and replies with another key are rejected', () => {
     const n = new Net([new Host(A, 2), new Host(B, 2, { key: new Uint8Array(16).fill(1) })])
     n.run(10_000)
     expect([n.hosts[A]!.sees(B), n.hosts[B]!.sees(A)]).toEqual(['down down', 'down down'])
     expect(n.sent.filter(isAnswer)).toEqual([])
   })
 
-  it('ways stay open from one key to the next', () => {
+  it('paths stay up during a key rotation', () => {
     const [old, next] = [1, 2].map((byte) => new Uint8Array(16).fill(byte)) as [Uint8Array, Uint8Array]
     const n = new Net([new Host(A, 2, { key: old }), new Host(B, 2, { key: next, otherKey: old })])
     n.run(3_000)
@@ -335,7 +338,7 @@ describe('strangers and liars', () => {
     expect([n.hosts[A]!.sees(B), n.hosts[B]!.sees(A)]).toEqual([open.hosts[A]!.sees(B), open.hosts[B]!.sees(A)])
   })
 
-  it('a probe that is replayed ten thousand times in a second is answered 24 times at most', () => {
+  it('a probe replayed 10,000 times in a second gets at most 24 replies', () => {
     const n = net()
     n.run(10_000)
     const probe = lastFrom(n, (f) => !isAnswer(f))
@@ -348,7 +351,7 @@ describe('strangers and liars', () => {
     expect(answers).toBeGreaterThanOrEqual(16)
   })
 
-  it('any bytes at all are refused, and nothing is thrown', () => {
+  it('random bytes are rejected without throwing', () => {
     const n = net()
     n.run(1_000)
     const probe = lastFrom(n, (f) => !isAnswer(f))
@@ -376,7 +379,7 @@ describe('strangers and liars', () => {
   })
 })
 
-describe('by nat', () => {
+describe('NAT mode', () => {
   const NAT = { mac: false, ipip: false, nat: true }
   /** Two hosts with a router between them. */
   function routed(): Net {
@@ -385,7 +388,7 @@ describe('by nat', () => {
     return n
   }
 
-  it('probes and answers go from node address to node address, by that way alone while it is up', () => {
+  it('probes and replies are sent between node IPs, and only on that path while it is up', () => {
     const n = net(2, { probe: NAT })
     n.run(10_000)
     expect([n.hosts[A]!.sees(B), n.hosts[A]!.seesByNat(B)]).toEqual(['unknown unknown', 'up'])
@@ -397,7 +400,7 @@ describe('by nat', () => {
     expect(n.hosts.map((host) => host.count('pathProbesRefused')).every((count) => count <= 4)).toBe(true)
   })
 
-  it('is down after three misses, and up again when answers come', () => {
+  it('the path is down after three timeouts, and up again when replies arrive', () => {
     const n = net(2, { probe: NAT })
     n.run(3_000)
     n.loses = cut(A, B, BY_NAT)
@@ -406,14 +409,14 @@ describe('by nat', () => {
     expect(until(n, () => n.hosts[A]!.seesByNat(B) === 'up')).toBeLessThanOrEqual(2_200)
   })
 
-  it('another MAC is another way on a common segment', () => {
+  it('a changed MAC resets the path on a shared L2 segment', () => {
     const n = net(2, { probe: NAT })
     n.run(2_000)
     n.hosts[A]!.change(B, { mac: Uint8Array.from([2, 0, 0, 0, 0, 9]) }, n.nowMs)
     expect(n.hosts[A]!.seesByNat(B)).toBe('unknown')
   })
 
-  it('on a common segment no size is asked for; behind a router a black hole is found, and ICMP believed', () => {
+  it('no MTU probes on a shared L2 segment; a routed path detects black holes and accepts ICMP errors', () => {
     const linked = net(2, { probe: NAT })
     linked.run(3_000)
     expect(linked.sent.every(({ bytes }) => bytes < 100)).toBe(true)
@@ -425,7 +428,7 @@ describe('by nat', () => {
     expect(n.hosts[A]!.prober.tunnelMtu[B]).toBe(1_300)
   })
 
-  it('a probe that came by another way than it says is refused', () => {
+  it('a probe that arrives on the wrong path is rejected', () => {
     const n = net(2, { probe: NAT })
     n.run(2_000)
     const [refused, answered] = (['pathProbesRefused', 'pathAnswersSent'] as const).map((name) =>
@@ -439,7 +442,7 @@ describe('by nat', () => {
   })
 })
 
-describe('the size of a tunnel', () => {
+describe('tunnel MTU', () => {
   const blackHole = (mtu: number) => (f: Flight) => f.way === BY_IPIP && f.bytes > mtu
 
   it.each([
@@ -449,7 +452,7 @@ describe('the size of a tunnel', () => {
     [1_499, 1_450],
     [1_000, 576],
     [1_500, 1_500],
-  ])('a black hole for what is larger than %i is found at the start: %i', (mtu, found) => {
+  ])('a black hole above %i bytes is detected at startup: %i', (mtu, found) => {
     const n = net()
     n.loses = blackHole(mtu)
     n.run(3_000)
@@ -457,7 +460,7 @@ describe('the size of a tunnel', () => {
     expect(n.hosts[A]!.sees(B)).toBe('up up')
   })
 
-  it('a black hole that opens later is found within seven seconds while flows use the tunnel, else within minutes', () => {
+  it('a later black hole is detected within seven seconds if the tunnel is in use, otherwise within minutes', () => {
     const n = net(2, { probe: { mac: false } })
     n.run(60_000)
     n.loses = blackHole(1_400)
@@ -478,7 +481,7 @@ describe('the size of a tunnel', () => {
     expect(n.hosts[A]!.mtuTo(B)).toBe(1_500)
   })
 
-  it('does not rise while the hole is there, and takes what is between', () => {
+  it('stays low while the black hole persists, and can rise to an intermediate size', () => {
     const n = net()
     n.loses = blackHole(1_299)
     n.run(3_000)
@@ -492,10 +495,10 @@ describe('the size of a tunnel', () => {
 
   it.each([
     ['1,430', 1_430, 1_430],
-    ['less than anybody may have', 68, 576],
+    ['less than the minimum MTU', 68, 576],
     ['0, from an old router', 0, 576],
-    ['more than is believed', 9_000, 1_500],
-  ])('ICMP says %s', (_name, said, mtu) => {
+    ['more than the current MTU', 9_000, 1_500],
+  ])('ICMP reports %s', (_name, said, mtu) => {
     const n = net()
     n.run(1_000)
     n.hosts[A]!.prober.tooBig(addressOf(B), said, n.nowMs)
@@ -506,14 +509,14 @@ describe('the size of a tunnel', () => {
     expect(n.hosts[A]!.mtuTo(B), 'a lie lasts ten minutes').toBe(1_500)
   })
 
-  it('ICMP about somebody else changes nothing', () => {
+  it('ICMP about another host changes nothing', () => {
     const n = net()
     n.run(1_000)
     n.hosts[A]!.prober.tooBig(addressOf(9), 700, n.nowMs)
     expect([n.hosts[A]!.mtuTo(B), n.hosts[A]!.count('pathTooBig')]).toEqual([1_500, 0])
   })
 
-  it('ICMP about UDP counts if it was going where the member takes tunnels', () => {
+  it("ICMP about a UDP packet counts only for the peer's tunnel port", () => {
     const n = net()
     n.run(1_000)
     const { prober } = n.hosts[A]!
@@ -526,7 +529,7 @@ describe('the size of a tunnel', () => {
     expect(n.hosts[A]!.mtuTo(B)).toBe(1_392)
   })
 
-  it('a tunnel that is cut altogether keeps its size', () => {
+  it('a tunnel that is completely down keeps its MTU', () => {
     for (let phaseMs = 0; phaseMs < 5_000; phaseMs += 200) {
       const n = net(2, { probe: { mac: false } })
       n.hosts[A]!.counters.flowsByMember[B] = 1
@@ -540,7 +543,7 @@ describe('the size of a tunnel', () => {
     }
   })
 
-  it('answers are small, whatever was asked', () => {
+  it('replies are small regardless of the probe size', () => {
     const n = net()
     n.loses = blackHole(1_400)
     n.run(200_000)

@@ -1,4 +1,4 @@
-/** Two or more probers in virtual time, with a network between them that can lose, delay, cut and shrink. */
+/** Two or more path probers in virtual time, on a simulated network with loss, delay, partitions and MTU limits. */
 import {
   sharedCounters,
   sharedCountersBuffer,

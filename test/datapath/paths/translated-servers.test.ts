@@ -1,4 +1,4 @@
-/** Whether servers behind translations are there, with a host's tables and answers made up. */
+/** Liveness tracking of servers behind DNAT, with fake routing tables and ARP replies. */
 import { describe, expect, it } from 'vitest'
 import type { NeighbourQuestion } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers, type HostTables } from '../../../datapath/paths/translated-servers.ts'
@@ -48,8 +48,8 @@ class Bench {
   }
 }
 
-describe('a server on a link of this host', () => {
-  it('is asked by a probe on that link, every ten seconds, while there are connections', async () => {
+describe('an on-link server', () => {
+  it('gets an ARP probe every ten seconds while it has connections', async () => {
     const bench = new Bench()
     expect(await bench.lists(21)).not.toContain(true)
     expect(bench.asked.map(({ ifindex, sender, target }) => [ifindex, sender, formatIpv4(Number(target))])).toEqual(
@@ -57,7 +57,7 @@ describe('a server on a link of this host', () => {
     )
   })
 
-  it('is gone after three silences in a row, and back with the first answer', async () => {
+  it('is gone after three consecutive timeouts, and back after the first reply', async () => {
     const bench = new Bench()
     bench.answer = 'silent'
     expect(await bench.lists(4)).toEqual([false, false, true, true])
@@ -65,13 +65,13 @@ describe('a server on a link of this host', () => {
     expect(await bench.lists(1)).toEqual([false])
   })
 
-  it('is not gone because it could not be asked', async () => {
+  it('is not considered gone if the probe cannot be sent', async () => {
     const bench = new Bench()
     bench.answer = 'deaf'
     expect(await bench.lists(60)).not.toContain(true)
   })
 
-  it('is gone with its link, whatever way its address has then', async () => {
+  it('is gone if its link disappears, even if another route matches', async () => {
     const bench = new Bench()
     await bench.lists(1)
     bench.tables = { links: BRIDGE.links.slice(0, 1), routeTo: () => BRIDGE.routeTo(0) }
@@ -86,13 +86,13 @@ describe('a server on a link of this host', () => {
   })
 })
 
-describe('silence would prove nothing, so nobody is asked, where the server is', () => {
+describe('no probe is sent, because a timeout would prove nothing, if the server is', () => {
   const noArp = { ...BRIDGE, links: [link('docker0', 3, '172.17.0.1', '00:00:00:00:00:00')] }
   const rows = [
     { name: 'behind a router', server: '192.0.2.1', tables: BRIDGE },
     { name: 'this host', server: '10.1.0.1', tables: BRIDGE },
     { name: 'on a link without ARP', server: '172.17.0.2', tables: noArp },
-    { name: 'on no route that is known', server: '172.17.0.2', tables: { links: [], routeTo: () => undefined } },
+    { name: 'without a route', server: '172.17.0.2', tables: { links: [], routeTo: () => undefined } },
   ]
   it.each(rows)('$name', async ({ server, tables }) => {
     const bench = new Bench()

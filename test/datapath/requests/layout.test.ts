@@ -1,4 +1,4 @@
-/** The request meter's memory as TypeScript reads it, against the C definitions. */
+/** Checks the TypeScript layout of the request meter against the C definitions. */
 import { expect, it } from 'vitest'
 import * as layout from '../../../datapath/requests/layout.ts'
 import { checkInC, structureFacts } from '../c-layout.ts'

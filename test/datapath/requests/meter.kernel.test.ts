@@ -1,4 +1,4 @@
-/** The request meter and placement by live counts, packet by packet, through the real eBPF programs. */
+/** Packet-level tests of the request meter and least-requests backend selection, using the real eBPF programs. */
 import { execFileSync } from 'node:child_process'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
@@ -96,7 +96,7 @@ const TCP: [title: string, responses: number, steps: Step[]][] = [
     ...HELLO, ['client', FINISHED, 0], ['server', tls13(250), 0], ['client', tls13(80), 1], ['server', tls13(250), 1]]],
   ['a response in the segment of the tickets', 1, [
     ...HELLO, ['client', FINISHED, 0], ['client', tls13(80), 1], ['server', joined(tls13(250), tls13(250), tls13(200)), 0]]],
-  ['two responses of the length of the only ticket', 2, [
+  ["two responses with the same length as the only ticket", 2, [
     ...HELLO, ['client', joined(FINISHED, tls13(80)), 1], ['server', tls13(250), 1], ['server', tls13(300), 0],
     ['client', tls13(80), 1], ['server', tls13(250), 0]]],
   ['TLS 1.2', 1, [
@@ -104,8 +104,8 @@ const TCP: [title: string, responses: number, steps: Step[]][] = [
     ['server', joined(record(0x16, 200, 4), CHANGE, record(0x16, 40)), 1], ['server', tls12(40), 1], ['server', tls12(150), 0],
     ['client', tls12(9), 0], ['client', tls12(13), 0]]],
   ['HTTP/2 acknowledgements and window updates', 1, [...OPEN_H2, ['client', tls13(9), 0], ['client', tls13(13), 0]]],
-  ['an HTTP/2 PING of the client', 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(17), 0]]],
-  ['an HTTP/2 PING of the server', 1, [...OPEN_H2, ['server', tls13(17), 0], ['client', tls13(17), 0]]],
+  ["an HTTP/2 PING from the client", 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(17), 0]]],
+  ["an HTTP/2 PING from the server", 1, [...OPEN_H2, ['server', tls13(17), 0], ['client', tls13(17), 0]]],
   ['an HTTP/2 request of the size of a PING', 2, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(13), 1], ['server', tls13(30), 0]]],
   ['HTTP/2 without TLS', 1, [['client', 'S', 0], ['client', text(90), 1], ['server', h2(4, 18), 1], ['server', h2(8, 4), 1], ['server', h2(1, 30), 0]]],
   ['WebSocket pings', 1, [['client', text(200), 1], ['server', text(130), 0], ['server', text(6), 0], ['client', text(10), 0]]],
@@ -203,7 +203,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(read().services[0]!.times[0]![0]).toBeLessThan((monotonicMs() - lastMs) * 1.04 + 10)
   })
 
-  it('a ticket after a slow handshake is no response', () => {
+  it('a ticket after a slow handshake is not a response', () => {
     for (const [from, sent] of HELLO) send(from, sent)
     read(monotonicMs() - startedMs + 600)
     send('client', joined(FINISHED, tls13(80)))
@@ -211,7 +211,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(read().services[0]).toMatchObject({ waiting: 1, responses: 0 })
   })
 
-  it('a retransmission of the server is no response', () => {
+  it('a server retransmission is not a response', () => {
     send('client', text(80))
     send('server', text(80), { sequence: 500 })
     send('client', text(80))
@@ -244,7 +244,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect([transfersAt(1_100), transfersAt(2_000), transfersAt(2_700)]).toEqual([1, 1, 0])
   })
 
-  describe.each(['eBPF', 'TUN'])('placement in the %s datapath', (datapath) => {
+  describe.each(['eBPF', 'TUN'])('backend selection in the %s datapath', (datapath) => {
     function placing(bases: readonly number[], keepUpTo: number, refuseAbove = Infinity, localLimit = 1): Harness {
       bases.forEach((base, member) => live.setTerms(member, { base, capacity: 1, penalty: 0 }))
       live.setLimits(keepUpTo, refuseAbove)
@@ -263,7 +263,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       })
     }
 
-    it('keeps connections up to the average, then fills the lowest score', () => {
+    it('serves connections locally up to the average, then picks the lowest score', () => {
       expect(connect(placing([0, 1.5, 0.2], 2), 6)).toEqual(['local', 'local', 'ipip c', 'ipip c', 'mac b', 'local'])
       expect([SELF, B, C].map((member) => live.live(member))).toEqual([3, 1, 2])
     })
@@ -275,11 +275,11 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(connect(harness, 4)).toEqual(['mac b', 'ipip c', 'mac b', 'ipip c'])
     })
 
-    it('a node that must not serve keeps nothing', () => {
+    it('a node that is not a candidate serves nothing locally', () => {
       expect(connect(placing([0, 5, 5.5], 9, Infinity, 0), 2)).toEqual(['mac b', 'ipip c'])
     })
 
-    it('refuses a SYN when every candidate is above the admission limit, but no datagram', () => {
+    it('rejects a SYN, but not a datagram, if every candidate is above the admission limit', () => {
       const harness = placing([2, 1, 2], 9, 2)
       expect(connect(harness, 2)).toEqual(['mac b', 'refused'])
       expect(harness.send(udpPacket({ payload: text(30) }))).toBe('local')
@@ -321,7 +321,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(live.live(B)).toBe(1)
     })
 
-    it('a redirected connection whose client stays silent counts for a second', () => {
+    it('a redirected connection with an idle client counts for one second', () => {
       connect(placing([9, 0, 9], 0), 1)
       read()
       expect(live.live(B)).toBe(1)
@@ -340,7 +340,7 @@ it('a long poll that later requests have overtaken by 3 s is not timed', () => {
   expect(read().services[0]).toMatchObject({ responses: 1, times: [] })
 })
 
-it('a flood of SYNs displaces no waiting client', () => {
+it('a SYN flood evicts no waiting request', () => {
   useFamily(4)
   send('client', text(80))
   for (let port = 1; port < 40_000; port++) send('client', 'S', { sourcePort: port })

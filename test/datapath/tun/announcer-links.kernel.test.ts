@@ -1,8 +1,8 @@
 /**
- * Neighbour discovery on a real segment: two hosts, of which one announces an address of IPv6, and a client that is the segment's
- * switch as well. It looks at groups (MLD snooping), so a question reaches those only who have joined.
+ * Neighbor discovery on a real L2 segment with two hosts, one of which announces an IPv6 VIP. The client also acts as
+ * the switch and does MLD snooping, so a solicitation reaches only hosts that have joined its group.
  *
- *     this namespace: host1, host2 ──── far1, far2 on br0: the client's
+ *     this namespace: host1, host2 ──── far1, far2 on br0 in the client's namespace
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { afterEach, beforeEach, expect, it } from 'vitest'
@@ -100,7 +100,7 @@ afterEach(() => {
   client.kill('SIGKILL')
 })
 
-it('a neighbour finds the announcer, and nobody for another address', async () => {
+it('a neighbor resolves the VIP to its owner, and gets no reply for another address', async () => {
   expect(hosts[0]!.links.count, 'without an address of IPv6 only ARP is heard').toBe(1)
   hosts[0]!.announced = new Set([NUMBER])
   hosts[0]!.turn()
@@ -126,7 +126,7 @@ it('a neighbour finds the announcer, and nobody for another address', async () =
   expect([groups(), hosts[0]!.links.count]).toEqual([null, 1])
 })
 
-it('at a takeover the client follows at once, without asking', async () => {
+it('after a failover the client updates its cache immediately, without a solicitation', async () => {
   hosts[0]!.announced = new Set([NUMBER])
   hosts[0]!.turn()
   ask(P)
@@ -138,7 +138,7 @@ it('at a takeover the client follows at once, without asking', async () => {
   await eventually('the client knows the new one', neighbour, (text) => text.includes(MACS[1]))
 })
 
-it('a router that does not know the address learns it', async () => {
+it('a router without a cache entry learns the VIP', async () => {
   const [own] = /fe80\S+(?=\/)/.exec(atClient('ip -6 address show dev br0 scope link'))!
   here(`ip -6 route add default via ${own} dev host2`)
   expect(neighbour()).toBe('')
@@ -147,7 +147,7 @@ it('a router that does not know the address learns it', async () => {
   await eventually('the router knows the MAC', neighbour, (text) => text.includes(MACS[1]))
 })
 
-it('who wants the address finds that it is taken; who claims it is contradicted, and counted', async () => {
+it('duplicate address detection finds the VIP in use, and a conflict is defended and counted', async () => {
   hosts[0]!.announced = new Set([NUMBER])
   hosts[0]!.turn()
   atClient(`ip address add ${P}/64 dev br0`)
@@ -161,7 +161,7 @@ it('who wants the address finds that it is taken; who claims it is contradicted,
   await whileHostsWork('the claim is counted', conflicts, (count) => count > 0)
 })
 
-it('joins the groups of all addresses, however few one socket may', () => {
+it('joins the groups of all VIPs despite the per-socket limit', () => {
   // The limit is as low as this everywhere before Linux 6.8, where no namespace has a setting of its own.
   here('[ ! -e /proc/sys/net/core/optmem_max ] || echo 20480 >/proc/sys/net/core/optmem_max')
   const socket = new NdSocket(interfaceIndex('host1'))

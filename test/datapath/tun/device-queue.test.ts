@@ -43,8 +43,8 @@ class Workers {
   }
 }
 
-describe('frames that found the queue full', () => {
-  it('are counted once, by the first worker, whoever was to read them', () => {
+describe('queue overflow drops', () => {
+  it('are counted once, by the first worker, for all queues', () => {
     const w = new Workers()
     w.lost = 7
     w.round(1, 3)
@@ -52,7 +52,7 @@ describe('frames that found the queue full', () => {
     expect(w.counted).toEqual([7, 0])
   })
 
-  it('make the worker shed that could not keep up, within a window, and no other', () => {
+  it('make only the overloaded worker shed load, within one window', () => {
     const w = new Workers()
     for (const worker of [0, 1]) w.round(worker, 1)
     w.tick(1_000)
@@ -63,14 +63,14 @@ describe('frames that found the queue full', () => {
     expect(w.sheddings.map(({ isActive }) => isActive)).toEqual([false, true])
   })
 
-  it('are not asked for where nothing is read', () => {
+  it('are not polled while no frames are read', () => {
     const w = new Workers()
     w.tick(10_000)
     w.tick(10_000)
     expect(w.asked).toBe(0)
   })
 
-  it('of long ago are nobody’s fault: what was lost before counts for no window', () => {
+  it('from before an overload do not count for any window', () => {
     const w = new Workers()
     w.lost = 500
     w.round(0, 1)
@@ -80,7 +80,7 @@ describe('frames that found the queue full', () => {
     expect(w.sheddings[0]!.isActive).toBe(false)
   })
 
-  it('nor that of a worker that was never short of room before', () => {
+  it('are not attributed to a worker that was not overloaded at the time', () => {
     const w = new Workers()
     w.round(0, BATCH_FRAMES)
     w.lost = 100_000
@@ -96,7 +96,7 @@ describe('frames that found the queue full', () => {
     expect(w.sheddings[1]!.isActive).toBe(false)
   })
 
-  it('are forgotten where nothing comes any more', () => {
+  it('stop causing shedding once traffic stops', () => {
     const w = new Workers()
     for (const worker of [0, 1]) w.round(worker, BATCH_FRAMES)
     w.lost = 100_000
@@ -107,9 +107,9 @@ describe('frames that found the queue full', () => {
   })
 })
 
-describe('a worker that stood still', () => {
+describe('a stalled worker', () => {
   const admits = (workers: Workers) => workers.sheddings[0]!.admits(7, 7)
-  it('refuses the strangers that waited meanwhile, and those only', () => {
+  it('drops only the new flows that were queued during the stall', () => {
     const workers = new Workers()
     const queue = workers.queues[0]!
     queue.look(true, 0)
@@ -124,7 +124,7 @@ describe('a worker that stood still', () => {
     expect(admits(workers)).toBe(true)
   })
 
-  it('refuses nobody if nothing waited', () => {
+  it('drops nothing if the queue was empty', () => {
     const workers = new Workers()
     workers.queues[0]!.look(false, 0)
     workers.queues[0]!.look(false, 60_000)

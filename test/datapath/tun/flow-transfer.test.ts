@@ -1,4 +1,4 @@
-/** Work of a worker for flows that move between hosts: in order, in slices by the clock, answered when it is done. */
+/** A worker's flow handoff tasks run in order, in time slices, and respond when they finish. */
 import { describe, expect, it } from 'vitest'
 import { ENDED, ESTABLISHED, FIN, HALF_OPEN, LOCAL, OPENED, STRAYED } from '../../../datapath/rules/flow-table.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -48,15 +48,15 @@ function handed(count: number): HandedFlows {
   return flows
 }
 
-describe('the transfer', () => {
+describe('flow transfer', () => {
   it.each([
     ['established', ESTABLISHED, LOCAL, 1],
-    ['opened, of which one more packet is awaited', OPENED, LOCAL, 1],
+    ['opened and waiting for one more packet', OPENED, LOCAL, 1],
     ['closing', FIN, LOCAL, 2],
     ['over', ENDED, LOCAL, 2],
-    ['of one packet that proves nothing', HALF_OPEN, LOCAL, 2],
+    ['half-open', HALF_OPEN, LOCAL, 2],
     ['established elsewhere', ESTABLISHED, B, 0],
-  ])('says of a flow that is %s what its word is worth', (_name, state, destination, word) => {
+  ])('answers a lookup for a flow that is %s', (_name, state, destination, word) => {
     const bench = new Bench()
     bench.entry(1, destination)
     const [entry] = bench.h.core.flows.used()
@@ -67,8 +67,8 @@ describe('the transfer', () => {
 
   it.each([
     ['an anycast address', true, [2]],
-    ['one that a single host announces', undefined, [1, 2]],
-  ])('forgets that a flow of %s lives at whoever asks for it', (_name, isAnycast, left) => {
+    ['a floating VIP', undefined, [1, 2]],
+  ])("handles a lookup from the flow's own backend node, for %s", (_name, isAnycast, left) => {
     const bench = new Bench()
     const { addresses } = bench.h.snapshot
     bench.h.change({ addresses: addresses.map((one) => ({ ...one, ...(isAnycast && { isAnycast }) })) })
@@ -81,8 +81,8 @@ describe('the transfer', () => {
 
   it.each([
     ['an anycast address', true, STRAYED],
-    ['one that a single host announces', undefined, ESTABLISHED],
-  ])('sees from a question that packets of a flow of %s come by the asker', (_name, isAnycast, state) => {
+    ['a floating VIP', undefined, ESTABLISHED],
+  ])('infers from a lookup whether a flow has moved to the requesting node, for %s', (_name, isAnycast, state) => {
     const bench = new Bench()
     const { addresses } = bench.h.snapshot
     bench.h.change({ addresses: addresses.map((one) => ({ ...one, ...(isAnycast && { isAnycast }) })) })
@@ -93,7 +93,7 @@ describe('the transfer', () => {
     expect(bench.h.core.flows.state[entry!]).toBe(state)
   })
 
-  it('goes on with a flow of an anycast address that has just begun here, whoever asks for it', () => {
+  it('keeps an anycast flow that has just started, whichever node looks it up', () => {
     const bench = new Bench()
     const { addresses } = bench.h.snapshot
     bench.h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true })) })
@@ -108,7 +108,7 @@ describe('the transfer', () => {
     expect(bench.ports()).toEqual([])
   })
 
-  it('takes many flows in many slices, and answers once', () => {
+  it('imports many flows in several slices, and responds once', () => {
     const bench = new Bench()
     const answers: Taken[] = []
     const many = handed(1_000)
@@ -122,7 +122,7 @@ describe('the transfer', () => {
     expect([bench.h.count('flowsTaken'), bench.h.count('flowsRefused')]).toEqual([999, 1])
   })
 
-  it('answers for nothing at all, too', () => {
+  it('responds to an empty import', () => {
     const bench = new Bench()
     const answers: Taken[] = []
     bench.transfer.take(handed(0), (sum) => answers.push(sum))
@@ -130,7 +130,7 @@ describe('the transfer', () => {
     expect(answers).toEqual([{ taken: 0, refused: 0 }])
   })
 
-  it('forgets what went to these members in these generations, of this address', () => {
+  it("removes a VIP's flows to the given nodes and generations", () => {
     const bench = new Bench()
     bench.entry(1, B)
     bench.entry(2, C)
@@ -146,7 +146,7 @@ describe('the transfer', () => {
     expect(bench.ports()).toEqual([2, 3, 4])
   })
 
-  it('forgets what went to hosts that are gone: their clients may use their ports again elsewhere', () => {
+  it('removes flows to dead hosts, because their clients may reuse the ports elsewhere', () => {
     const bench = new Bench()
     bench.h.changeMember(B, { generation: 3, firstGeneration: 2 })
     for (const generation of [1, 2, 3]) bench.entry(generation, B, generation)
@@ -156,7 +156,7 @@ describe('the transfer', () => {
     expect(bench.ports()).toEqual([1, 3])
   })
 
-  it('forgets nothing that was opened since it was told to', () => {
+  it('keeps flows that were created after the request', () => {
     const bench = new Bench()
     bench.entry(1, B)
     bench.clockMs += 1_000
@@ -167,7 +167,7 @@ describe('the transfer', () => {
     expect(bench.ports()).toEqual([2])
   })
 
-  it('does one thing after the other: what is taken after that is not forgotten', () => {
+  it('runs tasks in order: flows imported after a removal request are kept', () => {
     const bench = new Bench()
     bench.entry(9, B)
     bench.clockMs += 1_000

@@ -1,5 +1,5 @@
 /**
- * Packets that leave the worker because of a host's own address: the bytes, of both families. Who may send what is in
+ * The exact IPv4 and IPv6 packets that the worker sends in node-IP mode. The rules for who may send what are tested in
  * rules/own-addresses.ts.
  */
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
@@ -139,7 +139,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   const request = { sourcePort: 7, destination: OWN }
   const reply = { source: INNER, destination: CLIENT, sourcePort: 80, destinationPort: 7, flags: 'A' }
 
-  it('a request gets the inner address as destination, checksums included, and nothing else changes', () => {
+  it("a request's destination is rewritten to the alias address, with valid checksums and no other change", () => {
     const packets: [came: Uint8Array, leaves: Uint8Array][] = [
       [tcpPacket(request), tcpPacket({ ...request, destination: INNER, ttl: 63 })],
       [
@@ -160,14 +160,14 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(hex(inTunnels(host.send(...unfinished(data))))).toEqual(hex([wanted]))
   })
 
-  it('what stays is left as it came', () => {
+  it('a locally served packet is unchanged', () => {
     host.h.change({ tables: [{ ...host.h.snapshot.tables[0]!, localLimit: Infinity }] })
     const packet = tcpPacket(request)
     expect(host.send(packet)).toEqual([])
     expect(hex(host.kept)).toEqual(hex([packet]))
   })
 
-  it('an ICMP error about a reply names the inner address twice', () => {
+  it('an ICMP error about a reply gets the alias address in both headers', () => {
     host.send(tcpPacket(request))
     const about = (address: string) => tcpPacket({ ...reply, source: address }).subarray(0, ipHeaderBytes + 8)
     const error = (address: string, ttl: number) =>
@@ -175,7 +175,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(hex(inTunnels(host.send(error(OWN, 64))))).toEqual(hex([error(INNER, 63)]))
   })
 
-  it('a reply gets the own address as source', () => {
+  it("a reply's source is rewritten to the node IP", () => {
     host.send(tcpPacket(request))
     host.send(udpPacket(request))
     const ofUdp = { ...reply, sourcePort: 53, payload: pattern(11) }
@@ -184,7 +184,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(host.h.count('packetsNat')).toBe(2)
   })
 
-  it('an ICMP error to a client names the own address twice', () => {
+  it('an ICMP error to a client gets the node IP in both headers', () => {
     host.send(udpPacket(request))
     const error = (address: string, ttl: number) =>
       icmpError(
@@ -199,7 +199,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(hex(host.send(fromC(error(INNER, 64))))).toEqual(hex([error(OWN, 63)]))
   })
 
-  it('a super-packet of a server is cut to what the tunnel home carries', () => {
+  it("a server's GSO packet is segmented to fit the tunnel to the entry node", () => {
     const packet = tcpPacket({ ...reply, source: THEIRS, payload: pattern(4_000) })
     const pieces = inTunnels(host.send(...unfinished(packet, 1_400)))
     expect(pieces.map((piece) => piece.length - ipHeaderBytes - 20)).toEqual([1_400, 1_400, 1_200])
@@ -207,7 +207,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(host.h.count('packetsIpip')).toBe(1)
   })
 
-  it('a server is told what the tunnel home carries, if its packets are larger and may not be cut', () => {
+  it('a server gets an ICMP error if its DF packet exceeds the MTU of the tunnel to the entry node', () => {
     expect(host.send(tcpPacket({ ...reply, source: THEIRS, payload: pattern(1_460) }))).toEqual([])
     const [told, ...more] = host.kept
     expect(more).toEqual([])
@@ -217,7 +217,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(hex([endsOf(told!).subarray(destinationBytes)])).toEqual(hex([wanted]))
   })
 
-  it('a client is told so by the own address', () => {
+  it('a client gets the ICMP error from the node IP', () => {
     host.send(tcpPacket(request))
     const large = tcpPacket({ ...request, flags: 'A', sequence: 1_001, payload: pattern(1_460) })
     const [told] = host.send(large)
@@ -227,7 +227,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(hex([endsOf(told!)])).toEqual(hex([endsOf(wanted)]))
   })
 
-  it('a reply too large for the wire: its server is told in a tunnel, in the client’s name', () => {
+  it("an oversized reply causes a tunneled ICMP error to its server, from the client's address", () => {
     host.send(tcpPacket(request))
     host.h.changeMember(0, { mtu: 1_300 })
     const [told] = inTunnels(host.send(fromC(tcpPacket({ ...reply, payload: pattern(1_400) }))))
@@ -243,7 +243,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(there.send(ipipPacket({ source: OWN, destination: '10.2.0.1' }, told!))).toBe('local')
   })
 
-  it('a client whose server is gone hears of it from the own address', () => {
+  it('a client whose server is gone gets a RST from the node IP', () => {
     host.send(tcpPacket(request))
     const data = { ...request, flags: 'A', sequence: 1_001, acknowledgement: 77, payload: pattern(5) }
     host.send(tcpPacket(data))

@@ -1,4 +1,4 @@
-/** Pairs of sockets in place of devices and networks: what a packet loop sends into one end is read at the other. */
+/** Socket pairs that replace devices and networks, so that tests can read what a packet loop sends. */
 import koffi from 'koffi'
 import * as libc from '../../../datapath/linux/libc.ts'
 

@@ -1,4 +1,4 @@
-/** Ways out of the engine, and what has to be done before a packet takes one. */
+/** The TUN datapath's transmit paths, and the steps required before a packet is sent. */
 import { expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -9,7 +9,7 @@ import { tcpPacket } from '../../../lab/harness/packets.ts'
 
 const NO_SOCKET = -1
 
-it("corrects what the kernel believes before a packet enters the host's own stack, which may answer at once", () => {
+it('updates the eBPF flow table before local delivery, because the stack may reply immediately', () => {
   const h = new Harness({ localLimit: 3 })
   const written = () => h.shared.values[DROP['local-write-failed']]!
   const atCorrection: number[] = []

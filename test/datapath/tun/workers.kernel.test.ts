@@ -1,6 +1,6 @@
 /**
- * An engine with several workers, which does as one with a single worker does: real frames of many clients into the real device,
- * and what the counters of the whole engine say then.
+ * A datapath with several workers must behave like one with a single worker. The tests send real frames from many
+ * clients into the real device and check the merged counters.
  */
 import { execFileSync } from 'node:child_process'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
@@ -138,7 +138,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     bypass.close()
   })
 
-  it('keeps exactly as many flows as the limit says, over all clients', async () => {
+  it('enforces the local flow limit exactly, across all workers', async () => {
     for (let i = 0; i < CLIENTS; i++) {
       const flow = { source: clientOf(i), sourcePort: 40_000 + i }
       send(tcpPacket({ ...flow, flags: 'S', sequence: 1_000 }))
@@ -156,7 +156,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     expect(counters().packetsDropped).toBe(0)
   })
 
-  it('tells every client of a dead member unasked, whosever it is, and those of nobody else', async () => {
+  it('resets all clients of a dead peer on every worker, and no other clients', async () => {
     for (let i = 0; i < CLIENTS; i++) {
       const flow = { source: clientOf(i), sourcePort: 40_000 + i }
       send(tcpPacket({ ...flow, flags: 'S', sequence: 1_000 }))
@@ -176,7 +176,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     expect(counters().events['resetsLimited']).toBe(0)
   })
 
-  it('sends everything of a datagram where its first fragment goes, in every order, and errors after their flow', async () => {
+  it('forwards all fragments like the first, in any order, and ICMP errors like their flow', async () => {
     const orders = [
       [0, 1, 2],
       [0, 2, 1],
@@ -203,7 +203,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     await untilPasses(() => expect(engine.state().flowEntries).toBe(CLIENTS), DEADLINE)
   })
 
-  it('takes what comes through tunnels and from members’ MACs, and counts each flow once', async () => {
+  it('accepts packets from tunnels and from peer MACs, and counts each flow once', async () => {
     for (let i = 0; i < CLIENTS; i++) {
       const flow = { source: clientOf(i), flags: 'S' }
       send(ipipPacket({ source: '10.1.0.2', destination: NODE }, tcpPacket({ ...flow, sequence: 1_000 })))
@@ -216,7 +216,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     await untilPasses(() => expect(engine.state().flowEntries).toBe(CLIENTS), DEADLINE)
   })
 
-  it('answers about any client’s flow: where it goes, and what is seen of it', async () => {
+  it('traces the flow of any client: its verdict and its packets', async () => {
     for (let i = 0; i < CLIENTS; i++) {
       const flow: FlowEntry = { ...flowOfClient(i), destination: B, state: 'confirmed' }
       expect((await engine.traceFlow(flow)).entry).toBeUndefined()
@@ -232,7 +232,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     expect(await exported(1)).toHaveLength(CLIENTS)
   })
 
-  it('sends on the links that there are, whoever’s client it is', async () => {
+  it('every worker transmits on the current interfaces', async () => {
     const own = { name: 'eth0', ifindex: eth0.ifindex, mac: parseMac(eth0.address), address: parseIpv4(NODE) }
     const round = async (what: (counted: EngineCounters) => number, count: number): Promise<void> => {
       for (let i = 0; i < CLIENTS; i++)
@@ -248,7 +248,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     await round(({ packetsMac }) => packetsMac, 2 * CLIENTS)
   })
 
-  it('restores what was redirected to any of its addresses, and errors with it', async () => {
+  it('restores packets and ICMP errors redirected to any of its node IPs', async () => {
     const [P, LATER] = [parseIpv4(P1), '10.1.0.77']
     const { members, ...plain } = snapshot()
     const routed = member('c', '10.2.0.1', { mode: 'nat', ifindex: 0, macs: [] })
@@ -274,7 +274,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     }
   })
 
-  it('tells the bypass of its flows, all workers at once, and takes every one back', async () => {
+  it('all workers add their flows to the bypass concurrently and remove all of them', async () => {
     const flows = (destination: number): FlowEntry[] =>
       Array.from({ length: BYPASSING }, (_, i) => ({
         protocol: 6,
