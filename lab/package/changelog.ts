@@ -1,31 +1,34 @@
-/** Releases in the changelog, which is kept as https://keepachangelog.com has it. */
+/** Reads and updates the releases in the changelog, which follows https://keepachangelog.com. */
 
-const UNRELEASED = 'Unreleased'
+/** Heading of the pending changes. It names a version if package.json already has that version. */
+const PENDING = /^## (?:\[Unreleased\]|\[[\d.]+\] - Unreleased)\n/mu
 
 /**
- * Changes in a version, without the head of their section.
- * @returns undefined if there is no such version, or nothing new in it
+ * Returns the changes of a version, without the section heading.
+ * @returns undefined if the version has no section, or an empty one
  */
 export function notesOf(changelog: string, version: string): string | undefined {
-  const sections = changelog.split(/^(?=## )/mu)
-  const section = sections.find((text) => text.startsWith(`## [${version}]`)) ?? ''
-  return section.replace(/^.*\n+/u, '').trim() || undefined
+  return sectionBody(changelog, (section) => section.startsWith(`## [${version}]`))
 }
 
 /**
- * Gives what was unreleased a version, and the next changes a place.
+ * Dates the pending changes as `version`, and adds an empty section for the next changes.
  * @param day YYYY-MM-DD
  * @returns undefined if nothing has changed since the last release
  */
 export function released(changelog: string, version: string, day: string): string | undefined {
-  if (notesOf(changelog, UNRELEASED) === undefined) return undefined
-  return changelog.replace(`## [${UNRELEASED}]\n`, `$&\n## [${version}] - ${day}\n`)
+  if (sectionBody(changelog, (section) => PENDING.test(section)) === undefined) return undefined
+  return changelog.replace(PENDING, `## [Unreleased]\n\n## [${version}] - ${day}\n`)
 }
 
-/** @returns whether a version MAJOR.MINOR.PATCH comes after another one; false for what is none */
-export function isNext(version: string, before: string): boolean {
-  const [numbers, old] = [version, before].map((text) => /^(\d+)\.(\d+)\.(\d+)$/u.exec(text)?.slice(1).map(Number))
-  if (numbers === undefined || old === undefined) return false
-  const differing = numbers.findIndex((number, place) => number !== old[place])
-  return differing >= 0 && numbers[differing]! > old[differing]!
+/** True if `version` is MAJOR.MINOR.PATCH and later than every dated release in the changelog. */
+export function isNext(version: string, changelog: string): boolean {
+  if (!/^\d+\.\d+\.\d+$/u.test(version)) return false
+  const releases = [...changelog.matchAll(/^## \[([\d.]+)\] - \d/gmu)].map(([, release]) => release!)
+  return releases.every((release) => version.localeCompare(release, 'en', { numeric: true }) > 0)
+}
+
+function sectionBody(changelog: string, isWanted: (section: string) => boolean): string | undefined {
+  const section = changelog.split(/^(?=## )/mu).find(isWanted) ?? ''
+  return section.replace(/^.*\n+/u, '').trim() || undefined
 }

@@ -1,6 +1,6 @@
 /**
- * `npm run release -- VERSION`: gives what is committed that version, in package.json, the changelog and a tag, and packs it for
- * all processors. Said again, it packs again. Further arguments are those of `npm run package`.
+ * `npm run release -- VERSION`: sets the version in package.json and the changelog, commits and tags it, and builds the
+ * packages for all architectures. A second run only rebuilds the packages. Further arguments go to `npm run package`.
  */
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
@@ -14,7 +14,7 @@ const PACKAGES = join(PROJECT, 'packages')
 
 const [version = '', ...options] = process.argv.slice(2)
 const isTagged = git('tag', '--points-at', 'HEAD').split('\n').includes(`v${version}`)
-const why = isTagged ? undefined : give(version)
+const why = isTagged ? undefined : tagRelease(version)
 if (why === undefined) pack(version, options)
 else {
   console.error(`release: ${why}`)
@@ -22,18 +22,20 @@ else {
 }
 
 /**
- * Gives the project the next version.
- * @returns why that cannot be; then nothing has changed
+ * Sets, commits and tags the version.
+ * @returns the reason for a refusal, in which case nothing has changed
  */
-function give(next: string): string | undefined {
-  const manifest = join(PROJECT, 'package.json')
-  const { version: before } = JSON.parse(readFileSync(manifest, 'utf8')) as { version: string }
-  if (!isNext(next, before)) return `name the next version, after ${before}: npm run release -- MAJOR.MINOR.PATCH`
-  if (git('status', '--porcelain') !== '') return 'there are changes that are not committed: commit them first'
-  const changelog = released(readFileSync(CHANGELOG, 'utf8'), next, new Date().toISOString().slice(0, 10))
-  if (changelog === undefined) return 'CHANGELOG.md has nothing under "Unreleased": say there what is new'
+function tagRelease(next: string): string | undefined {
+  const before = readFileSync(CHANGELOG, 'utf8')
+  if (!isNext(next, before)) return 'name a version above the last release: npm run release -- MAJOR.MINOR.PATCH'
+  if (git('status', '--porcelain') !== '') return 'the work tree has uncommitted changes: commit them first'
+  const changelog = released(before, next, new Date().toISOString().slice(0, 10))
+  if (changelog === undefined) return 'CHANGELOG.md has no changes under "Unreleased": list them first'
   writeFileSync(CHANGELOG, changelog)
-  execFileSync('npm', ['version', next, '--no-git-tag-version', '--ignore-scripts'], { cwd: PROJECT, stdio: 'pipe' })
+  execFileSync('npm', ['version', next, '--no-git-tag-version', '--allow-same-version', '--ignore-scripts'], {
+    cwd: PROJECT,
+    stdio: 'pipe',
+  })
   git('commit', '--quiet', '--all', '--message', `repo: release ${next}`)
   git('tag', '--annotate', `v${next}`, '--message', `DPR ${next}`)
   return undefined

@@ -13,6 +13,14 @@ test('a release dates the unreleased changes and adds an empty Unreleased sectio
   expect(notesOf(after, '0.1.0')).toBe('- All.')
 })
 
+test('a version that is still marked as unreleased can be released, once', () => {
+  const pending = BEFORE.replace('[Unreleased]', '[0.2.0] - Unreleased')
+  expect(isNext('0.2.0', pending)).toBe(true)
+  const after = released(pending, '0.2.0', '2026-12-22')!
+  expect(after).toBe(released(BEFORE, '0.2.0', '2026-12-22'))
+  expect(isNext('0.2.0', after)).toBe(false)
+})
+
 test('a release without changes is refused', () => {
   const after = released(BEFORE, '0.2.0', '2026-12-22')!
   expect(released(after, '0.3.0', '2026-12-23')).toBeUndefined()
@@ -21,7 +29,8 @@ test('a release without changes is refused', () => {
 
 test("the project's changelog has the expected format", () => {
   const changelog = readFileSync(join(import.meta.dirname, '../../../CHANGELOG.md'), 'utf8')
-  expect(changelog).toMatch(/\n## \[Unreleased\]\n/u)
+  const { version } = JSON.parse(readFileSync(join(import.meta.dirname, '../../../package.json'), 'utf8'))
+  expect(notesOf(changelog, version), 'a section for the version in package.json').toBeDefined()
   expect(notesOf(changelog, '0.1.0')).toBeDefined()
 })
 
@@ -37,5 +46,5 @@ test.each([
   ['0.2.0-rc.1', false],
   ['', false],
 ])('%s may follow 0.1.0: %s', (version, is) => {
-  expect(isNext(version, '0.1.0')).toBe(is)
+  expect(isNext(version, BEFORE)).toBe(is)
 })
