@@ -117,7 +117,7 @@ describe('in virtual time', () => {
       'failed',
       /65537 bytes/,
     ],
-    ['a timeout', () => undefined, 'too late', /in time/],
+    ['a timeout', () => undefined, 'too late', /timed out/],
   ])('%s has a distinct error', (name, handle, expected, text) => {
     if (name !== 'no handler') b.peer.serve('topic', (_from, _content, reply) => handle(reply))
     const outcome = ask(a, b.id, 'topic', bytesOf('?'))

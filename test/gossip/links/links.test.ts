@@ -238,7 +238,7 @@ describe('a peer that sends too much', () => {
     expect(told.filter((line) => line.startsWith('stranger'))).toEqual([
       'stranger 10.0.0.122: the peer is flooding this node',
     ])
-    expect(accept(HIGHER).ended).toBe('shut out')
+    expect(accept(HIGHER).ended).toBe('temporarily banned')
     pass(11_000)
     expect(accept(HIGHER).ended).toBe(undefined)
   })

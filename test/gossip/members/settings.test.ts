@@ -156,7 +156,7 @@ describe('conflict resolution', () => {
 
   test('an oversized value is not written', () => {
     expect(() => book(a).write('policy', new Uint8Array(SETTING_VALUE_BYTES_MAX + 1), 0, 0)).toThrow(
-      'cannot be written',
+      'cannot write the cluster setting',
     )
   })
 

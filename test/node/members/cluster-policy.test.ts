@@ -61,7 +61,7 @@ describe('validation', () => {
     [{ name: 'ring' }, 'above-average → ring'],
     [{ tolerance: 0.1, z: 2 }, 'tolerance 0.05 → 0.1, z 1 → 2'],
     [{ name: 'ring', minLoad: 0 }, 'above-average → ring, minLoad 0.05 → 0'],
-    [{}, 'above-average as before'],
+    [{}, 'above-average unchanged'],
   ])('%j: %s', (change, text) => {
     expect(policyDifference(INITIAL, changedPolicy(INITIAL, change))).toBe(text)
   })
@@ -72,7 +72,7 @@ describe('validation', () => {
     [{ tolerance: numberOrText('0,1') }, '--tolerance is "0,1"', 'use a number from 0 to 10, without a comma: 0.1'],
     [{ z: -1 }, '--z is -1', 'use a number from 0 to 10'],
     [{ minLoad: numberOrText('') }, '--min-load is ""', 'use a number from 0 to 1'],
-    [{ slowStartMs: 1.5 }, '--slow-start-ms is 1.5', 'use a whole number from 0 to 600000'],
+    [{ slowStartMs: 1.5 }, '--slow-start-ms is 1.5', 'use an integer from 0 to 600000'],
     [{ colour: 1 }, 'unknown policy setting: colour', 'use name, tolerance, z, minLoad, slowStartMs'],
   ])('%j: is rejected with the valid values', (change, message, remedy) => {
     expect(() => changedPolicy(INITIAL, change)).toThrow(
@@ -171,7 +171,7 @@ describe('precedence', () => {
     membership.asks.prepare(h2!.record.id, 'policy.stand', answer({ ...stand, version: 3 }))
     const shown = await policy.show()
     expect(shown.members[1]).toEqual({ name: 'h2', inStep: false })
-    expect(renderPolicy(shown)).toMatch(/in force on +1 of 2 members; not yet: h2/)
+    expect(renderPolicy(shown)).toMatch(/applied on +1 of 2 nodes; pending: h2/)
     membership.asks.prepare(h2!.record.id, 'policy.stand', answer({ version: 'x' }))
     expect((await policy.show()).members[1]).toEqual({ name: 'h2', inStep: null })
   })

@@ -188,9 +188,9 @@ describe('the members file', () => {
   })
 
   test.each([
-    ['a pipe', () => execFileSync('mkfifo', [file()]), 'it is no file'],
-    ['an endless device', () => symlinkSync('/dev/zero', file()), 'it is a link'],
-    ['a directory', () => mkdirSync(file()), 'it is no file'],
+    ['a pipe', () => execFileSync('mkfifo', [file()]), 'it is not a regular file'],
+    ['an endless device', () => symlinkSync('/dev/zero', file()), 'it is a symlink'],
+    ['a directory', () => mkdirSync(file()), 'it is not a regular file'],
   ])('is ignored with a reason if it is %s', async (_name, make, reason) => {
     make()
     const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)

@@ -127,7 +127,7 @@ describe('a discovered address', () => {
     keepReach(config, PUBLIC)
     expect(readReach(config)).toBe(PUBLIC)
     expect(readReach(configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
-    expect(judgeReach(config)).toEqual([{ status: 'ok', found: `members reach this host at ${PUBLIC}` }])
+    expect(judgeReach(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])
     expect(judgeReach(configOf({ encryption: 'none' }))).toMatchObject([{ status: 'warning' }])
     expect(judgeReach(configOf({ reachedAt: PUBLIC }))).toEqual([])
     writeFileSync(join(stateDirectory, 'reached-at.json'), '{}')
