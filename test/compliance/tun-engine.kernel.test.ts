@@ -54,7 +54,7 @@ it('reports that the device is in use and leaves nothing behind', async () => {
   const first = new TunEngine(options())
   const second = new TunEngine(options())
   await first.open()
-  await expect(second.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /dpr0 is in use/ })
+  await expect(second.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /dpr0 already exists/ })
   await first.close()
   await second.open()
   await second.close()
