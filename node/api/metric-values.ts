@@ -178,7 +178,8 @@ export const ENGINE_EVENT_MEANINGS: Meanings = {
   passedUnknown: "punted to user space: mid-stream packets without an entry in the kernel's flow table",
   passedStale: 'punted to user space: the connection was closed or half-open when this node took over the VIP',
   passedDestination:
-    'punted to user space: the backend node is gone or unresponsive, or its forwarding mode is not handled in the kernel',
+    'punted to user space: the backend node is gone or unresponsive, or its forwarding mode is not handled in ' +
+    'the kernel',
   passedSize: 'punted to user space: the packet exceeds the tunnel MTU, or may be fragmented in transit (DF not set)',
   passedNews:
     'punted to user space: the packet thread first had to process pending flow events or free flow table entries',

@@ -251,8 +251,8 @@ export const METRIC_GROUPS = {
     ),
     gauge(
       'local_limit_flows',
-      'Number of active flows (requests in flight with load source `requests`) at which this node starts redirecting. ' +
-        '+Inf if all new flows stay local.',
+      'Number of active flows (requests in flight with load source `requests`) at which this node starts ' +
+        'redirecting. +Inf if all new flows stay local.',
       [],
       (s) => [[s.control.localLimit]],
     ),
@@ -522,6 +522,8 @@ export const RESPONSE_TIME = {
  */
 export const LOOP_LATE = {
   name: 'dpr_control_loop_late_seconds',
-  help: 'Delay of control loop iterations, which are due every 0.1 s. High values mean a CPU-starved or stalled process.',
+  help:
+    'Delay of control loop iterations, which are due every 0.1 s. High values mean a CPU-starved or stalled ' +
+    'process.',
   buckets: [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5],
 } as const

@@ -219,8 +219,8 @@ export const configSchema = a.section({
       }),
       preset: key(a.oneOf(['lan', 'wan']).default('lan'), {
         is:
-          'failure detection timing: `lan` for round-trip times below 10 ms, `wan` for about 100 ms. Must be the same ' +
-          'on every node',
+          'failure detection timing: `lan` for round-trip times below 10 ms, `wan` for about 100 ms. Must be ' +
+          'the same on every node',
       }),
       allow: key(
         a
@@ -240,8 +240,8 @@ export const configSchema = a.section({
           .default([]),
         {
           is:
-            'additional cluster key files, for key rotation. The node accepts these keys too, and tries them when a peer ' +
-            'rejects the key in `clusterKeyFile`. Must have mode 0600',
+            'additional cluster key files, for key rotation. The node accepts these keys too, and tries them ' +
+            'when a peer rejects the key in `clusterKeyFile`. Must have mode 0600',
           reload: true,
         },
       ),
@@ -365,22 +365,22 @@ export const configSchema = a.section({
       fullAt: key(a.positive(10_000_000).optional(), {
         otherwise: `flows \`${FLOWS_FULL_AT}\`, requests \`${REQUESTS_FULL_AT}\`, cpu and psi \`1\``,
         is:
-          'value of the load source that counts as full load (1.0). Required for `http` and `file`. With `requests`, it ' +
-          'only scales the displayed load',
+          'value of the load source that counts as full load (1.0). Required for `http` and `file`. With ' +
+          '`requests`, it only scales the displayed load',
         reload: true,
       }),
       fullAtFlows: key(a.positive(10_000_000).optional(), {
         otherwise: `flows \`${FLOWS_FULL_AT}\``,
         is:
-          'number of active flows that counts as full load when `load.source` is not `flows`. Used as a fallback before ' +
-          'the first sample and while the load source fails',
+          'number of active flows that counts as full load when `load.source` is not `flows`. Used as a ' +
+          'fallback before the first sample and while the load source fails',
         reload: true,
       }),
       refuseAboveMs: key(a.whole(1, 4_000).optional(), {
         otherwise: 'off',
         is:
-          'admission control, for source `requests` with policy `above-average`. While the mean response time of every ' +
-          'node exceeds this many milliseconds, excess new TCP connections are refused with a TCP RST',
+          'admission control, for source `requests` with policy `above-average`. While the mean response time ' +
+          'of every node exceeds this many milliseconds, excess new TCP connections are refused with a TCP RST',
         reload: true,
       }),
       url: key(a.url.optional(), {
@@ -461,8 +461,8 @@ export const configSchema = a.section({
   }),
   tunnels: key(a.oneOf(['ip', 'udp']).default('ip'), {
     is:
-      'encapsulation of unencrypted tunnels. `ip`: IPIP. `udp`: UDP to the gossip port, for networks that block IPIP. ' +
-      'Two nodes use UDP only if both set `udp`',
+      'encapsulation of unencrypted tunnels. `ip`: IPIP. `udp`: UDP to the gossip port, for networks that ' +
+      'block IPIP. Two nodes use UDP only if both set `udp`',
     flag: {
       name: 'tunnels',
       commands: ['init'],
@@ -508,8 +508,9 @@ export const configSchema = a.section({
   }),
   resetAfterMs: key(a.whole(RESET_AFTER_MS_MIN, RESET_AFTER_MS_MAX).default(5_000), {
     is:
-      "time in milliseconds that a dead node's host must be unresponsive before its connections are reset with a TCP " +
-      'RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a longer network outage',
+      "time in milliseconds that a dead node's host must be unresponsive before its connections are reset with " +
+      'a TCP RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a ' +
+      'longer network outage',
   }),
   hooks: a
     .section({
@@ -526,8 +527,8 @@ export const configSchema = a.section({
       names: key(a.path.optional(), {
         otherwise: 'none',
         is:
-          'program to run when the set of healthy service addresses changes, to [update DNS](../names.md). It runs on ' +
-          'only one of the nodes that set this key',
+          'program to run when the set of healthy service addresses changes, to [update DNS](../names.md). It ' +
+          'runs on only one of the nodes that set this key',
         reload: true,
       }),
     })
@@ -560,8 +561,8 @@ export const configSchema = a.section({
     .section({
       restartLeaseMs: key(a.whole(0, RESTART_LEASE_MS_MAX).default(10_000), {
         is:
-          'restart grace period in milliseconds: how long peers wait for this daemon to restart before they take over ' +
-          "its VIPs and reset its connections. Set it higher than the daemon's startup time",
+          'restart grace period in milliseconds: how long peers wait for this daemon to restart before they ' +
+          "take over its VIPs and reset its connections. Set it higher than the daemon's startup time",
         reload: true,
       }),
       drainTimeoutMs: key(a.whole(0, DRAIN_TIMEOUT_MS_MAX).default(30_000), {

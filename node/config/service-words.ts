@@ -42,7 +42,10 @@ export function remedyForService(written: unknown, as: (service: Service) => str
   if (protocol === undefined || port === undefined) return undefined
   const first = as({ protocol, port })
   if (last === undefined) return `write ${first}`
-  return `list each port separately: ${first}, ${as({ protocol, port: port + 1 })}${last > port + 1 ? ' and so on' : ''}`
+  return (
+    `list each port separately: ${first}, ` +
+    `${as({ protocol, port: port + 1 })}${last > port + 1 ? ' and so on' : ''}`
+  )
 }
 
 /** Guesses the intended service. `last` is the end of a port range. */

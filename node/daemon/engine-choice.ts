@@ -79,7 +79,8 @@ function chooseClassifier(
   if (engine === 'tun') return withBypass(config, delivery, log)
   const wish = wishForTun(config)
   if (wish !== undefined) {
-    const reason = `${wish}; no action needed`
+    // Peers match this suffix (hosts/troubles.ts), including peers that run an older version.
+    const reason = `${wish}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }
   }

@@ -108,7 +108,7 @@ export class ResourceWatch {
     } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= WELL_AFTER_MS) {
       this.#shortMs.delete(about)
       this.#warnings.clear(about)
-      this.#book.record({ type: 'resources', why: `${about}: no longer low` })
+      this.#book.record({ type: 'resources', why: `enough ${about} again` })
     }
   }
 }

@@ -36,7 +36,9 @@ export interface DeliveryWatchOptions {
   delivery: Delivery
   /** Returns the current configuration and the service addresses that this host accepts. */
   subject: () => { config: Config; accepted: readonly string[] }
-  /** Reports UDP services that the firewall drops. An entry node cannot observe that with DSR, or for a one-way service. */
+  /**
+   * Reports UDP services that the firewall drops. An entry node cannot observe that with DSR, or for a one-way service.
+   */
   setFaults: (faults: readonly Fault[]) => void
   /** Reports whether the server replied to a sampled UDP flow that was not tunneled. */
   observeUdp: (port: number, isIpv6: boolean, isAnswered: boolean) => void
@@ -233,7 +235,8 @@ export class DeliveryWatch {
 
   #describe({ service, isIpv6, isTunnelled }: Route, variant: Variant, { arrival }: Sample): string {
     const { device, uplink, all } = this.#options.delivery.links
-    const flows = `${isTunnelled ? 'tunneled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'} connections to ${serviceName(service)}`
+    const kind = `${isTunnelled ? 'tunneled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'}`
+    const flows = `${kind} connections to ${serviceName(service)}`
     if (isTransparent(variant)) return `${flows} use transparent delivery again`
     const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === arrival), device, uplink }[
       variant.entrance

@@ -28,8 +28,8 @@ export function judgeLoadSource(config: LoadConfig, support: MeterSupport): Judg
   return [
     suggestion(
       'flows: idle connections count as load, and response times are ignored',
-      `consider load.source: requests${rename}. It ignores policy.minLoad and redirects at low load too, so first check ` +
-        'whether the site keeps sessions on one node',
+      `consider load.source: requests${rename}. It ignores policy.minLoad and redirects at low load too, so ` +
+        'first check whether the site keeps sessions on one node',
     ),
   ]
 }
@@ -38,7 +38,7 @@ function obstacleToRequests(
   { addressing }: LoadConfig,
   { hasBpf, withoutEgress }: MeterSupport,
 ): { reason: string; remedy: string } | undefined {
-  if (addressing === 'nat') return { reason: 'with addressing: nat', remedy: 'use another `addressing` mode' }
+  if (addressing === 'nat') return { reason: 'with addressing nat', remedy: 'use another `addressing` mode' }
   if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix the problem that the "bpf engine" check reports' }
   if (withoutEgress.length === 0) return undefined
   return {

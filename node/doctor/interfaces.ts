@@ -56,7 +56,8 @@ export function judgeInnerRoutes(routes: readonly ListedRoute[]): readonly Judge
   const others = routes.filter(({ type, dev }) => type !== 'local' || dev !== 'lo')
   if (others.length === 0) return [ok(`the alias address range ${INNER_RANGE} has no conflicting routes`)]
   const names = others.map(({ dst, dev }) => (dev === undefined ? dst : `${dst} on ${dev}`))
-  const found = `this host has routes to ${someOf(names)}, inside ${INNER_RANGE}, which node-IP mode needs for alias addresses`
+  const found =
+    `this host has routes to ${someOf(names)}, inside ${INNER_RANGE}, ` + 'which node-IP mode needs for alias addresses'
   return [problem(found, 'renumber that network, or remove publishNodeAddress on every node')]
 }
 
@@ -96,7 +97,9 @@ export function judgeFilters(
         ? `tc filter at priority ${firstPreference(listing)}`
         : undefined
     if (ahead !== undefined) {
-      const what = `${name} has a third-party ${ahead} that runs before DPR's filters: DPR never sees packets that it accepts`
+      const what =
+        `${name} has a third-party ${ahead} that runs before DPR's filters: ` +
+        'packets that it accepts never reach the datapath'
       return [warning(what, "exclude traffic to DPR's service addresses from it, or give DPR another interface")]
     }
     const remedy = `move that filter to another priority; list the filters with tc filter show dev ${name} ingress`
@@ -232,15 +235,19 @@ export function judgeLoopback({ steered, onLoopback, arp, networkManager }: Loop
   for (const { interface: name, setting, value } of arp) {
     const minimum = ARP_MINIMA[setting]
     if (value >= minimum) continue
-    const what = `${setting} on ${name} was lowered to ${value}: routers may send traffic for other nodes' VIPs to this host`
-    const remedy = `run sysctl -w net.ipv4.conf.all.${setting}=${minimum}, and find what changed it: grep -r ${setting} /etc`
+    const what =
+      `${setting} on ${name} was lowered to ${value}: ` +
+      'routers may send this host traffic for VIPs that other nodes own'
+    const remedy =
+      `run sysctl -w net.ipv4.conf.all.${setting}=${minimum}, ` +
+      `and find out what changed the value: grep -r ${setting} /etc`
     found.push(problem(what, remedy))
   }
   // The state is `100 (connected (externally))` unless `lo` has a profile. NetworkManager does not modify `lo` in that
   // state.
   const [state = '', profile = ''] = networkManager?.split('\n') ?? []
   if (state.includes('(connected)')) {
-    const what = `NetworkManager manages lo with profile ${profile} and removes the VIPs whenever it applies the profile`
+    const what = `NetworkManager manages lo with profile ${profile} and removes the VIPs when it applies the profile`
     found.push(
       warning(what, `run nmcli connection delete ${profile}, and apply the profile's settings to lo in another way`),
     )
@@ -345,7 +352,9 @@ export function judgeAddresses(facts: AddressFacts): readonly Judgement[] {
     for (const { address, prefixLength } of addresses) {
       const range = rangeOf(address)
       if (range === undefined) continue
-      const what = `${address} is configured on ${name} and is inside publishedRanges (${range}): the kernel answers ARP for it`
+      const what =
+        `${address} is configured on ${name} and is inside publishedRanges (${range}): the kernel answers ` +
+        'ARP for it'
       const remedy = `run ip address del ${address}/${prefixLength} dev ${name}; the daemon adds VIPs to lo itself`
       found.push(problem(what, remedy))
     }
@@ -359,7 +368,9 @@ export function judgeAddresses(facts: AddressFacts): readonly Judgement[] {
     if (published.includes(address)) {
       found.push(problem(`${address} is both a VIP and ${what} of this host`, 'use an unused address as the VIP'))
     } else if (range !== undefined) {
-      const risk = `${address}, ${what} of this host, is inside publishedRanges (${range}), so any node may claim it as a VIP`
+      const risk =
+        `${address}, ${what} of this host, is inside publishedRanges (${range}), ` +
+        'so any node may claim that address as a VIP'
       found.push(warning(risk, 'narrow publishedRanges on every node so that it contains only VIPs'))
     }
   }

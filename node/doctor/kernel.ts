@@ -173,7 +173,7 @@ export function judgeBpfEngine({ config, refusal, release, jit, hasBtf }: BpfFac
   const host = kernel.filter(Boolean).join('; ')
   const engine = config?.datapath.engine ?? 'auto'
   const wish = engine === 'auto' ? wishOf(config) : undefined
-  if (wish !== undefined) return [ok(`${wish}; no action needed`)]
+  if (wish !== undefined) return [ok(`${wish}; nothing needs to be done`)]
   if (refusal !== undefined) {
     const [why] = judgementOf(refusal)
     const found = `${why!.found} (${host})`

@@ -90,7 +90,7 @@ export function judgeServers(facts: ServerFacts): readonly Judgement[] {
     const addresses = addressesOf(sockets, lacking)
     const wildcard = lacking.nfproto === 'ipv4' ? '0.0.0.0' : '[::]'
     if (addresses.length > 0) {
-      const remedy = `bind the server to all addresses (${wildcard}): this node may serve connections to any service address`
+      const remedy = `bind the server to all addresses (${wildcard}): connections to any service address may arrive here`
       return [warning(`the server for ${name} listens only on ${addresses.join(', ')}`, remedy)]
     }
     if (lacking === families[0])

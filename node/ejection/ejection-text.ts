@@ -7,7 +7,8 @@ const STAGES: Readonly<Record<EjectionStage, (node: string) => string>> = {
   'not-delivered': (node) =>
     `not delivered: the packets do not reach DPR on ${node}. Check the network and packet filters between the nodes`,
   'no-reply': (node) =>
-    `no reply sent: the packets reach ${node}, but its server does not answer. Check the firewall and the server on ${node}`,
+    `no reply sent: the packets reach ${node}, but its server does not answer. Check the firewall and the ` +
+    `server on ${node}`,
   'reply-lost': (node) =>
     `reply lost: ${node} answers, but the clients do not receive it. Check the routes and egress filters of ${node}`,
   refused: (node) => `refused: ${node} answers with a RST or ICMP error. Check the firewall and the server on ${node}`,
@@ -29,8 +30,8 @@ function subjectText({ service, family }: Subject): string {
 export function ejectedText(ejection: Subject & Pick<EjectionJson, 'stage'>): string {
   const { node, stage } = ejection
   return (
-    `${node} is ejected for ${subjectText(ejection)}: its new connections fail, so other nodes serve them until a retry ` +
-    `succeeds; ${STAGES[stage](node)}`
+    `${node} is ejected for ${subjectText(ejection)}: its new connections fail, so other nodes serve them ` +
+    `until a retry succeeds; ${STAGES[stage](node)}`
   )
 }
 

@@ -1,6 +1,6 @@
 /**
- * Connects the outlier detectors, one per service and address family, to the control plane: feeds them handshake counts and the
- * cluster state, records their decisions as events, and provides the restrictions for the routing tables.
+ * Connects the outlier detectors, one per service and address family, to the control plane: feeds them handshake counts
+ * and the cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
 import type { HandshakeCounts } from '../../datapath/engine.ts'
 import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
@@ -107,7 +107,9 @@ export class Ejector {
     return this.#state !== picture.ejections
   }
 
-  /** Returns undefined for a service that is not configured. Pools are created on demand, so idle services cost nothing. */
+  /**
+   * Returns undefined for a service that is not configured. Pools are created on demand, so idle services cost nothing.
+   */
   #poolOf(picture: ClusterPicture, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
     const key = poolKey(protocol, port, isIpv6)
     const known = this.#pools.get(key)

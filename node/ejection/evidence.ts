@@ -28,7 +28,9 @@ const REFUSAL_SPAN_MS = 2_500
 const MOST = 0.75
 /** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
 const SIGNIFICANCE = 9
-/** A partial failure must show in this many consecutive periods, so that a burst of bad clients is not mistaken for one. */
+/**
+ * A partial failure must show in this many consecutive periods, so that a burst of bad clients is not mistaken for one.
+ */
 const PARTIAL_PERIODS = 3
 export const PARTIAL_PERIOD_MS = 2_000
 
@@ -94,8 +96,8 @@ export function completesMost({ started, completed }: Counts): boolean {
 }
 
 /**
- * Whether a failure streak justifies an ejection. The reference covers only the period between the first and the last failed
- * flow: successes after that could also mean that a client-side problem has ended.
+ * Whether a failure streak justifies an ejection. The reference covers only the period between the first and the last
+ * failed flow: successes after that could also mean that a client-side problem has ended.
  */
 export function isOutlier(
   history: HandshakeHistory,

@@ -46,7 +46,7 @@ function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile
     const { mode, size, uid } = stats
     const content = stats.isFile() && size <= bytesMax ? new Uint8Array(readFileSync(descriptor)) : undefined
     if (!trustedUsers().includes(uid) && (content === undefined || isNamed?.(content) !== true)) {
-      throw new UntrustedFile(`it belongs to user ${uid}`)
+      throw new UntrustedFile(`it is owned by user ${uid}`)
     }
     if (!stats.isFile()) throw new NodeError(code, `${path} is not a regular file`)
     if ((mode & 0o077) !== 0) {

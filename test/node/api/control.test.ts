@@ -82,13 +82,13 @@ function send(method: string, path: string, body = ''): Promise<Raw> {
 }
 
 describe('the control server', () => {
-  test('answers peers and status to the control client', async () => {
+  test('serves peers and status to the control client', async () => {
     await server({ peers: () => [peer('h1', { self: true }), peer('h2')] }).start()
     expect(await controlGet(socketPath, '/v1/peers')).toEqual([peer('h1', { self: true }), peer('h2')])
     expect(await controlGet(socketPath, '/v1/status')).toEqual(status())
   })
 
-  test('answers metrics as text, and says so when they cannot be read', async () => {
+  test('serves metrics as text, and reports an error if they cannot be read', async () => {
     let texts = ['dpr_up 1\n']
     const text = async () => {
       if (texts.length === 0) throw new Error('broken')
@@ -103,14 +103,14 @@ describe('the control server', () => {
     expect((await send('POST', '/metrics')).statusCode).toBe(405)
   })
 
-  test('asks anew for every request', async () => {
+  test('computes a fresh response for every request', async () => {
     let uptimeMs = 0
     await server({ status: () => status({ uptimeMs: ++uptimeMs }) }).start()
     await controlGet(socketPath, '/v1/status')
     expect(await controlGet(socketPath, '/v1/status')).toMatchObject({ uptimeMs: 2 })
   })
 
-  test('its socket is there with mode 0600 from its first instant, and nothing else is', async () => {
+  test('creates only its socket, with mode 0600 from the start', async () => {
     const umask = process.umask(0)
     try {
       await server().start()
@@ -121,13 +121,13 @@ describe('the control server', () => {
     expect(readdirSync(dir)).toEqual(['control.sock'])
   })
 
-  test('makes its directory', async () => {
+  test('creates its directory', async () => {
     socketPath = join(dir, 'run', 'dpr', 'control.sock')
     await server().start()
     expect(await controlGet(socketPath, '/v1/peers')).toHaveLength(1)
   })
 
-  test('works at the longest path that a configuration may name', async () => {
+  test('works with the longest allowed socket path', async () => {
     const long = join(dir, 'r'.repeat(94 - dir.length - 1))
     expect(long).toHaveLength(94)
     socketPath = join(long, 'control.sock')
@@ -141,7 +141,7 @@ describe('the control server', () => {
     ['another method', 'POST', '/v1/status', 405, { error: 'method not allowed' }],
     ['DELETE', 'DELETE', '/v1/peers', 405, { error: 'method not allowed' }],
     ['broken percent signs', 'GET', '/%zz', 400, {}],
-  ])('%s: %s %s is answered with %i as JSON', async (_name, method, path, statusCode, body) => {
+  ])('%s: %s %s returns %i with a JSON body', async (_name, method, path, statusCode, body) => {
     await server().start()
     const answer = await send(method, path)
     expect(answer.statusCode).toBe(statusCode)
@@ -149,7 +149,7 @@ describe('the control server', () => {
     if (statusCode === 405) expect(answer.headers['allow']).toBe('GET, HEAD')
   })
 
-  test('HEAD of what may go on and on is refused: nobody would end it', async () => {
+  test('rejects HEAD on streaming routes', async () => {
     let followers = 0
     const answer = () => {
       followers++
@@ -162,12 +162,12 @@ describe('the control server', () => {
     expect((await send('HEAD', '/v1/peers')).statusCode).toBe(200)
   })
 
-  test('a body beyond the bound is refused', async () => {
+  test('rejects a body over the size limit', async () => {
     await server().start()
     expect((await send('POST', '/v1/elsewhere', JSON.stringify('x'.repeat(2_000)))).statusCode).toBe(413)
   })
 
-  test('a failure while answering is a 500 with its message, not the end of the server', async () => {
+  test('returns 500 with the message if a handler fails, and keeps running', async () => {
     let broken = true
     const failing = (): never => {
       throw new Error('no view yet')
@@ -180,7 +180,7 @@ describe('the control server', () => {
     expect(await controlGet(socketPath, '/v1/peers')).toEqual([])
   })
 
-  test('an error with a code keeps it, of whatever room it is, with what to do', async () => {
+  test('returns the error code and remedy of an error from any subsystem', async () => {
     const wrong = () => {
       throw new GossipError('E_GOSSIP_FACTS', 'this node’s record is refused', 'shorten its lists')
     }
@@ -195,7 +195,7 @@ describe('the control server', () => {
     await expect(controlPost(socketPath, '/v1/torn')).rejects.toMatchObject({ code: 'E_INTERFACE_GONE' })
   })
 
-  test('a client that never finishes its request does not hold up the stop', async () => {
+  test('an unfinished request does not delay shutdown', async () => {
     const made = server()
     await made.start()
     const idle = connect({ path: socketPath })
@@ -213,11 +213,11 @@ describe('the control server', () => {
     expect(existsSync(socketPath)).toBe(false)
   })
 
-  test('a live socket is not stolen: E_ALREADY_RUNNING names it', async () => {
+  test('does not replace a live socket, and throws E_ALREADY_RUNNING with its path', async () => {
     await server().start()
     await expect(server().start()).rejects.toMatchObject({
       code: 'E_ALREADY_RUNNING',
-      message: `a daemon answers on ${socketPath} already`,
+      message: `a daemon is already listening on ${socketPath}`,
       remedy: expect.stringContaining('runtimeDirectory'),
     })
     expect(await controlGet(socketPath, '/v1/peers')).toHaveLength(1)
@@ -234,13 +234,13 @@ describe('the control server', () => {
     expect(await controlGet(socketPath, '/v1/peers')).toHaveLength(1)
   })
 
-  test('a file that is no socket is left alone', async () => {
+  test('does not replace a file that is not a socket', async () => {
     writeFileSync(socketPath, 'mine')
     await expect(server().start()).rejects.toMatchObject({ code: 'E_FILE_EXISTS' })
     expect(statSync(socketPath).isFile()).toBe(true)
   })
 
-  test('stop removes its own socket, not that of a successor', async () => {
+  test("stop removes its own socket but not a successor's", async () => {
     const first = server()
     await first.start()
     rmSync(socketPath)
@@ -250,7 +250,7 @@ describe('the control server', () => {
     expect(await controlGet(socketPath, '/v1/peers')).toHaveLength(1)
   })
 
-  test('a directory that cannot be made is E_FILE_UNWRITABLE', async () => {
+  test('throws E_FILE_UNWRITABLE if the directory cannot be created', async () => {
     writeFileSync(join(dir, 'file'), '')
     socketPath = join(dir, 'file', 'control.sock')
     await expect(server().start()).rejects.toMatchObject({ code: 'E_FILE_UNWRITABLE' })
@@ -258,27 +258,30 @@ describe('the control server', () => {
 })
 
 describe('the control client', () => {
-  test.runIf(process.getuid!() === 0)('asks no other user, unless the directory is his as well', async () => {
-    await server({ peers: () => [] }).start()
-    chownSync(socketPath, 4_711, 4_711)
-    await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({
-      code: 'E_SOCKET_UNREACHABLE',
-      message: `${socketPath} belongs to user 4711: no daemon listens there`,
-    })
-    chownSync(dir, 4_711, 4_711)
-    expect(await controlGet(socketPath, '/v1/peers')).toEqual([])
-  })
+  test.runIf(process.getuid!() === 0)(
+    'rejects a socket of another user, unless that user also owns the directory',
+    async () => {
+      await server({ peers: () => [] }).start()
+      chownSync(socketPath, 4_711, 4_711)
+      await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({
+        code: 'E_SOCKET_UNREACHABLE',
+        message: `${socketPath} belongs to user 4711, so it is not a trusted daemon socket`,
+      })
+      chownSync(dir, 4_711, 4_711)
+      expect(await controlGet(socketPath, '/v1/peers')).toEqual([])
+    },
+  )
 
-  test('no socket: E_SOCKET_UNREACHABLE asks whether the daemon runs', async () => {
+  test('missing socket: E_SOCKET_UNREACHABLE suggests checking that the daemon is running', async () => {
     await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({
       code: 'E_SOCKET_UNREACHABLE',
       exitCode: 20,
-      message: `GET /v1/peers on ${socketPath}: there is no such socket`,
+      message: `GET /v1/peers on ${socketPath}: the socket does not exist`,
       remedy: expect.stringContaining('dpr node start'),
     })
   })
 
-  test('a file that is no socket: E_SOCKET_UNREACHABLE', async () => {
+  test('a file that is not a socket: E_SOCKET_UNREACHABLE', async () => {
     writeFileSync(socketPath, '')
     await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({ code: 'E_SOCKET_UNREACHABLE' })
   })
@@ -300,29 +303,29 @@ describe('the control client', () => {
     }
   })
 
-  test('a daemon that accepts and never answers: E_CONTROL_FAILED after the time allowed', async () => {
+  test('a daemon that accepts but never responds: E_CONTROL_FAILED after the timeout', async () => {
     await foreignSocket(() => {})
     await expect(controlGet(socketPath, '/v1/peers', 50)).rejects.toMatchObject({
       code: 'E_CONTROL_FAILED',
-      message: `${socketPath} did not answer GET /v1/peers within 50 ms`,
+      message: `${socketPath} did not respond to GET /v1/peers within 50 ms`,
     })
   })
 
-  test('an answer that stops halfway: E_CONTROL_FAILED', async () => {
+  test('a truncated response: E_CONTROL_FAILED', async () => {
     await foreignSocket((socket) => socket.end('HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n[{'))
     await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({ code: 'E_CONTROL_FAILED' })
   })
 
-  test('something that is no HTTP: E_CONTROL_FAILED', async () => {
+  test('a response that is not HTTP: E_CONTROL_FAILED', async () => {
     await foreignSocket((socket) => socket.end('SSH-2.0-x\r\n'))
     await expect(controlGet(socketPath, '/v1/peers')).rejects.toMatchObject({ code: 'E_CONTROL_FAILED' })
   })
 
   test.each<[name: string, statusCode: number, body: string, message: string]>([
-    ['no JSON', 200, 'hello', 'with something that is no JSON'],
-    ['an error of the daemon', 500, '{"message":"no view yet"}', 'with 500: no view yet'],
-    ['a path it does not know', 404, '{}', 'with 404'],
-  ])('%s: E_CONTROL_FAILED says so', async (_name, statusCode, body, message) => {
+    ['no JSON', 200, 'hello', 'is not valid JSON'],
+    ['a daemon error', 500, '{"message":"no view yet"}', 'returned status 500: no view yet'],
+    ['an unknown route', 404, '{}', 'returned status 404'],
+  ])('%s: E_CONTROL_FAILED reports it', async (_name, statusCode, body, message) => {
     const fake = createHttpServer((_request, response) => response.writeHead(statusCode).end(body))
     endings.push(() => new Promise((resolve) => fake.close(resolve)))
     await new Promise<void>((resolve) => fake.listen(socketPath, resolve))

@@ -1,4 +1,4 @@
-/** Questions about flows as the control socket answers them: on the fake engine, with a cluster of three around it. */
+/** Flow listings and traces of the control API, tested with the fake datapath in a three-node cluster. */
 import type { Readable } from 'node:stream'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { FlowEntry } from '../../../datapath/engine.ts'
@@ -83,7 +83,7 @@ async function listed(words: Words = {}): Promise<FlowsJson> {
 const ports = ({ flows }: FlowsJson): number[] => flows.map(({ client }) => Number(client.split(':')[1]))
 
 describe('lists', () => {
-  it('name the member and how packets get there: here, by mac, held, gone', async () => {
+  it('show the backend node and forwarding mode: local, mac, held or gone', async () => {
     await engine.importFlows([flow(1, 0), flow(2, 1), flow(3, 2)])
     const names = async () => (await listed()).flows.map(({ to, here, mode, held }) => [to, here, mode, held])
     const three = [
@@ -97,7 +97,7 @@ describe('lists', () => {
     expect(await names()).toEqual([three[0], [null, false, null, false], three[2]])
   })
 
-  it('say how many more there are, and how full the table is', async () => {
+  it('report the number of unlisted flows and the flow table usage', async () => {
     await engine.importFlows(Array.from({ length: 7 }, (_, i) => flow(i + 1, 1)))
     const { flows, ...tail } = await listed({ limit: '3' })
     expect(flows).toHaveLength(3)
@@ -112,7 +112,7 @@ describe('lists', () => {
     expect(await listed({ client: '10.8.0.0/16' })).toMatchObject({ flows: [], matched: 0 })
   })
 
-  it('tell connections that go on from those that are over', async () => {
+  it('distinguish active connections from closed ones', async () => {
     await engine.importFlows([flow(1, 0), flow(2, 1), flow(3, 1, { state: 'fin' }), flow(4, 0, { state: 'rst' })])
     for (const words of [{}, { sort: 'client' }, { count: 'true' }] as Words[]) {
       expect(await listed(words)).toMatchObject({ matched: 4, active: { here: 1, elsewhere: 1 } })
@@ -120,7 +120,7 @@ describe('lists', () => {
     expect((await listed()).flows.map(({ active }) => active)).toEqual([true, true, false, false])
   })
 
-  it('show clients of IPv6 whose address is known, and find them', async () => {
+  it('show and filter by known IPv6 client addresses', async () => {
     const clients = ['2001:db8:1::9', '2001:db8:2::9', '2001:db8:3::9']
     const flows = clients.map((client, i) => flow(i + 1, 1, { clientAddress: ipNumber(client) }))
     await engine.importFlows([...flows, flow(4, 1)])
@@ -134,7 +134,7 @@ describe('lists', () => {
     expect(await shown({ client: '2001:db8:3::9' })).toEqual(['[2001:db8:3::9]:3'])
   })
 
-  it('name published addresses of IPv6, while they are published', async () => {
+  it('show IPv6 VIPs while they are configured', async () => {
     const to = (port: number, text: string) => flow(port, 1, { publishedAddress: ipNumber(text) })
     await engine.importFlows([to(1, '2001:db8::101'), to(2, '2001:db8::102'), to(3, P)])
     const published = (await listed()).flows.map((one) => one.published)
@@ -142,7 +142,7 @@ describe('lists', () => {
     expect((await listed({ service: '2001:db8::101' })).matched).toBe(1)
   })
 
-  it('have a line for each flow', async () => {
+  it('have one line per flow', async () => {
     await engine.importFlows([flow(1, 0), flow(2, 1)])
     const lines = (await (await begun({})).toArray()).join('').trimEnd().split('\n')
     expect(lines).toHaveLength(4)
@@ -176,14 +176,14 @@ describe('lists', () => {
     else expect([found[0], found.at(-1)]).toEqual([order[0], order.at(-1)])
   })
 
-  it('sorted ones are the first of all, not of the first page', async () => {
+  it('are sorted across all pages, not only the first', async () => {
     await engine.importFlows(Array.from({ length: 1_000 }, (_, i) => flow(((i * 379) % 1_000) + 1, i % 3)))
     expect(ports(await listed({ sort: 'client', limit: '5' }))).toEqual([1, 2, 3, 4, 5])
     const last = await listed({ sort: 'client', limit: '5', reverse: 'true' })
     expect([ports(last), last.matched]).toEqual([[1_000, 999, 998, 997, 996], 1_000])
   })
 
-  it('by a member that there is not: what is meant is asked before anything is answered', async () => {
+  it('reject an unknown node with a suggestion before any output', async () => {
     await expect(begun({ to: 'h22' })).rejects.toMatchObject({ code: 'E_USAGE', remedy: 'did you mean h2?' })
     await engine.importFlows([flow(1, 0), flow(2, 1)])
     expect(ports(await listed({ to: 'here' }))).toEqual([1])
@@ -191,7 +191,7 @@ describe('lists', () => {
     expect(ports(await listed({ to: 'id-h2' }))).toEqual([2])
   })
 
-  it('two at a time, and one that is given up, or fails, makes room', async () => {
+  it('are limited to two at a time; an aborted or failed listing frees its slot', async () => {
     const busy = { code: 'E_CONTROL_FAILED', remedy: 'try again in a moment' }
     const [one] = [await begun({}), await begun({})]
     await expect(begun({})).rejects.toMatchObject(busy)
@@ -204,7 +204,7 @@ describe('lists', () => {
     await listed()
   })
 
-  it('an engine that ends meanwhile ends the list', async () => {
+  it('end if the datapath closes', async () => {
     await engine.importFlows([flow(1, 0)])
     const stream = await begun({})
     await engine.close()
@@ -216,7 +216,7 @@ describe('lists', () => {
 describe('traces', () => {
   const words = { client: '10.9.0.9:2', published: `${P}:80` }
 
-  it('of IPv6 say who cannot serve its clients', async () => {
+  it('report which nodes cannot serve IPv6 clients', async () => {
     const snapshot = complianceSnapshot(2)
     const [address] = snapshot.addresses
     const ipv6 = parseIpv6('2001:db8::101')!
@@ -225,14 +225,14 @@ describe('traces', () => {
       flow(2, 1, { clientAddress: ipNumber('2001:db8::9'), publishedAddress: ipNumber('2001:db8::101') }),
     ])
     const ask = () => inquiry.trace(traceRequest({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' }))
-    const why = 'it has no route to clients of IPv6'
+    const why = 'the node has no route to IPv6 clients'
     expect(await ask()).toMatchObject({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' })
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: false, why, mss: 1_440 })
     picture = { ...picture, known: picture.known.with(1, { ...picture.known[1]!, ipv6Health: ['healthy'] }) }
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: true, why: '' })
   })
 
-  it('name members, with the way there and why they take nothing', async () => {
+  it("show each peer's path and why it accepts no new flows", async () => {
     await engine.importFlows([flow(2, 1)])
     const trace = await inquiry.trace(traceRequest(words))
     expect(trace).toMatchObject({
@@ -248,7 +248,7 @@ describe('traces', () => {
     expect(trace.members[0]).toMatchObject({ eligible: true, why: '', mtu: 1_500, mss: 1_460 })
   })
 
-  it('follow a flow for as long as was asked, one at a time', async () => {
+  it('follow one flow at a time for the requested duration', async () => {
     const request = traceRequest(words)
     const startMs = boottimeMs()
     const stream = await inquiry.follow(request, 1)

@@ -1,4 +1,4 @@
-/** Metrics: what is scraped, and where; and that the reference describes all of them. */
+/** Prometheus metrics: their values, the TCP endpoint, and their coverage in the reference manual. */
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { afterEach, describe, expect, test } from 'vitest'
 import { readEngineState, sharedCounters, sharedCountersBuffer, COUNTER, DROP } from '../../../datapath/counters.ts'
@@ -97,8 +97,8 @@ async function lines(changes: Partial<MetricSource> = {}): Promise<string[]> {
   return (await new Metrics(() => source(changes)).text()).split('\n')
 }
 
-describe('the text', () => {
-  test('has a value for everything that is there, with its labels', async () => {
+describe('the metrics text', () => {
+  test('has a labeled sample for every value', async () => {
     const text = await lines()
     expect(text).toEqual(
       expect.arrayContaining([
@@ -147,7 +147,7 @@ describe('the text', () => {
     )
   })
 
-  test('is made anew at each scrape, and the late rounds add up', async () => {
+  test('is rebuilt on each scrape, and the control loop delays accumulate', async () => {
     let scrapes = 0
     const metrics = new Metrics(() => source({ lastExchangeAgeMs: 1_000 * ++scrapes }))
     expect(await metrics.text()).toContain('dpr_last_exchange_age_seconds 1\n')
@@ -159,7 +159,7 @@ describe('the text', () => {
     expect(text).toContain(`${LOOP_LATE.name}_bucket{le="0.005"} 2\n`)
   })
 
-  test('what is gone since the last scrape is gone', async () => {
+  test('drops series that have disappeared since the last scrape', async () => {
     let members = source().members
     const metrics = new Metrics(() => source({ members }))
     expect(await metrics.text()).toContain('dpr_report_age_seconds{')
@@ -167,7 +167,7 @@ describe('the text', () => {
     expect(await metrics.text()).not.toContain('dpr_report_age_seconds{')
   })
 
-  test('has request figures only while requests are measured', async () => {
+  test('has request metrics only while requests are measured', async () => {
     const histogram = { buckets: [2, 5], count: 6, sumMs: 1_500 }
     const services = [{ service: 'tcp/80', inFlight: 1.5, responses: 9, p50Ms: 2, p99Ms: 9, histogram }]
     const requests = { capacity: 0.5, isRefusing: true, bucketsMs: [1, 2.5], services }
@@ -189,18 +189,18 @@ describe('the text', () => {
     expect(ofRequests(await lines())).toEqual([])
   })
 
-  test('two nodes in one process do not mix', async () => {
+  test('keeps two nodes in one process separate', async () => {
     const [one, two] = [new Metrics(() => source()), new Metrics(() => source({ name: 'h2' }))]
     expect(await two.text()).toContain('name="h2"')
     expect(await one.text()).not.toContain('name="h2"')
   })
 
-  test('what is not there has no value: no report yet, no mDNS', async () => {
+  test('omits unavailable values: no load report yet, no mDNS', async () => {
     const text = await lines({ members: [memberOf('h1', {}, { self: true })], mdns: undefined })
     expect(text.filter((line) => /^dpr_(report_age|mdns)/u.test(line))).toEqual([])
   })
 
-  test('keeps to the conventions: prefix, base units, _total for counters alone', () => {
+  test('follows the naming conventions: prefix, base units, _total only for counters', () => {
     for (const { name, type, help } of METRICS) {
       expect(name).toMatch(/^dpr_[a-z][a-z_]*[a-z]$/u)
       expect(name.endsWith('_total'), name).toBe(type === 'counter')
@@ -228,7 +228,7 @@ describe('the metrics server', () => {
     return { open, closed }
   }
 
-  test('answers GET /metrics and nothing else', async () => {
+  test('serves only GET /metrics', async () => {
     const { url } = await started()
     const answer = await fetch(`${url}/metrics?x=1`)
     expect(answer.headers.get('content-type')).toBe('text/plain; version=0.0.4')
@@ -237,7 +237,7 @@ describe('the metrics server', () => {
     expect([await codes('/'), await codes('/v1/status'), await codes('/metrics', 'POST')]).toEqual([404, 404, 405])
   })
 
-  test('reads once for scrapes that come together, and survives a reading that fails', async () => {
+  test('caches the text for concurrent scrapes, and survives a failed read', async () => {
     let readings = 0
     const { url } = await started(async () => {
       readings++
@@ -248,7 +248,7 @@ describe('the metrics server', () => {
     expect(readings).toBe(1)
   })
 
-  test('has room for 16 connections; more are closed, and the daemon lives', async () => {
+  test('allows 16 connections, closes the excess and keeps running', async () => {
     const { port, url } = await started()
     const { open, closed } = connections(24, port)
     // The connections for which there was room are closed too, once they have been silent for long.
@@ -257,7 +257,7 @@ describe('the metrics server', () => {
     await untilPasses(async () => expect((await fetch(`${url}/metrics`)).status).toBe(200))
   })
 
-  test('room is made by closing the oldest connections, and no more than that', async () => {
+  test('closes only the oldest connections at the limit', async () => {
     const server = createServer()
     limitConnections(server, 16)
     await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
@@ -267,7 +267,7 @@ describe('the metrics server', () => {
     expect(open.slice(0, 8).every((socket) => closed.has(socket))).toBe(true)
   })
 
-  test('sixteen that ask and never read keep nobody out, and are closed', { tags: 'long' }, async () => {
+  test('closes 16 clients that never read, without locking out others', { tags: 'long' }, async () => {
     // The answer is longer than what the kernel takes for a reader that sleeps.
     const { port, url } = await started(async () => 'x'.repeat(16 * 1_048_576))
     // The idle connections come from another address of this host than the scrapes do.
@@ -279,26 +279,26 @@ describe('the metrics server', () => {
     for (let i = 0; i < 3; i++) expect((await (await fetch(`${url}/metrics`)).text()).length).toBe(16 * 1_048_576)
   })
 
-  test('says which port is taken, and what to do', async () => {
+  test('reports a port in use, with a remedy', async () => {
     const { port } = await started()
     const second = createMetricsServer(`127.0.0.1:${port}`, { contentType: '', text: async () => '' })
     await expect(second.start()).rejects.toMatchObject({
       code: 'E_METRICS_LISTEN',
-      message: `cannot serve metrics at 127.0.0.1:${port}: the port is taken`,
+      message: `cannot serve metrics at 127.0.0.1:${port}: the port is already in use`,
       remedy: expect.stringContaining(`sport = :${port}`),
     })
     await second.stop()
   })
 
-  test('says that an address is not this host’s', async () => {
+  test('reports an address that is not configured on this host', async () => {
     const server = createMetricsServer('192.0.2.1:9600', { contentType: '', text: async () => '' })
     await expect(server.start()).rejects.toMatchObject({
       code: 'E_METRICS_LISTEN',
-      message: 'cannot serve metrics at 192.0.2.1:9600: no such address here',
+      message: 'cannot serve metrics at 192.0.2.1:9600: the address is not configured on this host',
     })
   })
 
-  test('stops with a connection open, and twice', async () => {
+  test('stops with an open connection, and can be stopped twice', async () => {
     const { port, server } = await started()
     const socket = connect(port, '127.0.0.1').on('error', () => undefined)
     await new Promise((resolve) => socket.once('connect', resolve))

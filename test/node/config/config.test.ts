@@ -64,7 +64,7 @@ function withLine(line: string): string {
 }
 
 describe('a valid file', () => {
-  test('with the required keys alone is completed by defaults', () => {
+  test('with only the required keys gets the defaults', () => {
     expect(parseConfig(MINIMAL, 'c.yaml')).toEqual({
       name: 'h1',
       nodeAddress: '10.1.0.1',
@@ -109,7 +109,7 @@ describe('a valid file', () => {
     })
   })
 
-  test('takes a seed without a port for one at the port of gossip', () => {
+  test("defaults a seed's port to the gossip port", () => {
     const seedsOf = (line: string, flags = {}) => parseConfig(withLine(line), 'c.yaml', {}, flags).gossip.seeds
     expect(seedsOf('gossip: { seeds: [10.1.0.2, "10.1.0.3:7700"] }')).toEqual(['10.1.0.2:7600', '10.1.0.3:7700'])
     expect(seedsOf('gossip: { port: 7601, seeds: [10.1.0.2] }')).toEqual(['10.1.0.2:7601'])
@@ -120,7 +120,7 @@ describe('a valid file', () => {
     ])
   })
 
-  test('with every key is taken as it is', () => {
+  test('with every key set is loaded unchanged', () => {
     expect(parseConfig(FULL, 'c.yaml')).toMatchObject({
       gossip: {
         port: 7601,
@@ -156,14 +156,14 @@ describe('a valid file', () => {
     })
   })
 
-  test('has IPv6 addresses as RFC 5952 writes them', () => {
+  test('has IPv6 addresses normalized to RFC 5952', () => {
     const text = withLine('publishedRanges: ["10.1.0.96/28", "2001:DB8:0:1:0:0:0:0/64"]')
     const { published, publishedRanges } = parseConfig(`${text}\npublished: [10.1.0.101, 2001:DB8:0:1::0A]`, 'c.yaml')
     expect(publishedRanges).toEqual(['10.1.0.96/28', '2001:db8:0:1::/64'])
     expect(published).toEqual(['10.1.0.101', '2001:db8:0:1::a'])
   })
 
-  test('cannot be changed afterwards, at any depth', () => {
+  test('is deeply frozen', () => {
     const config = parseConfig(FULL, 'c.yaml')
     expect(Object.isFrozen(config)).toBe(true)
     expect(Object.isFrozen(config.gossip.seeds)).toBe(true)
@@ -179,12 +179,12 @@ describe('a valid file', () => {
 const UNICAST = 'use a unicast IPv4 address such as 10.1.0.1'
 const BLOCK = 'use an IPv4 block in CIDR form without host bits, such as 10.1.0.96/28'
 const SEED = 'use the address of another node, such as 10.1.0.2 or "10.1.0.2:7600"'
-const PORT = 'use a whole number from 1 to 65535'
+const PORT = 'use an integer from 1 to 65535'
 const LISTEN = 'use ADDRESS:PORT of this host, such as "127.0.0.1:9600"'
-const ID = 'use the id of a node, 52 characters from 12D3KooW on, as dpr peers --json shows it'
+const ID = 'use a node id as shown by dpr peers --json: 52 characters that start with 12D3KooW'
 const SOMEBODY = '12D3KooWLqLxEfJ9nDdEe8Kh8PFvNPQRYDQBwyL7CMM7HhVd5LsX'
 
-const ONE_ADDRESS = 'use one block of one address, such as ["10.1.0.101/32"], on every node, or another addressing'
+const ONE_ADDRESS = 'use a single /32 block, such as ["10.1.0.101/32"], on every node, or use another addressing mode'
 const PUBLISHED = 'use a unicast address such as 10.1.0.101 or 2001:db8::101'
 const IPV6_BLOCK = 'use a block in CIDR form without host bits, such as 2001:db8:0:1::/64'
 
@@ -192,33 +192,33 @@ function published(address: string, remedy: string): [line: string, lines: strin
   return [`published: [${address}]`, [`c.yaml:5:13: published[0] is ${address}; ${remedy}`]]
 }
 
-const OF_IPV4 = '(this one is never of IPv6)'
+const OF_IPV4 = '(this key does not accept IPv6)'
 
 const BAD_LINES: [name: string, line: string, lines: string[]][] = [
-  ['an address that is none', 'nodeAddress: 10.1.0', [`c.yaml:4:14: nodeAddress is "10.1.0"; ${UNICAST}`]],
+  ['an invalid address', 'nodeAddress: 10.1.0', [`c.yaml:4:14: nodeAddress is "10.1.0"; ${UNICAST}`]],
   ['an octet above 255', 'nodeAddress: 10.1.0.256', [`c.yaml:4:14: nodeAddress is "10.1.0.256"; ${UNICAST}`]],
   ['a leading zero', 'nodeAddress: 10.1.0.01', [`c.yaml:4:14: nodeAddress is "10.1.0.01"; ${UNICAST}`]],
   ['a multicast address', 'nodeAddress: 224.0.0.1', [`c.yaml:4:14: nodeAddress is "224.0.0.1"; ${UNICAST}`]],
   ['loopback', 'nodeAddress: 127.0.0.1', [`c.yaml:4:14: nodeAddress is "127.0.0.1"; ${UNICAST}`]],
   ['IPv6', 'reachedAt: "fd00::1"', [`c.yaml:5:12: reachedAt is "fd00::1"; ${UNICAST} ${OF_IPV4}`]],
   [
-    'IPv6 alone without encryption',
+    'an IPv6-only host without encryption',
     'nodeAddress: "fd00::1"',
     [
-      'c.yaml:4:14: nodeAddress is "fd00::1", of IPv6, and encryption is none, while only WireGuard carries connections between ' +
-        'hosts by IPv6; use encryption: all on every node',
+      'c.yaml:4:14: nodeAddress is "fd00::1", an IPv6 address, but encryption is none and IPv6-only nodes need ' +
+        'WireGuard; set encryption: all on every node',
     ],
   ],
   [
     'a link-local address',
     'nodeAddress: "fe80::1"',
     [
-      'c.yaml:4:14: nodeAddress is "fe80::1"; use a global unicast IPv6 address such as 2001:db8::7, or an IPv4 address: clients ' +
-        'reach nobody at one that is link-local',
+      'c.yaml:4:14: nodeAddress is "fe80::1"; use a global unicast IPv6 address such as 2001:db8::7, or an IPv4 address: ' +
+        'this address is link-local, so clients cannot reach it',
     ],
   ],
   [
-    'a seed of IPv6 with a port and without brackets',
+    'an IPv6 seed with a port but no brackets',
     'gossip: { seeds: ["2001:db8:1:2:3:4:5:6:7600"] }',
     [
       'c.yaml:5:19: gossip.seeds[0] is "2001:db8:1:2:3:4:5:6:7600"; use the address of another node, such as 2001:db8::2 or ' +
@@ -242,13 +242,17 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   ['a port in quotes', 'gossip: { port: "80" }', [`c.yaml:5:17: gossip.port is "80"; ${PORT}, without quotes`]],
   ['half a port', 'gossip: { port: 80.5 }', [`c.yaml:5:17: gossip.port is 80.5; ${PORT}`]],
   [
-    'a seed with half a port',
+    'a seed with an empty port',
     'gossip: { seeds: ["10.1.0.2:"] }',
     [`c.yaml:5:19: gossip.seeds[0] is "10.1.0.2:"; ${SEED}`],
   ],
-  ['a seed by name', 'gossip: { seeds: ["h2:7600"] }', [`c.yaml:5:19: gossip.seeds[0] is "h2:7600"; ${SEED}`]],
   [
-    'seeds that are no list',
+    'a seed given as a host name',
+    'gossip: { seeds: ["h2:7600"] }',
+    [`c.yaml:5:19: gossip.seeds[0] is "h2:7600"; ${SEED}`],
+  ],
+  [
+    'seeds that are not a list',
     'gossip: { seeds: "10.1.0.2:7600" }',
     ['c.yaml:5:18: gossip.seeds is "10.1.0.2:7600"; use a list: ["10.1.0.2:7600"]'],
   ],
@@ -268,25 +272,25 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:5:17: gossip.mdns is "true"; use true or false, without quotes'],
   ],
   ['mdns in quotes', 'gossip: { mdns: "no" }', ['c.yaml:5:17: gossip.mdns is "no"; use true or false']],
-  ['a preset that is none', 'gossip: { preset: moon }', ['c.yaml:5:19: gossip.preset is "moon"; use one of lan, wan']],
-  ['an id that is none', 'gossip: { allow: [h2] }', [`c.yaml:5:19: gossip.allow[0] is "h2"; ${ID}`]],
+  ['an unknown preset', 'gossip: { preset: moon }', ['c.yaml:5:19: gossip.preset is "moon"; use one of lan, wan']],
+  ['an invalid node id', 'gossip: { allow: [h2] }', [`c.yaml:5:19: gossip.allow[0] is "h2"; ${ID}`]],
   [
-    'key files that are no list, and long enough to look like one',
+    'a string longer than the list limit instead of a list of key files',
     'gossip: { otherClusterKeyFiles: /etc/dpr/cluster.key.new }',
     [
       'c.yaml:5:33: gossip.otherClusterKeyFiles is "/etc/dpr/cluster.key.new"; use a list: ["/etc/dpr/cluster.key.new"]',
     ],
   ],
   [
-    'an id that is none, and empty',
+    'an empty string as the allow list',
     'gossip: { allow: "" }',
     ['c.yaml:5:18: gossip.allow is ""; use a list: ["12D3KooW…"]'],
   ],
   [
-    'nobody allowed',
+    'an empty allow list',
     'gossip: { allow: [] }',
     [
-      'c.yaml:5:18: gossip.allow is []; use at least one id, or leave the key out: then whoever has the cluster key may join',
+      'c.yaml:5:18: gossip.allow is []; list at least one node id, or omit the key to allow any node that has the cluster key',
     ],
   ],
   [
@@ -295,36 +299,36 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     [`c.yaml:5:73: gossip.allow[1] is "${SOMEBODY}", listed twice; remove one of the two`],
   ],
   [
-    'the key file as another one',
+    'the cluster key file listed as an additional key',
     'gossip: { otherClusterKeyFiles: [/a, /etc/dpr/cluster.key] }',
     [
-      'c.yaml:5:38: gossip.otherClusterKeyFiles[1] is "/etc/dpr/cluster.key", the clusterKeyFile itself; name the files of other keys here: the one to come, or the one before',
+      'c.yaml:5:38: gossip.otherClusterKeyFiles[1] is "/etc/dpr/cluster.key", the same file as clusterKeyFile; list only other keys here, such as the next or the previous cluster key',
     ],
   ],
   [
-    'another key file twice',
+    'a duplicate additional key file',
     'gossip: { otherClusterKeyFiles: [/a, /a] }',
     ['c.yaml:5:38: gossip.otherClusterKeyFiles[1] is "/a", listed twice; remove one of the two'],
   ],
   [
     'too many keys',
     'gossip: { otherClusterKeyFiles: [/a, /b, /c, /d] }',
-    ['c.yaml:5:33: gossip.otherClusterKeyFiles is ["/a","/b","/c","/d"]; use at most 3 other keys'],
+    ['c.yaml:5:33: gossip.otherClusterKeyFiles is ["/a","/b","/c","/d"]; list at most 3 additional keys'],
   ],
   ['metrics without a port', 'metrics: { listen: 10.1.0.1 }', [`c.yaml:5:20: metrics.listen is "10.1.0.1"; ${LISTEN}`]],
   [
-    'a console for the whole world',
+    'a console on the wildcard address',
     'console: { listen: "0.0.0.0:9601" }',
     [
-      'c.yaml:5:20: console.listen is "0.0.0.0:9601", neither a loopback address nor the node address; use one of these',
+      'c.yaml:5:20: console.listen is "0.0.0.0:9601", neither a loopback address nor the node IP; use 127.0.0.1 or the address in nodeAddress',
     ],
   ],
   [
-    'a console past its proxy',
+    'a console that clients can reach without the proxy',
     'console: { listen: "10.1.0.1:9601", auth: proxy }',
     [
-      'c.yaml:5:20: console.listen is "10.1.0.1:9601", an address where others can come past the proxy, with auth: proxy; ' +
-        'use 127.0.0.1, and let the proxy run on this host',
+      'c.yaml:5:20: console.listen is "10.1.0.1:9601", which lets clients bypass the proxy that auth: proxy relies on; ' +
+        'use 127.0.0.1, and run the proxy on this host',
     ],
   ],
   [
@@ -333,39 +337,41 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     [`c.yaml:5:20: metrics.listen is "224.0.0.1:9600"; ${LISTEN}`],
   ],
   [
-    'metrics on a published address',
+    'metrics on a VIP',
     'metrics: { listen: "10.1.0.97:9600" }',
     [
-      'c.yaml:5:20: metrics.listen is "10.1.0.97:9600", inside publishedRanges (10.1.0.96/28); use the node address, 127.0.0.1 or another address of this host alone',
+      'c.yaml:5:20: metrics.listen is "10.1.0.97:9600", inside publishedRanges (10.1.0.96/28); use the node IP, 127.0.0.1 or another address that only this host has',
     ],
   ],
   [
-    'metrics where gossip listens',
+    'metrics on the gossip port',
     'metrics: { listen: "10.1.0.1:7600" }',
-    ['c.yaml:5:20: metrics.listen is "10.1.0.1:7600", where gossip listens; use another port'],
+    ['c.yaml:5:20: metrics.listen is "10.1.0.1:7600", which conflicts with the gossip port; use another port'],
   ],
   [
     'no ranges',
     'publishedRanges: []',
     [
-      'c.yaml:4:18: publishedRanges is [], and publishNodeAddress is not true; use at least one block, such as ["10.1.0.96/28"], or publishNodeAddress: true',
+      'c.yaml:4:18: publishedRanges is [], but publishNodeAddress is not true; list at least one CIDR block, such as ["10.1.0.96/28"], or set publishNodeAddress: true',
     ],
   ],
   [
-    'an own address of IPv6 that is not told to clients',
+    'an IPv6 node IP without node-IP mode',
     'nodeAddressIpv6: "2001:db8::7"',
-    ['c.yaml:5:18: nodeAddressIpv6 is "2001:db8::7", and publishNodeAddress is not true; remove it, or publish both'],
+    [
+      'c.yaml:5:18: nodeAddressIpv6 is "2001:db8::7", but publishNodeAddress is not true; remove nodeAddressIpv6, or set publishNodeAddress: true',
+    ],
   ],
   [
-    'an own address of IPv6 that is none',
+    'an invalid IPv6 node IP',
     'nodeAddressIpv6: 10.1.0.1',
     ['c.yaml:5:18: nodeAddressIpv6 is "10.1.0.1"; use a global unicast IPv6 address such as 2001:db8::7'],
   ],
   [
-    'tunnels in UDP where there are none',
+    'UDP tunnels in a forwarding mode without tunnels',
     'addressing: mac\ntunnels: udp',
     [
-      'c.yaml:6:10: tunnels is "udp", and addressing is mac, which has no tunnels; remove the key, or use addressing auto or ipip on every node',
+      'c.yaml:6:10: tunnels is "udp", but addressing mac has no tunnels; remove the key, or use addressing auto or ipip on every node',
     ],
   ],
   [
@@ -374,12 +380,12 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     [`c.yaml:4:19: publishedRanges[0] is "10.1.0.101/28"; ${BLOCK}`],
   ],
   [
-    'a range without length',
+    'a range without a prefix length',
     'publishedRanges: [10.1.0.96]',
     [`c.yaml:4:19: publishedRanges[0] is "10.1.0.96"; ${BLOCK}`],
   ],
   [
-    'a range of everything',
+    'a range that covers all addresses',
     'publishedRanges: [0.0.0.0/0]',
     [`c.yaml:4:19: publishedRanges[0] is "0.0.0.0/0"; ${BLOCK}`],
   ],
@@ -389,21 +395,21 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:4:33: publishedRanges[1] is "10.1.0.96/28", listed twice; remove one of the two'],
   ],
   [
-    'a node address inside the ranges',
+    'a node IP inside the ranges',
     'publishedRanges: [10.1.0.0/24]',
     [
-      'c.yaml:2:14: nodeAddress is "10.1.0.1", inside publishedRanges (10.1.0.0/24), where any node of the cluster may announce it; narrow publishedRanges so that it holds published addresses only',
+      'c.yaml:2:14: nodeAddress is "10.1.0.1", inside publishedRanges (10.1.0.0/24), so any node may claim it as a VIP; narrow publishedRanges so that it contains only VIPs',
     ],
   ],
   [
-    'a published address outside the ranges',
+    'a VIP outside the ranges',
     'published: [10.1.0.101, 10.1.0.112]',
     [
       'c.yaml:5:25: published[1] is "10.1.0.112", outside publishedRanges (10.1.0.96/28); correct the address, or widen publishedRanges on every node',
     ],
   ],
   [
-    'a published address twice',
+    'a duplicate VIP',
     'published: [10.1.0.101, 10.1.0.101]',
     ['c.yaml:5:25: published[1] is "10.1.0.101", listed twice; remove one of the two'],
   ],
@@ -415,23 +421,32 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ],
   ],
   [
-    'an anycast address that is published by ARP as well',
+    'an anycast VIP that is also a floating VIP',
     'published: [10.1.0.101]\nanycast: [10.1.0.102, 10.1.0.101]',
-    ['c.yaml:6:23: anycast[1] is "10.1.0.101", in published as well; remove one of the two'],
+    ['c.yaml:6:23: anycast[1] is "10.1.0.101", which is also listed in published; remove one of the two'],
+  ],
+  ['an IPv4-mapped IPv6 address', ...published('"::ffff:10.1.0.101"', 'write it as an IPv4 address: 10.1.0.101')],
+  [
+    'a link-local address',
+    ...published('"fe80::1"', `${PUBLISHED}: this address is link-local, so clients cannot reach it`),
   ],
   [
-    'an IPv6 address that stands for IPv4',
-    ...published('"::ffff:10.1.0.101"', 'write the IPv4 address that it stands for: 10.1.0.101'),
+    'a link-local address with a zone',
+    ...published('"fe80::1%eth0"', `${PUBLISHED}: this address is link-local, so clients cannot reach it`),
   ],
-  ['a link-local address', ...published('"fe80::1"', `${PUBLISHED}: clients reach nobody at one that is link-local`)],
-  ['one with a zone', ...published('"fe80::1%eth0"', `${PUBLISHED}: clients reach nobody at one that is link-local`)],
-  ['a zone where none belongs', ...published('"2001:DB8::1%eth0"', 'write it without a zone: 2001:db8::1')],
-  ['a group of IPv6', ...published('"ff02::1"', `${PUBLISHED}: clients reach nobody at one that is multicast`)],
+  ['a global address with a zone', ...published('"2001:DB8::1%eth0"', 'write it without a zone: 2001:db8::1')],
   [
-    'no address of IPv6',
-    ...published('"::"', `${PUBLISHED}: clients reach nobody at one that is the unspecified address`),
+    'an IPv6 multicast address',
+    ...published('"ff02::1"', `${PUBLISHED}: this address is multicast, so clients cannot reach it`),
   ],
-  ['loopback of IPv6', ...published('"::1"', `${PUBLISHED}: clients reach nobody at one that is loopback`)],
+  [
+    'the unspecified IPv6 address',
+    ...published('"::"', `${PUBLISHED}: this address is the unspecified address, so clients cannot reach it`),
+  ],
+  [
+    'the IPv6 loopback address',
+    ...published('"::1"', `${PUBLISHED}: this address is loopback, so clients cannot reach it`),
+  ],
   [
     'an address with a prefix length',
     ...published('"2001:db8::1/64"', 'write it without a prefix length: 2001:db8::1'),
@@ -439,17 +454,17 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   ['an address in brackets', ...published('"[2001:db8::1]"', 'write it without brackets: 2001:db8::1')],
   [
     'an address with a port',
-    ...published('"[2001:db8::1]:80"', 'write it without a port, which services have: 2001:db8::1'),
+    ...published('"[2001:db8::1]:80"', 'write it without a port (ports belong in services): 2001:db8::1'),
   ],
   ['IPv4 with a prefix length', ...published('"10.1.0.101/24"', 'write it without a prefix length: 10.1.0.101')],
-  ['a group too many', ...published('"2001:db8:1:2:3:4:5:6:7"', PUBLISHED)],
+  ['an IPv6 address with too many groups', ...published('"2001:db8:1:2:3:4:5:6:7"', PUBLISHED)],
   [
-    'an address that YAML takes for a list',
+    'an address that YAML parses as a list',
     'published: [[2001:db8::1]]',
     ['c.yaml:5:13: published[0] is ["2001:db8::1"]; write it without brackets: 2001:db8::1'],
   ],
   [
-    'an address that YAML takes for a key',
+    'an address that YAML parses as a key',
     'published: [2001:db8::]',
     ['c.yaml:5:13: published[0] is {"2001:db8:":null}; put it in quotes, since it ends in a colon: "2001:db8::"'],
   ],
@@ -464,41 +479,41 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:4:19: publishedRanges[0] is "[2001:db8::]/64"; write it without brackets: 2001:db8::/64'],
   ],
   [
-    'an IPv6 address where there are ranges of IPv4 alone',
+    'an IPv6 VIP with only IPv4 ranges',
     'published: ["2001:db8::1"]',
     [
-      'c.yaml:5:13: published[0] is "2001:db8::1", outside publishedRanges (10.1.0.96/28); add a block of IPv6 to publishedRanges on every node',
+      'c.yaml:5:13: published[0] is "2001:db8::1", outside publishedRanges (10.1.0.96/28); add an IPv6 block to publishedRanges on every node',
     ],
   ],
   [
-    'a range of IPv6 with host bits',
+    'an IPv6 range with host bits',
     'publishedRanges: ["2001:db8::1/64"]',
     ['c.yaml:4:19: publishedRanges[0] is "2001:db8::1/64"; write it without host bits: 2001:db8::/64'],
   ],
   [
-    'a range of IPv6 without length',
+    'an IPv6 range without a prefix length',
     'publishedRanges: ["2001:db8::1"]',
     ['c.yaml:4:19: publishedRanges[0] is "2001:db8::1"; write 2001:db8::1/128 for one address, or /64 for a network'],
   ],
   [
-    'a range of IPv4 in disguise',
+    'an IPv4-mapped range',
     'publishedRanges: ["::ffff:0:0/96"]',
     [`c.yaml:4:19: publishedRanges[0] is "::ffff:0:0/96"; ${BLOCK}`],
   ],
   [
-    'a range of all IPv6',
+    'a range that covers all IPv6 addresses',
     'publishedRanges: ["::/0"]',
-    [`c.yaml:4:19: publishedRanges[0] is "::/0"; ${IPV6_BLOCK}: this one is so wide that it keeps no typo out`],
+    [`c.yaml:4:19: publishedRanges[0] is "::/0"; ${IPV6_BLOCK}: this block is too wide to catch a mistyped VIP`],
   ],
   [
     'IPv6 with addressing nat',
     'publishedRanges: ["10.1.0.101/32", "2001:db8::/64"]\naddressing: nat',
     [
-      'c.yaml:4:36: publishedRanges[1] is "2001:db8::/64", IPv6, and addressing is nat, which is for IPv4 alone; remove it, or use another addressing on every node',
+      'c.yaml:4:36: publishedRanges[1] is "2001:db8::/64", an IPv6 block, but addressing nat supports only IPv4; remove it, or use another addressing mode on every node',
     ],
   ],
   [
-    'published without a list',
+    'a single VIP instead of a list',
     'published: 10.1.0.101',
     ['c.yaml:5:12: published is "10.1.0.101"; use a list: ["10.1.0.101"]'],
   ],
@@ -511,21 +526,21 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'a check of a UDP service',
     'services: [{ protocol: udp, port: 53, check: { type: tcp } }]',
     [
-      'c.yaml:4:54: services[0].check.type is "tcp", and the service is UDP, which has no checks: silence proves nothing there; remove the check, or check a TCP service of the same server',
+      'c.yaml:4:54: services[0].check.type is "tcp", but UDP services have no health checks, because a healthy UDP server need not reply; remove the check, or check a TCP service of the same server',
     ],
   ],
   [
-    'a check with a key that its type has no use for',
+    'a check key that the check type does not use',
     'services: [{ protocol: tcp, port: 80, check: { type: tcp, path: / } }]',
     [
-      'c.yaml:4:65: services[0].check.path is "/", and a check of type tcp has no use for it; remove it, or use type web, http or https',
+      'c.yaml:4:65: services[0].check.path is "/", but check type tcp does not use this key; remove it, or use type web, http or https',
     ],
   ],
   [
-    'a certificate that nobody looks at',
+    'a CA certificate together with insecure',
     'services: [{ protocol: tcp, port: 443, check: { type: https, insecure: true, ca: /a } }]',
     [
-      'c.yaml:4:82: services[0].check.ca is "/a", and insecure is true, so that no authority is asked; remove one of the two',
+      'c.yaml:4:82: services[0].check.ca is "/a", but insecure is true, so the certificate is not verified; remove one of the two',
     ],
   ],
   [
@@ -539,56 +554,56 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:4:24: services[0].protocol is "sctp"; use one of tcp, udp'],
   ],
   [
-    'services as on a command line',
+    'services in command-line syntax',
     'services: [tcp/443, 80, imaps, "tcp/80-90", x/80]',
     [
       'c.yaml:4:12: services[0] is "tcp/443"; write { protocol: tcp, port: 443 }',
       'c.yaml:4:21: services[1] is 80; write { protocol: tcp, port: 80 }',
       'c.yaml:4:25: services[2] is "imaps"; write { protocol: tcp, port: 993 }',
-      'c.yaml:4:32: services[3] is "tcp/80-90"; write each port by itself: { protocol: tcp, port: 80 }, { protocol: tcp, port: 81 } and so on',
+      'c.yaml:4:32: services[3] is "tcp/80-90"; list each port separately: { protocol: tcp, port: 80 }, { protocol: tcp, port: 81 } and so on',
       'c.yaml:4:45: services[4] is "x/80"; use a mapping such as { protocol: tcp, port: 80 }',
     ],
   ],
   [
-    'a name for protocol and port',
+    'a service name as the protocol',
     'services: [{ protocol: https, port: https }, { protocol: TCP, port: 80-90 }, { protocol: tcp, port: "80" }]',
     [
       'c.yaml:4:24: services[0].protocol is "https"; write tcp',
       'c.yaml:4:37: services[0].port is "https"; write 443',
       'c.yaml:4:58: services[1].protocol is "TCP"; write tcp',
-      'c.yaml:4:69: services[1].port is "80-90"; write a service for each port',
+      'c.yaml:4:69: services[1].port is "80-90"; list a separate service for each port',
       `c.yaml:4:101: services[2].port is "80"; ${PORT}, without quotes`,
     ],
   ],
   ['a service without port', 'services: [{ protocol: tcp }]', [`c.yaml:4:12: services[0].port is missing; ${PORT}`]],
   [
-    'a slip in a nested key',
+    'a typo in a nested key',
     'services: [{ protocol: tcp, prot: 80 }]',
     [
       `c.yaml:4:12: services[0].port is missing; ${PORT}`,
-      'c.yaml:4:29: services[0].prot is no known key; did you mean services[0].port?',
+      'c.yaml:4:29: services[0].prot is not a known key; did you mean services[0].port?',
     ],
   ],
-  ['a slip in a top-level key', 'polcy: { name: ring }', ['c.yaml:5:1: polcy is no known key; did you mean policy?']],
+  [
+    'a typo in a top-level key',
+    'polcy: { name: ring }',
+    ['c.yaml:5:1: polcy is not a known key; did you mean policy?'],
+  ],
   [
     'swapped letters in a key',
     'policy: { tolreance: 0.1 }',
-    ['c.yaml:5:11: policy.tolreance is no known key; did you mean policy.tolerance?'],
+    ['c.yaml:5:11: policy.tolreance is not a known key; did you mean policy.tolerance?'],
   ],
   [
-    'a key that resembles nothing',
+    'an unknown key without a close match',
     'gossip: { cleartext: true }',
     [
-      'c.yaml:5:11: gossip.cleartext is no known key; use one of port, seeds, mdns, preset, allow, otherClusterKeyFiles',
+      'c.yaml:5:11: gossip.cleartext is not a known key; use one of port, seeds, mdns, preset, allow, otherClusterKeyFiles',
     ],
   ],
+  ['a dotted key', 'gossip.port: 7601', ['c.yaml:5:1: gossip.port is not a known key; nest port under gossip']],
   [
-    'a key as documents name it',
-    'gossip.port: 7601',
-    ['c.yaml:5:1: gossip.port is no known key; write port within gossip'],
-  ],
-  [
-    'a switch that is no boolean',
+    'a flag that is not a boolean',
     'datapath: { bypass: "yes" }',
     ['c.yaml:5:21: datapath.bypass is "yes"; use true or false'],
   ],
@@ -603,7 +618,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:5:22: policy.tolerance is -1; use a number from 0 to 10'],
   ],
   [
-    'a tolerance that is no number',
+    'a tolerance that is not a number',
     'policy: { tolerance: .nan }',
     ['c.yaml:5:22: policy.tolerance is NaN; use a number from 0 to 10'],
   ],
@@ -613,21 +628,21 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:6:14: policy.tolerance is "0,1"; use a number from 0 to 10, without a comma: 0.1'],
   ],
   [
-    'one between braces, where a comma parts keys',
+    'a decimal comma in a flow mapping',
     'policy: { tolerance: 0,05, z: 1 }',
-    ['c.yaml:5:24: 5 is taken for another key, since a comma stands before it; write a number with a point: 0.05'],
+    ['c.yaml:5:24: 5 is parsed as a separate key because it follows a comma; use a decimal point: 0.05'],
   ],
   [
-    'a comma that may part thousands',
+    'a comma that may be a thousands separator',
     'load: { fullAt: "1,500" }',
     ['c.yaml:5:17: load.fullAt is "1,500"; use a number above 0 and at most 10000000, without a comma: 1500 or 1.500'],
   ],
   ['an endless z', 'policy: { z: .inf }', ['c.yaml:5:14: policy.z is Infinity; use a number from 0 to 10']],
-  ['minLoad in per cent', 'policy: { minLoad: 5 }', ['c.yaml:5:20: policy.minLoad is 5; use a number from 0 to 1']],
+  ['minLoad in percent', 'policy: { minLoad: 5 }', ['c.yaml:5:20: policy.minLoad is 5; use a number from 0 to 1']],
   [
     'a duration with a unit',
     'policy: { slowStartMs: 10s }',
-    ['c.yaml:5:24: policy.slowStartMs is "10s"; use a whole number from 0 to 600000'],
+    ['c.yaml:5:24: policy.slowStartMs is "10s"; use an integer from 0 to 600000'],
   ],
   ['no capacity', 'capacity: 0', ['c.yaml:5:11: capacity is 0; use a number above 0 and at most 1000']],
   ['fullAt 0', 'load: { fullAt: 0 }', ['c.yaml:5:17: load.fullAt is 0; use a number above 0 and at most 10000000']],
@@ -637,31 +652,31 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:5:17: load.source is "ram"; use one of flows, requests, cpu, psi, http, file'],
   ],
   [
-    'a source without what it needs',
+    'a load source without its required keys',
     'load: { source: http, path: /load }',
     [
-      'c.yaml:5:17: load.source is "http", and load.url is missing; say where the value is, by load.url',
-      'c.yaml:5:17: load.source is "http", and load.fullAt is missing; say at which value this host is full',
-      'c.yaml:5:29: load.path is "/load", and source http has no use for it; remove it, or use source file',
+      'c.yaml:5:17: load.source is "http", but load.url is missing; set load.url to the location of the load value',
+      'c.yaml:5:17: load.source is "http", but load.fullAt is missing; set load.fullAt to the value that means full load',
+      'c.yaml:5:29: load.path is "/load", but load source http does not use this key; remove it, or use source file',
     ],
   ],
   [
     'a segment whose name is not ASCII',
     'attachments: [{ interface: eth0, segment: büro }]',
     [
-      'c.yaml:5:43: attachments[0].segment is "büro"; use 1 to 64 printable characters without spaces (of ASCII, so not ü)',
+      'c.yaml:5:43: attachments[0].segment is "büro"; use 1 to 64 printable characters without spaces (ASCII only, so not ü)',
     ],
   ],
   [
-    'a name server that is a name, no TTL, and a name elsewhere',
+    'a DNS server given as a host name, and other invalid DNS settings',
     'names: { server: ns1.example.org, zone: example.org, records: [www.example.org], ttlSeconds: 0, keyFile: /k }',
     [
-      'c.yaml:5:18: names.server is "ns1.example.org"; use the address of the zone’s primary name server, such as 10.1.0.53 or "10.1.0.53:5353", "[2001:db8::53]:5353" with IPv6',
-      'c.yaml:5:94: names.ttlSeconds is 0; use a whole number from 1 to 3600',
+      'c.yaml:5:18: names.server is "ns1.example.org"; use the address of the zone\'s primary DNS server, such as 10.1.0.53, "10.1.0.53:5353" or "[2001:db8::53]:5353"',
+      'c.yaml:5:94: names.ttlSeconds is 0; use an integer from 1 to 3600',
     ],
   ],
   [
-    'names outside their zone, twice, and addresses',
+    'invalid DNS records',
     'names: { server: "10.1.0.53:5353", zone: Example.org., records: [www, example.org, example.org, notexample.org], keyFile: /k }',
     [
       'c.yaml:5:66: names.records[0] is "www", outside names.zone (example.org); write www.example.org',
@@ -673,19 +688,15 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'keys that are not indented',
     'gossip:\nport: 7601\nseeds: []',
     [
-      'c.yaml:5:1: gossip has nothing below it; indent its keys below it, or remove the line',
-      'c.yaml:6:1: port is no known key; indent it below gossip or wireguard, where it belongs',
-      'c.yaml:7:1: seeds is no known key; indent it below gossip, where it belongs',
+      'c.yaml:5:1: gossip has no nested keys; indent its keys below it, or remove the line',
+      'c.yaml:6:1: port is not a known key; indent it under gossip or wireguard',
+      'c.yaml:7:1: seeds is not a known key; indent it under gossip',
     ],
   ],
   ['a list without items', 'published:', ['c.yaml:5:1: published has no value; use a list: ["10.1.0.101"]']],
+  ['an empty section', 'load:', ['c.yaml:5:1: load has no nested keys; indent its keys below it, or remove the line']],
   [
-    'an empty section',
-    'load:',
-    ['c.yaml:5:1: load has nothing below it; indent its keys below it, or remove the line'],
-  ],
-  [
-    'a section that is a value',
+    'a scalar instead of a section',
     'log: debug',
     ['c.yaml:5:6: log is "debug"; use a mapping with the keys level, format'],
   ],
@@ -697,13 +708,13 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
   [
     'a tiny flow table',
     'datapath: { flowTableEntries: 10 }',
-    ['c.yaml:5:31: datapath.flowTableEntries is 10; use a whole number from 1024 to 16777216'],
+    ['c.yaml:5:31: datapath.flowTableEntries is 10; use an integer from 1024 to 16777216'],
   ],
   ...[0, 65, 1.5, '"2"', 'all'].map((value): [string, string, string[]] => [
     `${value} workers`,
     `datapath: { workers: ${value} }`,
     [
-      `c.yaml:5:22: datapath.workers is ${value === 'all' ? '"all"' : value}; use auto or a whole number from 1 to 64${value === '"2"' ? ', without quotes' : ''}`,
+      `c.yaml:5:22: datapath.workers is ${value === 'all' ? '"all"' : value}; use auto or an integer from 1 to 64${value === '"2"' ? ', without quotes' : ''}`,
     ],
   ]),
   [
@@ -717,18 +728,18 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:5:76: attachments[1].segment is "a", listed twice; remove one of the two'],
   ],
   [
-    'an attachment to our own device',
+    "DPR's own device as an interface",
     'attachments: [{ interface: dpr0 }]',
     [
-      'c.yaml:5:28: attachments[0].interface is "dpr0", the name of datapath.device, which dpr creates itself; name the interface of the network here, and another datapath.device',
+      'c.yaml:5:28: attachments[0].interface is "dpr0", the same as datapath.device, which DPR creates itself; name a network interface of this host here, or change datapath.device',
     ],
   ],
   ['a relative path', 'stateDirectory: state', ['c.yaml:5:17: stateDirectory is "state"; use an absolute path']],
   [
-    'a runtime directory too deep for a socket',
+    'a runtime directory too long for a socket path',
     `runtimeDirectory: /${'r'.repeat(94)}`,
     [
-      `c.yaml:5:19: runtimeDirectory is "/${'r'.repeat(58)}…; use an absolute path of at most 94 bytes: it holds a Unix socket`,
+      `c.yaml:5:19: runtimeDirectory is "/${'r'.repeat(58)}…; use an absolute path of at most 94 bytes, because Unix socket paths are limited`,
     ],
   ],
   [
@@ -743,15 +754,19 @@ const BAD_NAT: [name: string, text: string, lines: string[]][] = [
   [
     'a block of several addresses',
     'publishedRanges: ["10.1.0.96/28"]\naddressing: nat',
-    [`c.yaml:4:19: publishedRanges[0] is "10.1.0.96/28", more than one address, and addressing is nat; ${ONE_ADDRESS}`],
+    [
+      `c.yaml:4:19: publishedRanges[0] is "10.1.0.96/28", more than one address, but addressing nat supports only one VIP; ${ONE_ADDRESS}`,
+    ],
   ],
   [
     'two blocks',
     'publishedRanges: ["10.1.0.101/32", "10.1.0.102/32"]\naddressing: nat',
-    [`c.yaml:4:36: publishedRanges[1] is "10.1.0.102/32", a second block, and addressing is nat; ${ONE_ADDRESS}`],
+    [
+      `c.yaml:4:36: publishedRanges[1] is "10.1.0.102/32", a second block, but addressing nat supports only one VIP; ${ONE_ADDRESS}`,
+    ],
   ],
   [
-    'another published address',
+    'another VIP',
     'publishedRanges: ["10.1.0.101/32"]\npublished: ["10.1.0.102"]\naddressing: nat',
     [
       'c.yaml:5:13: published[0] is "10.1.0.102", outside publishedRanges (10.1.0.101/32); correct the address, or widen publishedRanges on every node',
@@ -761,11 +776,11 @@ const BAD_NAT: [name: string, text: string, lines: string[]][] = [
     'an anycast address',
     'publishedRanges: ["10.1.0.101/32"]\nanycast: ["10.1.0.101"]\naddressing: nat',
     [
-      'c.yaml:5:11: anycast[0] is "10.1.0.101", and addressing is nat, where one host announces the one address that there is; remove it, or use another addressing on every node',
+      'c.yaml:5:11: anycast[0] is "10.1.0.101", but addressing nat supports only a single floating VIP; remove it, or use another addressing mode on every node',
     ],
   ],
-  ['one address, published elsewhere', 'publishedRanges: ["10.1.0.101/32"]\naddressing: nat', []],
-  ['one address, published here', 'publishedRanges: ["10.1.0.101/32"]\npublished: ["10.1.0.101"]\naddressing: nat', []],
+  ['one VIP, owned by another node', 'publishedRanges: ["10.1.0.101/32"]\naddressing: nat', []],
+  ['one VIP, owned by this node', 'publishedRanges: ["10.1.0.101/32"]\npublished: ["10.1.0.101"]\naddressing: nat', []],
 ]
 
 describe('addressing nat', () => {
@@ -774,18 +789,18 @@ describe('addressing nat', () => {
   })
 })
 
-describe('a bad value is named with its place, its key, itself and what would be right', () => {
+describe('an error shows the location, key, value and fix', () => {
   test.each(BAD_LINES)('%s', (_name, line, lines) => {
     expect(refusals(withLine(line))).toEqual(lines)
   })
 })
 
-describe('at an own address, what the host needs for itself is no service', () => {
+describe('in node-IP mode, a service cannot use a port that the host needs', () => {
   test.each([
-    ['tcp', 22, 'SSH listens: you would be logged in to any host'],
-    ['tcp', 7_600, 'gossip listens'],
-    ['udp', 7_600, 'tunnels arrive'],
-    ['udp', 51_820, 'WireGuard listens'],
+    ['tcp', 22, 'SSH (logins would be load balanced across nodes)'],
+    ['tcp', 7_600, 'gossip'],
+    ['udp', 7_600, 'UDP tunnels'],
+    ['udp', 51_820, 'WireGuard'],
   ])('%s/%i', (protocol, port, by) => {
     const text = `name: h1
 nodeAddress: 10.1.0.1
@@ -794,12 +809,12 @@ tunnels: udp
 publishedRanges: []
 services: [{ protocol: ${protocol}, port: ${port} }]`
     expect(refusals(text)).toEqual([
-      `c.yaml:6:35: services[0].port is ${port}, where ${by}, and publishNodeAddress is true; use another port for one of the two`,
+      `c.yaml:6:35: services[0].port is ${port}, which is used by ${by}, and publishNodeAddress is true; change one of the two ports`,
     ])
   })
 })
 
-describe('a list that a record could not hold is refused', () => {
+describe('a list that exceeds the member record limit is rejected', () => {
   const rows: [key: string, list: (length: number) => unknown[], max: number][] = [
     ['published', (length) => Array.from({ length }, (_, n) => `10.1.${4 + (n >> 8)}.${n & 255}`), 256],
     ['services', (length) => Array.from({ length }, (_, n) => ({ protocol: 'tcp', port: n + 1 })), 64],
@@ -816,12 +831,12 @@ describe('a list that a record could not hold is refused', () => {
   })
 })
 
-describe('a file that is wrong as a whole', () => {
-  test.each(['', ' \n', '\0\0\0'])('empty, as a full disk or a crash leaves it: %j', (text) => {
-    expect(refusals(text)).toEqual(['c.yaml is empty; write another one with dpr init --force'])
+describe('an entirely invalid file', () => {
+  test.each(['', ' \n', '\0\0\0'])('empty, as after a full disk or a crash: %j', (text) => {
+    expect(refusals(text)).toEqual(['c.yaml is empty; create a new configuration with dpr init --force'])
   })
 
-  test('comments alone: every required key is missing', () => {
+  test('only comments: every required key is missing', () => {
     expect(refusals('# name: h1')).toEqual([
       expect.stringMatching(/^c\.yaml:1:1: name is missing; /u),
       `c.yaml:1:1: nodeAddress is missing; ${UNICAST}`,
@@ -830,28 +845,28 @@ describe('a file that is wrong as a whole', () => {
     ])
   })
 
-  const SYNTAX = 'correct the syntax there: spaces for indentation, one colon and a space after each key'
+  const SYNTAX = 'fix the syntax: indent with spaces, and put a colon and a space after each key'
   const BROKEN: [name: string, text: string, line: string][] = [
-    ['a list', '- name', 'c.yaml:1:1: this is no mapping; use a mapping with the keys name, nodeAddress,'],
-    ['a key twice', 'name: a\nname: b\n', 'c.yaml:2:1: name is there a second time; remove one of the two'],
-    ['a quote left open', 'name: "h1\n', `c.yaml:2:1: this is no valid YAML (Missing closing "quote); ${SYNTAX}`],
+    ['a list', '- name', 'c.yaml:1:1: this is not a YAML mapping; use a mapping with the keys name, nodeAddress,'],
+    ['a key twice', 'name: a\nname: b\n', 'c.yaml:2:1: name is a duplicate key; remove one of the two'],
+    ['an unterminated quote', 'name: "h1\n', `c.yaml:2:1: this is not valid YAML (Missing closing "quote); ${SYNTAX}`],
     [
       'two documents',
       'name: a\n---\nname: b\n',
-      'c.yaml:2:1: this is no valid YAML (Source contains multiple documents); ',
+      'c.yaml:2:1: this is not valid YAML (Source contains multiple documents); ',
     ],
-    ['an alias of nothing', 'name: *a\n', 'c.yaml:1:7: this is no valid YAML (Unresolved alias'],
+    ['an alias without an anchor', 'name: *a\n', 'c.yaml:1:7: this is not valid YAML (Unresolved alias'],
   ]
   test.each(BROKEN)('%s', (_name, text, line) => {
     expect(refusals(text)[0]).toContain(line)
   })
 
-  test('aliases that would expand without end are refused, not expanded', () => {
+  test('aliases that expand without limit are rejected', () => {
     const levels = Array.from({ length: 20 }, (_, n) => `l${n + 1}: &l${n + 1} [${'*l' + n + ', '}*l${n}]`)
-    expect(refusals(['l0: &l0 [x, x]', ...levels].join('\n'))[0]).toContain('this is no valid YAML')
+    expect(refusals(['l0: &l0 [x, x]', ...levels].join('\n'))[0]).toContain('this is not valid YAML')
   })
 
-  test('all problems are listed at once: of the schema, of the rules, of unknown keys', () => {
+  test('schema errors, rule errors and unknown keys are reported together', () => {
     const text = `name: h1
 nodeAddress: 10.1.0.300
 gossip: { port: 70000 }
@@ -868,17 +883,17 @@ polcy: {}
     ])
   })
 
-  test('a published address that is the node address is one problem, not two', () => {
+  test('a VIP equal to the node IP yields one error, not two', () => {
     const text = withLine('published: [10.1.0.97]').replace('10.1.0.1\n', '10.1.0.97\n')
     expect(refusals(text)).toEqual([
-      'c.yaml:5:13: published[0] is "10.1.0.97", the nodeAddress of this node; publish another address: the node address is where peers reach this host itself',
+      'c.yaml:5:13: published[0] is "10.1.0.97", the nodeAddress of this node; use another address as the VIP: peers need the node IP to reach this node',
     ])
   })
 })
 
-test('as many workers may be asked for as the engine can have', () => expect(WORKERS_MAX).toBe(ENGINE_WORKERS_MAX))
+test("the worker limit matches the datapath's limit", () => expect(WORKERS_MAX).toBe(ENGINE_WORKERS_MAX))
 
-test('a running daemon takes over what it can, and no other key', () => {
+test('only the expected keys are reloadable', () => {
   expect(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : path.join('.')))).toEqual([
     'reachedAt',
     'clusterKeyFile',
@@ -916,7 +931,7 @@ test('a running daemon takes over what it can, and no other key', () => {
   ])
 })
 
-describe('environment over file, flags over environment', () => {
+describe('variables override the file, and flags override variables', () => {
   const env = {
     DPR_NAME: 'from-env',
     DPR_NODE_ADDRESS: '10.1.0.2',
@@ -930,7 +945,7 @@ describe('environment over file, flags over environment', () => {
     DPR_LOG_LEVEL: 'warn',
   }
 
-  test('every variable reaches its key', () => {
+  test('every variable sets its key', () => {
     expect(parseConfig(FULL, 'c.yaml', env)).toMatchObject({
       name: 'from-env',
       nodeAddress: '10.1.0.2',
@@ -943,7 +958,7 @@ describe('environment over file, flags over environment', () => {
     })
   })
 
-  test('a flag wins over a variable, and sections that the file lacks are made', () => {
+  test('a flag overrides a variable, and missing sections are created', () => {
     const config = parseConfig(MINIMAL, 'c.yaml', env, { name: 'from-flag', 'log-level': 'error' })
     expect(config).toMatchObject({
       name: 'from-flag',
@@ -952,7 +967,7 @@ describe('environment over file, flags over environment', () => {
     })
   })
 
-  test('an empty variable is an unset one', () => {
+  test('an empty variable counts as unset', () => {
     expect(parseConfig(FULL, 'c.yaml', { DPR_NAME: '', DPR_SEEDS: '' })).toMatchObject({
       name: 'h1',
       gossip: { seeds: ['10.1.0.2:7600'] },
@@ -964,7 +979,7 @@ describe('environment over file, flags over environment', () => {
     ['a flag', {}, { 'gossip-port': '0' }, `from --gossip-port: gossip.port is 0; ${PORT}`],
     ['half a number', { DPR_GOSSIP_PORT: '80.5' }, {}, `from DPR_GOSSIP_PORT: gossip.port is 80.5; ${PORT}`],
     [
-      'the flag, where both are given',
+      'the flag, if both are given',
       { DPR_NODE_ADDRESS: 'a' },
       { 'node-address': 'b' },
       `from --node-address: nodeAddress is "b"; ${UNICAST}`,
@@ -986,13 +1001,13 @@ describe('environment over file, flags over environment', () => {
       ['tcp/https', 'write tcp/443'],
       ['http:8080', 'write tcp/8080'],
       ['53/udp', 'write udp/53'],
-      ['tcp/80-90', 'write each port by itself: tcp/80, tcp/81 and so on'],
-      ['tcp/80-81', 'write each port by itself: tcp/80, tcp/81'],
+      ['tcp/80-90', 'list each port separately: tcp/80, tcp/81 and so on'],
+      ['tcp/80-81', 'list each port separately: tcp/80, tcp/81'],
     ].map(([services, remedy]): (typeof ORIGINS)[number] => [
       `${services} for a service`,
       {},
       { services: `tcp/22,${services}` },
-      `from --services: "${services}" is no service; ${remedy}`,
+      `from --services: "${services}" is not a valid service; ${remedy}`,
     ]),
     ['a service without port', {}, { services: 'tcp' }, `from --services: services[0].port is missing; ${PORT}`],
   ]
@@ -1000,7 +1015,7 @@ describe('environment over file, flags over environment', () => {
     expect(refusals(MINIMAL, env, flags)).toEqual([line])
   })
 
-  test('a section that is no mapping is reported once, at its place', () => {
+  test('a section that is not a mapping is reported once, at its location', () => {
     expect(refusals(withLine('gossip: 5'), { DPR_GOSSIP_PORT: '7600' })).toEqual([
       'c.yaml:5:9: gossip is 5; use a mapping with the keys port, seeds, mdns, preset, allow, otherClusterKeyFiles',
     ])
@@ -1012,12 +1027,12 @@ describe('loadConfig', () => {
   const file = join(dir, 'config.yaml')
   beforeAll(() => writeFileSync(file, MINIMAL))
 
-  test('reads the named file, else the one of DPR_CONFIG', () => {
+  test('reads the given file, or else DPR_CONFIG', () => {
     expect(loadConfig({ file, env: { DPR_CONFIG: '/nowhere' }, flags: {} }).name).toBe('h1')
     expect(loadConfig({ env: { DPR_CONFIG: file }, flags: {} }).name).toBe('h1')
   })
 
-  test('a file that is missing is E_CONFIG_MISSING and says how to make one', () => {
+  test('a missing file is E_CONFIG_MISSING, with a hint on creating one', () => {
     const missing = join(dir, 'nothing.yaml')
     expect(() => loadConfig({ file: missing, env: {}, flags: {} })).toThrow(
       expect.objectContaining({
@@ -1032,9 +1047,9 @@ describe('loadConfig', () => {
     expect(() => loadConfig({ file: dir, env: {}, flags: {} })).toThrow(`cannot read ${dir} (EISDIR)`)
   })
 
-  test('a file that is far too large is not parsed', () => {
+  test('an oversized file is not parsed', () => {
     const large = join(dir, 'large.yaml')
     writeFileSync(large, Buffer.alloc(1_048_577, '#'))
-    expect(() => loadConfig({ file: large, env: {}, flags: {} })).toThrow('has 1048577 bytes, more than 1048576')
+    expect(() => loadConfig({ file: large, env: {}, flags: {} })).toThrow('is too large (1048577 bytes, limit 1048576)')
   })
 })

@@ -19,7 +19,7 @@ describe('nearest', () => {
   })
 })
 
-describe('the distance', () => {
+describe('the edit distance', () => {
   test.each<[from: string, to: string, distance: number]>([
     ['', 'abc', 3],
     ['abc', '', 3],
@@ -42,7 +42,7 @@ describe('the distance', () => {
     return Math.min(...edits)
   }
 
-  test('is what the slow definition says', () => {
+  test('matches the naive reference implementation', () => {
     const word = fc.string({ unit: fc.constantFrom('a', 'b', 'c'), maxLength: 5 })
     fc.assert(
       fc.property(word, word, (a, b) => {

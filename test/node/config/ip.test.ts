@@ -17,7 +17,7 @@ const ipv4 = fc.integer({ min: 0, max: 0xffff_ffff })
 const ipv6 = fc.bigInt({ min: 0n, max: 2n ** 128n - 1n })
 
 describe('addresses', () => {
-  test('formatting and parsing undo each other', () => {
+  test('formatting and parsing round-trip', () => {
     fc.assert(
       fc.property(fc.oneof(ipv4, ipv6), (address) => {
         expect(parseIp(formatIp(address))).toBe(address)
@@ -32,11 +32,11 @@ describe('addresses', () => {
     ['2001:db8:0:0:1:0:0:0/80', '2001:db8:0:0:1::/80'],
     ['::ffff:10.1.0.1', '::ffff:a01:1'],
     ['h1', 'h1'],
-  ])('%s is written %s', (text, canonical) => {
+  ])('%s is normalized to %s', (text, canonical) => {
     expect(canonicalIp(text)).toBe(canonical)
   })
 
-  test('say what they are, where no client finds a host by them', () => {
+  test('special-purpose addresses are classified', () => {
     const names = ['::', '::1', '::10.1.0.1', 'febf::1', 'ff02::1', 'fec0::1', '2001:db8::1'].map((text) =>
       specialIpv6(parseIp(text) as bigint),
     )
@@ -67,13 +67,13 @@ describe('blocks', () => {
   })
 
   test.each(['2001:db8::1/64', '2001:db8::/129', '2001:db8::', '10.1.0.0/33', '10.1.0.0/024', '/64'])(
-    '%s is none',
+    '%s is invalid',
     (text) => {
       expect(parseIpBlock(text)).toBeUndefined()
     },
   )
 
-  test('cover addresses, one for each family', () => {
+  test('one covering block is computed per address family', () => {
     const addresses = ['2001:db8::1', '10.1.0.101', '2001:db8::7', '10.1.0.102'].map((text) => parseIp(text)!)
     expect(coveringBlocks(addresses).map(formatIpBlock)).toEqual(['10.1.0.100/30', '2001:db8::/125'])
     expect(coveringBlocks([])).toEqual([])

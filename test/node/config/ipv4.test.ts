@@ -32,7 +32,7 @@ describe('addresses', () => {
     expect(parseAddress(text)).toBe(number)
   })
 
-  test('formatting and parsing undo each other', () => {
+  test('formatting and parsing round-trip', () => {
     fc.assert(
       fc.property(address, (number) => {
         expect(parseAddress(formatAddress(number))).toBe(number)
@@ -75,7 +75,7 @@ describe('blocks', () => {
     if (block !== undefined) expect(formatBlock(block)).toBe(text)
   })
 
-  test('an address is in its block, and the address after the last is not', () => {
+  test('a block contains its address, but not the address after its end', () => {
     fc.assert(
       fc.property(address, fc.integer({ min: 1, max: 32 }), (number, prefixLength) => {
         const block = blockOf(number, prefixLength)
@@ -87,7 +87,7 @@ describe('blocks', () => {
     )
   })
 
-  test('the covering block holds all, and neither of its halves does', () => {
+  test('the covering block contains all addresses, and neither of its halves does', () => {
     fc.assert(
       fc.property(fc.array(address, { minLength: 1, maxLength: 5 }), (numbers) => {
         const { base, prefixLength } = coveringBlock(numbers)

@@ -17,77 +17,79 @@ function refusals(text: string): string[] {
   return []
 }
 
-const SPACE = 'here is a non-breaking space (U+00A0); type an ordinary space'
-const CURLY = 'here is a typographic quotation mark'
+const SPACE = 'found a non-breaking space (U+00A0); type an ordinary space'
+const CURLY = 'found a typographic quotation mark'
 const OF_TWO = 'the first of 2 such characters in this line'
-const MARKDOWN = 'this line belongs to Markdown, not to the configuration'
+const MARKDOWN = 'this line is a Markdown code fence'
 const CAPACITY = 'capacity is "x"; use a number above 0 and at most 1000'
 
-describe('a slip is named where it stands, and nothing that follows from it', () => {
+describe('a paste artifact is reported at its location, without follow-up errors', () => {
   const rows: [name: string, text: string, lines: string[]][] = [
     ['a non-breaking space after a colon', RIGHT.replace(': h1', ':\u00a0h1'), [`c:1:6: ${SPACE}`]],
     ['one that indents', `${RIGHT}gossip:\n\u00a0 port: 7601\n`, [`c:6:1: ${SPACE}`]],
-    ['one behind a number', `${RIGHT}capacity: 2\u00a0\n`, [`c:5:12: ${SPACE}`]],
-    ['curly quotes around a name', RIGHT.replace('h1', '“h1”'), [`c:1:7: ${CURLY} (U+201C), ${OF_TWO}; type " there`]],
+    ['a non-breaking space after a number', `${RIGHT}capacity: 2\u00a0\n`, [`c:5:12: ${SPACE}`]],
     [
-      'one that leaves a quotation open, so that YAML complains at the end',
+      'curly quotes around a name',
+      RIGHT.replace('h1', '“h1”'),
+      [`c:1:7: ${CURLY} (U+201C), ${OF_TWO}; replace it with "`],
+    ],
+    [
+      'a curly quote that leaves a string unterminated',
       RIGHT.replace('28"', '28”'),
-      [`c:3:32: ${CURLY} (U+201D); type " there`],
+      [`c:3:32: ${CURLY} (U+201D); replace it with "`],
     ],
     [
-      'quotes as HTML has them',
+      'HTML quote entities',
       RIGHT.replace('h1', '&quot;h1&quot;'),
-      [`c:1:7: ${CURLY} (&quot;), ${OF_TWO}; type " there`],
+      [`c:1:7: ${CURLY} (&quot;), ${OF_TWO}; replace it with "`],
     ],
     [
-      'characters without width, before a key and behind a value',
+      'zero-width characters before a key and after a value',
       RIGHT.replace('nodeAddress: 10.1.0.1', '\u200bnodeAddress: 10.1.0.1\u2060'),
-      [`c:2:1: here is an invisible character (U+200B), ${OF_TWO}; delete it, or type the line anew`],
+      [`c:2:1: found an invisible character (U+200B), ${OF_TWO}; delete it, or retype the line`],
     ],
     [
-      'a dash before an item',
+      'a typographic dash before an item',
       RIGHT.replace('["10.1.0.96/28"]', '\n  – 10.1.0.96/28'),
-      ['c:4:3: here is a typographic dash (U+2013); type an ordinary hyphen'],
+      ['c:4:3: found a typographic dash (U+2013); type an ordinary hyphen'],
     ],
     [
-      'dashes before all items, which make one text of them',
+      'typographic dashes before all items, which turn the list into a string',
       `${RIGHT}published:\n  – 10.1.0.101\n  – 10.1.0.102\n`,
       [
-        'c:6:3: here is a typographic dash (U+2013); type an ordinary hyphen',
-        'c:7:3: here is a typographic dash (U+2013); type an ordinary hyphen',
+        'c:6:3: found a typographic dash (U+2013); type an ordinary hyphen',
+        'c:7:3: found a typographic dash (U+2013); type an ordinary hyphen',
       ],
     ],
     [
       'a Cyrillic a',
       RIGHT.replace('name', 'nаme'),
       [
-        'c:1:2: here is a letter of another alphabet that looks like one of ours (U+0430); type the word anew with an English keyboard',
+        'c:1:2: found a non-Latin letter that looks like a Latin one (U+0430); retype the word with an English keyboard layout',
       ],
     ],
     [
-      'a colon of full width',
+      'a full-width colon',
       RIGHT.replace('name: ', 'name： '),
-      ['c:1:5: here is a character of full width (U+FF1A); type it with an English keyboard'],
+      ['c:1:5: found a full-width character (U+FF1A); retype it with an English keyboard layout'],
     ],
     [
       'a name that was saved in Latin-1',
       RIGHT.replace('h1', 'b\ufffdro'),
-      [
-        'c:1:8: here is a character that was not saved in UTF-8 (U+FFFD); save the file in UTF-8, or do without that character',
-      ],
+      ['c:1:8: found a character that is not valid UTF-8 (U+FFFD); save the file as UTF-8, or remove the character'],
     ],
     [
       'a Markdown fence, with a sentence before it',
       `The host’s own:\n\n\`\`\`yaml\n${RIGHT}\`\`\`\n`,
-      [`c:3:1: ${MARKDOWN}; remove it and line 8, and what is outside of them`],
+      [`c:3:1: ${MARKDOWN}; remove this line, line 8, and any text outside the two`],
     ],
     ['half a fence', `~~~\n${RIGHT}`, [`c:1:1: ${MARKDOWN}; remove it`]],
     [
-      'two slips and a fault that is none, at their own places',
+      'two artifacts and an unrelated error, each at its own location',
       `\`\`\`\n${RIGHT.replace('h1', '“h1"')}capacity: x\n\`\`\`\n`,
       [
-        `c:1:1: ${MARKDOWN}; remove it and line 7, and what is outside of them`,
-        `c:2:7: ${CURLY} (U+201C); type " there`,
+        `c:1:1: ${MARKDOWN}; remove this line, line 7, and any text outside the two`,
+        `c:2:7: ${CURLY} (U+201C); replace it with "`,
         `c:6:11: ${CAPACITY}`,
       ],
     ],
@@ -95,7 +97,7 @@ describe('a slip is named where it stands, and nothing that follows from it', ()
   test.each(rows)('%s', (_name, text, lines) => expect(refusals(text)).toEqual(lines))
 })
 
-test('of many slips the first twenty are named, and nothing else', () => {
+test('only the first twenty artifacts are reported', () => {
   const items = Array.from({ length: 14 }, (_, n) => `  –\u00a010.1.0.${97 + n}\n`).join('')
   const services = Array.from({ length: 14 }, (_, n) => `  –\u00a0{ protocol: tcp, port: ${n + 1} }\n`).join('')
   const text = RIGHT.replace(/services: .*/u, `services:\n${services}published:\n${items}`)
@@ -104,18 +106,18 @@ test('of many slips the first twenty are named, and nothing else', () => {
   expect(lines.every((line) => line.includes('(U+2013), the first of 2'))).toBe(true)
 })
 
-describe('what does no harm is not blamed', () => {
+describe('a harmless artifact is not reported', () => {
   const odd = `# “Büro” – \u00a0x\nstateDirectory: /srv/a–b\n`
   const rows: [name: string, text: string, lines: string[]][] = [
-    ['in a file that is right', `${RIGHT}${odd}`, []],
+    ['in a valid file', `${RIGHT}${odd}`, []],
     ['beside another fault', `${RIGHT}${odd}capacity: x\n`, [`c:7:11: ${CAPACITY}`]],
     [
-      'in a value that is wrong without it, too',
+      'in a value that is invalid anyway',
       `${RIGHT}policy: { name: “b\ufffdro” }\n`,
       ['c:5:17: policy.name is "“b\\ufffdro”"; use one of above-average, ring, hash, router, local'],
     ],
     [
-      'between quotes, where another one would end the text',
+      'inside quotes, where a straight quote would end the string',
       `${RIGHT}policy: { name: "“ring”" }\n`,
       ['c:5:17: policy.name is "“ring”"; use one of above-average, ring, hash, router, local'],
     ],

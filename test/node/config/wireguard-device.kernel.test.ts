@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { usualWireguardDevice } from '../../../node/config/wireguard-device.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 
-it('has a name of its own in each network namespace, and the usual one where that is already there', () => {
+it('has a distinct name in each network namespace, but keeps dprwg0 if that exists', () => {
   const names = [0, 1].map(() => {
     enterOwnNetworkNamespace()
     return usualWireguardDevice()
@@ -30,7 +30,7 @@ it.each([
   ['that name in a set', rules('filter', 'set s { type ifname; elements = { "dprwg531840-in" }; }'), '', 'dprwg531840'],
   ['that name in a routing rule', 'ip rule add iif dprwg531840-in table 7', '', 'dprwg531840'],
   ['that firewall and a configured name', ADAPTED, ', wireguard: { device: dprwg0 }', 'dprwg0'],
-])('with fewer capabilities than process 1, in its namespace: %s', (_, prepare, keys, name) => {
+])('in the namespace of PID 1, with fewer capabilities: %s', (_, prepare, keys, name) => {
   const daemon = 'setpriv --bounding-set=-all,+net_admin,+dac_read_search "$0" --input-type=module -e "$1"'
   // The last command keeps the shell, which is process 1, from replacing itself with the daemon.
   const machine = ['--net', '--pid', '--fork', '--mount-proc', 'sh', '-ec', `${prepare}; ${daemon}; true`]

@@ -1,4 +1,4 @@
-/** Faults of the console: each is a warning, and no reason to balance nothing. */
+/** Console startup. A console failure is only a warning and does not stop load balancing. */
 import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -41,7 +41,7 @@ async function started(own: Partial<Config['console']> = {}): Promise<Started> {
   }
 }
 
-it('has the same token after a restart', async () => {
+it('keeps its token across a restart', async () => {
   const first = await started()
   const token = /#token=[\w-]{32}$/u.exec((first.address() as { url: string }).url)![0]
   await first.end()
@@ -54,7 +54,7 @@ it.each([
   { name: 'others may read', mode: 0o644, text: 'a-token-of-24-letters-xx\n' },
   { name: 'is empty', mode: 0o600, text: '' },
   { name: 'holds no token', mode: 0o600, text: 'two words\n' },
-])('warns of a token file that $name', async ({ mode, text }) => {
+])('warns about a token file that $name', async ({ mode, text }) => {
   const file = join(stateDirectory, 'console.token')
   writeFileSync(file, text)
   chmodSync(file, mode)
@@ -64,7 +64,7 @@ it.each([
   expect(address).toThrow(expect.objectContaining({ code: 'E_CONSOLE_TOKEN' }))
 })
 
-it('behind a proxy, drains the host for nobody who comes past it', async () => {
+it('with proxy authentication, rejects drain requests that bypass the proxy', async () => {
   const proxied = { auth: 'proxy', control: true } as const
   const first = await started(proxied)
   const { proxyFile } = first.address() as { proxyFile: string }

@@ -1,4 +1,4 @@
-/** The file that the tun engine of one daemon leaves to the next. */
+/** The file that preserves the TUN datapath's state across a daemon restart. */
 import { readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
@@ -19,7 +19,7 @@ const left: LeftDatapath = {
   flows: [handedFlows(3, 'rewriter', 7)],
 }
 
-describe('the file', () => {
+describe('the saved datapath state', () => {
   it('is read once', () => {
     leaveDatapath(directory, 'boot', 1_000, left)
     expect(takeDatapath(directory, 'boot', 999)).toMatchObject(left)
@@ -28,15 +28,15 @@ describe('the file', () => {
   })
 
   it.each([
-    ['of an earlier boot', 'other', 999],
+    ['from an earlier boot', 'other', 999],
     ['too late', 'boot', 1_000],
-  ])('is of no use %s, and goes', (_what, boot, nowMs) => {
+  ])('is ignored and deleted %s', (_what, boot, nowMs) => {
     leaveDatapath(directory, 'boot', 1_000, left)
     expect(takeDatapath(directory, boot, nowMs)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 
-  it('is not written where a link leads that somebody has put there', () => {
+  it('is not written through a planted symlink', () => {
     const theirs = join(directory, 'theirs')
     writeFileSync(theirs, 'theirs')
     for (const name of ['datapath.bin', 'datapath.bin.tmp']) symlinkSync(theirs, join(directory, name))
@@ -46,17 +46,17 @@ describe('the file', () => {
     for (const name of readdirSync(directory)) rmSync(join(directory, name))
   })
 
-  it('that makes no sense is none', () => {
+  it('is ignored if corrupt', () => {
     writeFileSync(join(directory, 'datapath.bin'), 'what?')
     expect(takeDatapath(directory, 'boot', 1)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 })
 
-describe('a snapshot of a daemon that has not heard of everybody yet', () => {
+describe('a snapshot built before all peers are known', () => {
   const now: Snapshot = { ...snapshot, version: 2, members: snapshot.members.slice(0, C), addresses: [] }
 
-  it('keeps the others and their addresses, for flows that are there', () => {
+  it('keeps the previous peers and their addresses for existing flows', () => {
     const merged = withBefore(now, snapshot)
     expect(merged.members[B]).toBe(now.members[B])
     expect(merged.members[C]).toMatchObject({ id: 'c', mode: 'ipip', existing: 'forward', eligible: false })
@@ -68,12 +68,12 @@ describe('a snapshot of a daemon that has not heard of everybody yet', () => {
     expect(withBefore(now, { ...snapshot, addresses }).addresses[0]).toMatchObject({ role: 'other', ipv6 })
   })
 
-  it('gives an index to whom it belongs now', () => {
+  it('assigns a reused member index to its current node', () => {
     const members = [...now.members, member('d', '10.1.0.4')]
     expect(withBefore({ ...now, members }, snapshot).members[C]).toMatchObject({ id: 'd' })
   })
 
-  it('has none of it where this host has another index: all of them may mean somebody else', () => {
+  it("keeps nothing if this node's own member index has changed", () => {
     expect(withBefore({ ...now, self: B }, snapshot).members).toHaveLength(C)
   })
 })

@@ -1,4 +1,4 @@
-/** Connections that are left on a node that takes nothing new, and who is told of them. */
+/** Draining: counting the remaining connections, and starting, ending and persisting a drain. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -84,26 +84,26 @@ function node(
   return { drain, told, kept, nobodyElse: () => (takers = []) }
 }
 
-describe('routers still send packets of an anycast address', () => {
+describe('routers count as still sending anycast traffic', () => {
   const live = { published: P1 } as const
   const rows: [what: string, entry: Entry, anycast: number[], isPassing: boolean][] = [
-    ['if some came lately for connections elsewhere', { ...live, destination: 1, ageMs: 1_000 }, [P1], true],
-    ['not if they came a while ago', { ...live, destination: 1, ageMs: 3_000 }, [P1], false],
-    ['not if they are for connections here', { ...live, destination: HERE, ageMs: 0 }, [P1], false],
-    ['and others have their announcer', { ...live, destination: 1, ageMs: 0 }, [P2], false],
+    ['if packets of redirected flows arrived recently', { ...live, destination: 1, ageMs: 1_000 }, [P1], true],
+    ['not if the packets are old', { ...live, destination: 1, ageMs: 3_000 }, [P1], false],
+    ['not if the packets belong to local flows', { ...live, destination: HERE, ageMs: 0 }, [P1], false],
+    ['not if the packets are for a floating VIP', { ...live, destination: 1, ageMs: 0 }, [P2], false],
   ]
   it.each(rows)('%s', async (_what, entry, anycast, isPassing) => {
     expect(await node([entry], { anycast }).drain.isPassingOn()).toBe(isPassing)
   })
 })
 
-describe('what is left', () => {
+describe('remaining connections', () => {
   const rows: { name: string; entries?: Entry[]; sockets?: number[]; announced?: number[]; left: [number, number] }[] =
     [
       { name: 'nothing', left: [0, 0] },
-      { name: 'sockets with something to lose: all but FIN_WAIT2', sockets: [1, 3, 4, 5, 8, 9, 11], left: [6, 0] },
+      { name: 'open sockets, except in FIN_WAIT2', sockets: [1, 3, 4, 5, 8, 9, 11], left: [6, 0] },
       {
-        name: 'connections that live elsewhere',
+        name: 'redirected flows',
         entries: [
           { published: P1, destination: 1, ageMs: 60_000 },
           { published: P2, destination: 2 },
@@ -111,7 +111,7 @@ describe('what is left', () => {
         left: [0, 2],
       },
       {
-        name: 'UDP conversations here; of TCP entries here the kernel has the say',
+        name: 'local UDP sessions; local TCP flows are counted from kernel sockets',
         entries: [
           { published: P1, destination: HERE, protocol: 17 },
           { published: P1, destination: HERE },
@@ -125,14 +125,14 @@ describe('what is left', () => {
   })
 })
 
-it('what is cut at last is not what lives elsewhere and comes by another way from now on', async () => {
+it('the final count excludes redirected flows whose VIP has moved', async () => {
   const entries = [P1, P2].map((published) => ({ published, destination: 1 }))
   const { drain } = node(entries, { sockets: [1] })
   expect(await drain.left()).toMatchObject({ local: 1, redirected: 2 })
   expect(await drain.cut()).toMatchObject({ local: 1, redirected: 1 })
 })
 
-it('is counted by address and by service, for what is withdrawn', async () => {
+it('are counted by VIP and by service for withdrawals', async () => {
   const udp = { published: P2, protocol: 17 as const }
   const entries: Entry[] = [
     { published: P1, destination: 1, ageMs: 60_000 },
@@ -147,15 +147,15 @@ it('is counted by address and by service, for what is withdrawn', async () => {
   expect([of('tcp', 80), of('tcp', 0), of('udp', 0), of('udp', 80)]).toEqual([2, 1, 2, 0])
 })
 
-it('is what it was when the waiting ended, whatever is undone after that', async () => {
+it('are frozen when the wait ends', async () => {
   const { drain } = node([], { sockets: [1] })
   const left = await drain.cut()
   drain.endStop({ ...left, local: 3 })
   expect(await drain.left()).toEqual({ ...left, local: 3, ended: true })
 })
 
-describe('the word', () => {
-  it('is given, repeated and taken back; what keeps it hears it once', async () => {
+describe('a drain request', () => {
+  it('can be repeated and canceled, and is persisted once', async () => {
     const { drain, told, kept } = node([])
     drain.begin(false)
     drain.begin(false)
@@ -167,7 +167,7 @@ describe('the word', () => {
     expect(kept).toEqual([5_000, undefined, undefined])
   })
 
-  it('is refused where nobody else can serve, and taken all the same if the operator insists', () => {
+  it('is rejected if no peer can serve, unless forced', () => {
     const { drain, told, nobodyElse } = node([])
     nobodyElse()
     expect(() => drain.begin(false)).toThrow(expect.objectContaining({ code: 'E_DRAIN_LAST' }))
@@ -176,24 +176,24 @@ describe('the word', () => {
     expect(told).toEqual([true])
   })
 
-  it('is shown with its time, and with what is wrong if nobody else is left', () => {
+  it('is shown with its start time, and with a warning if no peer is available', () => {
     const { drain, nobodyElse } = node([])
     expect(drain.warnings()).toEqual([])
     drain.begin(false)
-    const text = 'draining since 1970-01-01T00:00:05Z: dpr node undrain takes new connections again'
+    const text = 'draining since 1970-01-01T00:00:05Z: run dpr node undrain to accept new connections again'
     expect(drain.warnings()).toEqual([text])
     nobodyElse()
-    expect(drain.warnings()).toEqual([`${text}; nobody else can serve, so new ones stay here all the same`])
+    expect(drain.warnings()).toEqual([`${text}; no peer is available, so this node still serves new connections`])
   })
 
-  it('cannot be taken back from a node that stops, and a stop keeps nothing', () => {
+  it('cannot be canceled during a stop, and a stop persists nothing', () => {
     const { drain, told, kept } = node([])
     drain.beginStop()
     expect(() => drain.end()).toThrow(expect.objectContaining({ code: 'E_STOPPING' }))
     expect([told, kept]).toEqual([[true], []])
   })
 
-  it('survives the daemon, and neither the boot nor a file that makes no sense', () => {
+  it('survives a daemon restart, but not a reboot or a corrupt file', () => {
     const dir = mkdtempSync(join(tmpdir(), 'dpr-drained-'))
     onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
     const file = new DrainedFile(join(dir, 'run'), 'boot-1')
@@ -208,7 +208,7 @@ describe('the word', () => {
     expect(file.read()).toBeUndefined()
   })
 
-  it('is forgotten by a stop that somebody asked for, and by no other end of a daemon', () => {
+  it('is cleared only by a requested stop', () => {
     const dir = mkdtempSync(join(tmpdir(), 'dpr-drained-'))
     onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
     const file = new DrainedFile(dir, 'boot-1')

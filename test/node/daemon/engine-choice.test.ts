@@ -8,9 +8,9 @@ const HOST =
 it.each<[string, string | undefined]>([
   ['', undefined],
   ['datapath: { workers: 1 }', undefined],
-  ['datapath: { workers: 4 }', 'datapath.workers is 4, which takes the tun engine'],
-  ['datapath: { bypass: false }', 'datapath.bypass is false, which takes the tun engine'],
-  ['addressing: nat', 'addressing is nat, which takes the tun engine'],
+  ['datapath: { workers: 4 }', 'datapath.workers is 4, which requires the TUN datapath'],
+  ['datapath: { bypass: false }', 'datapath.bypass is false, which requires the TUN datapath'],
+  ['addressing: nat', 'addressing is nat, which requires the TUN datapath'],
   // What only the tun engine heeds means nothing to the other one.
   ['datapath: { engine: bpf, bypass: false }', undefined],
 ])('%s: %s', (more, wish) => {

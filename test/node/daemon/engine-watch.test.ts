@@ -2,14 +2,14 @@ import { describe, expect, it } from 'vitest'
 import { EngineWatch, DeviceWatch } from '../../../node/daemon/engine-watch.ts'
 import type { KernelLink } from '../../../datapath/linux/links.ts'
 
-/** Runs checks at the given times, each with the engine's last sign of life. */
+/** Runs checks at the given times, each with the datapath's last heartbeat. */
 function checks(rows: readonly (readonly [nowMs: number, heartbeatMs: number])[]): (number | undefined)[] {
   const watch = new EngineWatch()
   return rows.map(([nowMs, heartbeatMs]) => watch.check(heartbeatMs, nowMs))
 }
 
-describe('whether the engine hangs', () => {
-  it('does not while its loop comes round', () => {
+describe('the datapath watchdog', () => {
+  it('reports no hang while the packet loop runs', () => {
     expect(
       checks([
         [1_000, 990],
@@ -19,7 +19,7 @@ describe('whether the engine hangs', () => {
     ).toEqual([undefined, undefined, undefined])
   })
 
-  it('does when three checks see the same sign of life', () => {
+  it('reports a hang when three checks see the same heartbeat', () => {
     expect(
       checks([
         [1_000, 900],
@@ -29,7 +29,7 @@ describe('whether the engine hangs', () => {
     ).toEqual([undefined, undefined, 2_100])
   })
 
-  it('does though a timer goes off early', () => {
+  it('reports a hang even if a timer fires early', () => {
     expect(
       checks([
         [1_000, 900],
@@ -39,7 +39,7 @@ describe('whether the engine hangs', () => {
     ).toBeDefined()
   })
 
-  it.each([2_000, 5_000, 3_600_000])('does not after %i ms in which everything stood still', (stoppedMs) => {
+  it.each([2_000, 5_000, 3_600_000])('reports no hang after the whole process stalled for %i ms', (stoppedMs) => {
     const then = 2_000 + stoppedMs
     expect(
       checks([
@@ -51,7 +51,7 @@ describe('whether the engine hangs', () => {
     ).toEqual([undefined, undefined, undefined, undefined])
   })
 
-  it('does when it does not come round after such a stop', () => {
+  it('reports a hang if the packet loop does not resume after a stall', () => {
     expect(
       checks([
         [1_000, 990],
@@ -74,22 +74,22 @@ const device = (changes: Partial<KernelLink> = {}): KernelLink => ({
   ...changes,
 })
 
-describe('the engine’s device', () => {
+describe('the TUN device', () => {
   it.each<[string, KernelLink[], string[]]>([
-    ['as it was, with another MTU', [device({ mtu: 9_000 })], []],
+    ['unchanged except for the MTU', [device({ mtu: 9_000 })], []],
     [
-      'with one more address',
+      'with an additional address',
       [device({ addresses: [...device().addresses, { address: '10.0.0.9', prefixLength: 24 }] })],
       [],
     ],
-    ['gone', [], ['the device dpr0 is gone']],
-    ['set down', [device({ up: false })], ['the device dpr0 is down']],
+    ['gone', [], ['TUN device dpr0 was deleted']],
+    ['set down', [device({ up: false })], ['TUN device dpr0 is down']],
     [
       'with another MAC',
       [device({ mac: '02:00:00:00:00:99' })],
-      [expect.stringContaining(':99 and was made') as string],
+      [expect.stringContaining('changed its MAC address from 02:00:00:00:00:07 to 02:00:00:00:00:99') as string],
     ],
-    ['without its address', [device({ addresses: [] })], ['the device dpr0 has lost its address 169.254.77.77']],
+    ['without its address', [device({ addresses: [] })], ['TUN device dpr0 has lost its address 169.254.77.77']],
   ])('%s', (_name, now, found) => {
     const told: string[] = []
     const made = { name: 'dpr0', mac: () => MAC, address: ADDRESS }
@@ -98,7 +98,7 @@ describe('the engine’s device', () => {
     expect(told).toEqual(found)
   })
 
-  it('is not looked for while the engine is closed', () => {
+  it('is not checked while the datapath is closed', () => {
     const told: string[] = []
     const watch = new DeviceWatch({ name: 'dpr0', mac: () => undefined, address: ADDRESS }, () => told.push('!'))
     watch.check([])

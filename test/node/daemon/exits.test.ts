@@ -1,4 +1,4 @@
-/** The end of a daemon: how it is asked to end, what a stop waits for, and what a supervisor hears. */
+/** Daemon shutdown: exit requests, the waits of a graceful stop, and supervisor notifications. */
 import { execFile, spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -13,7 +13,7 @@ import { actionRoutes, type RouteActions } from '../../../node/api/routes.ts'
 import { exitOf, ExitRequests, isSupervised, throttle } from '../../../node/daemon/exits.ts'
 import { waitUntilDrained } from '../../../node/daemon/leave.ts'
 
-describe('which exit', () => {
+describe('exit mode', () => {
   it.each([
     ['SIGTERM', true, 'restart'],
     ['SIGTERM', false, 'stop'],
@@ -23,17 +23,17 @@ describe('which exit', () => {
   ] as const)('%s, supervised: %s: %s', (signal, supervised, exit) => expect(exitOf(signal, supervised)).toBe(exit))
 
   const rows: { name: string; env: Record<string, string>; flag?: boolean; is: boolean }[] = [
-    { name: 'nobody says anything', env: {}, is: false },
+    { name: 'no variable and no flag', env: {}, is: false },
     { name: 'systemd with Type=notify', env: { NOTIFY_SOCKET: '/run/systemd/notify' }, is: true },
-    { name: 'any systemd unit or login, which says nothing', env: { INVOCATION_ID: 'a1' }, is: false },
+    { name: 'a systemd unit or login without notification', env: { INVOCATION_ID: 'a1' }, is: false },
     { name: 'the variable', env: { DPR_SUPERVISED: '1' }, is: true },
-    { name: 'the variable, against it', env: { NOTIFY_SOCKET: '@n', DPR_SUPERVISED: '0' }, is: false },
-    { name: 'the flag stands over both', env: { DPR_SUPERVISED: '0' }, flag: true, is: true },
-    { name: 'an empty variable is none', env: { DPR_SUPERVISED: '', NOTIFY_SOCKET: '' }, is: false },
+    { name: 'DPR_SUPERVISED overrides NOTIFY_SOCKET', env: { NOTIFY_SOCKET: '@n', DPR_SUPERVISED: '0' }, is: false },
+    { name: 'the flag overrides both variables', env: { DPR_SUPERVISED: '0' }, flag: true, is: true },
+    { name: 'an empty variable counts as unset', env: { DPR_SUPERVISED: '', NOTIFY_SOCKET: '' }, is: false },
   ]
   it.each(rows)('supervised: $is: $name', ({ env, flag, is }) => expect(isSupervised(env, flag)).toBe(is))
 
-  it('the first request counts, a second one hurries, a repeated command does not', () => {
+  it('the first request sets the mode; a second one cancels the drain, but a repeated command does not', () => {
     const exits = new ExitRequests(() => 0)
     exits.ask({ exit: 'stop', by: 'SIGINT' })
     expect([exits.asked.aborted, exits.hurried.aborted]).toEqual([true, false])
@@ -56,10 +56,20 @@ describe('dpr node stop', () => {
   }
 
   const rows: { name: string; first: Words; again: Words; leftMs: number; hurried?: boolean }[] = [
-    { name: 'plain, waits for what is left of the first', first: { drainMs: 3_600_000 }, again: {}, leftMs: 3_590_000 },
-    { name: 'shorter, shortens the wait', first: {}, again: { drainMs: 5_000 }, leftMs: 5_000 },
-    { name: 'longer, does not lengthen it', first: { drainMs: 20_000 }, again: { drainMs: 90_000 }, leftMs: 10_000 },
-    { name: 'with none, ends it', first: {}, again: { drainMs: 0 }, leftMs: 0, hurried: true },
+    {
+      name: 'without a timeout keeps the remaining drain time',
+      first: { drainMs: 3_600_000 },
+      again: {},
+      leftMs: 3_590_000,
+    },
+    { name: 'with a shorter timeout shortens the drain', first: {}, again: { drainMs: 5_000 }, leftMs: 5_000 },
+    {
+      name: 'with a longer timeout does not extend the drain',
+      first: { drainMs: 20_000 },
+      again: { drainMs: 90_000 },
+      leftMs: 10_000,
+    },
+    { name: 'with a zero timeout ends the drain', first: {}, again: { drainMs: 0 }, leftMs: 0, hurried: true },
   ]
   it.each(rows)('repeated $name', ({ first, again, leftMs, hurried = false }) => {
     const { exits, stop, wait } = stopAt()
@@ -69,7 +79,7 @@ describe('dpr node stop', () => {
     expect([exits.leftMs(60_000), exits.hurried.aborted]).toEqual([leftMs, hurried])
   })
 
-  it('is refused while a restart is under way: nothing here would undo the host', () => {
+  it('is rejected during a restart, which would not revert the host changes', () => {
     const { exits, stop } = stopAt()
     exits.ask({ exit: 'restart', by: 'SIGTERM' })
     expect(() => stop({})).toThrow(expect.objectContaining({ code: 'E_STOPPING' }))
@@ -155,36 +165,36 @@ function waitFor(
 }
 
 describe('a stop waits', () => {
-  it('until nothing is left, and says meanwhile that it is at work', async () => {
+  it('until no connections remain, and reports progress', async () => {
     const { result, told } = await waitFor([{ local: 3 }, { local: 2, redirected: 1 }, { redirected: 1 }, {}])
     expect(result).toMatchObject({ local: 0, redirected: 0 })
     expect(told).toEqual(['begun', 'extend', 'extend'])
   })
 
-  it('no longer than it may', async () => {
+  it('until the drain timeout at most', async () => {
     const { result, looks } = await waitFor([{ local: 3 }], { timeoutMs: 3_000 })
     expect([result.local, looks]).toEqual([3, 3])
   })
 
-  it('no longer than its operator does', async () => {
+  it('until the operator cancels the wait', async () => {
     const { result, looks } = await waitFor([{ local: 3 }], { hurryAt: 2 })
     expect([result.local, looks]).toEqual([3, 3])
   })
 
-  it('not at all if nobody can take over', async () => {
+  it('not at all if no peer can take over', async () => {
     expect(await waitFor([{ local: 3, takers: [] }])).toMatchObject({ result: { local: 3 }, looks: 1 })
   })
 
-  it('not at all if it may not', async () => {
+  it('not at all if the drain timeout is 0', async () => {
     expect(await waitFor([{ local: 3 }], { timeoutMs: 0 })).toMatchObject({ result: { local: 3 }, looks: 1 })
   })
 
-  it('no longer than there is somebody who can: all members may stop at once', async () => {
+  it('only while a peer can take over, because all nodes may stop at once', async () => {
     const { result, looks } = await waitFor([{ local: 3 }, { local: 3 }, { local: 3, takers: [] }])
     expect([result.local, looks]).toEqual([3, 3])
   })
 
-  it('for a member that restarts as for one that is there', async () => {
+  it('for a restarting peer as for a running one', async () => {
     const alone = { takers: [] }
     const back = await waitFor([{ local: 3, ...alone }, { local: 3, ...alone }, { local: 1 }, {}], { returningFor: 2 })
     expect([back.result.local, back.warned]).toEqual([0, []])
@@ -193,36 +203,36 @@ describe('a stop waits', () => {
   })
 })
 
-describe('a stop gives an address up', () => {
+describe('a stop releases a VIP', () => {
   const P = '10.1.0.101'
 
-  it('when somebody has taken it over, also where connections are not waited for', async () => {
+  it('after a peer has taken it over, even with a drain timeout of 0', async () => {
     for (const timeoutMs of [60_000, 0]) {
       const { handoverLooks, warned, told } = await waitFor([{}], { timeoutMs, untaken: [[P], [P], []] })
       expect([handoverLooks, warned, told]).toEqual([3, [], ['begun', 'extend', 'extend']])
     }
   })
 
-  it('at once if nobody could', async () => {
+  it('immediately if no peer can take it over', async () => {
     expect(await waitFor([{ takers: [] }])).toMatchObject({ handoverLooks: 1, warned: [] })
   })
 
-  it('when the second in line has had its turn, and says that nobody did', async () => {
+  it('with a warning after the second candidate has also failed to take it over', async () => {
     const { handoverLooks, warned } = await waitFor([{}], { untaken: [[P]] })
     expect(handoverLooks * 1_000).toBeGreaterThanOrEqual(HANDOVER_MAX_MS)
     expect(handoverLooks * 1_000).toBeLessThanOrEqual(HANDOVER_MAX_MS + 1_000)
-    expect(warned).toMatchObject([{ event: 'handover', untaken: [P], why: 'the time is over' }])
+    expect(warned).toMatchObject([{ event: 'handover', untaken: [P], why: 'timed out' }])
   })
 
-  it('when its operator is tired of waiting', async () => {
+  it('when the operator cancels the wait', async () => {
     const { handoverLooks, warned } = await waitFor([{}], { untaken: [[P]], hurryAtHandover: 1 })
     expect(handoverLooks).toBe(2)
-    expect(warned).toMatchObject([{ event: 'handover', why: 'asked again: SIGINT' }])
+    expect(warned).toMatchObject([{ event: 'handover', why: 'second shutdown request: SIGINT' }])
   })
 })
 
-describe('a stop passes on what routers send here after the routes are withdrawn', () => {
-  it('until nothing comes', async () => {
+describe('a stop keeps forwarding anycast traffic after the routes are withdrawn', () => {
+  it('until no more packets arrive', async () => {
     expect(await waitFor([{}], { passing: 3 })).toMatchObject({ passed: 4, warned: [] })
   })
 
@@ -232,8 +242,8 @@ describe('a stop passes on what routers send here after the routes are withdrawn
   })
 })
 
-describe('what a supervisor hears', () => {
-  it('is what sd_notify(3) says, and half of the watchdog time', () => {
+describe('supervisor notifications', () => {
+  it('follow sd_notify(3) and use half of the watchdog timeout', () => {
     const told: string[] = []
     const env = { NOTIFY_SOCKET: '/n', WATCHDOG_USEC: '30000000', WATCHDOG_PID: String(process.pid) }
     const supervisor = supervisorOf(env, (message) => told.push(message))
@@ -258,7 +268,7 @@ describe('what a supervisor hears', () => {
   it.each([
     ['a path', (dir: string) => join(dir, 'notify')],
     ['an abstract name', (dir: string) => `@${dir}`],
-  ])('arrives as datagrams: %s', async (_, addressIn) => {
+  ])('are sent as datagrams: %s', async (_, addressIn) => {
     const dir = mkdtempSync(join(tmpdir(), 'dpr-notify-'))
     onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
     const address = addressIn(dir)
@@ -280,7 +290,7 @@ for _ in range(2): print(s.recv(999).decode(),flush=True)`
     expect(heard).toBe('bound\nREADY=1\nSTOPPING=1\n')
   })
 
-  it('may be nobody: nothing fails and nothing stays open', async () => {
+  it('cause no error or descriptor leak if no supervisor is listening', async () => {
     const supervisor = supervisorOf({ NOTIFY_SOCKET: '/nowhere/notify' })
     for (let i = 0; i < 50; i++) supervisor.ready()
     supervisorOf({}).ready()
@@ -290,7 +300,7 @@ for _ in range(2): print(s.recv(999).decode(),flush=True)`
   })
 })
 
-it('a single request is done at once, a storm so often, and its last one is heeded', () => {
+it('throttling runs a single call immediately, limits a burst, and never loses the last call', () => {
   vi.useFakeTimers()
   onTestFinished(() => void vi.useRealTimers())
   let asked = 0

@@ -1,4 +1,4 @@
-/** Clients that are told when a host is stopped, by its daemon or by a command after the daemon is gone. */
+/** TCP RSTs sent to clients when a node is stopped, by the daemon or by `dpr node stop` after the daemon has died. */
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -31,19 +31,19 @@ function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, lef
   return { clients: make(), make, ended, said, runtimeDirectory }
 }
 
-describe('clients are told', () => {
+describe('connections are reset', () => {
   const rows: { name: string; isEnding: boolean; addresses: string }[] = [
-    { name: 'whose address goes from here and may go elsewhere', isEnding: false, addresses: P1 },
-    { name: 'the others as well when the whole host goes down', isEnding: true, addresses: `${P1} ${P2}` },
+    { name: 'if their VIP is removed and can fail over to a peer', isEnding: false, addresses: P1 },
+    { name: 'for all VIPs if the host is shutting down', isEnding: true, addresses: `${P1} ${P2}` },
   ]
   it.each(rows)('$name', async ({ isEnding, addresses }) => {
     const { clients, ended, said } = host({ isEnding })
     clients.note(SERVED)
     await clients.send()
-    expect([ended, said]).toEqual([[addresses, '80 443'], ['clients are told that their connections end']])
+    expect([ended, said]).toEqual([[addresses, '80 443'], ['reset the remaining client connections']])
   })
 
-  it('by a command, too, when the daemon is gone; then nothing is left to know', async () => {
+  it('by the stop command after the daemon has died, which then deletes the saved state', async () => {
     const { clients, make, ended, runtimeDirectory } = host()
     clients.note({ ...SERVED, shared: [] })
     clients.note(SERVED)
@@ -60,15 +60,15 @@ describe('clients are told', () => {
   })
 })
 
-describe('nobody is told', () => {
-  it('of addresses that an earlier boot had', async () => {
+describe('no connections are reset', () => {
+  it('for VIPs from an earlier boot', async () => {
     const { clients, ended } = host({ bootId: 'another' })
     clients.note(SERVED)
     await clients.send()
     expect(ended).toEqual([])
   })
 
-  it('where the files are no files of ours', async () => {
+  it('if the state files are invalid', async () => {
     const { make, ended, said, runtimeDirectory } = host()
     for (const text of ['', '{', '[]', '{"ports":[0],"shared":[]}', '{"ports":[80],"shared":"10.1.0.101"}']) {
       writeFileSync(join(runtimeDirectory, 'served.json'), text)
@@ -78,11 +78,14 @@ describe('nobody is told', () => {
   })
 })
 
-describe('a stop goes on', () => {
-  it('where the kernel does not end connections, and says so; some that were over are no fault', async () => {
+describe('a stop continues', () => {
+  it('with a warning if the kernel cannot reset connections; already closed connections cause no warning', async () => {
     const rows = [
-      { count: { ended: 0, left: 3 }, says: '! the kernel does not end connections: other members have to' },
-      { count: { ended: 1, left: 2 }, says: 'clients are told that their connections end' },
+      {
+        count: { ended: 0, left: 3 },
+        says: '! the kernel did not reset the remaining connections; peers must reset them',
+      },
+      { count: { ended: 1, left: 2 }, says: 'reset the remaining client connections' },
     ]
     for (const { count, says } of rows) {
       const { clients, said } = host({ count })
@@ -92,16 +95,16 @@ describe('a stop goes on', () => {
     }
   })
 
-  it('where the kernel cannot be asked, and where nothing can be noted', async () => {
+  it('if the kernel cannot be queried or the state cannot be saved', async () => {
     const { clients, said, runtimeDirectory } = host({ throws: true })
     clients.note(SERVED)
     await clients.send()
-    expect(said).toEqual(['! clients are not told that their connections end'])
+    expect(said).toEqual(['! failed to reset the remaining client connections'])
     rmSync(runtimeDirectory, { recursive: true })
     clients.note({ ports: [], shared: [], drainMs: 0 })
     await clients.send()
     await clients.forget()
-    expect(said.at(-1)).toMatch(/^! a later stop may tell no clients/u)
+    expect(said.at(-1)).toMatch(/^! the list of served ports is not saved/u)
   })
 })
 
@@ -111,6 +114,9 @@ it.each([
   ['starting\n', '', false],
   ['starting\n', '1234 shutdown.target start waiting\n', true],
   ['', '', false],
-])('where systemd says %j, and of shutdown.target %j, the host goes down: %s', async (state, jobs, isEnding) => {
-  expect(await asksManager(async (command) => (command === 'list-jobs' ? jobs : state))).toBe(isEnding)
-})
+])(
+  'with systemd state %j and shutdown.target jobs %j, the host is shutting down: %s',
+  async (state, jobs, isEnding) => {
+    expect(await asksManager(async (command) => (command === 'list-jobs' ? jobs : state))).toBe(isEnding)
+  },
+)

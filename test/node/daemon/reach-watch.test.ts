@@ -1,4 +1,4 @@
-/** A host that is not told where others reach it: when it asks, and what it does with the answers. */
+/** Public IP discovery without `reachedAt`: when a node queries its peers, and how it uses the responses. */
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -62,7 +62,7 @@ async function pass(watch: ReachWatch, seconds: number): Promise<void> {
 
 const told = (): string[] => book.list().map(({ type, why }) => `${type}: ${why}`)
 
-test('the first host hears it when the second one joins, keeps it, and notices when it moves', async () => {
+test('the first node learns its public IP when the second joins, saves it, and detects a change', async () => {
   const { watch, reloader } = watchOf()
   await pass(watch, 60)
   expect([membership.asks.asked, reloader.isReachLearned]).toEqual([[], false])
@@ -79,25 +79,25 @@ test('the first host hears it when the second one joins, keeps it, and notices w
   others({ h2: PRIVATE, h3: PRIVATE })
   await pass(watch, 300)
   expect(reloader.config.reachedAt).toBeUndefined()
-  const moves = [`${PUBLIC}, not at ${PRIVATE}`, `${MOVED}, not at ${PUBLIC}`, `${PRIVATE}, not at ${MOVED}`]
-  expect(told()).toEqual(moves.map((move) => `reached-at: members reach this host at ${move}`))
+  const moves = [`${PUBLIC} instead of ${PRIVATE}`, `${MOVED} instead of ${PUBLIC}`, `${PRIVATE} instead of ${MOVED}`]
+  expect(told()).toEqual(moves.map((move) => `reached-at: peers reach this host at ${move}`))
 })
 
-test('connections that others serve are finished before', async () => {
+test('an address change waits for redirected connections to finish', async () => {
   const { watch, reloader } = watchOf()
   others({ h2: PUBLIC })
   passedOn = 1
   await pass(watch, 10)
   expect([reloader.config.reachedAt, warnings.texts]).toEqual([
     undefined,
-    [`members reach this host at ${PUBLIC}: clients are told that once no connection is passed on`],
+    [`peers now reach this host at ${PUBLIC}; the new address takes effect once no redirected connections remain`],
   ])
   passedOn = 0
   await pass(watch, 5)
   expect([reloader.config.reachedAt, warnings.texts]).toEqual([PUBLIC, []])
 })
 
-test('a start waits for members, and for no more than three seconds', async () => {
+test('startup waits at most three seconds for peers', async () => {
   const { watch, reloader } = watchOf()
   const first = watch.first(new AbortController().signal)
   await vi.advanceTimersByTimeAsync(1_000)
@@ -113,7 +113,7 @@ test('a start waits for members, and for no more than three seconds', async () =
   expect(alone.reloader.isReachLearned).toBe(false)
 })
 
-test('a start hears members that become known one after another, and answer no second time', async () => {
+test('startup collects responses from peers that appear one by one and respond only once', async () => {
   const { watch, reloader } = watchOf()
   others({ h2: PUBLIC })
   membership.asks.prepare('id-h2', 'reached-at', () => {
@@ -128,7 +128,7 @@ test('a start hears members that become known one after another, and answer no s
   expect(reloader.config.reachedAt).toBe(PUBLIC)
 })
 
-test('one member among several is not believed, even if the others cannot tell', async () => {
+test('a single peer among several is not trusted, even if the others do not know the address', async () => {
   const { watch, reloader } = watchOf()
   others({ h2: MOVED, h3: PUBLIC })
   for (const status of ['alive', 'suspect'] as const) {
@@ -142,9 +142,9 @@ test('one member among several is not believed, even if the others cannot tell',
 })
 
 test.each([
-  ['the configuration says it', { reachedAt: MOVED }, MOVED],
-  ['clients are told other addresses', { publishNodeAddress: false, publishedRanges: ['192.0.2.0/24'] }, undefined],
-])('nobody is asked where %s', async (_, changes, reachedAt) => {
+  ['reachedAt is configured', { reachedAt: MOVED }, MOVED],
+  ['clients connect to VIPs', { publishNodeAddress: false, publishedRanges: ['192.0.2.0/24'] }, undefined],
+])('no peer is queried if %s', async (_, changes, reachedAt) => {
   const { watch, reloader } = watchOf(changes)
   others({ h2: PUBLIC })
   await watch.first(new AbortController().signal)
@@ -153,12 +153,12 @@ test.each([
   expect(existsSync(join(stateDirectory, 'reached-at.json'))).toBe(false)
 })
 
-test('a host whose tunnels would not arrive there says what to do', async () => {
+test('a node whose tunnels cannot cross NAT warns with a remedy', async () => {
   const { watch, reloader } = watchOf({ encryption: 'none' })
   others({ h2: PUBLIC })
   await pass(watch, 3)
   expect(reloader.config.reachedAt).toBeUndefined()
   expect(warnings.texts).toEqual([
-    `members reach this host at ${PUBLIC}, where its tunnels do not arrive: use encryption: all, or tunnels: udp, on every node`,
+    `peers reach this host through NAT at ${PUBLIC}, where IPIP tunnels do not work: set encryption: all or tunnels: udp on every node`,
   ])
 })

@@ -66,11 +66,11 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   return { reloader: new Reloader(before, () => next, log), parts, heard, told, announcedElsewhere }
 }
 
-describe('where members reach this host', () => {
+describe('the learned public IP', () => {
   const own = { publishNodeAddress: true, addressing: 'ipip', encryption: 'all' }
   const LEARNED = '203.0.113.1'
 
-  test('is in force until the configuration says it, and told only when it changes', () => {
+  test('applies until the configuration sets one, and is propagated only on change', () => {
     key('one')
     let next = config({}, own)
     const heard: (string | undefined)[] = []
@@ -89,32 +89,32 @@ describe('where members reach this host', () => {
     expect(heard).toEqual([LEARNED, LEARNED, undefined, LEARNED, '203.0.113.2'])
   })
 
-  test('changes nothing where tunnels would not pass', () => {
+  test('is not applied if tunnels cannot cross NAT', () => {
     key('one')
     const { reloader: one } = reloader(config({}, { ...own, encryption: 'none' }))
     expect([one.learnReach(LEARNED), one.config.reachedAt, one.isReachLearned]).toEqual([false, undefined, false])
   })
 })
 
-describe('a reload that is asked for during the start', () => {
-  test('is done when everybody is there, once', () => {
+describe('a reload requested during startup', () => {
+  test('runs once after all components are connected', () => {
     key('one')
     const { reloader: one, parts, heard, told } = reloader()
     one.reloadQuietly()
     one.reloadQuietly()
     expect(one.config.capacity).toBe(1)
     one.connect(parts)
-    expect(told).toEqual(['reloaded: the configuration is in force: capacity'])
+    expect(told).toEqual(['reloaded: configuration reloaded: capacity'])
     expect([one.config.capacity, heard]).toEqual([2, ['control 2', 'cluster', '1 probe keys']])
   })
 
-  test('was not asked for: the configuration of the start counts', () => {
+  test('does not run unless requested', () => {
     const { reloader: one, parts, heard } = reloader()
     one.connect(parts)
     expect([one.config.capacity, heard]).toEqual([1, []])
   })
 
-  test('with anything wrong ends no start', () => {
+  test('does not abort startup if it fails', () => {
     // The next configuration cannot be put in force: its key file is missing.
     const { reloader: one, parts, heard } = reloader()
     one.reloadQuietly()
@@ -123,7 +123,7 @@ describe('a reload that is asked for during the start', () => {
   })
 })
 
-test('an address that is withdrawn stays published while another member announces it: its connections are there', async () => {
+test('a withdrawn VIP stays configured while a peer announces it, because that peer has its connections', async () => {
   key('one')
   const published = ['10.1.0.101']
   const { reloader: one, parts, heard, announcedElsewhere } = reloader(config({}, { published }))
@@ -137,8 +137,8 @@ test('an address that is withdrawn stays published while another member announce
   expect(heard.at(-1)).toBe('control 2')
 })
 
-describe('the keys of a node', () => {
-  test('are those of all its files, the one to dial with first', () => {
+describe("a node's cluster keys", () => {
+  test('come from all key files, with the primary key first', () => {
     key('one')
     const others = [key('two'), key('three')]
     const keys = readClusterKeys(config({ otherClusterKeyFiles: others }))
@@ -152,13 +152,13 @@ describe('the keys of a node', () => {
     expect(swapped.fingerprints).toEqual([keys.fingerprints[1]])
   })
 
-  test('a key that two files hold counts once', () => {
+  test('a key that is in two files counts once', () => {
     const text = generateClusterKey()
     key('one', text)
     expect(readClusterKeys(config({ otherClusterKeyFiles: [key('two', text)] })).contents).toHaveLength(1)
   })
 
-  test('a fingerprint is the beginning of the SHA-256 of the secret, and says no more', () => {
+  test("a fingerprint is only a prefix of the key's SHA-256", () => {
     key('one', `/key/swarm/psk/1.0.0/\n/base16/\n${'00'.repeat(32)}\n`)
     expect(readClusterKeys(config({})).fingerprints).toEqual(['66687aad'])
   })
@@ -166,8 +166,8 @@ describe('the keys of a node', () => {
 
 const NAMES = { server: '10.1.0.53', zone: 'example.org', records: ['example.org'], keyFile: '/etc/dpr/names.key' }
 
-describe('reading again', () => {
-  test('takes what can change at runtime, and names what cannot', () => {
+describe('rereading the configuration', () => {
+  test('applies reloadable keys and lists those that need a restart', () => {
     key('one')
     const before = config({})
     const services = [{ protocol: 'tcp', port: 443 }]
@@ -203,7 +203,7 @@ describe('reading again', () => {
     }
   })
 
-  test('takes over single keys of a section that was there, and its end', () => {
+  test("applies changed keys of an existing section, and the section's removal", () => {
     key('one')
     const before = config({}, { names: NAMES })
     const found = reread(before, () => config({}, { names: { ...NAMES, ttlSeconds: 60 } }))
@@ -212,7 +212,7 @@ describe('reading again', () => {
     expect(reread(before, () => config({})).config).not.toHaveProperty('names')
   })
 
-  test('puts in force what it says, and keeps the rest as it was', () => {
+  test('applies the reported keys and leaves the rest unchanged', () => {
     key('one')
     const before = config({ seeds: ['10.1.0.2:7600'] })
     const next = { capacity: 3, policy: { name: 'hash', slowStartMs: 1 }, log: { level: 'warn', format: 'pretty' } }
@@ -231,14 +231,14 @@ describe('reading again', () => {
     ])
   })
 
-  test('with addressing nat the services of the start stay', () => {
+  test('keeps the startup services with addressing nat', () => {
     key('one')
     const nat = { addressing: 'nat', publishedRanges: ['10.1.0.101/32'] }
     const next = { ...nat, services: [{ protocol: 'tcp', port: 443 }] }
     expect(reread(config({}, nat), () => config({}, next)).needRestart).toEqual(['services'])
   })
 
-  test('an address in a range that is new as well waits for the restart with it; so does the old node address', () => {
+  test('defers a VIP that depends on a new range or a new node IP until the restart', () => {
     key('one')
     const before = config({}, { published: ['10.1.0.101'] })
     const wider = { publishedRanges: ['10.1.0.96/28', '10.1.0.112/28'], published: ['10.1.0.101', '10.1.0.113'] }
@@ -251,7 +251,7 @@ describe('reading again', () => {
     expect(reread(before, () => config({}, inOld))).toMatchObject({ changed: ['published'] })
   })
 
-  test('names a key that was removed', () => {
+  test('reports a removed key', () => {
     key('one')
     const before = config({ mdns: false, allow: [ID] }, { attachments: [{ interface: 'eth0' }] })
     const { needRestart, config: now } = reread(before, () => config({}))
@@ -259,7 +259,7 @@ describe('reading again', () => {
     expect('allow' in now.gossip).toBe(false)
   })
 
-  test('throws what is wrong', () => {
+  test('throws on an invalid configuration', () => {
     key('one')
     const before = config({})
     const broken = () => {
@@ -289,8 +289,8 @@ function flows(counts: Record<string, number>): LiveFlows {
 }
 const nowhere = () => false
 
-describe('what a configuration names no longer', () => {
-  it('stays in force as long as it has connections', () => {
+describe('a VIP or service removed from the configuration', () => {
+  it('stays active while it has connections', () => {
     const withdrawals = new Withdrawals()
     const next = serving([P1], [80])
     withdrawals.note(serving([P1, P2], [80, 443]), next, 0)
@@ -303,7 +303,7 @@ describe('what a configuration names no longer', () => {
     expect([withdrawals.isEmpty, withdrawals.over(next)]).toEqual([true, next])
   })
 
-  it('goes on being anycast, too', () => {
+  it('stays anycast while it is withdrawn', () => {
     const withdrawals = new Withdrawals()
     const next = serving([P1], [80])
     withdrawals.note(serving([P1], [80], [P2]), next, 0)
@@ -313,14 +313,14 @@ describe('what a configuration names no longer', () => {
     expect([withdrawals.isEmpty, withdrawals.over(next)]).toEqual([true, next])
   })
 
-  it('has a bounded time', () => {
+  it('is removed after the drain timeout', () => {
     const withdrawals = new Withdrawals()
     withdrawals.note(serving([P1, P2], [80]), serving([P1], [80]), 0)
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, TIMEOUT_MS - 1)).toBe(false)
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, TIMEOUT_MS)).toBe(true)
   })
 
-  it('gets no more time by another reload, and is as before if that names it again', () => {
+  it('keeps its deadline across reloads, and is restored if it is listed again', () => {
     const withdrawals = new Withdrawals()
     const [both, one] = [serving([P1, P2], [80]), serving([P1], [80])]
     withdrawals.note(both, one, 0)
@@ -331,7 +331,7 @@ describe('what a configuration names no longer', () => {
     expect(withdrawals.over(both)).toBe(both)
   })
 
-  it('is let go at once where another member publishes it: it moves there', () => {
+  it('is released immediately if a peer lists it', () => {
     const withdrawals = new Withdrawals()
     withdrawals.note(serving([P1, P2], [80]), serving([P1], [80]), 0)
     expect(withdrawals.finish(flows({ [P2]: 3 }), (address) => address === P2, 0)).toBe(true)

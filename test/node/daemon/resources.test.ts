@@ -1,4 +1,4 @@
-/** Resources that a host runs out of, and that its operator hears of it once. */
+/** Resource shortages on the host. Each shortage is reported once. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -32,13 +32,13 @@ function watch() {
   return { state, warnings, events, run }
 }
 
-describe('short of', () => {
+describe('a shortage of', () => {
   it.each<[name: string, reading: Partial<ResourceReading>, text: RegExp]>([
-    ['descriptors, all but', { descriptors: { open: 950, max: 1_000 } }, /^few file descriptors are left of 1000: .*LimitNOFILE/u],
-    ['descriptors', { descriptors: { open: 60, max: 60 } }, /^no file descriptor is left: /u],
-    ['descriptors, even for counting them', { descriptors: 'none' }, /^no file descriptor is left: /u],
-    ['room', { free: [{ path: '/s', bytes: FREE_BYTES_MIN - 1, files: 9 }] }, /^less than 1 MiB is free in \/s: .* Make room/u],
-    ['files', { free: [{ path: '/s', bytes: 1e9, files: 0 }] }, /^no file can be made in \/s: /u],
+    ['descriptors, near the limit', { descriptors: { open: 950, max: 1_000 } }, /^close to the limit of 1000 file descriptors: .*LimitNOFILE/u],
+    ['descriptors', { descriptors: { open: 60, max: 60 } }, /^out of file descriptors: /u],
+    ["descriptors, too few even to count them", { descriptors: 'none' }, /^out of file descriptors: /u],
+    ['disk space', { free: [{ path: '/s', bytes: FREE_BYTES_MIN - 1, files: 9 }] }, /^less than 1 MiB is free in \/s: .* Free up disk space/u],
+    ['inodes', { free: [{ path: '/s', bytes: 1e9, files: 0 }] }, /^no inodes are free in \/s: /u],
   ])('%s', async (_, reading, text) => {
     const { state, warnings, events, run } = watch()
     await run(10_000)
@@ -55,8 +55,8 @@ describe('short of', () => {
 
   it.each<[name: string, reading: Partial<ResourceReading>]>([
     ['nothing', {}],
-    ['what cannot be found out', { descriptors: undefined, free: [] }],
-    ['files, where their number has no bound', { free: [{ path: '/s', bytes: 1e9, files: undefined }] }],
+    ['resources with unknown usage', { descriptors: undefined, free: [] }],
+    ['inodes on a file system without an inode limit', { free: [{ path: '/s', bytes: 1e9, files: undefined }] }],
   ])('not: %s', async (_, reading) => {
     const { state, warnings, events, run } = watch()
     state.now = { ...WELL, ...reading }
@@ -65,7 +65,7 @@ describe('short of', () => {
   })
 })
 
-it('a shortage that comes and goes is said once', async () => {
+it('a flapping shortage is reported once', async () => {
   const { state, events, run } = watch()
   for (let i = 0; i < 20; i++) {
     state.now = { ...WELL, ...(i % 2 === 0 && { descriptors: { open: 999, max: 1_000 } }) }
@@ -74,13 +74,13 @@ it('a shortage that comes and goes is said once', async () => {
   expect(events).toHaveLength(1)
 })
 
-it('is looked at every second, one look at a time', async () => {
+it('is checked every second, without overlapping checks', async () => {
   const { state, run } = watch()
   await run(60_000)
   expect(state.reads).toBe(60)
 })
 
-it('of this process is read as it is', async () => {
+it('is read correctly for this process', async () => {
   const dir = mkdtempSync(join(tmpdir(), 'dpr-resources-'))
   onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
   const { descriptors, free } = await readResources([dir, '/nowhere'])

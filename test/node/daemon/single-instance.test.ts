@@ -8,7 +8,7 @@ import { acquireSingleInstance, isInstanceAlive } from '../../../node/daemon/sin
 const NAME = `dpr-test-${process.pid}`
 const MODULE = join(import.meta.dirname, '../../../node/daemon/single-instance.ts')
 
-test('the second of two is told so, and how to find the first', async () => {
+test('a second daemon gets an error that explains how to find the first', async () => {
   const held = await acquireSingleInstance(NAME)
   await expect(acquireSingleInstance(NAME)).rejects.toMatchObject({
     code: 'E_ALREADY_RUNNING',
@@ -18,14 +18,14 @@ test('the second of two is told so, and how to find the first', async () => {
   await held.release()
 })
 
-test('once released, twice if need be, it can be had again', async () => {
+test('can be acquired again after a release, and releasing is idempotent', async () => {
   const held = await acquireSingleInstance(NAME)
   await held.release()
   await held.release()
   await (await acquireSingleInstance(NAME)).release()
 })
 
-test('anybody can see whether it is held', async () => {
+test('any process can check whether it is held', async () => {
   expect(await isInstanceAlive(NAME)).toBe(false)
   const held = await acquireSingleInstance(NAME)
   expect(await isInstanceAlive(NAME)).toBe(true)
@@ -33,7 +33,7 @@ test('anybody can see whether it is held', async () => {
   expect(await isInstanceAlive(NAME)).toBe(false)
 })
 
-test('the kernel frees it when its holder is killed', async () => {
+test('the kernel releases it when its holder is killed', async () => {
   const hold = `import { acquireSingleInstance, isInstanceAlive } from ${JSON.stringify(MODULE)}
     await acquireSingleInstance(${JSON.stringify(NAME)})
     console.log('held')

@@ -1,4 +1,4 @@
-/** Hosts whose daemon does not answer: whether it is gone, and what is forgotten of one that is. */
+/** Stopping a node whose daemon does not respond: detecting that the daemon is gone, and clearing its state. */
 import { chownSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -33,13 +33,17 @@ const STARTING = { alive: true, answers: false }
 const SERVING = { alive: true, answers: true }
 const GONE = { alive: false, answers: false }
 
-describe('a stop asks', () => {
+describe('the stop request', () => {
   const rows: { name: string; looks: { alive: boolean; answers: boolean }[]; answer: string | undefined }[] = [
-    { name: 'a daemon that serves', looks: [SERVING], answer: 'heard' },
-    { name: 'one that starts, as soon as it can hear', looks: [STARTING, STARTING, SERVING], answer: 'heard' },
-    { name: 'nobody, where none lives', looks: [GONE], answer: undefined },
-    { name: 'nobody, once one that was just ending has ended', looks: [STARTING, GONE], answer: undefined },
-    { name: 'a daemon of another network namespace', looks: [{ alive: false, answers: true }], answer: 'heard' },
+    { name: 'reaches a running daemon', looks: [SERVING], answer: 'heard' },
+    { name: 'reaches a starting daemon once it listens', looks: [STARTING, STARTING, SERVING], answer: 'heard' },
+    { name: 'returns nothing if no daemon is running', looks: [GONE], answer: undefined },
+    { name: 'returns nothing once a stopping daemon has exited', looks: [STARTING, GONE], answer: undefined },
+    {
+      name: 'reaches a daemon in another network namespace',
+      looks: [{ alive: false, answers: true }],
+      answer: 'heard',
+    },
   ]
   it.each(rows)('$name', async ({ looks, answer }) => {
     const { isAlive, ask, looks: seen } = daemon(looks)
@@ -47,25 +51,25 @@ describe('a stop asks', () => {
     expect(seen()).toBe(looks.length)
   })
 
-  it('no longer than its patience, and takes nothing for gone that lives', async () => {
+  it('times out instead of treating a running daemon as gone', async () => {
     const { isAlive, ask } = daemon([STARTING])
     await expect(answerUnlessGone(ask, isAlive, 0)).rejects.toMatchObject({ code: 'E_SOCKET_UNREACHABLE' })
   })
 })
 
-it.runIf(process.getuid!() === 0)('believes nothing that another user has written', async () => {
+it.runIf(process.getuid!() === 0)('ignores files that another user has written', async () => {
   const dir = mkdtempSync(join(tmpdir(), 'dpr-stopped-'))
   onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
   writeFileSync(join(dir, 'host.json'), '{}')
   chownSync(join(dir, 'host.json'), 4_711, 4_711)
   const log = { info: () => undefined, warn: () => undefined }
-  const refused = { code: 'E_JOURNAL', message: expect.stringContaining('it belongs to user 4711') }
+  const refused = { code: 'E_JOURNAL', message: expect.stringContaining('it is owned by user 4711') }
   expect(await waitForConnections(dir, log, 0, () => undefined)).toBe(0)
   await expect(undoStoppedHost(dir, log)).rejects.toMatchObject(refused)
   await expect(openStoppedHost(dir, log)).rejects.toMatchObject(refused)
 })
 
-it('forgets the drain of a daemon that is gone, also where nothing else is left of it', async () => {
+it("clears a dead daemon's drain state, even if there is nothing else to clean up", async () => {
   const dir = mkdtempSync(join(tmpdir(), 'dpr-stopped-'))
   onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
   new DrainedFile(dir, 'boot-1').write(5_000)

@@ -8,7 +8,7 @@ function listWithLog(stepMsMax?: number): { list: UndoList; lines: string[] } {
   return { list: new UndoList(log, stepMsMax), lines }
 }
 
-test('undoes latest first, each step once, and has nothing left to do after that', async () => {
+test('runs each step once in reverse order, and a second call does nothing', async () => {
   const { list, lines } = listWithLog()
   const done: string[] = []
   for (const what of ['lock', 'gossip', 'host']) list.add(what, () => void done.push(what))
@@ -18,7 +18,7 @@ test('undoes latest first, each step once, and has nothing left to do after that
   expect(lines).toEqual([])
 })
 
-test('on a restart undoes last what packets depend on', async () => {
+test('on a restart, runs the steps that forwarding depends on last', async () => {
   for (const [exit, order] of [
     ['restart', ['gossip', 'lock', 'engine', 'maps']],
     ['stop', ['gossip', 'engine', 'maps', 'lock']],
@@ -34,7 +34,7 @@ test('on a restart undoes last what packets depend on', async () => {
   }
 })
 
-test('a step that fails once is tried again; one that keeps failing is told and does not stop the others', async () => {
+test('retries a failed step once; a persistent failure is logged and does not stop the other steps', async () => {
   const { list, lines } = listWithLog()
   const attempts = { first: 0, wounded: 0, hopeless: 0 }
   const failure = new Error('no way')
@@ -54,7 +54,7 @@ test('a step that fails once is tried again; one that keeps failing is told and 
   ])
 })
 
-test('a step that hangs is told, not tried again, and does not stop the others', async () => {
+test('a hung step is logged, is not retried, and does not stop the other steps', async () => {
   const { list, lines } = listWithLog(20)
   const attempts = { first: 0, hanging: 0 }
   list.add('first', () => void attempts.first++)
@@ -62,7 +62,7 @@ test('a step that hangs is told, not tried again, and does not stop the others',
     attempts.hanging++
     return new Promise(() => {})
   })
-  const told = { code: 'E_INTERNAL', message: 'to undo hanging takes more than 20 ms' }
+  const told = { code: 'E_INTERNAL', message: 'cleanup step "hanging" timed out after 20 ms' }
   expect(await list.undoAll()).toMatchObject([told])
   expect(attempts).toEqual({ first: 1, hanging: 1 })
   expect(lines).toHaveLength(1)

@@ -29,7 +29,11 @@ interface Row {
 it.each<Row>([
   { what: 'transparent delivery wins if it works', host: [ANSWERED, ANSWERED, ANSWERED], choice: chosen(TRANSPARENT) },
   { what: 'a container counts', host: [FROM_CONTAINER, ANSWERED, ANSWERED], choice: chosen(TRANSPARENT) },
-  { what: 'a full listen queue is no reason', host: [QUEUE_FULL, ANSWERED, ANSWERED], choice: chosen(TRANSPARENT) },
+  {
+    what: 'a full listen queue causes no fallback',
+    host: [QUEUE_FULL, ANSWERED, ANSWERED],
+    choice: chosen(TRANSPARENT),
+  },
   { what: 'a firewall that accepts dpr0 only', host: [DROPPED, ANSWERED, DROPPED], choice: chosen(DEVICE) },
   {
     what: 'a firewall that accepts alias addresses only, and rejects the rest',
@@ -38,7 +42,7 @@ it.each<Row>([
     choice: chosen(ALIAS),
   },
   {
-    what: 'a server at alias addresses only, without a firewall',
+    what: 'a server bound only to alias addresses, without a firewall',
     host: [NO_LISTENER, NO_LISTENER, FROM_CONTAINER],
     unnamed: NO_LISTENER,
     choice: chosen(ALIAS),
@@ -50,7 +54,7 @@ it.each<Row>([
     choice: { is: 'blocked' },
   },
   {
-    what: 'nor is it if the server listens on the own address only',
+    what: 'a drop rule is not bypassed if the server listens only on the node IP',
     host: [DROPPED, ANSWERED, DROPPED],
     unnamed: NO_LISTENER,
     choice: { is: 'blocked' },
@@ -62,7 +66,7 @@ it.each<Row>([
     choice: chosen(TRANSPARENT),
   },
   {
-    what: 'a client behind a second uplink needs the device',
+    what: 'a client behind a second uplink needs the TUN device',
     host: [DROPPED, ANSWERED, DROPPED],
     served: ANSWERED,
     unnamed: ANSWERED,
@@ -81,7 +85,7 @@ it.each<Row>([
     choice: chosen(DEVICE),
   },
   {
-    what: 'a stopped server is no way around a ban',
+    what: 'a stopped server does not cause a ban to be bypassed',
     host: [DROPPED, NO_LISTENER, DROPPED],
     served: NO_LISTENER,
     choice: chosen(TRANSPARENT),

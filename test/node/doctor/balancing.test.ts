@@ -12,7 +12,12 @@ const REQUESTS = 'load: { source: requests }'
 
 test.each<[name: string, config: string, support: Partial<MeterSupport>, expected: RegExp]>([
   ['flows gets a suggestion', '', {}, /^ok flows: .* consider load.source: requests\. .*policy.minLoad.*sessions/u],
-  ['fullAt changes its meaning', 'load: { fullAt: 500 }', {}, /rename load.fullAt to load.fullAtFlows/u],
+  [
+    'the suggestion renames fullAt, whose meaning changes',
+    'load: { fullAt: 500 }',
+    {},
+    /rename load.fullAt to load.fullAtFlows/u,
+  ],
   ['no suggestion without eBPF', '', { hasBpf: false }, /^ok flows $/u],
   ['no suggestion with another policy', 'policy: { name: hash }', {}, /^ok flows $/u],
   ['no suggestion with another source', 'load: { source: cpu }', {}, /^ok cpu $/u],

@@ -1,5 +1,6 @@
 /**
- * Findings of the doctor about the way to all that a daemon lives by: whoever can change a directory there can change the rest.
+ * Doctor findings about the parent directories of the daemon's files. A user who can write to one can replace the files
+ * below it.
  */
 import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -36,18 +37,16 @@ function warnings(): string[] {
   return judgements.flatMap(({ status, found }) => (status === 'ok' ? [] : [found]))
 }
 
-test('nothing, where only root and the daemon’s user can', () => {
+test("no finding if only root and the daemon's user can write", () => {
   expect(warnings()).toEqual([])
 })
 
-test.each(PLACES)('a group can write where the %s is', (place) => {
+test.each(PLACES)('a group-writable directory above the %s', (place) => {
   chmodSync(join(directory, place), 0o775)
-  expect(warnings()).toEqual([
-    `${join(directory, place)} has mode 0775: others can put something else in the place of ${at(place)}`,
-  ])
+  expect(warnings()).toEqual([`${join(directory, place)} has mode 0775: other users can replace ${at(place)}`])
 })
 
-test('others can write above all of them: one sentence', () => {
+test('one finding for a writable directory above all files', () => {
   chmodSync(directory, 0o777)
   expect(warnings()).toEqual([expect.stringMatching(/\/mine, .*\/mine and 2 more$/u)])
 })

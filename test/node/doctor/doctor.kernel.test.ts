@@ -1,4 +1,4 @@
-/** The real `dpr doctor` on a real host: it names what is broken there, is content once that is mended, and changes nothing. */
+/** Runs `dpr doctor` on a real kernel. It must report each fault, pass once the fault is fixed, and change nothing. */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
@@ -26,13 +26,13 @@ const FAULTS: readonly { breaks: string; mends: string; check: string; says: str
       'action mirred egress redirect dev lo',
     mends: 'tc qdisc del dev eth0 clsact',
     check: 'filters',
-    says: 'problem: eth0 has a filter of somebody else at preference 48101',
+    says: 'problem: eth0 has a third-party tc filter at priority 48101',
   },
   {
     breaks: 'sysctl -qw net.ipv4.conf.eth0.rp_filter=1',
     mends: 'sysctl -qw net.ipv4.conf.eth0.rp_filter=2',
     check: 'reverse paths',
-    says: 'warning: eth0 checks reverse paths strictly',
+    says: 'warning: eth0 has strict rp_filter',
   },
   {
     breaks:
@@ -40,7 +40,7 @@ const FAULTS: readonly { breaks: string; mends: string; check: string; says: str
       'nft add rule inet t out ip protocol 4 counter drop',
     mends: 'nft delete table inet t',
     check: 'firewall',
-    says: 'warning: table inet t, chain out, drops tunnels to members in other segments (protocol 4 out by eth0)',
+    says: 'warning: table inet t, chain out, drops tunnel packets to nodes in other L2 segments (outbound IP protocol 4 on eth0)',
   },
   {
     breaks:
@@ -49,13 +49,13 @@ const FAULTS: readonly { breaks: string; mends: string; check: string; says: str
       "nft 'add rule ip u in iifname { lo, dpr0 } accept'",
     mends: 'nft delete table ip u',
     check: 'firewall',
-    says: 'warning: table ip u, chain in, drops clients of tcp/80 that arrive from eth0',
+    says: 'warning: table ip u, chain in, drops connections to tcp/80 that arrive on eth0',
   },
   {
     breaks: 'ip address add 10.77.0.103/24 dev eth0',
     mends: 'ip address del 10.77.0.103/24 dev eth0',
     check: 'addresses',
-    says: 'problem: 10.77.0.103 is on eth0 and inside publishedRanges',
+    says: 'problem: 10.77.0.103 is configured on eth0 and is inside publishedRanges',
   },
 ]
 
@@ -87,7 +87,7 @@ function examine(path = ''): { exitCode: number; findings: string[] } {
 const complaints = ({ findings }: ReturnType<typeof examine>) =>
   findings.filter((line) => !line.includes(': ok: ') && !line.startsWith('Node: '))
 
-it('is content with a host that lacks nothing, and leaves it as it is', () => {
+it('passes on a correctly configured host and changes nothing', () => {
   const before = host.state()
   const found = examine()
   expect(complaints(found)).toEqual([])
@@ -96,7 +96,7 @@ it('is content with a host that lacks nothing, and leaves it as it is', () => {
   expect(host.state()).toBe(before)
 })
 
-it('names everything that is broken, and nothing when it is mended', () => {
+it('reports every fault, and none after they are fixed', () => {
   for (const { breaks } of FAULTS) host.run(breaks)
   const broken = examine()
   for (const { check, says } of FAULTS) {
@@ -111,7 +111,7 @@ it('names everything that is broken, and nothing when it is mended', () => {
   expect(mended.exitCode).toBe(0)
 })
 
-it('says whether a host can encrypt, and why not', async () => {
+it('reports whether the host supports encryption, and why not', async () => {
   const stateDirectory = join(host.runtimeDirectory, 'state')
   const key = join(stateDirectory, 'wireguard.key')
   const device = `d${process.pid}`
@@ -120,7 +120,7 @@ it('says whether a host can encrypt, and why not', async () => {
   writeFileSync(file, `${before}encryption: all\nstateDirectory: ${stateDirectory}\n`)
   const ofEncryption = () => examine().findings.filter((line) => line.startsWith('encryption: '))
   expect(ofEncryption()).toEqual([
-    expect.stringMatching(/^encryption: ok: all, by (the kernel’s WireGuard$|wireguard-go, )/u),
+    expect.stringMatching(/^encryption: ok: all, using (kernel WireGuard$|wireguard-go \()/u),
   ])
 
   const programs = join(host.runtimeDirectory, 'bin')
@@ -134,13 +134,13 @@ it('says whether a host can encrypt, and why not', async () => {
   writeFileSync(key, 'x\n', { mode: 0o644 })
   const other = host.start([process.execPath, '-e', 'require("node:dgram").createSocket("udp4").bind(51820)'])
   await eventually(
-    'somebody has the port',
+    'another process holds the port',
     () => host.run('cat /proc/net/udp').includes(`:${(51_820).toString(16).toUpperCase()} `),
     Boolean,
   )
   expect(ofEncryption()).toEqual([
     expect.stringContaining(`problem: ${key}`),
-    'encryption: problem: another process listens on UDP port 51820',
+    'encryption: problem: another process is listening on UDP port 51820',
   ])
   other.kill()
   rmSync(key)
@@ -150,23 +150,27 @@ it('says whether a host can encrypt, and why not', async () => {
   const found = ofEncryption()
   host.runInClient(`ip link del ${device}`)
   writeFileSync(file, before)
-  expect(found).toEqual([expect.stringContaining(`wireguard-go has a device ${device} in another network namespace`)])
+  expect(found).toEqual([
+    expect.stringContaining(`wireguard-go already runs a device named ${device} in another network namespace`),
+  ])
 })
 
-it('sees what somebody has changed behind the back of a daemon that steers', async () => {
+it('detects outside changes while the daemon is steering traffic', async () => {
   const program = host.program()
   const plan = { device: 'dpr0', interfaces: [host.eth0], publishedAddresses: PUBLISHED, clamps: [] }
   await program.must({ do: 'tap' })
   await program.must({ do: 'deviceReady' })
   await program.must({ do: 'steer', plan })
   const ofLoopback = () => examine().findings.filter((line) => line.startsWith('lo: '))
-  expect(ofLoopback()).toEqual(['lo: ok: as the daemon has set it'])
+  expect(ofLoopback()).toEqual(['lo: ok: VIPs and ARP sysctls are as the daemon set them'])
 
   host.run(`ip address del ${PUBLISHED[1]}/32 dev lo`)
   host.run('sysctl -qw net.ipv4.conf.all.arp_announce=0 net.ipv4.conf.eth0.arp_announce=0')
   expect(ofLoopback()).toEqual([
-    expect.stringContaining(`problem: ${PUBLISHED[1]}: published, and gone from lo`),
-    expect.stringContaining('problem: eth0 has arp_announce 0'),
+    expect.stringContaining(
+      `problem: VIPs are missing from lo, so this host refuses connections to them: ${PUBLISHED[1]}`,
+    ),
+    expect.stringContaining('problem: arp_announce on eth0 was lowered to 0'),
   ])
   await program.must({ do: 'undo' })
 })

@@ -1,4 +1,4 @@
-/** Checks of `dpr doctor` as tables: facts in, findings out. */
+/** Table-driven tests of the `dpr doctor` checks: host state in, findings out. */
 import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -55,24 +55,28 @@ const config = (more = '') =>
 describe('rights', () => {
   it.each<[string, Partial<Rights>, string[]]>([
     ['all', {}, []],
+    ['a file system that is mounted read-only', { sysctlsWritable: false }, ['problem: /proc/sys/net is not writable']],
     [
-      'a file system that is mounted read-only',
-      { sysctlsWritable: false },
-      ['problem: /proc/sys/net cannot be written'],
+      'no eBPF capabilities: reduced features',
+      { missing: ['CAP_BPF', 'CAP_SYS_ADMIN'] },
+      ['warning: CAP_BPF is missing: all packets'],
     ],
-    ['none for BPF: less', { missing: ['CAP_BPF', 'CAP_SYS_ADMIN'] }, ['warning: CAP_BPF is missing: all packets']],
     [
-      'none for BPF, and the engine needs them',
+      'no eBPF capabilities with the eBPF datapath required',
       { missing: ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMIN'], engine: 'bpf' },
       ['problem: CAP_BPF is missing', 'problem: CAP_PERFMON is missing'],
     ],
     [
-      'none to find the programs of a daemon before',
+      "no capability to find the previous daemon's programs",
       { missing: ['CAP_SYS_ADMIN'] },
-      ['warning: CAP_SYS_ADMIN is missing: redirected connections pause'],
+      ['warning: CAP_SYS_ADMIN is missing: redirected connections stall'],
     ],
-    ['none that only the bpf engine needs', { missing: ['CAP_SYS_ADMIN', 'CAP_PERFMON'], engine: 'tun' }, []],
-    ['a kernel that knows only the older right', { missing: ['CAP_BPF', 'CAP_PERFMON'], engine: 'bpf' }, []],
+    [
+      'missing capabilities that only the eBPF datapath needs',
+      { missing: ['CAP_SYS_ADMIN', 'CAP_PERFMON'], engine: 'tun' },
+      [],
+    ],
+    ['a kernel that has only CAP_SYS_ADMIN', { missing: ['CAP_BPF', 'CAP_PERFMON'], engine: 'bpf' }, []],
     ['no precedence', { missing: ['CAP_SYS_NICE'] }, ['warning: CAP_SYS_NICE is missing']],
   ])('%s', (_name, facts, found) => {
     expect(said(judgeRights({ missing: [], sysctlsWritable: true, engine: 'auto', ...facts }))).toEqual(like(...found))
@@ -82,15 +86,19 @@ describe('rights', () => {
 describe('kernel', () => {
   const failure = new DatapathError('E_HOST_COMMAND', 'tc qdisc add dev lo clsact: Unknown qdisc', 'Load it.')
   it.each<[string, Parameters<typeof judgeKernel>[0], string]>([
-    ['does it all', {}, 'ok: device, clsact'],
+    ['supports everything', {}, 'ok: TUN device, clsact'],
     ['lacks a module', { failure }, 'problem: tc qdisc add dev lo clsact: Unknown qdisc'],
-    ['takes no program', { refusal: 'not permitted' }, 'warning: the kernel takes no BPF classifier (not permitted)'],
+    [
+      'rejects eBPF programs',
+      { refusal: 'not permitted' },
+      'warning: the kernel rejects eBPF classifiers (not permitted)',
+    ],
   ])('%s', (_name, facts, found) => {
     expect(said(judgeKernel(facts))).toEqual(like(found))
   })
 })
 
-describe('bpf engine', () => {
+describe('the eBPF datapath', () => {
   const words = [
     '; struct packet packet; @ dpr.bpf.c:590',
     '; if (a == b) { @ dpr.bpf.c:606',
@@ -101,19 +109,34 @@ describe('bpf engine', () => {
   ]
   const refusal = new DatapathError('E_NO_BPF', `cannot load: Invalid argument\n${words.join('\n')}`, 'Do.')
   it.each<[string, string, Partial<BpfFacts>, string]>([
-    ['by default, and loads', '', {}, 'ok: its programs load (Linux 6.1.0-13)'],
-    ['configured, and loads', 'engine: bpf', {}, 'ok: its programs load (Linux 6.1.0-13)'],
-    ['not configured, and would load', 'engine: tun', {}, 'ok: would work here (Linux 6.1.0-13)'],
-    ['refused', 'engine: bpf', { refusal }, 'problem: cannot load: Invalid argument (Linux 6.1.0-13)'],
-    ['refused by default', '', { refusal }, 'warning: the tun engine runs in its place, slower: cannot load'],
-    ['refused where nobody wants it', 'engine: tun', { refusal }, 'ok: would not work here: cannot load: Invalid'],
-    ['interpreted', '', { jit: 0 }, 'warning: its programs load, and are interpreted'],
-    ['out of question', 'workers: 2', { refusal }, 'ok: datapath.workers is 2, which takes the tun engine; nothing'],
+    ['selected by default, and the programs load', '', {}, 'ok: the eBPF programs load (Linux 6.1.0-13)'],
+    ['configured, and loads', 'engine: bpf', {}, 'ok: the eBPF programs load (Linux 6.1.0-13)'],
     [
-      'refused by an odd kernel',
+      'not selected, but the programs would load',
+      'engine: tun',
+      {},
+      'ok: the eBPF datapath would work on this host (Linux 6.1.0-13)',
+    ],
+    ['refused', 'engine: bpf', { refusal }, 'problem: cannot load: Invalid argument (Linux 6.1.0-13)'],
+    ['refused by default', '', { refusal }, 'warning: falling back to the slower TUN datapath: cannot load'],
+    [
+      'rejected, but not selected',
+      'engine: tun',
+      { refusal },
+      'ok: the eBPF datapath would not work on this host: cannot load: Invalid',
+    ],
+    ['interpreted', '', { jit: 0 }, 'warning: the eBPF programs load, but run slowly'],
+    [
+      'ruled out by the configuration',
+      'workers: 2',
+      { refusal },
+      'ok: datapath.workers is 2, which requires the TUN datapath; nothing',
+    ],
+    [
+      'rejected by an unusual kernel',
       'engine: bpf',
       { refusal, release: '5.4.0', jit: 0, hasBtf: false },
-      'problem: cannot load: Invalid argument (Linux 5.4.0; BPF is interpreted; no BTF of its own)',
+      'problem: cannot load: Invalid argument (Linux 5.4.0; eBPF JIT is off; no kernel BTF)',
     ],
   ])('%s', (_name, datapath, facts, found) => {
     const kernel = { refusal: undefined, release: '6.1.0-13', jit: 1, hasBtf: true }
@@ -127,21 +150,21 @@ describe('bpf engine', () => {
   })
 })
 
-describe('the engine of this host', () => {
+describe('datapath selection', () => {
   const refusal = new DatapathError('E_NO_LIBBPF', 'missing', 'Install it.')
   it.each<[string, string, DatapathError | undefined, 'tun' | 'bpf']>([
-    ['by default what works', '', undefined, 'bpf'],
-    ['by default what is left', '', refusal, 'tun'],
-    ['as configured, though it will not start', 'datapath: { engine: bpf }', refusal, 'bpf'],
-    ['as configured, though another would do', 'datapath: { engine: tun }', undefined, 'tun'],
-    ['the only one for several workers', 'datapath: { workers: 2 }', undefined, 'tun'],
-    ['for as many workers as there are cores: one', 'datapath: { workers: auto }', undefined, 'bpf'],
-    ['the only one that passes on all packets by its thread', 'datapath: { bypass: false }', undefined, 'tun'],
+    ['eBPF by default if it works', '', undefined, 'bpf'],
+    ['TUN by default if eBPF fails', '', refusal, 'tun'],
+    ['as configured, even if it cannot start', 'datapath: { engine: bpf }', refusal, 'bpf'],
+    ['as configured, even if eBPF would work', 'datapath: { engine: tun }', undefined, 'tun'],
+    ['TUN for several workers', 'datapath: { workers: 2 }', undefined, 'tun'],
+    ['eBPF for workers: auto', 'datapath: { workers: auto }', undefined, 'bpf'],
+    ['TUN if the bypass is off', 'datapath: { bypass: false }', undefined, 'tun'],
   ])('%s', (_name, more, refusal, engine) => {
     expect(engineHere(config(more), refusal)).toBe(engine)
   })
 
-  it('the only one with addressing nat', () => {
+  it('TUN with addressing nat', () => {
     expect(engineHere({ ...config(), addressing: 'nat' }, undefined)).toBe('tun')
   })
 })
@@ -149,8 +172,8 @@ describe('the engine of this host', () => {
 describe('interfaces', () => {
   it.each([
     ['10.1.0.0/24', []],
-    ['10.1.0.1/32', ['warning: eth0 has 10.1.0.1/32, so no other host seems to be on its network']],
-  ])('on the segment %s', (segment, more) => {
+    ['10.1.0.1/32', ['warning: eth0 has 10.1.0.1/32, so no peer appears to share its L2 segment']],
+  ])('on segment %s', (segment, more) => {
     const found = judgeInterfaces([{ ...HOST_ATTACHMENT, interface: 'eth0', address: '10.1.0.1', segment }], true)
     expect(said(found)).toEqual(like('ok', ...more))
   })
@@ -166,43 +189,43 @@ filter protocol ip pref 48101 u32 chain 0 fh 800::800 order 2048 key ht 800 bkt 
 filter protocol ip pref 48099 bpf chain 0 handle 0x1 dpr-udp direct-action not_in_hw id 42 tag 8e jited`
   it.each<[string, string, string]>([
     ['none', '', 'ok'],
-    ['those of a daemon that runs', ours, 'ok'],
-    ['the same with tunnels in UDP', `${tunnels}\n${ours}`, 'ok'],
+    ['the filters of a running daemon', ours, 'ok'],
+    ['the filters of a running daemon with UDP tunnels', `${tunnels}\n${ours}`, 'ok'],
     [
       'redirects elsewhere',
       ours.replace('device dpr0', 'device ifb0'),
-      'problem: eth0 has a filter of somebody else at preference 48101',
+      'problem: eth0 has a third-party tc filter at priority 48101',
     ],
     [
       'another program ahead',
       ours.replace('dpr-bypass', 'shaper'),
-      'warning: eth0 has a filter of somebody else at preference 48100: all packets',
+      'warning: eth0 has a third-party tc filter at priority 48100: all packets',
     ],
     [
-      'in the place of the fallback',
+      "a third-party filter at the fallback's priority",
       'filter protocol ip pref 48120 flower chain 0\nfilter protocol ip pref 48120 flower chain 0 handle 0x1',
-      'warning: eth0 has a filter of somebody else at preference 48120: tunnelled',
+      'warning: eth0 has a third-party tc filter at priority 48120: tunneled',
     ],
     [
-      'one that comes first',
+      'a third-party filter that runs first',
       `filter protocol all pref 1 matchall chain 0\n${ours}`,
-      'warning: eth0 has a filter at preference 1 of somebody else ahead of those of dpr',
+      'warning: eth0 has a third-party tc filter at priority 1 that runs before',
     ],
   ])('%s', (_name, listing, found) => {
     expect(said(judgeFilters(new Map([['eth0', listing]]), 'dpr0'))).toEqual(like(found))
   })
-  it('a program at the hook before all filters', () => {
+  it('a tcx program', () => {
     const found = judgeFilters(new Map([['eth0', ours]]), 'dpr0', { early: new Set(['eth0']) })
-    expect(said(found)).toEqual(like('warning: eth0 has a BPF program (tcx) of somebody else ahead'))
+    expect(said(found)).toEqual(like('warning: eth0 has a third-party eBPF program (tcx) that runs before'))
   })
 })
 
-describe('reverse paths', () => {
+describe('reverse path filtering', () => {
   it.each<[string, number, number, string]>([
     ['not checked', 0, 0, 'ok'],
-    ['strict for one', 0, 1, 'warning: eth0 checks reverse paths strictly'],
-    ['strict for all', 1, 0, 'warning: eth0 checks reverse paths strictly'],
-    ['strict for all, loose for this one: the larger counts', 1, 2, 'ok'],
+    ['strict for one', 0, 1, 'warning: eth0 has strict rp_filter'],
+    ['strict for all', 1, 0, 'warning: eth0 has strict rp_filter'],
+    ['strict for all but loose on the interface: the larger value applies', 1, 2, 'ok'],
   ])('%s', (_name, all, own, found) => {
     expect(said(judgeReversePaths({ all, own: new Map([['eth0', own]]) }))).toEqual(like(found))
   })
@@ -210,13 +233,13 @@ describe('reverse paths', () => {
 
 describe('offloads', () => {
   it.each<[string, string[], string]>([
-    ['no card merges packets', [], 'ok'],
-    ['one does', ['eth0'], 'warning: eth0 merges the packets that it receives (LRO)'],
+    ['LRO is off', [], 'ok'],
+    ['LRO is on', ['eth0'], 'warning: LRO is enabled on eth0'],
   ])('%s', (_name, merging, found) => {
     expect(said(judgeMerging(merging))).toEqual(like(found))
   })
 
-  it('are not read from an interface that is not there', () => expect(mergesPackets('dpr-none')).toBe(false))
+  it('are not read from a missing interface', () => expect(mergesPackets('dpr-none')).toBe(false))
 })
 
 describe('lo', () => {
@@ -230,19 +253,23 @@ describe('lo', () => {
     networkManager: undefined,
   }
   it.each<[string, Partial<LoopbackFacts>, string]>([
-    ['as it was set', {}, 'ok: as the daemon has set it'],
-    ['no daemon runs', { steered: [], arp: [], onLoopback: [] }, 'ok: nobody else manages it'],
-    ['an address has been removed', { onLoopback: ['10.1.0.102'] }, 'problem: 10.1.0.101: published, and gone from lo'],
+    ['unchanged', {}, 'ok: VIPs and ARP sysctls are as the daemon set them'],
+    ['no daemon runs', { steered: [], arp: [], onLoopback: [] }, 'ok: lo is not managed by NetworkManager'],
     [
-      'a setting has been lowered',
+      'a VIP was removed',
+      { onLoopback: ['10.1.0.102'] },
+      'problem: VIPs are missing from lo, so this host refuses connections to them: 10.1.0.101',
+    ],
+    [
+      'an ARP sysctl was lowered',
       { arp: [{ interface: 'eth0', setting: 'arp_announce', value: 1 }] },
-      'problem: eth0 has arp_announce 1',
+      'problem: arp_announce on eth0 was lowered to 1',
     ],
     ['NetworkManager looks on', { networkManager: '100 (connected (externally))\nlo\n' }, 'ok'],
     [
-      'NetworkManager has a profile for it',
+      'NetworkManager has a profile for lo',
       { networkManager: '100 (connected)\nmylo\n' },
-      'warning: NetworkManager manages lo by its profile mylo',
+      'warning: NetworkManager manages lo with profile mylo',
     ],
   ])('%s', (_name, facts, found) => {
     expect(said(judgeLoopback({ ...steered, ...facts }))).toEqual(like(found))
@@ -258,14 +285,14 @@ const link = (name: string, facts: Partial<LinkKind> = {}): LinkKind => ({
   ...facts,
 })
 
-describe('own addresses', () => {
+describe('alias address routes', () => {
   const ours = { type: 'local', dst: '251.0.113.7', dev: 'lo' }
 
   it.each<[string, Parameters<typeof judgeInnerRoutes>[0], string]>([
-    ['nothing there', [], 'nothing else uses 240.0.0.0/4'],
-    ['those of a daemon', [ours], 'nothing else uses 240.0.0.0/4'],
-    ['a network of containers', [ours, { dst: '240.10.0.0/16', dev: 'cni0' }], 'routes to 240.10.0.0/16 on cni0'],
-    ['an address of another interface', [{ ...ours, dev: 'eth0' }], 'routes to 251.0.113.7 on eth0'],
+    ['nothing there', [], '240.0.0.0/4 has no conflicting routes'],
+    ["the daemon's own routes", [ours], '240.0.0.0/4 has no conflicting routes'],
+    ['a container network', [ours, { dst: '240.10.0.0/16', dev: 'cni0' }], 'routes to 240.10.0.0/16 on cni0'],
+    ['an address on another interface', [{ ...ours, dev: 'eth0' }], 'routes to 251.0.113.7 on eth0'],
   ])('%s', (_name, routes, found) => {
     expect(judgeInnerRoutes(routes)).toEqual([expect.objectContaining({ found: expect.stringContaining(found) })])
   })
@@ -273,10 +300,14 @@ describe('own addresses', () => {
 
 describe('tunnels', () => {
   it.each<[string, Partial<LinkKind>, string]>([
-    ['the module is loaded, and nobody uses it', { kind: 'ipip', isUp: false, local: 'any' }, 'ok'],
-    ['a tunnel that ends at any address', { kind: 'ipip', local: 'any' }, 'warning: tunl0 is up'],
-    ['a tunnel that ends at the node address', { kind: 'ipip', local: '10.1.0.1' }, 'warning: tunl0 is up'],
-    ['a tunnel that ends elsewhere', { kind: 'ipip', local: '10.9.0.1' }, 'ok'],
+    ['the module is loaded but unused', { kind: 'ipip', isUp: false, local: 'any' }, 'ok'],
+    ['a tunnel that terminates at any address', { kind: 'ipip', local: 'any' }, 'warning: IPIP tunnel tunl0 is up'],
+    [
+      'a tunnel that terminates at the node IP',
+      { kind: 'ipip', local: '10.1.0.1' },
+      'warning: IPIP tunnel tunl0 is up',
+    ],
+    ['a tunnel that terminates at another address', { kind: 'ipip', local: '10.9.0.1' }, 'ok'],
     ['another kind of tunnel', { kind: 'gre', local: '10.1.0.1' }, 'ok'],
   ])('%s', (_name, facts, found) => {
     const attachment = { interface: 'eth0', ifindex: 2, segment: 'a', mac: '', mtu: 1_500, up: true, prefixLength: 24 }
@@ -288,19 +319,19 @@ describe('addresses', () => {
   const on = (name: string, address: string) => ({ links: [{ name, addresses: [{ address, prefixLength: 32 }] }] })
   it.each<[string, Partial<AddressFacts>, string]>([
     ['free', on('eth0', '10.1.0.1'), 'ok'],
-    ['on lo, where they belong', on('lo', '10.1.0.101'), 'ok'],
-    ['on another interface', on('eth0', '10.1.0.102'), 'problem: 10.1.0.102 is on eth0 and inside publishedRanges'],
-    ['a gateway is published', { gateways: ['10.1.0.101'] }, 'problem: 10.1.0.101 is published, and a gateway'],
+    ['VIPs on lo', on('lo', '10.1.0.101'), 'ok'],
     [
-      'a gateway might be published',
+      'on another interface',
+      on('eth0', '10.1.0.102'),
+      'problem: 10.1.0.102 is configured on eth0 and is inside publishedRanges',
+    ],
+    ['a gateway is a VIP', { gateways: ['10.1.0.101'] }, 'problem: 10.1.0.101 is both a VIP and a gateway'],
+    [
+      'a gateway is inside the VIP ranges',
       { gateways: ['10.1.0.97'] },
       'warning: 10.1.0.97, a gateway of this host, is inside',
     ],
-    [
-      'a name server is published',
-      { resolvers: ['10.1.0.101'] },
-      'problem: 10.1.0.101 is published, and a name server',
-    ],
+    ['a DNS resolver is a VIP', { resolvers: ['10.1.0.101'] }, 'problem: 10.1.0.101 is both a VIP and a DNS resolver'],
     ['others outside', { gateways: ['10.1.0.254'], resolvers: ['127.0.0.53', 'fe80::1'] }, 'ok'],
   ])('%s', (_name, facts, found) => {
     const { published, publishedRanges } = config()
@@ -328,19 +359,19 @@ describe('firewall', () => {
   const noTunnels = [':OUTPUT ACCEPT [0:0]', '-A OUTPUT -p ipencap -j DROP'] as const
   it.each<[string, ReturnType<typeof saved>, string, string[]]>([
     ['none', [], '', ['ok']],
-    ['open on the interface that clients use', saved(CLOSED, GOSSIP, web('eth0')), '', ['ok']],
+    ['open on the client-facing interface', saved(CLOSED, GOSSIP, web('eth0')), '', ['ok']],
     ['gossip is closed', saved(CLOSED, web('eth0')), '', ['problem: table ip filter, chain INPUT, drops gossip']],
     [
       'the service is closed',
       saved(CLOSED, GOSSIP),
       '',
-      ['problem: table ip filter, chain INPUT, drops all new clients of tcp/80'],
+      ['problem: table ip filter, chain INPUT, drops all new connections to tcp/80'],
     ],
     [
       'open on the TUN device only',
       saved(CLOSED, GOSSIP, web('dpr0')),
       '',
-      ['warning: table ip filter, chain INPUT, drops clients of tcp/80 that arrive from eth0 (to 10.1.0.101)'],
+      ['warning: table ip filter, chain INPUT, drops connections to tcp/80 that arrive on eth0 (to 10.1.0.101)'],
     ],
     [
       'the service is exempt from conntrack, and untracked packets are accepted',
@@ -355,24 +386,24 @@ describe('firewall', () => {
       'untracked packets are accepted, but the service is tracked',
       saved(CLOSED, GOSSIP, '-A INPUT -m conntrack --ctstate UNTRACKED -j ACCEPT'),
       '',
-      ['drops all new clients of tcp/80'],
+      ['drops all new connections to tcp/80'],
     ],
     ['the server is in a container', [...saved(CLOSED, GOSSIP), ...translating], '', ['ok']],
-    ['tunnels are dropped', saved(...noTunnels), '', ['warning: table ip filter, chain OUTPUT, drops tunnels']],
+    ['tunnels are dropped', saved(...noTunnels), '', ['warning: table ip filter, chain OUTPUT, drops tunnel packets']],
+    ['tunnels are dropped with addressing ipip', saved(...noTunnels), 'addressing: ipip', ['problem: table ip filter']],
+    ['tunnels are dropped but not used', saved(...noTunnels), 'addressing: mac', ['ok']],
     [
-      'tunnels are dropped, and there is no other way',
-      saved(...noTunnels),
-      'addressing: ipip',
-      ['problem: table ip filter'],
+      'incoming tunnel packets never reach the input hook',
+      saved(':INPUT ACCEPT', '-A INPUT -p ipencap -j DROP'),
+      '',
+      ['ok'],
     ],
-    ['tunnels are dropped, and nobody tunnels', saved(...noTunnels), 'addressing: mac', ['ok']],
-    ['tunnels that arrive never come here', saved(':INPUT ACCEPT', '-A INPUT -p ipencap -j DROP'), '', ['ok']],
   ])('%s', (_name, tables, more, found) => {
     const facts = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: config(more) }
     expect(said(judgeFirewall(facts))).toEqual(like(...found))
   })
 
-  it('gossip of hosts without IPv4 comes to the IPv6 address', () => {
+  it('gossip from IPv6-only nodes arrives at the IPv6 address', () => {
     const accept = GOSSIP.replace('-A INPUT', '-A INPUT -d 10.1.0.1/32')
     const tables = iptablesTables(`*filter\n${CLOSED}\n${accept}`, 'table inet', 'inet')
     const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
@@ -380,16 +411,16 @@ describe('firewall', () => {
       said(judgeFirewall({ ...host, config: { ...config(), services: [], nodeAddressIpv6 } }))
     expect(judge(undefined)).toEqual(like('ok'))
     expect(judge('2001:db8::1')).toEqual(
-      like('drops gossip from other nodes (tcp/7600 from eth0), of those that have no IPv4'),
+      like('drops gossip from other nodes (tcp/7600 on eth0) over IPv6, which IPv6-only nodes need'),
     )
   })
 
-  it('tunnels with IPv6 are a protocol of their own', () => {
+  it('IPv6 in IPv4 tunnels uses a separate protocol number', () => {
     const tables = saved(':OUTPUT ACCEPT [0:0]', '-A OUTPUT -p ipv6 -j DROP')
     const more = { ...config(), publishedRanges: ['2001:db8::/64'] }
     const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
     expect(said(judgeFirewall({ ...host, config: config() }))).toEqual(like('ok'))
-    const found = 'drops tunnels to members in other segments (protocol 41 out by eth0)'
+    const found = 'drops tunnel packets to nodes in other L2 segments (outbound IP protocol 41 on eth0)'
     expect(said(judgeFirewall({ ...host, config: more }))).toEqual(like(found))
   })
 
@@ -413,11 +444,11 @@ describe('firewall', () => {
       'problem: table ip filter, chain INPUT, drops all new',
     ],
     [
-      'a rule names the own address',
+      'a rule names the node IP',
       saved(CLOSED, GOSSIP, to('10.1.0.1/32')),
       nodeIp,
       'ok',
-      'arrive from dpr0 (to 250.1.0.1)',
+      'arrive on dpr0 (to 250.1.0.1)',
     ],
     [
       '240.0.0.0/4 is dropped',
@@ -426,24 +457,30 @@ describe('firewall', () => {
       'ok',
       '(to 250.1.0.1)',
     ],
-    ['a rule names the own IPv6 address', saved6(to('2001:db8::1/128')), nodeIp, 'ok', '(to a001:db8::1)'],
+    ['a rule names the IPv6 node IP', saved6(to('2001:db8::1/128')), nodeIp, 'ok', '(to a001:db8::1)'],
     [
-      'only IPv6 is published and open',
+      'only IPv6 VIPs exist, and they are open',
       [...saved(CLOSED, GOSSIP), ...saved6(to('2001:db8::100/120'))],
       ipv6Vips,
       'ok',
       'ok',
     ],
     ['another IPv6 range is open', saved6(to('2001:db8::200/120')), ipv6Vips, 'drops all new', 'drops all new'],
-    ['firewalld checks IPv6 reverse paths, and no IPv6 is published', FIREWALLD, config(), 'ok', 'ok'],
+    ['firewalld filters IPv6 reverse paths, without IPv6 service addresses', FIREWALLD, config(), 'ok', 'ok'],
     [
-      'firewalld checks them for VIPs',
+      'firewalld filters IPv6 reverse paths, with IPv6 VIPs',
       FIREWALLD,
       ipv6Vips,
       'ok',
       'problem: table inet firewalld, chain filter_PREROUTING',
     ],
-    ['firewalld checks them in node-IP mode', FIREWALLD, nodeIp, 'ok', 'drops clients of IPv6 that arrive from dpr0'],
+    [
+      'firewalld filters IPv6 reverse paths, in node-IP mode',
+      FIREWALLD,
+      nodeIp,
+      'ok',
+      'drops IPv6 connections that arrive on dpr0',
+    ],
   ])('with and without transparent delivery: %s', (_name, tables, used, transparent, otherwise) => {
     const judge = (isTransparent: boolean) =>
       said(judgeFirewall({ tables, attachments: ['eth0'], device: 'dpr0', isTransparent, config: used }))
@@ -454,7 +491,7 @@ describe('firewall', () => {
   it('IPv6 is closed in node-IP mode', () => {
     const facts = { tables: saved6(), attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: nodeIp }
     expect(said(judgeFirewall(facts))).toEqual(
-      like('warning: table ip6 filter, chain INPUT, drops clients of tcp/80 that arrive from eth0 (to 2001:db8::1)'),
+      like('warning: table ip6 filter, chain INPUT, drops connections to tcp/80 that arrive on eth0 (to 2001:db8::1)'),
     )
   })
 })
@@ -463,20 +500,20 @@ describe('bridges', () => {
   const closed = saved(':FORWARD DROP [0:0]')
   it.each<[string, Partial<BridgeFacts>, string[]]>([
     [
-      'frames pass a closed firewall',
+      'bridge netfilter with a closed firewall',
       { isFiltered: true, tables: closed },
-      ['warning: br0 is a bridge whose frames pass the firewall first: table ip filter, chain FORWARD, drops tcp/80'],
+      ['warning: br0 is a bridge with bridge netfilter enabled: table ip filter, chain FORWARD, drops tcp/80'],
     ],
     [
-      'those of this bridge alone',
+      'bridge netfilter enabled only on this bridge',
       { links: [link('br0', { kind: 'bridge', isFiltered: true })], tables: closed },
       ['warning: br0'],
     ],
-    ['rules lead to a container', { isFiltered: true, tables: translating }, ['rules translate tcp/80']],
+    ['a DNAT rule to a container', { isFiltered: true, tables: translating }, ['rewrites tcp/80 before DPR sees it']],
     ['no firewall', { isFiltered: true }, []],
     ['frames pass none', { tables: closed }, []],
     ['no bridge', { isFiltered: true, tables: closed, links: [link('br0')] }, []],
-    ['a bridge that is none of ours', { isFiltered: true, tables: closed, attachments: ['eth0'] }, []],
+    ['a bridge that DPR does not use', { isFiltered: true, tables: closed, attachments: ['eth0'] }, []],
   ])('%s', (_name, facts, found) => {
     const { services } = config()
     const host = {
@@ -493,7 +530,7 @@ describe('bridges', () => {
 describe('listeners', () => {
   const at = (address: string, port = 80): Listener => ({ protocol: 'tcp', address, port })
 
-  it('are read from the kernel’s tables', () => {
+  it('are read from /proc/net', () => {
     const lines = [
       '  sl  local_address rem_address   st tx_queue',
       '   0: 0100010A:0050 00000000:0000 0A 00000000:00000000',
@@ -511,20 +548,25 @@ describe('listeners', () => {
   })
 
   it.each<[string, Listener[], boolean, string]>([
-    ['the port of gossip is free', [at('*')], false, 'ok: 7600 is free'],
-    ['somebody has it', [at('*', 7_600)], false, 'problem: another process listens on port 7600'],
-    ['somebody has it elsewhere', [at('127.0.0.1', 7_600)], false, 'ok: 7600 is free'],
-    ['a daemon has it', [at('10.1.0.1', 7_600)], true, 'ok: 7600, a daemon runs'],
+    ['the gossip port is free', [at('*')], false, 'ok: 7600 is free'],
+    ['another process holds the port', [at('*', 7_600)], false, 'problem: another process is listening on port 7600'],
+    ['another process uses the port on another address', [at('127.0.0.1', 7_600)], false, 'ok: 7600 is free'],
+    ['the daemon holds the port', [at('10.1.0.1', 7_600)], true, 'ok: 7600 (the daemon is running)'],
   ])('%s', (_name, listeners, isDaemonAlive, found) => {
     expect(said(judgeGossipPort(listeners, config(), isDaemonAlive))).toEqual([found])
   })
 
   it.each<[string, Listener[], ReturnType<typeof saved>, string]>([
     ['a server on all addresses', [at('*')], [], 'ok'],
-    ['a server on what is published here only', [at('10.1.0.101')], [], 'warning: tcp/80 is served on 10.1.0.101 only'],
-    ['a server on a list of published addresses', [at('10.1.0.101'), at('10.1.0.102')], [], 'ok'],
-    ['a server on the node address only', [at('10.1.0.1')], [], 'warning: tcp/80 is served on 10.1.0.1 only'],
-    ['no server', [at('*', 443)], [], 'warning: nobody listens on tcp/80'],
+    [
+      "a server only on this node's VIPs",
+      [at('10.1.0.101')],
+      [],
+      'warning: the server for tcp/80 listens only on 10.1.0.101',
+    ],
+    ['a server on a list of VIPs', [at('10.1.0.101'), at('10.1.0.102')], [], 'ok'],
+    ['a server only on the node IP', [at('10.1.0.1')], [], 'warning: the server for tcp/80 listens only on 10.1.0.1'],
+    ['no server', [at('*', 443)], [], 'warning: nothing is listening on tcp/80'],
     ['a server in a container', [], translating, 'ok'],
   ])('%s', (_name, listeners, tables, found) => {
     expect(said(judgeServers({ listeners, config: config(), tables, isTransparent: true }))).toEqual(like(found))
@@ -533,10 +575,15 @@ describe('listeners', () => {
   const ownAddresses = [at('10.1.0.1'), { ...at('2001:db8::1'), ipv6: true as const }]
   it.each<[string, Listener[], boolean, string]>([
     ['a server on all addresses', [{ ...at('*'), ipv6: true }], false, 'ok'],
-    ['a server on the own addresses', ownAddresses, true, 'ok'],
-    ['the same without transparent delivery', ownAddresses, false, 'warning: tcp/80 is served on 10.1.0.1 only'],
-    ['a server for IPv4', [at('*')], true, 'warning: tcp/80 is served to clients of IPv4 only'],
-    ['no server', [], true, 'warning: nobody listens on tcp/80'],
+    ['a server on the node IPs', ownAddresses, true, 'ok'],
+    [
+      'a server on the node IPs, without transparent delivery',
+      ownAddresses,
+      false,
+      'warning: the server for tcp/80 listens only on 10.1.0.1',
+    ],
+    ['a server for IPv4', [at('*')], true, 'warning: the server for tcp/80 listens only on IPv4'],
+    ['no server', [], true, 'warning: nothing is listening on tcp/80'],
   ])('in node-IP mode: %s', (_name, listeners, isTransparent, found) => {
     const own = { publishNodeAddress: true, nodeAddressIpv6: '2001:db8::1', publishedRanges: [], published: [] }
     expect(said(judgeServers({ listeners, config: { ...config(), ...own }, tables: [], isTransparent }))).toEqual(
@@ -546,10 +593,14 @@ describe('listeners', () => {
 
   it.each<[string, Listener[], string]>([
     ['a server on all addresses', [{ ...at('*'), ipv6: true }], 'ok'],
-    ['one for each family', [at('*'), { ...at('2001:db8::1'), ipv6: true }], 'ok'],
-    ['a server for IPv4', [at('*'), { ...at('::1'), ipv6: true }], 'warning: tcp/80 is served to clients of IPv4 only'],
-    ['a server for IPv6', [{ ...at('2001:db8::1'), ipv6: true }], 'warning: nobody listens on tcp/80'],
-  ])('where IPv6 is published: %s', (_name, listeners, found) => {
+    ['one server per address family', [at('*'), { ...at('2001:db8::1'), ipv6: true }], 'ok'],
+    [
+      'a server for IPv4',
+      [at('*'), { ...at('::1'), ipv6: true }],
+      'warning: the server for tcp/80 listens only on IPv4',
+    ],
+    ['a server for IPv6', [{ ...at('2001:db8::1'), ipv6: true }], 'warning: nothing is listening on tcp/80'],
+  ])('with IPv6 VIPs: %s', (_name, listeners, found) => {
     const publishedRanges = ['10.1.0.96/28', '2001:db8::/64']
     expect(
       said(judgeServers({ listeners, config: { ...config(), publishedRanges }, tables: [], isTransparent: true })),
@@ -557,7 +608,7 @@ describe('listeners', () => {
   })
 })
 
-it('an error becomes a finding, and words of others its details', () => {
+it('an error becomes a finding, and its extra lines become details', () => {
   const error = new DatapathError('E_NO_BPF', 'refused\n1: bad\n2: worse', 'Do this.')
   expect(judgementOf(error)).toEqual([
     { status: 'problem', found: 'refused', remedy: 'do this', details: ['1: bad', '2: worse'] },
@@ -567,13 +618,9 @@ it('an error becomes a finding, and words of others its details', () => {
 describe('anycast addresses', () => {
   const addresses = ['203.0.113.10']
   it.each<[string, Partial<AnycastFacts>, string[]]>([
-    ['are announced', {}, ['ok: 203.0.113.10: a routing daemon can announce them']],
-    ['by nobody', { isAnnounced: false }, ['warning: neither BIRD nor FRR runs here, so no router hears']],
-    [
-      'and somebody else’s route is one too many',
-      { others: ['203.0.113.10 via 10.1.0.9 proto static'] },
-      ['proto static'],
-    ],
+    ['are announced', {}, ['ok: a routing daemon is running and can announce 203.0.113.10']],
+    ['without a routing daemon', { isAnnounced: false }, ['warning: neither BIRD nor FRR is running on this host']],
+    ['with a third-party route to the VIP', { others: ['203.0.113.10 via 10.1.0.9 proto static'] }, ['proto static']],
   ])('%s', (_what, facts, lines) => {
     expect(said(judgeAnycast({ addresses, isAnnounced: true, others: [], ...facts }))).toEqual(like(...lines))
   })
@@ -592,12 +639,12 @@ describe('SELinux', () => {
   })
 
   it.each<[string, SelinuxFacts | undefined, string[], string | undefined]>([
-    ['none on this host', undefined, [], undefined],
-    ['a service may do what it needs', facts({ now: service }), ['ok: '], undefined],
-    ['files were copied', facts({}), ['problem: a daemon that systemd starts runs in init_t'], 'restorecon'],
-    ['the policy knows no better', facts({ byPolicy: systemd }), ['problem: '], 'chcon -t bin_t'],
-    ['nobody tells what the policy has', facts({ byPolicy: undefined }), ['problem: '], 'chcon -t bin_t'],
-    ['it only says what it would refuse', facts({ isEnforcing: false }), ['warning: '], 'restorecon'],
+    ['no SELinux on this host', undefined, [], undefined],
+    ['the service domain allows execmem', facts({ now: service }), ['ok: '], undefined],
+    ['files were copied', facts({}), ['problem: under systemd the daemon runs in domain init_t'], 'restorecon'],
+    ["the policy's default labels do not help", facts({ byPolicy: systemd }), ['problem: '], 'chcon -t bin_t'],
+    ["the policy's default labels are unknown", facts({ byPolicy: undefined }), ['problem: '], 'chcon -t bin_t'],
+    ['SELinux is permissive', facts({ isEnforcing: false }), ['warning: '], 'restorecon'],
   ])('%s', (_name, given, lines, command) => {
     const found = judgeSelinux(given)
     expect(said(found)).toEqual(like(...lines))
@@ -606,7 +653,7 @@ describe('SELinux', () => {
   })
 })
 
-describe('what others can change', () => {
+describe('files that other users can modify', () => {
   const findings = (modes: Readonly<Record<string, number>>) => {
     const directory = mkdtempSync(join(tmpdir(), 'dpr-doctor-'))
     onTestFinished(() => rmSync(directory, { recursive: true }))
@@ -627,26 +674,26 @@ describe('what others can change', () => {
 
   it.each<[string, Record<string, number>, string[]]>([
     ['nothing', {}, []],
-    ['the configuration', { config: 0o664 }, ['warning: config has mode 0664: whoever can change it']],
-    ['a hook', { hook: 0o777 }, ['warning: hook has mode 0777: whoever can change it']],
-    ['the state directory', { state: 0o777 }, ['warning: state has mode 0777: others can replace']],
-    ['the runtime directory', { run: 0o1777 }, ['warning: run has mode 1777: others can replace']],
+    ['the configuration', { config: 0o664 }, ['warning: config has mode 0664: a user who can modify it']],
+    ['a hook', { hook: 0o777 }, ['warning: hook has mode 0777: a user who can modify it']],
+    ['the state directory', { state: 0o777 }, ['warning: state has mode 0777: other users can replace']],
+    ['the runtime directory', { run: 0o1777 }, ['warning: run has mode 1777: other users can replace']],
   ])('%s', (_name, modes, expected) => {
-    expect(findings(modes)).toEqual(like('ok: config: h1', ...expected))
+    expect(findings(modes)).toEqual(like('ok: config: node h1', ...expected))
   })
 })
 
-describe('the Node that DPR brings along', () => {
+describe('the bundled Node.js', () => {
   it.each([
-    ['of today', '2026-09-08', 'ok: 24.21.0 of 2026-09-08'],
-    ['of 90 days ago', '2026-06-10', 'ok: 24.21.0 of 2026-06-10'],
-    ['of 91 days ago', '2026-06-09', 'warning: 24.21.0 is 91 days old'],
-    ['of the host', undefined, 'ok: 24.21.0, which DPR has not brought along'],
+    ['released today', '2026-09-08', 'ok: Node.js 24.21.0, released 2026-09-08'],
+    ['90 days old', '2026-06-10', 'ok: Node.js 24.21.0, released 2026-06-10'],
+    ['91 days old', '2026-06-09', 'warning: the bundled Node.js 24.21.0 is 91 days old'],
+    ['not bundled', undefined, 'ok: Node.js 24.21.0, not bundled with DPR'],
   ])('%s', (_, day, line) => {
     expect(said([judgeNodeRelease('24.21.0', day, Date.parse('2026-09-08T20:00Z'))])).toEqual([line])
   })
 
-  it('says itself when it was released', () => {
+  it('has its release date in its changelog', () => {
     expect(readReleaseDay()).toMatch(/^20\d\d-\d\d-\d\d$/u)
     expect(readReleaseDay('/nowhere/bin/node')).toBeUndefined()
     const heads = "## 2026-09-08, Version 24.21.0 'Krypton' (LTS), @a\n## 2025-06-09, Version 24.2.0 (Current), @b"

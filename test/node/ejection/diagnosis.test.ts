@@ -1,4 +1,4 @@
-/** Where packets were last seen: one node asks another about a flow. */
+/** Diagnosis of failed handshakes: the entry node asks the backend node where a flow's packets were last seen. */
 import { expect, it } from 'vitest'
 import type { FlowTrace, FlowTuple } from '../../../datapath/rules/flow-trace.ts'
 import { SocketList, SocketScope, TCP_SYN_RECV } from '../../../datapath/rules/local-sockets.ts'
@@ -38,13 +38,13 @@ function node(name: string, { createdMs, socketPort }: Backend) {
 }
 
 it.each<[string, Backend, Partial<Counts>, string]>([
-  ['the backend node has no entry', {}, {}, 'not-delivered'],
-  ['it has only another client port’s socket', { createdMs: 0, socketPort: 50_001 }, {}, 'no-reply'],
-  ['it has a half-open socket', { createdMs: 0, socketPort: 50_000 }, {}, 'reply-lost'],
-  ['only its next socket list is newer than the flow', { createdMs: 1_500, socketPort: 50_000 }, {}, 'reply-lost'],
-  ['its next socket list is older than the flow, too', { createdMs: 2_500 }, {}, 'unknown'],
-  ['it does not know the topic', { isOld: true }, {}, 'unknown'],
-  ['only forged SYNs were answered', { createdMs: 0 }, { replied: 9, retransmitted: 1 }, 'no-reply'],
+  ['the backend node has no flow entry', {}, {}, 'not-delivered'],
+  ['the backend node has only a socket for another client port', { createdMs: 0, socketPort: 50_001 }, {}, 'no-reply'],
+  ['the backend node has a half-open socket', { createdMs: 0, socketPort: 50_000 }, {}, 'reply-lost'],
+  ['only the next socket scan is newer than the flow', { createdMs: 1_500, socketPort: 50_000 }, {}, 'reply-lost'],
+  ['the next socket scan is also older than the flow', { createdMs: 2_500 }, {}, 'unknown'],
+  ['the backend node does not support the request', { isOld: true }, {}, 'unknown'],
+  ['only spoofed SYNs were answered', { createdMs: 0 }, { replied: 9, retransmitted: 1 }, 'no-reply'],
   ['the entry node saw refusals', {}, { refused: 10 }, 'refused'],
 ])('%s', async (_name, backend, counts, stage) => {
   const [entry, other] = [node('h1', {}), node('h2', backend)]
@@ -54,7 +54,7 @@ it.each<[string, Backend, Partial<Counts>, string]>([
   expect(await entry.diagnosis.stageOf('id-h2', { ...NO_COUNTS, started: 10, ...counts }, FLOW)).toBe(stage)
 })
 
-it('a malformed request is not understood, and a malformed response means unknown', async () => {
+it('a malformed request is rejected, and a malformed response means unknown', async () => {
   const requests = [new Uint8Array(0), new Uint8Array(12).fill(6), new Uint8Array(13).fill(1)]
   expect(requests.map(TOPIC_HANDSHAKE.read)).toEqual([undefined, undefined, undefined])
   const { membership, diagnosis } = node('h1', {})

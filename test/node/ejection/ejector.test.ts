@@ -1,4 +1,4 @@
-/** From handshake counts to routing tables, status and events, in virtual time. */
+/** Tests how handshake counts affect routing tables, status and events, in virtual time. */
 import { describe, expect, it } from 'vitest'
 import type { HandshakeCounts } from '../../../datapath/engine.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
@@ -125,7 +125,7 @@ describe('an ejection', () => {
     expect(cluster.table(80)).toMatchObject({ ring, refusing: Uint16Array.of(H2) })
   })
 
-  it('of this node passes all clients on, until no other node is left', async () => {
+  it('of this node redirects all clients, unless no other node is left', async () => {
     const cluster = new Cluster()
     await cluster.run(2_000, [dropping(H1), working(H2)])
     expect(cluster.table(80)).toMatchObject({ localLimit: 0, refusing: Uint16Array.of(H1) })
@@ -139,7 +139,7 @@ describe('an ejection', () => {
   it.each<[string, (member: Member) => Member, number, RegExp]>([
     ['the node restarts', (one) => ({ ...one, record: { ...one.record, incarnation: 2 } }), 100, /restarted/u],
     ['the node dies', (one) => ({ ...one, status: 'dead' }), 100, /dead/u],
-    ['no flows are sent there', (one) => one, 26_000, /no recent connection/u],
+    ['no flows are sent to the node', (one) => one, 26_000, /no recent connection/u],
   ])('ends when %s', async (_name, change, ms, why) => {
     const cluster = new Cluster()
     await cluster.run(2_000, H2_DROPS)
@@ -156,7 +156,7 @@ describe('an ejection', () => {
     expect(cluster.events).toEqual([])
   })
 
-  it('is not caused by one client that keeps retransmitting among forged SYNs', async () => {
+  it('is not caused by one client that keeps retransmitting among spoofed SYNs', async () => {
     const cluster = new Cluster()
     const lastRetransmitted = {
       protocol: 6,
@@ -176,7 +176,7 @@ describe('an ejection', () => {
 describe('UDP flows without replies', () => {
   it.each([
     { name: 'eject a node if local flows are answered', isAnswered: true, ejected: ['h2 udp/53'] },
-    { name: 'eject nobody if the service is one-way', isAnswered: false, ejected: [] },
+    { name: 'eject no node if the service is one-way', isAnswered: false, ejected: [] },
   ])('$name', async ({ isAnswered, ejected }) => {
     const cluster = new Cluster()
     const rows = [{ member: H2, protocol: 17 as const, port: 53, started: 5 }]

@@ -61,7 +61,7 @@ describe.each(SETUPS)('$mode, placement $placement', ({ victim, ...setup }) => {
       fault: (node, nowMs) => (node === victim && nowMs % 10_000 > 8_500 ? 'reject' : undefined),
     },
     { name: 'a fault on all nodes', fault: () => 'drop' },
-  ])('$name ejects nobody', { tags: 'long' }, (traffic) => {
+  ])('$name ejects no node', { tags: 'long' }, (traffic) => {
     for (const rate of [1, 5, 100]) {
       for (const seed of SEEDS) {
         expect(ejections(simulate({ ...setup, ...traffic, rate, seconds: rate > 10 ? 20 : 60 }, seed))).toEqual([])
@@ -105,7 +105,7 @@ describe('with DSR', () => {
     }
   })
 
-  it('on a quiet site, scanners and clients that receive nothing eject nobody', { tags: 'long' }, () => {
+  it('on a quiet site, scanners and clients that receive nothing eject no node', { tags: 'long' }, () => {
     for (const placement of ['idle', 'spread', 'local'] as const) {
       for (const seed of SEEDS) {
         const quiet = { ...base, placement, rate: 0.05, seconds: 4_000, deaf: 0.1, forged: () => 0.02 }

@@ -1,6 +1,6 @@
 /**
- * A module for `--import` that kills its own process just before the n-th call that leaves a trace on the disk; 0: counts the
- * calls.
+ * A module for `--import` that kills the process just before the n-th call that modifies the disk. With n = 0 it only
+ * counts the calls.
  */
 import fs from 'node:fs'
 import fsPromises from 'node:fs/promises'

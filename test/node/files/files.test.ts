@@ -31,7 +31,7 @@ function modeOf(path: string): string {
 }
 
 describe('an atomic write', () => {
-  test('replaces the file, sets its mode whatever the umask, and leaves nothing beside it', () => {
+  test('replaces the file, sets its mode regardless of the umask, and leaves no temporary file', () => {
     const path = join(dir, 'f')
     writeFileSync(path, 'old')
     const umask = process.umask(0o077)
@@ -45,7 +45,7 @@ describe('an atomic write', () => {
     expect(readdirSync(dir)).toEqual(['f'])
   })
 
-  test('that was killed in the middle leaves something, which is removed; nothing else is', async () => {
+  test('that was killed leaves a temporary file, and cleanup removes only that file', async () => {
     const left = '0123456789ab.tmp'
     const names = ['.tmp', left, `a.${left}`, `b.json.${left}`, 'b.json', 'b.json.mine', `b.json.${left}.mine`]
     for (const name of names) writeFileSync(join(dir, name), '')
@@ -65,24 +65,24 @@ describe('an atomic write', () => {
     expect(readFileSync(elsewhere, 'utf8')).toBe('theirs')
   })
 
-  test('exclusive: a file that is there stays, E_FILE_EXISTS', () => {
+  test('in exclusive mode keeps an existing file and throws E_FILE_EXISTS', () => {
     const path = join(dir, 'f')
     writeFileSync(path, 'old')
     expect(() => writeFileAtomic(path, 'new', { mode: 0o600, exclusive: true })).toThrow(
-      expect.objectContaining({ code: 'E_FILE_EXISTS', message: `${path} is there already` }),
+      expect.objectContaining({ code: 'E_FILE_EXISTS', message: `${path} already exists` }),
     )
     expect(readFileSync(path, 'utf8')).toBe('old')
     expect(readdirSync(dir)).toEqual(['f'])
   })
 
-  test('into a directory that is not there: E_FILE_UNWRITABLE with the reason', () => {
+  test('into a missing directory: E_FILE_UNWRITABLE with the reason', () => {
     const path = join(dir, 'no', 'f')
     expect(() => writeFileAtomic(path, '', { mode: 0o600 })).toThrow(
       expect.objectContaining({ code: 'E_FILE_UNWRITABLE', message: `cannot write ${path} (ENOENT)` }),
     )
   })
 
-  test('onto a directory: E_FILE_UNWRITABLE, and nothing is left beside it', () => {
+  test('onto a directory: E_FILE_UNWRITABLE, and no temporary file remains', () => {
     mkdirSync(join(dir, 'd'))
     expect(() => writeFileAtomic(join(dir, 'd'), '', { mode: 0o600 })).toThrow('(EISDIR)')
     expect(readdirSync(dir)).toEqual(['d'])
@@ -90,18 +90,21 @@ describe('an atomic write', () => {
 })
 
 describe('a directory', () => {
-  test('is made with those above it', () => {
+  test('is created with its parents', () => {
     makeDirectory(join(dir, 'a', 'b', 'c'), 0o700)
     makeDirectory(join(dir, 'a', 'b', 'c'), 0o700)
     expect(modeOf(join(dir, 'a', 'b'))).toBe('700')
     expect(modeOf(join(dir, 'a', 'b', 'c'))).toBe('700')
   })
 
-  test.each(['/proc/nowhere', '/proc/nowhere/deeper'])('%s: what cannot be made is named, at once', (path) => {
-    expect(() => makeDirectory(path, 0o755)).toThrow('cannot create /proc/nowhere (ENOENT)')
-  })
+  test.each(['/proc/nowhere', '/proc/nowhere/deeper'])(
+    '%s: fails immediately and names the directory that cannot be created',
+    (path) => {
+      expect(() => makeDirectory(path, 0o755)).toThrow('cannot create /proc/nowhere (ENOENT)')
+    },
+  )
 
-  test('a file in the way is named', () => {
+  test('a file that blocks the path is named in the error', () => {
     writeFileSync(join(dir, 'f'), '')
     expect(() => makeDirectory(join(dir, 'f'), 0o755)).toThrow(`cannot create ${join(dir, 'f')} (EEXIST)`)
   })
@@ -127,19 +130,19 @@ describe('the cluster key file', () => {
   test.each<[name: string, bytes: Buffer]>([
     ['as Windows saves it', Buffer.from(`\ufeff${TEXT.replaceAll('\n', '\r\n')}`)],
     ['in UTF-16', Buffer.from(`\ufeff${TEXT}`, 'utf16le')],
-    ['out of a mail', Buffer.from(`\n  ${TEXT.replaceAll('\n', '\u00a0\n\n')}\u200b`)],
+    ['copied from an email', Buffer.from(`\n  ${TEXT.replaceAll('\n', '\u00a0\n\n')}\u200b`)],
   ])('the same key %s', (_name, bytes) => {
     expect(Buffer.from(readClusterKeyFile(keyFile(bytes)).secret).toString('hex')).toBe(DIGITS)
   })
 
-  test('a key that was just made is one, and no two are the same', () => {
+  test('a generated key is valid and unique', () => {
     const first = readClusterKeyFile(keyFile(generateClusterKey()))
     const second = readClusterKeyFile(keyFile(generateClusterKey()))
     expect(first.secret).toHaveLength(32)
     expect(first.secret).not.toEqual(second.secret)
   })
 
-  test('missing: says where it was looked for and how to get one', () => {
+  test('missing: the error gives the path and how to create a key', () => {
     expect(() => readClusterKeyFile(join(dir, 'none'))).toThrow(
       expect.objectContaining({
         code: 'E_CLUSTER_KEY_MISSING',
@@ -149,19 +152,19 @@ describe('the cluster key file', () => {
     )
   })
 
-  test('unreadable: another one would not help', () => {
+  test('unreadable: the error does not suggest a new key', () => {
     const path = join(dir, 'loop')
     symlinkSync(path, path)
     expect(() => readClusterKeyFile(path)).toThrow(
       expect.objectContaining({
         code: 'E_CLUSTER_KEY_MISSING',
         message: `cannot read the cluster key ${path} (ELOOP)`,
-        remedy: 'look at its path and its file system',
+        remedy: 'check the path and the file system',
       }),
     )
   })
 
-  test.each([0o640, 0o604, 0o660, 0o620, 0o666])('mode %i is refused, naming the command that mends it', (mode) => {
+  test.each([0o640, 0o604, 0o660, 0o620, 0o666])('mode %i is rejected, with the command that fixes it', (mode) => {
     const path = keyFile(TEXT, mode)
     expect(() => readClusterKeyFile(path)).toThrow(
       expect.objectContaining({
@@ -177,10 +180,10 @@ describe('the cluster key file', () => {
     ['of another kind', 'ssh-ed25519 AAAA'],
     ['without its second line', `/key/swarm/psk/1.0.0/\n${DIGITS}\n`],
     ['too short', TEXT.replace('0123', '')],
-    ['with a letter that is no digit', TEXT.replace('abcdef', 'abcdeg')],
-    ['with a line too many', `${TEXT}${DIGITS}\n`],
+    ['with a non-hex character', TEXT.replace('abcdef', 'abcdeg')],
+    ['with an extra line', `${TEXT}${DIGITS}\n`],
     ['far too long', 'x'.repeat(2_000)],
-  ])('a file %s is refused by name, without showing the secret', (_name, text) => {
+  ])('a file %s is rejected with its path, without showing the secret', (_name, text) => {
     const path = keyFile(text)
     let error: unknown
     try {
@@ -193,10 +196,10 @@ describe('the cluster key file', () => {
   })
 })
 
-test('a cluster key file that is a named pipe is refused instead of waited for', () => {
+test('a cluster key file that is a named pipe is rejected without blocking', () => {
   const path = join(dir, 'cluster.key')
   execFileSync('mkfifo', ['-m', '600', path])
-  expect(() => readClusterKeyFile(path)).toThrow(expect.objectContaining({ message: `${path} is no file` }))
+  expect(() => readClusterKeyFile(path)).toThrow(expect.objectContaining({ message: `${path} is not a regular file` }))
 })
 
 describe('the identity file', () => {
@@ -206,7 +209,7 @@ describe('the identity file', () => {
     throw new Error('a key was generated')
   }
 
-  test('is made once, readable by its owner only, and loaded ever after', async () => {
+  test('is created once, readable only by its owner, and reused afterwards', async () => {
     const state = join(dir, 'state')
     const made = await loadOrCreateIdentity(state, generate)
     expect(made).toEqual({ key: KEY, path: join(state, 'identity.key'), created: true })
@@ -219,7 +222,7 @@ describe('the identity file', () => {
     ['readable by others', KEY, 0o644, 'has mode 0644'],
     ['empty', new Uint8Array(0), 0o600, 'has 0 bytes'],
     ['too large', new Uint8Array(5_000), 0o600, 'has 5000 bytes'],
-  ])('%s: refused and left as it is, never replaced', async (_name, content, mode, message) => {
+  ])('%s: rejected and left unchanged', async (_name, content, mode, message) => {
     const path = join(dir, 'identity.key')
     writeFileSync(path, content)
     chmodSync(path, mode)
@@ -230,17 +233,17 @@ describe('the identity file', () => {
     expect(new Uint8Array(readFileSync(path))).toEqual(content)
   })
 
-  test('a named pipe is refused instead of waited for', async () => {
+  test('a named pipe is rejected without blocking', async () => {
     execFileSync('mkfifo', ['-m', '600', join(dir, 'identity.key')])
     await expect(loadOrCreateIdentity(dir, never)).rejects.toMatchObject({ code: 'E_IDENTITY_INVALID' })
   })
 
-  test('a key that cannot be made leaves no file', async () => {
+  test('a failed key generation leaves no file', async () => {
     await expect(loadOrCreateIdentity(dir, never)).rejects.toThrow('a key was generated')
     expect(existsSync(join(dir, 'identity.key'))).toBe(false)
   })
 
-  test('a state directory that cannot be made is E_FILE_UNWRITABLE', async () => {
+  test('a state directory that cannot be created is E_FILE_UNWRITABLE', async () => {
     writeFileSync(join(dir, 'file'), '')
     await expect(loadOrCreateIdentity(join(dir, 'file', 'state'), generate)).rejects.toMatchObject({
       code: 'E_FILE_UNWRITABLE',

@@ -1,6 +1,6 @@
 /**
- * Owners of the files that a daemon takes, and what it says of others. Only root can give a file away, so some of it is tested as
- * root alone.
+ * Ownership and permission checks of the daemon's files. Changing a file's owner requires root, so some tests run only
+ * as root.
  */
 import {
   chmodSync,
@@ -50,18 +50,24 @@ function said(): string[] {
 }
 
 describe('a directory', () => {
-  test.each([0o700, 0o750, 0o755, 0o711, 0o2755])('of mode %i is as releases and systemd make it', (mode) => {
-    chmodSync(at('state'), mode)
-    expect(said()).toEqual([])
-  })
+  test.each([0o700, 0o750, 0o755, 0o711, 0o2755])(
+    'with mode %i, as packages and systemd create it, is accepted',
+    (mode) => {
+      chmodSync(at('state'), mode)
+      expect(said()).toEqual([])
+    },
+  )
 
-  test.each([0o775, 0o770, 0o777, 0o1777, 0o702])('of mode %i is told, with the command that mends it', (mode) => {
-    chmodSync(at('run'), mode)
-    const bits = mode.toString(8).padStart(4, '0')
-    expect(said()).toEqual([`run has mode ${bits}: others can replace what this node keeps there; chmod go-w run`])
-  })
+  test.each([0o775, 0o770, 0o777, 0o1777, 0o702])(
+    'with mode %i is reported, with the command that fixes it',
+    (mode) => {
+      chmodSync(at('run'), mode)
+      const bits = mode.toString(8).padStart(4, '0')
+      expect(said()).toEqual([`run has mode ${bits}: other users can replace this node's files in it; chmod go-w run`])
+    },
+  )
 
-  test('that is not there yet, or is a link to a good one as with DynamicUser=, is right', () => {
+  test('that is missing, or is a symlink to a safe directory as with DynamicUser=, is accepted', () => {
     for (const name of ['state', 'run']) rmSync(at(name), { recursive: true })
     expect(said()).toEqual([])
     mkdirSync(at('private'), { mode: 0o700 })
@@ -69,24 +75,24 @@ describe('a directory', () => {
     expect(said()).toEqual([])
   })
 
-  test.runIf(isRoot)('of another user is told, with one command for all that is wrong', () => {
+  test.runIf(isRoot)('owned by another user is reported, with one command that fixes everything', () => {
     chownSync(at('state'), STRANGER, STRANGER)
     chmodSync(at('state'), 0o775)
     expect(said()).toEqual([
-      `state belongs to user ${STRANGER} and has mode 0775: others can replace what this node keeps there; ` +
+      `state belongs to user ${STRANGER} and has mode 0775: other users can replace this node's files in it; ` +
         'chown root state && chmod go-w state',
     ])
   })
 })
 
-describe.runIf(isRoot)('a file of another user', () => {
-  test('counts if the operator has named it, as a cluster key that was copied by scp', () => {
+describe.runIf(isRoot)('a file owned by another user', () => {
+  test('is used if the operator configured it, such as a cluster key copied with scp', () => {
     chownSync(at('key'), STRANGER, STRANGER)
     expect(readClusterKeys(config).contents).toHaveLength(1)
     expect(said()).toEqual([`key belongs to user ${STRANGER}, who can read and change it; chown root key`])
   })
 
-  test('is set aside whatever it is, and told until somebody has looked at it', () => {
+  test('is quarantined regardless of its type, and reported until the operator removes it', () => {
     plant('state/members.json')
     plant('run/host.json')
     writeFileSync(at('run/mine'), 'theirs')
@@ -105,10 +111,12 @@ describe.runIf(isRoot)('a file of another user', () => {
     ])
     expect(readFileSync(at('run/mine'), 'utf8')).toBe('theirs')
     expect(said()).toEqual([
-      'state has members.json.untrusted-1: set aside, since others may have put it there, or it is damaged; ' +
-        'rm -r state/*.untrusted-*; or, to use one again, stop the daemon and ' +
+      'state contains members.json.untrusted-1: quarantined as damaged or possibly planted by another user; ' +
+        'rm -r state/*.untrusted-*; or, to restore a file, stop the daemon and run ' +
         'chown root state/members.json.untrusted-1 && mv state/members.json.untrusted-1 state/members.json',
-      expect.stringContaining('run has control.sock.untrusted-1, drained.json.untrusted-1, host.json.untrusted-1: '),
+      expect.stringContaining(
+        'run contains control.sock.untrusted-1, drained.json.untrusted-1, host.json.untrusted-1: ',
+      ),
     ])
     // The next file that is set aside replaces none.
     plant('state/members.json', 'another')
@@ -117,7 +125,7 @@ describe.runIf(isRoot)('a file of another user', () => {
     expect(readFileSync(at('state/members.json.untrusted-2'), 'utf8')).toBe('another')
   })
 
-  test('is no identity, unless the configuration names its node', async () => {
+  test('is not used as the identity unless the configuration lists its node id', async () => {
     const key = Uint8Array.of(1, 2, 3)
     const { path } = await loadOrCreateIdentity(at('state'), async () => key)
     chownSync(path, STRANGER, STRANGER)
@@ -129,7 +137,7 @@ describe.runIf(isRoot)('a file of another user', () => {
     expect(new Uint8Array(readFileSync(`${path}.untrusted-1`))).toEqual(key)
   })
 
-  test('may be of the daemon that another user runs, where root asks', () => {
+  test('is accepted by root if that user runs the daemon', () => {
     for (const name of ['state', 'run', 'key']) chownSync(at(name), STRANGER, STRANGER)
     plant('state/identity.key')
     expect(judgeOwners(config, ownersOf(config))).toEqual([])
@@ -137,9 +145,9 @@ describe.runIf(isRoot)('a file of another user', () => {
   })
 })
 
-describe('a directory above a file', () => {
-  const MODE = 'has mode 0775: others can put something else in the place of a/b/file; chmod go-w'
-  const LINK = `link is a link of user ${STRANGER}: others can put something else in the place of link/b/file; make it anew: rm link, then ln -s`
+describe('a parent directory', () => {
+  const MODE = 'has mode 0775: other users can replace a/b/file; chmod go-w'
+  const LINK = `link is a symlink owned by user ${STRANGER}: other users can replace link/b/file; re-create the symlink: rm link, then ln -s`
 
   /** Findings about the way to `directory/a/b/file`. */
   function way(path = 'a/b/file'): string[] {
@@ -153,14 +161,18 @@ describe('a directory above a file', () => {
   })
 
   const rows: { name: string; change?: () => void; path?: string; said: string[]; needsRoot?: true }[] = [
-    { name: 'of nobody else', said: [] },
-    { name: 'where a group may write', change: () => chmodSync(at('a'), 0o775), said: [`a ${MODE} a`] },
+    { name: 'that only its owner can write to', said: [] },
+    { name: 'that is group-writable', change: () => chmodSync(at('a'), 0o775), said: [`a ${MODE} a`] },
     { name: 'higher up', change: () => chmodSync(directory, 0o775), said: [`. ${MODE} .`] },
-    { name: 'like /tmp, with what is ours', change: () => chmodSync(at('a'), 0o1777), said: [] },
     {
-      name: 'of another user, sticky or not',
+      name: "that is sticky like /tmp and holds the daemon's own entry",
+      change: () => chmodSync(at('a'), 0o1777),
+      said: [],
+    },
+    {
+      name: 'owned by another user, sticky or not',
       change: () => (chownSync(at('a'), STRANGER, 0), chmodSync(at('a'), 0o1755)),
-      said: [`a belongs to user ${STRANGER}: others can put something else in the place of a/b/file; chown root a`],
+      said: [`a belongs to user ${STRANGER}: other users can replace a/b/file; chown root a`],
       needsRoot: true,
     },
     {
@@ -170,7 +182,7 @@ describe('a directory above a file', () => {
       said: [`a ${MODE.replace('a/b', 'link/b')} a`],
     },
     {
-      name: 'behind a link of another user, where everybody may make some',
+      name: "behind another user's symlink in a world-writable directory",
       change() {
         symlinkSync(at('a'), at('link'))
         lchownSync(at('link'), STRANGER, 0)
@@ -180,8 +192,8 @@ describe('a directory above a file', () => {
       said: [LINK],
       needsRoot: true,
     },
-    { name: 'behind a link to itself', change: () => symlinkSync('link', at('link')), path: 'link/file', said: [] },
-    { name: 'that is not there', path: 'none/file', said: [] },
+    { name: 'behind a symlink loop', change: () => symlinkSync('link', at('link')), path: 'link/file', said: [] },
+    { name: 'that is missing', path: 'none/file', said: [] },
   ]
   test.each(rows.filter(({ needsRoot }) => isRoot || needsRoot !== true))(
     '$name',
@@ -192,7 +204,7 @@ describe('a directory above a file', () => {
   )
 })
 
-test('a link for an identity leads on where only its owner can have made it', async () => {
+test('an identity symlink is followed only in a directory that other users cannot write to', async () => {
   const key = Uint8Array.of(1, 2, 3)
   writeFileSync(at('elsewhere'), key, { mode: 0o600 })
   symlinkSync(at('elsewhere'), at('state/identity.key'))

@@ -1,4 +1,4 @@
-/** Files that must survive a crash: killed at every step of a write, each is the old one or the new one. */
+/** Crash safety of state files. After a kill at any step of a write, the file has either the old or the new content. */
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -50,8 +50,8 @@ function live(dir: string, wallMs: number): ReturnType<typeof nextIncarnation> {
   return next
 }
 
-describe('an incarnation', () => {
-  it('is the wall clock, and above the last one where that went back', () => {
+describe('the incarnation number', () => {
+  it('follows the wall clock, and still increases if the clock went back', () => {
     const dir = directory()
     expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_000 })
     expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_032 })
@@ -61,12 +61,12 @@ describe('an incarnation', () => {
   })
 
   it.each(['', '{"version":1,"incarn', '{"version":1,"incarnation":1e300}', '\0\0\0'])(
-    'of a file that makes no sense is not believed, and said: %j',
+    'from a corrupt file is ignored and reported: %j',
     (text) => {
       const dir = directory()
       writeFileSync(join(dir, 'incarnation.json'), text)
       const { incarnation, trouble } = live(dir, 5_000_000)
-      expect([incarnation, trouble?.includes('is ignored')]).toEqual([5_000, true])
+      expect([incarnation, trouble?.startsWith('ignoring ')]).toEqual([5_000, true])
       expect(live(dir, 0)).toEqual({ incarnation: 5_032 })
     },
   )

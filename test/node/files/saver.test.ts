@@ -1,4 +1,4 @@
-/** Data that is written once must reach the disk, also one that was full for a while. */
+/** Retries of state file writes. Data that is saved once must reach the disk, even if the disk was temporarily full. */
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { Saver } from '../../../node/files/saver.ts'
 import { Warnings } from '../../../node/warnings.ts'
@@ -23,7 +23,7 @@ function disk() {
 }
 
 describe('a full disk', () => {
-  test('is tried until it has room, with a warning as long as it has none', async () => {
+  test('is retried until the write succeeds, with a warning in the meantime', async () => {
     const { state, warnings, said, saver } = disk()
     state.isFull = true
     await expect(saver.save()).rejects.toThrow('no space left')
@@ -31,7 +31,7 @@ describe('a full disk', () => {
     expect([state.writes, warnings.texts.length, said]).toEqual([
       4,
       1,
-      ['it is not kept; tried again until it is there'],
+      ['it is not kept; retrying until the write succeeds'],
     ])
     state.isFull = false
     state.now = 7
@@ -41,7 +41,7 @@ describe('a full disk', () => {
     expect(state.writes).toBe(5)
   })
 
-  test('is tried once more when the daemon ends, and not if nothing is left', async () => {
+  test('is retried once more at shutdown, but only if a write is pending', async () => {
     const { state, saver } = disk()
     await saver.save()
     await saver.stop({ once: true })
@@ -60,7 +60,7 @@ describe('a full disk', () => {
   })
 })
 
-test('a thousand changes in a row are a few writes, and the last one counts', async () => {
+test('a thousand consecutive changes cause only a few writes, and the last change is saved', async () => {
   const { state, saver } = disk()
   const saved = Array.from({ length: 1_000 }, (_, index) => {
     state.now = index

@@ -1,4 +1,4 @@
-/** Packets that surely are dropped, by rules as nft and iptables-save list them. */
+/** Prediction of certain packet drops from `nft` and `iptables-save` rule listings. */
 import { describe, expect, it } from 'vitest'
 import { iptablesTables } from '../../../node/firewall/iptables-rules.ts'
 import { nftTables } from '../../../node/firewall/nft-rules.ts'
@@ -57,10 +57,10 @@ const accept = { accept: null }
 const drop = { drop: null }
 const established = [match({ ct: { key: 'state' } }, ['established', 'related'], 'in'), accept]
 
-describe('rules of nftables', () => {
+describe('nftables rules', () => {
   it.each<[string, ReturnType<typeof nft>, Hook, FirewallPacket, boolean]>([
     ['a policy drops what no rule accepts', nft('input', 'drop', [established]), 'input', web, true],
-    ['a policy at another hook does not', nft('forward', 'drop', []), 'input', web, false],
+    ['a policy at another hook has no effect', nft('forward', 'drop', []), 'input', web, false],
     ['a port is accepted', nft('input', 'drop', [[match(port, 80), accept]]), 'input', web, false],
     [
       'a port is accepted from another interface',
@@ -70,7 +70,7 @@ describe('rules of nftables', () => {
       true,
     ],
     [
-      'interfaces by the beginning of their names',
+      'an interface name wildcard',
       nft('input', 'drop', [[match(meta('iifname'), { set: ['lo', 'dpr*'] }), accept]]),
       'input',
       fromDevice,
@@ -86,7 +86,7 @@ describe('rules of nftables', () => {
     ['all ports but this one', nft('input', 'drop', [[match(port, 80, '!='), accept]]), 'input', web, true],
     ['a rule about UDP', nft('input', 'drop', [[match(payload('udp', 'dport'), 80), accept]]), 'input', web, true],
     ['a rule about IPv6', nft('input', 'drop', [[match(payload('ip6', 'saddr'), '::1'), accept]]), 'input', web, true],
-    ['a named set may hold anything', nft('input', 'drop', [[match(port, '@open'), accept]]), 'input', web, false],
+    ['a named set with unknown elements', nft('input', 'drop', [[match(port, '@open'), accept]]), 'input', web, false],
     [
       'a named set of interfaces',
       nft('input', 'drop', [[match(meta('iifname'), '@inner'), accept]], {}, [named('set', 'inner', ['lo', 'dpr0'])]),
@@ -95,7 +95,7 @@ describe('rules of nftables', () => {
       true,
     ],
     [
-      'a named set whose elements come and go',
+      'a dynamic named set',
       nft('input', 'drop', [[match(meta('iifname'), '@inner'), accept]], {}, [
         named('set', 'inner', ['lo'], ['timeout']),
       ]),
@@ -104,7 +104,7 @@ describe('rules of nftables', () => {
       false,
     ],
     [
-      'a named map of verdicts',
+      'a named verdict map',
       nft('input', 'accept', [[{ vmap: { key: meta('iifname'), data: '@zones' } }]], {}, [
         named('map', 'zones', [
           ['eth0', drop],
@@ -116,17 +116,23 @@ describe('rules of nftables', () => {
       true,
     ],
     [
-      'a set whose contents nft has left out',
+      'a set whose elements nft has omitted',
       nft('input', 'drop', [[match(port, { set: [] }), accept]]),
       'input',
       web,
       false,
     ],
-    ['a rate may be kept', nft('input', 'drop', [[{ limit: { rate: 3 } }, accept]]), 'input', web, false],
+    ['a rate limit may match', nft('input', 'drop', [[{ limit: { rate: 3 } }, accept]]), 'input', web, false],
     ['a mark may be set', nft('input', 'accept', [[match(meta('mark'), 1), drop]]), 'input', web, false],
-    ['a comparison by size is unclear', nft('input', 'drop', [[match(port, 100, '<'), accept]]), 'input', web, false],
     [
-      'a network of members',
+      'an inequality comparison cannot be evaluated',
+      nft('input', 'drop', [[match(port, 100, '<'), accept]]),
+      'input',
+      web,
+      false,
+    ],
+    [
+      'a subnet that contains the peers',
       nft('input', 'drop', [[match(payload('ip', 'daddr'), { prefix: { addr: '10.1.0.0', len: 24 } }), accept]]),
       'input',
       gossip,
@@ -165,14 +171,14 @@ describe('rules of nftables', () => {
       true,
     ],
     [
-      'what is gone to does not come back',
+      'goto does not return',
       nft('input', 'drop', [[{ goto: { target: 'web' } }], [accept]], { web: [] }),
       'input',
       web,
       true,
     ],
     [
-      'a zone for each interface: this one is closed',
+      'one zone per interface, and this zone is closed',
       nft(
         'input',
         'accept',
@@ -186,12 +192,12 @@ describe('rules of nftables', () => {
       web,
       true,
     ],
-    ['what is unknown may do anything', nft('input', 'drop', [[{ queue: { num: 1 } }]]), 'input', web, false],
+    ['an unknown statement may have any verdict', nft('input', 'drop', [[{ queue: { num: 1 } }]]), 'input', web, false],
   ])('%s', (_name, tables, hook, packet, isDropped) => {
     expect(droppedBy(tables, hook, packet)).toBe(isDropped ? 'table inet filter, chain in' : undefined)
   })
 
-  it('accepts as untracked what a notrack rule may match', () => {
+  it('a packet that a notrack rule may match is accepted as untracked', () => {
     const untracked = [match({ ct: { key: 'state' } }, 'untracked', 'in'), accept]
     const tables = nft('input', 'drop', [untracked], { raw: [[match(port, 80), { notrack: null }]] })
     expect(droppedBy(tables, 'input', web)).toBeUndefined()
@@ -206,7 +212,7 @@ describe('rules of nftables', () => {
     expect(droppedBy(nft('input', 'accept', [[test, drop]]), 'input', { ...web, nfproto: 'ipv6' })).toBeUndefined()
   })
 
-  it('passes over tables that IPv4 packets do not see', () => {
+  it('skips tables that do not see IPv4 packets', () => {
     const chain = { family: 'ip6', table: 'filter', name: 'in', hook: 'input', policy: 'drop' }
     expect(droppedBy(nftTables(JSON.stringify({ nftables: [{ chain }] })), 'input', web)).toBeUndefined()
   })
@@ -259,29 +265,29 @@ COMMIT
 const rule = (text: string) =>
   `*filter\n:INPUT DROP [0:0]\n:OUTPUT ACCEPT [0:0]\n:FORWARD ACCEPT [0:0]\n${text}\nCOMMIT\n`
 
-describe('rules of iptables', () => {
+describe('iptables rules', () => {
   it.each<[string, string, Hook, FirewallPacket, string | undefined]>([
     ['ufw: a port that is open on this interface', UFW, 'input', web, undefined],
-    ['ufw: the same port from the engine’s device', UFW, 'input', fromDevice, 'table ip filter, chain INPUT'],
-    ['ufw: ports open to a network that members may be in', UFW, 'input', gossip, undefined],
-    ['ufw: a port that nobody has opened', UFW, 'input', dns, 'table ip filter, chain INPUT'],
+    ['ufw: the same port on the TUN device', UFW, 'input', fromDevice, 'table ip filter, chain INPUT'],
+    ['ufw: ports open to a subnet that may contain peers', UFW, 'input', gossip, undefined],
+    ['ufw: a closed port', UFW, 'input', dns, 'table ip filter, chain INPUT'],
     [
-      'docker: frames from port to port of a bridge',
+      'docker: frames between bridge ports',
       DOCKER,
       'forward',
       { ...web, iifname: 'br0', oifname: 'br0' },
       'table ip filter, chain FORWARD',
     ],
-    ['interfaces by the beginning of their names', rule('-A INPUT -i dpr+ -j ACCEPT'), 'input', fromDevice, undefined],
+    ['an interface name wildcard', rule('-A INPUT -i dpr+ -j ACCEPT'), 'input', fromDevice, undefined],
     ['protocol 4', rule('-A OUTPUT -p ipencap -j DROP'), 'output', tunnel, 'table ip filter, chain OUTPUT'],
     ['any protocol but 4', rule('-A OUTPUT ! -p ipencap -j DROP'), 'output', tunnel, undefined],
-    ['a target that is not known', rule('-A INPUT -j NFQUEUE --queue-num 1'), 'input', web, undefined],
-    ['a match that is not known', rule('-A INPUT -m set --match-set friends src -j ACCEPT'), 'input', web, undefined],
+    ['an unknown target', rule('-A INPUT -j NFQUEUE --queue-num 1'), 'input', web, undefined],
+    ['an unknown match', rule('-A INPUT -m set --match-set friends src -j ACCEPT'), 'input', web, undefined],
   ])('%s', (_name, saved, hook, packet, chain) => {
     expect(droppedBy(iptablesTables(saved, 'table ip'), hook, packet)).toBe(chain)
   })
 
-  it('knows which ports lead clients to a container', () => {
+  it('detects ports that are DNATed to a container', () => {
     const tables = iptablesTables(DOCKER, 'table ip')
     expect([web, fromDevice, gossip].map((packet) => mayBeTranslated(tables, packet))).toEqual([true, true, false])
   })
