@@ -44,7 +44,7 @@ function server(questions: Partial<Questions> = {}, more: Routes = {}): ControlS
   return made
 }
 
-/** A Unix socket that somebody else holds; `onConnection` decides how it behaves. */
+/** A Unix socket held by another process. `onConnection` defines its behavior. */
 function foreignSocket(onConnection: (socket: Socket) => void): Promise<Server> {
   const held = createServer(onConnection)
   const open = new Set<Socket>()

@@ -39,7 +39,7 @@ function config(gossip: object, rest: object = {}) {
   return parseConfig(JSON.stringify(tree), 'c.yaml')
 }
 
-/** A reloader, and the names of the parts that hear of a configuration, each time that they do. */
+/** Creates a reloader, and records the name of each component that it updates. */
 function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   const announcedElsewhere: string[] = []
   const heard: string[] = []
