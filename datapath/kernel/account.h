@@ -1,6 +1,4 @@
-/*
- * Counters, how many flows end here, and the news of which the worker has to know.
- */
+/* Per-CPU counters, local flow accounting, and the event ring that reports flow changes to user space. */
 #ifndef DPR_ACCOUNT_H
 #define DPR_ACCOUNT_H
 
@@ -11,7 +9,9 @@ inline_always void count(struct lane *lane, enum counter counter)
 	lane->counters[counter]++;
 }
 
-/* A flow that is sent elsewhere without an entry: its SYN may be repeated. */
+/*
+ * Counts a redirected flow that has no entry. A small cache of recent SYNs keeps retransmissions from counting twice.
+ */
 inline_always void count_sent(struct lane *lane, __u64 hash, __u32 sequence)
 {
 	__u32 slot = hash % COUNTED, mark = (__u32)(hash >> 32) ^ sequence;
@@ -29,7 +29,7 @@ inline_always int pass(struct lane *lane, enum counter reason)
 	return TO_WORKER;
 }
 
-/* How many flows end here, with those that are being opened, and a SYN more. See active-flows.ts. */
+/* Returns the number of active local flows, including a capped number of half-open flows. See active-flows.ts. */
 inline_always __s32 active_here(const struct table *table, __u32 at)
 {
 	__u32 span = at >> SPAN_SHIFT;
@@ -65,7 +65,7 @@ inline_always void note_opening(__u32 at, int is_here, int is_udp)
 		__sync_fetch_and_add(is_udp ? &span->asked : &span->here, 1);
 	__sync_fetch_and_add(&span->all, 1);
 
-	/* So many within a second, and none of them answered: the map forgets some before their time. */
+	/* With this many half-open flows in one second, the map evicts entries early, so switch to Maglev placement. */
 #pragma unroll
 	for (int i = 0; i < SPANS; i++)
 		if (number - shared.spans[i].number < SPANS)
@@ -74,7 +74,7 @@ inline_always void note_opening(__u32 at, int is_here, int is_udp)
 		shared.crowded = at;
 }
 
-/* An opening is over. Its `report` is the span in which it began. */
+/* Removes a flow from the half-open counts. Its `report` field holds the time bucket in which it began. */
 inline_always void note_opened(const struct flow *flow, __u32 at, int is_udp)
 {
 	__u32 number = at >> SPAN_SHIFT;
@@ -99,13 +99,13 @@ inline_always void add_active(const struct flow *flow, __s32 change)
 		__sync_fetch_and_add(&shared.active, change);
 }
 
-/* When the worker is that far behind, packets wake it. There is room left for those that are being written. */
+/* True if the event ring has space. Otherwise packets are punted. A quarter is reserved for concurrent writers. */
 inline_always int is_heard(void)
 {
 	return shared.written - shared.read < EVENTS - EVENTS / 4;
 }
 
-/* Events are numbered, so that those of one flow stay in order, whichever processors see its packets. */
+/* Reserves the next event slot. A global sequence number keeps each flow's events in order across CPUs. */
 inline_always struct event *next_event(const struct packet *packet, enum news kind, __u32 *stamp)
 {
 	__u32 number = __sync_fetch_and_add(&shared.written, 1);
@@ -117,7 +117,7 @@ inline_always struct event *next_event(const struct packet *packet, enum news ki
 	return event;
 }
 
-/* Behind the other bytes, on every kind of processor. */
+/* Publishes an event. The atomic store is ordered after the other fields on all architectures. */
 inline_always void publish(struct event *event, __u32 stamp)
 {
 	__sync_lock_test_and_set(&event->stamp, stamp);
@@ -139,7 +139,7 @@ inline_always void tell(const struct packet *packet, const struct flow *flow, en
 	publish(event, stamp);
 }
 
-/* Before a flow of IPv6 that the worker has not seen. */
+/* Reports the full IPv6 client address. Must precede the first event of an IPv6 flow. */
 inline_always void tell_client(const struct packet *packet)
 {
 	__u32 stamp;

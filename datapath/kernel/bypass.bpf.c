@@ -1,30 +1,31 @@
 /*
- * The classifier in front of the steering filters: a packet of a TCP flow that ends on this host goes straight to the
- * host's own stack, and only what changes the flow's state makes the detour through the engine.
+ * The TUN datapath's bypass: a tc classifier that runs before the steering filters. Packets of local TCP flows go
+ * directly to the network stack, and only packets that change a flow's state are punted to user space.
  *
- * A frame passes to the stack if all of this holds; every other frame goes on to the next filter untouched:
- *   frame     addressed to the interface itself, IPv4 (tagged frames are not shown to a filter for IPv4)
- *   packet    no IP options, no fragment, TCP, none of SYN, FIN and RST
- *   flow      (source, destination, ports) is in `flows`, where the engine puts what it serves here (bypass.ts)
- *   shown     the engine has seen such a packet of this flow within the last nine minutes: it must see the handshake's
- *             last ACK, and a sign of life before its idle timeout ends (flow-table.ts)
- *   open      no FIN or RST has gone to the engine since it put the flow there: what follows one decides its state
- * A FIN or RST whose sequence is far from that of the flow's last packet passes as well. Somebody has guessed it: the stack
- * ignores it (RFC 5961, 3), and the engine, which has not seen the flow's sequences, could not tell.
+ * A frame is delivered directly if all of these hold. Any other frame continues to the next filter unchanged.
+ *   frame    untagged IPv4, addressed to this interface
+ *   packet   TCP without SYN, FIN or RST; no IP options; not a fragment
+ *   flow     the 4-tuple is in `flows`, where the worker lists its local flows (bypass.ts)
+ *   punted   a packet of this flow was punted within the last nine minutes. The worker must see the handshake's
+ *            final ACK, and one packet before each idle timeout (flow-table.ts).
+ *   open     no FIN or RST was punted since the flow was added. After one, the worker must see all packets.
  *
- * Nothing else is verified: whatever is wrong with such a packet, the stack that holds the socket finds out.
+ * A FIN or RST with an out-of-window sequence number is also delivered directly. It is a blind attack that the stack
+ * ignores (RFC 5961, 3), but the worker does not know the sequence numbers and would close the flow.
+ *
+ * Nothing else is validated, because the network stack does that.
  */
 #include "requests.h"
 
-/* Time is counted in units of 2^30 ns, 1.07 s, so that it fits 32 bits. */
+/* Time is in units of 2^30 ns (1.07 s), so that it fits in 32 bits. */
 #define TIME_SHIFT 30
-/* 9 min 10 s: far below the idle timeout of an established flow, and rare enough to disturb no order of packets. */
+/* Punt one packet every 9 min 10 s: far below the idle timeout, and rare enough to avoid packet reordering. */
 #define SHOWN_FOR 512
-/* How far from the start of the last packet a FIN or RST may lie; that packet may be 64 KB long. Bytes. */
+/* Window for a valid FIN or RST, in bytes from the start of the last packet. That packet may be 64 KB long. */
 #define SEQUENCE_BEHIND 65536
 #define SEQUENCE_AHEAD (2 * 65536)
 
-/* As they lie side by side in a packet. */
+/* Flow key, with the fields in the same order as in the packet. */
 struct connection {
 	__be32 source;
 	__be32 destination;
@@ -32,16 +33,16 @@ struct connection {
 	__be16 destination_port;
 };
 
-/* All zeros when the engine admits a flow. */
+/* Per-flow state. All zeros when the worker adds the flow. */
 struct bypassed {
-	__u32 shown_until; /* 0: it has not been shown yet */
-	__u32 sequence; /* of the last packet */
+	__u32 shown_until; /* time of the next punt; 0 if no packet was punted yet */
+	__u32 sequence; /* sequence number of the last packet */
 	__u32 ended;
 };
 
 /*
- * The flows most recently seen; others take the long way. The kernel takes the memory of all of them at once, some 110
- * bytes each: 7 MB.
+ * LRU map of bypassed flows. Evicted flows pass through user space. The map is preallocated: about 110 bytes per entry,
+ * 7 MB in total.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
@@ -50,7 +51,7 @@ struct {
 	__type(value, struct bypassed);
 } flows SEC(".maps");
 
-/* Packets. */
+/* Number of packets that bypassed user space. */
 __u64 passed;
 
 SEC("tc")
@@ -71,7 +72,7 @@ int dpr_bypass(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	sequence = bpf_ntohl(packet.tcp.seq);
 	if (flags & (FIN | RST)) {
-		/* No packet of it was seen here, so none can be compared with. */
+		/* No packet of this flow has been seen yet, so there is no sequence number to compare with. */
 		if (flow->shown_until == 0)
 			return TC_ACT_UNSPEC;
 		if (sequence - flow->sequence + SEQUENCE_BEHIND <= SEQUENCE_BEHIND + SEQUENCE_AHEAD) {

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Compiles the programs for the kernel, each *.bpf.c to an object file beside it, unless that was made from just these
-# files: their checksums are kept beside it. The same sources and compiler give the same bytes, in whichever folder.
-#   compile.sh [DIRECTORY]    also copies the object files to there
+# Compiles each *.bpf.c to an object file in the same directory. An object is rebuilt only if the source checksums in
+# its .sum file have changed. The build is reproducible: the same sources and compiler give the same bytes anywhere.
+#   compile.sh [DIRECTORY]    also copies the object files to DIRECTORY
 set -eu
 
 copies=${1:+$(cd "$1" && pwd)}
 cd "$(dirname "$0")"
-# Its types are in a directory of the architecture on Debian; elsewhere that directory is missing and not needed.
+# Debian keeps asm/types.h in a multiarch directory. Other distributions do not have or need that directory.
 set -- -target bpf -mcpu=v3 -O2 -g -fdebug-compilation-dir=. -Wall -Wextra -Werror \
   -idirafter "/usr/include/$(uname -m)-linux-gnu"
 
@@ -15,10 +15,10 @@ for source in *.bpf.c; do
   if ! { [ -f "$object" ] && sha256sum -c "$object.sum" >/dev/null 2>&1; }; then
     files=$(clang "$@" -MM "$source" | sed 's/.*://; s/\\$//')
     clang "$@" -c "$source" -o "$object.new"
-    # The kernel reads types and lines from BTF. What is left is for debuggers and linkers, and twice as large.
+    # The kernel needs only BTF. Strip the debug and linker data, which is twice as large as the rest.
     llvm-objcopy --strip-debug --remove-section .rel.BTF.ext "$object.new"
     mv "$object.new" "$object"
-    # Unquoted: one word for each file.
+    # $files is unquoted on purpose, so that it splits into file names.
     # shellcheck disable=SC2086
     sha256sum compile.sh $files >"$object.sum"
   fi

@@ -1,17 +1,17 @@
 /*
- * The programs of transparent delivery that run beside either datapath (docs/design/delivery.md). The filters keep them and their
+ * Transparent delivery programs, used with both datapaths (docs/design/delivery.md). The tc filters keep them and their
  * maps alive while no daemon runs.
  *
- *   NIC ingress, first   dpr_arrive     lets delivered packets, and responses to the host's own UDP requests, skip the datapath
- *   NIC ingress, last    dpr_unjudged   delivers while no datapath does: what the fallback decapsulator leaves, and direct flows
- *   TUN device ingress   dpr_from_tun   delivers what the worker wrote
- *   NIC egress, first    dpr_depart     restores the alias address and client port in replies
- *   socket lookup        dpr_observe    notes that a sampled packet or a probe has passed the firewall
- *   run by the daemon    dpr_inject     delivers a probe
+ *   NIC ingress, first  dpr_arrive    lets delivered packets and replies to outbound UDP requests skip the datapath
+ *   NIC ingress, last   dpr_unjudged  delivers direct flows and decapsulated packets while no datapath runs
+ *   TUN device ingress  dpr_from_tun  delivers the packets that the worker writes
+ *   NIC egress, first   dpr_depart    restores the alias address and client port in replies
+ *   socket lookup       dpr_observe   records that a sampled packet or a probe has passed the firewall
+ *   run by the daemon   dpr_inject    injects a probe packet
  */
 #include "delivery.h"
 
-/* Whether the packet's source or destination may be the own address. Cheap: the host's whole traffic comes by. */
+/* Fast check whether the source or destination may be the node IP. It runs for all of the host's traffic. */
 inline_always int may_be_own(const struct __sk_buff *skb, const struct delivery *d, enum end end)
 {
 	const struct iphdr *ip = (void *)(long)skb->data + ETH_HLEN;
@@ -62,7 +62,7 @@ int dpr_unjudged(struct __sk_buff *skb)
 {
 	const struct delivery *d = delivery_state();
 
-	/* The fallback decapsulator marks what it has taken out of a tunnel. */
+	/* The fallback decapsulator marks the packets that it has decapsulated. */
 	if (skb->mark & JUDGED_MARK)
 		return deliver(skb, CAME_TUNNELLED);
 	return d && may_be_own(skb, d, DESTINATION) ? deliver(skb, CAME_UNJUDGED) : TC_ACT_UNSPEC;
@@ -76,8 +76,8 @@ inline_always int is_same_mac(const __u8 *a, const __u8 *b)
 }
 
 /*
- * The worker says by the source MAC how a packet came (../tun/transmit.ts): the device's own MAC means through a tunnel, an
- * interface's MAC means on that interface, and any other means on the first interface.
+ * The worker encodes how a packet arrived in its source MAC (../tun/transmit.ts). The TUN device's own MAC means a
+ * tunnel, an interface's MAC means that interface, and any other MAC means the first interface.
  */
 SEC("tc")
 int dpr_from_tun(struct __sk_buff *skb)
@@ -86,7 +86,7 @@ int dpr_from_tun(struct __sk_buff *skb)
 	struct ethhdr ethernet __attribute__((aligned(8))) = {};
 	__u32 came = CAME_BY_WORKER;
 
-	/* A fallback or a probe enters here, and is delivered already. */
+	/* Marked packets are probes or fallback deliveries, and need no further processing. */
 	if (skb->mark & JUDGED_MARK)
 		return TC_ACT_OK;
 	if (!d || bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) != 0)
@@ -99,7 +99,7 @@ int dpr_from_tun(struct __sk_buff *skb)
 	return deliver(skb, came);
 }
 
-/* Notes what became of a flow's first packet, if it is a sample or a probe. @returns whether it is a probe */
+/* Records the outcome of a flow's first packet if it is a sample or a probe. Returns true for a probe. */
 inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_ipv6, __u8 seen)
 {
 	__u16 place = bpf_ntohs(port_of_key(key)) - d->probe.first_port;
@@ -117,7 +117,7 @@ inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_
 	return 0;
 }
 
-/* An ICMP error of this host about a client's packet. */
+/* Reverses the NAT in an outgoing ICMP error that quotes a client's packet. */
 __attribute__((noinline)) int depart_error(struct __sk_buff *skb)
 {
 	struct delivery *d = delivery_state();
@@ -129,7 +129,7 @@ __attribute__((noinline)) int depart_error(struct __sk_buff *skb)
 	    service_number(d, quoted->protocol, quoted->ports[DESTINATION]) == 0 || is_from_raw_socket(skb))
 		return TC_ACT_UNSPEC;
 	key = nat_key(quoted->numbers[SOURCE], quoted->ports[SOURCE], quoted->ports[DESTINATION]);
-	/* A UDP probe has a TTL of 1: "time exceeded" says that it would have been forwarded to a container. */
+	/* A UDP probe has TTL 1, so "time exceeded" means that it would have been forwarded to a container. */
 	if (observe(d, key, quoted->protocol, h->is_ipv6,
 		    *(const __u8 *)h->ports == (h->is_ipv6 ? ICMPV6_TIME_EXCEEDED : ICMP_TIME_EXCEEDED) ? SEEN_ANSWERED : SEEN_REFUSED))
 		return TC_ACT_SHOT;
@@ -143,7 +143,7 @@ __attribute__((noinline)) int depart_error(struct __sk_buff *skb)
 	return TC_ACT_UNSPEC;
 }
 
-/* The entry of a packet from a service at the own address, which has been noted in it; NULL: it leaves as it is. */
+/* Updates and returns the NAT entry for a server's packet from the node IP. NULL if no translation is needed. */
 inline_always const struct translation *follow_server(struct delivery *d, const struct headers *h, __u64 key)
 {
 	int way = find_main_way(key, protocol_bit(h));
@@ -163,7 +163,7 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 		return NULL;
 	if (h->tcp_flags & SYN) {
 		read_clock(d);
-		/* The SYN did not pass `deliver`, as after a downgrade: the entry is an earlier connection's. */
+		/* The entry is left from an earlier connection: this SYN bypassed `deliver`, as after a downgrade. */
 		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
 			free_way(d, key, way);
 			return NULL;
@@ -175,7 +175,7 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 	return entry;
 }
 
-/* Whether a glance at the headers shows that `depart` would do nothing: tunnels, other ports, TCP data from a VIP. */
+/* Fast check for packets that `depart` would not change: tunnels, other ports and TCP data from a VIP. */
 inline_always int leaves_as_is(const struct __sk_buff *skb, const struct delivery *d)
 {
 	void *network = (void *)(long)skb->data + ETH_HLEN, *end = (void *)(long)skb->data_end;
@@ -282,7 +282,7 @@ int dpr_observe(struct bpf_sk_lookup *lookup)
 	}
 	if (is_probe_port && number == d->probe.client)
 		port = d->probe.service_port;
-	/* A server must not see a UDP probe; a TCP probe ends before the server could accept it. */
+	/* Drop UDP probes before the server sees them. A TCP probe never completes its handshake. */
 	return observe(d, nat_key(number, client_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
 		       SK_DROP :
 		       SK_PASS;

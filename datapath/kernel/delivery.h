@@ -1,7 +1,7 @@
 /*
- * Transparent delivery, ingress half (docs/design/delivery.md): every packet that a datapath hands to the host's stack passes
- * `deliver`. A redirected flow gets this node's own address as destination, and enters on the interface that clients use.
- * delivery.bpf.c has the egress half.
+ * Ingress half of transparent delivery (docs/design/delivery.md). Every packet that a datapath delivers locally passes
+ * through `deliver`. A redirected flow is DNATed to the node IP and enters the stack on the client-facing interface.
+ * The egress half is in delivery.bpf.c.
  */
 #ifndef DPR_DELIVERY_H
 #define DPR_DELIVERY_H
@@ -9,14 +9,14 @@
 #include "requests.h"
 #include "translations.h"
 
-/* How a packet came. */
+/* Flags for how a packet arrived. */
 #define CAME_TUNNELLED 1
 #define CAME_BY_WORKER 2
-#define CAME_UNJUDGED 4 /* no datapath has decided about it, since no daemon runs: it stays where it arrived, unmarked */
-/* The arrival interface of a packet from the worker: its index in `links`, above the flags. */
+#define CAME_UNJUDGED 4 /* no daemon runs, so no datapath has seen the packet; it is neither moved nor marked */
+/* For packets from the worker, the bits above the flags hold the ingress interface's index in `links`. */
 #define CAME_LINK_SHIFT 8
 
-/* Results of `translate` besides a client port. */
+/* Return values of `translate` other than a client port. */
 #define UNTRANSLATED (-1)
 #define NO_TUPLE (-2)
 
@@ -64,8 +64,8 @@ inline_always void note_datagram(struct delivery *d, const struct headers *h, st
 }
 
 /*
- * Replaces an address of the parsed frame, or of the packet that it quotes.
- * @param alias the number of an alias address; 0: the own address
+ * Rewrites an address in the parsed frame, or in the packet that its ICMP error quotes.
+ * @param alias the number of the alias address to write, or 0 to write the node IP
  */
 __attribute__((noinline)) int rewrite_address(struct __sk_buff *skb, __u32 is_quoted, __u32 end, __be32 alias)
 {
@@ -87,8 +87,9 @@ __attribute__((noinline)) int rewrite_address(struct __sk_buff *skb, __u32 is_qu
 }
 
 /*
- * Finds the entry of a flow by its tuple on the wire, and notes the client's packet.
- * @returns the client port that the stack sees; UNTRANSLATED for a flow that keeps its alias address; NO_TUPLE without an entry
+ * Looks up a flow's NAT entry by its on-wire tuple and updates the entry for a client packet.
+ * @returns the client port that the stack sees, UNTRANSLATED if the flow keeps its alias address, or NO_TUPLE if there
+ * is no entry
  */
 __attribute__((noinline)) int follow_client(__u64 key, __u32 protocol, __be32 destination, __u32 tcp_flags)
 {
@@ -113,7 +114,7 @@ __attribute__((noinline)) int follow_client(__u64 key, __u32 protocol, __be32 de
 		free_way(d, key, way);
 		return NO_TUPLE;
 	}
-	/* The client uses its port again. */
+	/* The client is reusing its port for a new connection. */
 	if ((tcp_flags & (SYN | ACK)) == SYN && !is_live(d, main))
 		main->flags &= ~NAT_STATE;
 	note_packet(d, main, tcp_flags, NAT_CLIENT_FIN);
@@ -126,11 +127,11 @@ __attribute__((noinline)) int follow_client(__u64 key, __u32 protocol, __be32 de
 
 enum occupancy {
 	TUPLE_FREE,
-	TUPLE_TIME_WAIT, /* usable, but the stack may reject the SYN, since its timestamp is unrelated to the last connection's */
+	TUPLE_TIME_WAIT, /* usable, but the stack may reject the SYN because of its unrelated TCP timestamp */
 	TUPLE_TAKEN,
 };
 
-/* Whether another flow has the tuple that the packet would have at the own address with this client port. */
+/* Checks whether another flow uses the tuple that this packet would have after DNAT with the given client port. */
 __attribute__((noinline)) int occupancy_of(struct __sk_buff *skb, __u32 port)
 {
 	const struct delivery *d = delivery_state();
@@ -145,14 +146,14 @@ __attribute__((noinline)) int occupancy_of(struct __sk_buff *skb, __u32 port)
 	entry = find_main(d, nat_key(h->numbers[SOURCE], port, h->ports[DESTINATION]), protocol_bit(h));
 	if (entry && is_live(d, entry))
 		return TUPLE_TAKEN;
-	/* A socket without an entry is a direct flow's: this one's, if this one is direct. */
+	/* A socket without a NAT entry belongs to a direct flow. If this packet is direct, the socket is its own. */
 	if (!entry && port == h->ports[SOURCE] && is_own(family, h, DESTINATION))
 		return TUPLE_FREE;
 	socket = find_socket(skb, h, &family->own, port);
 	return socket == SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
 }
 
-/* Whether the server expects the flow at its alias address: it has it there already, or listens only there. */
+/* True if the flow must keep its alias address: its socket already uses it, or the server listens only on it. */
 inline_always int is_served_at_alias(struct __sk_buff *skb, const struct family *family, const struct headers *h)
 {
 	enum socket_state at_alias = find_socket(skb, h, &h->addresses[DESTINATION], h->ports[SOURCE]);
@@ -162,8 +163,8 @@ inline_always int is_served_at_alias(struct __sk_buff *skb, const struct family 
 }
 
 /*
- * Makes the entry of the new flow that the packet opens. The flow keeps its client port unless another flow has that.
- * @returns as `follow_client`
+ * Creates the NAT entry for a new flow. The flow keeps its client port unless another flow already uses that tuple.
+ * @returns the same values as `follow_client`
  */
 __attribute__((noinline)) int open_translation(struct __sk_buff *skb)
 {
@@ -207,9 +208,9 @@ __attribute__((noinline)) int open_translation(struct __sk_buff *skb)
 }
 
 /*
- * Translates a TCP or UDP packet to the own address or to an alias address. A packet from the middle of a connection without an
- * entry stays as it is: its socket is older than the table.
- * @returns as `follow_client`; NO_TUPLE: the packet has to be dropped
+ * Applies NAT to a TCP or UDP packet that is addressed to the node IP or an alias address. A mid-stream packet without
+ * an entry is left unchanged, because its socket is older than the table.
+ * @returns the same values as `follow_client`. NO_TUPLE means that the packet must be dropped.
  */
 __attribute__((noinline)) int translate(struct __sk_buff *skb, int keeps_alias)
 {
@@ -249,8 +250,8 @@ __attribute__((noinline)) int translate(struct __sk_buff *skb, int keeps_alias)
 }
 
 /*
- * Translates an ICMP error about a reply of this node.
- * @returns the number of the reply's service, 0 if it is none's; -1: the packet has to be dropped
+ * Applies NAT to an incoming ICMP error that quotes one of this node's replies.
+ * @returns the quoted reply's service number, 0 if it belongs to no service, or -1 if the packet must be dropped
  */
 __attribute__((noinline)) int translate_error(struct __sk_buff *skb)
 {
@@ -278,7 +279,10 @@ __attribute__((noinline)) int translate_error(struct __sk_buff *skb)
 	return number;
 }
 
-/* Hands the packet to the stack on an interface; NULL: on the one where it is. `dpr_arrive` lets it pass the filters there. */
+/*
+ * Delivers the packet on `link`, or on its current interface if `link` is NULL. The mark makes `dpr_arrive` skip the
+ * other filters.
+ */
 inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u32 came)
 {
 	if (came & CAME_UNJUDGED)
@@ -286,7 +290,7 @@ inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u3
 	to_stack(skb);
 	if (!link || link->ifindex == 0 || link->ifindex == skb->ifindex)
 		return TC_ACT_OK;
-	/* With another MAC it would be a packet for another host. */
+	/* Set the interface's MAC, or the stack would drop the frame as addressed to another host. */
 	__be16 type = skb->protocol;
 	if (bpf_skb_store_bytes(skb, 0, link->mac, ETH_ALEN, 0) != 0 ||
 	    bpf_skb_store_bytes(skb, offsetof(struct ethhdr, h_proto), &type, sizeof(type), 0) != 0)
@@ -294,7 +298,7 @@ inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u3
 	return bpf_redirect(link->ifindex, BPF_F_INGRESS);
 }
 
-/* The interface on which a direct client's packet would have arrived; NULL: the present one. */
+/* Returns the interface on which a direct client's packet would have arrived, or NULL for the current interface. */
 inline_always const struct link *clients_link(const struct delivery *d, const struct headers *h, __u32 came)
 {
 	if (came & CAME_TUNNELLED)
@@ -302,14 +306,17 @@ inline_always const struct link *clients_link(const struct delivery *d, const st
 	return came & CAME_BY_WORKER ? &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)] : NULL;
 }
 
-/* The interface of a route's fallback; NULL: the present one. */
+/* Returns the fallback interface for a route, or NULL for the current interface. */
 inline_always const struct link *fallback_link(const struct delivery *d, const struct headers *h, __u32 came, __u8 entrance)
 {
 	if (entrance == ENTRANCE_UPLINK)
 		return &d->uplink;
 	if (entrance == ENTRANCE_ARRIVAL)
 		return came & CAME_BY_WORKER ? &d->inlet : NULL;
-	/* Without a daemon there is no device. Most firewalls accept established connections on any interface. */
+	/*
+	 * The TUN device exists only while a daemon runs. Most firewalls accept established connections on any
+	 * interface.
+	 */
 	if (!(came & CAME_BY_WORKER) && !(h->tcp_flags & SYN) && bpf_ktime_get_boot_ns() > d->device_until_ns)
 		return NULL;
 	return &d->device;
@@ -321,7 +328,7 @@ inline_always void take_sample(const struct __sk_buff *skb, const struct deliver
 	const struct link *arrival = came & CAME_TUNNELLED ? &d->inlet : &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)];
 	__u32 ifindex = skb->ifindex;
 
-	/* The verifier refuses a pointer that may be to the context or to a map. */
+	/* The verifier rejects a pointer that may refer to either the context or a map. */
 	asm volatile("" : "+r"(ifindex));
 	route->client = h->addresses[SOURCE];
 	route->destination = h->addresses[DESTINATION];
@@ -332,7 +339,7 @@ inline_always void take_sample(const struct __sk_buff *skb, const struct deliver
 	route->sample = nat_key(h->numbers[SOURCE], port, h->ports[DESTINATION]);
 }
 
-/* A later fragment follows the first one, which the worker always delivers before it. */
+/* Delivers a non-first fragment like the first fragment, which the worker always delivers earlier. */
 inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, const struct headers *h, __u32 came)
 {
 	const struct family *family = &d->families[h->is_ipv6 & 1];
@@ -345,7 +352,7 @@ inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, co
 	return hand_over(skb, &datagram->link, came);
 }
 
-/* Hands a packet that ends on this host to its stack. @returns the tc verdict */
+/* Delivers a packet to the local network stack and returns the tc verdict. */
 __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 {
 	struct delivery *d = delivery_state();
@@ -366,11 +373,14 @@ __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 		return TC_ACT_SHOT;
 	is_direct = is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION);
 	link = clients_link(d, h, came);
-	/* The host's own traffic returns to its interface; other ports of a VIP stay where they are. */
+	/*
+	 * Non-service traffic to the node IP returns to its ingress interface. Non-service traffic to a VIP is not
+	 * moved.
+	 */
 	if (number == 0)
 		return hand_over(skb, is_direct ? link : NULL, came);
 	route = &d->routes[number & (DELIVERY_SERVICES - 1)][h->is_ipv6 & 1][came & CAME_TUNNELLED];
-	/* A direct flow that needs no daemon never enters anywhere else than where it arrived. */
+	/* A direct flow that did not pass through the worker always stays on its ingress interface. */
 	is_fixed = is_direct && !(came & CAME_BY_WORKER);
 	if (route->entrance != ENTRANCE_CLIENTS && !is_fixed)
 		link = fallback_link(d, h, came, route->entrance);
@@ -392,14 +402,17 @@ __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 	return hand_over(skb, link, came);
 }
 
-/* The kind of a packet's destination. */
+/* Type of a packet's destination address. */
 enum target {
 	TARGET_VIP,
 	TARGET_OWN,
 	TARGET_ALIAS,
 };
 
-/* Whether `deliver` would do no more than `to_stack` with a TCP or UDP packet that the eBPF datapath has parsed. */
+/*
+ * Fast check for the eBPF datapath: true if `to_stack` is enough for this TCP or UDP packet and `deliver` can be
+ * skipped.
+ */
 inline_always int is_delivered_as_is(const struct __sk_buff *skb, enum target target, __u32 came, __u8 is_ipv6, __u8 protocol,
 				     __be16 port, __u8 tcp_flags)
 {

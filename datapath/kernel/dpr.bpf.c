@@ -1,46 +1,45 @@
 /*
- * The datapath in the kernel: the rules of core.ts for the packets that are nearly all of them, TCP and UDP in whole packets, at
- * the speed of the kernel. Everything else it passes on untouched: by the steering filters to the engine's worker, which
- * decides by the same rules and owns the flows. Bestavros et al. 1998, section 3, "Stateful Approach".
+ * The eBPF datapath. It implements the rules of core.ts for the common case: unfragmented TCP and UDP. All other
+ * packets are punted unchanged through the steering filters to the user space worker, which applies the same rules and
+ * owns the flow table. See Bestavros et al. 1998, section 3, "Stateful Approach".
  *
- *   known flow ────────────▶ where it went before, always
- *   from a member ─────────▶ the host's own stack, never sent on
- *   SYN ─▶ active < limit? ▶ the own stack, else the next slot of the ring
- *   hash policy ───────────▶ by slot, without an entry
- *   whatever is left ──────▶ the worker, counted by reason
+ *   known flow ─────▶ same backend node
+ *   from a peer ────▶ local stack, never forwarded again
+ *   SYN ────────────▶ local stack if below the local limit, otherwise the next ring slot
+ *   policy `hash` ──▶ ring slot by hash, without an entry
+ *   anything else ──▶ punt to user space, counted by reason
  *
- * Flows live in two maps. In `openings` a later one takes the place of an earlier one when a flood fills it; with what may
- * be its ACK a flow moves to `flows`, and the worker is told. It hears of every packet that changes a flow's state, and of
- * one now and then, and removes what is over. If it cannot be told, since it is slow or dead, the packet is passed on to it
- * instead, or changes nothing: so the worker's table never misses a flow that is in the map.
+ * Half-open flows are kept in `openings`, where a flood evicts the oldest. On its ACK, a flow moves to `known` (or the
+ * overflow map `flows`) and is reported to the worker. The worker gets an event for every state change and for an
+ * occasional packet, and it deletes closed flows. If the event ring is full, the packet is punted or leaves the flow
+ * unchanged, so the flow table never misses a flow that is in the map.
  *
- * Two hooks share these rules. `dpr_tc` decides for good, and `dpr_tc_ipv6` about packets of IPv6. `dpr_xdp` forwards what
- * leaves this host and passes everything else, which meets `dpr_tc` a moment later: deciding twice about one packet changes
- * nothing. Only a new flow of UDP, of which no number says that a packet was there before, is left to the second one.
+ * The tc and XDP hooks share these rules. `dpr_tc` and `dpr_tc_ipv6` make the final decision. `dpr_xdp` forwards
+ * redirected packets and passes all others to `dpr_tc`, which is safe because the rules are idempotent. The exception
+ * is the first packet of a UDP flow, which has no sequence number to detect a repeat and is left to `dpr_tc`.
  *
- * A host's own address may be a published one (docs/design/own-addresses.md). The cluster knows it by its inner address, which is
- * the destination in tunnels. Replies go back the same way: `dpr_reply`, where packets leave the host that serves, puts them into
- * a tunnel to the address's home, and there `dpr_tc` sends them on, with the own address as source.
+ * In node-IP mode (docs/design/own-addresses.md), tunneled packets carry the entry node's alias address as their
+ * destination. On the backend node, `dpr_reply` tunnels replies back to the entry node. There `dpr_tc` relays them to
+ * the client with the node IP as the source.
  *
- * Nothing is verified but what reading needs, and outer headers, which nobody sees again: what is wrong with a packet of a known
- * flow its destination finds out.
+ * Only outer headers and the fields needed for parsing are validated. The backend node's stack validates the rest.
  */
 #include "delivery.h"
 #include "relay.h"
 #include "rules.h"
 #include "tunnel.h"
 
-/* ── the hook of traffic control ────────────────────────────────────────────────────────────────────────────────── */
+/* ── tc ingress ───────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /*
- * Not a tc verdict: the packet needs `deliver`, and the low bits say how it came. The entry points call that when the rules have
- * returned, since the stack frames of a call chain share 512 bytes.
+ * Internal verdict: call `deliver`, with the CAME_* flags in the low bits. The entry point makes that call after the
+ * rules have returned, because all frames in a call chain share 512 bytes of stack.
  */
 #define TO_DELIVERY 0x100
-/* Likewise: the packet goes to the stack as it is, after `meter_request` has seen it. */
+/* Internal verdict: call `meter_request`, then pass the packet to the stack unchanged. */
 #define TO_METER 0x80
 
-/* Hands a packet that ends here to the host's stack. @param flags of its destination address */
+/* Delivers a packet to the local stack. `flags` are the ADDRESS_* flags of its destination. */
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
 {
 	enum target target = flags & ADDRESS_INNER ? TARGET_ALIAS : flags & ADDRESS_HAS_INNER ? TARGET_OWN : TARGET_VIP;
@@ -87,7 +86,7 @@ inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, c
 	return bpf_redirect(member->ifindex, 0);
 }
 
-/* @param published the destination in the tunnel; another one than in the packet if that is this host's own address */
+/* Forwards a packet in an IPIP tunnel. `published` is the inner destination: the VIP, or the alias of the node IP. */
 inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __be32 published, const struct image *image,
 			    const struct member *member, struct lane *lane)
 {
@@ -100,7 +99,7 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 		return to_worker(lane, PASS_ODD);
 	if (size > 65535 - sizeof(outer) || !may_fit(&packet->ip))
 		return to_worker(lane, PASS_SIZE);
-	/* A super-packet is as large as its segments. */
+	/* For a GSO packet, compare the segment size with the MTU. */
 	if (skb->gso_size > 0)
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
 	if (size > member->size || needs_segmentation(skb, protocol, member))
@@ -114,8 +113,8 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 }
 
 /*
- * Where the packet in a tunnel goes to, and what it is; NULL: what takes more than to take the outer header off.
- * @param available bytes that the frame has from the outer header on
+ * Parses a tunneled packet and returns its service address, or NULL if the packet must be punted.
+ * @param available frame length from the outer header on
  */
 inline_always const struct address *read_tunnelled(const struct image *image, const struct tunnelled *tunnelled,
 						   __u32 available, struct packet *packet)
@@ -137,7 +136,7 @@ inline_always const struct address *read_tunnelled_ipv6(const struct image *imag
 
 	packet->key.published = ipv6_number(&ip->daddr);
 	published = find_address(image, packet->key.published);
-	/* A client may share the number of a published address: the worker tells them apart. */
+	/* A client's 32-bit address number may collide with a VIP's. The worker compares the full addresses. */
 	if (!is_simple_tunnel(image, &tunnelled->outer, published, traffic_class(ip)) ||
 	    read_packet_ipv6(&tunnelled->inner, carried_bytes(&tunnelled->outer, available), packet) != 0 ||
 	    find_address(image, packet->key.client))
@@ -145,7 +144,7 @@ inline_always const struct address *read_tunnelled_ipv6(const struct image *imag
 	return published;
 }
 
-/* What a member has sent through a tunnel, of either family. */
+/* Decapsulates and processes an IPv4 or IPv6 packet that a peer has tunneled to this node. */
 inline_always int strip(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_ipv6)
 {
 	__u32 available = skb->len - ETH_HLEN;
@@ -155,7 +154,7 @@ inline_always int strip(struct __sk_buff *skb, const struct image *image, struct
 	const struct iphdr *outer;
 	int verdict, is_congested;
 
-	/* Shorter than with a TCP header inside, or its headers lie in pages of their own. */
+	/* Either the packet is too short for an inner TCP header, or its headers are not in the linear area. */
 	if (data + (is_ipv6 ? TUNNELLED_BYTES_IPV6 : TUNNELLED_BYTES) > (void *)(long)skb->data_end) {
 		if (bpf_skb_pull_data(skb, is_ipv6 ? TUNNELLED_BYTES_IPV6 : TUNNELLED_BYTES) != 0)
 			return to_worker(lane, PASS_TUNNEL);
@@ -200,13 +199,13 @@ inline_always int is_inner(const struct image *image, __be32 address)
 	return found && (found->flags & ADDRESS_INNER);
 }
 
-/* Whether members or clients know a host of the cluster by this address. Sent to itself, it would hear its own. */
+/* True if the address belongs to a cluster node. If redirected to itself, a node would see its own source address. */
 inline_always int is_of_host(const struct image *image, __be32 address)
 {
 	return find_address(image, address) || is_inner(image, address | bpf_htonl(RESERVED));
 }
 
-/* Whether no flow may say where the packet goes: of a SYN, of UDP, and where the table keeps none. */
+/* True if the packet may need backend selection: a SYN, any UDP packet, or any packet of a stateless service. */
 inline_always int is_placed(const struct image *image, const struct packet *packet)
 {
 	__u32 number = table_of(image, &packet->key);
@@ -228,7 +227,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	if (!is_ipv4_for_us(skb))
 		return TC_ACT_UNSPEC;
 	if (data + FRAME_BYTES > (void *)(long)skb->data_end) {
-		/* Not much longer than that, or its headers lie in pages of their own. */
+		/* Either the packet is very short, or its headers are not in the linear area. */
 		if (bpf_skb_pull_data(skb, FRAME_BYTES) != 0)
 			return TC_ACT_UNSPEC;
 		data = (void *)(long)skb->data;
@@ -256,7 +255,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	reason = read_packet(bytes, skb->len - ETH_HLEN, &packet);
 	packet.from_member = is_sender(image, mac_of(data + ETH_ALEN));
 	if (published->flags & ADDRESS_HAS_INNER) {
-		/* The other ports are the host's own business. */
+		/* Traffic to other ports of the node IP is not load balanced. */
 		if (reason != 0 || table_of(image, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
@@ -283,9 +282,9 @@ int dpr_tc(struct __sk_buff *skb)
 	return finish(skb, decide_ipv4(skb));
 }
 
-/* ── where packets leave ─────────────────────────────────────────────────────────────────────────────────────────────── */
+/* ── tc egress ────────────────────────────────────────────────────────────────────────────────────────────────── */
 
-/* The member to whose host a reply from an inner address goes; NULL: to none, or by the worker. */
+/* Returns the entry node for a reply from an alias address. NULL if there is none or the worker must send the reply. */
 inline_always const struct member *home_of(const struct image *image, struct lane *lane, const struct address *inner)
 {
 	const struct member *home;
@@ -300,8 +299,8 @@ inline_always const struct member *home_of(const struct image *image, struct lan
 }
 
 /*
- * Whatever this host sends from the inner address of another one goes to that one, in a tunnel. Everything else leaves as it is, at
- * next to no cost. What this program passes on the filter behind it takes to the worker.
+ * Tunnels packets whose source is a peer's alias address back to that peer. All other packets leave unchanged, at
+ * almost no cost. The next filter steers punted packets to the worker.
  */
 SEC("tc")
 int dpr_reply(struct __sk_buff *skb)
@@ -323,7 +322,7 @@ int dpr_reply(struct __sk_buff *skb)
 	if (!is_plain(&packet->ip))
 		return to_worker(lane, PASS_OPTIONS);
 	size = bpf_ntohs(packet->ip.tot_len);
-	/* Less than its header: so large that the field has no room for it. */
+	/* A length below the header size means a BIG TCP packet, whose length does not fit in the field. */
 	if (size < sizeof(packet->ip) || size > 65535 - sizeof(outer))
 		return to_worker(lane, PASS_SIZE);
 	if (skb->gso_size > 0) {
@@ -338,9 +337,9 @@ int dpr_reply(struct __sk_buff *skb)
 	return send_in(&outer, skb, home, lane);
 }
 
-/* ── the same, for IPv6 ─────────────────────────────────────────────────────────────────────────────────────────────── */
+/* ── IPv6 ─────────────────────────────────────────────────────────────────────────────────────────────────────── */
 
-/* The hop limit, above 1, becomes at most `most`. */
+/* Decrements the hop limit, which must be above 1, and caps it at `most`. */
 inline_always void spend_hop_ipv6(struct ipv6hdr *ip, __u8 most)
 {
 	__u8 left = ip->hop_limit - 1;
@@ -348,7 +347,7 @@ inline_always void spend_hop_ipv6(struct ipv6hdr *ip, __u8 most)
 	ip->hop_limit = left < most ? left : most;
 }
 
-/* @param is_own it is for this host's own address, and gets the inner one as destination */
+/* Forwards an IPv6 packet. If `is_own` is set, its destination is rewritten from the node IP to the alias address. */
 inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, struct tcp_packet_ipv6 *packet, int is_own,
 			    const struct image *image, const struct member *member, struct lane *lane)
 {
@@ -396,11 +395,11 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	if (!home)
 		return TC_ACT_UNSPEC;
 	size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);
-	/* Nothing behind its header: so large that the field has no room for it. */
+	/* A payload length of 0 means a BIG TCP packet, whose length does not fit in the field. */
 	if (packet->ip.payload_len == 0 || size > 65535 - sizeof(outer))
 		return to_worker(lane, PASS_SIZE);
 	if (skb->gso_size > 0) {
-		/* Behind extension headers its size is not known here. */
+		/* The segment size cannot be computed if there are extension headers. */
 		if ((void *)(packet + 1) > end ||
 		    (packet->ip.nexthdr != IPPROTO_TCP && packet->ip.nexthdr != IPPROTO_UDP))
 			return to_worker(lane, PASS_SIZE);
@@ -453,7 +452,10 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 			if (find_inner_ipv6(image, &inner))
 				packet.from_member = 1;
 			else if (find_address(image, packet.key.client))
-				/* A published address, or a client that shares its number: the worker tells them apart. */
+				/*
+				 * The source is a VIP or collides with a VIP's 32-bit number. The worker compares the
+				 * full addresses.
+				 */
 				return to_worker(lane, PASS_ODD);
 		}
 	}
@@ -474,7 +476,7 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 	return finish(skb, decide_ipv6(skb));
 }
 
-/* ── the hook of native drivers ─────────────────────────────────────────────────────────────────────────────────── */
+/* ── XDP ──────────────────────────────────────────────────────────────────────────────────────────────────────── */
 
 SEC("xdp.frags")
 int dpr_xdp(struct xdp_md *context)
@@ -496,7 +498,7 @@ int dpr_xdp(struct xdp_md *context)
 	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_INNER)) != ADDRESS_PUBLISHED ||
 	    is_inner(image, bytes->ip.saddr))
 		return XDP_PASS;
-	/* Also frames for other hosts come by, and nothing else tells them apart here. */
+	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
 	if (!is_sender(image, mac_of(ethernet->h_dest) | OWN_MAC))
 		return XDP_PASS;
 	lane = own_lane();
@@ -507,7 +509,7 @@ int dpr_xdp(struct xdp_md *context)
 	if (decide(image, lane, published, &packet) != TO_MEMBER)
 		return XDP_PASS;
 	member = &image->members[packet.destination & (MEMBERS - 1)];
-	/* Many drivers send nothing for another interface (VLANs have none at all), and the frame would be lost. */
+	/* Transmit only on the ingress interface. Many drivers, and all VLAN devices, would drop an XDP redirect. */
 	if (bytes->ip.ttl <= 1 || !knows_next_hop(member) || member->ifindex != context->ingress_ifindex || member->port)
 		return XDP_PASS;
 	if (member->mode == MODE_MAC) {

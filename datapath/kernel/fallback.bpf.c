@@ -1,29 +1,29 @@
 /*
- * What serves the flows that members send here while no daemon runs: classifiers behind the redirect filters, which see such
- * packets only once those are gone (fallback.ts).
+ * Fallback programs that keep redirected flows working while no daemon runs. They are attached after the steering
+ * filters, so they see these packets only once the steering filters are removed (fallback.ts).
  *
- * `dpr_decap` takes tunnels apart, with IPv4 (RFC 2003, section 3.1) and with IPv6 inside (RFC 4213). What it lets through is
- * as narrow as the engine's own rule, since the inner packet passes behind the host's firewall for these protocols. It strips
- * the outer header of a frame if all of this holds, and passes every other frame on untouched:
- *   frame     addressed to the interface itself, IPv4
- *   outer     no options, no fragment, protocol 4 or 41, to one of our own addresses, from who may send it there, sum right
- *   inner     no longer than the outer one says, to a published address, from one that a client can have, and neither ours, a
- *             member's nor published
- * ECN by RFC 6040: outer CE marks the inner packet, and drops one that never asked for ECN. The outer ECT(1) that would
- * override an inner ECT(0) does not: only experiments tell the two apart.
+ * `dpr_decap` decapsulates IPIP (RFC 2003, section 3.1) and 6in4 (RFC 4213). Its checks are as strict as the
+ * datapath's, because the inner packet bypasses the host firewall's rules for these protocols. It strips the outer
+ * header if all of these hold, and leaves any other frame unchanged:
+ *   frame    IPv4, addressed to this interface
+ *   outer    protocol 4 or 41, from an allowed peer to a node IP, valid checksum, no options, not a fragment
+ *   inner    fits in the outer packet, to a VIP, from a valid client address that is not a node IP or VIP
  *
- * `dpr_restore` stands in with addressing `nat`, and puts the published address back. What decapsulation.ts does for the engine, as
- * far as a packet tells by itself: fragments, headers with options and ICMP errors go to the local stack as they came. It
- * changes the destination of a frame if all of this holds:
- *   frame     addressed to the interface itself, IPv4 without options, no fragment
- *   target    one of our own addresses, port of a service
- *   source    one that a client can have, and neither ours, a member's nor the published address
+ * ECN follows RFC 6040: an outer CE mark is copied to the inner packet, or drops it if it is not ECN-capable. An outer
+ * ECT(1) does not override an inner ECT(0), because only experimental uses distinguish the two.
+ *
+ * `dpr_restore` is the NAT mode equivalent and restores the VIP. It is a stateless subset of decapsulation.ts:
+ * fragments, packets with IP options and ICMP errors reach the local stack unchanged. It rewrites the destination if
+ * all of these hold:
+ *   frame    IPv4, addressed to this interface, no options, not a fragment
+ *   target   a service port on a node IP
+ *   source   a valid client address that is not a node IP or the VIP
  */
 #include <stddef.h>
 #include <linux/udp.h>
 #include "frame.h"
 
-/* Of as many addresses as there are; the kernel takes memory for those in use only. The values mean nothing. */
+/* A set of addresses; the values are unused. The loader sets the size, and memory is allocated on demand. */
 struct addresses {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -32,12 +32,12 @@ struct addresses {
 	__type(value, __u32);
 };
 
-/* Of this host: where members redirect to. */
+/* This node's IP addresses, to which peers redirect traffic. */
 struct addresses own SEC(".maps");
 struct addresses members SEC(".maps");
-/* Members that send tunnels in clear; through WireGuard all of them do. */
+/* Peers that may send unencrypted tunnel packets. All peers may send through WireGuard. */
 struct addresses clear SEC(".maps");
-/* Those of IPv6 by their numbers (frame.h). */
+/* VIPs. IPv6 VIPs are stored as their `ipv6_number` (frame.h). */
 struct addresses published SEC(".maps");
 
 struct service {
@@ -54,8 +54,8 @@ struct {
 } services SEC(".maps");
 
 const volatile struct {
-	__be32 restored; /* what `dpr_restore` puts back */
-	__u32 has_delivery; /* whether the next filter delivers decapsulated packets (delivery.bpf.c) */
+	__be32 restored; /* the VIP that `dpr_restore` writes */
+	__u32 has_delivery; /* nonzero if the next filter delivers decapsulated packets (delivery.bpf.c) */
 } settings;
 
 inline_always int is_in(void *addresses, const __be32 *address)
@@ -63,7 +63,7 @@ inline_always int is_in(void *addresses, const __be32 *address)
 	return bpf_map_lookup_elem(addresses, address) != NULL;
 }
 
-/* Whether a member may have sent the outer header to us. */
+/* True if the outer header is valid, comes from one of `senders` and is addressed to this node. */
 inline_always int is_from(void *senders, const struct iphdr *outer)
 {
 	return is_plain(outer) && !is_fragment(outer) && is_in(&own, &outer->daddr) && is_in(senders, &outer->saddr) &&
@@ -85,7 +85,7 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 	if (!is_ipv4_for_us(skb) || copy_packet(skb, &outer, sizeof(outer)) != 0)
 		return TC_ACT_UNSPEC;
 	is_ipv6 = outer.protocol == IPPROTO_IPV6;
-	/* Nobody behind us looks at the outer header again. */
+	/* Validate the outer header here, because the network stack never sees it. */
 	if ((!is_ipv6 && outer.protocol != IPPROTO_IPIP) || !is_from(senders, &outer))
 		return TC_ACT_UNSPEC;
 	carried = carried_bytes(&outer, skb->len - ETH_HLEN);
@@ -126,7 +126,7 @@ int dpr_decap(struct __sk_buff *skb)
 	return decapsulate(skb, &clear);
 }
 
-/* Where only WireGuard delivers. */
+/* Variant for the WireGuard ingress device, which accepts all peers. */
 SEC("tc")
 int dpr_decap_inlet(struct __sk_buff *skb)
 {
@@ -157,7 +157,7 @@ int dpr_restore(struct __sk_buff *skb)
 	service.protocol = ip->protocol;
 	if (!bpf_map_lookup_elem(&services, &service))
 		return TC_ACT_UNSPEC;
-	/* The helpers know partial checksums, and a UDP checksum of 0. */
+	/* The checksum helpers handle partial (offloaded) checksums and a zero UDP checksum. */
 	if (ip->protocol == IPPROTO_UDP) {
 		checksum += offsetof(struct udphdr, check);
 		flags |= BPF_F_MARK_MANGLED_0;

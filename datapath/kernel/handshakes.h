@@ -1,8 +1,10 @@
 /*
- * Handshake tracking on the entry node: counts what becomes of new flows, per backend node, and arbitrates between relaying a
- * reply and moving a SYN. ../rules/handshakes.ts explains the states and applies the same operations to the same memory.
+ * Handshake tracking on the entry node. Counts the outcome of new flows per backend node, and resolves the race between
+ * relaying a reply and moving a SYN. ../rules/handshakes.ts explains the states and applies the same operations to the
+ * same memory.
  *
- * The operations are global functions with scalar arguments: the verifier checks each once, not once per path that calls it.
+ * The operations are global functions with scalar arguments, so the verifier checks each once instead of once per call
+ * path.
  */
 #ifndef DPR_HANDSHAKES_H
 #define DPR_HANDSHAKES_H
@@ -46,13 +48,13 @@ inline_always __u32 handshake_time(__u32 at)
 	return at >> HANDSHAKE_UNIT_SHIFT << HANDSHAKE_TIME_SHIFT;
 }
 
-/* Units since the last counted SYN, plus 1: the worker's clock may be one unit ahead. */
+/* Time units since the last counted SYN, plus 1 in case the worker's clock is one unit ahead. */
 inline_always __u32 handshake_age(__u32 state, __u32 at)
 {
 	return (__u16)((at >> HANDSHAKE_UNIT_SHIFT) + 1 - (state >> HANDSHAKE_TIME_SHIFT));
 }
 
-/* @param state receives the record's state, read once */
+/* Finds a handshake record and stores a snapshot of its state in `*state`. Returns NULL if there is none. */
 inline_always struct handshake *find_handshake(struct handshake *bucket, __u64 id, __u32 at, __u32 *state)
 {
 	if (!bucket)
@@ -78,7 +80,7 @@ inline_always __u64 where_is(const struct flow_key *key)
 	return key->published | (__u64)key->protocol << 32;
 }
 
-/* @param who see `who_is`. @param where see `where_is` */
+/* Counts a handshake event. `who` and `where` are the packed flow key from `who_is` and `where_is`. */
 verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
 {
 	struct handshakes *tables = handshake_tables();
@@ -114,7 +116,10 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 	return 0;
 }
 
-/* A new flow is placed on `member`. @returns whether to count it; the caller does, which saves a stack frame */
+/*
+ * Records that a new flow was assigned to `member`. Returns true if the caller should count it, which saves a stack
+ * frame here.
+ */
 verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
 {
 	struct handshake *bucket = handshake_bucket(id);
@@ -138,7 +143,7 @@ verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
 	return 1;
 }
 
-/* Counts a SYN if it is a retransmission. @returns whether the client has retransmitted, and no reply was relayed */
+/* Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed. */
 verified_once int repeat_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
 {
 	__u32 state;
@@ -154,7 +159,7 @@ verified_once int repeat_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
 	return (state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) == HANDSHAKE_REPEATED;
 }
 
-/* @returns whether the flow now belongs to `member`; 0 if a reply was relayed first */
+/* Reassigns the handshake to `member`. Returns 0 if a reply was relayed first. */
 verified_once int move_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
 {
 	__u32 state;
@@ -167,7 +172,7 @@ verified_once int move_handshake(__u64 who, __u64 where, __u64 id, __u32 member,
 	return 1;
 }
 
-/* The final ACK of a TCP handshake, or a reply of a UDP flow. */
+/* Records the final ACK of a TCP handshake, or the first reply of a UDP flow. */
 verified_once int complete_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
 {
 	__u32 state;
@@ -178,7 +183,11 @@ verified_once int complete_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
 	return 0;
 }
 
-/* A reply to a half-open TCP flow. @param sender the member, with HANDSHAKE_REFUSED for a RST. @returns whether to relay it */
+/*
+ * Records a backend node's reply to a half-open TCP flow.
+ * @param sender the backend node's index, ORed with HANDSHAKE_REFUSED for a RST
+ * @returns true if the reply should be relayed
+ */
 verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sender, __u32 at)
 {
 	__u32 state, is_refusal = sender & HANDSHAKE_REFUSED, flags = is_refusal;
@@ -199,7 +208,7 @@ verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sende
 	return (flags & HANDSHAKE_REPLIED) != 0;
 }
 
-/* The first three arguments of the operations above. @param initial sequence number of the SYN; 0 for UDP */
+/* Expands to the `who`, `where` and `id` arguments. `initial` is the SYN's sequence number, or 0 for UDP. */
 #define HANDSHAKE(key, hash, initial) who_is(key), where_is(key), handshake_id(hash, initial)
 
 #endif

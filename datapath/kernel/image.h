@@ -1,6 +1,4 @@
-/*
- * Look-ups in the snapshot that is in force, and the keyed hash by which hosts agree on slots.
- */
+/* Lookups in the active snapshot, and the keyed hash that makes all nodes select the same slot for a flow. */
 #ifndef DPR_IMAGE_H
 #define DPR_IMAGE_H
 
@@ -27,17 +25,20 @@ inline_always const struct address *find_address(const struct image *image, __be
 	return NULL;
 }
 
-/* The number of a port, as an index. */
+/* Converts a port in network byte order to an array index. */
 inline_always __u32 port_index(__be16 port)
 {
 	__u32 index = bpf_ntohs(port);
 
-	/* To the verifiers of Linux 6.12 and earlier a byte swap has no bound, and the compiler leaves out one that adds nothing. */
+	/*
+	 * Up to Linux 6.12 the verifier loses the bounds after a byte swap. The barrier keeps the compiler from
+	 * removing the mask.
+	 */
 	asm volatile("" : "+r"(index));
 	return index & 0xffff;
 }
 
-/* Its number plus 1; 0: the port is no service's. */
+/* Returns the service's table index plus 1, or 0 if the port is not a service port. */
 inline_always __u32 table_of(const struct image *image, const struct flow_key *key)
 {
 	__u32 index = port_index(key->published_port);
@@ -52,7 +53,7 @@ inline_always __u64 mac_of(const __u8 *bytes)
 	return part[0] | (__u64)part[1] << 16 | (__u64)part[2] << 32;
 }
 
-/* Whether a MAC is a member's, or one of this host's with OWN_MAC. */
+/* True if the MAC belongs to a peer. With OWN_MAC set in `mac`, true if it belongs to this node. */
 inline_always int is_sender(const struct image *image, __u64 mac)
 {
 	__u32 slot = ((__u32)(mac >> 16) * 0x9e3779b1) >> 20;
@@ -77,7 +78,7 @@ inline_always int is_sender(const struct image *image, __u64 mac)
 		c += b; b = ROTATE(b, 17); b ^= c; c = ROTATE(c, 32); \
 	} while (0)
 
-/* SipHash-2-4 of 16 bytes, its low half; siphash.ts gives the same for the same four words. */
+/* Returns the low 32 bits of SipHash-2-4 over 16 bytes. Must match siphash.ts. */
 static __attribute__((noinline)) __u32 sip_hash(__u64 low, __u64 high)
 {
 	__u64 a = shared.key[0] ^ 0x736f6d6570736575ULL;
@@ -106,7 +107,7 @@ inline_always __u32 slot_at(const struct image *image, __u32 at, __u32 slots, __
 	return image->slots[(at + number % slots) & (SLOTS - 1)];
 }
 
-/* Where the stateless variant sends a client. */
+/* Stateless selection: returns the node in the ring slot that the client's address and port hash to. */
 inline_always __u32 client_slot(const struct image *image, const struct table *table, const struct flow_key *key)
 {
 	__u64 words = bpf_ntohl(key->client) | (__u64)bpf_ntohs(key->client_port) << 32;
@@ -114,7 +115,7 @@ inline_always __u32 client_slot(const struct image *image, const struct table *t
 	return slot_at(image, table->ring_at, table->ring_slots, sip_hash(words, 0));
 }
 
-/* Where the stable table, the same on all hosts, puts a flow. With policy hash, the ring is the stable table. */
+/* Looks up a flow in the Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
 inline_always __u32 stable_slot(const struct image *image, const struct table *table, const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;

@@ -1,6 +1,7 @@
 /*
- * Two classifiers around the inlet (../host/wireguard.ts): one at the WireGuard device, whose packets have no Ethernet header, and
- * one that ends what nobody has taken off the inlet.
+ * Two tc classifiers for the WireGuard ingress device (../host/wireguard.ts). `dpr_inlet` moves decrypted packets,
+ * which have no Ethernet header, to that device. `dpr_inlet_end` drops the packets that no filter on that device has
+ * consumed.
  */
 #include "frame.h"
 
@@ -9,21 +10,24 @@ const volatile struct {
 	__u8 mac[ETH_ALEN];
 } inlet;
 
-/* Packets that the kernel had no memory to change. */
+/* Number of packets dropped because the kernel could not allocate space for the Ethernet header. */
 __u64 lost;
 
-/* Gives tunnels an Ethernet header and hands them to the inlet, as if they had arrived there; all else is dropped. */
+/* Adds an Ethernet header to tunnel packets and redirects them to the ingress device. Drops all other packets. */
 SEC("tc")
 int dpr_inlet(struct __sk_buff *skb)
 {
 	struct ethhdr ethernet = {};
 	struct iphdr ip;
 
-	/* What WireGuard has deciphered lies in one piece. */
+	/* Packets decrypted by WireGuard are always linear. */
 	if (bpf_skb_load_bytes_relative(skb, 0, &ip, sizeof(ip), BPF_HDR_START_NET) != 0 ||
 	    (ip.protocol != IPPROTO_IPIP && ip.protocol != IPPROTO_IPV6))
 		return TC_ACT_SHOT;
-	/* From a locally administered address that says nothing. An initialiser with values would lie beside `inlet`. */
+	/*
+	 * Use a placeholder, locally administered source MAC. A nonzero initializer would be placed in .rodata next to
+	 * `inlet`.
+	 */
 	ethernet.h_source[0] = 0x02;
 	ethernet.h_proto = bpf_htons(ETH_P_IP);
 #pragma unroll
@@ -37,7 +41,7 @@ int dpr_inlet(struct __sk_buff *skb)
 	return bpf_redirect(inlet.ifindex, BPF_F_INGRESS);
 }
 
-/* Behind all other filters: the host's own stack would answer with an ICMP error that quotes, in clear, what it got. */
+/* Runs last and drops everything. Otherwise the stack would send an ICMP error that quotes the packet in cleartext. */
 SEC("tc")
 int dpr_inlet_end(struct __sk_buff *skb)
 {

@@ -1,6 +1,4 @@
-/*
- * Flows whose handshake is over: see `struct known` in layout.h.
- */
+/* Access to the map of established flows. See `struct known` in layout.h. */
 #ifndef DPR_KNOWN_H
 #define DPR_KNOWN_H
 
@@ -58,7 +56,7 @@ inline_always void read_known(struct known *known, __u32 at, struct flow *flow)
 	flow->known = known;
 	flow->what = what;
 	flow->generation = what >> GENERATION_SHIFT & GENERATION_MASK;
-	/* HERE has all of its bits. */
+	/* The arithmetic shift sign-extends an all-ones field to HERE. */
 	flow->destination = (__s32)what >> DESTINATION_SHIFT;
 	flow->state = (what & KNOWN_STATE) - 1;
 	flow->initial = known->initial;
@@ -68,7 +66,7 @@ inline_always void read_known(struct known *known, __u32 at, struct flow *flow)
 	flow->report = known->report;
 }
 
-/* All but whose it is. */
+/* Writes all fields of a flow entry except its key. */
 inline_always void write_known(struct known *known, const struct flow *flow, __u32 protocol)
 {
 	known->initial = flow->initial;
@@ -79,7 +77,7 @@ inline_always void write_known(struct known *known, const struct flow *flow, __u
 	*(volatile __u32 *)&known->what = what_of(flow, protocol);
 }
 
-/* @returns whether nobody else has changed it since it was read */
+/* Changes a flow's state by compare-and-swap. Returns false if the entry has changed since it was read. */
 inline_always int change_state(const struct flow *flow, __u32 state)
 {
 	__u32 what = (flow->what & ~KNOWN_STATE) | (state + 1);
@@ -87,7 +85,7 @@ inline_always int change_state(const struct flow *flow, __u32 state)
 	return __sync_val_compare_and_swap(&flow->known->what, flow->what, what) == flow->what;
 }
 
-/* NULL: all are in use. */
+/* Reserves a free slot in the bucket. Returns NULL if the bucket is full. */
 inline_always struct known *take_place(struct places *places, __u64 hash)
 {
 #pragma unroll
@@ -98,7 +96,7 @@ inline_always struct known *take_place(struct places *places, __u64 hash)
 	return NULL;
 }
 
-/* @returns whether there was room for it */
+/* Adds a flow to its bucket or to the overflow map. Returns false if both are full. */
 inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow *flow)
 {
 	struct places *places = places_of(hash);
@@ -116,7 +114,7 @@ inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow 
 	known->published_port = key->published_port;
 	known->published = key->published;
 	write_known(known, flow, protocol_flag(key));
-	/* Behind the other bytes, on every kind of processor. */
+	/* Publish the entry. The atomic store is ordered after the other fields on all architectures. */
 	__sync_lock_test_and_set(&known->client, key->client);
 	return 1;
 }

@@ -1,6 +1,6 @@
 /*
- * Placement by live counts, with load source `requests`. ../requests/live-choice.ts makes the same choice from the same memory,
- * and ../../policy/requests/live-terms.ts explains the score.
+ * Backend selection by live request counts, for load source `requests`. ../requests/live-choice.ts makes the same
+ * choice from the same memory, and ../../policy/requests/live-terms.ts explains the score.
  */
 #ifndef DPR_LIVE_CHOICE_H
 #define DPR_LIVE_CHOICE_H
@@ -8,7 +8,7 @@
 #include "image.h"
 #include "request-table.h"
 
-/* Result of placement: the worker has to choose. */
+/* Selection result: punt the packet, so that the worker chooses the backend node. */
 #define UNPLACED 0xfffe
 #define SCORE_MAX 0x7fffffff
 
@@ -18,7 +18,7 @@ enum standing {
 	ABOVE_AVERAGE,
 };
 
-/* Whether new flows go there by the programs: not to members that left the cluster since, nor by a way that the worker sees to. */
+/* True if the eBPF datapath can forward new flows to this node: it is still in the cluster and has a supported path. */
 inline_always int takes_new(const struct image *image, __u32 destination)
 {
 	const struct member *member = &image->members[destination & (MEMBERS - 1)];
@@ -44,7 +44,7 @@ __attribute__((noinline)) int live_standing(void)
 	return score_of(m, image_in_force()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
-/* Chooses among this node and the next slots of a table's ring. Refusals are left to the worker. */
+/* Picks the lowest score among this node and the next ring slots. Connections to be rejected are punted. */
 __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 {
 	const struct image *image = image_in_force();
@@ -73,7 +73,8 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 }
 
 /*
- * Counts a flow at the member that `choose_live` chose. It is a call of its own because a call chain has 512 bytes of stack.
+ * Counts a flow at the node that `choose_live` chose. It is a separate call because a call chain has only 512 bytes of
+ * stack.
  * @param who see `struct segment`
  */
 __attribute__((noinline)) int count_redirected(__u32 member, __u64 who, __u32 is_udp)

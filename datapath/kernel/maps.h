@@ -1,38 +1,39 @@
-/*
- * The maps of the engine's programs, what they know of a packet, and times.
- */
+/* Maps, timing constants and per-packet structures of the eBPF datapath. */
 #ifndef DPR_MAPS_H
 #define DPR_MAPS_H
 
 #include "frame.h"
 #include "layout.h"
 
-/* As in loop-guard.ts: forwarding by `mac` leaves no more hops than this, so no packet circles. */
+/* Maximum TTL after MAC forwarding, which limits forwarding loops. See loop-guard.ts. */
 #define FORWARDS_MAX 4
-/* A FIN or RST that is farther off is blind (RFC 5961, 3), bytes; see tcp-flows.ts. */
+/* A FIN or RST further than this many bytes from the expected sequence number is ignored (RFC 5961, 3). */
 #define SEQUENCE_WINDOW 65536
 /* See STRAY_WINDOW in tcp-flows.ts. */
 #define STRAY_WINDOW 8388608
-/* A flow of UDP lasts from a packet on that comes so long after its first: 2 s, less CLOCK_LAG. See UDP_CONFIRMED_AFTER_MS. */
+/* A packet this long after the first confirms a UDP flow: 2 s minus CLOCK_LAG. See UDP_CONFIRMED_AFTER_MS. */
 #define CONFIRMED 1888
-/* So long after the flow table was full, flows of UDP that found no room are looked for by the stable table: 5 min. */
+/* After the flow table was full, UDP flows without an entry are routed by Maglev hash for this long: 5 min. */
 #define PRESSURE 286102
-/* For so long a handshake may go on: 60 s. */
+/* Half-open flow timeout: 60 s. */
 #define OPENING_TICKS 57220
 /*
- * In units of 268 ms. A connection whose client uses its port for another one has been silent for so long: 5.1 s at least.
+ * Minimum idle time before a new SYN is taken as port reuse: 5.1 s. This and the next four constants are in units of
+ * 268 ms.
  */
 #define SILENT 20
-/* After this a flow that goes on has lasted: 2.1 s at least, for the worker hears of its beginning a little later. */
+/* A flow still active after this time is established: at least 2.1 s, because the worker learns of it slightly late. */
 #define LASTED 9
-/* A sixteenth of the time for which the worker keeps flows, by state: 8 min 26 s, and 7.5 s of what has ended. */
+/* Event intervals, 1/16 of the flow timeouts: 8 min 26 s for established flows and 7.5 s for closed flows. */
 #define REPORT_LIVING 1885
 #define REPORT_ENDED 28
-/* The same for flows that may come by another host by now: 1 s. See PASSING_MS in active-flows.ts. */
+/* Event interval for flows whose VIP has moved to another node: 1 s. See PASSING_MS in active-flows.ts. */
 #define REPORT_PASSING 4
-/* Handshakes that are forgotten before so much time has passed may still come about; see flow-table.ts. 1 s. */
+/*
+ * New flows are placed by Maglev hash for this long after half-open entries were evicted early: 1 s. See flow-table.ts.
+ */
 #define CROWDED 953
-/* The worker writes times by a clock that is ahead of ours by up to a tick of the kernel's timer. */
+/* The worker's clock can be ahead of the programs' coarse clock by up to one jiffy. */
 #define CLOCK_LAG 20
 
 struct {
@@ -43,7 +44,7 @@ struct {
 	__type(value, struct places);
 } known SEC(".maps");
 
-/* Flows that find no room there. */
+/* Overflow map for flows whose bucket in `known` is full. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -60,7 +61,7 @@ struct {
 	__type(value, struct bucket);
 } openings SEC(".maps");
 
-/* One for each processor. */
+/* Per-CPU counters, indexed by CPU number. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -69,7 +70,7 @@ struct {
 	__type(value, struct lane);
 } lanes SEC(".maps");
 
-/* By hash of the flow: the last SYN of a flow without an entry, so that it counts once however often it is repeated. */
+/* Cache of recent SYNs of flows without an entry, indexed by flow hash. It keeps retransmissions from being counted. */
 #define COUNTED 1024
 
 struct {
@@ -81,56 +82,56 @@ struct {
 
 struct shared shared;
 
-/* What is to become of a packet. */
+/* Verdicts: punt to user space, deliver locally, or forward to a peer. */
 enum verdict {
 	TO_WORKER,
 	TO_STACK,
 	TO_MEMBER,
 };
 
-/* Whether a datagram may be of QUIC (RFC 8999): by a long header, that of a handshake, or by a short one. */
+/* The QUIC header form that a datagram appears to have (RFC 8999). Long headers are used during the handshake. */
 enum quic {
 	QUIC_NONE,
 	QUIC_LONG,
 	QUIC_SHORT,
 };
 
-/* A packet, and what was found out about it. */
+/* A parsed packet and its processing state. */
 struct packet {
 	struct flow_key key;
 	__u32 sequence;
 	__u32 acknowledged;
 	__u32 payload;
-	__u8 tcp_flags; /* none: it is of UDP */
+	__u8 tcp_flags; /* 0 for UDP */
 	__u8 from_member;
 	__u16 destination;
 	__u8 quic;
-	__u8 is_early; /* it meets `dpr_tc` a moment later, unless it is sent on */
+	__u8 is_early; /* set in XDP: `dpr_tc` sees the packet next unless it is forwarded */
 	__u32 now;
 	__u32 is_ipv6;
-	struct in6_addr client; /* of IPv6, whose number is in the key */
+	struct in6_addr client; /* the full IPv6 client address; the key holds only its number */
 };
 
-/* A flow as the rules see it: read at once, since others change it meanwhile. */
+/* A private copy of a flow's state, because other CPUs may change the map entry concurrently. */
 struct flow {
-	struct known *known; /* where it is kept; NULL: it is an opening, or not there at all */
+	struct known *known; /* the map entry; NULL if the flow is in `openings` or does not exist */
 	struct opening *opening;
-	__u32 what; /* 0: there is no such flow */
-	__u32 generation; /* of its member; of a known flow the lower bits */
+	__u32 what; /* 0 if the flow does not exist */
+	__u32 generation; /* the backend node's generation; only the low bits if read from `known` */
 	__u16 destination;
 	__u8 state;
-	__u8 is_apart; /* it was put into the map `flows` */
+	__u8 is_apart; /* the flow was added to the overflow map `flows` */
 	__u32 initial;
 	__u32 next;
 	__u32 acknowledged;
-	__u32 seen; /* ticks */
+	__u32 seen; /* last packet time, in ticks */
 	__u16 report;
 };
 
 /*
- * The same number, of which the kernel's verifier knows nothing: so it goes through what follows once, and not for each number that
- * this may be. That makes a start several times as fast.
- * @param hash whatever it does not know either
+ * Returns `number` unchanged but hides its value from the verifier, which then checks the following code once instead
+ * of once per possible value. This makes loading several times faster.
+ * @param hash any value that is also unknown to the verifier
  */
 inline_always __u64 opaque(__u64 number, __u64 hash)
 {
@@ -140,8 +141,9 @@ inline_always __u64 opaque(__u64 number, __u64 hash)
 }
 
 /*
- * The coarse clock advances once per jiffy, so each CPU reads it once per jiffy. The verifier inlines `bpf_jiffies64`, while the
- * helper call costs a sixth of a known flow's packet on CPUs with return thunks.
+ * Returns the current time in ticks. The coarse clock advances once per jiffy, so each CPU reads it only once per
+ * jiffy. The verifier inlines `bpf_jiffies64`, whereas the clock helper adds a sixth to the per-packet cost on CPUs
+ * with return thunks.
  */
 inline_always __u32 now(struct lane *lane)
 {

@@ -1,13 +1,11 @@
-/*
- * Handshakes that are under way: see `struct opening` in layout.h.
- */
+/* Access to the map of half-open flows. See `struct opening` in layout.h. */
 #ifndef DPR_OPENINGS_H
 #define DPR_OPENINGS_H
 
 #include <stddef.h>
 #include "maps.h"
 
-/* Dietzfelbinger's multiply-shift: who does not know the factors cannot choose where flows meet. */
+/* Dietzfelbinger's multiply-shift hash. Without the secret multipliers, an attacker cannot craft collisions. */
 inline_always __u64 opening_hash(const struct flow_key *key)
 {
 	__u32 ports = (__u32)key->client_port << 16 | key->published_port;
@@ -24,10 +22,10 @@ inline_always struct bucket *opening_bucket(__u64 hash)
 	return bpf_map_lookup_elem(&openings, &number);
 }
 
-/* An opening may be later than a packet by so much, since clocks are set back: 1 s. */
+/* Tolerance for half-open flows with a future timestamp, which a clock correction can cause: 1 s. */
 #define OPENING_AHEAD 953
 
-/* Time since an opening began, and OPENING_AHEAD; unsigned, since one that nobody has cleared may be a month old. */
+/* Returns the entry's age plus OPENING_AHEAD. It is unsigned because a stale entry may be a month old. */
 inline_always __u32 age_of(const struct opening *opening, __u32 at)
 {
 	return at + OPENING_AHEAD - opening->created;
@@ -44,7 +42,7 @@ inline_always struct opening *find_opening(struct bucket *bucket, __u64 hash, __
 	return NULL;
 }
 
-/* Whether the flow may be known. Only a hash's upper bits depend on all of the key. */
+/* Tests the flow's presence bit. It uses the top bits of the hash, because only those depend on the whole key. */
 inline_always int may_be_known(const struct bucket *bucket, __u64 hash)
 {
 	return bucket->present[hash >> 63] >> (hash >> 57 & 63) & 1;
@@ -55,7 +53,7 @@ inline_always void note_known(struct bucket *bucket, __u64 hash)
 	__sync_fetch_and_or(&bucket->present[hash >> 63], 1ULL << (hash >> 57 & 63));
 }
 
-/* Takes a free place, else that of the older opening. */
+/* Stores a half-open flow in a free slot, or evicts the older entry. */
 inline_always void put_opening(struct bucket *bucket, __u64 hash, const struct flow *flow)
 {
 	struct opening *opening = &bucket->openings[0], *other = &bucket->openings[1];

@@ -1,6 +1,4 @@
-/*
- * Reading headers, and writing them: another next hop, a hop less, an outer header (RFC 791, 1624, 2003, 9293).
- */
+/* Header parsing and rewriting: MAC addresses, TTL and outer tunnel headers (RFC 791, 1624, 2003, 9293). */
 #ifndef DPR_PACKETS_H
 #define DPR_PACKETS_H
 
@@ -13,7 +11,7 @@ inline_always __u32 header_bytes(const struct tcphdr *tcp)
 	return (((const __u8 *)tcp)[12] >> 4) * 4;
 }
 
-/* @returns 0, or why the packet is not for us. @param bytes of header and payload */
+/* Parses a TCP header. `bytes` is the length of header plus payload. Returns 0, or the reason for punting. */
 inline_always int read_tcp(const struct tcphdr *tcp, __s32 bytes, struct packet *packet)
 {
 	__u32 kind;
@@ -27,7 +25,7 @@ inline_always int read_tcp(const struct tcphdr *tcp, __s32 bytes, struct packet 
 	if (header_bytes(tcp) < sizeof(*tcp) || bytes < (__s32)header_bytes(tcp))
 		return PASS_ODD;
 	packet->payload = bytes - header_bytes(tcp);
-	/* At most one of SYN, FIN and RST, and something besides FIN. */
+	/* Valid packets have at most one of SYN, FIN and RST, and at least one of SYN, RST and ACK. */
 	kind = packet->tcp_flags & (SYN | FIN | RST);
 	if ((kind & (kind - 1)) || !(packet->tcp_flags & (SYN | RST | ACK)))
 		return PASS_ODD;
@@ -35,7 +33,7 @@ inline_always int read_tcp(const struct tcphdr *tcp, __s32 bytes, struct packet 
 }
 
 #define LONG_HEADER 0x80
-/* Of QUIC, with the length of a connection id behind them (RFC 9000, 15; RFC 9369, 3.1). */
+/* Length of a QUIC long header through the ID length byte, and the known versions (RFC 9000, 15; RFC 9369, 3.1). */
 #define QUIC_BYTES 6
 #define QUIC_VERSION_1 1
 #define QUIC_VERSION_2 0x6b3343cf
@@ -49,7 +47,7 @@ inline_always enum quic read_quic(const __u8 *payload)
 	return version == QUIC_VERSION_1 || version == QUIC_VERSION_2 ? QUIC_LONG : QUIC_NONE;
 }
 
-/* The same for UDP (RFC 768). There are as many bytes as a TCP header has. */
+/* Like `read_tcp`, for UDP (RFC 768). The caller guarantees that 20 bytes are readable. */
 inline_always int read_udp(const struct udphdr *udp, __s32 bytes, struct packet *packet)
 {
 	__u32 length = bpf_ntohs(udp->len);
@@ -70,13 +68,13 @@ inline_always int read_transport(const struct tcphdr *tcp, __u8 protocol, __s32 
 	return protocol == IPPROTO_UDP ? read_udp((const struct udphdr *)tcp, bytes, packet) : read_tcp(tcp, bytes, packet);
 }
 
-/* Bytes of the header between that of IP and the payload. */
+/* Returns the length of the TCP or UDP header. */
 inline_always __u32 transport_bytes(const struct tcphdr *tcp, __u8 protocol)
 {
 	return protocol == IPPROTO_UDP ? sizeof(struct udphdr) : header_bytes(tcp);
 }
 
-/* As above. @param available the packet's bytes, if they are known */
+/* Parses an IPv4 packet. `available` is an upper limit for its length. Returns 0, or the reason for punting. */
 inline_always int read_packet(const struct tcp_packet *bytes, __u32 available, struct packet *packet)
 {
 	const struct iphdr *ip = &bytes->ip;
@@ -94,7 +92,7 @@ inline_always int read_packet(const struct tcp_packet *bytes, __u32 available, s
 	return read_transport(&bytes->tcp, ip->protocol, bpf_ntohs(ip->tot_len) - (__s32)sizeof(*ip), packet);
 }
 
-/* The same for IPv6, whose fragments and extension headers are neither TCP nor UDP here. */
+/* Like `read_packet`, for IPv6. Fragments and packets with extension headers are punted. */
 inline_always int read_packet_ipv6(const struct tcp_packet_ipv6 *bytes, __u32 available, struct packet *packet)
 {
 	const struct ipv6hdr *ip = &bytes->ip;
@@ -111,7 +109,7 @@ inline_always int read_packet_ipv6(const struct tcp_packet_ipv6 *bytes, __u32 av
 	return read_transport(&bytes->tcp, ip->nexthdr, bpf_ntohs(ip->payload_len), packet);
 }
 
-/* RFC 1624, equation 3, for one 16-bit word. */
+/* Replaces a 16-bit word and updates the checksum incrementally (RFC 1624, equation 3). */
 inline_always void replace_word(__sum16 *checksum, __be16 *word, __be16 with)
 {
 	__u32 sum = (__u16)~*checksum + (__u16)~*word + (__u32)with;
@@ -122,7 +120,7 @@ inline_always void replace_word(__sum16 *checksum, __be16 *word, __be16 with)
 	*word = with;
 }
 
-/* The TTL, above 1, becomes at most `most`. */
+/* Decrements the TTL, which must be above 1, and caps it at `most`. */
 inline_always void spend_hop(struct iphdr *ip, __u8 most)
 {
 	__be16 *word = (__be16 *)&ip->ttl;
@@ -138,7 +136,7 @@ inline_always void write_macs(struct ethhdr *ethernet, const struct member *memb
 	__u16 *to = (__u16 *)ethernet;
 	const __u16 *from = (const __u16 *)member->mac;
 
-	/* Both addresses, which lie side by side here and there. */
+	/* Copy both MACs at once. They are adjacent in both structures. */
 #pragma unroll
 	for (int i = 0; i < 6; i++)
 		to[i] = from[i];
@@ -149,7 +147,7 @@ inline_always int knows_next_hop(const struct member *member)
 	return mac_of(member->mac) != 0;
 }
 
-/* Without what the inner packet says of itself. @param bytes of the inner packet */
+/* Writes the outer header fields that are not copied from the inner header. `bytes` is the inner packet's length. */
 inline_always void write_outer_header(struct iphdr *outer, __u32 bytes, __u8 protocol, const struct member *self,
 				      const struct member *member)
 {
@@ -163,8 +161,8 @@ inline_always void write_outer_header(struct iphdr *outer, __u32 bytes, __u8 pro
 }
 
 /*
- * The outer header that carries a packet to a member (RFC 2003, RFC 6040 in normal mode). Nobody may cut it, whatever the inner
- * one says: that would take an identification of its own (RFC 6864, 4.3).
+ * Builds the IPIP outer header (RFC 2003; RFC 6040, normal mode). DF is always set, because fragmentation would require
+ * a unique IP ID (RFC 6864, 4.3).
  */
 inline_always void write_outer(struct iphdr *outer, const struct iphdr *inner, const struct member *self,
 			       const struct member *member)
@@ -176,7 +174,7 @@ inline_always void write_outer(struct iphdr *outer, const struct iphdr *inner, c
 	outer->check = ~header_sum(outer);
 }
 
-/* The same for IPv6 (RFC 4213). Nobody may cut it, so it needs no identification (RFC 6864, 4.1). */
+/* Builds the 6in4 outer header (RFC 4213). DF is set, so the IP ID can be 0 (RFC 6864, 4.1). */
 inline_always void write_outer_ipv6(struct iphdr *outer, const struct ipv6hdr *inner, const struct member *self,
 				    const struct member *member)
 {
@@ -187,19 +185,19 @@ inline_always void write_outer_ipv6(struct iphdr *outer, const struct ipv6hdr *i
 	outer->check = ~header_sum(outer);
 }
 
-/* What every way carries that carries IPv4 at all (RFC 791, 3.1), less an outer header, bytes. */
+/* Inner packet size that fits every IPv4 path: 576 bytes (RFC 791, 3.1) minus the outer header. */
 #define ALWAYS_CARRIED 556
 
 /*
- * Whether a packet may go into a tunnel that nobody may cut. Without DF its client may not be told how much the way carries, and the
- * worker cuts it where that is too little.
+ * True if a packet may be tunneled with DF set. A larger packet without DF gets no path MTU discovery, so it is punted
+ * and the worker fragments it if necessary.
  */
 inline_always int may_fit(const struct iphdr *ip)
 {
 	return (ip->frag_off & bpf_htons(DONT_FRAGMENT)) || bpf_ntohs(ip->tot_len) <= ALWAYS_CARRIED;
 }
 
-/* Whether a tunnel's packet came as its sender's have to: through WireGuard, which has proved its source, or in clear. */
+/* True if a tunnel packet arrived through WireGuard, or comes from a peer that may send unencrypted packets. */
 inline_always int came_rightly(const struct image *image, const struct iphdr *outer, __u32 ifindex)
 {
 	const struct address *sender = find_address(image, outer->saddr);
@@ -210,10 +208,10 @@ inline_always int came_rightly(const struct image *image, const struct iphdr *ou
 #define CONGESTED 3
 
 /*
- * Whether a tunnelled packet is one that a member would send, and whose outer header is simply taken off: everything
- * else, be it hostile or just rare, is the worker's. See decapsulation.ts.
+ * True if a tunnel packet is valid, comes from a peer and needs only plain decapsulation. Hostile and unusual packets
+ * are punted. See decapsulation.ts.
  * @param published the inner packet's destination
- * @param tos the inner packet's
+ * @param tos the inner packet's TOS byte
  */
 inline_always int is_simple_tunnel(const struct image *image, const struct iphdr *outer, const struct address *published,
 				   __u8 tos)
@@ -221,12 +219,12 @@ inline_always int is_simple_tunnel(const struct image *image, const struct iphdr
 	const struct address *sender = find_address(image, outer->saddr);
 	__u8 ecn = outer->tos & 3, own = tos & 3;
 
-	/* Nobody behind us looks at it again. */
+	/* Validate the outer header here, because the network stack never sees it. */
 	if (!is_plain(outer) || is_fragment(outer) || header_sum(outer) != 0xffff)
 		return 0;
 	if (!sender || !(sender->flags & ADDRESS_MEMBER) || !published || !(published->flags & ADDRESS_PUBLISHED))
 		return 0;
-	/* Routers mark congestion on some packets of a flow: the worker would have them overtaken by their neighbours. */
+	/* Handle CE marks here. Punting only the marked packets of a flow would reorder them. */
 	return ecn == CONGESTED ? own != 0 : ecn == 0 || ecn == own;
 }
 

@@ -1,44 +1,43 @@
 /*
- * The program by which the kernel picks the TAP's queue for a frame (TUNSETSTEERINGEBPF): the worker to which the client
- * belongs (queue.ts, which computes the same). The driver's own choice hashes what each packet shows of itself, and
- * parts what belongs together: later fragments show no ports, ICMP errors a router's address, tunnelled packets a member's.
+ * Selects the TAP queue, and thus the worker, for a frame by hashing the client address (TUNSETSTEERINGEBPF). queue.ts
+ * computes the same hash. The driver's default flow hash would split a client's packets across queues: non-first
+ * fragments have no ports, ICMP errors have a router's address and tunneled packets have a peer's address.
  *
- *   tunnelled (protocol 4)    look at the inner header instead, once
- *   that, from an inner address (docs/design/own-addresses.md)   a reply: client = destination
- *   path probe (253)          queue 0, where the prober is
- *   ICMP error, in one piece  client = destination of the packet that it quotes, which went from server to client
- *   any other IPv4 packet     client = source
- *   IPv6, also tunnelled      the same, by the number of the client's address; errors bear the type of RFC 4443. Inner
- *                             addresses are of a000::/3
- *   anything else, or what ends before its header does   queue 0
+ *   IPIP                         use the inner header (one level only)
+ *   IPIP from an alias address   a reply (docs/design/own-addresses.md): client = inner destination
+ *   path probe (protocol 253)    queue 0, whose worker runs the prober
+ *   unfragmented ICMP error      client = destination of the quoted packet
+ *   other IPv4                   client = source
+ *   IPv6 and 6in4                the same rules, with `ipv6_number`, RFC 4443 errors and aliases in a000::/3
+ *   other or truncated frames    queue 0
  *
- * Fragments of a tunnel and of an ICMP error go by the source, all of them: they are refused, or meet the local stack,
- * wherever they arrive.
+ * Fragmented tunnel packets and ICMP errors are hashed by source address. Any worker drops them or delivers them
+ * locally.
  *
- * The driver cuts the result to 16 bits before it takes the remainder by the number of queues, so the remainder is taken
- * here. Loads copy since what lies behind the first headers need not be in the linear part of a frame.
+ * The driver truncates the result to 16 bits before taking it modulo the queue count, so the modulo is taken here.
+ * Headers are read with `bpf_skb_load_bytes`, because they may not be in the linear area.
  */
 #include "frame.h"
 
 #define IPPROTO_PROBE 253
-/* Types of ICMP that quote (RFC 792): unreachable, source quench, time exceeded, parameter problem. */
+/* ICMP error types (RFC 792): unreachable, source quench, time exceeded and parameter problem. */
 #define QUOTING (1 << 3 | 1 << 4 | 1 << 11 | 1 << 12)
-/* From the ICMP header to the destination of the packet that it quotes. */
+/* Offset of the quoted packet's destination address from the ICMP header. */
 #define QUOTED_DESTINATION (8 + 16)
 
 const volatile struct {
 	__u32 seed;
 	__u32 workers;
-	__u32 packet_at; /* where the IP header of a frame starts; the kernel's test run shows programs of this kind none before */
+	__u32 packet_at; /* offset of the IP header; 0 under BPF_PROG_TEST_RUN, which strips the Ethernet header */
 } choice;
 
-/* @returns 0 if there is an IPv4 header */
+/* Reads an IPv4 header at offset `at`. Returns 0 on success. */
 inline_always int read_header(const struct __sk_buff *skb, __u32 at, struct iphdr *ip)
 {
 	return bpf_skb_load_bytes(skb, at, ip, sizeof(*ip)) != 0 || ip->version != 4;
 }
 
-/* From the ICMPv6 header to the destination of the packet that it quotes. */
+/* Offset of the quoted packet's destination address from the ICMPv6 header. */
 #define QUOTED_DESTINATION_IPV6 (8 + 24)
 
 inline_always __u32 worker_of(__be32 client)
@@ -50,7 +49,7 @@ inline_always __u32 worker_of(__be32 client)
 	return (h ^ h >> 16) % choice.workers;
 }
 
-/* By the source, or by the destination of what an ICMPv6 error (types 1 to 4) quotes. */
+/* Hashes the source address or, for an ICMPv6 error (types 1 to 4), the quoted packet's destination. */
 inline_always __u32 worker_of_ipv6(const struct __sk_buff *skb, __u32 at)
 {
 	struct ipv6hdr ip;

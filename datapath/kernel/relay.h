@@ -7,7 +7,7 @@
 #include "rules.h"
 #include "tunnel.h"
 
-/* NULL: it is no inner address. */
+/* Looks up an IPv6 alias address. Returns NULL for any other address. */
 inline_always const struct address *find_inner_ipv6(const struct image *image, const struct in6_addr *address)
 {
 	const struct address *found = is_reserved_ipv6(address) ? find_address(image, ipv6_number(address)) : NULL;
@@ -16,9 +16,9 @@ inline_always const struct address *find_inner_ipv6(const struct image *image, c
 }
 
 /*
- * Whether a member's reply, whose tunnel is in order, may go on to its client: only if the flow's entry names that member.
- * @param is_in_udp receives whether the member's tunnels are in UDP
- * @returns 0, or the verdict on the reply
+ * Authorizes a tunneled reply: it may be relayed only if its sender is the flow's backend node.
+ * @param is_in_udp set to true if the backend node uses UDP encapsulation
+ * @returns 0 if the reply may be relayed, otherwise its tc verdict
  */
 inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
 			       const struct flow_key *key, __u8 tcp_flags, int *is_in_udp)
@@ -59,10 +59,11 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
 #define ADJUST_DECAP_IPXIP4 (1ULL << 11)
 
 /*
- * Removes a reply's outer header. GRO marks merged IP-in-IP packets with SKB_GSO_IPXIP4, and drivers such as ice and i40e drop a
- * packet that has the mark but no tunnel. If the kernel cannot clear the mark, the packet is segmented before it reaches a
- * driver: by the kernel on an interface without tunnel offload, otherwise on its way to the worker. GRO does not merge UDP tunnels.
- * @returns 0, or the verdict on the reply
+ * Removes a reply's outer header. GRO marks merged IP-in-IP packets with SKB_GSO_IPXIP4, and drivers such as ice and
+ * i40e drop a packet that has the mark but no tunnel header. If the kernel cannot clear the mark, the packet must be
+ * segmented before it reaches the driver. The kernel does that on interfaces without tunnel offload. On other
+ * interfaces the packet is punted, which also segments it. GRO does not merge UDP tunnels.
+ * @returns 0 on success, otherwise the reply's tc verdict
  */
 inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_in_udp,
 				    int is_ipv6)
@@ -76,7 +77,7 @@ inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *i
 		if (image->offloads_tunnels)
 			return to_worker(lane, PASS_TUNNEL);
 	}
-	/* The outer header has to become an IPv6 header first: see `ipv6_to_stack`. */
+	/* The outer header must be converted to IPv6 first. See `ipv6_to_stack`. */
 	if (is_ipv6) {
 		if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0)
 			return drop(lane);
@@ -85,19 +86,22 @@ inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *i
 	return bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? 0 : drop(lane);
 }
 
-/* To its client, now that it bears the own address. */
+/* Sends a relayed reply to the client. Its source must already be the node IP. */
 inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const struct member *self, int is_congested)
 {
 	count(lane, COUNT_STRIPPED);
 	count(lane, COUNT_RETURNED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
-	/* Egress filters leave a relayed reply alone: it belongs to no local socket. */
+	/* The mark makes the egress filters skip the reply, which belongs to no local socket. */
 	skb->mark |= JUDGED_MARK;
 	return bpf_redirect_neigh(self->ifindex, NULL, 0, 0);
 }
 
-/* A member's reply, from an inner address of this host: it gets the own one, and goes on to the client. */
+/*
+ * Relays a backend node's reply: decapsulates it, rewrites the source from the alias address to the node IP and sends
+ * it to the client.
+ */
 inline_always int give_back(struct __sk_buff *skb, const struct image *image, struct lane *lane, const struct address *inner,
 			    struct tunnelled *tunnelled, __u32 available)
 {
@@ -134,7 +138,7 @@ inline_always int give_back(struct __sk_buff *skb, const struct image *image, st
 	return send_back(skb, lane, self, is_congested);
 }
 
-/* The same for IPv6. */
+/* Like `give_back`, for IPv6. */
 inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *image, struct lane *lane,
 				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
 {

@@ -1,8 +1,8 @@
 /*
- * The request meter's table of recently active flows, its clock, and what it reads of a packet.
+ * The request meter's table of recently active flows, its clock and its packet parser.
  *
- * There are no locks. A race between CPUs can make a live count wrong by one until the daemon recounts the table, which it does
- * ten times a second (../requests/request-meter.ts).
+ * There are no locks. A race between CPUs can make a live count wrong by one until the daemon recounts the table, which
+ * it does ten times a second (../requests/request-meter.ts).
  */
 #ifndef DPR_REQUEST_TABLE_H
 #define DPR_REQUEST_TABLE_H
@@ -10,21 +10,21 @@
 #include <linux/udp.h>
 #include "requests-layout.h"
 
-/* Reading the precise clock costs a third of a packet, so a busy host times only a sample of its requests. */
+/* Reading the precise clock adds a third to the per-packet cost, so a busy host times only a sample of its requests. */
 #define TIMINGS_PER_JIFFY 32
 
 /* The meter's view of a TCP or UDP packet of a service. */
 struct segment {
 	__u64 who; /* client number, client port and service port, in this order in memory */
 	__u32 at; /* offset of the payload */
-	__u32 bytes; /* of payload */
-	__u32 sequence; /* in the server's bytes: a client's acknowledgement number, or the server's sequence number */
+	__u32 bytes; /* payload length */
+	__u32 sequence; /* position in the server's stream: the client's ACK number or the server's sequence number */
 	__u8 tcp_flags;
 	__u8 is_udp;
 	__u8 service;
 };
 
-/* NULL: the meter is off. */
+/* Returns the meter, or NULL if it is disabled. */
 inline_always struct meter *active_meter(void)
 {
 	__u32 zero = 0;
@@ -33,7 +33,9 @@ inline_always struct meter *active_meter(void)
 	return m && m->is_on ? m : NULL;
 }
 
-/* Makes a TCP packet's headers readable for `read_segment`: virtio leaves them in pages. @returns whether they are */
+/*
+ * Linearizes a TCP packet's headers for `read_segment`, because virtio leaves them in pages. Returns true on success.
+ */
 inline_always int pull_headers(struct __sk_buff *skb)
 {
 	__u32 bytes = skb->protocol == bpf_htons(ETH_P_IP) ? FRAME_BYTES : FRAME_BYTES_IPV6;
@@ -41,7 +43,7 @@ inline_always int pull_headers(struct __sk_buff *skb)
 	return (void *)(long)skb->data + bytes <= (void *)(long)skb->data_end || bpf_skb_pull_data(skb, bytes) == 0;
 }
 
-/* @returns whether it is a packet of a service. Packets with IP options or extension headers, and fragments, are not. */
+/* Parses a service packet. Returns 0 for other packets, fragments, and packets with IP options or extension headers. */
 inline_always int read_segment(const struct __sk_buff *skb, const struct meter *m, int from_client, struct segment *s)
 {
 	void *network = (void *)(long)skb->data + ETH_HLEN, *end = (void *)(long)skb->data_end;
@@ -94,7 +96,7 @@ inline_always int read_segment(const struct __sk_buff *skb, const struct meter *
 	return 1;
 }
 
-/* ../requests/redirected-flows.ts computes the same. The upper bits select the bucket; the whole hash is the tag. */
+/* Must match ../requests/redirected-flows.ts. The upper bits select the bucket, and the whole hash is the tag. */
 inline_always __u32 meter_hash(const struct meter *m, __u64 who, __u32 is_udp)
 {
 	__u32 hash = ((__u32)who ^ m->seed) * 0xcc9e2d51;
@@ -116,7 +118,7 @@ inline_always __u32 forgotten(__u32 value, __u32 hash)
 	return value - hash;
 }
 
-/* @returns the flow's way; METER_WAYS: it has no entry */
+/* Returns the flow's slot in the bucket, or METER_WAYS if it has no entry. */
 inline_always __u32 find_metered(const struct meter_bucket *bucket, __u32 hash)
 {
 	__u32 way = METER_WAYS;
@@ -148,7 +150,7 @@ inline_always void free_metered(struct meter *m, struct meter_bucket *bucket, __
 	bucket->tags[way & (METER_WAYS - 1)] = 0;
 }
 
-/* Updates `m->now`. @returns FLOW_TIMED if it is precise; otherwise it is less than a jiffy old */
+/* Updates `m->now`. Returns FLOW_TIMED if the time is precise, or 0 if it may be up to a jiffy old. */
 inline_always __u8 tick_meter(struct meter *m)
 {
 	__u32 jiffy = bpf_jiffies64();
@@ -165,9 +167,9 @@ inline_always __u8 tick_meter(struct meter *m)
 }
 
 /*
- * Creates an idle entry, in place of the flow's old one or the least important one: the oldest that is idle or parked, else the
- * oldest opening flow or transfer. A waiting client is never displaced.
- * @returns its way; METER_WAYS: the bucket is full
+ * Creates an idle entry. It replaces the flow's old entry or evicts the least important one: the oldest idle or parked
+ * flow, otherwise the oldest connecting flow or large transfer. A flow that awaits a response is never evicted.
+ * @returns the slot, or METER_WAYS if the bucket is full
  */
 __attribute__((noinline)) __u32 add_metered(__u32 hash, __u32 member, __u32 service, __u32 flags)
 {

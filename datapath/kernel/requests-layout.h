@@ -1,6 +1,6 @@
 /*
- * Memory of the request meter (docs/design/requests.md), byte for byte as ../requests/layout.ts reads it. Every daemon creates its
- * own, so the layout may change freely.
+ * Memory layout of the request meter (docs/design/requests.md). It must match ../requests/layout.ts. Every daemon
+ * creates its own map, so the layout may change freely.
  *
  * Times are CLOCK_MONOTONIC in units of 2^10 ns, called microseconds here, and are compared as differences.
  */
@@ -21,22 +21,22 @@
 /* A log-linear histogram as in HdrHistogram: 16 bins per power of two, up to 17 s. */
 #define TIME_STEPS 16
 #define TIME_BINS 336
-/* A response of this size is a large transfer. */
+/* A response of at least this size counts as a large transfer. */
 #define LARGE_BYTES 131072
 
-/* The two middle phases are in the live count. */
+/* Request phases. PHASE_OPENING and PHASE_WAITING count as requests in flight. */
 enum phase {
 	PHASE_IDLE,
 	PHASE_OPENING, /* the client has yet to send its request; a redirected flow stays in this phase */
 	PHASE_WAITING,
-	PHASE_PARKED, /* the daemon takes the request for a long poll */
+	PHASE_PARKED, /* the daemon has classified the request as a long poll */
 };
 
 /* Progress of the TLS or QUIC handshake. */
 enum stage {
 	STAGE_NEW, /* no payload yet */
 	STAGE_HELLO, /* the client has sent its ClientHello */
-	STAGE_FLIGHT, /* the server has answered it */
+	STAGE_FLIGHT, /* the server has answered the ClientHello */
 	STAGE_TICKETS, /* the client has sent Finished; session tickets may follow */
 	STAGE_SETTINGS, /* a second ticket and the HTTP/2 SETTINGS frame may follow */
 	STAGE_OPEN,
@@ -52,15 +52,15 @@ enum stage {
 
 /* A recently active flow. An idle flow needs no entry: its next request creates one. */
 struct metered {
-	__u32 since; /* the client's latest request data */
-	__u32 bytes; /* sent by the server since then. Redirected: the client's latest acknowledgement number */
-	__u32 earlier; /* time that the client waited during the handshake. Redirected: the handshake's round trip */
+	__u32 since; /* time of the client's latest request data */
+	__u32 bytes; /* bytes sent by the server since then; for a redirected flow, the client's latest ACK number */
+	__u32 earlier; /* client wait time during the handshake; for a redirected flow, the handshake RTT */
 	union {
 		__u32 sent; /* TCP: the end of the server's data, as a sequence number */
-		__u32 greeted; /* QUIC: the server's first packet after the handshake */
+		__u32 greeted; /* QUIC: time of the server's first packet after the handshake */
 	};
-	__u16 member; /* whose live count the flow is in */
-	__u16 size; /* of the latest request data, without the TLS overhead */
+	__u16 member; /* index of the node whose live count includes the flow */
+	__u16 size; /* size of the latest request data, without the TLS overhead */
 	__u8 service;
 	__u8 phase;
 	__u8 flags;
@@ -69,11 +69,11 @@ struct metered {
 };
 
 struct meter_bucket {
-	__u32 tags[METER_WAYS]; /* 0: free */
+	__u32 tags[METER_WAYS]; /* 0 if the slot is free */
 	struct metered flows[METER_WAYS];
 };
 
-/* See ../../policy/requests/live-terms.ts. */
+/* Terms of a node's score. See ../../policy/requests/live-terms.ts. */
 struct terms {
 	__s32 live;
 	__s32 base;
@@ -85,7 +85,7 @@ struct service_times {
 	__u32 responses;
 	__u32 answered; /* `since` of the latest answered request */
 	__u32 is_quic;
-	__u32 sends_tickets; /* above 0: the server recently sent a pair of session tickets */
+	__u32 sends_tickets; /* positive if the server recently sent a pair of session tickets */
 	__u32 bins[TIME_BINS];
 };
 
@@ -97,9 +97,9 @@ struct meter {
 	__s32 keep_up_to;
 	__s32 refuse_above;
 	__u32 has_redirected; /* the table may hold redirected flows */
-	__u32 is_flooded; /* a SYN alone does not count */
+	__u32 is_flooded; /* during a SYN flood, a SYN alone does not count as a request */
 	__u32 unused[8];
-	/* In a cache line of their own. */
+	/* The clock fields have their own cache line. */
 	__u32 jiffy;
 	__u32 now;
 	__u32 timings; /* clock readings in this jiffy */
@@ -107,7 +107,7 @@ struct meter {
 	struct terms terms[METER_MEMBERS];
 	struct service_times services[METER_SERVICES];
 	struct meter_bucket buckets[1 << METER_BUCKET_BITS];
-	__u8 ports[2][65536]; /* service numbers by UDP, and by port as it lies in memory */
+	__u8 ports[2][65536]; /* service numbers, indexed by [is UDP][port in network byte order] */
 };
 
 struct {

@@ -1,10 +1,11 @@
 /*
- * The request meter (docs/design/requests.md): a client waits from its request data until the server's response data. Handshakes,
- * session tickets and control frames are neither. They are recognized by record types and sizes; nothing is decrypted.
+ * The request meter (docs/design/requests.md). A request is in flight from the client's data until the server's
+ * response data. Handshakes, session tickets and control frames count as neither. They are recognized by record type
+ * and size, and nothing is decrypted.
  *
- *   meter_request      a packet that is handed to the host's stack
- *   meter_response     a packet that leaves the host's stack
- *   meter_redirected   a client's packet on the entry node: its acknowledgement number shows the first response
+ *   meter_request      called for packets delivered to the local stack
+ *   meter_response     called for packets sent by the local stack
+ *   meter_redirected   called for client packets on the entry node, where the ACK number reveals the first response
  */
 #ifndef DPR_REQUESTS_H
 #define DPR_REQUESTS_H
@@ -18,31 +19,31 @@
 #define TLS_CLIENT_HELLO 1
 #define TLS_HEADER_BYTES 5
 #define TLS_CHANGE_BYTES 6
-/* Record header, tag, and the content type (1.3) or the explicit nonce (1.2). */
+/* Overhead per TLS record: header, authentication tag, and the content type (1.3) or explicit nonce (1.2). */
 #define TLS13_OVERHEAD 22
 #define TLS12_OVERHEAD 29
-/* ChangeCipherSpec and the longest Finished of TLS 1.3. */
+/* Size of ChangeCipherSpec plus the longest TLS 1.3 Finished message. */
 #define TLS_FINISHED_BYTES 80
 #define TICKET_BYTES_MAX 600
-/* A server that sends tickets at all sends the first one right after the client's Finished. */
+/* A server that uses session tickets sends the first within this many microseconds of the client's Finished. */
 #define TICKET_DELAY 5000
-/* A server's handshake messages without a certificate. A resumed session gets only one ticket. */
+/* Maximum size of a server handshake without a certificate, which means a resumed session with only one ticket. */
 #define RESUMED_FLIGHT_BYTES_MAX 400
-/* Full handshakes without a pair of tickets after which a server is no longer expected to send them. */
+/* After this many full handshakes without a pair of tickets, the server is no longer expected to send them. */
 #define TICKET_MEMORY 64
-/* Two tickets and the HTTP/2 preface. */
+/* Maximum size of two session tickets plus the HTTP/2 preface. */
 #define GREETING_BYTES_MAX 1400
 #define RECORDS_MAX 5
 
-/* Sizes of HTTP/2 control frames. WebSocket pings and pongs are no longer than a WINDOW_UPDATE. */
+/* Sizes of HTTP/2 control frames. WebSocket pings and pongs are at most as long as a WINDOW_UPDATE. */
 #define SETTINGS_ACK_BYTES 9
 #define WINDOW_UPDATE_BYTES 13
 #define PING_BYTES 17
 #define SETTINGS_BYTES_MAX 80
 #define CONTROL_BYTES_MAX 128
-/* No larger segment or datagram of a client is taken for a control frame, even with the overhead of TLS. */
+/* A client packet larger than this, including TLS overhead, is never treated as a control frame. */
 #define CLIENT_CONTROL_BYTES_MAX 56
-/* A client acknowledges SETTINGS within a round trip. */
+/* Time limit for a client's SETTINGS acknowledgment: a generous round trip. */
 #define ACKNOWLEDGEMENT_DELAY 300000
 #define FRAME_SETTINGS 4
 #define FRAME_PING 6
@@ -51,10 +52,12 @@
 #define FULL_SEGMENT_BYTES 1000
 /* A QUIC packet up to this size carries only acknowledgements and flow control. */
 #define QUIC_CONTROL_BYTES 56
-/* A single QUIC packet in this range of sizes is taken for a path MTU probe. */
+/* A single QUIC packet in this size range is treated as a path MTU probe. */
 #define QUIC_FULL_BYTES 1200
 #define QUIC_FULL_BYTES_MAX 1472
-/* A long poll is left out of the histogram: it takes more than 10 s, or a request that came 3 s later was answered first. */
+/*
+ * Long polls are excluded from the histogram: requests that take over 10 s, or that a request sent 3 s later overtakes.
+ */
 #define RESPONSE_TIME_MAX 9765625
 #define OVERTAKEN_MAX 2929688
 
@@ -112,7 +115,7 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 	if (flow->bytes >= 16384 && is_two_updates(size))
 		return;
 	if (is_acknowledging(size) && is_waiting(flow) && (flow->flags & FLOW_ENCRYPTED)) {
-		/* Later it may be the end of a slow client's request. */
+		/* After this delay, a small record may be the end of a slow client's request. */
 		tick_meter(m);
 		if (m->now - flow->since < ACKNOWLEDGEMENT_DELAY)
 			return;
@@ -121,13 +124,15 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 		return;
 	if (flow->phase == PHASE_IDLE)
 		flow->stage = STAGE_OPEN;
-	/* Responses of one length to two requests are no pair of tickets. */
+	/* Two responses of equal length to two requests must not be mistaken for a pair of session tickets. */
 	if (flow->phase != PHASE_OPENING)
 		flow->ticket = 0;
 	begin_wait(m, flow, size);
 }
 
-/* A client's segment before its Finished, or the first one of a flow that had no entry. @returns the size of its request data */
+/*
+ * Handles a client segment up to the TLS Finished, or the first segment of a new entry. Returns the request data size.
+ */
 inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
 {
 	__u8 head[16] = {};
@@ -144,7 +149,7 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	if (head[1] == 3 && (type == TLS_HANDSHAKE || type == TLS_DATA))
 		flow->flags |= FLOW_ENCRYPTED;
 	if ((flow->flags & FLOW_ENCRYPTED) && type == TLS_HANDSHAKE && message == TLS_CLIENT_HELLO) {
-		/* A server that accepts only when a worker is free queues its clients here. */
+		/* A server that accepts connections only when a worker is free queues its clients at this stage. */
 		flow->stage = STAGE_HELLO;
 		begin_wait(m, flow, 0);
 		return 0;
@@ -153,7 +158,7 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 		flow->stage = STAGE_OPEN;
 		return plaintext_of(flow, s->bytes);
 	}
-	/* The daemon has retired the flow if its handshake was slow, but the tickets are still to come. */
+	/* The daemon may have idled the flow after a slow handshake, but the session tickets are still to come. */
 	set_phase(m, flow, PHASE_OPENING);
 	flow->stage = STAGE_TICKETS;
 	flow->flags |= flow->bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
@@ -187,8 +192,8 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 }
 
 /*
- * `meter_request` without the function call and the parsing, for data of an open flow that has an entry.
- * @returns whether that was the case
+ * Fast path of `meter_request` for data on an open flow that has an entry. It avoids the function call and the parsing.
+ * @returns true if the packet was handled
  */
 inline_always int meter_open_flow(struct meter *m, __u64 who, __u32 is_udp, __u32 bytes)
 {
@@ -240,7 +245,7 @@ __attribute__((noinline)) int meter_request(struct __sk_buff *skb)
 	return 0;
 }
 
-/* A server's PING frame either acknowledges the client's, or makes the client send one. Neither is a request. */
+/* A server's PING frame either acknowledges the client's PING or elicits an acknowledgment. Neither is a request. */
 inline_always void note_ping(struct meter *m, struct metered *flow)
 {
 	if (is_waiting(flow) && flow->size == PING_BYTES)
@@ -385,7 +390,9 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 				    __u32 hash, __u32 way)
 {
 	if (!s->is_udp) {
-		/* A retransmission is no response. The kernel repeats the last session ticket if its ACK is delayed. */
+		/*
+		 * A retransmission is not a response. The kernel resends the last session ticket if its ACK is delayed.
+		 */
 		if (flow->sent != 0 && flow->sent - (s->sequence + s->bytes) < 1U << 24)
 			return;
 		flow->sent = s->sequence + s->bytes;
@@ -405,7 +412,10 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	    flow->flags & FLOW_ENCRYPTED ? !is_tls_response(skb, flow, s, hash, way) :
 					   !is_plain_response(skb, m, flow, s))
 		return;
-	/* The first of a pair of tickets may be taken for a response, until the second one shows that the server sends pairs. */
+	/*
+	 * The first ticket of a pair may be mistaken for a response, until the second shows that the server sends
+	 * pairs.
+	 */
 	if (flow->ticket == 0 || flow->bytes > GREETING_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
 	if (is_waiting(flow))
@@ -425,7 +435,7 @@ inline_always int meter_response(struct __sk_buff *skb)
 	hash = meter_hash(m, s.who, s.is_udp);
 	bucket = meter_bucket_of(m, hash);
 	way = find_metered(bucket, hash);
-	/* It may be a transfer whose entry was displaced. */
+	/* The packet may belong to a large transfer whose entry was evicted. */
 	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES && !is_from_raw_socket(skb))
 		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
 	if (way >= METER_WAYS)
@@ -438,7 +448,7 @@ inline_always int meter_response(struct __sk_buff *skb)
 		note_server_data(skb, m, flow, &s, hash, way);
 	if (!(s.tcp_flags & (FIN | RST)))
 		return 0;
-	/* A server that closes instead of responding fails fast, and must not look idle. */
+	/* Count a close without a response as a response, so that a server that fails fast does not look idle. */
 	if (is_counted(flow->phase))
 		end_wait(m, flow);
 	free_metered(m, bucket, way);
@@ -474,7 +484,7 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 		}
 		return 0;
 	}
-	/* What is acknowledged one round trip after Finished are session tickets and SETTINGS. */
+	/* Data acknowledged one round trip after Finished is session tickets and SETTINGS, not a response. */
 	return advance > GREETING_BYTES_MAX ||
 	       (advance > SETTINGS_BYTES_MAX && m->now - flow->since > flow->earlier + flow->earlier / 4 + 2 * TICKET_DELAY);
 }

@@ -1,6 +1,6 @@
 /*
- * Parses any IP packet, with options, extension headers, fragments and the packet that an ICMP error quotes, and rewrites its
- * addresses, ports and MSS with incremental checksum updates (RFC 1624).
+ * General IP packet parser and rewriter. It handles IP options, extension headers, fragments and packets quoted in ICMP
+ * errors, and rewrites addresses, ports and the MSS with incremental checksum updates (RFC 1624).
  */
 #ifndef DPR_REWRITE_H
 #define DPR_REWRITE_H
@@ -31,10 +31,10 @@ enum end {
 };
 
 struct headers {
-	struct in6_addr addresses[2]; /* by `enum end`; IPv4: the first word */
+	struct in6_addr addresses[2]; /* indexed by `enum end`; IPv4 uses the first word */
 	__be32 numbers[2];
-	__be16 ports[2]; /* ICMP: type and code, checksum */
-	__be32 id; /* of a fragment */
+	__be16 ports[2]; /* for ICMP: type and code, then checksum */
+	__be32 id; /* fragment ID */
 	__u16 network; /* offsets in the frame */
 	__u16 transport;
 	__u8 is_ipv6;
@@ -45,8 +45,9 @@ struct headers {
 };
 
 /*
- * The headers of the packet that a CPU is working on, and those that it quotes. They are in a map so that global functions can
- * share them, which the verifier checks once each: with the headers on the stack it takes ten times as long.
+ * Per-CPU storage for the parsed headers of the current packet and of the packet that it quotes. A map lets global
+ * functions share them, and the verifier checks each such function only once. With the headers on the stack,
+ * verification takes ten times as long.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
@@ -107,7 +108,7 @@ inline_always int parse_ipv6(const struct __sk_buff *skb, struct headers *h)
 	return 0;
 }
 
-/* Fills `parsed` with the packet at an offset of the frame. @returns 0, or -1 if it is truncated */
+/* Parses the packet at a frame offset into `parsed`. Returns 0, or -1 if the packet is truncated. */
 __attribute__((noinline)) int parse_at(struct __sk_buff *skb, __u32 network)
 {
 	struct headers *h = parsed_headers(network != ETH_HLEN);
@@ -125,7 +126,7 @@ __attribute__((noinline)) int parse_at(struct __sk_buff *skb, __u32 network)
 		return -1;
 	if (h->fragment == LATER_FRAGMENT)
 		return 0;
-	/* An ICMP error may quote no more than eight bytes of the TCP header. */
+	/* An ICMP error may quote as little as eight bytes of the TCP header. */
 	if (h->protocol != IPPROTO_TCP || h->network != ETH_HLEN)
 		return bpf_skb_load_bytes(skb, h->transport, h->ports, sizeof(h->ports)) != 0 ? -1 : 0;
 	if (bpf_skb_load_bytes(skb, h->transport, &tcp, sizeof(tcp)) != 0)
@@ -137,7 +138,7 @@ __attribute__((noinline)) int parse_at(struct __sk_buff *skb, __u32 network)
 	return 0;
 }
 
-/* Parses a frame of IPv4 or IPv6. NULL: it is truncated. */
+/* Parses an IPv4 or IPv6 frame. Returns NULL for other or truncated frames. */
 inline_always const struct headers *parse_frame(struct __sk_buff *skb)
 {
 	if (skb->protocol != bpf_htons(ETH_P_IP) && skb->protocol != bpf_htons(ETH_P_IPV6))
@@ -150,7 +151,7 @@ inline_always int has_ports(const struct headers *h)
 	return h->fragment != LATER_FRAGMENT && (h->protocol == IPPROTO_TCP || h->protocol == IPPROTO_UDP);
 }
 
-/* RFC 792: unreachable, time exceeded, parameter problem. RFC 4443: types below 128. */
+/* True for ICMP unreachable, time exceeded and parameter problem (RFC 792), and ICMPv6 types below 128 (RFC 4443). */
 inline_always int is_icmp_error(const struct headers *h)
 {
 	__u8 type = *(const __u8 *)h->ports;
@@ -161,7 +162,7 @@ inline_always int is_icmp_error(const struct headers *h)
 			    h->protocol == IPPROTO_ICMP && (type == 3 || type == ICMP_TIME_EXCEEDED || type == 12);
 }
 
-/* Parses the packet that an ICMP error quotes. NULL: it is neither TCP nor UDP. */
+/* Parses the packet that an ICMP error quotes. Returns NULL unless it is TCP or UDP. */
 inline_always const struct headers *parse_quoted(struct __sk_buff *skb, const struct headers *h)
 {
 	const struct headers *quoted = parse_at(skb, h->transport + ICMP_HEADER_BYTES) == 0 ? parsed_headers(1) : NULL;
@@ -169,7 +170,10 @@ inline_always const struct headers *parse_quoted(struct __sk_buff *skb, const st
 	return quoted && has_ports(quoted) ? quoted : NULL;
 }
 
-/* Updates the checksum of TCP, UDP or ICMP for a changed field. @param flags the field's size, and perhaps BPF_F_PSEUDO_HDR */
+/*
+ * Updates the TCP, UDP or ICMP checksum for a changed field. `flags` is the field size, optionally with
+ * BPF_F_PSEUDO_HDR.
+ */
 __attribute__((noinline)) int update_checksum(struct __sk_buff *skb, __u32 from, __u32 to, __u32 flags)
 {
 	const struct headers *h = parsed_headers(0);
@@ -187,8 +191,8 @@ __attribute__((noinline)) int update_checksum(struct __sk_buff *skb, __u32 from,
 }
 
 /*
- * Replaces an address. The checksum of a quoted TCP or UDP header stays as it is: nobody verifies it.
- * @param h the frame's headers, or those that it quotes
+ * Rewrites an address. The checksum of a quoted TCP or UDP header is not updated, because receivers do not verify it.
+ * @param h the frame's headers, or the quoted packet's headers
  */
 inline_always int set_address(struct __sk_buff *skb, const struct headers *h, enum end end, const struct in6_addr *address)
 {
@@ -207,12 +211,15 @@ inline_always int set_address(struct __sk_buff *skb, const struct headers *h, en
 		for (int i = 0; i < 4; i++)
 			failed |= update_checksum(skb, from[i], to[i], (is_quoted ? 0 : BPF_F_PSEUDO_HDR) | 4);
 	}
-	/* For a pseudo header the helper has adjusted the NIC's sum as IPv4 needs it; recomputing takes that back. */
+	/*
+	 * With BPF_F_PSEUDO_HDR, the helper adjusted the NIC's checksum as if for IPv4. BPF_F_RECOMPUTE_CSUM undoes
+	 * that.
+	 */
 	return failed | bpf_skb_store_bytes(skb, h->network + offsetof(struct ipv6hdr, saddr) + 16 * (end & 1), to, 16,
 					    is_quoted ? 0 : BPF_F_RECOMPUTE_CSUM);
 }
 
-/* Replaces a port, unless it is the same. Parameters as for `set_address`. */
+/* Rewrites a port if it differs. The parameters are as for `set_address`. */
 inline_always int set_port(struct __sk_buff *skb, const struct headers *h, enum end end, __be16 port)
 {
 	if (port == h->ports[end])
@@ -239,7 +246,7 @@ __attribute__((noinline)) int clamp_mss(struct __sk_buff *skb, __u32 mss)
 		if (option.kind == TCP_OPTION_MSS) {
 			if (mss == 0 || bpf_ntohs(option.value) <= mss)
 				return 0;
-			/* At an odd offset the two bytes count in the other halves of the sum. */
+			/* At an odd offset, the two bytes contribute to the checksum in swapped order. */
 			return (at & 1 ? update_checksum(skb, bpf_ntohs(option.value), mss, 2) :
 					 update_checksum(skb, option.value, to, 2)) |
 			       bpf_skb_store_bytes(skb, h->transport + at + 2, &to, sizeof(to), 0);

@@ -1,5 +1,6 @@
 /*
- * What becomes of a packet: the rules of tcp-flows.ts, udp-flows.ts and destination-choice.ts. Bestavros et al. 1998, section 3.
+ * The eBPF datapath's forwarding rules, which mirror tcp-flows.ts, udp-flows.ts and destination-choice.ts. See
+ * Bestavros et al. 1998, section 3.
  */
 #ifndef DPR_RULES_H
 #define DPR_RULES_H
@@ -13,8 +14,8 @@
 #include "openings.h"
 
 /*
- * What is known of a flow. The tables are large, and a place in them is in no cache mostly: so a SYN looks there only if there may be
- * something.
+ * Looks up a flow in the established and half-open maps. The established maps are large and usually miss the CPU cache,
+ * so a SYN searches them only if its presence bit is set.
  */
 inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_syn, __u32 at,
 			     struct flow *flow)
@@ -34,7 +35,7 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 		read_opening(opening, flow);
 }
 
-/* Whether a flow's destination takes its packets. */
+/* True if the flow's backend node is still the same generation and is accepting packets. */
 inline_always int forwards(const struct image *image, const struct flow *flow)
 {
 	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
@@ -57,7 +58,7 @@ inline_always __u32 index_of(const struct image *image, __u32 destination)
 	return (destination == HERE ? image->self : destination) & (MEMBERS - 1);
 }
 
-/* Whether a member is alive but has no working server for the table's services, or is ejected. */
+/* True if a node is up but is ejected or has no working server for the table's services. */
 inline_always int is_refusing(const struct image *image, const struct table *table, __u32 destination)
 {
 	__u32 index = index_of(image, destination);
@@ -65,19 +66,19 @@ inline_always int is_refusing(const struct image *image, const struct table *tab
 	return table->refusing[index / 64] >> (index & 63) & 1;
 }
 
-/* Node-IP mode: replies pass through this node. */
+/* Node-IP mode: true if replies are relayed through this node. */
 inline_always int is_relayed(const struct address *published)
 {
 	return published->flags & ADDRESS_HAS_INNER;
 }
 
-/* Whether redirected flows get no entries. In node-IP mode they always do: only an entry authorizes a reply. */
+/* True if redirected flows get no entries. In node-IP mode they always do, because only an entry authorizes a reply. */
 inline_always int is_stateless(const struct table *table, const struct address *published)
 {
 	return table->stateless && !is_relayed(published);
 }
 
-/* Whether this node takes the flows that another backend node fails to serve. If not, the worker picks a backend node. */
+/* True if this node can serve the flows of a failed backend node. If not, the worker picks another backend node. */
 inline_always int is_fallback(const struct image *image, const struct table *table, const struct packet *packet)
 {
 	return (__s32)(shared.lease - packet->now) < 0 ||
@@ -85,8 +86,8 @@ inline_always int is_fallback(const struct image *image, const struct table *tab
 }
 
 /*
- * The paper's decision, at the moment the request arrives; see destination-choice.ts. Where the worker has to decide again, it
- * counts, and takes the ring's slot.
+ * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
+ * the ring cursor are left for the worker to update.
  */
 inline_always __u32 place(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
 			  const struct address *published, const struct packet *packet)
@@ -144,8 +145,8 @@ inline_always int is_far(__u32 number, __u32 from)
 }
 
 /*
- * Whether a packet is of a later connection from the same port, which routers have sent past this host until now. What is open
- * here the kernel's sockets tell. See tcp-flows.ts.
+ * Anycast: true if the packet belongs to a newer connection on the same port, which ECMP has so far sent to another
+ * entry node. Open local flows are exempt, because socket reconciliation verifies them. See tcp-flows.ts.
  */
 inline_always int is_stray(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
@@ -155,7 +156,7 @@ inline_always int is_stray(const struct address *published, const struct packet 
 		return 0;
 	if ((packet->tcp_flags & (SYN | ACK)) == SYN)
 		return is_open && packet->sequence != flow->initial;
-	/* The client denies a socket from before. */
+	/* The client is resetting an old socket on the backend node. */
 	if (flow->state == STATE_OPENING && (packet->tcp_flags & (RST | ACK)) == RST)
 		return 0;
 	if (flow->next != 0 && is_far(packet->sequence, flow->next))
@@ -163,7 +164,7 @@ inline_always int is_stray(const struct address *published, const struct packet 
 	return flow->acknowledged != 0 && (packet->tcp_flags & ACK) && is_far(packet->acknowledged, flow->acknowledged);
 }
 
-/* Whether a SYN that meets a flow opens a new one instead of repeating the old; see tcp-flows.ts. */
+/* True if a SYN that matches a flow opens a new connection, false if it is a retransmission. See tcp-flows.ts. */
 inline_always int starts_anew(const struct image *image, const struct address *published, const struct flow *flow,
 			      const struct packet *packet)
 {
@@ -181,19 +182,20 @@ inline_always int starts_anew(const struct image *image, const struct address *p
 		return 0;
 	if (!is_member(member, flow))
 		return 1;
-	/* In node-IP mode, only `move_handshake` takes a flow from a member that may have replied. */
+	/* In node-IP mode, only `move_handshake` may take a flow away from a backend node that may have replied. */
 	if (flow->state == STATE_OPENING)
 		return !(member->flags & (is_relayed(published) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
-	/* Its end may have passed unseen, and its server be dead since. */
+	/* The old connection may have ended unnoticed, and its server may have died since. */
 	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != 0 && flow->initial != packet->sequence &&
 	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= SILENT;
 }
 
 /*
- * Moves a half-open flow to this node if its SYN is retransmitted and its backend node has failed; see `#move` in tcp-flows.ts.
- * @returns 1: moved; 0: not moved; less than 0: the reason for punting the SYN
+ * Moves a half-open flow to this node if its SYN is retransmitted and its backend node has failed. See `#move` in
+ * tcp-flows.ts.
+ * @returns 1 if the flow was moved, 0 if not, or the negated reason for punting the SYN
  */
 inline_always int move_syn(const struct image *image, const struct table *table, const struct address *published,
 			   const struct packet *packet, const struct flow *flow, __u64 hash)
@@ -231,7 +233,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 			     const struct address *published, struct packet *packet, struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
-	/* A SYN whose first destination may not serve any more was counted before. */
+	/* A retransmitted SYN was already counted, even if it now goes to another backend node. */
 	int is_new = opaque(!flow->what || flow->state != STATE_OPENING || flow->initial != packet->sequence, hash);
 	struct flow fresh = {
 		.destination = HERE,
@@ -274,7 +276,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 				if (!is_fallback(image, table, packet))
 					destination = UNPLACED;
 			} else if (slot != image->self) {
-				/* The new flow goes by its slot, so the entry of the previous flow has to be removed. */
+				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
 				if (flow->opening)
 					flow->opening->hash = 0;
 				return pass(lane, PASS_STALE);
@@ -304,13 +306,13 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 	return towards(image, lane, packet, fresh.destination);
 }
 
-/* Whether a FIN or RST is not what the client would send: its destination ignores it, too. */
+/* True if a FIN or RST has an out-of-window sequence number. The backend node ignores such a packet too. */
 inline_always int is_blind(const struct packet *packet, const struct flow *flow)
 {
 	return flow->next != 0 && packet->sequence - flow->next + SEQUENCE_WINDOW > 2 * SEQUENCE_WINDOW;
 }
 
-/* Packets overtake each other, and a RST must bear the latest. */
+/* Returns the highest ACK number seen. Packets can be reordered, and a RST needs the latest value. */
 inline_always __u32 acknowledged_by(const struct packet *packet, const struct flow *flow)
 {
 	if (flow->acknowledged == 0 || (__s32)(packet->acknowledged - flow->acknowledged) > 0)
@@ -318,7 +320,7 @@ inline_always __u32 acknowledged_by(const struct packet *packet, const struct fl
 	return flow->acknowledged;
 }
 
-/* The handshake's last ACK, or what else follows a SYN. @returns whether the worker has to make room for the flow */
+/* Establishes a half-open flow on the first packet after its SYN. Returns true to punt because the maps are full. */
 inline_always int open_flow(const struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	struct flow opened = *flow;
@@ -331,7 +333,7 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	opened.state = packet->tcp_flags & FIN ? STATE_ENDED : STATE_OPENED;
 	opened.seen = packet->now;
 	opened.report = (packet->now >> UNIT_SHIFT) + (packet->tcp_flags & FIN ? REPORT_ENDED : LASTED);
-	/* Then with the next packet. */
+	/* The event ring is full, so retry with the next packet. */
 	if (!is_heard())
 		return 0;
 	note_opened(flow, packet->now, 0);
@@ -350,18 +352,21 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	return 0;
 }
 
-/* Whether the worker is to hear of a packet that changes nothing. */
+/* True if a periodic event is due for this flow, so that the worker refreshes its idle timer. */
 inline_always int is_report_due(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
 	__u16 due = flow->report, at = packet->now >> UNIT_SHIFT;
 
 	if ((published->flags & ADDRESS_LEFT) && flow->state == STATE_LASTED)
 		due -= REPORT_LIVING - REPORT_PASSING;
-	/* None is due later than that: it has been due for hours, and no daemon was there to hear of it. */
+	/*
+	 * A due time further ahead than the interval has wrapped around: it passed hours ago, while no daemon was
+	 * running.
+	 */
 	return (__u16)(due - at - 1) >= REPORT_LIVING;
 }
 
-/* What a packet of a flow that was open makes of it. @returns whether the worker has to see the packet itself */
+/* Updates an established TCP flow's state for a packet. Returns true if the packet must be punted. */
 inline_always int follow(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
 	int ends = packet->tcp_flags & (FIN | RST);
@@ -370,7 +375,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 	int is_news = 0;
 	__u8 state = flow->state;
 	__u32 next = packet->sequence + packet->payload;
-	/* After a FIN, or overtaken by it. */
+	/* Data that is retransmitted or reordered after the FIN. */
 	int is_repeated = state == STATE_ENDED && flow->next != 0 && (__s32)(next - flow->next) <= 0;
 
 	if (ends) {
@@ -379,11 +384,11 @@ inline_always int follow(const struct address *published, const struct packet *p
 		state = packet->tcp_flags & RST ? STATE_RESET : STATE_ENDED;
 		is_news = state != flow->state;
 	} else if (was_over && ((packet->payload > 0 && !is_repeated) || state == STATE_RESET)) {
-		/* It was not the end: a blind RST must not unseat a flow. */
+		/* The connection is still open. A blind RST must not evict a flow. */
 		state = STATE_OPENED;
 		is_news = 1;
 	} else if (is_report_due(published, packet, flow) && is_heard()) {
-		/* It can wait: without a daemon the packet would be lost here. */
+		/* Skip a periodic event if the ring is full. Without a daemon, punting would lose the packet. */
 		if (state == STATE_OPENED)
 			state = STATE_LASTED;
 		is_news = 1;
@@ -403,7 +408,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 			known->next = next;
 		known->acknowledged = acknowledged_by(packet, flow);
 	} else {
-		/* Its own RST needs no other. */
+		/* The client has reset the connection, so it needs no RST from this node. */
 		known->acknowledged = 0;
 		if (flow->next == 0)
 			known->next = next;
@@ -412,7 +417,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 	return 0;
 }
 
-/* What becomes of a packet from the middle of a flow. */
+/* Returns the verdict for a mid-stream TCP packet. */
 inline_always int decide_known(const struct image *image, struct lane *lane, const struct address *published,
 			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
@@ -426,7 +431,10 @@ inline_always int decide_known(const struct image *image, struct lane *lane, con
 		if (!forwards(image, flow))
 			return pass(lane, PASS_DESTINATION);
 	}
-	/* It was over, or being opened, when this host took the address over: see orphans.ts. Its own one it always had. */
+	/*
+	 * Punt if the flow was closed or half-open when this node took over the VIP (see orphans.ts). Node IPs never
+	 * move.
+	 */
 	if ((is_over(flow->state) || flow->state == STATE_OPENING) && !packet->from_member &&
 	    !(published->flags & ADDRESS_HAS_INNER) && (__s32)(flow->seen - published->ours_since) < 0)
 		return pass(lane, PASS_STALE);
@@ -437,7 +445,7 @@ inline_always int decide_known(const struct image *image, struct lane *lane, con
 	return towards(image, lane, packet, flow->destination);
 }
 
-/* Whether a flow of UDP goes on where it went before. */
+/* True if a UDP flow keeps its current backend node. */
 inline_always int stays(const struct image *image, const struct table *table, const struct address *published,
 			const struct packet *packet, const struct flow *flow)
 {
@@ -454,17 +462,17 @@ inline_always int stays(const struct image *image, const struct table *table, co
 		return 0;
 	if (table->ring_slots != 0 && is_refusing(image, table, flow->destination))
 		return 0;
-	/* A handshake of QUIC that the client has answered goes on there, or nowhere: see `struct known` for what says so. */
+	/* A QUIC connection cannot move after its handshake. For UDP, `acknowledged` holds the connection ID length. */
 	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
 }
 
 inline_always __u8 quic_time(const struct packet *packet)
 {
-	/* 0 is for never. */
+	/* Set the low bit, because 0 means "never". */
 	return packet->now >> QUIC_SHIFT | 1;
 }
 
-/* Whether there are connections of QUIC at its port. */
+/* True if the packet's service port has had QUIC connections recently. */
 inline_always int is_quic_spoken(const struct packet *packet)
 {
 	__u8 latest = shared.quic[port_index(packet->key.published_port)];
@@ -473,8 +481,8 @@ inline_always int is_quic_spoken(const struct packet *packet)
 }
 
 /*
- * A packet of a flow of UDP that is not the first.
- * @returns whether the worker has to see it: to make room for the flow, or to learn what its client calls the connection by now
+ * Updates a UDP flow for any packet after its first.
+ * @returns true to punt, because the maps are full or the worker must learn the current QUIC connection ID
  */
 inline_always int follow_udp(struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
@@ -485,10 +493,13 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		int has_lasted = flow->state == STATE_LASTED;
 
 		flow->known->seen = at;
-		/* None is due later than that: it has been due for hours, and no daemon was there to hear of it. */
+		/*
+		 * A due time further ahead than the interval has wrapped around: it passed hours ago, while no daemon
+		 * was running.
+		 */
 		if ((__u16)(flow->report - at - 1) < LASTED || !is_heard() || (__s32)(shared.lease - packet->now) < 0)
 			return 0;
-		/* Two seconds may end within the unit: then the next packet is told as well. */
+		/* The two-second mark may fall within this time unit. In that case, report the next packet too. */
 		if (!has_lasted && at != flow->report)
 			has_lasted = change_state(flow, STATE_LASTED);
 		if (has_lasted)
@@ -498,10 +509,10 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		tell(packet, flow, NEWS_PACKET);
 		return 0;
 	}
-	/* Then with the next packet. */
+	/* The event ring is full, so retry with the next packet. */
 	if (!is_heard())
 		return 0;
-	/* The worker hears for how long the flow has been there. */
+	/* The event's sequence field carries the flow's age. */
 	packet->sequence = packet->now - flow->seen;
 	opened.state = packet->sequence >= CONFIRMED ? STATE_LASTED : STATE_OPENED;
 	opened.seen = packet->now;
@@ -517,7 +528,10 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 	return 0;
 }
 
-/* The first packet of a flow of UDP is remembered as a SYN is: most questions are answered, and that is all. */
+/*
+ * Returns the verdict for a UDP packet. A new flow is stored as half-open, because most UDP flows have only one
+ * request.
+ */
 inline_always int decide_udp(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
 			     const struct address *published, struct packet *packet, const struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
@@ -546,7 +560,10 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 		__u32 destination = HERE;
 		if ((published->flags & ADDRESS_ANYCAST) && table->is_settling)
 			return pass(lane, PASS_DESTINATION);
-		/* Another host may get the next packet, or have had the one before: it finds the same place without asking. */
+		/*
+		 * Another entry node may get this flow's other packets, so use the Maglev table, which all nodes agree
+		 * on.
+		 */
 		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
 			destination = stable_slot(image, table, &packet->key);
@@ -568,19 +585,19 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 }
 
 /*
- * Whether the worker has to see a datagram of QUIC (quic-ids.ts): handshakes, from which it learns connection ids, and what no
- * flow is known of at a port where there are connections, since it may bear such an id.
+ * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
+ * them against packets of unknown flows on QUIC ports.
  */
 inline_always int is_for_ids(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
-	/* At the host that serves the connection, too: whoever passes its packets on may die, and the next one asks for the id. */
+	/* The backend node learns the ID too, because a new entry node fetches it from there after a failover. */
 	if (packet->quic == QUIC_LONG) {
 		shared.quic[port_index(packet->key.published_port)] = quic_time(packet);
 		return 1;
 	}
 	if (packet->quic != QUIC_SHORT || packet->from_member)
 		return 0;
-	/* The ids of its connections are still on their way here. Where TCP has what was acknowledged is the length of an id. */
+	/* The VIP's connection IDs are still being synced. For UDP, `acknowledged` holds the connection ID length. */
 	if ((published->flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
 		return 1;
 	return !flow->what && is_quic_spoken(packet);
@@ -629,7 +646,7 @@ inline_always int decide(const struct image *image, struct lane *lane, const str
 			return TO_STACK;
 	}
 	if (is_udp) {
-		/* Seen twice, its first packet would be taken for two. */
+		/* Leave a new UDP flow to the tc hook. Seen by both XDP and tc, its first packet would count as two. */
 		if (packet->is_early && !flow.what)
 			return TO_WORKER;
 		if (!table->stateless && is_for_ids(published, packet, &flow))

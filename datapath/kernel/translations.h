@@ -1,9 +1,9 @@
 /*
- * The translation table of transparent delivery: which flow owns each (client address, client port, service) at this node's own
- * address. Direct flows have entries too, so that a redirected flow never takes the tuple of a direct one, or the reverse.
+ * The NAT table of transparent delivery. It records which flow owns each (client address, client port, service) tuple
+ * on the node IP. Direct flows have entries too, so that redirected and direct flows never collide.
  *
- * There are no locks and no atomic instructions, which Linux 5.10 lacks. If two CPUs take the same way at the same instant, one
- * flow's first packet is answered wrongly, and its retransmission makes a new entry.
+ * It uses no locks and no atomic instructions, which Linux 5.10 lacks. If two CPUs take the same slot simultaneously,
+ * one flow's first packet gets a wrong reply, and its retransmission creates a new entry.
  */
 #ifndef DPR_TRANSLATIONS_H
 #define DPR_TRANSLATIONS_H
@@ -11,13 +11,16 @@
 #include "delivery-layout.h"
 #include "rewrite.h"
 
-/* Idle times in seconds after which an entry no longer reserves its tuple. UDP and open TCP outlast the flow table's entries. */
+/* Idle seconds after which an entry releases its tuple. For UDP and open TCP, at least the flow table's timeouts. */
 #define HALF_OPEN_SECONDS 128
 #define UDP_SECONDS 300
 #define OPEN_SECONDS 10800
-/* The daemon refreshes entries that have a socket. Only an open connection that was idle for so long gives way in a full bucket. */
+/*
+ * A full bucket may evict an open connection only after this idle time. The daemon refreshes entries that have a
+ * socket.
+ */
 #define PROTECTED_SECONDS 600
-/* Other client ports that are tried for a flow whose own one is taken. */
+/* Number of alternative client ports to try when a flow's original port is taken. */
 #define PORT_TRIES 6
 #define PORT_MIN 1024
 
@@ -52,7 +55,7 @@ inline_always __u64 with_port(__u64 key, __be16 client_port)
 	return nat_key(key, client_port, key >> 48);
 }
 
-/* ../delivery/translation-table.ts computes the same. */
+/* Must match the hash in ../delivery/translation-table.ts. */
 inline_always __u32 nat_hash(const struct delivery *d, __u64 key)
 {
 	__u32 hash = ((__u32)key ^ d->seed) * 0xcc9e2d51;
@@ -74,11 +77,11 @@ inline_always __u16 protocol_bit(const struct headers *h)
 }
 
 /*
- * The searches below are global functions that return a way, not a pointer: the verifier checks each of them once, instead of
- * checking all that follows once for each way.
+ * The lookups below are global functions that return a slot index instead of a pointer. The verifier then checks each
+ * of them once, instead of checking all later code once per slot.
  */
 
-/* The way of the main entry with a key as the stack sees it; -1: none. */
+/* Returns the slot of the main entry for a key as the stack sees it, or -1. */
 __attribute__((noinline)) int find_main_way(__u64 key, __u32 protocol)
 {
 	const struct delivery *d = delivery_state();
@@ -90,7 +93,7 @@ __attribute__((noinline)) int find_main_way(__u64 key, __u32 protocol)
 	return -1;
 }
 
-/* The way of the entry, main or pointer, with a key and destination as on the wire; -1: none. */
+/* Returns the slot of the main or pointer entry for an on-wire key and destination, or -1. */
 __attribute__((noinline)) int find_wire_way(__u64 key, __u32 protocol, __be32 destination)
 {
 	const struct delivery *d = delivery_state();
@@ -111,7 +114,7 @@ inline_always struct translation *entry_at(const struct delivery *d, __u64 key, 
 
 	if (!bucket)
 		return NULL;
-	/* Keeps the compiler from adding to the pointer before it is checked, which the verifier refuses. */
+	/* Keeps the compiler from doing pointer arithmetic before the NULL check, which the verifier rejects. */
 	asm volatile("" : "+r"(bucket));
 	return &bucket->entries[way & (NAT_WAYS - 1)];
 }
@@ -148,7 +151,7 @@ inline_always int is_live(const struct delivery *d, const struct translation *en
 	return !is_closed(entry) && idle_seconds(d, entry) < limit;
 }
 
-/* How readily a way is given to a new flow, the higher the sooner; 0: not at all. */
+/* Returns a slot's eviction priority. Higher values are evicted first, and 0 is never evicted. */
 __attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
 {
 	const struct delivery *d = delivery_state();
@@ -164,7 +167,7 @@ __attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
 	idle = idle_seconds(d, entry) & 0x0fffffff;
 	if (!is_live(d, entry))
 		return 3 << 28 | idle;
-	/* A direct flow with its own port works without its entry. */
+	/* A direct flow with its original client port works without an entry. */
 	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(bucket->keys[way & (NAT_WAYS - 1)]))
 		return 2 << 28 | idle;
 	if (!(entry->flags & NAT_OPEN))
@@ -172,7 +175,7 @@ __attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
 	return idle < PROTECTED_SECONDS ? 0 : idle;
 }
 
-/* Makes an entry, in the place of the one that it replaces if there is one. @returns 0, or -1 if the bucket is full */
+/* Creates a NAT entry, replacing any existing entry with the same key. Returns 0, or -1 if the bucket is full. */
 __attribute__((noinline)) int add_translation(__u64 key, __be32 destination, __u32 other_port, __u32 flags)
 {
 	const struct delivery *d = delivery_state();
@@ -183,7 +186,7 @@ __attribute__((noinline)) int add_translation(__u64 key, __be32 destination, __u
 	if (!bucket)
 		return -1;
 	if (way < 0) {
-		/* The rank above the way. */
+		/* Holds the rank in the upper bits and the slot index in the low byte. */
 		__u64 best = 0;
 		for (__u32 i = 0; i < NAT_WAYS && best >> 8 != 0xffffffff; i++) {
 			__u64 rank = (__u64)eviction_rank(key, i) << 8 | i;
@@ -202,7 +205,7 @@ __attribute__((noinline)) int add_translation(__u64 key, __be32 destination, __u
 	return 0;
 }
 
-/* Notes a packet of the flow. @param fin the flag for a FIN in the packet's direction */
+/* Updates an entry's timestamp and close flags. `fin` is the FIN flag for the packet's direction. */
 inline_always void note_packet(const struct delivery *d, struct translation *entry, __u8 tcp_flags, __u16 fin)
 {
 	if (entry->seen != d->now)
@@ -218,7 +221,7 @@ enum socket_state {
 	SOCKET_CONNECTED,
 };
 
-/* The socket of this host that would get the packet if it had another destination and client port. */
+/* Returns the state of the local socket that would receive the packet with this destination and client port. */
 static __attribute__((noinline)) enum socket_state find_socket(struct __sk_buff *skb, const struct headers *h,
 							 const struct in6_addr *destination, __be16 client_port)
 {

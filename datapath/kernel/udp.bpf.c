@@ -1,14 +1,14 @@
 /*
- * Puts tunnels into UDP where they leave this host, and takes them out where they arrive (udp.h). Everything else of DPR, both
- * engines and what stands in for them, knows only the tunnels. Super-packets the engine's programs put into UDP themselves: once
- * they are in a tunnel, the kernel lets nobody change of which kind it is.
+ * Adds a UDP header to outgoing tunnel packets and removes it from incoming ones (udp.h). Both datapaths and the
+ * fallback decapsulator therefore see only plain IPIP and 6in4. The exception is GSO packets, which the eBPF datapath
+ * encapsulates in UDP itself, because the kernel does not allow changing their tunnel type later.
  *
- * Where a provider translates the address of this host, members know it by another one than its packets have to bear on the wire.
- * Tunnels leave with the former, and here it is changed.
+ * Behind a cloud provider's 1:1 NAT, peers know this node by a public address that differs from its local address.
+ * Tunnel packets are built with the public source address, and `dpr_wrap` rewrites it to the local one.
  */
 #include "udp.h"
 
-/* Of members that take tunnels in UDP: their addresses, and the port in network order. */
+/* Peers that use UDP encapsulation: maps each address to its UDP port in network byte order. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -18,8 +18,8 @@ struct {
 } members SEC(".maps");
 
 struct {
-	__be32 known_as; /* by members */
-	__be32 own; /* on the wire */
+	__be32 known_as; /* the address that peers use for this node */
+	__be32 own; /* this node's address on the local network */
 	__be16 port;
 	__be16 unused;
 } const volatile here;
@@ -77,7 +77,9 @@ int dpr_unwrap(struct __sk_buff *skb)
 	    !bpf_map_lookup_elem(&members, &outer->saddr))
 		return TC_ACT_UNSPEC;
 	version = bpf_ntohl(packet.inner) >> 28;
-	/* What is wrong with its length is for whoever reads the tunnel. The checksum is made anew, so nobody else would find out. */
+	/*
+	 * Verify the outer checksum now, because it is recomputed below. The decapsulator validates the length later.
+	 */
 	if ((version != 4 && version != 6) || packet.udp.check != 0 ||
 	    bpf_ntohs(outer->tot_len) < sizeof(packet) || header_sum(outer) != 0xffff)
 		return TC_ACT_UNSPEC;

@@ -1,9 +1,10 @@
 /*
- * Tunnels in UDP, for networks that let neither protocol 4 nor 41 pass. The packet inside says by its version which it was:
+ * UDP encapsulation for networks that block IP protocols 4 and 41. The inner packet's IP version identifies the
+ * protocol:
  *
  *   [ IPv4, 4 or 41 | packet ]   ⇄   [ IPv4, 17 | UDP | packet ]
  *
- * UDP's checksum is 0, as the packet inside has sums of its own (RFC 6936, section 4).
+ * The UDP checksum is 0, because the inner packet has its own checksums (RFC 6936, section 4).
  */
 #ifndef DPR_UDP_H
 #define DPR_UDP_H
@@ -12,13 +13,13 @@
 #include "frame.h"
 
 /*
- * Source ports differ from flow to flow, so that networks spread tunnels over their links and cards over their queues (RFC 8086,
- * section 3.2.1). A firewall that remembers who spoke has to remember so many conversations between two hosts.
+ * The source port varies per flow, so that ECMP and RSS spread the tunnel traffic (RFC 8086, section 3.2.1). The range
+ * is small because a stateful firewall needs one entry per port and node pair.
  */
 #define SOURCE_PORT 49152
 #define SOURCE_PORTS 64
 
-/* What stands between the two headers. @param bytes of the packet inside */
+/* Builds the UDP header. `bytes` is the inner packet's length. */
 inline_always void write_udp(struct udphdr *udp, struct __sk_buff *skb, __be16 port, __u32 bytes)
 {
 	udp->source = bpf_htons(SOURCE_PORT + (bpf_get_hash_recalc(skb) & (SOURCE_PORTS - 1)));
@@ -27,7 +28,7 @@ inline_always void write_udp(struct udphdr *udp, struct __sk_buff *skb, __be16 p
 	udp->check = 0;
 }
 
-/* The outer header says so, too. */
+/* Sets the outer header's protocol, adds `more` to its length and recomputes its checksum. */
 inline_always void name_protocol(struct iphdr *outer, __u8 protocol, __s32 more)
 {
 	outer->protocol = protocol;

@@ -1,14 +1,14 @@
 /**
- * Handshake tracking on the entry node. Every new flow that this node places has a record until its handshake completes,
- * whether or not it has a flow table entry. The record names the backend node and has four flags:
+ * Handshake tracking on the entry node. Every new flow that this node places has a record until its handshake
+ * completes, whether or not it has a flow table entry. The record holds the backend node and four flags:
  *
  *   REPEATED   the client retransmitted its SYN while the flow was on this backend node
  *   MOVED      the flow was on another backend node before
  *   REPLIED    a reply was relayed to the client, so the flow must not move
  *   REFUSED    the backend node answered with a RST or an ICMP error
  *
- * Relaying a reply and moving a SYN both change the record by compare-and-swap, so only one of them succeeds. With the eBPF
- * datapath, the programs (../kernel/handshakes.h) apply the same operations to the same memory.
+ * Relaying a reply and moving a SYN both update the record by compare-and-swap, so only one of them succeeds. The eBPF
+ * programs (../kernel/handshakes.h) apply the same operations to the same memory.
  *
  * The table is set-associative, and the oldest record is evicted. A flow without a record is neither counted nor moved.
  */

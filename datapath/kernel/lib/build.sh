@@ -1,8 +1,8 @@
 #!/bin/sh
-# Builds the libbpf that stands beside this file, for hosts whose distribution has none or an old one (libbpf.ts). From
-# Debian's source package, in a tree of Debian 11, so that it loads with any glibc from 2.31 on; libelf and zlib are the
-# host's, which iproute2 brings along.
-#   build.sh    as root, on Debian, with mmdebstrap and some 1.5 GB in TMPDIR
+# Builds the bundled libbpf for hosts whose distribution has no libbpf or an old one (libbpf.ts). It compiles Debian's
+# source package in a Debian 11 chroot, so the result works with glibc 2.31 and later. libelf and zlib come from the
+# host, where iproute2 already depends on them.
+#   build.sh    run as root on Debian; needs mmdebstrap and about 1.5 GB in TMPDIR
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
