@@ -1,11 +1,11 @@
 /**
- * The programs in the kernel beside the rules in TypeScript, about random packets and the flows that these make:
+ * Differential test harness: runs random packets through the eBPF programs and the TypeScript rules.
  *
- *   packet ─▶ program ─┬─ decided ─────▶ the core, with the program's flow and the same snapshot, has to say the same: verdict,
- *                      │                 reason, each byte that leaves, and what becomes of the flow
- *                      └─ passed on ───▶ the worker, whose word the next packets meet
+ *   packet ─▶ program ─┬─ decided ──▶ the core, given the same flow and snapshot, must agree on the verdict, the
+ *                      │              reason, every output byte and the resulting flow state
+ *                      └─ punted ───▶ the worker decides, and later packets see its result
  *
- * The programs add up no checksums but those of tunnels; whoever gets a packet does. So the core is asked as if they were right.
+ * The programs verify only tunnel checksums and leave the rest to the receiver, so the core treats checksums as valid.
  */
 import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import {

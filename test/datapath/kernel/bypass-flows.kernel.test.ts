@@ -1,4 +1,4 @@
-/** The worker's side of the bypass against a real map: what is in the kernel after which changes. */
+/** Tests `BypassFlows` against a real eBPF map: the map contents after each kind of change. */
 import { closeSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
@@ -61,8 +61,8 @@ function revoke(entry: number): void {
   table.remove(entry)
 }
 
-describe('flows of the bypass', () => {
-  it('are in the kernel after a flush, as the packet has them', () => {
+describe('bypassed flows', () => {
+  it('are in the map after a flush, keyed in packet byte order', () => {
     const entry = entryOf(40_000)
     expect(bypass.has(entry)).toBe(false)
     bypass.admit(table, entry)
@@ -76,7 +76,7 @@ describe('flows of the bypass', () => {
     expect(inKernel(40_000)).toBeUndefined()
   })
 
-  it('are gone before a single packet leaves that begins another one from their port', () => {
+  it('are deleted before a packet is sent that opens a new flow on the same port', () => {
     const entry = entryOf(40_000)
     bypass.admit(table, entry)
     // An admitted flow that is new can wait.
@@ -88,7 +88,7 @@ describe('flows of the bypass', () => {
     expect(inKernel(40_000)).toBeUndefined()
   })
 
-  it('come and go in any number between two flushes', () => {
+  it('can be added and removed in any number between two flushes', () => {
     const numbers = ports(1_000)
     const entries = admitAll(numbers)
     bypass.flush()
@@ -99,18 +99,21 @@ describe('flows of the bypass', () => {
     expect(bypass.refused).toBe(0)
   })
 
-  it.each([0, 1, 255, 256, 257, 600])('one that came and went between two flushes, behind %i others, is gone', (n) => {
-    const others = ports(n)
-    admitAll(others)
-    const entry = entryOf(50_000)
-    bypass.admit(table, entry)
-    revoke(entry)
-    bypass.flush()
-    expect(inKernel(50_000)).toBeUndefined()
-    expect(others.filter((port) => inKernel(port) === undefined)).toEqual([])
-  })
+  it.each([0, 1, 255, 256, 257, 600])(
+    'a flow added and removed between two flushes, after %i others, is deleted',
+    (n) => {
+      const others = ports(n)
+      admitAll(others)
+      const entry = entryOf(50_000)
+      bypass.admit(table, entry)
+      revoke(entry)
+      bypass.flush()
+      expect(inKernel(50_000)).toBeUndefined()
+      expect(others.filter((port) => inKernel(port) === undefined)).toEqual([])
+    },
+  )
 
-  it('a client port that is used again begins anew, however many others did the same', () => {
+  it('a reused client port gets a fresh entry, however many ports are reused', () => {
     const numbers = ports(300)
     const entries = admitAll(numbers)
     bypass.flush()
@@ -123,7 +126,7 @@ describe('flows of the bypass', () => {
     expect(numbers.map((port) => inKernel(port))).toEqual(numbers.map((_, i) => (i % 3 > 0 ? NEW : undefined)))
   })
 
-  it('one that is used again twice between two flushes, the second time elsewhere, is gone', () => {
+  it('a port reused twice between two flushes, the second time for a redirected flow, is deleted', () => {
     const [first] = admitAll([40_000])
     bypass.flush()
     revoke(first!)
@@ -134,7 +137,7 @@ describe('flows of the bypass', () => {
     expect(inKernel(40_000)).toBeUndefined()
   })
 
-  it('one that is there already begins anew', () => {
+  it('adding an existing flow resets its entry', () => {
     const [entry] = admitAll([40_000])
     bypass.flush()
     putInMap(maps.flows, keyOf(40_000), USED)
@@ -143,7 +146,7 @@ describe('flows of the bypass', () => {
     expect(inKernel(40_000)).toEqual(NEW)
   })
 
-  it('those that the kernel has forgotten do not keep others from going', () => {
+  it('flows evicted by the kernel do not block the deletion of others', () => {
     const numbers = ports(200)
     const entries = admitAll(numbers)
     // The flows are never flushed on their own: half of them are revoked in the kernel behind our back.
@@ -163,7 +166,7 @@ describe('flows of the bypass', () => {
     expect(bypass.refused).toBe(0)
   })
 
-  it('a full map forgets old ones and takes the new ones', () => {
+  it('a full map evicts old flows and accepts new ones', () => {
     open(1_024)
     const numbers = ports(2_000)
     admitAll(numbers)
@@ -172,7 +175,7 @@ describe('flows of the bypass', () => {
     expect(bypass.refused).toBe(0)
   })
 
-  it('those that the kernel refuses make the detour, and nothing of an earlier flow stays', () => {
+  it('flows that cannot be inserted use user space and leave no stale entry', () => {
     const flows = makeHashMap(FLOW_KEY_BYTES, FLOW_VALUE_BYTES, 100)
     opened.push(() => closeSync(flows))
     use({ ...maps, flows })
@@ -188,7 +191,7 @@ describe('flows of the bypass', () => {
     expect(numbers.filter((port) => inKernel(port) !== undefined)).toEqual([])
   })
 
-  it('a kernel that does not let go ends the engine', () => {
+  it('a failed deletion stops the datapath', () => {
     const [entry] = admitAll([40_000])
     bypass.flush()
     const gone = new BypassFlows({ ...maps, flows: 9_999 }, CAPACITY)
@@ -197,7 +200,7 @@ describe('flows of the bypass', () => {
   })
 })
 
-it('counts what has passed since it was last asked, beyond 32 bits', () => {
+it('counts bypassed packets since the last call, beyond 32 bits', () => {
   const count = (value: bigint): void => {
     const bytes = Buffer.alloc(8)
     bytes.writeBigUInt64LE(value)

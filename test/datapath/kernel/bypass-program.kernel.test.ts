@@ -1,6 +1,6 @@
 /**
- * The bypass's classifier, frame by frame: the kernel runs it on bytes that we hand over (BPF_PROG_TEST_RUN), so no
- * device and no namespace is involved. A table in words, then random frames against a plain model of the rules.
+ * Tests the bypass classifier frame by frame with BPF_PROG_TEST_RUN, without devices or namespaces: first named cases,
+ * then random frames against a reference model.
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
@@ -70,7 +70,7 @@ function verdictOn(bytes: Buffer): number {
 
 const ack = (fields: TcpFields = {}): Uint8Array => tcpPacket({ flags: 'A', sequence: SEQUENCE, ...fields })
 
-describe('of a flow that the engine has seen a packet of, pass', () => {
+describe('packets of a flow that the worker has already seen bypass user space', () => {
   beforeEach(() => admit({ shownUntil: unitsIn(LATER_MS), sequence: SEQUENCE }))
 
   test.each<[string, Uint8Array]>([
@@ -89,7 +89,7 @@ describe('of a flow that the engine has seen a packet of, pass', () => {
   })
 })
 
-describe('go on to the engine, and leave the flow as it was', () => {
+describe('packets that are punted and leave the flow unchanged', () => {
   const shownUntil = unitsIn(LATER_MS)
   beforeEach(() => admit({ shownUntil, sequence: SEQUENCE }))
 
@@ -97,12 +97,12 @@ describe('go on to the engine, and leave the flow as it was', () => {
     ['a SYN', ack({ flags: 'S' })],
     ['a SYN-ACK', ack({ flags: 'SA' })],
     ['IP options', ack({ options: new Uint8Array(4).fill(1) })],
-    ['IP options that read like the ports', ack({ options: Uint8Array.of(PORT >> 8, PORT & 255, 0, 80) })],
+    ['IP options that look like the ports', ack({ options: Uint8Array.of(PORT >> 8, PORT & 255, 0, 80) })],
     ['a first fragment', ack({ moreFragments: true, dontFragment: false })],
     ['a later fragment', ack({ fragmentOffset: 8, dontFragment: false })],
     ['another client port', ack({ sourcePort: PORT + 1 })],
     ['another client', ack({ source: '10.9.0.10' })],
-    ['another published address', ack({ destination: '10.1.0.102' })],
+    ['another VIP', ack({ destination: '10.1.0.102' })],
     ['another service', ack({ destinationPort: 81 })],
     ['UDP with the same ports', ipPacket({ protocol: 17 }, ack().subarray(20))],
     ['IPIP around the same packet', ipPacket({ source: '10.1.0.2', destination: '10.1.0.1', protocol: 4 }, ack())],
@@ -121,13 +121,13 @@ describe('go on to the engine, and leave the flow as it was', () => {
     expect(verdictOn(frame(ack(), around))).toBe(ON)
   })
 
-  test.each([34, 49])('a frame cut off after %i bytes', (bytes) => {
+  test.each([34, 49])('a frame truncated after %i bytes', (bytes) => {
     expect(verdictOn(frame(ack()).subarray(0, bytes))).toBe(ON)
   })
 })
 
-describe('what the engine is shown', () => {
-  test('the first packet, the handshake’s ACK, and none after it', () => {
+describe('packets punted to the worker', () => {
+  test("the handshake's final ACK, and no later packet", () => {
     admit()
     expect(verdictOn(frame(ack()))).toBe(ON)
     expect(verdictOn(frame(ack({ sequence: SEQUENCE + 1 })))).toBe(PASSED)
@@ -135,7 +135,7 @@ describe('what the engine is shown', () => {
     expect(valueOf()).toMatchObject({ sequence: SEQUENCE + 2, ended: 0 })
   })
 
-  test('one more when nine minutes have passed, so that its entry does not become too old', () => {
+  test('one packet after nine minutes, to refresh the flow entry', () => {
     admit({ shownUntil: unitsIn(-1_100), sequence: SEQUENCE })
     expect(verdictOn(frame(ack()))).toBe(ON)
     expect(verdictOn(frame(ack()))).toBe(PASSED)
@@ -146,7 +146,7 @@ describe('what the engine is shown', () => {
 
   test.each([
     ['the next sequence', 0],
-    ['behind a super-packet', 65_000],
+    ['after a GRO packet', 65_000],
     ['behind two', 131_000],
     ['retransmitted', -60_000],
   ])('a FIN or RST: %s', (_name, ahead) => {
@@ -165,7 +165,7 @@ describe('what the engine is shown', () => {
     expect(verdictOn(frame(ack({ flags: 'R', sequence: 0x0000_0100 })))).toBe(ON)
   })
 
-  test('a FIN or RST of a flow that it has not been shown yet, and the handshake’s ACK after it', () => {
+  test('a FIN or RST before the first punt, and the final ACK after it', () => {
     admit()
     expect(verdictOn(frame(ack({ flags: 'R', sequence: 77 })))).toBe(ON)
     expect(valueOf()).toEqual({ shownUntil: 0, sequence: 0, ended: 0 })
@@ -174,7 +174,7 @@ describe('what the engine is shown', () => {
   })
 })
 
-describe('random frames against the rules in plain words', () => {
+describe('random frames against a reference model', () => {
   const field = <T>(good: T, ...others: T[]) =>
     fc.oneof({ weight: 12, arbitrary: fc.constant(good) }, { weight: 1, arbitrary: fc.constantFrom(good, ...others) })
   const inputs = fc.record({

@@ -1,4 +1,4 @@
-/** Times that the worker shares with the programs in the kernel, when their ticks have gone round. */
+/** Tests tick wraparound in the timestamps that the worker shares with the eBPF programs. */
 import { afterEach, expect, test } from 'vitest'
 import { lastingMs } from '../../../datapath/kernel/layout.ts'
 import { B } from '../../../lab/harness/core-harness.ts'
@@ -13,8 +13,8 @@ afterEach(() => KernelHarness.closeAll())
 
 test.each([
   ['while a daemon runs', DAY_MS],
-  ['after an earlier one that let the time stand', AGAIN_MS - DAY_MS],
-])('a host that has always had room for flows does not seem to have had none just now: %s', (_name, firstMs) => {
+  ['after a previous daemon left the timestamp unchanged', AGAIN_MS - DAY_MS],
+])('a flow table that never overflowed does not look recently full: %s', (_name, firstMs) => {
   const h = new KernelHarness({ localLimit: Infinity, fallback: Uint16Array.of(B) })
   const againMs = h.nowMs + AGAIN_MS
   for (h.nowMs += firstMs; h.nowMs < againMs; h.nowMs += DAY_MS) h.keepUp()

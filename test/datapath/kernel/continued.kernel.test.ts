@@ -1,4 +1,4 @@
-/** Maps that a daemon before this one, or another kernel, leaves the bpf engine's worker and programs to begin with. */
+/** Tests the eBPF datapath's startup with maps inherited from a previous daemon, and on older kernels. */
 import { afterEach, describe, expect, it } from 'vitest'
 import { BUCKET } from '../../../datapath/kernel/layout.ts'
 import { Openings } from '../../../datapath/kernel/openings.ts'
@@ -21,8 +21,8 @@ function open(h: KernelHarness, port: number): void {
   expect(h.send(ack(port))).toBe('mac b')
 }
 
-describe('a daemon that goes on with the maps of another', () => {
-  it('counts the flows of a member, and not below zero when they end', () => {
+describe('a daemon that inherits the previous maps', () => {
+  it("counts a peer's flows, and never below zero when they close", () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     for (const port of [1, 2, 3]) open(before, port)
     // No worker reads the events of these packets any more.
@@ -33,7 +33,7 @@ describe('a daemon that goes on with the maps of another', () => {
     expect(flowsOfB(after)).toBe(0)
   })
 
-  it('knows when their last packets came', () => {
+  it('restores the last-seen times of the flows', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     open(before, 1)
     before.nowMs += 60_000
@@ -46,7 +46,7 @@ describe('a daemon that goes on with the maps of another', () => {
     expect(Math.round((seen.get(2)! - seen.get(1)!) / 1_000)).toBe(60)
   })
 
-  it('counts those of a member that it hears of later, too', () => {
+  it('also counts the flows of a peer that it discovers later', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     for (const port of [1, 2]) open(before, port)
     const options = { without: B }
@@ -60,7 +60,7 @@ describe('a daemon that goes on with the maps of another', () => {
   })
 })
 
-it('a flow that the worker writes anew keeps what its client has acknowledged since', () => {
+it('a flow rewritten by the worker keeps the newer client ACK number', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   open(h, 1)
   const [client, published, ports] = [parseIpv4('10.9.0.9'), parseIpv4(P1), ((1 << 16) | 80) >>> 0]
@@ -71,7 +71,7 @@ it('a flow that the worker writes anew keeps what its client has acknowledged si
   expect(h.kernelFlows.acknowledged(client, published, ports)).toBe(9_000)
 })
 
-it('without a worker that reads the news, packets of known flows go on', () => {
+it('known flows are still forwarded while no worker reads events', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   open(h, 1)
   h.nowMs += 3_600_000
@@ -80,7 +80,7 @@ it('without a worker that reads the news, packets of known flows go on', () => {
   expect(h.sendUnread(tcpPacket({ sourcePort: 1, sequence: 1_001, flags: 'PA', payload: pattern(9) }))).toBe('mac b')
 })
 
-it('a SYN finds the flow of its port while the worker tidies up', () => {
+it('a SYN finds the existing flow on its port while the presence bits are rebuilt', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   const openings = new Openings(h.memory.openings, h.memory.shared)
   const bits = (): number => {
@@ -102,7 +102,7 @@ it('a SYN finds the flow of its port while the worker tidies up', () => {
   expect(h.send(tcpPacket({ sourcePort: 4 }))).toMatch(/^ipip c/)
 })
 
-describe('the program for drivers', () => {
+describe('the XDP program', () => {
   const refusing =
     (refused: readonly ProgramName[]) =>
     (programs: readonly ProgramName[]): readonly ProgramName[] => {
@@ -110,7 +110,7 @@ describe('the program for drivers', () => {
       return programs
     }
 
-  it('is left out where the kernel is too old for it, with a word', () => {
+  it('is skipped with a warning if the kernel is too old', () => {
     const said: object[] = []
     const log = { warn: (fields: object) => void said.push(fields) }
     expect(loadWithXdp(refusing([]), log)).toEqual(['dpr_tc', 'dpr_tc_ipv6', 'dpr_reply', 'dpr_reply_ipv6', 'dpr_xdp'])

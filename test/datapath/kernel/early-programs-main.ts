@@ -1,4 +1,4 @@
-/** Tells whether a program on `lo`, ahead of all filters, is seen, in a namespace of its own. JSON on standard output. */
+/** Runs in its own network namespace and prints, as JSON, whether a tcx program on `lo` is detected. */
 import { hasEarlyProgram } from '../../../datapath/kernel/program-info.ts'
 import { loadObject } from '../../../datapath/kernel/libbpf.ts'
 import * as libc from '../../../datapath/linux/libc.ts'

@@ -1,7 +1,6 @@
 /*
- * The sending end for the test of the fallback decapsulator: puts an outer header before every packet for the published
- * address and sends it out of another interface. Super-packets and partial checksums stay as they are, which is the hardest
- * diet for who takes them apart.
+ * Sender for the fallback decapsulator test. Encapsulates every packet for the VIP in IPIP and redirects it to another
+ * interface. GSO packets and partial checksums are preserved, which is the hardest case for the decapsulator.
  */
 #include "../../../datapath/kernel/frame.h"
 

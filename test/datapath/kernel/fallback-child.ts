@@ -1,7 +1,7 @@
 /**
- * Processes that the namespace test runs inside its hosts, one role each: `decap` (the thing under test, by commands on stdin),
- * `encap` (a classifier that sends packets for the published address through IPIP, like a rewriting peer), `serve` and `upload`
- * (the two ends of a TCP connection). Each answers in lines of JSON on stdout.
+ * Child processes for the namespace test, one role each: `decap` (the code under test, driven by commands on stdin),
+ * `encap` (tunnels packets for the VIP like an entry node), and `serve` and `upload` (the two ends of a TCP
+ * connection). Each prints JSON lines on stdout.
  */
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'

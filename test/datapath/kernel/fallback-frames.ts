@@ -1,4 +1,4 @@
-/** IPIP frames for the fallback decapsulator's tests: readable fields in, bytes out, with right checksums. */
+/** Builds IPIP frames with valid checksums for the fallback decapsulator tests. */
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 
 export interface FrameFields {

@@ -1,6 +1,6 @@
 /**
- * The decapsulating program, frame by frame: the kernel runs it on bytes that we hand over (BPF_PROG_TEST_RUN), so no
- * device and no namespace is involved. A table in words, then random frames against a plain model of the rules.
+ * Tests the fallback decapsulator frame by frame with BPF_PROG_TEST_RUN, without devices or namespaces: first named
+ * cases, then random frames against a reference model.
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
@@ -50,20 +50,20 @@ beforeAll(() => {
 })
 afterAll(() => object.close())
 
-describe('stripped and delivered', () => {
+describe('decapsulated and delivered', () => {
   test.each<[string, Partial<FrameFields>]>([
-    ['a member’s IPIP to the node address', {}],
+    ["a peer's IPIP packet to the node IP", {}],
     ['to another address of this host', { outerDestination: '172.16.0.2' }],
     [
       'addresses above 128.0.0.0',
       { outerSource: '200.0.0.1', outerDestination: '200.0.0.2', innerSource: '223.255.255.255' },
     ],
-    ['to another published address', { innerDestination: '203.0.113.7' }],
-    ['from 240.0.0.0/4, which Linux takes for unicast', { innerSource: '240.0.0.1' }],
-    ['from the last but one address of all', { innerSource: '255.255.255.254' }],
+    ['to another VIP', { innerDestination: '203.0.113.7' }],
+    ['from 240.0.0.0/4, which Linux treats as unicast', { innerSource: '240.0.0.1' }],
+    ['from 255.255.255.254', { innerSource: '255.255.255.254' }],
     ['outer DF clear', { outerFragment: 0 }],
     ['inner header with options', { innerVersionIhl: 0x46 }],
-    ['nothing behind the inner header', { payloadBytes: 0 }],
+    ['no payload after the inner header', { payloadBytes: 0 }],
     ['a full frame', { payloadBytes: 1_440 }],
     ['outer ECT(0), inner ECT(0)', { outerTos: 2, innerTos: 2 }],
     ['outer DSCP differs from the inner one', { outerTos: 0xb8, innerTos: 0x28 }],
@@ -83,91 +83,91 @@ describe('RFC 6040: an outer congestion mark', () => {
     const fields = { ...GOOD, outerTos: 3, innerTos }
     expect(run(program, frame(fields))).toEqual({ verdict: DELIVERED, frame: stripped(fields, marked) })
   })
-  test('drops what is not ECN-capable', () => {
+  test('drops packets that are not ECN-capable', () => {
     expect(run(program, frame({ ...GOOD, outerTos: 3, innerTos: 0xb8 })).verdict).toBe(DROPPED)
   })
 })
 
-describe('a tunnel with IPv6', () => {
+describe('a 6in4 packet', () => {
   const packet = (changes: Parameters<typeof ipv6Packet>[0] = {}): Buffer => ipv6Packet(changes)
   const GOOD_IPV6: FrameFields = { ...GOOD, outerProtocol: 41 }
 
   test.each([
     ['as it came', 0, 0, 0],
     ['with ECT(0)', 2, 2, 2],
-    ['marked on the way', 3, 2, 3],
-  ])('is stripped and delivered %s', (_name, outerTos, trafficClass, delivered) => {
+    ['with a congestion mark', 3, 2, 3],
+  ])('is decapsulated and delivered %s', (_name, outerTos, trafficClass, delivered) => {
     const { verdict, frame: left } = run(program, tunnel({ ...GOOD_IPV6, outerTos }, packet({ trafficClass })))
     expect(verdict).toBe(DELIVERED)
     expect(Buffer.from(left.subarray(14)).toString('hex')).toBe(packet({ trafficClass: delivered }).toString('hex'))
   })
-  test('that is congested drops what is not ECN-capable', () => {
+  test('with a congestion mark is dropped if it is not ECN-capable', () => {
     expect(run(program, tunnel({ ...GOOD_IPV6, outerTos: 3 }, packet())).verdict).toBe(DROPPED)
   })
   test.each<[string, Partial<FrameFields>, Buffer]>([
-    ['from a stranger', { outerSource: '10.1.0.9' }, packet()],
-    ['in clear from a member that encrypts', { outerSource: SILENT }, packet()],
-    ['to an address that is not published', {}, packet({ destination: '2001:db8:1::102' })],
+    ['from an unknown sender', { outerSource: '10.1.0.9' }, packet()],
+    ['unencrypted, from a peer that uses WireGuard', { outerSource: SILENT }, packet()],
+    ['to an address that is not a VIP', {}, packet({ destination: '2001:db8:1::102' })],
     ['from loopback', {}, packet({ source: '::1' })],
     ['from a group', {}, packet({ source: 'ff02::1' })],
-    ['from an address of a link', {}, packet({ source: 'fe80::1' })],
-    ['that is cut off', {}, packet().subarray(0, 39)],
-    ['that has IPv4 inside', {}, frame(GOOD).subarray(34)],
-  ])('%s is passed on untouched', (_name, changes, inner) => {
+    ['from a link-local address', {}, packet({ source: 'fe80::1' })],
+    ['that is truncated', {}, packet().subarray(0, 39)],
+    ['with an IPv4 payload', {}, frame(GOOD).subarray(34)],
+  ])('%s is left unchanged', (_name, changes, inner) => {
     const bytes = tunnel({ ...GOOD_IPV6, ...changes }, inner)
     expect(run(program, bytes)).toEqual({ verdict: PASSED, frame: bytes })
   })
 })
 
-describe('passed on untouched', () => {
+describe('left unchanged', () => {
   test.each<[string, Partial<FrameFields>]>([
-    ['a frame for another host’s MAC', { destinationMac: [2, 0, 0, 0, 0, 9] }],
+    ["a frame for another host's MAC", { destinationMac: [2, 0, 0, 0, 0, 9] }],
     ['a broadcast frame', { destinationMac: [255, 255, 255, 255, 255, 255] }],
     ['IPv6', { etherType: 0x86dd }],
     ['plain TCP', { outerProtocol: 6 }],
-    ['IPv4 said to be IPv6', { outerProtocol: 41 }],
+    ['IPv4 labeled as IPv6', { outerProtocol: 41 }],
     ['outer options', { outerVersionIhl: 0x46 }],
     ['outer version 6', { outerVersionIhl: 0x65 }],
     ['a first fragment', { outerFragment: 0x2000 }],
     ['a later fragment', { outerFragment: 0x0001 }],
-    ['a last fragment far behind', { outerFragment: 0x1f00 }],
+    ['a last fragment at a large offset', { outerFragment: 0x1f00 }],
     ['a wrong outer checksum', { outerChecksumError: 1 }],
-    ['a stranger’s tunnel', { outerSource: '10.1.0.9' }],
-    ['a tunnel in clear from a member that encrypts', { outerSource: SILENT }],
-    ['from such a member', { innerSource: SILENT }],
-    ['a tunnel to somebody else', { outerDestination: '10.1.0.3' }],
-    ['a tunnel to a published address', { outerDestination: '10.1.0.101' }],
+    ['a tunnel from an unknown sender', { outerSource: '10.1.0.9' }],
+    ['an unencrypted tunnel packet from a peer that uses WireGuard', { outerSource: SILENT }],
+    ['from such a peer', { innerSource: SILENT }],
+    ['a tunnel packet to another host', { outerDestination: '10.1.0.3' }],
+    ['a tunnel packet to a VIP', { outerDestination: '10.1.0.101' }],
     ['inner version 6', { innerVersionIhl: 0x65 }],
-    ['to an address that is not published', { innerDestination: '10.1.0.102' }],
-    ['to the node address', { innerDestination: '10.1.0.2' }],
+    ['to an address that is not a VIP', { innerDestination: '10.1.0.102' }],
+    ['to the node IP', { innerDestination: '10.1.0.2' }],
     ['from 0.0.0.0', { innerSource: '0.0.0.0' }],
     ['from loopback', { innerSource: '127.0.0.1' }],
     ['from multicast', { innerSource: '224.0.0.1' }],
     ['from broadcast', { innerSource: '255.255.255.255' }],
-    ['from a member', { innerSource: '10.1.0.3' }],
-    ['from the tunnel’s own source', { innerSource: '10.1.0.1' }],
+    ['from a peer', { innerSource: '10.1.0.3' }],
+    ["from the tunnel's source address", { innerSource: '10.1.0.1' }],
     ['from this host', { innerSource: '10.1.0.2' }],
     ['from another address of this host', { innerSource: '200.0.0.2' }],
-    ['from a published address', { innerSource: '10.1.0.101' }],
+    ['from a VIP', { innerSource: '10.1.0.101' }],
   ])('%s', (_name, change) => {
     const bytes = frame({ ...GOOD, ...change })
     expect(run(program, bytes)).toEqual({ verdict: PASSED, frame: bytes })
   })
 
-  test('a packet that is longer than the outer header says', () => {
+  test('an inner packet longer than the outer length', () => {
     const bytes = frame({ ...GOOD, payloadBytes: 21, outerChecksumError: 1 })
     bytes.writeUInt16BE(bytes.readUInt16BE(16) - 1, 16)
     expect(run(program, bytes)).toEqual({ verdict: PASSED, frame: bytes })
   })
 
-  test.each([34, 40, 53])('a frame cut off after %i bytes', (bytes) => {
+  test.each([34, 40, 53])('a frame truncated after %i bytes', (bytes) => {
     const cut = frame(GOOD).subarray(0, bytes)
     expect(run(program, cut)).toEqual({ verdict: PASSED, frame: cut })
   })
 })
 
-describe('maps are looked at anew for every frame', () => {
-  test('a member that leaves is a stranger, and one that comes is not', () => {
+describe('map changes apply to the next frame', () => {
+  test('a peer that leaves is rejected, and a peer that joins is accepted', () => {
     const newcomer = frame({ ...GOOD, outerSource: '10.1.0.77' })
     senders.replace(['10.1.0.77'])
     expect(run(program, frame(GOOD)).verdict).toBe(PASSED)
@@ -178,16 +178,16 @@ describe('maps are looked at anew for every frame', () => {
   })
 })
 
-describe('behind WireGuard', () => {
+describe('on the WireGuard ingress device', () => {
   test.each([
-    ['any member may send', SILENT, DELIVERED],
-    ['no stranger may', '10.1.0.9', PASSED],
+    ['all peers are accepted', SILENT, DELIVERED],
+    ['unknown senders are rejected', '10.1.0.9', PASSED],
   ])('%s', (_name, outerSource, verdict) => {
     expect(run(object.programs.dpr_decap_inlet, frame({ ...GOOD, outerSource })).verdict).toBe(verdict)
   })
 })
 
-describe('random frames against the rules in plain words', () => {
+describe('random frames against a reference model', () => {
   const addresses = [...OWN, ...MEMBERS, ...PUBLISHED, '0.1.2.3', '127.9.9.9', '192.0.2.9', '239.1.1.1', '240.0.0.1']
   // Good values are drawn often, so that many frames reach the last rules.
   const field = <T>(good: T, ...others: T[]) =>

@@ -1,6 +1,6 @@
 /**
- * The program that puts the published address back, frame by frame: the kernel runs it on bytes that we hand over
- * (BPF_PROG_TEST_RUN). A table in words, then random packets against the engine's own code.
+ * Tests the NAT mode fallback program, which restores the VIP, with BPF_PROG_TEST_RUN: first named cases, then random
+ * packets against the TypeScript datapath.
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
@@ -67,11 +67,14 @@ function restored(packet: Uint8Array): Uint8Array {
 
 const to = { destination: HERE }
 
-describe('put back and delivered', () => {
+describe('VIP restored and packet delivered', () => {
   test.each<[string, Uint8Array]>([
     ['a SYN to a service', tcpPacket(to)],
     ['to another address of this host', tcpPacket({ destination: OTHER })],
-    ['a port of two different bytes', tcpPacket({ ...to, destinationPort: 0x1234, flags: 'A', payload: pattern(77) })],
+    [
+      'a port with two different bytes',
+      tcpPacket({ ...to, destinationPort: 0x1234, flags: 'A', payload: pattern(77) }),
+    ],
     ['a full packet', tcpPacket({ ...to, flags: 'A', payload: pattern(1_460) })],
     ['a source above 128.0.0.0', tcpPacket({ ...to, source: '223.255.255.255' })],
     ['a source in 240.0.0.0/4', tcpPacket({ ...to, source: '240.0.0.1' })],
@@ -82,7 +85,7 @@ describe('put back and delivered', () => {
     expect(run(framed(packet))).toEqual({ verdict: DELIVERED, frame: framed(restored(packet)) })
   })
 
-  test('any packet, as the engine would', () => {
+  test('any packet, with the same result as the datapath', () => {
     const fields = fc.record({
       source: fc.constantFrom('10.9.0.9', '192.0.2.1', '223.1.2.3'),
       ttl: fc.integer({ min: 1, max: 255 }),
@@ -100,15 +103,15 @@ describe('put back and delivered', () => {
   })
 })
 
-describe('passed on untouched', () => {
+describe('left unchanged', () => {
   test.each<[string, Buffer]>([
-    ['a frame for another host’s MAC', framed(tcpPacket(to), 0x0800, [2, 0, 0, 0, 0, 9])],
+    ["a frame for another host's MAC", framed(tcpPacket(to), 0x0800, [2, 0, 0, 0, 0, 9])],
     ['IPv6', framed(tcpPacket(to), 0x86dd)],
-    ['to the published address', framed(tcpPacket())],
-    ['to somebody else', framed(tcpPacket({ destination: '10.1.0.3' }))],
-    ['a port of no service', framed(tcpPacket({ ...to, destinationPort: 22 }))],
-    ['the bytes of a port in the wrong order', framed(tcpPacket({ ...to, destinationPort: 0x3412 }))],
-    ['a service of the other protocol', framed(udpPacket({ ...to, destinationPort: 80 }))],
+    ['to the VIP', framed(tcpPacket())],
+    ['to another host', framed(tcpPacket({ destination: '10.1.0.3' }))],
+    ['a port that is not a service port', framed(tcpPacket({ ...to, destinationPort: 22 }))],
+    ['a byte-swapped service port', framed(tcpPacket({ ...to, destinationPort: 0x3412 }))],
+    ['a service port with the wrong protocol', framed(udpPacket({ ...to, destinationPort: 80 }))],
     ['another protocol', framed(ipPacket({ ...to, protocol: 47 }, pattern(8)))],
     ['ICMP', framed(icmpError(to, 3, 4, tcpPacket({ source: P })))],
     ['a first fragment', framed(udpPacket({ ...to, moreFragments: true }))],
@@ -116,14 +119,14 @@ describe('passed on untouched', () => {
     ['a last fragment of two bytes', framed(ipPacket({ ...to, protocol: 17, fragmentOffset: 8 }, pattern(2)))],
     ['options', framed(tcpPacket({ ...to, options: new Uint8Array(4).fill(1) }))],
     ['from this host', framed(tcpPacket({ ...to, source: OTHER }))],
-    ['from the published address', framed(tcpPacket({ ...to, source: P }))],
-    ['from a member', framed(tcpPacket({ ...to, source: '200.0.0.1' }))],
+    ['from the VIP', framed(tcpPacket({ ...to, source: P }))],
+    ['from a peer', framed(tcpPacket({ ...to, source: '200.0.0.1' }))],
     ['from loopback', framed(tcpPacket({ ...to, source: '127.0.0.1' }))],
     ['from 0.0.0.0', framed(tcpPacket({ ...to, source: '0.0.0.0' }))],
     ['from multicast', framed(tcpPacket({ ...to, source: '239.255.255.255' }))],
     ['from broadcast', framed(tcpPacket({ ...to, source: '255.255.255.255' }))],
-    ['cut off behind the IP header', framed(tcpPacket(to)).subarray(0, 36)],
-    ['cut off in the TCP header', framed(tcpPacket(to)).subarray(0, 45)],
+    ['truncated after the IP header', framed(tcpPacket(to)).subarray(0, 36)],
+    ['truncated in the TCP header', framed(tcpPacket(to)).subarray(0, 45)],
   ])('%s', (_name, frame) => {
     expect(run(frame)).toEqual({ verdict: PASSED, frame })
   })
@@ -133,6 +136,6 @@ test.each<[string, NodePort[]]>([
   ['TCP alone', [{ protocol: 'tcp', port: 80 }]],
   ['UDP alone', [{ protocol: 'udp', port: 53 }]],
   ['64 of them', Array.from({ length: 64 }, (_, i) => ({ protocol: i < 32 ? 'tcp' : 'udp', port: 1 + i }))],
-])('the kernel takes a program for %s', (_name, services) => {
+])('the kernel loads the program for %s', (_name, services) => {
   expect(run(framed(tcpPacket(to)), services).verdict).toBe(services[0]!.port === 80 ? DELIVERED : PASSED)
 })

@@ -1,5 +1,6 @@
 /**
- * The fallback decapsulator on a real host stack, in three namespaces. Packets of the client for P travel in IPIP:
+ * Tests the fallback decapsulator with a real network stack in three namespaces. The client's packets for the VIP P are
+ * tunneled in IPIP:
  *
  *     client 192.0.2.9 ── peer (encapsulates, forwards the answers) ── host 10.1.0.2, P = 10.1.0.101 on lo
  *                         10.1.0.1                                     no ipip module, no socket for protocol 4
@@ -164,8 +165,8 @@ afterAll(async () => {
   removeNamespaces()
 })
 
-describe('flows that arrive in tunnels', () => {
-  test('a 5 MB upload arrives whole, in super-packets, with no bad checksum', async () => {
+describe('tunneled flows', () => {
+  test('a 5 MB upload arrives intact in GSO packets, without checksum errors', async () => {
     await decapsulator(['10.1.0.1'])
     const before = framesReceived()
     expect(await upload()).toEqual(INTACT)
@@ -174,7 +175,7 @@ describe('flows that arrive in tunnels', () => {
     expect(framesReceived() - before).toBeLessThan(SEGMENTS / 2)
   })
 
-  test('also where the sender’s device segments and the receiver’s GRO puts super-packets together', async () => {
+  test('the same holds if the sender segments and the receiver uses GRO', async () => {
     await decapsulator(['10.1.0.1'])
     inside(PEER, 'ethtool -K lan tso off gso off tx off')
     inside(HOST, 'ethtool -K eth0 gro on')
@@ -191,7 +192,7 @@ describe('flows that arrive in tunnels', () => {
     }
   })
 
-  test('strangers meet protocol-unreachable, until they become members', async () => {
+  test('unknown senders get protocol-unreachable until they become peers', async () => {
     const daemon = await decapsulator(['10.1.0.77'])
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
     const accepted = snmp('Tcp', 'PassiveOpens')
@@ -205,7 +206,7 @@ describe('flows that arrive in tunnels', () => {
     expect(await connection).toEqual(INTACT)
   })
 
-  test('an address that is no longer published is not delivered to', async () => {
+  test('packets to a removed VIP are not delivered', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     expect(await daemon.ask('setPublished', ['10.1.0.102'])).toBe('done')
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
@@ -218,7 +219,7 @@ describe('flows that arrive in tunnels', () => {
   })
 })
 
-describe('the daemon’s death', () => {
+describe('after a daemon crash', () => {
   test('SIGKILL leaves filter, program and maps in place', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     await daemon.kill()
@@ -226,7 +227,7 @@ describe('the daemon’s death', () => {
     expect(await upload()).toEqual(INTACT)
   })
 
-  test('it takes over when the redirect filter before it goes', async () => {
+  test('the decapsulator takes over when the steering filter is removed', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     const match = 'u32 match ip protocol 4 0xff action mirred egress redirect dev eth1'
     inside(HOST, `tc filter add dev eth0 ingress protocol ip prio 48110 ${match}`)
@@ -250,8 +251,8 @@ describe('the daemon’s death', () => {
   })
 })
 
-describe('coming and going', () => {
-  test('while attached, no child of the process inherits its programs and maps', async () => {
+describe('attach and detach', () => {
+  test('child processes do not inherit the programs and maps', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     expect(bpfDescriptors(daemon.process.pid!)).toContain('anon_inode:bpf-map')
     for (const fd of readdirSync(`/proc/${daemon.process.pid!}/fd`)) {
@@ -262,7 +263,7 @@ describe('coming and going', () => {
     }
   })
 
-  test('detach leaves nothing of ours and everything of others, twice if need be', async () => {
+  test('detach removes only DPR filters and is idempotent', async () => {
     inside(HOST, 'tc filter add dev eth0 ingress protocol ip prio 50000 u32 match ip protocol 253 0xff classid 1:1')
     const others = filters()
     const daemon = await decapsulator(['10.1.0.1'])
@@ -274,7 +275,7 @@ describe('coming and going', () => {
     }
   })
 
-  test('attached anew, it moves with the interfaces and keeps its addresses', async () => {
+  test('a new attach follows the interface list and keeps the addresses', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     const descriptors = bpfDescriptors(daemon.process.pid!)
     expect(await daemon.ask('attach', ['eth1'])).toBe('done')
@@ -285,7 +286,7 @@ describe('coming and going', () => {
     expect(await upload()).toEqual(INTACT)
   })
 
-  test('detach after the interface is gone is no error', async () => {
+  test('detach succeeds after the interface is gone', async () => {
     ip(HOST, 'link add eth2 type veth peer name eth3')
     inside(HOST, 'tc qdisc add dev eth2 clsact')
     const daemon = await decapsulator(['10.1.0.1'])
@@ -296,8 +297,8 @@ describe('coming and going', () => {
   })
 })
 
-describe('refusals leave nothing attached', () => {
-  test('an interface without clsact: the kernel’s words, and the command that mends it', async () => {
+describe('failures leave nothing attached', () => {
+  test('an interface without clsact: the error has the kernel message and the fix', async () => {
     const daemon = await decapsulator(['10.1.0.1'])
     expect(await daemon.ask('attach', ['eth0', 'lo'])).toMatchObject({
       code: 'E_NO_BPF',
@@ -308,7 +309,7 @@ describe('refusals leave nothing attached', () => {
     expect(bpfDescriptors(daemon.process.pid!)).toEqual([])
   })
 
-  test('somebody else’s filter at our priority: theirs stays', async () => {
+  test('a third-party filter with the same priority is kept', async () => {
     const place = `dev eth0 ingress protocol ip prio ${FALLBACK_DECAP_PRIORITY}`
     const daemon = await decapsulator(['10.1.0.1'])
     expect(await daemon.ask('detach')).toBe('done')

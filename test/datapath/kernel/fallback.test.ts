@@ -1,4 +1,4 @@
-/** Mistakes that the fallback decapsulator refuses before it asks the kernel anything. */
+/** Tests the input validation that the fallback decapsulator does before any system call. */
 import { describe, expect, test } from 'vitest'
 import { ADDRESS_MAP_ENTRIES_MAX, AddressMap, addressBytes } from '../../../datapath/kernel/address-map.ts'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
@@ -10,25 +10,27 @@ describe('addresses', () => {
   test('are four bytes in network order', () => {
     expect([...addressBytes('10.1.0.254')]).toEqual([10, 1, 0, 254])
   })
-  test.each(['', '10.1.0', '10.1.0.256', '010.1.0.1', '::1', '10.1.0.1/32'])('%j is none', (address) => {
+  test.each(['', '10.1.0', '10.1.0.256', '010.1.0.1', '::1', '10.1.0.1/32'])('%j is rejected', (address) => {
     expect(() => addressBytes(address)).toThrow(refusal)
     expect(() => createFallbackDecap().setMembers(['10.1.0.1', address])).toThrow(refusal)
     expect(() => createFallbackDecap().attach([{ name: 'eth0', ifindex: 2, address }])).toThrow(refusal)
   })
 })
 
-describe('the bound on addresses', () => {
-  test('is reached without an error, and duplicates do not count', () => {
+describe('the address limit', () => {
+  test('can be reached, and duplicates do not count', () => {
     const map = new AddressMap('bounded')
     map.replace([...many(ADDRESS_MAP_ENTRIES_MAX), '10.0.0.0'])
   })
-  test('is not passed, and the message names both numbers', () => {
+  test('cannot be exceeded, and the error has the count and the limit', () => {
     const map = new AddressMap('bounded')
-    expect(() => map.replace(many(ADDRESS_MAP_ENTRIES_MAX + 1))).toThrow(/4097 addresses for bounded.*4096/)
+    expect(() => map.replace(many(ADDRESS_MAP_ENTRIES_MAX + 1))).toThrow(
+      /too many addresses for eBPF map bounded: 4097.*4096/,
+    )
   })
 })
 
-test('detaching what was never attached does nothing', () => {
+test('detach without a previous attach does nothing', () => {
   const decap = createFallbackDecap()
   decap.detach()
   decap.attach([])

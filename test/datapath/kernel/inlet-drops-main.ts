@@ -1,6 +1,6 @@
 /**
- * Counts the drops that the engine sees when headers find no room, in a namespace of its own, with `lo` in place of a WireGuard
- * device.
+ * Counts the drops that the datapath reports when adding an Ethernet header fails. Runs in its own network namespace,
+ * with `lo` in place of the WireGuard device.
  */
 import { execFileSync } from 'node:child_process'
 import { INLET_PRIORITY, InletDrops } from '../../../datapath/kernel/inlet-drops.ts'

@@ -1,4 +1,6 @@
-/** The programs around the inlet, on single packets: which of them become frames for it, and that nothing else gets out. */
+/**
+ * Tests the programs of the WireGuard ingress device: tunnel packets are redirected to it, and all others are dropped.
+ */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/libbpf.ts'
@@ -22,7 +24,7 @@ afterAll(() => object.close())
 
 const tunnelled = Buffer.from([...BEFORE, ...ipipPacket({ source: '10.1.0.2' }, tcpPacket())])
 
-it('a tunnel gets an Ethernet header to the inlet’s MAC, and goes there', () => {
+it('a tunnel packet gets an Ethernet header and is redirected to the ingress device', () => {
   const { verdict, frame } = runBpfProgram(object.programs.dpr_inlet, tunnelled)
   expect(verdict).toBe(REDIRECTED)
   expect([...frame.subarray(0, 14)]).toEqual([...MAC, 2, 0, 0, 0, 0, 0, 0x08, 0x00])
@@ -31,18 +33,18 @@ it('a tunnel gets an Ethernet header to the inlet’s MAC, and goes there', () =
 
 describe('is dropped', () => {
   test.each<[string, Uint8Array]>([
-    ['TCP that is in no tunnel', tcpPacket()],
+    ['TCP outside a tunnel', tcpPacket()],
     ['an ICMP error', icmpError({}, 3, 4, tcpPacket())],
   ])('%s', (_name, packet) => {
     expect(runBpfProgram(object.programs.dpr_inlet, Buffer.from([...BEFORE, ...packet])).verdict).toBe(DROPPED)
   })
 
-  test('whatever is left on the inlet', () => {
+  test('any packet left on the ingress device', () => {
     expect(runBpfProgram(object.programs.dpr_inlet_end, tunnelled).verdict).toBe(DROPPED)
   })
 })
 
-it('a tunnel that gets no Ethernet header is dropped, and the engine counts it', () => {
+it('a tunnel packet is dropped and counted if adding the Ethernet header fails', () => {
   const main = new URL('inlet-drops-main.ts', import.meta.url).pathname
   const said = execFileSync('unshare', ['--net', process.execPath, main], { encoding: 'utf8' })
   expect(JSON.parse(said)).toEqual({ before: 0, verdict: DROPPED, isCounted: true, again: 0 })

@@ -1,7 +1,4 @@
-/**
- * Places in which the programs in the kernel keep known flows, when several write there, when there is no room, and after a
- * daemon's end.
- */
+/** Tests the eBPF flow map with concurrent writers, full buckets and daemon restarts. */
 import { afterEach, describe, expect, it } from 'vitest'
 import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/known.ts'
 import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/layout.ts'
@@ -67,7 +64,7 @@ function isKnown(h: KernelHarness, port: number): boolean {
   return went === 'mac b'
 }
 
-it('the place of a flow that is gone is free a second later, for a program may still write there', () => {
+it("a removed flow's slot is freed after one second, because a program may still write to it", () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   open(h, 1)
   const place = clients(h).findIndex((client) => client !== 0)
@@ -102,7 +99,7 @@ it.each([
       h.kernelFlows.flush()
     },
   ],
-])('a flow that finds no room where it may lie is known all the same: %s', (_, add) => {
+])('a flow whose bucket is full is found in the overflow map: %s', (_, add) => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   const release = fill(h)
   add(h, 1)
@@ -113,7 +110,7 @@ it.each([
   expect(isKnown(h, 1)).toBe(false)
 })
 
-describe('two processors that open a flow at once', () => {
+describe('two CPUs that add a flow concurrently', () => {
   /**
    * Opens one flow several times, each time without seeing what the others have written.
    * @param rooms whether a place is free for each
@@ -139,10 +136,10 @@ describe('two processors that open a flow at once', () => {
   }
 
   it.each([
-    ['leave it in two places', [true, true], 2],
-    ['leave it in a place and apart', [true, false], 1],
-    ['leave it apart and in a place', [false, true], 1],
-  ])('%s, and it goes from both', (_, rooms, places) => {
+    ['store it in two slots', [true, true], 2],
+    ['store it in a slot, then in the overflow map', [true, false], 1],
+    ['store it in the overflow map, then in a slot', [false, true], 1],
+  ])('%s, and removal deletes both copies', (_, rooms, places) => {
     const h = new KernelHarness({ ring: Uint16Array.of(B) })
     openAtOnce(h, rooms)
     expect(used(h)).toHaveLength(places)
@@ -156,7 +153,7 @@ describe('the next daemon', () => {
   const next = (before: KernelHarness) =>
     new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { nowMs: before.nowMs }, 'tc', before)
 
-  it('finds the flows of the one before, wherever they are, and can remove them', () => {
+  it("finds the previous daemon's flows in both maps and can remove them", () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     open(before, 1)
     const release = fill(before)
@@ -171,7 +168,7 @@ describe('the next daemon', () => {
     }
   })
 
-  it('frees the places in which the one before was writing when it was killed', () => {
+  it('frees the slots that the previous daemon had reserved when it was killed', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     open(before, 1)
     fill(before)
@@ -184,7 +181,7 @@ describe('the next daemon', () => {
     expect(isKnown(after, 1)).toBe(true)
   })
 
-  it('hears of the flows whose packets nobody was told of for hours', () => {
+  it('gets events for flows that were not reported for hours', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     open(before, 1)
     before.nowMs += 3 * 3_600_000
@@ -197,7 +194,7 @@ describe('the next daemon', () => {
   })
 })
 
-it('a flow of UDP between the same ports is another one', () => {
+it('a UDP flow with the same ports is a separate flow', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   const known = new KnownFlows(h.memory.known, h.memory.shared, LAYOUTS[LAYOUT]!)
   const { flows } = h.core
@@ -215,7 +212,7 @@ it('a flow of UDP between the same ports is another one', () => {
 
 it.each([
   ['of now', 5, 5, 5],
-  ['of before its host restarted', 4, 5, 4],
-  ['of which 13 bits are kept', 1, 8_194, 8_193],
-  ['of a member that is not known yet', 3, 0, 3],
-])('a generation is made whole: one %s', (_, kept, now, whole) => expect(wholeGeneration(kept, now)).toBe(whole))
+  ['from before a reboot of the node', 4, 5, 4],
+  ['truncated to 13 bits', 1, 8_194, 8_193],
+  ['of a node that is not known yet', 3, 0, 3],
+])('reconstructs a generation %s', (_, kept, now, whole) => expect(wholeGeneration(kept, now)).toBe(whole))

@@ -1,4 +1,4 @@
-/** Structures and numbers of C as TypeScript has them: assertions that a C compiler checks. */
+/** Checks the TypeScript copies of C structures and constants by compiling static assertions. */
 import { execFileSync } from 'node:child_process'
 import { arch } from 'node:os'
 import { join } from 'node:path'
@@ -60,13 +60,13 @@ function compile(lines: readonly string[], source = 'layout.h'): void {
   execFileSync('clang', args, { input: `#include "${source}"\n${lines.join('\n')}\n`, stdio: 'pipe' })
 }
 
-it('says the same as layout.h', () => {
+it('matches layout.h', () => {
   const lines = assertions()
   expect(lines.length).toBeGreaterThan(120)
   compile(lines)
 })
 
-it('says the same as the bypass', () => {
+it('matches the bypass program', () => {
   const sizes = { 'struct connection': FLOW_KEY_BYTES, 'struct bypassed': FLOW_VALUE_BYTES, passed: 8 }
   compile(
     Object.entries(sizes).map(([name, bytes]) => same(`sizeof(${name})`, bytes)),
@@ -74,8 +74,8 @@ it('says the same as the bypass', () => {
   )
 })
 
-it('says the same as the rules for refusals', () => compile([same('JUDGED_MARK', JUDGED_MARK)], 'frame.h'))
+it('matches the packet mark in frame.h', () => compile([same('JUDGED_MARK', JUDGED_MARK)], 'frame.h'))
 
-it('would notice if it did not', () => {
+it('detects a mismatch', () => {
   expect(() => compile(['_Static_assert(sizeof(struct known) == 33, "known");'])).toThrow(/known/)
 })

@@ -1,4 +1,4 @@
-/** Object files: how they are made, and what libbpf and the kernel say when they do not take one, in words that help. */
+/** Tests how eBPF object files are built and loaded, and the error messages when libbpf or the kernel rejects one. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { appendFileSync, cpSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -39,14 +39,14 @@ const objectsOf = (folder: string) =>
 
 const load = (path: string) => loadObject({ path, programs: ['program'], maps: [] })
 
-it('loads what is right, and closes twice', () => {
+it('loads a valid object and can close it twice', () => {
   const object = load(compiled('right', 'return packet->length > 100 ? 0 : -1;'))
   expect(object.programs.program).toBeGreaterThan(2)
   object.close()
   object.close()
 })
 
-it('shows the end of the verifier’s words on a program that it refuses', () => {
+it('includes the end of the verifier log if a program is rejected', () => {
   const path = compiled('wrong', 'return *(volatile int *)(long)packet->length;')
   let message = ''
   try {
@@ -59,14 +59,14 @@ it('shows the end of the verifier’s words on a program that it refuses', () =>
   expect(message.split('\n').length).toBeLessThan(40)
 })
 
-it('says that a file is missing, or no object file', () => {
+it('reports a missing or invalid object file', () => {
   expect(() => load(join(directory, 'none.o'))).toThrow(/none\.o is missing/)
   const text = join(directory, 'text.o')
   writeFileSync(text, 'text')
   expect(() => load(text)).toThrow(/libbpf cannot read .*text\.o/)
 })
 
-it('sets constants, all of them or none', () => {
+it('sets all constants or none', () => {
   const path = join(directory, 'constants.o')
   const source = `#define SEC(name) __attribute__((section(name), used))
     struct packet { unsigned int length; };
@@ -84,7 +84,7 @@ it('sets constants, all of them or none', () => {
   expect(() => verdictWith(4)).toThrow(expect.objectContaining({ code: 'E_NO_BPF' }) as Error)
 })
 
-it('compiles to the same bytes in every folder, and again only what has changed', () => {
+it('compiles reproducibly in any directory and rebuilds only what has changed', () => {
   const [here, there] = [checkout('here'), checkout('in/another/place')]
   compile(here)
   compile(there)
@@ -100,14 +100,14 @@ it('compiles to the same bytes in every folder, and again only what has changed'
   loadBoth()
   // The changed file is read by the engine's programs only.
   appendFileSync(join(here, 'layout.h'), '/* changed */\n')
-  expect(loadBoth).toThrow(/dpr\.bpf\.o is not made from the sources beside it/)
+  expect(loadBoth).toThrow(/dpr\.bpf\.o is out of date with its C sources/)
   const madeMs = statSync(bypass!).mtimeMs
   compile(here)
   loadBoth()
   expect(statSync(bypass!).mtimeMs).toBe(madeMs)
 })
 
-describe('the library itself', () => {
+describe('the libbpf library', () => {
   const kernel = join(import.meta.dirname, '../../../datapath/kernel')
   const [systems, own] = ['/usr/lib/*/libbpf.so*', `${kernel}/lib/*.so.1`]
   /** Name of the library file that a process loads in which these files are empty; or what is wrong. */
@@ -124,9 +124,9 @@ describe('the library itself', () => {
 
   it.each([
     ['is the system’s', [], /^libbpf\.so\.1/u],
-    ['is the one that comes along, where the system has none', [systems], /^libbpf-\w+\.so\.1$/mu],
+    ['is the bundled copy if the system has none', [systems], /^libbpf-\w+\.so\.1$/mu],
     [
-      'is missed in words that help',
+      'is reported with a remedy if it cannot be loaded',
       [systems, own],
       /^E_NO_LIBBPF libbpf cannot be loaded: .*; Install libelf and zlib/u,
     ],

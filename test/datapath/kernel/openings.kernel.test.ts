@@ -1,4 +1,4 @@
-/** Handshakes that share one of the kernel's buckets. */
+/** Tests half-open flows that share a bucket of the eBPF map. */
 import { afterEach, describe, expect, it } from 'vitest'
 import { SHARED } from '../../../datapath/kernel/layout.ts'
 import { FlowHash } from '../../../datapath/kernel/openings.ts'
@@ -37,13 +37,13 @@ describe.each([0, 30, 60])('on a host that has been up for %i days', (days) => {
     return h
   }
 
-  it('two handshakes in one bucket are both remembered', () => {
+  it('two handshakes in one bucket are both kept', () => {
     const h = start()
     const [one, other] = neighbours(h, 2) as [number, number]
     for (const packet of [syn(one), syn(other), ack(one), ack(other)]) expect(h.sendUnread(packet)).toBe('mac b')
   })
 
-  it('a third one takes the place of one that is over', () => {
+  it('a third handshake replaces an expired one', () => {
     const h = start()
     const [one, other, third] = neighbours(h, 3) as [number, number, number]
     for (const packet of [syn(one), syn(other), ack(other), syn(third), ack(one)]) {

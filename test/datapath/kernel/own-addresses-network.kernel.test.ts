@@ -1,6 +1,6 @@
 /**
- * A host's own address as a published one, on a network: the client knows the address of h1, the server is on h2, and every reply goes
- * by h1. The programs are at work on real interfaces; whatever they would pass on to a worker is lost, since there is none.
+ * Tests node-IP mode on real interfaces. The client connects to h1, the server runs on h2, and h1 relays every reply.
+ * No worker runs, so any punted packet is lost.
  *
  *     client ──▶ h1 ══ tunnel ══▶ h2
  *            ◀──    ══ tunnel ══◀
@@ -125,7 +125,7 @@ afterAll(() => {
   for (const name of Object.keys(names)) execFileSync('ip', ['netns', 'del', namespaceOf(name as Name)])
 })
 
-it.each([H1, H1_IPV6])('a client of h1 is served by h2, with super-packets both ways: %s', async (address) => {
+it.each([H1, H1_IPV6])('a client of h1 is served by h2, with GSO packets in both directions: %s', async (address) => {
   const counters = (): [EngineCounters, EngineCounters] => {
     keepUp()
     return [readEngineState(h1.shared).counters, readEngineState(h2.shared).counters]
@@ -144,7 +144,7 @@ it.each([H1, H1_IPV6])('a client of h1 is served by h2, with super-packets both 
   expect([after[0].packetsDropped, after[1].packetsDropped]).toEqual([0, 0])
 })
 
-it('the program for replies is put there once, and leaves a filter of somebody else alone', () => {
+it('the reply program is attached once and does not replace a third-party filter', () => {
   enter(namespaceFile(namespaceOf('h2')))
   const link = linkOf('h2')
   const place = replyPlace(link)

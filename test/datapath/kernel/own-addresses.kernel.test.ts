@@ -1,6 +1,6 @@
 /**
- * A host's own address as a published one, packet by packet: what the programs make of a request at its home, and of the reply at
- * the host that serves and at the home again. Packets that leave are compared to the byte, so every checksum is, too.
+ * Tests node-IP mode in the eBPF programs, packet by packet: the request on the entry node, then the reply on the
+ * backend node and on the entry node. Output packets are compared byte for byte, including checksums.
  */
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { readEngineState } from '../../../datapath/counters.ts'
@@ -82,14 +82,14 @@ const reply = (fields: TcpFields = {}) =>
     ...fields,
   })
 
-describe('at its home, what clients send to the own address', () => {
+describe('on the entry node, a client packet to the node IP', () => {
   let h: KernelHarness
   beforeAll(() => {
     h = host({ ring: Uint16Array.of(B) })
   })
   afterAll(() => KernelHarness.closeAll())
 
-  it('goes to a member with the inner address as destination', () => {
+  it('is tunneled to a peer with the alias address as its destination', () => {
     const fields: TcpFields[] = [
       { flags: 'S' },
       { flags: 'A', sequence: 1_001 },
@@ -105,12 +105,12 @@ describe('at its home, what clients send to the own address', () => {
     expect(counters(h)).toMatchObject({ flowsRedirected: 1, packetsIpip: 3, packetsIn: 3 })
   })
 
-  it('is the worker’s, if it is too large for the tunnel', () => {
+  it('is punted if it is too large for the tunnel', () => {
     const packet = request({ flags: 'A', sequence: 1_001, payload: pattern(1_441) })
     expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
   })
 
-  it('is the host’s own business, if it is for no service', () => {
+  it('is left to the host if it is not for a service', () => {
     const before = counters(h)
     const others = [
       request({ destinationPort: 22 }),
@@ -121,12 +121,12 @@ describe('at its home, what clients send to the own address', () => {
     expect(counters(h)).toEqual(before)
   })
 
-  it.each(['10.1.0.2', OWN_OF_B])('stays, if a host of the cluster is the client: %s', (source) => {
+  it.each(['10.1.0.2', OWN_OF_B])('is served locally if the client is a cluster node: %s', (source) => {
     const packet = request({ source })
     expect(run(h, packet)).toEqual(unchanged(packet, 'to the stack'))
   })
 
-  it('stays as it came, where it is served here', () => {
+  it('is delivered unchanged if it is served locally', () => {
     h.change({ tables: h.snapshot.tables.map((table) => ({ ...table, localLimit: Infinity })) })
     for (const fields of [{}, { flags: 'A', sequence: 1_001 }]) {
       const packet = request({ sourcePort: 40_001, ...fields })
@@ -136,7 +136,7 @@ describe('at its home, what clients send to the own address', () => {
   })
 })
 
-describe('where a member serves, what leaves', () => {
+describe('on the backend node, an outgoing packet', () => {
   let h: KernelHarness
   beforeAll(() => {
     h = host()
@@ -150,7 +150,7 @@ describe('where a member serves, what leaves', () => {
     ['a first fragment', ipPacket({ ...from, protocol: 17, moreFragments: true }, pattern(800))],
     ['a later fragment', ipPacket({ ...from, protocol: 17, fragmentOffset: 800 }, pattern(9))],
     ['an ICMP error', icmpError(from, 3, 3, udpPacket({ destination: INNER_OF_B }))],
-  ])('from the inner address of another host goes there in a tunnel: %s', (_name, packet) => {
+  ])("from a peer's alias address is tunneled to that peer: %s", (_name, packet) => {
     const before = counters(h).packetsIpip
     const { verdict, packet: sent } = run(h, packet, 'dpr_reply')
     expect(verdict).toBe('sent')
@@ -159,18 +159,18 @@ describe('where a member serves, what leaves', () => {
   })
 
   test.each<[name: string, packet: Uint8Array]>([
-    ['from the host’s own address', tcpPacket({ source: OWN })],
-    ['from its own inner address', reply()],
-    ['from 240/4, but no member’s', reply({ source: '250.9.9.9' })],
-    ['from a published address', tcpPacket({ source: P1 })],
+    ["from this node's IP", tcpPacket({ source: OWN })],
+    ["from this node's alias address", reply()],
+    ["from 240/4, but not a peer's alias", reply({ source: '250.9.9.9' })],
+    ['from a VIP', tcpPacket({ source: P1 })],
     ['too large for a tunnel', reply({ ...from, payload: pattern(1_441) })],
     ['with options', reply({ ...from, options: Uint8Array.of(1, 1, 1, 1) })],
-  ])('is let through, or left to the worker: %s', (_name, packet) => {
+  ])('is left unchanged or punted: %s', (_name, packet) => {
     expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'passed on'))
   })
 })
 
-it('where a member serves, what leaves goes to a home that is silent, and to the worker if that is gone', () => {
+it('a reply is tunneled to an unresponsive entry node, and punted if that node is dead', () => {
   const h = host()
   const packet = reply({ source: INNER_OF_B })
   h.changeMember(B, { existing: 'hold' })
@@ -180,7 +180,7 @@ it('where a member serves, what leaves goes to a home that is silent, and to the
   KernelHarness.closeAll()
 })
 
-describe('at its home, what a member sends back', () => {
+describe("on the entry node, a backend node's reply", () => {
   const from = (address: string, inner: Uint8Array) => ipipPacket({ source: address, destination: OWN }, inner)
   let h: KernelHarness
   beforeAll(() => {
@@ -189,7 +189,7 @@ describe('at its home, what a member sends back', () => {
   })
   afterAll(() => KernelHarness.closeAll())
 
-  it('goes on to the client from the own address, during the handshake and after it', () => {
+  it('is relayed to the client from the node IP, during and after the handshake', () => {
     for (const fields of [{}, { flags: 'PA', payload: pattern(777) }, { flags: 'FA' }]) {
       const { verdict, packet } = run(h, from('10.1.0.2', reply(fields)))
       expect(verdict).toBe('sent')
@@ -199,25 +199,25 @@ describe('at its home, what a member sends back', () => {
     expect(counters(h)).toMatchObject({ packetsNat: 3, packetsDecapsulated: 3, packetsIpip: 4, packetsIn: 7 })
   })
 
-  it('keeps a congestion mark of the way (RFC 6040)', () => {
+  it('keeps a congestion mark from the outer header (RFC 6040)', () => {
     const marked = ipipPacket({ source: '10.1.0.2', destination: OWN, tos: 3 }, reply({ tos: 2 }))
     expect(run(h, marked).packet).toEqual(Buffer.from(reply({ source: OWN, ttl: 63, tos: 3 })))
   })
 
   test.each<[name: string, packet: Uint8Array]>([
     ['of an unknown flow', from('10.1.0.2', reply({ destinationPort: 5 }))],
-    ['from a stranger', from('10.8.0.8', reply())],
-    ['in clear, from a member that encrypts', from('10.4.0.1', reply())],
+    ['from an unknown sender', from('10.8.0.8', reply())],
+    ['unencrypted, from a peer that uses WireGuard', from('10.4.0.1', reply())],
     ['UDP', from('10.1.0.2', udpPacket({ source: INNER, sourcePort: 53 }))],
     ['an ICMP error', from('10.1.0.2', icmpError({ source: INNER }, 3, 3, udpPacket({ destination: INNER })))],
     ['a fragment', from('10.1.0.2', reply({ moreFragments: true }))],
-    ['without a hop left', from('10.1.0.2', reply({ ttl: 1 }))],
-    ['from another host’s inner address', from('10.1.0.2', reply({ source: INNER_OF_B }))],
-  ])('is the worker’s: %s', (_name, packet) => {
+    ['with an expiring TTL', from('10.1.0.2', reply({ ttl: 1 }))],
+    ["from another node's alias address", from('10.1.0.2', reply({ source: INNER_OF_B }))],
+  ])('is punted: %s', (_name, packet) => {
     expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
   })
 
-  it('is dropped if this host has not given it the flow', () => {
+  it('is dropped if the flow was not redirected to its sender', () => {
     expect(run(h, from('10.2.0.1', reply())).verdict).toBe('dropped')
     h.change({ tables: h.snapshot.tables.map((table) => ({ ...table, localLimit: Infinity })) })
     run(h, request({ sourcePort: 40_001 }))
@@ -225,7 +225,7 @@ describe('at its home, what a member sends back', () => {
     expect(counters(h).drops['inner-reply']).toBe(2)
   })
 
-  it('goes on if the flow went by slot, without an entry', () => {
+  it('is relayed if the flow was placed by hash', () => {
     h.change({ tables: h.snapshot.tables.map((table) => ({ ...table, stateless: true })) })
     const packet = reply({ destinationPort: 40_002 })
     expect(run(h, request({ sourcePort: 40_002 })).verdict).toBe('sent')
@@ -234,14 +234,14 @@ describe('at its home, what a member sends back', () => {
   })
 })
 
-describe('an inner address', () => {
+describe('an alias address', () => {
   let h: KernelHarness
   beforeAll(() => {
     h = host({ ring: Uint16Array.of(B) })
   })
   afterAll(() => KernelHarness.closeAll())
 
-  it('is on no wire: what bears one outside of tunnels is dropped', () => {
+  it('causes a drop outside a tunnel', () => {
     const packets = [
       request({ destination: INNER }),
       request({ destination: INNER_OF_B }),
@@ -253,7 +253,7 @@ describe('an inner address', () => {
     expect(counters(h).drops['inner-outside']).toBe(packets.length)
   })
 
-  it('is left to that program by the one in the driver', () => {
+  it('is left to the tc program by the XDP program', () => {
     const other = host({ ring: Uint16Array.of(B) }, 'xdp')
     const arrive = (source: string): number => {
       const frame = frameOf(request({ source, destination: P1 }))
@@ -266,14 +266,14 @@ describe('an inner address', () => {
     expect([arrive(INNER_OF_B), arrive(CLIENT)]).toEqual([0, 1])
   })
 
-  it('of another host is served here, if a member says so', () => {
+  it('of another node is served locally if a peer sends the packet', () => {
     const inner = request({ destination: INNER_OF_B })
     expect(run(h, ipipPacket({ source: '10.1.0.2', destination: OWN }, inner))).toEqual(
       unchanged(inner, 'to the stack'),
     )
   })
 
-  it('keeps its home while a daemon that restarts has not heard of that', () => {
+  it('keeps its node while a restarted daemon has not rediscovered that node', () => {
     const packet = reply({ source: INNER_OF_B })
     const after = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { without: B }, 'tc', h)
     expect(run(after, packet, 'dpr_reply').verdict).toBe('sent')
@@ -283,14 +283,14 @@ describe('an inner address', () => {
   })
 })
 
-it('where no own address is published, nothing of this happens', () => {
+it('none of this applies outside node-IP mode', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   expect(run(h, request()).verdict).toBe('passed on')
   expect(run(h, reply({ source: INNER_OF_B }), 'dpr_reply').verdict).toBe('passed on')
   KernelHarness.closeAll()
 })
 
-describe('the same by IPv6', () => {
+describe('node-IP mode with IPv6', () => {
   let h: KernelHarness
   const own = ipv6Of(OWN)
   const [inner, innerOfB, ownOfB] = [ipv6Of(INNER), ipv6Of(INNER_OF_B), ipv6Of(OWN_OF_B)]
@@ -326,7 +326,7 @@ describe('the same by IPv6', () => {
     useFamily(4)
   })
 
-  it('a request gets the inner address, and its reply the own one', () => {
+  it('a request gets the alias address, and its reply gets the node IP', () => {
     for (const fields of [{}, { flags: 'PA', sequence: 1_001, payload: pattern(999) }]) {
       const packet = request(fields)
       const sent = run(h, packet, 'dpr_tc_ipv6')
@@ -342,7 +342,7 @@ describe('the same by IPv6', () => {
     }
   })
 
-  it('a reply goes home in a tunnel, and others leave as they are', () => {
+  it('a reply is tunneled to the entry node, and other packets leave unchanged', () => {
     const packet = withAddress(reply({ payload: pattern(1_300) }), SOURCE, innerOfB)
     const { verdict, packet: sent } = run(h, packet, 'dpr_reply_ipv6')
     expect(verdict).toBe('sent')
@@ -351,7 +351,7 @@ describe('the same by IPv6', () => {
     expect(run(h, reply(), 'dpr_reply_ipv6')).toEqual(unchanged(reply(), 'passed on'))
   })
 
-  it('stays, for no service or from a host of the cluster; nothing outside of tunnels bears an inner address', () => {
+  it('non-service and cluster traffic stays local, and alias addresses are dropped outside tunnels', () => {
     const ssh = request({ destinationPort: 22 })
     expect(run(h, ssh, 'dpr_tc_ipv6')).toEqual(unchanged(ssh, 'passed on'))
     const ofHost = withAddress(request(), SOURCE, ownOfB)

@@ -1,7 +1,7 @@
 /**
- * Network cards of virtual machines leave what follows the Ethernet header in pages, where a program finds it only if it asks the kernel.
- * In a namespace of its own this process writes such frames to a TAP, each with a datagram in a tunnel, and prints those that a socket
- * gets, by tunnel, as JSON.
+ * Virtual NICs leave the data after the Ethernet header in pages, where eBPF programs cannot read it directly. This
+ * process runs in its own network namespace, writes such frames with tunneled datagrams to a TAP device, and prints as
+ * JSON which datagrams reach a socket, per tunnel type.
  */
 import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'

@@ -1,6 +1,4 @@
-/**
- * Packets that the programs in the kernel pass on, in the worker's packet loop: it reads them while the programs go on deciding.
- */
+/** Tests punted packets in the worker's packet loop, while the eBPF programs keep processing other packets. */
 import { afterEach, expect, it } from 'vitest'
 import * as libc from '../../../datapath/linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
@@ -68,7 +66,7 @@ class Loop {
   }
 }
 
-it('a conversation over UDP stays with its server when the packet that makes it one is passed on', () => {
+it('a UDP session keeps its backend node when the packet that confirms it is punted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B, C), localLimit: 0 })
   h.changeMember(B, { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] })
   const loop = new Loop(h)

@@ -1,6 +1,6 @@
 /**
- * Programs of a version that lays its maps out in another way, and whose flows this one takes over. The maps are real; their
- * content was written by the programs and the worker of this version, and is copied word by word to other places.
+ * Tests flow migration from eBPF maps with a different layout. The maps are real. This version's programs and worker
+ * fill them, and the contents are then copied field by field to different offsets.
  */
 import { afterEach, describe, expect, it } from 'vitest'
 import type { PredecessorMaps } from '../../../datapath/kernel/predecessor.ts'
@@ -143,7 +143,7 @@ function open(h: KernelHarness, port: number): void {
 const ack = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, acknowledgement: 5_000, flags: 'A' })
 const data = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, flags: 'PA', payload: pattern(9) })
 
-it('this layout is known to later versions', () => {
+it('the current layout is recorded for later versions', () => {
   const { KEY, KNOWN, OPENING, BUCKET, BUCKET_OPENINGS, SHARED, IMAGE, MEMBER, ADDRESS } = now
   expect({
     key: KEY,
@@ -184,12 +184,12 @@ interface Version {
 }
 const VERSIONS: readonly Version[] = [
   { name: 'layout 2', maps: (before) => laidOutAs(LAYOUTS[2] as FlatLayout, before), follow: putFlows },
-  { name: 'a layout with everything elsewhere', maps: (before) => laidOutAs(LATER, before), follow: putFlows },
-  { name: 'this layout, of another size', maps: ownMaps, follow: () => undefined },
+  { name: 'a layout with all fields at other offsets', maps: (before) => laidOutAs(LATER, before), follow: putFlows },
+  { name: 'the current layout with different map sizes', maps: ownMaps, follow: () => undefined },
 ]
 
 describe.each(VERSIONS)('$name', ({ maps, follow }) => {
-  it('flows and members go on, by the program alone', () => {
+  it('flows and peers survive, without punting', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     open(before, 1)
     before.nowMs += 60_000
@@ -215,7 +215,7 @@ describe.each(VERSIONS)('$name', ({ maps, follow }) => {
     expect(after.kernelFlows.opening(CLIENT, PUBLISHED, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({ destination: C })
   })
 
-  it('flows that begin while its programs are still at work are found, and taken when those are gone', () => {
+  it('flows opened by the old programs are found, and migrated once those programs are detached', () => {
     const before = new KernelHarness({ ring: Uint16Array.of(B) })
     const predecessor = maps(before)
     const after = new KernelHarness({ ring: Uint16Array.of(C) }, FLOWS, {}, 'tc', predecessor)

@@ -1,25 +1,23 @@
+/** Tests how the eBPF maps are sized from memory and CPU count. */
 import { expect, it } from 'vitest'
 import { knownBucketsOf, processorsOf } from '../../../datapath/kernel/programs.ts'
 
 const MIB = 2 ** 20
 
 it.each([
-  ['24 GiB, as configured by default', 1_048_576, 24_000 * MIB, 64],
-  ['4 GiB, of which the kernel keeps some', 1_048_576, 3_900 * MIB, 64],
+  ['24 GiB and the default configuration', 1_048_576, 24_000 * MIB, 64],
+  ['4 GiB, minus what the kernel reserves', 1_048_576, 3_900 * MIB, 64],
   ['1 GiB', 1_048_576, 960 * MIB, 16],
   ['512 MiB', 1_048_576, 470 * MIB, 8],
-  ['a small table, for which there is enough', 1_024, 470 * MIB, 1 / 16],
-])(
-  'a host with %s spends a 64th of its memory on known flows, and no more than they need',
-  (_, entries, bytes, mib) => {
-    expect((knownBucketsOf(entries, bytes) * 128) / MIB).toBe(mib)
-  },
-)
+  ['enough memory for a small table', 1_024, 470 * MIB, 1 / 16],
+])('a host with %s uses at most 1/64 of its memory for the flow map', (_, entries, bytes, mib) => {
+  expect((knownBucketsOf(entries, bytes) * 128) / MIB).toBe(mib)
+})
 
 it.each([
   ['0', 1],
   ['0-3\n', 4],
   ['0-3,8-11\n', 12],
-])('processors %j have %i lanes', (possible, lanes) => {
+])('CPU list %j needs %i per-CPU counter sets', (possible, lanes) => {
   expect(processorsOf(possible)).toBe(lanes)
 })

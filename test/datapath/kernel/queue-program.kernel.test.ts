@@ -1,6 +1,6 @@
 /**
- * The kernel's choice of a queue: packet by packet in its test run, against the choice in TypeScript; then real frames
- * through a real device with several queues, in every form that packets of one client can take.
+ * Tests the eBPF queue selector: first with BPF_PROG_TEST_RUN against the TypeScript hash, then on a real multiqueue
+ * device with every kind of packet that can belong to a client.
  */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
@@ -54,24 +54,24 @@ const OF_THE_CLIENT: [string, Uint8Array][] = [
   ['a first fragment', udpPacket({ source: CLIENT, moreFragments: true, length: 3_000, payload: pattern(1_472) })],
   ['a later fragment', ipPacket(later, pattern(100))],
   ['an echo request', echo()],
-  ['unreachable, of its flow', errorFrom(3)],
+  ['ICMP unreachable for its flow', errorFrom(3)],
   ['source quench', errorFrom(4)],
   ['time exceeded', errorFrom(11)],
   ['parameter problem', errorFrom(12)],
   ['an error with IP options', errorFrom(3, { options: OPTIONS })],
   ['data in a tunnel', tunnelled(request())],
-  ['a tunnel with IP options, both', tunnelled(request({ options: OPTIONS }), { options: OPTIONS })],
+  ['a tunnel packet with inner and outer IP options', tunnelled(request({ options: OPTIONS }), { options: OPTIONS })],
   ['a later fragment in a tunnel', tunnelled(ipPacket(later, pattern(100)))],
   ['an error in a tunnel', tunnelled(errorFrom(3))],
-  ['a protocol that is no service', ipPacket({ source: CLIENT, protocol: 47 }, pattern(30))],
-  ['a reply in a tunnel to the home of its address', tunnelled(udpPacket(reply))],
-  ['an error from there', tunnelled(icmpError(reply, 3, 3, request()))],
+  ['a protocol without a service', ipPacket({ source: CLIENT, protocol: 47 }, pattern(30))],
+  ['a tunneled reply to the entry node', tunnelled(udpPacket(reply))],
+  ['a tunneled ICMP error from the backend node', tunnelled(icmpError(reply, 3, 3, request()))],
 ]
 
 const OF_THE_SENDER: [string, string, Uint8Array][] = [
   ['an echo request', ROUTER, icmpError({ source: ROUTER }, 8, 0, answer.slice(0, 28))],
   ['an error that quotes nothing', ROUTER, icmpError({ source: ROUTER }, 3, 4, new Uint8Array(0))],
-  ['an error whose quote is cut', ROUTER, icmpError({ source: ROUTER }, 3, 4, answer.slice(0, 19))],
+  ['an error with a truncated quote', ROUTER, icmpError({ source: ROUTER }, 3, 4, answer.slice(0, 19))],
   ['a first fragment of an error', ROUTER, errorFrom(3, { moreFragments: true, dontFragment: false })],
   ['a later fragment of an error', ROUTER, errorFrom(3, { fragmentOffset: 8, dontFragment: false })],
   ['a first fragment of a tunnel', MEMBER, tunnelled(request(), { moreFragments: true, dontFragment: false })],
@@ -82,9 +82,12 @@ const OF_THE_SENDER: [string, string, Uint8Array][] = [
 const OF_THE_LEAD: [string, Uint8Array, number[]?][] = [
   ['a path probe', ipPacket({ source: CLIENT, protocol: 253 }, pattern(40))],
   ['a path probe in a tunnel', tunnelled(ipPacket({ source: CLIENT, protocol: 253 }, pattern(40)))],
-  ['a tunnel without a packet', tunnelled(new Uint8Array(19))],
-  ['a tunnel with half a header of IPv6', ipPacket({ source: MEMBER, protocol: 41 }, new Uint8Array(30).fill(0x60))],
-  ['a header that is cut', request().slice(0, 19)],
+  ['a tunnel header without an inner packet', tunnelled(new Uint8Array(19))],
+  [
+    'a tunnel packet with half an IPv6 header',
+    ipPacket({ source: MEMBER, protocol: 41 }, new Uint8Array(30).fill(0x60)),
+  ],
+  ['a truncated header', request().slice(0, 19)],
   ['another version', request().fill(0x65, 0, 1)],
   ['ARP', new Uint8Array(28), [0x08, 0x06]],
 ]
@@ -112,9 +115,9 @@ const OF_AN_IPV6_CLIENT: [string, Uint8Array][] = ofIpv6(() => {
     ['UDP', udpPacket({ source: CLIENT })],
     ['a later fragment', ipPacket(later, pattern(100))],
     ['an echo request', echo()],
-    ['too big, of its flow', icmpError({ source: ROUTER }, 3, 4, answerToIt)],
+    ['ICMPv6 packet-too-big for its flow', icmpError({ source: ROUTER }, 3, 4, answerToIt)],
     ['data in a tunnel', tunnelled(request())],
-    ['a reply in a tunnel to the home of its address', tunnelled(fromInner(udpPacket({ destination: CLIENT })))],
+    ['a tunneled reply to the entry node', tunnelled(fromInner(udpPacket({ destination: CLIENT })))],
   ]
 })
 
@@ -150,7 +153,7 @@ function plainlyIpv6(packet: Uint8Array): number {
   return workerOf(ipv6Number(packet, client), CHOICE)
 }
 
-describe('by the kernel’s test run', () => {
+describe('with BPF_PROG_TEST_RUN', () => {
   // The kernel's test run shows programs of this kind no Ethernet header.
   const constants = Uint32Array.of(CHOICE.seed, CHOICE.workers, 0)
   const load = () => loadObject({ path: 'queue.bpf.o', programs: ['dpr_queue'], maps: [], constants })
@@ -163,21 +166,21 @@ describe('by the kernel’s test run', () => {
   const queueOf = (packet: Uint8Array, etherType = IPV4): number =>
     runBpfProgram(object.programs.dpr_queue, Buffer.from([...HEADER, ...etherType, ...packet])).verdict
 
-  test.each(OF_THE_CLIENT)('of the client: %s', (_, packet) => expect(queueOf(packet)).toBe(clientQueue))
-  test.each(OF_THE_SENDER)('of its sender: %s', (_, sender, packet) =>
+  test.each(OF_THE_CLIENT)("selects the client's queue: %s", (_, packet) => expect(queueOf(packet)).toBe(clientQueue))
+  test.each(OF_THE_SENDER)("selects the sender's queue: %s", (_, sender, packet) =>
     expect(queueOf(packet)).toBe(workerOf(parseIpv4(sender), CHOICE)),
   )
   // Packets shorter than an IPv4 header are left out: the test run itself refuses them.
-  test.each(OF_THE_LEAD.filter(([, packet]) => packet.length >= 20))('of the first queue: %s', (_, packet, type) =>
+  test.each(OF_THE_LEAD.filter(([, packet]) => packet.length >= 20))('selects queue 0: %s', (_, packet, type) =>
     expect(queueOf(packet, type)).toBe(0),
   )
 
-  test.each(OF_AN_IPV6_CLIENT)('of a client of IPv6: %s', (_, packet) => {
+  test.each(OF_AN_IPV6_CLIENT)("selects the IPv6 client's queue: %s", (_, packet) => {
     const type = packet[0] === 0x60 ? IPV6 : IPV4
     expect(queueOf(packet, type)).toBe(workerOf(ipv6Number(ipv6Of(CLIENT), 0), CHOICE))
   })
 
-  it('as in TypeScript, for every address', () => {
+  it('matches the TypeScript hash for every address', () => {
     const addresses = fc.integer({ min: 0, max: 0xffff_ffff })
     fc.assert(
       fc.property(addresses, (address) => {
@@ -190,7 +193,7 @@ describe('by the kernel’s test run', () => {
     )
   })
 
-  it('as in plain words, for mutilated packets of every kind', () => {
+  it('matches a reference model for corrupted packets of every kind', () => {
     const packets = [...OF_THE_CLIENT, ...OF_THE_LEAD.slice(0, 4)].map(([, packet]) => packet)
     for (const [, , packet] of OF_THE_SENDER) packets.push(packet)
     const change = fc.tuple(fc.nat({ max: 79 }), fc.constantFrom(0, 1, 3, 4, 5, 11, 0x20, 0x45, 0x46, 0x4f, 253, 255))
@@ -261,13 +264,17 @@ describe('on a real device', () => {
 
   const wanted = (address: string): number => workerOf(parseIpv4(address), choice)
 
-  test.each(OF_THE_CLIENT)('of the client: %s', (_, packet) => expect(queueOf(packet)).toBe(wanted(CLIENT)))
-  test.each(OF_THE_SENDER)('of its sender: %s', (_, from, packet) => expect(queueOf(packet)).toBe(wanted(from)))
-  test.each(OF_THE_LEAD.filter(([, , type]) => type === undefined))('of the first queue: %s', (_, packet) =>
+  test.each(OF_THE_CLIENT)("selects the client's queue: %s", (_, packet) =>
+    expect(queueOf(packet)).toBe(wanted(CLIENT)),
+  )
+  test.each(OF_THE_SENDER)("selects the sender's queue: %s", (_, from, packet) =>
+    expect(queueOf(packet)).toBe(wanted(from)),
+  )
+  test.each(OF_THE_LEAD.filter(([, , type]) => type === undefined))('selects queue 0: %s', (_, packet) =>
     expect(queueOf(packet)).toBe(0),
   )
 
-  it('spreads clients over all queues, each wholly in its own', () => {
+  it('spreads clients over all queues and keeps each client in one queue', () => {
     const counts = [0, 0, 0]
     for (let i = 0; i < 90; i++) {
       const source = `198.51.100.${i + 1}`

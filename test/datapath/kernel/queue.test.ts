@@ -1,4 +1,7 @@
-/** The worker that a client belongs to, and what that divides: golden values, evenness, and parts that add up to the whole. */
+/**
+ * Tests the assignment of clients to workers: golden values, even distribution, and splitting and merging per-worker
+ * data.
+ */
 import * as fc from 'fast-check'
 import { describe, expect, it, test } from 'vitest'
 import { COUNTER, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
@@ -15,7 +18,7 @@ import { nextPlace, partFlows, partSockets, workerPlace, WorkerStates } from '..
 const WIDE = 0x1_0000
 const CHOICE = { seed: 0x9e37_79b9, workers: 3 }
 
-describe('the choice', () => {
+describe('worker selection', () => {
   // The hashes are those of MurmurHash3's finalizer, as its reference implementation computes it.
   test.each<[client: number, seed: number, hash: number]>([
     [0, 0, 0],
@@ -23,12 +26,12 @@ describe('the choice', () => {
     [0xffff_ffff, 0, 0x81f1_6f39],
     [0, 1, 0x514e_28b7],
     [0xffff_0000, 0xffff, 0x81f1_6f39],
-  ])('of %i with seed %i', (client, seed, hash) => {
+  ])('for client %i with seed %i', (client, seed, hash) => {
     expect(workerOf(client, { seed, workers: WIDE })).toBe(hash % WIDE)
     expect(workerOf(client, { seed, workers: 7 })).toBe(hash % 7)
   })
 
-  test.each([2, 3, 4, 64])('spreads neighbouring addresses evenly over %i', (workers) => {
+  test.each([2, 3, 4, 64])('spreads adjacent addresses evenly over %i workers', (workers) => {
     const counts = new Uint32Array(workers)
     const first = parseIpv4('198.51.0.0')
     const clients = 1_000 * workers
@@ -37,7 +40,7 @@ describe('the choice', () => {
     for (const count of counts) expect(Math.abs(count - 1_000)).toBeLessThan(160)
   })
 
-  it('parts differently with every seed', () => {
+  it('distributes differently for each seed', () => {
     const together = (seed: number): boolean => workerOf(1, { seed, workers: 2 }) === workerOf(2, { seed, workers: 2 })
     const share = Array.from({ length: 1_000 }, (_, seed) => together(seed)).filter(Boolean).length / 1_000
     expect(share).toBeGreaterThan(0.4)
@@ -53,8 +56,8 @@ const spec: fc.Arbitrary<SocketSpec> = fc.record({
   state: fc.constantFrom(...states),
 })
 
-describe('parts', () => {
-  it('of a list of sockets say together what the list says, each of its own clients', () => {
+describe('per-worker parts', () => {
+  it("of a socket list cover the whole list, each with its worker's clients", () => {
     fc.assert(
       fc.property(fc.array(spec), (specs) => {
         const list = socketsOn(P1, specs, 77)
@@ -71,7 +74,7 @@ describe('parts', () => {
     )
   })
 
-  it('of one worker are the whole, untouched', () => {
+  it('are the unchanged input if there is one worker', () => {
     const list = socketsOn(P1, [{ port: 1 }], 1)
     const flows: FlowEntry[] = []
     const one = { seed: 1, workers: 1 }
@@ -79,7 +82,7 @@ describe('parts', () => {
     expect(partFlows(flows, one)[0]).toBe(flows)
   })
 
-  it('of flows go to the owners of their clients', () => {
+  it('of a flow list go to the workers of their clients', () => {
     const flows = Array.from({ length: 100 }, (_, clientAddress) => ({ clientAddress }) as FlowEntry)
     const parts = partFlows(flows, CHOICE)
     expect(parts.flat()).toHaveLength(100)
@@ -90,8 +93,8 @@ describe('parts', () => {
   })
 })
 
-describe('pages', () => {
-  it('go through the tables of one worker after the other, wherever each ends', () => {
+describe('flow pages', () => {
+  it("cover each worker's table in turn, whatever its size", () => {
     const tables = [[0, 500], [0], [0, 1, 16_777_215]]
     const walked: [worker: number, place: number][] = []
     for (let from = 0; from >= 0;) {
@@ -102,7 +105,7 @@ describe('pages', () => {
     expect(walked).toEqual(tables.flatMap((places, worker) => places.map((place) => [worker, place])))
   })
 
-  it('of one worker begin where it says', () => {
+  it("of a single worker use that worker's cursor", () => {
     expect([workerPlace(16_777_215), nextPlace(0, 500, { seed: 0, workers: 1 })]).toEqual([
       { worker: 0, place: 16_777_215 },
       500,
@@ -111,11 +114,11 @@ describe('pages', () => {
   })
 })
 
-describe('counts of several workers', () => {
+describe('counters of several workers', () => {
   const workers = Array.from({ length: 3 }, () => sharedCounters(sharedCountersBuffer()))
   const states = new WorkerStates(workers)
 
-  it('add up; the oldest snapshot and the oldest sign of life count', () => {
+  it('are summed, with the oldest snapshot version and the oldest heartbeat', () => {
     for (const [i, { values, flowsByMember, movedByMember }] of workers.entries()) {
       values[COUNTER.packetsMac] = 10 ** i
       values[DROP.loop] = i
@@ -136,8 +139,8 @@ describe('counts of several workers', () => {
   })
 })
 
-describe('load of the host', () => {
-  it('is what all workers added', () => {
+describe('node load', () => {
+  it('is the sum over all workers', () => {
     const cells = new Int32Array(new SharedArrayBuffer(8))
     const [one, two] = [new HostLoad(cells), new HostLoad(cells)]
     one.addActive(5)
@@ -150,7 +153,7 @@ describe('load of the host', () => {
 })
 
 describe('rings', () => {
-  it('are begun at different places and gone through by each', () => {
+  it('start at a different offset for each worker, and each worker visits all slots', () => {
     const ring = Uint16Array.of(4, 5, 6, 7)
     const picks = [0, 0.25, 0.5, 0.75].map((share) => {
       const routing = new Routing(share)

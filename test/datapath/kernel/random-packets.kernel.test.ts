@@ -1,6 +1,6 @@
 /**
- * The programs in the kernel, on random packets. `FUZZ_SEED=N` repeats the run that a failure names, and `FUZZ_COUNT=1000000` makes
- * more of them.
+ * Fuzzes the eBPF programs with random packets. `FUZZ_SEED=N` repeats a failed run, and `FUZZ_COUNT=1000000` sets the
+ * number of packets.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { AddressMap } from '../../../datapath/kernel/address-map.ts'
@@ -25,7 +25,7 @@ const TC_ACT_SHOT = 2
 const TC_ACT_REDIRECT = 7
 const TC_ACT_UNSPEC = 0xffff_ffff
 
-it('program and core agree on verdict, reason, every byte and what becomes of the flow', () => {
+it('the program and the core agree on verdict, reason, output bytes and flow state', () => {
   const reached = new Map<string, number>()
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
     const both = new BothDeciders(seed)
@@ -57,7 +57,7 @@ function isTunnel(packet: Uint8Array): boolean {
   return packet[0] === 0x45 && (packet[9] === 4 || packet[9] === 41) && (u16(packet, 6) & 0x3fff) === 0
 }
 
-describe('tunnels in UDP', () => {
+describe('UDP-encapsulated packets', () => {
   const PORT = 7_600
   const constants = new Uint8Array(12)
   put32(constants, 0, parseIpv4(OWN))
@@ -75,7 +75,7 @@ describe('tunnels in UDP', () => {
   })
   afterAll(() => object.close())
 
-  it('are what they were when they arrive, and nothing else is touched', () => {
+  it('are restored exactly on arrival, and other packets are unchanged', () => {
     const counts = { wrapped: 0, others: 0 }
     for (const [packet, name] of packets()) {
       // Half of all tunnels get this host as their source.
@@ -130,7 +130,7 @@ describe('without a daemon', () => {
   /** Verdicts of the core on tunnels that no member would send, whatever they carry. */
   const REFUSED = /^drop (ipip-(stranger|fragment|ecn|inner-(source|destination))|ip-checksum)/
 
-  it('tunnels are taken apart that the core would take apart, and nothing else is touched', () => {
+  it('decapsulates the same packets as the core and leaves all others unchanged', () => {
     const h = new Harness({ localLimit: Infinity })
     let delivered = 0
     for (const [packet, name] of packets()) {
@@ -157,7 +157,7 @@ describe('without a daemon', () => {
   })
 })
 
-describe('behind WireGuard', () => {
+describe('on the WireGuard device', () => {
   const load = () =>
     loadObject({
       path: 'inlet.bpf.o',
@@ -171,7 +171,7 @@ describe('behind WireGuard', () => {
   })
   afterAll(() => object.close())
 
-  it('tunnels get a header in front, and all else is dropped', () => {
+  it('tunnel packets get an Ethernet header, and all others are dropped', () => {
     for (const [packet, name] of packets()) {
       const before = Buffer.from(frameOf(packet))
       const { verdict, frame } = runBpfProgram(object.programs.dpr_inlet, before)

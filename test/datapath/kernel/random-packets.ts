@@ -1,7 +1,7 @@
 /**
- * Packets as clients, members and strangers send them, and as nobody would: right ones of every kind that the rules know, and
- * then some with changed fields, lengths and ends. The packets are of a few clients and ports, so that most meet a flow. One
- * source of randomness makes the same packets every time.
+ * Generates random packets from clients, peers and attackers: valid packets of every kind, and some with corrupted
+ * fields, lengths and truncation. They use few clients and ports, so most match a flow. The same seed gives the same
+ * packets.
  */
 import { put16, u16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'

@@ -1,4 +1,4 @@
-/** Reasons for which a kernel takes no program of ours, as a table: what the kernel says, what the operator reads. */
+/** Tests how bpf(2) errors are translated into a cause and a remedy for the operator. */
 import { constants } from 'node:os'
 import { expect, it } from 'vitest'
 import { refused, sinceAtomics, type Circumstances, type KernelRefusal } from '../../../datapath/kernel/refusal.ts'
@@ -18,46 +18,70 @@ const words = 'func#0 @0\nBPF_STX uses reserved fields'
 
 it.each<[string, Partial<KernelRefusal>, Partial<Circumstances>, string, string]>([
   ['no BPF', { errno: ENOSYS }, { hasBpf: false }, 'this kernel has no BPF', 'CONFIG_BPF_SYSCALL'],
-  ['a profile that hides it', { errno: ENOSYS }, { isFiltered: true }, 'a filter of system calls', 'seccomp'],
   [
-    'a profile that forbids it',
+    'a seccomp profile that returns ENOSYS',
+    { errno: ENOSYS },
+    { isFiltered: true },
+    'a seccomp filter blocks bpf(2)',
+    'seccomp',
+  ],
+  [
+    'a seccomp profile that returns EPERM',
     { errno: EPERM },
     { isFiltered: true },
-    'a filter of system calls',
+    'a seccomp filter blocks bpf(2)',
     'SystemCallFilter=',
   ],
   [
-    'no rights',
+    'missing capabilities',
     { errno: EPERM },
     { missing: ['CAP_BPF', 'CAP_PERFMON'], isFiltered: true },
     'this process lacks CAP_BPF and CAP_PERFMON',
-    'Run it with CAP_BPF and CAP_PERFMON',
+    'Run the daemon with CAP_BPF and CAP_PERFMON',
   ],
   [
-    'a right without which the verifier is strict',
+    'a missing capability that makes the verifier stricter',
     { errno: EACCES, words: 'R1 pointer comparison prohibited' },
     { missing: ['CAP_PERFMON'] },
     'this process lacks CAP_PERFMON',
     '--cap-add',
   ],
   [
-    'no rights, and a kernel that does not know them by name',
+    'missing capabilities on a kernel without CAP_BPF',
     { errno: EPERM },
     { missing: ['CAP_BPF', 'CAP_PERFMON'], release: '5.4.0' },
     'this process lacks CAP_SYS_ADMIN',
     'CAP_SYS_ADMIN',
   ],
-  ['root of a container', { errno: EPERM }, { isInUserNamespace: true }, 'in its user namespace only', 'as root'],
   [
-    'little memory to lock',
+    'root in a user namespace',
+    { errno: EPERM },
+    { isInUserNamespace: true },
+    'only inside a user namespace',
+    'as root',
+  ],
+  [
+    'a low RLIMIT_MEMLOCK',
     { errno: EPERM },
     { lockedBytesMax: 65_536, release: '5.10.0-35-amd64' },
-    'may lock 64 KB of memory only',
+    '(RLIMIT_MEMLOCK) is only 64 KB',
     'LimitMEMLOCK=infinity',
   ],
-  ['a limit that no longer counts', { errno: EPERM }, { lockedBytesMax: 65_536 }, 'operation not permitted', 'SELinux'],
-  ['a locked-down kernel', { errno: EPERM }, { lockdown: 'confidentiality' }, 'is locked down', 'without lockdown='],
-  ['one that is locked down a little', { errno: EPERM }, { lockdown: 'integrity' }, 'operation not permitted', 'bpf'],
+  [
+    'a low RLIMIT_MEMLOCK on a kernel that ignores it',
+    { errno: EPERM },
+    { lockedBytesMax: 65_536 },
+    'operation not permitted',
+    'SELinux',
+  ],
+  [
+    'a locked-down kernel',
+    { errno: EPERM },
+    { lockdown: 'confidentiality' },
+    'is in lockdown mode',
+    'without lockdown=',
+  ],
+  ['kernel lockdown in integrity mode', { errno: EPERM }, { lockdown: 'integrity' }, 'operation not permitted', 'bpf'],
   [
     'an old kernel',
     { errno: EINVAL, words, since },
@@ -65,7 +89,7 @@ it.each<[string, Partial<KernelRefusal>, Partial<Circumstances>, string, string]
     'Linux 5.10.0-35-amd64 is too old',
     'Boot Linux 5.12 or later',
   ],
-  ['a verifier', { errno: EINVAL, words, since }, {}, 'refused by the verifier', 'the daemon’s log'],
+  ['a verifier error', { errno: EINVAL, words, since }, {}, "rejected by the kernel's eBPF verifier", 'the daemon log'],
   ['no memory', { errno: ENOMEM, since }, {}, 'not enough memory', 'flowTableEntries'],
 ])('%s', (_name, refusal, host, reason, remedy) => {
   const error = refused({ what: 'cannot load it', errno: 0, ...refusal }, { ...HOST, ...host })
@@ -77,7 +101,7 @@ it.each<[string, Partial<KernelRefusal>, Partial<Circumstances>, string, string]
   expect(error).toMatchObject({ code: 'E_NO_BPF', cause: { message: expect.stringContaining('cannot load it: ') } })
 })
 
-it('knows that arm64 followed later', () => {
+it('arm64 needs a newer kernel for atomic instructions', () => {
   expect([sinceAtomics('x64'), sinceAtomics('arm64')]).toEqual([
     [5, 12],
     [5, 18],

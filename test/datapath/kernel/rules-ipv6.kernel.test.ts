@@ -1,4 +1,4 @@
-/** The rules for packets of IPv6, decided by the programs in the kernel first, and by the core where those pass on. */
+/** Runs the IPv6 forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
@@ -13,7 +13,7 @@ afterAll(() => expect(KernelHarness.decidedInAll).toBeGreaterThan(1_000))
 
 for (const [name, rules] of Object.entries({ ...RULES, ipv6: ipv6Rules })) describe(name, () => rules(KernelHarness))
 
-it('a flow that comes through a tunnel goes to the stack without the worker, which hears whose it is', () => {
+it('a tunneled flow reaches the stack without a punt, and the worker learns its client address', () => {
   const h = new KernelHarness({ localLimit: 0, ring: Uint16Array.of(1, 2) })
   const through = (fields: Parameters<typeof tcpPacket>[0]): Uint8Array => ipipPacket({}, tcpPacket(fields))
   const source = '10.9.0.77'

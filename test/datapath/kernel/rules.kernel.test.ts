@@ -1,4 +1,4 @@
-/** The rules about packets, decided by the programs in the kernel first, and by the core where those pass on. */
+/** Runs the forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { readEngineState } from '../../../datapath/counters.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -23,7 +23,7 @@ afterEach(() => KernelHarness.closeAll())
 // Enough packets must be decided in the kernel, or all of it would have been the core's work.
 afterAll(() => expect(KernelHarness.decidedInAll).toBeGreaterThan(10_000))
 
-it('who is no client is the same to both', () => {
+it('the programs and the core reject the same client addresses', () => {
   const h = new KernelHarness()
   for (let first = 0; first < 256; first++) {
     for (const rest of ['0.0.1', '255.255.254', '255.255.255']) {
@@ -34,7 +34,7 @@ it('who is no client is the same to both', () => {
   }
 })
 
-it('a congestion mark on a tunnel sends its packet no other way than its neighbours: RFC 6040 holds in the kernel', () => {
+it('a tunnel packet with a congestion mark is not punted, and RFC 6040 holds in the kernel', () => {
   const h = new KernelHarness()
   const from = { sourcePort: 40_001 }
   expect(h.send(ipipPacket({}, tcpPacket({ ...from, flags: 'S' })))).toBe('local')
@@ -49,7 +49,7 @@ it('a congestion mark on a tunnel sends its packet no other way than its neighbo
   expect(arrive(congested, none), 'it is dropped, and the thread counts it').toMatchObject({ isHere: false })
 })
 
-it('a question over UDP that meets the hook of the driver, too, is one question', () => {
+it('a UDP request that passes both XDP and tc counts once', () => {
   const XDP_PASS = 2
   const h = new KernelHarness({ localLimit: Infinity }, 1_024, {}, 'xdp')
   const question = udpPacket({ sourcePort: 7, payload: new Uint8Array(30) })
@@ -60,7 +60,7 @@ it('a question over UDP that meets the hook of the driver, too, is one question'
   expect([h.core.activeFlows(100), h.core.flows.entries]).toEqual([1, 0])
 })
 
-it('a packet whose length the kernel does not change is dropped, and counted as that', () => {
+it('a packet that the kernel cannot resize is dropped and counted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(C), localLimit: 0 })
   const packet = tcpPacket({ sourcePort: 40_003, flags: 'S' })
   h.keepUp()
@@ -73,8 +73,8 @@ it('a packet whose length the kernel does not change is dropped, and counted as 
 // The test run builds GSO packets that the kernel refuses to resize, like a kernel without BPF_F_ADJ_ROOM_DECAP_IPXIP4.
 it.each([
   ['is punted unchanged if the interface offloads tunnels', true, TC_ACT_UNSPEC],
-  ['is decapsulated in the ordinary way otherwise', false, TC_ACT_SHOT],
-])('a merged reply whose tunnel mark cannot be cleared %s', (_what, offloadsTunnels, expected) => {
+  ['is decapsulated normally otherwise', false, TC_ACT_SHOT],
+])('a GRO reply whose tunnel mark cannot be cleared %s', (_what, offloadsTunnels, expected) => {
   const h = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { offloadsTunnels })
   const [nodeIp, alias] = ['10.1.0.1', '250.1.0.1']
   const own = { address: parseIpv4(alias), own: { address: parseIpv4(nodeIp) } }
@@ -86,7 +86,7 @@ it.each([
   expect([verdict, frame.equals(sent)]).toEqual([expected, true])
 })
 
-it('of a flow whose address has moved the worker hears as long as its packets come, or else it would not count', () => {
+it('a flow of a moved VIP keeps generating events while its packets arrive, so that it is counted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B), localLimit: 0 })
   const say = (flags = 'A') => h.send(tcpPacket({ sourcePort: 40_004, flags }))
   expect([say('S'), say()]).toEqual(['mac b', 'mac b'])
@@ -105,7 +105,7 @@ it('of a flow whose address has moved the worker hears as long as its packets co
   expect(h.shared.flowsByMember[B]).toBe(0)
 })
 
-it('lists and traces say when the last packet of a flow came, of which the worker has not heard', () => {
+it('flow lists and traces show the last packet time from the eBPF map', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B), localLimit: 0 })
   const say = (flags = 'A') => h.send(tcpPacket({ sourcePort: 40_005, flags }))
   /** Time for which nothing has come, s: by a list, and by a trace. */

@@ -1,4 +1,4 @@
-/** The rtnetlink messages that put a classifier on an interface, byte by byte, and the kernel's answers to them. */
+/** Tests the rtnetlink messages for tc filters byte by byte, and the parsing of the kernel's replies. */
 import { describe, expect, test } from 'vitest'
 import { decodeKernelAnswer, encodePut, encodeRemove } from '../../../datapath/kernel/tc-filter.ts'
 
@@ -19,7 +19,7 @@ describe('requests', () => {
     )
   })
 
-  test('remove: the same place and kind, so that a filter of another kind stays', () => {
+  test('remove: the same position and kind, so that a filter of another kind is kept', () => {
     expect(encodeRemove({ ifindex: 7, priority: 48_120 }).toString('hex')).toBe(
       compact(`
         2c000000 2d00 0500 00000000 00000000
@@ -35,17 +35,17 @@ describe('answers', () => {
   test.each<[string, string, { errno: number; reason: string }]>([
     ['done', `24000000 0200 0001 00000000 00000000 00000000 ${header}`, { errno: 0, reason: '' }],
     [
-      'refused without a reason: the meaning of the errno',
+      'an error without a message: the errno description',
       `24000000 0200 0001 00000000 00000000 edffffff ${header}`,
       { errno: 19, reason: 'no such device' },
     ],
     [
-      'refused with a reason, behind another attribute',
+      'an error with a message after another attribute',
       `38000000 0200 0003 00000000 00000000 eaffffff ${header} 0800 0200 05000000 0a00 0100 6e6f 7065 2100 0000`,
       { errno: 22, reason: 'nope!' },
     ],
     [
-      'an attribute longer than the message is left alone',
+      'an attribute longer than the message is ignored',
       `28000000 0200 0003 00000000 00000000 eaffffff ${header} 4000 0100`,
       { errno: 22, reason: 'invalid argument' },
     ],
@@ -53,7 +53,7 @@ describe('answers', () => {
     expect(decodeKernelAnswer(Buffer.from(compact(bytes), 'hex'))).toEqual(answer)
   })
 
-  test('anything else is a bug', () => {
-    expect(() => decodeKernelAnswer(Buffer.alloc(20))).toThrow('no acknowledgement')
+  test('any other reply throws', () => {
+    expect(() => decodeKernelAnswer(Buffer.alloc(20))).toThrow('not an acknowledgment')
   })
 })

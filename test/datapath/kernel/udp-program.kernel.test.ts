@@ -1,4 +1,4 @@
-/** The programs that put tunnels into UDP, and take them out, frame by frame: the kernel runs them on bytes that we hand over. */
+/** Tests the UDP encapsulation and decapsulation programs frame by frame with BPF_PROG_TEST_RUN. */
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { AddressMap, addressBytes } from '../../../datapath/kernel/address-map.ts'
 import { loadObject } from '../../../datapath/kernel/libbpf.ts'
@@ -52,8 +52,8 @@ const inner = frame(GOOD).subarray(UDP_AT)
 describe.each([
   ['IPv4', inner, 4],
   ['IPv6', ipv6Packet({}), 41],
-])('a tunnel with %s inside', (_name, inside, outerProtocol) => {
-  it('leaves in UDP, from the address that the provider lets pass', () => {
+])('a tunnel packet with %s inside', (_name, inside, outerProtocol) => {
+  it('leaves in UDP, with the local source address', () => {
     const { verdict, frame: bytes } = wrap(tunnel({ ...leaving, outerProtocol }, inside))
     expect(verdict).toBe(PASSED_ON)
     const outer = bytes.subarray(OUTER_AT, UDP_AT)
@@ -69,18 +69,18 @@ describe.each([
     expect(bytes.subarray(UDP_AT + 8)).toEqual(Buffer.from(inside))
   })
 
-  it('arrives as what it was', () => {
+  it('is restored exactly on arrival', () => {
     const { verdict, frame: bytes } = unwrap(arriving(inside))
     expect(verdict).toBe(PASSED_ON)
     expect(bytes).toEqual(tunnel({ ...GOOD, outerProtocol, outerSource: MEMBER, outerDestination: HERE }, inside))
   })
 })
 
-describe('leaves as it is', () => {
+describe('leaves unchanged', () => {
   test.each<[string, Partial<FrameFields>]>([
-    ['what is in no tunnel', { outerProtocol: 6 }],
-    ['a tunnel to somebody else', { outerDestination: '203.0.113.9' }],
-    ['a tunnel of somebody else', { outerSource: HERE }],
+    ['a packet outside a tunnel', { outerProtocol: 6 }],
+    ['a tunnel packet to another host', { outerDestination: '203.0.113.9' }],
+    ['a tunnel packet from another source', { outerSource: HERE }],
     ['a fragment', { outerFragment: 0x2000 }],
   ])('%s', (_name, fields) => {
     const bytes = frame({ ...leaving, ...fields })
@@ -91,14 +91,11 @@ describe('leaves as it is', () => {
 describe('is left to the host', () => {
   test.each<[string, (bytes: Buffer) => void]>([
     ['another port', (bytes) => bytes.writeUInt16BE(PORT + 1, UDP_AT + 2)],
-    ['a stranger', (bytes) => bytes.writeUInt8(9, OUTER_AT + 15)],
+    ['an unknown sender', (bytes) => bytes.writeUInt8(9, OUTER_AT + 15)],
     ['another address of this host', (bytes) => bytes.writeUInt8(9, OUTER_AT + 19)],
-    ['a checksum, which no tunnel has', (bytes) => bytes.writeUInt16BE(1, UDP_AT + 6)],
-    [
-      'a wrong checksum of the outer header',
-      (bytes) => bytes.writeUInt16BE(bytes.readUInt16BE(CHECKSUM_AT) ^ 1, CHECKSUM_AT),
-    ],
-    ['what holds no packet', (bytes) => bytes.writeUInt8(0x15, UDP_AT + 8)],
+    ['a nonzero UDP checksum, which tunnels never use', (bytes) => bytes.writeUInt16BE(1, UDP_AT + 6)],
+    ['a wrong outer header checksum', (bytes) => bytes.writeUInt16BE(bytes.readUInt16BE(CHECKSUM_AT) ^ 1, CHECKSUM_AT)],
+    ['a payload that is not an IP packet', (bytes) => bytes.writeUInt8(0x15, UDP_AT + 8)],
     ['a fragment', (bytes) => bytes.writeUInt16BE(0x2000, OUTER_AT + 6)],
   ])('%s', (_name, change) => {
     const bytes = arriving(inner, change)

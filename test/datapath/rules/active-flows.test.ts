@@ -1,4 +1,4 @@
-/** Active flows: which count where, and what the core counts for the prober of paths. */
+/** Tests which flows count as active on which node, and the unanswered SYN counts that trigger path probes. */
 import { describe, expect, it } from 'vitest'
 import { B, C, Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
@@ -7,7 +7,7 @@ import { handedFlows, takeHanded, TUPLE_WORDS } from '../../../datapath/rules/ha
 import type { SnapshotAddress } from '../../../datapath/snapshot.ts'
 
 describe('SYNs without a following ACK', () => {
-  it('are counted by member, retransmissions too, until an ACK follows', () => {
+  it('are counted per backend node, including retransmissions, until an ACK follows', () => {
     const h = new Harness()
     const silent = () => [h.core.unanswered.count[B], h.core.unanswered.count[C]]
     for (let i = 0; i < 3; i++) h.send(tcpPacket({ sourcePort: 1 }))
@@ -17,14 +17,14 @@ describe('SYNs without a following ACK', () => {
     expect(silent()).toEqual([0, 1])
   })
 
-  it('are not counted while flows stay here', () => {
+  it('are not counted for local flows', () => {
     const h = new Harness({ localLimit: 100 })
     for (let port = 1; port < 9; port++) h.send(tcpPacket({ sourcePort: port }))
     expect(h.core.unanswered.count.every((count) => count === 0)).toBe(true)
   })
 })
 
-describe('flows that are served elsewhere', () => {
+describe('redirected flows', () => {
   const FLOWS = 4
   const SECOND_MS = 1_000
 
@@ -63,14 +63,14 @@ describe('flows that are served elsewhere', () => {
     }
   }
 
-  it('count no longer once their address is another host’s', () => {
+  it('stop counting once another node owns their VIP', () => {
     const { h } = moved()
     expect(counts(h)).toEqual({ sentOn: 0, listed: 0 })
     expect(h.core.flows.entries, 'what still comes finds its way').toBe(FLOWS)
     expect(h.shared.movedByMember[B], 'no flow has ended').toBe(-FLOWS)
   })
 
-  it('count as long as packets come all the same, out of old ARP tables', () => {
+  it('keep counting while stale ARP caches still send their packets here', () => {
     const { h } = moved()
     h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))
     wait(h, SECOND_MS)
@@ -79,7 +79,7 @@ describe('flows that are served elsewhere', () => {
     expect(counts(h)).toEqual({ sentOn: 0, listed: 0 })
   })
 
-  it('count again when the address is back', () => {
+  it('count again when the VIP returns', () => {
     const { h, change } = moved()
     change({ role: 'announcer' })
     expect(counts(h)).toEqual({ sentOn: FLOWS, listed: FLOWS })
@@ -89,7 +89,7 @@ describe('flows that are served elsewhere', () => {
     expect(h.shared.movedByMember[B], 'those have ended').toBe(0)
   })
 
-  it('count while a node that doubts itself announces nothing for a moment', () => {
+  it('keep counting while a node with stale cluster state briefly stops announcing', () => {
     const { h, change } = moved({ role: 'other' })
     expect(counts(h).sentOn).toBe(FLOWS)
     wait(h, 2 * SECOND_MS)
@@ -101,7 +101,7 @@ describe('flows that are served elsewhere', () => {
     expect(counts(h)).toEqual({ sentOn: 0, listed: 0 })
   })
 
-  it('count at an anycast address while the route is out', () => {
+  it('count for an anycast VIP while its route is advertised', () => {
     const { h, change } = moved({ role: 'other', isAnycast: true, isRouted: true })
     wait(h, 5 * SECOND_MS)
     expect(counts(h).sentOn).toBe(FLOWS)
@@ -120,7 +120,7 @@ describe('flows that are served elsewhere', () => {
     expect([...(h.core.back.drain() ?? [])], 'who had it is asked').toHaveLength(TUPLE_WORDS)
   })
 
-  it('are a handoff’s, and not new ones, when they are handed over', () => {
+  it('count as moved, not as new, after a handoff', () => {
     const { h } = moved()
     const { members } = h.snapshot
     const handed = handedFlows(1, 'destination', h.nowMs)

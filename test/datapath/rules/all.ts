@@ -1,4 +1,4 @@
-/** Every set of rules, by name. */
+/** Lists all forwarding rule test suites by name. */
 import { coreRules } from './core.ts'
 import { deadFlowRules } from './dead-flows.ts'
 import { formerAnnouncerRules } from './former-announcer.ts'

@@ -1,6 +1,6 @@
 /**
- * Packets that real programs and real kernels have sent (captures/make-main.ts says how), replayed through the core at the times
- * at which they came. b is the destination by `mac`, c by `ipip`.
+ * Replays real packet captures (see captures/make-main.ts) through the core with their original timing. Backend node b
+ * is reached by `mac`, and c by `ipip`.
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -75,21 +75,18 @@ describe('captures', () => {
     expect(h.count('flowsRedirected')).toBe(redirected)
   })
 
-  it.each(ROWS)(
-    '$file: the fast parser and the slow one read the same, and checksums are right',
-    ({ file, partial }) => {
-      const view = new IpView()
-      for (const { ip } of frames(file)) {
-        expect(view.parse(ip, 0, ip.length)).toBe(0)
-        const slow = slowParse(ip)
-        expect(view).toMatchObject(slow as object)
-        const whole = !view.moreFragments && view.fragmentOffset === 0 && view.protocol !== 4
-        if (whole && partial !== true) expect(slowTransportValid(ip)).toBe(true)
-      }
-    },
-  )
+  it.each(ROWS)('$file: the fast and the reference parser agree, and all checksums are valid', ({ file, partial }) => {
+    const view = new IpView()
+    for (const { ip } of frames(file)) {
+      expect(view.parse(ip, 0, ip.length)).toBe(0)
+      const slow = slowParse(ip)
+      expect(view).toMatchObject(slow as object)
+      const whole = !view.moreFragments && view.fragmentOffset === 0 && view.protocol !== 4
+      if (whole && partial !== true) expect(slowTransportValid(ip)).toBe(true)
+    }
+  })
 
-  it('say what they are named after', () => {
+  it('contain what their names say', () => {
     const packets = (file: string) =>
       frames(file).map(({ ip }) => slowParse(ip) as Exclude<ReturnType<typeof slowParse>, number>)
     expect(packets('urgent-data').some(({ flags }) => (flags & 0x20) !== 0)).toBe(true)
@@ -102,7 +99,7 @@ describe('captures', () => {
     expect(new Set(packets('tunnelled').map(({ protocol }) => protocol))).toEqual(new Set([4]))
   })
 
-  it('are all there, all used, and small', () => {
+  it('all exist, are all used, and are small', () => {
     const files = readdirSync(DIRECTORY).filter((file) => file.endsWith('.pcap'))
     expect(files.toSorted()).toEqual(ROWS.map(({ file }) => `${file}.pcap`).toSorted())
     const bytes = files.reduce((sum, file) => sum + readFileSync(join(DIRECTORY, file)).length, 0)

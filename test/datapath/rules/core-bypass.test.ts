@@ -1,6 +1,6 @@
 /**
- * Flows that the core lets pass by: always those, and only those, whose packets would have stayed here anyway. Rows for the
- * states of a flow, then random lives of a small cluster in which every flow that may pass by is tried.
+ * Tests that exactly the local flows bypass user space: first named cases for each flow state, then random histories of
+ * a small cluster in which every bypassed flow is checked.
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
@@ -62,8 +62,8 @@ function harness(table: Parameters<typeof tableOf>[0] = { localLimit: Infinity }
   return { h, bypass, send, tick, open }
 }
 
-describe('a flow may pass by', () => {
-  it('from its SYN on, and is told once', () => {
+describe('a flow is bypassed', () => {
+  it('from its SYN on, and is added only once', () => {
     const { bypass, send } = harness()
     send({})
     expect(bypass.flows).toEqual(new Set([key(40_000)]))
@@ -72,7 +72,7 @@ describe('a flow may pass by', () => {
     expect(bypass.log).toEqual(['admit'])
   })
 
-  it('not without the handshake’s ACK within a second, and again after it', () => {
+  it('not if the final ACK takes over a second, but again after that ACK', () => {
     const { bypass, send, tick } = harness()
     send({})
     tick(1_000)
@@ -81,7 +81,7 @@ describe('a flow may pass by', () => {
     expect(bypass.flows.size).toBe(1)
   })
 
-  it.each(['FA', 'R'])('until its entry goes after %s; data after that begins anew', (flags) => {
+  it.each(['FA', 'R'])('until its entry expires after %s; later data restarts the bypass', (flags) => {
     const { bypass, send, tick, open } = harness()
     open(40_000)
     // The sequence number is far from those that were seen: most packets were not.
@@ -95,7 +95,7 @@ describe('a flow may pass by', () => {
     expect(bypass.flows.size).toBe(0)
   })
 
-  it('until its idle timeout; what the kernel shows meanwhile keeps it', () => {
+  it('until its idle timeout, which punted packets refresh', () => {
     const { bypass, send, tick, open } = harness()
     open(40_000)
     for (let minutes = 0; minutes < 300; minutes += 10) {
@@ -107,7 +107,7 @@ describe('a flow may pass by', () => {
     expect(bypass.flows.size).toBe(0)
   })
 
-  it('when a member sent it, and when its entry was lost and found', () => {
+  it('if a peer sent it, and if its entry was lost and restored', () => {
     const { bypass, send } = harness({ localLimit: 0 })
     send({ sourcePort: 1 }, { fromMember: true })
     send({ sourcePort: 2, flags: 'A' }, { fromMember: true })
@@ -117,17 +117,17 @@ describe('a flow may pass by', () => {
   })
 
   it.each([
-    ['one that is redirected', { localLimit: 0 }, {}],
+    ['a redirected flow', { localLimit: 0 }, {}],
     ['no service', {}, { destinationPort: 81 }],
-    ['no published address', {}, { destination: '10.1.0.1' }],
-    ['an orphan', {}, { flags: 'A' }],
+    ['an address that is not a VIP', {}, { destination: '10.1.0.1' }],
+    ['a flow miss', {}, { flags: 'A' }],
   ])('but not %s', (_name, table, fields: TcpFields) => {
     const { bypass, send } = harness({ localLimit: Infinity, ...table })
     send(fields)
     expect(bypass.log).toEqual([])
   })
 
-  it('but no more half-open ones than a thousand: a flood displaces nobody', () => {
+  it('for at most about a thousand half-open flows, so a flood evicts nothing', () => {
     const { bypass, send, tick } = harness({ localLimit: Infinity }, 65_536)
     for (let port = 1; port <= 5_000; port++) send({ sourcePort: port })
     expect(bypass.flows.size).toBe(1_024)
@@ -139,15 +139,15 @@ describe('a flow may pass by', () => {
     expect(bypass.flows).toEqual(new Set([key(4_000)]))
   })
 
-  it('and gives way with a half-open entry that is evicted', () => {
+  it('until its half-open entry is evicted', () => {
     const { bypass, send } = harness({ localLimit: Infinity, fallback: new Uint16Array(0) }, 16)
     for (let port = 1; port <= 10; port++) send({ sourcePort: port })
     expect(bypass.flows).toEqual(new Set([7, 8, 9, 10].map((port) => key(port))))
   })
 })
 
-describe('a UDP flow never may', () => {
-  it.each([false, true])('from a member: %s', (fromMember) => {
+describe('a UDP flow is never bypassed', () => {
+  it.each([false, true])('from a peer: %s', (fromMember) => {
     const { h, bypass, tick } = harness()
     h.change({ services: [{ protocol: 17, port: 53, table: 0 }] })
     for (const afterMs of [0, 1_000, 2_000, 12_000, 300_000]) {
@@ -159,7 +159,7 @@ describe('a UDP flow never may', () => {
   })
 })
 
-describe('the kernel’s sockets have a say', () => {
+describe('socket reconciliation', () => {
   function reconcilable() {
     const all = harness()
     const reconcile = (specs: SocketSpec[]): void => {
@@ -170,7 +170,7 @@ describe('the kernel’s sockets have a say', () => {
     return { ...all, reconcile }
   }
 
-  it('a socket whose entry was lost begins a bypass if it is established', () => {
+  it('an established socket without an entry starts a bypass', () => {
     const { bypass, reconcile } = reconcilable()
     reconcile([{ port: 1 }, { port: 2, state: 'handshake' }, { port: 3, state: 'client closed' }])
     expect(bypass.flows).toEqual(new Set([key(1)]))
@@ -178,7 +178,7 @@ describe('the kernel’s sockets have a say', () => {
     expect(bypass.log).toEqual(['admit'])
   })
 
-  it('an entry without one ends it', () => {
+  it('an entry without a socket ends the bypass', () => {
     const { bypass, open, reconcile } = reconcilable()
     open(40_000)
     reconcile([{ port: 9 }])
@@ -187,7 +187,7 @@ describe('the kernel’s sockets have a say', () => {
     expect(bypass.flows).toEqual(new Set([key(9)]))
   })
 
-  it.each(['FA', 'R'])('%s that was not the end begins it anew', (flags) => {
+  it.each(['FA', 'R'])('%s that did not close the connection restarts the bypass', (flags) => {
     const { bypass, send, open, reconcile } = reconcilable()
     open(40_000)
     send({ flags, sequence: 1_001 })
@@ -197,7 +197,7 @@ describe('the kernel’s sockets have a say', () => {
   })
 })
 
-describe('a client port that is used again and placed elsewhere', () => {
+describe('a reused client port whose new flow is redirected', () => {
   it.each<[string, TcpFields]>([
     ['after a FIN', { flags: 'FA', sequence: 1_001 }],
     ['after a RST', { flags: 'R', sequence: 1_001 }],
@@ -210,7 +210,7 @@ describe('a client port that is used again and placed elsewhere', () => {
     expect(bypass.flows.size).toBe(0)
   })
 
-  it('by an import, whose word is the destination’s', () => {
+  it('by a flow imported from its backend node', () => {
     const { h, bypass, open } = harness()
     open(40_000)
     const item = {
@@ -228,11 +228,11 @@ describe('a client port that is used again and placed elsewhere', () => {
   })
 })
 
-describe('a stateless table whose slots move away', () => {
+describe('a stateless service whose ring slots are reassigned', () => {
   const here = { stateless: true, ring: Uint16Array.of(SELF) }
   const elsewhere = { tables: [tableOf({ stateless: true, ring: Uint16Array.of(B) })] }
 
-  it('keeps the flows that end here, to their last packet, and places a port that is used again anew', () => {
+  it('keeps local flows until they close, and rebalances a reused port', () => {
     const { h, bypass, send, open } = harness(here)
     open(40_000)
     h.change(elsewhere)
@@ -246,7 +246,7 @@ describe('a stateless table whose slots move away', () => {
   })
 })
 
-describe('random lives', () => {
+describe('random histories', () => {
   const PORTS = 6
   const port = fc.integer({ min: 1, max: PORTS })
   const member = fc.constantFrom(SELF, B, C)
@@ -329,7 +329,7 @@ describe('random lives', () => {
     }
   }
 
-  it('what passes by would have stayed here', { tags: 'long' }, () => {
+  it('every bypassed packet would have been delivered locally', { tags: 'long' }, () => {
     let tried = 0
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {

@@ -1,3 +1,4 @@
+/** Test suites for the forwarding core: flows, stateless services, IPIP, ICMP and malformed packets. */
 import { describe, expect, it } from 'vitest'
 import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import { put16 } from '../../../datapath/packet/bytes.ts'
@@ -20,8 +21,8 @@ import {
 export function coreRules(Kind: typeof Harness): void {
   const isIpv4 = familyInUse() === 4
 
-  describe('rewriting core: flows', () => {
-    it('redirects new flows to the next slot of the ring and keeps known flows where they are', () => {
+  describe('forwarding core: flows', () => {
+    it('redirects new flows to the next ring slot and keeps known flows on their backend node', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       expect(h.send(tcpPacket({ sourcePort: 2 }))).toBe('ipip c')
@@ -33,7 +34,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(3)
     })
 
-    it('gives a member its turn in the ring, whoever of the engine takes its flows', () => {
+    it('gives each node its turn in the ring, whether the kernel or the worker places the flow', () => {
       const h = new Kind()
       // The daemon of c is silent: the programs in the kernel leave its turn to the core.
       h.changeMember(C, { existing: 'hold' })
@@ -41,7 +42,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(verdicts).toEqual(['mac b', 'ipip c', 'mac b', 'ipip c'])
     })
 
-    it('keeps new flows here while fewer than the limit are active', () => {
+    it('serves new flows locally below the local limit', () => {
       const h = new Kind({ localLimit: 3 })
       const open = (port: number): string => {
         const verdict = h.send(tcpPacket({ sourcePort: port }))
@@ -55,13 +56,13 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.count('flowsLocal')).toBe(4)
     })
 
-    it('counts young half-open flows only up to a tenth of the limit, so that a flood is no load', () => {
+    it('counts half-open flows only up to a tenth of the limit, so that a SYN flood is not load', () => {
       const h = new Kind({ localLimit: 20 }, 16_384)
       for (let port = 1; port <= 500; port++) expect(h.send(tcpPacket({ sourcePort: port }))).toBe('local')
       expect(h.core.activeFlows(20)).toBe(2)
     })
 
-    it('asks whose a connection at an anycast address is, if a member sends it here by mistake', () => {
+    it('starts a flow lookup if a peer wrongly forwards an anycast connection here', () => {
       const h = new Kind()
       const { addresses } = h.snapshot
       h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, orphans: { do: 'wait' } })) })
@@ -72,7 +73,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 2, flags: 'A' }), { fromMember: true })).toBe('local')
     })
 
-    describe('a client of an anycast address that uses a port again, for a connection that others served until now', () => {
+    describe('an anycast client that reuses a port for a connection through other entry nodes', () => {
       const anycast = (): Harness => {
         const h = new Kind()
         const { addresses } = h.snapshot
@@ -81,7 +82,7 @@ export function coreRules(Kind: typeof Harness): void {
       }
 
       // An old socket answers a new SYN with the numbers that it awaits (RFC 9293, 3.5.1).
-      it('denies the old socket where its SYN went, and begins anew', () => {
+      it('resets the old socket on the backend node and then reconnects', () => {
         const h = anycast()
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'R', sequence: 3_000_000_000 }))).toBe('mac b')
@@ -89,7 +90,7 @@ export function coreRules(Kind: typeof Harness): void {
         expect(h.core.orphans.asked.drain()).toBeUndefined()
       })
 
-      it('is asked about where an old socket was denied that had been here when the daemon started', () => {
+      it('triggers a flow lookup after resetting a socket that predates the daemon', () => {
         const h = anycast()
         const socket = {
           clientAddress: h.clientNumber('10.9.0.9'),
@@ -108,7 +109,7 @@ export function coreRules(Kind: typeof Harness): void {
         expect(h.core.orphans.asked.drain()).toHaveLength(3)
       })
 
-      it('is asked about after a handshake alone, and where a SYN that was answered is not its own', () => {
+      it('triggers a flow lookup after a bare handshake, or if the answered SYN was not its own', () => {
         const h = anycast()
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
         const answer = { sourcePort: 1, flags: 'A', sequence: 8 }
@@ -118,7 +119,7 @@ export function coreRules(Kind: typeof Harness): void {
         expect(h.send(tcpPacket({ sourcePort: 2, flags: 'SA', sequence: 400_000_000 }))).toBe('hold')
       })
 
-      it('is not asked about any more once it begins here', () => {
+      it('triggers no further lookup once it connects through this node', () => {
         const h = anycast()
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 9 }))).toBe('hold')
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
@@ -136,10 +137,10 @@ export function coreRules(Kind: typeof Harness): void {
         return h
       }
       const numbers: [what: string, sequence: number, acknowledgement: number][] = [
-        ['the client’s numbers are others', 400_000_000, 5_000],
-        ['the server’s numbers are others', 65_545, 3_000_000_000],
+        ["the client's sequence numbers differ", 400_000_000, 5_000],
+        ["the server's sequence numbers differ", 65_545, 3_000_000_000],
       ]
-      it.each(numbers)('is asked about: %s', (_what, sequence, acknowledgement) => {
+      it.each(numbers)('triggers a flow lookup: %s', (_what, sequence, acknowledgement) => {
         for (const last of ['A', 'FA']) {
           const h = used(last)
           const packet = { sourcePort: 1, flags: 'AP', sequence, acknowledgement }
@@ -149,13 +150,13 @@ export function coreRules(Kind: typeof Harness): void {
         }
       })
 
-      it('is placed anew when it begins here, and goes on there', () => {
+      it('is rebalanced when it connects through this node, and stays on the new backend node', () => {
         const h = used('A')
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 65_545 }))).toBe('ipip c')
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 65_546, acknowledgement: 9 }))).toBe('ipip c')
       })
 
-      it('is none where a client only sends much, and much again', () => {
+      it('is not detected if a client merely sends and retransmits much data', () => {
         const h = used('A')
         for (const sequence of [4_000_000, 8, 7_000_000]) {
           const packet = { sourcePort: 1, flags: 'AP', sequence, acknowledgement: 5_000 }
@@ -164,7 +165,7 @@ export function coreRules(Kind: typeof Harness): void {
       })
     })
 
-    it('never redirects what a member sent', () => {
+    it('never redirects a packet from a peer', () => {
       const h = new Kind({ localLimit: 0 })
       expect(h.send(tcpPacket({ sourcePort: 1 }), { fromMember: true })).toBe('local')
       expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A' }), { fromMember: true })).toBe('local')
@@ -175,13 +176,13 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.core.activeFlows(Infinity)).toBe(2)
     })
 
-    it('sends a retransmitted SYN to the same destination, and counts the flow once', () => {
+    it('sends a retransmitted SYN to the same backend node and counts the flow once', () => {
       const h = new Kind()
       for (let i = 0; i < 3; i++) expect(h.send(tcpPacket({ sourcePort: 1, sequence: 5 }))).toBe('mac b')
       expect(h.count('flowsRedirected')).toBe(1)
     })
 
-    it('places a retransmitted SYN anew once its destination may not serve', () => {
+    it('rebalances a retransmitted SYN once its backend node is ineligible', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.from([C]) }] })
@@ -189,7 +190,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('ipip c')
     })
 
-    it('leaves an established flow with a suspect member, holds those of a silent one, forwards to a dead daemon', () => {
+    it('keeps established flows on a suspect node, holds those of an unresponsive node, and forwards to a dead daemon', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))
@@ -201,7 +202,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))).toBe('mac b')
     })
 
-    it('never follows an index that was given to another member', () => {
+    it('never forwards to a node index that was reassigned', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))
@@ -212,7 +213,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(0)
     })
 
-    it('keeps the count of flows at a member that was away for a while', () => {
+    it('keeps the flow count of a node that was temporarily absent', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 1_001 }))
@@ -224,7 +225,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(0)
     })
 
-    it('never sends on what a member sent, even if an entry of its own says so', () => {
+    it('never forwards a packet from a peer, even if a flow entry says so', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 1_001 }))
@@ -238,7 +239,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(later, { fromMember: true })).toBe('drop loop')
     })
 
-    it('counts a SYN once, though its first destination went away', () => {
+    it('counts a SYN once, even if its first backend node disappears', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       h.changeMember(B, { eligible: false })
@@ -246,7 +247,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.count('flowsRedirected')).toBe(1)
     })
 
-    it('ignores a FIN or RST whose sequence the client would not use', () => {
+    it('ignores a FIN or RST with an out-of-window sequence number', () => {
       for (const end of ['FA', 'R']) {
         const h = new Kind({ localLimit: Infinity })
         h.send(tcpPacket({ sourcePort: 1, sequence: 1_000 }))
@@ -260,7 +261,7 @@ export function coreRules(Kind: typeof Harness): void {
       }
     })
 
-    it('opens a new flow for a SYN on a finished or reset one', () => {
+    it('opens a new flow for a SYN on a closed or reset flow', () => {
       for (const end of ['FA', 'R']) {
         const h = new Kind()
         h.send(tcpPacket({ sourcePort: 1 }))
@@ -271,7 +272,7 @@ export function coreRules(Kind: typeof Harness): void {
       }
     })
 
-    it('does not let a blind RST or a half-close unseat a flow', () => {
+    it('does not evict a flow after a blind RST or a half-close', () => {
       const h = new Kind({ localLimit: Infinity })
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))
@@ -287,7 +288,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.core.activeFlows(Infinity), 'sends data').toBe(1)
     })
 
-    it('treats orphans as the address says, and leaves no entry behind', () => {
+    it("applies the VIP's flow miss policy and creates no entry", () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ flags: 'A', destination: P1 }))).toBe('local')
       expect(h.send(tcpPacket({ flags: 'A', destination: P2 }))).toBe('hold')
@@ -295,7 +296,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect([h.count('orphansLocal'), h.count('orphansHeld')]).toEqual([1, 1])
     })
 
-    it('holds what a member may only guess to be here while that is so, unless its entry may be missing', () => {
+    it('holds packets that a peer may have forwarded on a guess, unless their entry may be missing', () => {
       const fromMember = { fromMember: true }
       const [h, full] = [new Kind(), new Kind({}, 16)]
       for (const each of [h, full]) each.change({ guessesUntilMs: each.nowMs + 10 })
@@ -313,7 +314,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(full.send(tcpPacket({ sourcePort: 999, flags: 'A' }), fromMember)).toBe('local')
     })
 
-    it('passes what is no service, no TCP or no published address to the local stack', () => {
+    it('delivers packets locally that are not for a service, not TCP or not for a VIP', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ destinationPort: 22 }))).toBe('local')
       expect(h.send(tcpPacket({ destination: '10.1.0.50' }))).toBe('local')
@@ -321,7 +322,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(ipPacket({ protocol: 1 }, Uint8Array.from([8, 0, 0, 0, 0, 1, 0, 1])))).toBe('local')
     })
 
-    it('keeps new flows here when the control plane is dead, and known ones where they are', () => {
+    it('serves new flows locally while the control plane is dead, and keeps known flows', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       h.core.leaseFresh = false
@@ -329,12 +330,12 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A' }))).toBe('mac b')
     })
 
-    it('serves here when the ring is empty or its slot is this host', () => {
+    it('serves locally if the ring is empty or the slot is this node', () => {
       expect(new Kind({ ring: new Uint16Array(0) }).send(tcpPacket())).toBe('local')
       expect(new Kind({ ring: Uint16Array.from([SELF]) }).send(tcpPacket())).toBe('local')
     })
 
-    it('continues the ring where it was when a new table comes', () => {
+    it('keeps the ring cursor when a new table is loaded', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.from([B, C]) }] })
@@ -347,7 +348,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket())).toBe('mac b')
     })
 
-    it('places new flows by the stable fallback table when the flow table is full, and finds them again', () => {
+    it('places new flows by Maglev hash when the flow table is full, and finds them again', () => {
       for (const localLimit of [0, Infinity]) {
         const h = new Kind({ localLimit }, 16)
         for (let port = 1; port <= 16; port++) {
@@ -373,10 +374,10 @@ export function coreRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('rewriting core: stateless', () => {
+  describe('forwarding core: stateless', () => {
     const stateless = { stateless: true, ring: Uint16Array.from([SELF, B, C, SELF, B, C, SELF]) }
 
-    it('sends every packet of a client port the same way without an entry for peers', () => {
+    it('sends all packets of a client port to the same node, without entries for redirected flows', () => {
       const h = new Kind(stateless)
       const seen = new Set<string>()
       for (let port = 1; port < 60; port++) {
@@ -390,7 +391,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(h.count('flowsLocal'))
     })
 
-    it('goes on as before when the control plane is dead: without entries nothing else would find a flow', () => {
+    it('keeps routing by hash while the control plane is dead, because flows have no entries', () => {
       const h = new Kind(stateless)
       const ports = [1, 2, 3, 4, 5, 6, 7, 8]
       const before = ports.map((port) => h.send(tcpPacket({ sourcePort: port, flags: 'A' })))
@@ -405,7 +406,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.count('flowsLocal') + h.count('flowsRedirected')).toBe(1)
     })
 
-    it('sends a new connection by its slot, though the one before it from that port was served here', () => {
+    it('routes a new connection by hash, even if the previous one on that port was local', () => {
       const h = new Kind({ ...stateless, ring: Uint16Array.of(B) })
       for (const isOpen of [false, true]) {
         const sourcePort = isOpen ? 2 : 1
@@ -417,19 +418,19 @@ export function coreRules(Kind: typeof Harness): void {
       }
     })
 
-    it('sends nothing on from an address that no client has', () => {
+    it('never forwards packets from an invalid client address', () => {
       const h = new Kind({ ...stateless, ring: Uint16Array.of(B) })
       for (const flags of ['S', 'A'])
         expect(h.send(tcpPacket({ source: '127.0.0.1', flags }))).toBe(isIpv4 ? 'drop ip-source' : 'mac b')
     })
 
-    it('still never redirects what a member sent', () => {
+    it('never redirects a packet from a peer', () => {
       const h = new Kind({ ...stateless, ring: Uint16Array.from([B]) })
       expect(h.send(tcpPacket(), { fromMember: true })).toBe('local')
     })
   })
 
-  describe('rewriting core: IPIP', () => {
+  describe('forwarding core: IPIP', () => {
     const inner = tcpPacket()
     /** A tunnel whose outer header says that `bytes` bytes are inside. */
     const tunnelOf = (bytes: number): Uint8Array => {
@@ -439,16 +440,16 @@ export function coreRules(Kind: typeof Harness): void {
       return packet
     }
     const rows: [name: string, packet: Uint8Array, verdict: string][] = [
-      ['from a member for a published address', ipipPacket({}, inner), 'local'],
-      ['from a stranger', ipipPacket({ source: '192.0.2.1' }, inner), 'drop ipip-stranger'],
+      ['from a peer, for a VIP', ipipPacket({}, inner), 'local'],
+      ['from an unknown sender', ipipPacket({ source: '192.0.2.1' }, inner), 'drop ipip-stranger'],
       ['an outer fragment', ipipPacket({ moreFragments: true, dontFragment: false }, inner), 'drop ipip-fragment'],
       [
-        'for an address that is not published',
+        'for an address that is not a VIP',
         ipipPacket({}, tcpPacket({ destination: '10.1.0.1' })),
         'drop ipip-inner-destination',
       ],
-      ['inner source a published address', ipipPacket({}, tcpPacket({ source: P2 })), 'drop ipip-inner-source'],
-      ['a port that is no service', ipipPacket({}, tcpPacket({ destinationPort: 22 })), 'drop ipip-inner-protocol'],
+      ['inner source is a VIP', ipipPacket({}, tcpPacket({ source: P2 })), 'drop ipip-inner-source'],
+      ['a port without a service', ipipPacket({}, tcpPacket({ destinationPort: 22 })), 'drop ipip-inner-protocol'],
       [
         'ICMP echo',
         ipipPacket({}, ipPacket({ protocol: 1 }, Uint8Array.from([8, 0, 0, 0, 0, 0, 0, 0]))),
@@ -456,13 +457,9 @@ export function coreRules(Kind: typeof Harness): void {
       ],
       ['truncated inside', ipipPacket({}, inner.subarray(0, -10)), 'drop ip-total-length'],
       ['an empty inside', ipipPacket({}, new Uint8Array(0)), 'drop ip-truncated'],
-      ['longer than the outer header says', tunnelOf(inner.length - 1), 'drop ip-total-length'],
-      [
-        'shorter than the outer header says, in a frame that is shorter, too',
-        tunnelOf(inner.length + 1),
-        'drop ip-total-length',
-      ],
-      ['a wrong checksum outside', withByte(ipipPacket({}, inner), 10, 0), 'drop ip-checksum'],
+      ['longer than the outer length', tunnelOf(inner.length - 1), 'drop ip-total-length'],
+      ['shorter than the outer length, in a truncated frame', tunnelOf(inner.length + 1), 'drop ip-total-length'],
+      ['a wrong outer checksum', withByte(ipipPacket({}, inner), 10, 0), 'drop ip-checksum'],
       ['CE outside, not ECN-capable inside', ipipPacket({ tos: 3 }, inner), 'drop ipip-ecn'],
       ['CE outside, ECN-capable inside', ipipPacket({ tos: 3 }, tcpPacket({ tos: 2 })), 'local'],
     ]
@@ -472,8 +469,8 @@ export function coreRules(Kind: typeof Harness): void {
       ['inner source multicast', ipipPacket({}, tcpPacket({ source: '224.0.0.1' })), 'drop ipip-inner-source'],
       ['inner source broadcast', ipipPacket({}, tcpPacket({ source: '255.255.255.255' })), 'drop ipip-inner-source'],
       ['inner source in 240/4', ipipPacket({}, tcpPacket({ source: '250.1.2.3' })), 'local'],
-      ['inner source this host', ipipPacket({}, tcpPacket({ source: '10.1.0.1' })), 'drop ipip-inner-source'],
-      ['inner source a member', ipipPacket({}, tcpPacket({ source: '10.2.0.1' })), 'drop ipip-inner-source'],
+      ['inner source is this node', ipipPacket({}, tcpPacket({ source: '10.1.0.1' })), 'drop ipip-inner-source'],
+      ['inner source is a peer', ipipPacket({}, tcpPacket({ source: '10.2.0.1' })), 'drop ipip-inner-source'],
       [
         'IPIP in IPIP',
         ipipPacket({}, ipipPacket({ source: '10.9.0.9', destination: P1 }, inner)),
@@ -489,7 +486,7 @@ export function coreRules(Kind: typeof Harness): void {
       if (Kind.isAlone) expect(h.core.packet.stripped).toBe(20)
     })
 
-    it('takes a client for one though a member that was met elsewhere names its address', () => {
+    it('accepts a client whose address is only an unverified claim of a peer', () => {
       const h = new Kind()
       const names = member('d', '192.0.2.77', { isElsewhere: true })
       h.change({ members: [...h.snapshot.members, names] })
@@ -497,7 +494,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(ipipPacket({ source: '192.0.2.77' }, inner)), 'its tunnels end here').toBe('local')
     })
 
-    it('accepts a member that left less than a minute ago, and nobody after that', () => {
+    it('accepts a departed peer for one minute and no longer', () => {
       const h = new Kind()
       h.change({ members: h.snapshot.members.slice(0, 2) })
       const packet = ipipPacket({ source: '10.2.0.1' }, inner)
@@ -507,7 +504,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(packet)).toBe('drop ipip-stranger')
     })
 
-    it('needs a hop: a packet that must be forwarded with TTL 1 is dropped', () => {
+    it('drops a packet with TTL 1 instead of forwarding it', () => {
       for (const peer of [B, C]) {
         const h = new Kind({ ring: Uint16Array.from([peer]) })
         expect(h.send(tcpPacket({ ttl: 1 }))).toBe('drop ip-ttl')
@@ -515,8 +512,8 @@ export function coreRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('rewriting core: ICMP', () => {
-    it('asks whose the flow is that an ICMP error quotes, at an anycast address', () => {
+  describe('forwarding core: ICMP', () => {
+    it('starts a flow lookup for an ICMP error that quotes an unknown anycast flow', () => {
       const h = new Kind()
       const { addresses } = h.snapshot
       h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, orphans: { do: 'wait' } })) })
@@ -529,7 +526,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(error)).toBe('local')
     })
 
-    it('sends an ICMP error after the flow that it quotes', () => {
+    it('forwards an ICMP error to the backend node of the quoted flow', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 2 }))
@@ -562,7 +559,7 @@ export function coreRules(Kind: typeof Harness): void {
 
   if (!isIpv4) return
 
-  describe('rewriting core: malformed packets end in a counter', () => {
+  describe('forwarding core: malformed packets are dropped and counted', () => {
     const good = tcpPacket({ payload: pattern(8) })
     const reheader = (change: (packet: Uint8Array) => void): Uint8Array => {
       const packet = good.slice()
@@ -577,14 +574,14 @@ export function coreRules(Kind: typeof Harness): void {
       return packet
     }
     const rows: [name: string, packet: Uint8Array, reason: string, isTheDestinationsToFind?: true][] = [
-      ['no bytes at all', new Uint8Array(0), 'ip-truncated'],
+      ['an empty packet', new Uint8Array(0), 'ip-truncated'],
       ['19 bytes', good.subarray(0, 19), 'ip-truncated'],
       ['version 5', withByte(good, 0, 0x55), 'not-ipv4'],
       ['version 0', withByte(good, 0, 0x05), 'not-ipv4'],
       ['header length 16', reheader((p) => (p[0] = 0x44)), 'ip-header-length'],
       ['header longer than the packet', withByte(good.subarray(0, 40), 0, 0x4f), 'ip-header-length'],
       ['total length 0', reheader((p) => put16(p, 2, 0)), 'ip-total-length'],
-      ['total length below the header', reheader((p) => put16(p, 2, 19)), 'ip-total-length'],
+      ['total length below the header length', reheader((p) => put16(p, 2, 19)), 'ip-total-length'],
       ['total length beyond the frame', reheader((p) => put16(p, 2, 49)), 'ip-total-length'],
       ['wrong header checksum', withByte(good, 10, good[10]! ^ 1), 'ip-checksum', true],
       ['truncated TCP', reheader((p) => put16(p, 2, 39)), 'tcp-truncated'],
@@ -597,7 +594,7 @@ export function coreRules(Kind: typeof Harness): void {
       ['all flags', retcp((p) => (p[33] = 0xff)), 'tcp-flags'],
       ['wrong TCP checksum on a SYN', withByte(good, 36, good[36]! ^ 1), 'tcp-checksum', true],
       [
-        'fragment over the TCP header',
+        'a fragment that overlaps the TCP header',
         ipPacket({ fragmentOffset: 8, dontFragment: false }, pattern(40)),
         'fragment-overlap',
       ],
@@ -620,13 +617,13 @@ export function coreRules(Kind: typeof Harness): void {
     })
 
     it.each(['1.0.0.1', '126.0.0.1', '128.0.0.1', '223.255.255.255', '240.0.0.1', '255.255.255.254'])(
-      'a client may have %s',
+      '%s is a valid client address',
       (source) => {
         expect(new Kind().send(tcpPacket({ source }))).toBe('mac b')
       },
     )
 
-    it('takes IP options, TCP options, padding behind the packet and partial checksums', () => {
+    it('accepts IP options, TCP options, trailing padding and partial checksums', () => {
       const h = new Kind()
       const options = Uint8Array.from([1, 1, 1, 1, 1, 1, 1, 0])
       expect(h.send(tcpPacket({ sourcePort: 1, options }))).toBe('mac b')
@@ -638,7 +635,7 @@ export function coreRules(Kind: typeof Harness): void {
       expect(h.send(withByte(tcpPacket({ sourcePort: 4 }), 36, 0), { checksumKnown: true })).toBe('ipip c')
     })
 
-    it('survives 20,000 packets with random damage, and counts each of them once', () => {
+    it('survives 20,000 randomly corrupted packets and counts each once', () => {
       const h = new Kind({ localLimit: 2 })
       let state = 42
       const random = (below: number): number => {

@@ -1,3 +1,4 @@
+/** Tests the TCP RSTs for flows whose backend node is dead, stopped or rebooted. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { RESETS_PER_SECOND } from '../../../datapath/rules/dead-flows.ts'
@@ -44,7 +45,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
     (['resetsSent', 'resetsAnswered', 'resetsLimited', 'flowsGivenUp'] as const).map((name) => h.count(name))
 
   describe('the RST', () => {
-    it('is byte for byte what RFC 9293 wants', () => {
+    it('matches RFC 9293 byte for byte', () => {
       const TCP = '00509c40fedcba98000000005004000045630000'
       const bytes = new Uint8Array(RESET_BYTES + 2).fill(0xee)
       writeReset(bytes, 1, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0xfedcba98)
@@ -61,7 +62,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
     })
   })
 
-  it('the question is an empty segment with ACK, which no stack drops unseen', () => {
+  it('the probe is an empty ACK segment, which every stack answers', () => {
     const bytes = new Uint8Array(RESET_BYTES)
     writeReset(bytes, 0, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0x5555_5555, 'question')
     const view = new IpView()
@@ -70,8 +71,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
     expect([view.flags, view.sequence, view.tcpPayloadBytes]).toEqual([TCP_ACK, 0x5555_5555, 0])
   })
 
-  describe('flows of a host that is gone', () => {
-    it('are reset unasked, with what the client acknowledged last; twice more, since it may get lost', () => {
+  describe('flows of a dead backend node', () => {
+    it("are reset proactively with the client's last ACK number, three times in case of loss", () => {
       const h = toB()
       open(h, 1)
       open(h, 2, 7_000)
@@ -92,7 +93,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('by the last acknowledgement, that wraps around, and goes on while they are held', () => {
+    it('are reset with the latest ACK number, which may wrap and is updated while they are held', () => {
       const h = toB()
       open(h, 1, 0xffff_ff00)
       h.changeMember(B, { existing: 'hold', eligible: false })
@@ -101,7 +102,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(sweep(h)).toEqual(['1 256'])
     })
 
-    it('answer each packet exactly, but never a RST', () => {
+    it('get an exact RST for each packet, except for a RST', () => {
       const h = toB()
       open(h, 1)
       gone(h)
@@ -117,7 +118,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(figures(h)).toEqual([4, 3, 0, 1])
     })
 
-    it('that the client has reset itself are not told', () => {
+    it('get no RST if the client has already sent one', () => {
       const h = toB()
       open(h, 1)
       open(h, 2)
@@ -127,7 +128,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(sweep(h, 5_000)).toEqual([])
     })
 
-    it('are not told what a blind FIN has acknowledged', () => {
+    it('ignore the ACK number of a blind FIN', () => {
       const h = toB()
       open(h, 1)
       h.send(tcpPacket({ sourcePort: 1, sequence: 900_000_000, acknowledgement: 66_000, flags: 'FA' }))
@@ -135,7 +136,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(sweep(h)).toEqual(['1 5000'])
     })
 
-    it('that are half-open, or UDP, are removed; a SYN is placed anew', () => {
+    it('are removed if half-open or UDP, and a SYN is rebalanced', () => {
       const h = toB()
       h.send(tcpPacket({ sourcePort: 1 }))
       open(h, 2)
@@ -151,7 +152,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(udpPacket({ sourcePort: 3, destinationPort: 53 }))).toBe('ipip c')
     })
 
-    it('that were handed over are asked what their clients await, and their answers are answered', () => {
+    it('are probed for their ACK number after a handoff, and the response gets a RST', () => {
       const h = toB()
       const flow = {
         clientAddress: h.clientNumber(CLIENT),
@@ -175,7 +176,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect([h.count('clientsAsked'), ...figures(h)]).toEqual([2, 2, 1, 0, 1])
     })
 
-    it('whose clients were asked and said nothing are forgotten after two minutes, however often there is news', () => {
+    it('expire two minutes after an unanswered probe, however often the scan restarts', () => {
       const h = toB()
       const flow = {
         clientAddress: h.clientNumber(CLIENT),
@@ -201,7 +202,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('are held, not reset, past the lease', () => {
+    it('are held instead of reset while the lease is expired', () => {
       const h = toB()
       open(h, 1)
       h.core.leaseFresh = false
@@ -212,7 +213,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(sweep(h)).toEqual(['1 5000'])
     })
 
-    it('are what they were if the host is back after all', () => {
+    it('are unchanged if the node comes back', () => {
       const h = toB()
       open(h, 1)
       gone(h)
@@ -221,7 +222,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1, sequence: 1_001, flags: 'A' }))).toBe('mac b')
     })
 
-    it('of nobody else are touched', () => {
+    it('do not affect the flows of other nodes', () => {
       const h = new Kind()
       expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
       expect(h.send(tcpPacket({ sourcePort: 2 }))).toBe('ipip c')
@@ -232,7 +233,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 2, sequence: 1_001, flags: 'A' }))).toBe('ipip c')
     })
 
-    it('are told at a bounded rate, all of them', { tags: 'long' }, () => {
+    it('are all reset, within the rate limit', { tags: 'long' }, () => {
       const flows = 3 * RESETS_PER_SECOND
       const h = new Kind({ ring: Uint16Array.of(B) }, 65_536)
       for (let port = 1; port <= flows; port++) open(h, port)
@@ -248,13 +249,13 @@ export function deadFlowRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('flows of a host that was stopped', () => {
+  describe('flows of a stopped backend node', () => {
     const stop = (h: Harness, generation = 1, firstGeneration = 1): void => {
       const members = h.snapshot.members.map((one, index) => (index === B ? undefined : one))
       h.change({ members, stopped: [{ index: B, generation, firstGeneration }] })
     }
 
-    it('are reset, those of earlier generations too; what comes for them is answered, and a SYN placed anew', () => {
+    it('are reset, including earlier generations; their packets get a RST, and a SYN is rebalanced', () => {
       const h = toB()
       open(h, 1)
       h.changeMember(B, { generation: 2, firstGeneration: 1 })
@@ -267,7 +268,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 2, sequence: 77_000 }))).toBe('local')
     })
 
-    it('are left alone after a FIN: most have finished before; but who says more is answered', () => {
+    it('get no proactive RST after a FIN, but further packets get a RST', () => {
       const h = toB()
       for (const port of [1, 2]) {
         open(h, port)
@@ -280,7 +281,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       )
     })
 
-    it('are what they were if it is back before anybody was told', () => {
+    it('are unchanged if the node returns before any RST was sent', () => {
       const h = toB()
       const { members } = h.snapshot
       open(h, 1)
@@ -291,8 +292,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('flows from before a host restarted', () => {
-    it('are reset at once, while new ones go there', () => {
+  describe("flows from before a backend node's reboot", () => {
+    it('are reset immediately, while the node gets new flows', () => {
       const h = toB()
       open(h, 1)
       h.changeMember(B, { generation: 2, firstGeneration: 1 })
@@ -303,7 +304,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1, sequence: 90_000 }))).toBe('mac b')
     })
 
-    it('and of the one before that; not those of who had the index before', () => {
+    it('include earlier generations, but not the flows of a previous holder of the index', () => {
       const h = toB()
       open(h, 1)
       h.changeMember(B, { generation: 2 })
@@ -316,10 +317,10 @@ export function deadFlowRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('the sweep', () => {
+  describe('the table scan', () => {
     // The kernel knows more than the table about flows that it forwards, so the test is for the core alone.
     const itAlone = Kind.isAlone ? it : (): void => undefined
-    itAlone('tells whoever a slow look at the table would tell, whatever else happens', { tags: 'long' }, () => {
+    itAlone('resets the same flows as a full reference scan under random changes', { tags: 'long' }, () => {
       const step = fc.oneof(
         fc.record({
           do: fc.constant('packet' as const),
@@ -373,7 +374,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       )
     })
 
-    it('costs nothing where nobody is gone', () => {
+    it('does no work while no node is dead', () => {
       const h = toB()
       open(h, 1)
       h.change({ members: [...h.snapshot.members, member('d', '10.1.0.4', { existing: 'hold' })] })

@@ -1,4 +1,4 @@
-/** Connections that ended unseen: what the host that passes them on makes of their destination's word. */
+/** Tests close notifications from the backend node to the entry node, for connections that end without a client FIN. */
 import { describe, expect, it } from 'vitest'
 import { ENDED_WORDS, ToldFlowQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
@@ -30,20 +30,24 @@ function end(
   return endFlows(h.core.flows, ended, { index, generation }, sinceMs, h.nowMs)
 }
 
-describe('the word that a connection is over', () => {
+describe('a close notification', () => {
   it.each([
     { name: 'of its host', changes: {}, counted: 0 },
     {
-      name: 'of its host, which has started anew and does not know its beginning',
+      name: 'from the backend node, which has restarted and lacks the initial sequence number',
       changes: { initial: 0 },
       counted: 0,
     },
-    { name: 'of its host, when it was asked', changes: { initial: 0, sinceMs: 5_000 }, counted: 0 },
-    { name: 'of its host, about an earlier one of the same port', changes: { initial: 7 }, counted: 1 },
-    { name: 'of its host, about another port', changes: { ports: PORTS + 1 }, counted: 1 },
-    { name: 'of a question that is older than its latest packet', changes: { sinceMs: 1_000 }, counted: 1 },
+    { name: 'from the backend node, in response to a query', changes: { initial: 0, sinceMs: 5_000 }, counted: 0 },
+    {
+      name: 'from the backend node, about an earlier connection on the same port',
+      changes: { initial: 7 },
+      counted: 1,
+    },
+    { name: 'from the backend node, about another port', changes: { ports: PORTS + 1 }, counted: 1 },
+    { name: "from a query that is older than the flow's last packet", changes: { sinceMs: 1_000 }, counted: 1 },
     { name: 'of another member', changes: { index: C }, counted: 1 },
-    { name: 'of another one that has this number by now', changes: { generation: 2 }, counted: 1 },
+    { name: 'from another node that now has the same index', changes: { generation: 2 }, counted: 1 },
   ])('$name', ({ changes, counted }) => {
     const h = passingOn()
     expect(end(h, changes)).toBe(1 - counted)
@@ -52,7 +56,7 @@ describe('the word that a connection is over', () => {
     expect(end(h, changes), 'told again').toBe(0)
   })
 
-  it('cuts nothing if it is wrong: packets go the same way, and data say that the connection goes on', () => {
+  it('is harmless if wrong: the flow keeps its backend node, and data reactivates it', () => {
     const h = passingOn()
     end(h)
     expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: INITIAL + 1 }))).toBe('mac b')
@@ -62,19 +66,19 @@ describe('the word that a connection is over', () => {
   })
 })
 
-describe('a connection that ends here without a word of its client', () => {
+describe('a local connection that ends without a client FIN or RST', () => {
   it.each([
     {
-      name: 'is told of where another host announces its address',
+      name: 'is reported if another node owns its VIP',
       address: { role: 'other' as const },
       told: [[CLIENT, PUBLISHED, PORTS, INITIAL]],
     },
     {
-      name: 'is told of where routers may send its client to any host',
+      name: 'is reported if its VIP is anycast',
       address: { isAnycast: true as const, isRouted: true as const },
       told: [[CLIENT, PUBLISHED, PORTS, INITIAL]],
     },
-    { name: 'is nobody else’s where this host announces its address', address: {}, told: [] },
+    { name: 'is not reported if this node owns its VIP', address: {}, told: [] },
   ])('$name', ({ address, told }) => {
     const h = new Harness({ ring: Uint16Array.of(SELF) })
     h.change({
@@ -93,7 +97,7 @@ describe('a connection that ends here without a word of its client', () => {
   })
 })
 
-it('so many wait to be told, in their order, and no more', () => {
+it('the notification queue keeps its order and its size limit', () => {
   const queue = new ToldFlowQueue(ENDED_WORDS)
   expect(queue.drain()).toBeUndefined()
   const { flows: table } = passingOn().core

@@ -1,8 +1,8 @@
 /**
- * Lists of a table of many entries, again and again, while packets go through the real engine's worker: a client in
- * another namespace asks a port that is no service, and the kernel's refusal comes back through the engine's device.
+ * Lists a large flow table repeatedly while a real worker processes packets. A client in another namespace connects to
+ * a port without a service, and the kernel answers with a RST.
  *
- *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ engine ─▶ own stack, 10.1.9.1 on lo: RST
+ *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ worker ─▶ local stack, 10.1.9.1 on lo: RST
  */
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -121,7 +121,7 @@ async function nextReport(): Promise<Report> {
   return reports.at(-1)!
 }
 
-it(`lists ${ENTRIES} imported entries exactly once while packets pass`, async () => {
+it(`lists ${ENTRIES} imported entries exactly once while packets are processed`, async () => {
   client.stdin.write('go\n')
   const quiet = await nextReport()
   const startMs = performance.now()
@@ -153,7 +153,7 @@ it(`lists ${ENTRIES} imported entries exactly once while packets pass`, async ()
   expect(engine.state().flowEntries).toBe(ENTRIES)
 })
 
-it('counts without a column, and every packet of it all', async () => {
+it('counts entries without returning rows, and counts every packet', async () => {
   let matched = 0
   for await (const page of pagesOf(engine, { client: { base: 0x0a63_0000, prefixLength: 31 } }, () => 0)) {
     matched += page.matched

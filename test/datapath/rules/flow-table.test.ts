@@ -1,3 +1,4 @@
+/** Tests the flow table: lookups, expiry and eviction. */
 import { describe, expect, it } from 'vitest'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
@@ -34,7 +35,7 @@ function find(flows: flow.FlowTable, n: number): number {
 }
 
 describe('flow table', () => {
-  it('agrees with a plain map through 30,000 random operations', { tags: 'long' }, () => {
+  it('matches a reference map over 30,000 random operations', { tags: 'long' }, () => {
     const seed = 20_261_122
     const random = mulberry32(seed)
     const { flows, moves } = table(512)
@@ -107,7 +108,7 @@ describe('flow table', () => {
     }
   })
 
-  it('lets a young flow grow half-open after a second, and expire a minute after its SYN', () => {
+  it('moves a young flow to half-open after a second, and expires it a minute after its SYN', () => {
     const { flows, moves } = table(64)
     insert(flows, 1, flow.YOUNG, flow.LOCAL, 0)
     flows.expire(999)
@@ -117,7 +118,7 @@ describe('flow table', () => {
     expect(moves.get(`${flow.LOCAL}/${flow.HALF_OPEN}`)).toBe(1)
   })
 
-  it('keeps an established flow alive through keep-alive probes for days', () => {
+  it('keeps an established flow for days through TCP keepalives', () => {
     const { flows } = table(64)
     insert(flows, 1, flow.ESTABLISHED, flow.LOCAL, 0)
     const twoHours = 7_200_000
@@ -129,7 +130,7 @@ describe('flow table', () => {
     }
   })
 
-  it('bounds half-open flows to a quarter: the oldest gives way, established ones stay', () => {
+  it('limits half-open flows to a quarter of the table, evicting the oldest and keeping established flows', () => {
     const { flows } = table(1_024)
     for (let n = 0; n < 500; n++) insert(flows, n, flow.ESTABLISHED, flow.LOCAL, 0)
     for (let n = 1_000; n < 101_000; n++) insert(flows, n, flow.YOUNG, flow.LOCAL, n / 100)
@@ -140,7 +141,7 @@ describe('flow table', () => {
     for (let n = 0; n < 500; n++) expect(find(flows, n)).toBeGreaterThanOrEqual(0)
   })
 
-  it('refuses when it is full, and takes again when a flow has gone', () => {
+  it('rejects inserts when full, and accepts them again after a removal', () => {
     const { flows } = table(16)
     for (let n = 0; n < 16; n++) expect(insert(flows, n, flow.ESTABLISHED, flow.LOCAL, 0)).toBeGreaterThanOrEqual(0)
     expect(flows.isFull(0)).toBe(true)

@@ -1,4 +1,4 @@
-/** Traces: what they foretell against what the core then does, packet by packet, in states that random lives lead to. */
+/** Compares trace predictions with the core's actual verdicts, packet by packet, in randomly generated states. */
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { FlowTuple, TracedVerdict } from '../../../datapath/rules/flow-trace.ts'
@@ -231,7 +231,7 @@ const ALWAYS: readonly TraceReason[] = [
   'loop',
 ]
 
-describe('a trace foretells the verdict', () => {
+describe('a trace predicts the verdict', () => {
   test.each([
     ['with room', 1_024],
     ['in a table that is often full', 16],
@@ -287,26 +287,32 @@ describe('reasons', () => {
     return h
   }
   test.each<[name: string, make: () => Harness, where: Partial<Place>, packet: string, opening?: string]>([
-    ['no published address', () => new Harness(), { published: '10.1.0.7' }, 'not-published'],
+    ['an address that is not a VIP', () => new Harness(), { published: '10.1.0.7' }, 'not-published'],
     ['no service', () => new Harness(), { port: 81 }, 'no-service'],
     ['no client', () => new Harness(), { client: '224.0.0.1' }, 'no-client'],
     ['below the limit', () => new Harness({ localLimit: 5 }), {}, 'orphan-local', 'below-limit'],
     ['above the limit', () => new Harness(), {}, 'orphan-local', 'ring'],
-    ['nobody else', () => new Harness({ ring: new Uint16Array(0) }), {}, 'orphan-local', 'ring-empty'],
-    ['the ring names this host', () => new Harness({ ring: Uint16Array.of(SELF) }), {}, 'orphan-local', 'ring-self'],
-    ['the ring names nobody', () => new Harness({ ring: Uint16Array.of(9) }), {}, 'orphan-local', 'ring-absent'],
-    ['a takeover', () => new Harness(), { published: P2 }, 'orphan-held', 'ring'],
+    ['an empty ring', () => new Harness({ ring: new Uint16Array(0) }), {}, 'orphan-local', 'ring-empty'],
+    ['the ring selects this node', () => new Harness({ ring: Uint16Array.of(SELF) }), {}, 'orphan-local', 'ring-self'],
+    [
+      'the ring selects an absent node',
+      () => new Harness({ ring: Uint16Array.of(9) }),
+      {},
+      'orphan-local',
+      'ring-absent',
+    ],
+    ['a failover', () => new Harness(), { published: P2 }, 'orphan-held', 'ring'],
     ['a known flow', () => opened(new Harness()), {}, 'entry', 'ring'],
     ['stateless', () => new Harness({ stateless: true }), {}, 'slot', 'slot'],
     ['UDP', () => new Harness(), { protocol: 17, port: 53 }, 'ring'],
-    ['UDP in a takeover', () => new Harness(), { protocol: 17, port: 53, published: P2 }, 'takeover'],
+    ['UDP during a failover', () => new Harness(), { protocol: 17, port: 53, published: P2 }, 'takeover'],
   ])('%s', (_name, make, where, packetReason, openingReason) => {
     const h = make()
     const trace = h.core.trace(tuple({ ...web, ...where }), h.nowMs)
     expect([trace.packet.reason, trace.opening?.reason]).toEqual([packetReason, openingReason])
   })
 
-  test('a service stays one, whoever asks', () => {
+  test('a service is reported as such for any client', () => {
     const h = new Harness()
     const isService = (where: Partial<Place>) => h.core.trace(tuple({ ...web, ...where }), h.nowMs).isService
     expect(isService({})).toBe(true)
@@ -315,7 +321,7 @@ describe('reasons', () => {
     expect(isService({ published: '10.1.0.7' })).toBe(false)
   })
 
-  test('the lease has run out, the destination is silent, then gone', () => {
+  test('with an expired lease, an unresponsive backend node and a dead backend node', () => {
     const h = opened(new Harness())
     const reasons = () => {
       const { packet: known, opening } = h.core.trace(tuple(web), h.nowMs)
@@ -329,7 +335,7 @@ describe('reasons', () => {
     expect(reasons()).toEqual(['entry-gone', 'lease-expired'])
   })
 
-  test('what is told about table, ring and members', () => {
+  test('the report on the table, the ring and the nodes', () => {
     const h = opened(new Harness({ ring: Uint16Array.of(B, C, B), localLimit: 0 }))
     expect(h.core.trace(tuple(web), h.nowMs)).toMatchObject({
       isPublished: true,
@@ -360,11 +366,11 @@ describe('reasons', () => {
   })
 })
 
-describe('following', () => {
+describe('following a flow', () => {
   const web: Place = { protocol: 6, client: CLIENT, clientPort: 40_000, published: P1, port: 80 }
   const fields = { source: CLIENT, sourcePort: 40_000, destination: P1, destinationPort: 80 }
 
-  test('packets of this flow and no other, until it ends', () => {
+  test('records only the packets of the traced flow, until the trace ends', () => {
     const h = new Harness()
     expect(h.core.watch.on).toBe(false)
     h.core.watch.follow(tuple(web), h.nowMs + 1_000)
@@ -385,7 +391,7 @@ describe('following', () => {
     expect(h.core.watch.on).toBe(false)
   })
 
-  test('what nobody fetches is counted, not kept', () => {
+  test('packets that are not fetched in time are counted, not kept', () => {
     const h = new Harness()
     h.core.watch.follow(tuple(web), h.nowMs + 1_000)
     for (let i = 0; i < 300; i++) h.send(tcpPacket({ ...fields, flags: 'A', id: i }))

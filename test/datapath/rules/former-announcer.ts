@@ -1,6 +1,4 @@
-/**
- * An address that this host announced before: packets that still arrive here, because a router has not heard of the change yet.
- */
+/** Tests packets that still reach the previous VIP owner because a router has a stale ARP cache. */
 import { describe, expect, it } from 'vitest'
 import type { SnapshotAddress, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { type Harness, B, C, P1, P2, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
@@ -28,8 +26,8 @@ export function formerAnnouncerRules(Kind: typeof Harness): void {
 
   const syn = (sourcePort: number, destination = P1) => tcpPacket({ sourcePort, destination })
 
-  describe('a former announcer', () => {
-    it('keeps new flows below its local limit, and sends the others to the new announcer', () => {
+  describe('a previous VIP owner', () => {
+    it('serves new flows below its local limit and sends the rest to the new owner', () => {
       const h = former(B, { localLimit: 2 })
       const open = (port: number): string => {
         const verdict = h.send(syn(port))
@@ -41,7 +39,7 @@ export function formerAnnouncerRules(Kind: typeof Harness): void {
       expect(h.count('toNewAnnouncer')).toBe(2)
     })
 
-    it('sends them where the ring says, if the new announcer may not serve', () => {
+    it('uses the ring if the new owner is ineligible', () => {
       const h = former(B)
       h.changeMember(B, { eligible: false })
       expect(h.send(syn(1))).toBe('ipip c')
@@ -50,13 +48,13 @@ export function formerAnnouncerRules(Kind: typeof Harness): void {
       expect(former(undefined).send(syn(1)), 'or is not known').toBe('ipip c')
     })
 
-    it('places flows of its other addresses as ever', () => {
+    it('places the flows of its other VIPs as usual', () => {
       const h = former(B)
       h.change({ addresses: [h.snapshot.addresses[0]!, { ...h.snapshot.addresses[1]!, role: 'announcer' }] })
       expect(h.send(syn(1, P2))).toBe('ipip c')
     })
 
-    it('leaves known flows where they are', () => {
+    it('keeps known flows on their backend nodes', () => {
       const h = new Kind({ ring: Uint16Array.of(C) })
       expect(h.send(syn(1))).toBe('ipip c')
       h.change({ addresses: addressesWith(h, B) })
@@ -64,12 +62,12 @@ export function formerAnnouncerRules(Kind: typeof Harness): void {
       expect(h.send(syn(1)), 'a repeated SYN, too').toBe('ipip c')
     })
 
-    it('does the same with UDP, but not with tables that know no flows', () => {
+    it('does the same for UDP, but not for stateless services', () => {
       expect(former(B).send(udpPacket({ destination: P1 }))).toBe('mac b')
       expect(former(B, { stateless: true }).send(syn(1))).toBe('ipip c')
     })
 
-    it('is no former announcer any more once it announces again', () => {
+    it('behaves normally once it owns the VIP again', () => {
       const h = former(B)
       h.change({ addresses: [{ ...h.snapshot.addresses[0]!, role: 'announcer' }, h.snapshot.addresses[1]!] })
       expect(h.send(syn(1))).toBe('ipip c')

@@ -1,3 +1,4 @@
+/** Tests IP fragment tracking and the queue of out-of-order fragments. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
@@ -70,7 +71,7 @@ export function fragmentRules(Kind: typeof Harness): void {
     ] as const
 
     describe.each(routings)('%s', (_name, table) => {
-      it('in every order all go where the whole datagram would, each once, in order of arrival behind the first', () => {
+      it("in any order, each goes once to the datagram's backend node, in arrival order after the first", () => {
         const seen = new Set<string>()
         const h = new Loop(table)
         let id = 0
@@ -109,7 +110,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       })
     })
 
-    it('from a member are local at once, bare and in tunnels, whichever comes first', () => {
+    it('from a peer are delivered locally at once, tunneled or not, in any order', () => {
       const parts = pieces(udpPacket({ sourcePort: 1, payload: big }), 1_480, 1_480, 5)
       for (const order of permutations(parts)) {
         const bare = new Loop()
@@ -119,7 +120,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       }
     })
 
-    it('of a large ping are answered here, in any order', () => {
+    it('of a large ping are delivered locally, in any order', () => {
       const ping = ipPacket({ protocol: 1 }, Uint8Array.from([8, 0, 0, 0, 0, 1, 0, 1, ...big]))
       for (const order of permutations(pieces(ping, 1_480, 1_480, 6))) {
         expect(order.flatMap((part) => new Loop().frame(part)).every((it) => it[1] === 'local')).toBe(true)
@@ -128,7 +129,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       }
     })
 
-    it('of an ICMP error follow the flow that it quotes', () => {
+    it('of an ICMP error follow the quoted flow', () => {
       const h = new Loop()
       expect(h.send(udpPacket({ sourcePort: 1 }))).toBe('mac b')
       const quoted = udpPacket({ source: '10.1.0.101', sourcePort: 53, destination: '10.9.0.9', destinationPort: 1 })
@@ -141,7 +142,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       ipPacket({ id, protocol: 6, fragmentOffset: offset, dontFragment: false }, pattern(40))
     const first = { dontFragment: false, moreFragments: true, payload: pattern(44), flags: 'A', sequence: 1_001 }
 
-    it('follow the first for two seconds', () => {
+    it('follow the first fragment for two seconds', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       expect(h.send(tcpPacket({ ...first, sourcePort: 1, id: 77 }))).toBe('mac b')
@@ -150,7 +151,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       expect(h.send(later(77))).toBe('wait')
     })
 
-    it('share the fate of a first one that is held or dropped', () => {
+    it('are held or dropped if the first fragment was', () => {
       const h = new Loop()
       expect(h.frame(tcpPacket({ ...first, destination: P2, id: 1 })).map((it) => it[1])).toEqual(['hold'])
       const toP2 = ipPacket({ id: 1, destination: P2, fragmentOffset: 64, dontFragment: false }, pattern(8))
@@ -162,7 +163,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       expect(verdicts).toEqual(['drop destination-gone', 'drop fragment-refused'])
     })
 
-    it('a newer datagram with the same id takes over; another source, destination or protocol does not', () => {
+    it('a newer datagram with the same ID replaces the entry; another source, destination or protocol does not', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ sourcePort: 2 }))
@@ -176,7 +177,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       expect(h.send(later(1))).toBe('ipip c')
     })
 
-    it('never follow an index that was given to another member', () => {
+    it('are never forwarded to a node index that was reassigned', () => {
       const h = new Kind()
       h.send(tcpPacket({ sourcePort: 1 }))
       h.send(tcpPacket({ ...first, sourcePort: 1, id: 1 }))
@@ -186,31 +187,31 @@ export function fragmentRules(Kind: typeof Harness): void {
 
     const hostile: [name: string, packet: Uint8Array, reason: keyof typeof DROP][] = [
       [
-        'a first one of 8 bytes of TCP',
+        'a first fragment with 8 bytes of TCP header',
         ipPacket({ moreFragments: true, dontFragment: false }, pattern(8)),
         'fragment-tiny',
       ],
       [
-        'a first one of 16 bytes of TCP',
+        'a first fragment with 16 bytes of TCP header',
         ipPacket({ moreFragments: true, dontFragment: false }, pattern(16)),
         'fragment-tiny',
       ],
       [
-        'a first one that ends within the TCP options',
+        'a first fragment that ends within the TCP options',
         ipPacket(
           { moreFragments: true, dontFragment: false },
           tcpPacket({ flags: 'A', tcpOptions: pattern(40) }).slice(-60, -36),
         ),
         'fragment-tiny',
       ],
-      ['one at offset 8 of TCP', later(1, 8), 'fragment-overlap'],
-      ['one at offset 16 of TCP', later(1, 16), 'fragment-overlap'],
-      ['one that overlaps the first', later(9, 56), 'fragment-overlap'],
-      ['one that ends beyond 65,535 bytes', later(1, 65_528), 'fragment-length'],
-      ['a SYN in pieces', tcpPacket({ ...first, flags: 'S' }), 'fragment-flags'],
-      ['a RST in pieces', tcpPacket({ ...first, flags: 'R' }), 'fragment-flags'],
+      ['a TCP fragment at offset 8', later(1, 8), 'fragment-overlap'],
+      ['a TCP fragment at offset 16', later(1, 16), 'fragment-overlap'],
+      ['a fragment that overlaps the first', later(9, 56), 'fragment-overlap'],
+      ['a fragment that ends beyond 65,535 bytes', later(1, 65_528), 'fragment-length'],
+      ['a fragmented SYN', tcpPacket({ ...first, flags: 'S' }), 'fragment-flags'],
+      ['a fragmented RST', tcpPacket({ ...first, flags: 'R' }), 'fragment-flags'],
       [
-        'a first one of UDP without its header',
+        'a first fragment without a complete UDP header',
         ipPacket({ protocol: 17, moreFragments: true }, pattern(4)),
         'udp-truncated',
       ],
@@ -224,7 +225,7 @@ export function fragmentRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('early fragments', () => {
+  describe('out-of-order fragment queues', () => {
     const view = (id: number, length: number): { view: IpView; packet: Uint8Array } => {
       const packet = ipPacket({ id, fragmentOffset: 64, dontFragment: false }, pattern(length))
       packet.set([id], packet.length - 1)
@@ -233,7 +234,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       return { view: parsed, packet }
     }
 
-    it('never hold more than their bounds, and give back in order what they hold', () => {
+    it('never exceed their limits, and return fragments in order', () => {
       const datagram = fc.record({ id: fc.integer({ min: 1, max: 6 }), length: fc.integer({ min: 1, max: 400 }) })
       const operation = fc.oneof(
         { weight: 6, arbitrary: datagram.map((it) => ({ ...it, kind: 'keep' as const })) },
@@ -279,7 +280,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       )
     })
 
-    it('give way oldest first when there are too many, or too many bytes', () => {
+    it('evict the oldest fragment at the packet or byte limit', () => {
       for (const [bytesMax, packetsMax] of [
         [100_000, 4],
         [4 * view(1, 100).packet.length, 100],
@@ -297,14 +298,14 @@ export function fragmentRules(Kind: typeof Harness): void {
       }
     })
 
-    it('refuse what is larger than all their memory', () => {
+    it('reject a fragment larger than the whole buffer', () => {
       const early = new EarlyFragments(100, 4, 2_000)
       const { view: parsed, packet } = view(1, 100)
       early.keep(parsed, packet, 0, packet.length, 0)
       expect([early.waiting, early.dropped]).toEqual([0, 1])
     })
 
-    it('wait for two seconds and no longer', () => {
+    it('keep fragments for two seconds and no longer', () => {
       const early = new EarlyFragments()
       const { view: parsed, packet } = view(1, 100)
       early.keep(parsed, packet, 0, packet.length, 0)

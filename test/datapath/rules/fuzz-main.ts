@@ -1,6 +1,7 @@
 /**
- * Ten million packets that nobody would write, or as many as `--packets` says (in thousands), through parser, core and
- * segmenter: `npm run fuzz -- [--packets K] [--seed N]`. The seed is printed first and in every failure; `--seed` repeats it.
+ * Fuzzes the parser, the core and the segmenter: `npm run fuzz -- [--packets K] [--seed N]`. `--packets` is in
+ * thousands, and the default is ten million packets. The seed is printed at the start and with every failure, and
+ * `--seed` repeats a run.
  */
 import { parseArgs } from 'node:util'
 import { PacketFuzzer } from './packet-fuzzer.ts'

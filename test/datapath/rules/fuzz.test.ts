@@ -1,4 +1,4 @@
-/** 200,000 packets in CI, from seeds that are the same every time; `npm run fuzz` sends ten million of others. */
+/** Fuzzes 200,000 packets with fixed seeds for CI. `npm run fuzz` runs ten million with a random seed. */
 import { describe, expect, it } from 'vitest'
 import { DROP_REASONS } from '../../../datapath/counters.ts'
 import { PacketFuzzer } from './packet-fuzzer.ts'
@@ -21,24 +21,20 @@ const ELSEWHERE = new Set([
 ])
 
 describe('fuzzing', () => {
-  it(
-    '200,000 packets: no throw, one verdict each, nothing written that must not be, valid packets out',
-    { tags: 'long' },
-    () => {
-      const reached = new Set<string>()
-      for (const seed of SEEDS) {
-        const fuzzer = new PacketFuzzer(seed)
-        fuzzer.run(PACKETS_EACH)
-        for (const name of fuzzer.reached.keys()) reached.add(name)
-      }
-      const missed = DROP_REASONS.filter((reason) => !reached.has(reason) && !ELSEWHERE.has(reason))
-      expect(missed, 'drop reasons that no packet met').toEqual([])
-      for (const verdict of ['1', '2', '3', '5', '6', '7', '8', '10'])
-        expect(reached, `verdict ${verdict}`).toContain(verdict)
-    },
-  )
+  it('200,000 packets: no exception, one verdict each, no stray writes, valid output packets', { tags: 'long' }, () => {
+    const reached = new Set<string>()
+    for (const seed of SEEDS) {
+      const fuzzer = new PacketFuzzer(seed)
+      fuzzer.run(PACKETS_EACH)
+      for (const name of fuzzer.reached.keys()) reached.add(name)
+    }
+    const missed = DROP_REASONS.filter((reason) => !reached.has(reason) && !ELSEWHERE.has(reason))
+    expect(missed, 'drop reasons that no packet met').toEqual([])
+    for (const verdict of ['1', '2', '3', '5', '6', '7', '8', '10'])
+      expect(reached, `verdict ${verdict}`).toContain(verdict)
+  })
 
-  it('repeats itself: the same seed, the same run', () => {
+  it('is deterministic for a given seed', () => {
     const [a, b] = [new PacketFuzzer(9), new PacketFuzzer(9)]
     a.run(3_000)
     b.run(3_000)

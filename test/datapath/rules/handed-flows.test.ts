@@ -1,4 +1,4 @@
-/** Flows that are handed over, and packets that wait for them. */
+/** Tests flow handoff, flow lookups, and the packets that are held meanwhile. */
 import { describe, expect, it, test } from 'vitest'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
@@ -48,13 +48,13 @@ function hand(h: Harness, handed: Handed = {}): number {
   return takeHanded(h.core.flows, h.core.routing, flows, h.nowMs).taken
 }
 
-describe('a flow that is handed over', () => {
+describe('a handed-off flow', () => {
   const rows: [name: string, before: (h: Harness) => void, handed: Handed, then: string][] = [
-    ['goes to its destination', () => undefined, {}, 'ipip c'],
-    ['ends here, as the own kernel says', () => undefined, { destination: SELF }, 'local'],
-    ['of a destination whose number somebody else has', () => undefined, { generation: 2 }, 'local'],
+    ['goes to its backend node', () => undefined, {}, 'ipip c'],
+    ["is local if this node's kernel has its socket", () => undefined, { destination: SELF }, 'local'],
+    ['of a backend node whose index was reassigned', () => undefined, { generation: 2 }, 'local'],
     ['of a rewriter', () => undefined, { word: 'rewriter', destination: B }, 'mac b'],
-    ['opened here since: the SYN knows better', (h) => void h.send(syn), { sinceMs: 500 }, 'mac b'],
+    ['opened here after the sync began: the SYN wins', (h) => void h.send(syn), { sinceMs: 500 }, 'mac b'],
     [
       'opened here long before',
       (h) => {
@@ -65,7 +65,7 @@ describe('a flow that is handed over', () => {
       'ipip c',
     ],
     [
-      'as a rewriter says, and the table knows',
+      'reported by an entry node and already in the table',
       (h) => {
         h.send(syn)
         h.nowMs += 5_000
@@ -74,7 +74,7 @@ describe('a flow that is handed over', () => {
       'mac b',
     ],
     [
-      'whose entry here was over',
+      'whose existing entry is closed',
       (h) => {
         h.send(syn)
         h.send(ack)
@@ -84,7 +84,7 @@ describe('a flow that is handed over', () => {
       'ipip c',
     ],
     [
-      'of which somebody has a half-open socket, and whose entry here was over',
+      'with a half-open socket on a peer and a closed entry here',
       (h) => {
         h.send(syn)
         h.send(ack)
@@ -93,15 +93,15 @@ describe('a flow that is handed over', () => {
       { state: 'half-open', sinceMs: 0 },
       'mac b',
     ],
-    ['that another destination claims as well: neither gets it', (h) => void hand(h, { destination: B }), {}, 'local'],
+    ['that a second backend node also claims: neither gets it', (h) => void hand(h, { destination: B }), {}, 'local'],
     [
-      'that another destination claims as well, once all were asked',
+      'that a second backend node also claims, after a flow lookup',
       (h) => void hand(h, { destination: B }),
       { word: 'all' },
       'ipip c',
     ],
     [
-      'that was sent to another destination, which is gone',
+      'whose entry points to another backend node that is gone',
       (h) => {
         hand(h, { destination: B })
         const members = h.snapshot.members.map((one, i) => (i === B ? { ...one!, generation: 2 } : one))
@@ -111,7 +111,7 @@ describe('a flow that is handed over', () => {
       'ipip c',
     ],
     [
-      'of which a packet went to another destination, as this host had decided',
+      'of which this node has already forwarded a packet to another backend node',
       (h) => {
         h.send(syn)
         h.send(ack)
@@ -121,7 +121,7 @@ describe('a flow that is handed over', () => {
       'local',
     ],
     [
-      'of which somebody has a half-open socket, from a SYN that was repeated and went elsewhere',
+      'with a half-open socket on a peer, left from a SYN that was retransmitted elsewhere',
       (h) => {
         h.send(syn)
         h.nowMs += 1_000
@@ -130,7 +130,7 @@ describe('a flow that is handed over', () => {
       'mac b',
     ],
     [
-      'of which somebody has a half-open socket, though its handshake ended elsewhere',
+      'with a half-open socket on a peer, although the handshake completed elsewhere',
       (h) => {
         hand(h, { destination: B, state: 'half-open' })
         h.send(ack)
@@ -139,27 +139,27 @@ describe('a flow that is handed over', () => {
       'mac b',
     ],
     [
-      'of which only a half-open socket was known, and now another one',
+      'known only from a half-open socket, and now from a second one',
       (h) => void hand(h, { destination: B, state: 'half-open' }),
       { state: 'half-open' },
       'ipip c',
     ],
     [
-      'of which another has a socket that is closing, left over perhaps',
+      'with a closing socket on another peer, possibly stale',
       (h) => void hand(h, { destination: B }),
       { state: 'fin' },
       'mac b',
     ],
     [
-      'of which the own kernel has a socket that is closing',
+      'with a closing socket on this node',
       (h) => void hand(h, { destination: B }),
       { state: 'fin', destination: SELF },
       'mac b',
     ],
-    ['of which only a closing socket was known', (h) => void hand(h, { destination: B, state: 'fin' }), {}, 'ipip c'],
-    ['that the own kernel has, and a member claims', (h) => void hand(h, { destination: SELF }), {}, 'local'],
+    ['known only from a closing socket', (h) => void hand(h, { destination: B, state: 'fin' }), {}, 'ipip c'],
+    ['with a local socket, but claimed by a peer', (h) => void hand(h, { destination: SELF }), {}, 'local'],
     [
-      'whose entry here is one forged packet’s',
+      'whose existing entry comes from a single spoofed packet',
       (h) => {
         h.send(ack, { fromMember: true })
         h.nowMs += 1_000
@@ -182,10 +182,10 @@ describe('a flow that is handed over', () => {
   })
 
   it.each<[string, Handed]>([
-    ['no published address', { published: '10.1.0.7' }],
+    ['an address that is not a VIP', { published: '10.1.0.7' }],
     ['no service', { port: 81 }],
     ['another protocol’s state', { state: 'confirmed' }],
-  ])('is refused: %s', (_name, handed) => {
+  ])('is rejected: %s', (_name, handed) => {
     const h = new Harness()
     expect([hand(h, handed), h.core.flows.entries]).toEqual([0, 0])
   })
@@ -194,13 +194,17 @@ describe('a flow that is handed over', () => {
 describe.each([
   ['over', [syn, ack, fin]],
   ['half-open', [syn]],
-])('an entry of a flow that was %s before this host took the address over', (_standing, packets) => {
+])('an entry of a flow that was %s before this node took over the VIP', (_standing, packets) => {
   const rows: [string, Partial<SnapshotAddress>, string][] = [
-    ['while its flows are pulled', { role: 'other', orphans: { do: 'hold' } }, 'hold'],
-    ['while the host before lives on', { role: 'announcer', orphans: { do: 'previous', member: B } }, 'mac b'],
+    ['during flow sync', { role: 'other', orphans: { do: 'hold' } }, 'hold'],
+    [
+      "while the previous owner's host is still up",
+      { role: 'announcer', orphans: { do: 'previous', member: B } },
+      'mac b',
+    ],
     ['from then on', { role: 'announcer', orphans: { do: 'ask' } }, 'hold'],
   ]
-  it.each(rows)('counts for nothing %s, until it is handed over', (_name, now, then) => {
+  it.each(rows)('is ignored %s, until the flow is handed off', (_name, now, then) => {
     const h = new Harness({ localLimit: 9 })
     for (const packet of packets) h.send(packet)
     const [p1, p2] = h.snapshot.addresses
@@ -214,7 +218,7 @@ describe.each([
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 10 }))).toBe('ipip c')
   })
 
-  it('says nothing when it is of a half-open socket whose SYN came to the kernel alone', () => {
+  it('is ignored if it comes from a half-open socket whose SYN the datapath did not see', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
@@ -225,7 +229,7 @@ describe.each([
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 10 }))).toBe('local')
   })
 
-  it('is no ground for a guess in a flood, while somebody’s word is out', () => {
+  it('is not routed by hash during a flood while a peer has yet to respond', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     h.change({ addresses: [{ ...p1!, orphans: { do: 'wait' } }, p2!] })
@@ -237,9 +241,9 @@ describe.each([
 
   it.each<[string, Partial<SnapshotMember>, string]>([
     ['by mac', {}, 'mac b'],
-    ['by mac although no probe passes', { mode: 'ipip' }, 'mac b'],
-    ['not without a common segment', { mode: 'ipip', ifindex: 0 }, 'hold'],
-  ])('goes to the host before %s', (_name, changes, then) => {
+    ['by MAC although no probe succeeds', { mode: 'ipip' }, 'mac b'],
+    ['only with a shared L2 segment', { mode: 'ipip', ifindex: 0 }, 'hold'],
+  ])('goes to the previous owner %s', (_name, changes, then) => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     const members = h.snapshot.members.map((one, i) => (i === B ? { ...one!, ...changes } : one))
@@ -251,7 +255,7 @@ describe.each([
     expect(send()).toBe(then)
   })
 
-  it('is asked about while it is tried at the host before', () => {
+  it('triggers a flow lookup while it is forwarded to the previous owner', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     h.change({ addresses: [{ ...p1!, orphans: { do: 'previous', member: B } }, p2!] })
@@ -261,7 +265,7 @@ describe.each([
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 10 }))).toBe('ipip c')
   })
 
-  it('is held, however long it takes, while nobody here could ask', () => {
+  it('is held indefinitely while this node cannot run lookups', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
@@ -280,7 +284,7 @@ describe.each([
     expect(send()).toBe('local')
   })
 
-  it('counts where the address was announced all the time', () => {
+  it('is trusted if this node has owned the VIP throughout', () => {
     const h = new Harness({ localLimit: 9 })
     for (const packet of [syn, ack, fin]) h.send(packet)
     h.nowMs += 1_000
@@ -290,10 +294,10 @@ describe.each([
   })
 })
 
-describe('a flow that is asked about', () => {
+describe('a flow lookup', () => {
   const treat = (asked: AskedOrphans, nowMs: number, port = 1, isPatient = false): number =>
     asked.treat(port, 1, 2, port, nowMs, isPatient)
-  it('waits, is told upward once, and is absent for ten seconds when nobody has it', () => {
+  it('is sent once, and a negative result is cached for ten seconds', () => {
     const asked = new AskedOrphans()
     expect([treat(asked, 0), treat(asked, 1)]).toEqual([ORPHAN_WAITS, ORPHAN_WAITS])
     const flows = asked.drain()!
@@ -303,7 +307,7 @@ describe('a flow that is asked about', () => {
     expect([treat(asked, 5 + ABSENT_MS), asked.wanted]).toEqual([ORPHAN_WAITS, 1])
   })
 
-  it('is unanswered after three seconds, and asked about anew once it was found and lost', () => {
+  it('times out after three seconds, and restarts if the flow is found and lost again', () => {
     const asked = new AskedOrphans()
     treat(asked, 0)
     expect([treat(asked, ASKING_MS - 1), treat(asked, ASKING_MS)]).toEqual([ORPHAN_WAITS, ORPHAN_UNANSWERED])
@@ -312,7 +316,7 @@ describe('a flow that is asked about', () => {
     expect(treat(asked, 60_000, 2)).toBe(ORPHAN_WAITS)
   })
 
-  it('waits without a bound while somebody may have it who cannot be asked, and is decided once that is over', () => {
+  it('does not time out while an unreachable peer may have the flow, and finishes afterward', () => {
     const asked = new AskedOrphans()
     const waits = [0, ASKING_MS - 1, ASKING_MS, 20_000].map((nowMs) => {
       const treatment = treat(asked, nowMs, 1, true)
@@ -328,7 +332,7 @@ describe('a flow that is asked about', () => {
     expect(treat(asked, laterMs + ASKING_MS)).toBe(ORPHAN_UNANSWERED)
   })
 
-  it('is one of a thousand a second', () => {
+  it('is limited to a thousand per second', () => {
     const asked = new AskedOrphans(1_000)
     let waits = 0
     for (let i = 0; i < 20_000; i++) {
@@ -341,7 +345,7 @@ describe('a flow that is asked about', () => {
   })
 })
 
-test('the latest two packets of a flow are kept, the oldest flows give way, and nothing lasts for ever', () => {
+test('the last two packets of a flow are buffered, the oldest flows are evicted, and all expire', () => {
   const held = new HeldPackets(3, 8)
   const keep = (flow: number, byte: number, nowMs: number): boolean =>
     held.keep(flow & 1, flow, 7, PORTS, Uint8Array.of(byte, byte), 0, 2, nowMs)
@@ -368,7 +372,7 @@ test('the latest two packets of a flow are kept, the oldest flows give way, and 
   ).toBe(0)
 })
 
-it('a flow of a server whose sockets the kernel does not show is asked about once', () => {
+it('a flow of a server with hidden sockets is looked up only once', () => {
   const h = new Harness({ ring: Uint16Array.of(B) })
   const [p1, p2] = h.snapshot.addresses
   h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })

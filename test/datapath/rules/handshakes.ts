@@ -1,4 +1,4 @@
-/** Handshake counts, and retransmitted SYNs that move to another backend node. */
+/** Tests handshake counters, and retransmitted SYNs that move to another backend node. */
 import { describe, expect, it } from 'vitest'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, P1, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
@@ -89,7 +89,7 @@ export function handshakeRules(Kind: typeof Harness): void {
       expect(counts(h)).toEqual({})
     })
 
-    it('another sequence number as a new flow, and no flow that another node has redirected', () => {
+    it('a new sequence number as a new flow, and no flows redirected by another node', () => {
       const h = new Kind({ ring: Uint16Array.of(B), stateless })
       client(h, P1).syn()
       h.nowMs += RTO_MS
@@ -99,7 +99,7 @@ export function handshakeRules(Kind: typeof Harness): void {
     })
   })
 
-  it('a row names its service, address family and sample flows', () => {
+  it('a row has its service, address family and sample flows', () => {
     const h = nodeIpCluster()
     client(h, NODE_IP, 40_001).syn()
     client(h, NODE_IP, 40_001).replyFrom(B)
@@ -154,7 +154,7 @@ export function handshakeRules(Kind: typeof Harness): void {
       expect(counts(h)).toEqual({ a: '2 started, 2 completed', b: '3 started, 1 retransmitted, 1 completed' })
     })
 
-    it('policy hash redirects new flows of this node’s slots while this node is ejected', () => {
+    it("policy hash redirects new flows of this node's slots while this node is ejected", () => {
       const h = new Kind({ ring: Uint16Array.of(SELF, C), stateless: true, refusing: Uint16Array.of(SELF) })
       for (let port = 1; port <= 12; port++) {
         expect([client(h, P1, port).syn(), client(h, P1, port).ack()]).toEqual(['ipip c', 'ipip c'])
@@ -247,14 +247,14 @@ export function handshakeRules(Kind: typeof Harness): void {
       expect(counts(h)).toEqual({ b: '3 started, 1 refused, 1 completed' })
     })
 
-    it('a reply without a flow is dropped, whichever slot its client has', () => {
+    it('a reply without a flow is dropped, whichever slot its client hashes to', () => {
       const h = nodeIpCluster({ stateless })
       expect(client(h, NODE_IP).replyFrom(B, 'A')).toBe('drop inner-reply')
       const reply = udpPacket({ source: ALIAS, destination: CLIENT, sourcePort: 53, destinationPort: 1 })
       expect(tunnelFrom(h, B, reply)).toBe('drop inner-reply')
     })
 
-    it('a node’s further source address is served locally, and its open connections continue', () => {
+    it("a node's additional source address is served locally, and its open connections continue", () => {
       const h = nodeIpCluster({ stateless })
       const open = client(h, NODE_IP)
       expect([open.syn(), open.ack()]).toEqual(['ipip b', 'ipip b'])

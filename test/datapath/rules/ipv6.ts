@@ -1,4 +1,4 @@
-/** Rules that only packets of IPv6 have: extension headers, addresses that no client has, and what is wrong with either. */
+/** Tests the IPv6-only rules: extension headers, invalid client addresses and malformed packets. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
 import { formatIpv4, put16 } from '../../../datapath/packet/bytes.ts'
@@ -44,31 +44,31 @@ export function ipv6Rules(Kind: typeof Harness): void {
       ['a fragment header around a whole packet (RFC 6946)', extended([44, 8])],
       ['all of them', extended([0, 8], [60, 8], [43, 8], [44, 8], [51, 12], [60, 8])],
     ]
-    it.each(rows)('%s: the flow is found behind it', (_name, packet) => {
+    it.each(rows)('%s: the flow is found after it', (_name, packet) => {
       const h = new Kind()
       expect(h.send(packet)).toBe('mac b')
       expect(h.send(tcpPacket({ flags: 'A' }))).toBe('mac b')
       expect(h.core.flows.entries).toBe(1)
     })
 
-    it('more of them than anybody sends: no flow, so the packet stays', () => {
+    it('a packet with too many of them matches no flow and is delivered locally', () => {
       const h = new Kind()
       expect(h.send(extended(...Array.from({ length: 9 }, (): [number, number] => [60, 8])))).toBe('local')
       expect(h.core.flows.entries).toBe(0)
     })
   })
 
-  describe('malformed packets end in a counter', () => {
+  describe('malformed packets are dropped and counted', () => {
     const rows: [name: string, packet: Uint8Array, reason: keyof typeof DROP, isTheDestinationsToFind?: true][] = [
       ['39 bytes', good.subarray(0, 39), 'ip-truncated'],
       ['a length beyond the frame', good.subarray(0, -1), 'ip-total-length'],
-      ['a length of 0, as of a jumbogram', withByte(withByte(good, 5, 0), 4, 0), 'tcp-truncated'],
+      ['a length of 0, as in a jumbogram', withByte(withByte(good, 5, 0), 4, 0), 'tcp-truncated'],
       ['an extension header beyond the packet', withByte(extended([60, 8]), 41, 200), 'ip-header-length'],
       ['a wrong TCP checksum on a SYN', withByte(good, 56, good[56]! ^ 1), 'tcp-checksum', true],
       ['UDP without checksum (RFC 8200, 8.1)', udpPacket({ checksum: 0 }), 'udp-checksum'],
       ['ICMP of 7 bytes', ipPacket({ protocol: 1 }, pattern(7)), 'icmp-truncated'],
-      ['IPv6 in a tunnel for IPv4', withProtocol(ipipPacket({}, good), 4), 'not-ipv4'],
-      ['version 5 in a tunnel for IPv6', withProtocol(ipipPacket({}, withByte(good, 0, 0x50)), 41), 'not-ipv4'],
+      ['IPv6 in an IPIP tunnel', withProtocol(ipipPacket({}, good), 4), 'not-ipv4'],
+      ['version 5 in a 6in4 tunnel', withProtocol(ipipPacket({}, withByte(good, 0, 0x50)), 41), 'not-ipv4'],
     ]
     it.each(rows)('%s', (_name, packet, reason, isTheDestinationsToFind) => {
       const h = new Kind()
@@ -95,14 +95,14 @@ export function ipv6Rules(Kind: typeof Harness): void {
       expect(new Kind().send(packet)).toBe('drop ip-source')
     })
 
-    it('but a neighbour may answer from its address of the link', () => {
+    it('but a neighbor may answer from its link-local address', () => {
       const packet = icmpError({}, 0, 0, pattern(24))
       packet.set([0xfe, 0x80], 8)
       expect(new Kind().send(packet)).toBe('local')
     })
   })
 
-  it('goes by a table of its own where not every member can answer it', () => {
+  it('IPv6 uses a separate table if not every node can serve it', () => {
     const h = new Kind({ ring: Uint16Array.of(B) })
     h.change({
       tables: [h.snapshot.tables[0]!, tableOf({ ring: Uint16Array.of(C) })],
@@ -113,13 +113,13 @@ export function ipv6Rules(Kind: typeof Harness): void {
     expect(h.send(tcpPacket({ sourcePort: 2 }))).toBe('mac b')
   })
 
-  describe('the number of a client', () => {
+  describe('the 32-bit number of an IPv6 client', () => {
     const established = (h: Harness, source: string): string => {
       h.send(tcpPacket({ source }))
       return h.send(tcpPacket({ source, flags: 'A', sequence: 1_001, acknowledgement: 1 }))
     }
 
-    it('leads back to its address while it has flows, whoever else comes', () => {
+    it('resolves to its address while it has flows, however many other clients appear', () => {
       const h = new Kind({ ring: Uint16Array.of(B) }, 64)
       expect(established(h, '10.9.0.9')).toBe('mac b')
       const forged = (n: number): string => `11.${n >>> 16}.${(n >>> 8) & 255}.${n & 255}`
@@ -129,7 +129,7 @@ export function ipv6Rules(Kind: typeof Harness): void {
     })
 
     it(
-      'may be that of another one: with the same port both go to one destination, until the last of them ends',
+      'may collide: with the same port, both clients share a backend node until the last flow ends',
       { tags: 'long' },
       () => {
         const [one, other] = withOneNumber()

@@ -1,6 +1,6 @@
 /**
- * Room that strangers can take in the flow table, and what they cannot take: floods of SYNs, of SYN and ACK pairs, of short
- * connections, of orphans that other members pass on. See docs/design/packets.md.
+ * Tests how much of the flow table an attacker can occupy with floods of SYNs, SYN and ACK pairs, short connections,
+ * and flow misses forwarded by peers. See docs/design/packets.md.
  */
 import { describe, expect, it } from 'vitest'
 import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -28,8 +28,8 @@ export function limitRules(Kind: typeof Harness): void {
   const again = (h: Harness, sourcePort: number): string =>
     h.send(tcpPacket({ sourcePort, flags: 'A', sequence: 1_001, payload: pattern(10) }))
 
-  describe('a flow that found no room', () => {
-    it('is followed by ICMP errors about it, where a flow without an entry would be a stranger otherwise', () => {
+  describe('a flow placed while the table was full', () => {
+    it('gets its ICMP errors although it has no entry', () => {
       const h = new Kind({ ring: Uint16Array.of(C), fallback: Uint16Array.of(B) }, 16)
       const about = (port: number): string =>
         h.send(
@@ -53,7 +53,7 @@ export function limitRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('a flow that was opened', () => {
+  describe('a newly opened flow', () => {
     const stateOf = (h: Harness): number => [...h.core.flows.used()].map((entry) => h.core.flows.state[entry]!)[0]!
     function opened(table = {}): Harness {
       const h = new Kind(table)
@@ -63,10 +63,10 @@ export function limitRules(Kind: typeof Harness): void {
       return h
     }
     const rows: [name: string, afterMs: number, packet: TcpFields, state: number][] = [
-      ['a request at once is no proof', 100, { flags: 'PA', payload: pattern(9) }, flow.OPENED],
-      ['an ACK more than two seconds later is', 2_300, { flags: 'A' }, flow.ESTABLISHED],
-      ['a FIN at once ends it', 100, { flags: 'FA' }, flow.ENDED],
-      ['a FIN later ends what has lasted', 2_000, { flags: 'FA' }, flow.FIN],
+      ['an immediate request does not establish it', 100, { flags: 'PA', payload: pattern(9) }, flow.OPENED],
+      ['an ACK more than two seconds later establishes it', 2_300, { flags: 'A' }, flow.ESTABLISHED],
+      ['an immediate FIN closes it as a short connection', 100, { flags: 'FA' }, flow.ENDED],
+      ['a later FIN closes it as an established connection', 2_000, { flags: 'FA' }, flow.FIN],
       ['a RST', 2_000, { flags: 'R' }, flow.RST],
     ]
     it.each(rows)('%s', (_name, afterMs, packet, state) => {
@@ -76,19 +76,19 @@ export function limitRules(Kind: typeof Harness): void {
       expect(stateOf(h)).toBe(state)
     })
 
-    it('is load at once, at a member and here', () => {
+    it('counts as load immediately, whether redirected or local', () => {
       expect(opened().shared.flowsByMember[B]).toBe(1)
       expect(opened({ ring: Uint16Array.of(SELF) }).core.activeFlows(Infinity)).toBe(1)
     })
 
-    it('stays for the long timeout while there is room', () => {
+    it('keeps the long timeout while the table has space', () => {
       const h = opened()
       h.nowMs += 8_000_000
       h.core.tick(h.nowMs)
       expect(again(h, 40_000)).toBe('mac b')
     })
 
-    it('half-closed: the ACKs of a download prove that it lasts', () => {
+    it('half-closed: the ACKs of a download keep it alive', () => {
       const h = opened()
       h.send(tcpPacket({ flags: 'FA', sequence: 1_001 }))
       for (const afterMs of [100, 2_300]) {
@@ -99,8 +99,8 @@ export function limitRules(Kind: typeof Harness): void {
     })
 
     it.each([
-      ['its socket proves it', [{ port: 40_000 }], flow.ESTABLISHED],
-      ['the lack of one, twice, removes it', [], flow.FREE],
+      ['its socket establishes it', [{ port: 40_000 }], flow.ESTABLISHED],
+      ['two socket lists without it remove it', [], flow.FREE],
     ])('here: %s', (_name, specs, state) => {
       const h = opened({ ring: Uint16Array.of(SELF) })
       const reconcile = (sockets: Parameters<typeof socketsOn>[1]): void => {
@@ -116,7 +116,7 @@ export function limitRules(Kind: typeof Harness): void {
   })
 
   describe('a flood', () => {
-    it('of SYN and ACK pairs from forged addresses: flows that have lasted stay, and new ones find room a minute later', () => {
+    it('of spoofed SYN and ACK pairs: established flows stay, and new flows get entries a minute later', () => {
       const h = new Kind({}, 64)
       const verdicts = Array.from({ length: 20 }, (_, port) => establish(h, port + 1))
       for (let n = 0; n < 5_000; n++) {
@@ -136,7 +136,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect(verdicts.map((_, port) => again(h, port + 1))).toEqual(verdicts)
     })
 
-    it('of SYN and ACK pairs displaces nobody who has just been opened', () => {
+    it('of SYN and ACK pairs does not evict newly opened flows', () => {
       const h = new Kind({}, 64)
       h.send(tcpPacket({ sourcePort: 1 }))
       const verdict = again(h, 1)
@@ -149,7 +149,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]! + h.shared.flowsByMember[C]!).toBeLessThanOrEqual(64)
     })
 
-    it.each(['FA', 'R'])('of connections that end at once by %s: those that are over give way', (end) => {
+    it.each(['FA', 'R'])('of connections that close immediately by %s: closed flows are evicted', (end) => {
       const h = new Kind({ fallback: new Uint16Array(0) }, 64)
       const verdict = establish(h, 1)
       for (let n = 0; n < 2_000; n++) {
@@ -165,7 +165,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect(again(h, 1)).toBe(verdict)
     })
 
-    it('of SYNs that displaces handshakes: their ACKs find the way that their SYNs went', () => {
+    it('of SYNs that evicts handshakes: their ACKs still reach the same backend node', () => {
       const h = new Kind({}, 64)
       const verdict = establish(h, 1)
       const flood = (from: number): void => {
@@ -194,7 +194,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect(h.count('tablePressure')).toBe(pressure)
     })
 
-    it('while an address is being taken over: orphans wait all the same, since nobody here has seen them begin', () => {
+    it('during a VIP failover: flow misses are still held, because they may belong to the previous owner', () => {
       const h = new Kind({ localLimit: 0 }, 64)
       const address = h.snapshot.addresses[0]!
       h.change({ addresses: [{ ...address, orphans: { do: 'hold' } }] })
@@ -205,7 +205,7 @@ export function limitRules(Kind: typeof Harness): void {
       for (let port = 100; port < 120; port++) expect(again(h, port), `port ${port}`).toBe('hold')
     })
 
-    it('of orphans that a member passes on: one packet establishes nothing', () => {
+    it('of flow misses forwarded by a peer: a single packet does not establish a flow', () => {
       const h = new Kind({ localLimit: 0 }, 1_024)
       for (let n = 0; n < 2_000; n++) {
         const packet = tcpPacket({ source: forged(n), flags: 'A', sequence: n })
@@ -215,8 +215,8 @@ export function limitRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('a share of the table', () => {
-    it.each([0.05, 0.25, 0.5])('for unproven entries of %d holds', (unprovenShare) => {
+  describe('the share of the table', () => {
+    it.each([0.05, 0.25, 0.5])('for half-open and unconfirmed entries is limited to %d', (unprovenShare) => {
       const flows = new flow.FlowTable(1_000, KEY, { moved: () => undefined }, unprovenShare)
       for (let n = 0; n < 5_000; n++) {
         flows.insert(flows.hashOf(n, 1, 1, 6), n, 1, 1, 6, n % 2 ? flow.YOUNG : flow.UDP_YOUNG, flow.LOCAL, 0, n)
@@ -225,8 +225,8 @@ export function limitRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('an entry that was another’s', () => {
-    it('keeps nothing of its sequence numbers: the FIN of a flow that was handed over is genuine', () => {
+  describe('a reused entry', () => {
+    it('does not keep old sequence numbers, so the FIN of a handed-off flow is accepted', () => {
       const h = new Kind({}, 16)
       h.send(tcpPacket({ sourcePort: 1, sequence: 1_000 }))
       h.send(tcpPacket({ sourcePort: 1, sequence: 1_001, flags: 'R' }))
@@ -247,7 +247,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect(h.core.flows.count(flow.FIN)).toBe(1)
     })
 
-    it.each(['opened', '', 'toString'])('is refused in the state %j, which does not exist', (state) => {
+    it.each(['opened', '', 'toString'])('is rejected in the invalid state %j', (state) => {
       const h = new Kind({}, 64)
       const entry = {
         protocol: 6,
@@ -260,7 +260,7 @@ export function limitRules(Kind: typeof Harness): void {
       expect([importFlows(h.core.flows, h.core.routing, flows, h.nowMs), h.core.flows.entries]).toEqual([0, 0])
     })
 
-    it('keeps its SYN when that is repeated, since nothing is known of its sequence', () => {
+    it('treats a SYN as a retransmission, because its initial sequence number is unknown', () => {
       const h = new Kind({ ring: Uint16Array.of(C) })
       const item = {
         protocol: 6 as const,

@@ -1,8 +1,8 @@
 /**
- * Local entries of the real engine and sockets of the real kernel: a client in another namespace, steering, a TAP, a
- * dual-stack server (Node's default), and lists as the control plane makes them.
+ * Tests socket reconciliation with the real datapath and kernel: a client in another namespace, steering filters, a TAP
+ * device, a dual-stack server (Node's default), and socket lists built as in the control plane.
  *
- *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ engine ─▶ own stack, 10.1.9.1:80 on lo
+ *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ worker ─▶ local stack, 10.1.9.1:80 on lo
  */
 import { execFileSync, fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -144,7 +144,7 @@ async function reconcile(): Promise<number> {
   return count
 }
 
-it('an entry whose socket is gone disappears, and the one beside it stays', async () => {
+it('an entry whose socket is gone is removed, and other entries stay', async () => {
   const aborted = await connected(41_001)
   await connected(41_002)
   await untilPasses(async () => expect(await flows()).toEqual(['41001 established 0', '41002 established 0']), DEADLINE)
@@ -162,7 +162,7 @@ it('an entry whose socket is gone disappears, and the one beside it stays', asyn
   }, DEADLINE)
 })
 
-it('entries that were lost come back as what their sockets are', async () => {
+it('lost entries are restored with the state of their sockets', async () => {
   await connected(41_011)
   await connected(41_012)
   const halfClosed = await connected(41_013)
@@ -185,7 +185,7 @@ it('entries that were lost come back as what their sockets are', async () => {
   expect(await flows()).toEqual(lost)
 })
 
-it('connections that come and go while lists are made are never taken for gone', async () => {
+it('connections that open and close during a socket dump are never removed by mistake', async () => {
   const ids = Array.from({ length: 150 }, (_, i) => 42_000 + i)
   const ended = new AbortController()
   const lists = (async () => {

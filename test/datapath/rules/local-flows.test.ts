@@ -1,4 +1,4 @@
-/** Local entries against the kernel's sockets: named cases, and a plain model in place of the arrays. */
+/** Tests the reconciliation of local flow entries with socket lists: named cases and a reference model. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import * as flow from '../../../datapath/rules/flow-table.ts'
@@ -74,7 +74,7 @@ describe('an established local entry without a socket', () => {
     { name: 'goes after two', lists: 2, gone: true },
     { name: 'stays if the lists are incomplete', lists: 5, gone: false, complete: false },
     {
-      name: 'stays if it is younger than the grace before the first list',
+      name: 'stays if it is younger than the grace period at the first list',
       lists: 2,
       make: (bench) => {
         bench.nowMs += 1
@@ -91,8 +91,12 @@ describe('an established local entry without a socket', () => {
   })
 
   it.each([
-    { name: 'is told of by the first list that misses it', openedMs: 0, told: [[1], [1], [1]] },
-    { name: 'is told of by the second if it may be younger than the first', openedMs: 950, told: [[], [1], [1]] },
+    { name: 'is reported as closed after the first list that lacks it', openedMs: 0, told: [[1], [1], [1]] },
+    {
+      name: 'is reported after the second list if it may be newer than the first',
+      openedMs: 950,
+      told: [[], [1], [1]],
+    },
   ])('$name, once', ({ openedMs, told }) => {
     const bench = new Bench()
     bench.nowMs += openedMs
@@ -118,7 +122,7 @@ describe('an established local entry without a socket', () => {
     expect(bench.stateOf(1)).toBe(flow.ESTABLISHED)
   })
 
-  it('is another flow than the one that had its place before', () => {
+  it('is not confused with the flow that previously used its slot', () => {
     const bench = new Bench()
     const entry = bench.insert(1)
     bench.nowMs += GRACE_MS
@@ -139,7 +143,7 @@ describe('an established local entry without a socket', () => {
     { name: 'in FIN', make: (b) => b.insert(1, flow.FIN), left: (b) => b.stateOf(1) },
     { name: 'in RST', make: (b) => b.insert(1, flow.RST), left: (b) => b.stateOf(1) },
     {
-      name: 'of an address that the lists do not speak for',
+      name: 'on an address outside the scope of the lists',
       make: (b) => b.insert(1, flow.ESTABLISHED, flow.LOCAL, parseIpv4(P2)),
       left: (b) => b.stateOf(1, parseIpv4(P2)),
     },
@@ -149,13 +153,13 @@ describe('an established local entry without a socket', () => {
       left: (b) => b.stateOf(1, PUBLISHED, 17),
     },
   ]
-  it.each(spared)('is none: $name', ({ make, left }) => {
+  it.each(spared)('is not affected: $name', ({ make, left }) => {
     const bench = missed(4, make)
     expect(left(bench)).not.toBe(flow.FREE)
     expect(bench.local.removed).toBe(0)
   })
 
-  it('stays, and is counted as unseen, while the kernel has never shown a socket of its service', () => {
+  it('stays, and counts as unseen, if its service has never had a visible socket', () => {
     const bench = new Bench()
     bench.insert(1)
     for (let i = 0; i < 5; i++) {
@@ -188,7 +192,7 @@ describe('a socket', () => {
     expect([bench.flows.initialSequence[entry], bench.flows.nextSequence[entry]]).toEqual([0, 0])
   })
 
-  it('in a handshake that got an entry keeps the SYN when it is repeated, and lets another one go', () => {
+  it('that is half-open gets an entry that accepts a retransmitted SYN, and a different SYN is rebalanced', () => {
     const h = new Harness()
     h.core.reconcileLocal(socketsOn(P1, [{ port: 40_000, state: 'handshake' }], h.nowMs))
     while (h.core.reconciling) h.core.reconcileStep(h.nowMs)
@@ -196,7 +200,7 @@ describe('a socket', () => {
     expect(h.send(tcpPacket({ sequence: 77 }))).toBe('mac b')
   })
 
-  it.each([flow.HALF_OPEN, flow.FIN, flow.RST])('that is established revives a local entry in state %i', (state) => {
+  it.each([flow.HALF_OPEN, flow.FIN, flow.RST])('that is established reopens a local entry in state %i', (state) => {
     const bench = new Bench()
     bench.insert(1, state)
     bench.nowMs += GRACE_MS - 1
@@ -207,7 +211,7 @@ describe('a socket', () => {
     expect(bench.stateOf(1)).toBe(flow.ESTABLISHED)
   })
 
-  it('leaves alone an entry that names another host', () => {
+  it('does not change an entry that points to another node', () => {
     const bench = new Bench()
     bench.insert(1, flow.ESTABLISHED, OTHER)
     bench.nowMs += 60_000
@@ -216,7 +220,7 @@ describe('a socket', () => {
     expect([bench.local.elsewhere, bench.local.restored]).toEqual([1, 0])
   })
 
-  it('keeps its entry for longer than the table would', () => {
+  it('keeps its entry beyond the idle timeout', () => {
     const bench = new Bench()
     bench.insert(1)
     bench.insert(2, flow.FIN)
@@ -231,7 +235,7 @@ describe('a socket', () => {
     expect(bench.local.restored).toBe(0)
   })
 
-  it('finds no place in a full table, and that harms nothing', () => {
+  it('gets no entry in a full table, without side effects', () => {
     const bench = new Bench(16)
     for (let port = 100; port < 116; port++) bench.insert(port, flow.ESTABLISHED, OTHER)
     bench.reconcile([{ port: 1 }])
@@ -239,8 +243,8 @@ describe('a socket', () => {
   })
 })
 
-describe('the work', () => {
-  it('is done in slices, and of the lists that come meanwhile the newest is next', () => {
+describe('reconciliation', () => {
+  it('runs in steps, and continues with the newest list that arrived meanwhile', () => {
     const bench = new Bench(65_536)
     const list = (count: number) =>
       socketsOn(
@@ -261,17 +265,13 @@ describe('the work', () => {
     expect(slices).toBeLessThan(45)
   })
 
-  it('ends as a plain model does, whatever happens between lists', () => {
+  it('matches a reference model, whatever happens between lists', () => {
     fc.assert(fc.property(HISTORY, follow), { numRuns: 300 })
   })
 
-  it(
-    'never removes what is listed, young or elsewhere, though the table changes between its slices',
-    { tags: 'long' },
-    () => {
-      fc.assert(fc.property(HISTORY, fc.nat(), changeBetweenSlices), { numRuns: 50 })
-    },
-  )
+  it('never removes listed, new or redirected flows, even if the table changes between steps', { tags: 'long' }, () => {
+    fc.assert(fc.property(HISTORY, fc.nat(), changeBetweenSlices), { numRuns: 50 })
+  })
 })
 
 // ── the model ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -409,7 +409,7 @@ describe('in the core', () => {
     while (harness.core.reconciling) harness.core.reconcileStep(harness.nowMs)
   }
 
-  it('a flow whose entry was lost stays here, and one whose socket is gone is placed anew', () => {
+  it('a flow whose entry was lost stays local, and a flow whose socket is gone is rebalanced', () => {
     const harness = new Harness({ localLimit: Infinity })
     expect([harness.send(syn(1)), harness.send(ack(1))]).toEqual(['local', 'local'])
     // From now on everything new goes away.
@@ -423,7 +423,7 @@ describe('in the core', () => {
     expect([harness.send(syn(1)), harness.send(syn(2))]).toEqual(['local', 'mac b'])
   })
 
-  it.each([false, true])('the count is what the kernel says, then what packets change; stateless: %s', (stateless) => {
+  it.each([false, true])('the count follows the socket list and then later packets; stateless: %s', (stateless) => {
     const harness = new Harness({
       localLimit: Infinity,
       stateless,
@@ -452,7 +452,7 @@ describe('in the core', () => {
     expect([harness.count('localRemoved'), harness.count('localRestored')]).toEqual([2, 3])
   })
 
-  it('flows that only the table knows of are counted, too', () => {
+  it('flows without a visible socket are counted too', () => {
     const harness = new Harness({ localLimit: Infinity })
     harness.send(syn(1))
     harness.send(ack(1))

@@ -1,6 +1,6 @@
 /**
- * A packet never circles between hosts, in any state of their views: clusters of cores whose snapshots have nothing to
- * do with each other, joined by a network that delivers what they forward.
+ * Tests that packets never loop between nodes, however inconsistent their cluster state is. Cores with unrelated
+ * snapshots are connected by a simulated network.
  */
 import { describe, expect, it } from 'vitest'
 import { sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
@@ -200,50 +200,42 @@ function run(clusters: number, knows: Knowledge): Map<number, number> {
 }
 
 describe('loop safety', () => {
-  it(
-    'hosts that know each other forward a packet at most once, whatever else their views say',
-    { tags: 'long' },
-    () => {
-      const counts = run(40, { member: 1, mac: 1 })
-      expect(new Set(counts.keys())).toEqual(new Set([0, 1]))
-      expect(counts.get(1)).toBeGreaterThan(5_000)
-    },
-  )
+  it('nodes that know each other forward a packet at most once, whatever their snapshots say', { tags: 'long' }, () => {
+    const counts = run(40, { member: 1, mac: 1 })
+    expect(new Set(counts.keys())).toEqual(new Set([0, 1]))
+    expect(counts.get(1)).toBeGreaterThan(5_000)
+  })
 
-  it('hosts that do not know each other forward a packet at most once each', { tags: 'long' }, () => {
+  it('nodes that do not know each other forward a packet at most once each', { tags: 'long' }, () => {
     const counts = run(90, { member: 0.8, mac: 0.02 })
     expect(counts.get(0)! + counts.get(1)!).toBeGreaterThan(40_000)
     expect(counts.get(3), 'circles were there to be cut').toBeGreaterThan(50)
   })
 
-  it(
-    'a flood that overwrites what hosts remember: a packet is forwarded a handful of times and no more',
-    { tags: 'long' },
-    () => {
-      let most = 0
-      for (let seed = 1; seed <= 30; seed++) {
-        const cluster = new Cluster(seed, 2 + (seed % 4), { member: 0.9, mac: 0 })
-        // Every packet of the flood is forwarded, and takes some slot.
-        const flood = (host: core.RewritingCore): void => {
-          for (let port = 1; port <= 3_000; port++) {
-            const packet = tcpPacket({ source: '10.9.7.7', sourcePort: port, flags: 'A' })
-            host.decide(packet, 0, packet.length, false, true, cluster.nowMs)
-          }
-        }
-        for (let round = 0; round < 5; round++) {
-          cluster.confuse()
-          for (let i = 0; i < 5; i++) {
-            const forwarded = cluster.inject(cluster.packet(), 2 * FORWARDS_MAX, flood)
-            most = Math.max(most, forwarded)
-            expect(forwarded, `seed ${seed}`).toBeLessThanOrEqual(FORWARDS_MAX)
-          }
+  it('if a flood overwrites the loop cache, the TTL still limits forwarding to a few hops', { tags: 'long' }, () => {
+    let most = 0
+    for (let seed = 1; seed <= 30; seed++) {
+      const cluster = new Cluster(seed, 2 + (seed % 4), { member: 0.9, mac: 0 })
+      // Every packet of the flood is forwarded, and takes some slot.
+      const flood = (host: core.RewritingCore): void => {
+        for (let port = 1; port <= 3_000; port++) {
+          const packet = tcpPacket({ source: '10.9.7.7', sourcePort: port, flags: 'A' })
+          host.decide(packet, 0, packet.length, false, true, cluster.nowMs)
         }
       }
-      expect(most, 'the memory alone would not have been enough').toBe(FORWARDS_MAX)
-    },
-  )
+      for (let round = 0; round < 5; round++) {
+        cluster.confuse()
+        for (let i = 0; i < 5; i++) {
+          const forwarded = cluster.inject(cluster.packet(), 2 * FORWARDS_MAX, flood)
+          most = Math.max(most, forwarded)
+          expect(forwarded, `seed ${seed}`).toBeLessThanOrEqual(FORWARDS_MAX)
+        }
+      }
+    }
+    expect(most, 'the memory alone would not have been enough').toBe(FORWARDS_MAX)
+  })
 
-  it('a retransmission is no circle, nor is a copy that comes by another router a moment later', () => {
+  it('a retransmission is not a loop, and neither is a later copy from another router', () => {
     const cluster = new Cluster(1, 2, { member: 1, mac: 1 })
     const [host] = cluster.hosts
     const members = [member('a', '10.1.0.1', { mode: 'self' }), member('b', '10.1.0.2')]
@@ -270,7 +262,7 @@ describe('loop safety', () => {
     expect(send(2, 300), 'a router took over from another').toBe(core.VERDICT_MAC)
   })
 
-  it('a datagram that comes back is known again, whatever TCP has passed meanwhile', () => {
+  it('a looping datagram is recognized even after other TCP traffic', () => {
     const h = new Harness({ ring: Uint16Array.of(B) })
     const datagram = udpPacket({ destinationPort: 53 })
     const send = (packet: Uint8Array, sourceMac: number): string => {

@@ -1,4 +1,4 @@
-/** A host's own address as a published one: docs/design/own-addresses.md, row by row. */
+/** Tests node-IP mode against each rule in docs/design/own-addresses.md. */
 import { beforeEach, describe, expect, it } from 'vitest'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
@@ -45,10 +45,10 @@ export function ownAddressRules(Kind: typeof Harness): void {
     ipPacket({ protocol: 17, dontFragment: false, fragmentOffset: 64, id: 7, ...fields }, pattern(bytes))
   const first = { dontFragment: false, moreFragments: true, id: 7, payload: pattern(56) }
 
-  describe('at its home, packets to the own address', () => {
+  describe('on the entry node, packets to the node IP', () => {
     const to = { destination: OWN }
 
-    it('at the port of a service are those of flows of the inner address, and leave in tunnels alone', () => {
+    it('on a service port belong to flows of the alias address, and are forwarded only in tunnels', () => {
       const h = cluster()
       expect(h.send(tcpPacket({ ...to, sourcePort: 1 }))).toBe('ipip b')
       expect(h.send(tcpPacket({ ...to, sourcePort: 2 }))).toBe('ipip c')
@@ -63,7 +63,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(ofInner).toHaveLength(3)
     })
 
-    it('stay here as they came, below the limit', () => {
+    it('are delivered locally and unchanged below the local limit', () => {
       const h = cluster({ localLimit: Infinity })
       for (const packet of [tcpPacket(to), tcpPacket({ ...to, flags: 'A', sequence: 1_001 }), udpPacket(to)]) {
         expect(h.send(packet)).toBe('local')
@@ -73,31 +73,29 @@ export function ownAddressRules(Kind: typeof Harness): void {
 
     const others: (readonly [what: string, packet: () => Uint8Array])[] = [
       ['another port', () => tcpPacket({ ...to, destinationPort: 22 })],
-      ['the middle of a connection there', () => tcpPacket({ ...to, destinationPort: 22, flags: 'A' })],
-      ['a service’s port of the other protocol', () => udpPacket({ ...to, destinationPort: 80 })],
+      ['a mid-stream packet on that port', () => tcpPacket({ ...to, destinationPort: 22, flags: 'A' })],
+      ['a service port with the wrong protocol', () => udpPacket({ ...to, destinationPort: 80 })],
       ['an echo request', () => ipPacket({ ...to, protocol: 1 }, ECHO)],
       ['another protocol', () => ipPacket({ ...to, protocol: 47 }, pattern(9))],
       ['a later fragment of another protocol', () => later({ ...to, protocol: 47 })],
-      ['a path probe, which the kernel hands over', () => ipPacket({ ...to, protocol: 253 }, pattern(24))],
-      ['a member as client, which may not be sent to itself', () => tcpPacket({ ...to, source: OWN_OF_C })],
-      ['this host as client', () => tcpPacket({ ...to, source: OWN })],
-      ['a published address as client', () => tcpPacket({ ...to, source: P1 })],
-      ['the same by UDP', () => udpPacket({ ...to, source: OWN_OF_C })],
+      ['a path probe that the kernel punts', () => ipPacket({ ...to, protocol: 253 }, pattern(24))],
+      ['a peer as client, which must not be redirected to itself', () => tcpPacket({ ...to, source: OWN_OF_C })],
+      ['this node as client', () => tcpPacket({ ...to, source: OWN })],
+      ['a VIP as client', () => tcpPacket({ ...to, source: P1 })],
+      ['the same with UDP', () => udpPacket({ ...to, source: OWN_OF_C })],
       // This row is of IPv4, as node addresses are.
-      ...(familyInUse() === 4
-        ? [['a member by its node address', () => tcpPacket({ ...to, ...FROM_B })] as const]
-        : []),
+      ...(familyInUse() === 4 ? [['a peer using its node IP', () => tcpPacket({ ...to, ...FROM_B })] as const] : []),
     ]
     it.each(others)('are left to the host: %s', (_what, packet) => {
       expect(cluster().send(packet())).toBe('local')
     })
 
-    it('of a stateless service are left to the host, each of them, if a member is the client', () => {
+    it('of a stateless service are all left to the host if a peer is the client', () => {
       const h = cluster({ stateless: true, ring: Uint16Array.of(B) })
       for (const flags of ['A', 'S', 'A']) expect(h.send(tcpPacket({ ...to, source: OWN_OF_C, flags }))).toBe('local')
     })
 
-    it('that are ICMP errors follow the flow that they quote, by the address that is on the wire', () => {
+    it('that are ICMP errors follow the quoted flow, matched by its on-wire address', () => {
       const h = cluster()
       h.send(tcpPacket({ ...to, sourcePort: 1 }))
       const about = (source: string, sourcePort: number, destinationPort = 1) => {
@@ -110,7 +108,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(about(INNER, 80), 'nobody outside knows that one').toBe('local')
     })
 
-    it('that are later fragments follow the first one, or wait for it', () => {
+    it('that are later fragments follow the first fragment or wait for it', () => {
       const h = cluster()
       expect(h.send(later(to))).toBe('wait')
       expect(h.send(udpPacket({ ...to, ...first }))).toBe('ipip b')
@@ -120,29 +118,33 @@ export function ownAddressRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('from the wire', () => {
+  describe('outside a tunnel', () => {
     const rows: [what: string, packet: () => Uint8Array, fromMember: boolean][] = [
-      ['to the inner address of this host', () => tcpPacket({ destination: INNER }), false],
-      ['to that of another one, from a member’s MAC', () => tcpPacket({ destination: THEIRS }), true],
-      ['to one, by UDP', () => udpPacket({ destination: THEIRS }), false],
-      ['to one, a path probe', () => ipPacket({ destination: INNER, protocol: 253 }, pattern(24)), true],
-      ['from one to a published address', () => tcpPacket({ source: THEIRS, destination: P1 }), false],
-      ['from one to the own address', () => tcpPacket({ source: THEIRS, destination: OWN }), false],
-      ['from one to somebody else, by a member’s MAC', () => answer({ source: THEIRS }), true],
-      ['from that of this host', () => answer(), false],
+      ["to this node's alias address", () => tcpPacket({ destination: INNER }), false],
+      ["to a peer's alias address, from a peer's MAC", () => tcpPacket({ destination: THEIRS }), true],
+      ['to an alias address, with UDP', () => udpPacket({ destination: THEIRS }), false],
+      [
+        'to an alias address, as a path probe',
+        () => ipPacket({ destination: INNER, protocol: 253 }, pattern(24)),
+        true,
+      ],
+      ['from an alias address to a VIP', () => tcpPacket({ source: THEIRS, destination: P1 }), false],
+      ['from an alias address to the node IP', () => tcpPacket({ source: THEIRS, destination: OWN }), false],
+      ["from an alias address to another host, with a peer's MAC", () => answer({ source: THEIRS }), true],
+      ["from this node's alias address", () => answer(), false],
     ]
-    it.each(rows)('nothing is taken %s', (_what, packet, fromMember) => {
+    it.each(rows)('packets are dropped %s', (_what, packet, fromMember) => {
       expect(cluster().send(packet(), { fromMember })).toBe('drop inner-outside')
     })
 
-    it('a member’s tunnel brings what is for another host’s', () => {
+    it("a peer's tunnel may carry packets for another node's alias address", () => {
       const h = cluster()
       expect(h.send(ipipPacket(FROM_C, tcpPacket({ destination: THEIRS })))).toBe('local')
       expect(h.send(ipipPacket(FROM_C, tcpPacket({ destination: THEIRS, flags: 'A' })))).toBe('local')
     })
   })
 
-  describe('at another host, what leaves from the inner address', () => {
+  describe('on the backend node, a packet from the alias address', () => {
     const from = { source: THEIRS }
     const rows: [what: string, packet: () => Uint8Array][] = [
       ['TCP', () => answer(from)],
@@ -152,11 +154,11 @@ export function ownAddressRules(Kind: typeof Harness): void {
       ['an ICMP error', () => icmpError({ ...from, destination: CLIENT }, 3, 3, udpPacket({ destination: THEIRS }))],
       ['anything else', () => ipPacket({ ...from, destination: '192.0.2.1', protocol: 47 }, pattern(9))],
     ]
-    it.each(rows)('goes home in a tunnel: %s', (_what, packet) => {
+    it.each(rows)('is tunneled to the entry node: %s', (_what, packet) => {
       expect(cluster().send(packet())).toBe('ipip c')
     })
 
-    it('is dropped without a hop left, or a home; one that is merely silent may pass it on', () => {
+    it('is dropped if its TTL expires or the entry node is gone, but is sent to an unresponsive entry node', () => {
       const h = cluster()
       h.changeMember(C, { existing: 'hold' })
       expect(h.send(answer(from))).toBe('ipip c')
@@ -168,7 +170,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('at its home, a reply in a tunnel', () => {
+  describe('on the entry node, a tunneled reply', () => {
     let h: Harness
     const fromB = (packet: Uint8Array) => h.send(ipipPacket(FROM_B, packet))
     const fromC = (packet: Uint8Array) => h.send(ipipPacket(FROM_C, packet))
@@ -178,7 +180,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(h.send(udpPacket({ destination: OWN, sourcePort: 2 }))).toBe('ipip b')
     })
 
-    it('goes to the client, if its flow was given to who sends it', () => {
+    it("is relayed to the client if its sender is the flow's backend node", () => {
       expect(fromB(answer())).toBe('reply')
       expect(fromB(answer({ flags: 'A', payload: pattern(100) }))).toBe('reply')
       expect(fromB(said())).toBe('reply')
@@ -187,8 +189,8 @@ export function ownAddressRules(Kind: typeof Harness): void {
     })
 
     const others: [what: string, packet: () => Uint8Array][] = [
-      ['a client that is not known', () => answer({ destination: '10.9.0.8' })],
-      ['another port of the client’s', () => answer({ destinationPort: 3 })],
+      ['an unknown client', () => answer({ destination: '10.9.0.8' })],
+      ['another client port', () => answer({ destinationPort: 3 })],
       ['another port here', () => answer({ sourcePort: 22 })],
       ['the other protocol', () => said({ destinationPort: 1 })],
       ['an echo reply', () => ipPacket({ source: INNER, destination: CLIENT, protocol: 1 }, new Uint8Array(8))],
@@ -198,7 +200,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(packet())).toBe('drop inner-reply')
     })
 
-    it('is dropped if another one sends it, or the flow is served here', () => {
+    it('is dropped if another peer sends it or the flow is local', () => {
       expect(fromC(answer())).toBe('drop inner-reply')
       expect(fromC(said())).toBe('drop inner-reply')
       h.change({ tables: [{ ...h.snapshot.tables[0]!, localLimit: Infinity }] })
@@ -206,17 +208,17 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(answer({ destinationPort: 4 }))).toBe('drop inner-reply')
     })
 
-    it('is dropped once its member has left, or somebody else has its place', () => {
+    it('is dropped once its backend node has left or its index was reassigned', () => {
       h.changeMember(B, { id: 'other', generation: 2 })
       expect(fromB(answer())).toBe('drop inner-reply')
     })
 
-    it('is no reply, from the inner address of somebody else', () => {
+    it("is not treated as a reply if it has another node's alias address", () => {
       expect(fromC(answer({ source: THEIRS }))).toMatch(/^drop ipip-inner/)
       expect(h.send(ipipPacket({ source: '192.0.2.1' }, answer()))).toBe('drop ipip-stranger')
     })
 
-    it('may be an error about what the client has sent', () => {
+    it("may be an ICMP error about the client's packet", () => {
       const request = { destination: INNER, sourcePort: 2 }
       const error = (fields = {}, quoted = udpPacket({ ...request })) =>
         icmpError({ source: INNER, destination: CLIENT, ...fields }, 3, 3, quoted)
@@ -227,7 +229,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(error({}, udpPacket({ ...request, destination: P1 })))).toBe('drop inner-reply')
     })
 
-    it('comes in fragments: the later ones follow the first, of the same member, or wait for it', () => {
+    it('may be fragmented: later fragments follow or wait for the first from the same peer', () => {
       const rest = later({ source: INNER, destination: CLIENT })
       expect(fromB(rest)).toBe('wait')
       expect(fromB(said(first))).toBe('reply')
@@ -238,11 +240,11 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(rest)).toBe('drop fragment-refused')
     })
 
-    it('needs a hop', () => {
+    it('needs a TTL above 1', () => {
       expect(fromB(answer({ ttl: 1 }))).toBe('drop ip-ttl')
     })
 
-    it('is dropped if it is broken, or longer than its tunnel says', () => {
+    it('is dropped if it is malformed or longer than the outer length', () => {
       expect(fromB(answer({ flags: 'SF' }))).toBe('drop tcp-flags')
       expect(fromB(answer({ payload: pattern(9) }).subarray(0, -1))).toBe('drop ip-total-length')
       const packet = ipipPacket(FROM_B, answer({ payload: pattern(9) }))
@@ -252,7 +254,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
     })
   })
 
-  it('a reply of a stateless service is its slot’s', () => {
+  it('a reply of a stateless service must come from the node that its client hashes to', () => {
     const h = cluster({ stateless: true, ring: Uint16Array.of(SELF, B, C) })
     const seen = new Set<string>()
     for (let port = 1; port <= 30; port++) {
@@ -265,7 +267,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
     expect(seen).toEqual(new Set(['local', 'ipip b', 'ipip c']))
   })
 
-  it('a RST to a client whose server is gone is of a flow of the inner address', () => {
+  it('a RST for a dead backend node belongs to the flow of the alias address', () => {
     const h = cluster({ ring: Uint16Array.of(B) })
     const packet = { destination: OWN, sourcePort: 1 }
     h.send(tcpPacket(packet))

@@ -1,6 +1,7 @@
 /**
- * Counts of frames: each one that the packet loop reads counts once, by the verdict that came to pass, or by what stopped it.
- * The real loop runs on pairs of sockets in place of device and network, which fill up, and which are sometimes closed:
+ * Tests that every frame read by the packet loop is counted exactly once, under its verdict or under the error that
+ * stopped it. The real loop runs on socket pairs in place of the device and the network. The sockets fill up and are
+ * sometimes closed:
  *
  *   test ── frames ──▶ tap ─ PacketLoop ─┬─▶ tap (local)    ─┐
  *                                        ├─▶ packet (mac)   ─┼─▶ read by the test now and then, or never
@@ -198,68 +199,54 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 1, arbitrary: fc.record({ close: fc.constantFrom(1, 2) }) },
 )
 
-test(
-  'frames in = verdicts + reasons + those that wait, whatever comes and wherever it cannot go',
-  { tags: 'long' },
-  () => {
-    const seen = new Map<string, number>()
-    fc.assert(
-      fc.property(fc.boolean(), fc.array(step, { minLength: 40, maxLength: 400, size: 'max' }), (closes, steps) => {
-        const wire = new Wire()
-        for (const each of steps) {
-          if ('packet' in each) wire.send(frameOf(each))
-          else if ('drain' in each) wire.drain(wire.sinks[each.drain]!)
-          else if ('wait' in each) wire.h.nowMs += each.wait
-          else if ('close' in each && closes && isOpen(wire.sinks[each.close]!)) closeEnd(wire.sinks[each.close]!)
-          else if ('orphans' in each) wire.treatOrphans(each.orphans)
-          else if ('gone' in each) wire.h.changeMember(B, { ifindex: each.gone ? 9 : 2 })
-          if (!('packet' in each)) {
-            wire.run()
-            wire.check()
-          }
+test('frames in = verdicts + drops + queued, for any input and any output failure', { tags: 'long' }, () => {
+  const seen = new Map<string, number>()
+  fc.assert(
+    fc.property(fc.boolean(), fc.array(step, { minLength: 40, maxLength: 400, size: 'max' }), (closes, steps) => {
+      const wire = new Wire()
+      for (const each of steps) {
+        if ('packet' in each) wire.send(frameOf(each))
+        else if ('drain' in each) wire.drain(wire.sinks[each.drain]!)
+        else if ('wait' in each) wire.h.nowMs += each.wait
+        else if ('close' in each && closes && isOpen(wire.sinks[each.close]!)) closeEnd(wire.sinks[each.close]!)
+        else if ('orphans' in each) wire.treatOrphans(each.orphans)
+        else if ('gone' in each) wire.h.changeMember(B, { ifindex: each.gone ? 9 : 2 })
+        if (!('packet' in each)) {
+          wire.run()
+          wire.check()
         }
-        wire.run()
-        wire.check()
-        const { counters, limits } = readEngineState(wire.h.shared)
-        const all = {
-          ...counters.drops,
-          local: counters.packetsLocal,
-          mac: counters.packetsMac,
-          ipip: counters.packetsIpip,
-          held: counters.packetsHeld,
-          probe: counters.packetsProbe,
-          other: counters.packetsOther,
-          waiting: limits.earlyFragments.used,
-          kept: limits.heldPackets.used,
-          replayed: counters.events['packetsReplayed']!,
-          previous: counters.events['orphansPrevious']!,
-          asked: counters.events['orphansAsked']!,
-          sendsLost: counters.events['sendsLost']!,
-        }
-        for (const [name, count] of Object.entries(all)) seen.set(name, (seen.get(name) ?? 0) + count)
-        closePairs()
-      }),
-      // The seed is fixed, since what must have been met is asked for below.
-      { numRuns: 250, seed: 2 },
-    )
-    const wanted = [
-      'local',
-      'mac',
-      'ipip',
-      'probe',
-      'other',
-      'waiting',
-      'mtu-exceeded',
-      'vnet-header',
-      'send-queue-full',
-    ]
-    wanted.push('send-failed', 'local-write-failed', 'frame-short', 'fragment-early', 'destination-gone', 'sendsLost')
-    wanted.push('held', 'kept', 'replayed', 'previous', 'asked')
-    for (const name of wanted) expect(seen.get(name), name).toBeGreaterThan(0)
-  },
-)
+      }
+      wire.run()
+      wire.check()
+      const { counters, limits } = readEngineState(wire.h.shared)
+      const all = {
+        ...counters.drops,
+        local: counters.packetsLocal,
+        mac: counters.packetsMac,
+        ipip: counters.packetsIpip,
+        held: counters.packetsHeld,
+        probe: counters.packetsProbe,
+        other: counters.packetsOther,
+        waiting: limits.earlyFragments.used,
+        kept: limits.heldPackets.used,
+        replayed: counters.events['packetsReplayed']!,
+        previous: counters.events['orphansPrevious']!,
+        asked: counters.events['orphansAsked']!,
+        sendsLost: counters.events['sendsLost']!,
+      }
+      for (const [name, count] of Object.entries(all)) seen.set(name, (seen.get(name) ?? 0) + count)
+      closePairs()
+    }),
+    // The seed is fixed, since what must have been met is asked for below.
+    { numRuns: 250, seed: 2 },
+  )
+  const wanted = ['local', 'mac', 'ipip', 'probe', 'other', 'waiting', 'mtu-exceeded', 'vnet-header', 'send-queue-full']
+  wanted.push('send-failed', 'local-write-failed', 'frame-short', 'fragment-early', 'destination-gone', 'sendsLost')
+  wanted.push('held', 'kept', 'replayed', 'previous', 'asked')
+  for (const name of wanted) expect(seen.get(name), name).toBeGreaterThan(0)
+})
 
-test('what bypasses the engine, and what its device had no room for, has come in too', () => {
+test('bypassed packets and device queue drops also count as received', () => {
   const wire = new Wire()
   wire.h.shared.values[COUNTER.packetsBypassed] = 5
   wire.h.shared.values[COUNTER.packetsLocal] = 5
@@ -267,7 +254,7 @@ test('what bypasses the engine, and what its device had no room for, has come in
   wire.check()
 })
 
-test('a super-packet that is cut counts once, and its lost pieces apart', () => {
+test('a segmented GSO packet counts once, and its lost segments are counted separately', () => {
   const wire = new Wire(262_144)
   wire.h.change({ tables: [{ ...wire.h.snapshot.tables[0]!, localLimit: 0, ring: Uint16Array.of(C) }] })
   wire.send(

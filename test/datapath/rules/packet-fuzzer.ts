@@ -1,7 +1,7 @@
 /**
- * Packets that nobody would write: valid ones of every kind, then fields changed, with the checksums mended or not, sent through
- * a core whose snapshots change between them, in virtual time. What must hold after each is in `step`; a violation is an Error
- * that names seed, number and bytes. One seed makes one run, the same every time.
+ * Packet fuzzer. Generates valid packets of every kind, mutates their fields with or without fixing the checksums, and
+ * sends them through a core with changing snapshots in virtual time. `step` checks the invariants after each packet and
+ * throws an error with the seed, the packet number and the bytes. Runs are deterministic for a given seed.
  */
 import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'

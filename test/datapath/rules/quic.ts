@@ -1,3 +1,4 @@
+/** Tests QUIC connection ID tracking across port changes, spoofed packets and flow handoff. */
 import { describe, expect, it } from 'vitest'
 import { type Harness, B, C, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
@@ -43,11 +44,11 @@ export function quicRules(Kind: typeof Harness): void {
     return verdicts[0]!
   }
 
-  describe('QUIC: a client with another port', () => {
+  describe('QUIC: a client whose port changes', () => {
     it.each([
       ['version 1', QUIC_VERSION_1],
       ['version 2', QUIC_VERSION_2],
-    ])('stays with its server, %s', (_name, version) => {
+    ])('keeps its backend node, %s', (_name, version) => {
       const h = cluster()
       expect([connect(h, 1, idOf(1), version), connect(h, 2, idOf(2), version)]).toEqual(['mac b', 'ipip c'])
       const moved = [11, 12, 13, 14].map((port) => h.send(from(port, shortPacket(idOf(2 - (port % 2))))))
@@ -57,13 +58,13 @@ export function quicRules(Kind: typeof Harness): void {
       expect([h.count('flowsFollowed'), h.count('flowsRedirected')]).toEqual([5, 2])
     })
 
-    it('stays here if its connection is here', () => {
+    it('stays local if its connection is local', () => {
       const h = cluster({ localLimit: 1 })
       expect([connect(h, 1, idOf(1)), connect(h, 2, idOf(2))]).toEqual(['local', 'mac b'])
       expect([3, 4, 5].map((port) => h.send(from(port, shortPacket(idOf(1)))))).toEqual(['local', 'local', 'local'])
     })
 
-    it('stays with its server during the handshake, and with a packet of the handshake', () => {
+    it('keeps its backend node during the handshake, and with a handshake packet', () => {
       const h = cluster()
       const first = longPacket('initial', idOf(9, 8), QUIC_VERSION_1, 1_100)
       expect([h.send(from(1, first)), h.send(from(2, first)), h.send(from(3, first))]).toEqual([
@@ -75,7 +76,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.send(from(5, longPacket('handshake', idOf(4))))).toBe('ipip c')
     })
 
-    it('goes on after its server has given it another id', () => {
+    it('keeps its backend node after the server issues a new connection ID', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       // The programs in the kernel show the worker a packet of the flow only now and then.
@@ -85,7 +86,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.send(from(5, shortPacket(idOf(1)))), 'the old one is forgotten').toBe('ipip c')
     })
 
-    it('begins anew with an id that nobody has seen, and with none', () => {
+    it('is a new flow if its connection ID is unknown or missing', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       expect(h.send(from(2, shortPacket(idOf(2))))).toBe('ipip c')
@@ -95,7 +96,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.count('flowsFollowed')).toBe(0)
     })
 
-    it('begins anew when its server is gone, and follows its flow when its host only takes nothing new', () => {
+    it('is a new flow if its backend node is gone, but keeps a backend node that is merely ineligible', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       h.changeMember(B, { eligible: false })
@@ -106,7 +107,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.send(from(3, shortPacket(idOf(1))))).toBe('ipip c')
     })
 
-    it('moves as often as it likes, after the first flow has been forgotten', () => {
+    it('can migrate repeatedly, even after the first flow has expired', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       for (let port = 2; port < 12; port++) {
@@ -120,7 +121,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBeLessThan(10)
     })
 
-    it('is found at the published port where its id is known, and nowhere else', () => {
+    it('is matched only on the service port where its connection ID is known', () => {
       const h = cluster()
       h.change({ services: [...h.snapshot.services, { protocol: 17, port: 8443, table: 0 }] })
       connect(h, 1, idOf(1))
@@ -129,7 +130,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(h.send(from(4, shortPacket(idOf(1)), { destinationPort: 8443 }))).toBe('ipip c')
     })
 
-    it('finds ids of three lengths at one port', () => {
+    it('is matched with three ID lengths on one port', () => {
       const h = cluster()
       const lengths = [4, 8, 20]
       const placed = lengths.map((bytes, i) => connect(h, i + 1, idOf(i, bytes)))
@@ -140,7 +141,7 @@ export function quicRules(Kind: typeof Harness): void {
       }
     })
 
-    it('is followed though the flow table is full', () => {
+    it('is matched even if the flow table is full', () => {
       const h = cluster({}, 16)
       const ports = Array.from({ length: 16 }, (_, i) => i + 1)
       const placed = ports.map((port) => {
@@ -154,13 +155,13 @@ export function quicRules(Kind: typeof Harness): void {
       expect(ports.map((port) => h.send(from(port + 100, shortPacket(idOf(port)))))).toEqual(placed)
     })
 
-    it('is served here when a member sends it', () => {
+    it('is served locally if a peer sends its packet', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       expect(h.send(from(2, shortPacket(idOf(1))), { fromMember: true })).toBe('local')
     })
 
-    it('a server that has restarted gives new ids, and its clients begin anew', () => {
+    it('a restarted server issues new connection IDs, and its clients are new flows', () => {
       const h = cluster({ ring: Uint16Array.of(SELF, B, C) })
       expect([connect(h, 1, idOf(1)), connect(h, 2, idOf(2))]).toEqual(['local', 'mac b'])
       expect(connect(h, 2, idOf(3)), 'from the same port').toBe('mac b')
@@ -168,8 +169,8 @@ export function quicRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('QUIC: what others send', () => {
-    it('forged packets displace no id, and bring no length into use', () => {
+  describe('QUIC: spoofed and unrelated packets', () => {
+    it('spoofed packets neither evict a connection ID nor introduce an ID length', () => {
       const h = cluster({}, 1_024)
       const ports = Array.from({ length: 20 }, (_, i) => i + 1)
       const placed = ports.map((port) => connect(h, port, idOf(port)))
@@ -186,7 +187,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(ports.map((port) => h.send(from(port + 1_000, shortPacket(idOf(port)))))).toEqual(placed)
     })
 
-    it('nobody takes an id from a flow that leads elsewhere', () => {
+    it('a flow cannot take over the connection ID of a flow on another backend node', () => {
       const h = cluster()
       expect([connect(h, 1, idOf(1)), connect(h, 2, idOf(2))]).toEqual(['mac b', 'ipip c'])
       pass(h, 2_000)
@@ -196,7 +197,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect([3, 4].map((port) => h.send(from(port, shortPacket(idOf(1)))))).toEqual(['mac b', 'mac b'])
     })
 
-    it('UDP that is no QUIC goes as ever, where QUIC is spoken', () => {
+    it('non-QUIC UDP is unaffected on a QUIC port', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       const payloads = [pattern(1), pattern(300), Uint8Array.of(0xc3, 0, 0, 0, 1), new Uint8Array(1_200).fill(0xff)]
@@ -205,7 +206,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(payloads.map((payload, i) => h.send(from(10 + i, payload)))).toEqual(placed)
     })
 
-    it('reads datagrams of 65,000 bytes, and the first of their fragments', () => {
+    it('parses 65,000-byte datagrams and their first fragments', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       expect(h.send(from(2, shortPacket(idOf(1), 65_000)))).toBe('mac b')
@@ -226,7 +227,7 @@ export function quicRules(Kind: typeof Harness): void {
       return flows.ids.isSettled(entry)
     }
 
-    it('at once if it is no QUIC', () => {
+    it('immediately if it is not QUIC', () => {
       const h = cluster()
       h.send(from(1, pattern(100)))
       expect(settled(h, 1)).toBe(true)
@@ -235,7 +236,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(settled(h, 3)).toBe(true)
     })
 
-    it('with the first packet that names the id of its server', () => {
+    it("with the first packet that has the server's connection ID", () => {
       const h = cluster()
       h.send(from(1, longPacket('initial', idOf(9, 8), QUIC_VERSION_1, 1_100)))
       expect(settled(h, 1)).toBe(false)
@@ -243,7 +244,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect(settled(h, 1)).toBe(true)
     })
 
-    it('when it has lasted, though the packets that name the id have gone another way', () => {
+    it('once it is confirmed, even if the handshake took another path', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       h.send(from(2, longPacket('initial', idOf(9, 8), QUIC_VERSION_1, 1_100)))
@@ -255,7 +256,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect([3, 4].map((port) => h.send(from(port, shortPacket(idOf(2)))))).toEqual(['ipip c', 'ipip c'])
     })
 
-    it('from another port when the first one pauses, which would take the id along', () => {
+    it('after a port change, once the old flow that holds the connection ID is idle', () => {
       const h = cluster()
       connect(h, 1, idOf(1))
       pass(h, 2_000)
@@ -268,7 +269,7 @@ export function quicRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('QUIC: flows that are handed over', () => {
+  describe('QUIC: handed-off flows', () => {
     /** Tells another host the flows that this one knows. @returns how many of them were news */
     function tell(from: Harness, to: Harness): number {
       const page = from.core.exportFlows({ filter: {}, from: 0, limit: 100 }, from.nowMs)
@@ -279,14 +280,14 @@ export function quicRules(Kind: typeof Harness): void {
       return takeHanded(to.core.flows, to.core.routing, flows, to.nowMs).taken
     }
 
-    it('bring their ids along, and the length of those', () => {
+    it('include their connection IDs and ID lengths', () => {
       const [before, after] = [cluster(), cluster({ ring: Uint16Array.of(SELF) })]
       expect([connect(before, 1, idOf(1)), connect(before, 2, idOf(2))]).toEqual(['mac b', 'ipip c'])
       expect(tell(before, after)).toBe(2)
       expect([3, 4].map((port) => after.send(from(port, shortPacket(idOf(port - 2)))))).toEqual(['mac b', 'ipip c'])
     })
 
-    it('get back clients that have another port since, and were placed without knowing them', () => {
+    it('reclaim clients that changed ports and were placed before the handoff', () => {
       const [before, after] = [cluster(), cluster({ ring: Uint16Array.of(SELF) })]
       expect(connect(before, 1, idOf(1))).toBe('mac b')
       expect(after.send(from(2, shortPacket(idOf(1))))).toBe('local')
@@ -297,7 +298,7 @@ export function quicRules(Kind: typeof Harness): void {
       expect([2, 4].map((port) => after.send(from(port, shortPacket(idOf(1)))))).toEqual(['mac b', 'mac b'])
     })
 
-    it('are believed rather than what was placed since without knowing them, but not what has begun since', () => {
+    it('override flows placed before the handoff, but not connections opened since', () => {
       const [before, after] = [cluster(), cluster({ ring: Uint16Array.of(SELF) })]
       expect([connect(before, 1, idOf(1)), connect(before, 2, idOf(2))]).toEqual(['mac b', 'ipip c'])
       expect(after.send(from(1, shortPacket(idOf(1))))).toBe('local')

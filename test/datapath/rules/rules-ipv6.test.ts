@@ -1,4 +1,4 @@
-/** The rules of rules.test.ts for packets of IPv6, and those that only these have. */
+/** Runs the suites of rules.test.ts with IPv6 packets, plus the IPv6-only rules. */
 import { afterAll, describe } from 'vitest'
 import { Harness } from '../../../lab/harness/core-harness.ts'
 import { useFamily } from '../../../lab/harness/packets.ts'

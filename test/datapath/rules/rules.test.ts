@@ -1,4 +1,4 @@
-/** The rules about packets, decided by the core alone; kernel/rules.kernel.test.ts has them decided by the kernel as well. */
+/** Runs the forwarding rule tests on the core alone. kernel/rules.kernel.test.ts runs them with the eBPF programs. */
 import { describe } from 'vitest'
 import { Harness } from '../../../lab/harness/core-harness.ts'
 import { RULES } from './all.ts'

@@ -1,4 +1,4 @@
-/** A model of the queue before the engine, in virtual time: whose packets are lost when more come than can be handled. */
+/** Simulates the worker's input queue in virtual time, to test which packets are lost under overload. */
 import { describe, expect, it } from 'vitest'
 import { Shedding, SHEDDING_WINDOW_MS } from '../../../datapath/rules/shedding.ts'
 import { Harness } from '../../../lab/harness/core-harness.ts'
@@ -66,7 +66,7 @@ function run(shedding: Shedding, seconds: number, strangersPerMs: number, knownP
 
 describe('shedding', () => {
   it.each([150, 300, 500])(
-    '%d strangers a ms: from the second second on known flows lose next to nothing',
+    '%d new flows per ms: after the first second, known flows lose almost no packets',
     (strangers) => {
       const seconds = run(new Shedding(), 5, strangers, 20)
       for (const { lostShare } of seconds.slice(1)) expect(lostShare).toBeLessThan(0.06)
@@ -74,22 +74,22 @@ describe('shedding', () => {
     },
   )
 
-  it('without it they would lose what the flood loses', () => {
+  it('without shedding, known flows lose packets at the same rate as the flood', () => {
     const blind = new Shedding()
     blind.adapt = () => undefined
     expect(run(blind, 3, 300, 20).at(-1)!.lostShare).toBeGreaterThan(0.5)
   })
 
-  it('refuses nobody while the queue holds', () => {
+  it('sheds nothing while the queue does not overflow', () => {
     for (const { share, refused } of run(new Shedding(), 3, 80, 20)) expect([share, refused]).toEqual([1, 0])
   })
 
-  it('refuses nobody when it is known flows that overflow the queue', () => {
+  it('sheds nothing if known flows overflow the queue', () => {
     const seconds = run(new Shedding(), 5, 10, 300)
     for (const { share, refused } of seconds) expect([share, refused]).toEqual([1, 0])
   })
 
-  it('ends by itself after the flood', () => {
+  it('stops automatically after the flood', () => {
     const shedding = new Shedding()
     run(shedding, 5, 500, 20)
     expect(shedding.isActive).toBe(true)
@@ -97,7 +97,7 @@ describe('shedding', () => {
     expect(shedding.isActive).toBe(false)
   })
 
-  it('lets a quarter in again within a second of a moment in which it could not keep up', () => {
+  it('admits a quarter of new flows again within a second of a brief overload', () => {
     const shedding = new Shedding()
     for (let window = 0; window < 5; window++) shedding.adapt(0, 1_000)
     expect(shedding.share).toBeLessThan(0.01)
@@ -105,7 +105,7 @@ describe('shedding', () => {
     expect(shedding.share).toBeGreaterThan(0.25)
   })
 
-  it('comes back slowly to where packets were lost', () => {
+  it('returns slowly to the rate at which packets were lost', () => {
     const shedding = new Shedding()
     for (let i = 0; i < 1_000; i++) shedding.admits(i, i)
     shedding.adapt(1_000, 1)
@@ -114,7 +114,7 @@ describe('shedding', () => {
     expect(shedding.share).toBeLessThan(0.9)
   })
 
-  it('who comes again a second later comes in, amidst 100,000 others', () => {
+  it('admits a retransmission one second later, among 100,000 other packets', () => {
     const shedding = new Shedding()
     shedding.adapt(0, 1_000_000)
     for (let i = 0; i < 10; i++) shedding.adapt(0, 1)
@@ -135,9 +135,9 @@ describe('the core sheds', () => {
   }
   const rows: [name: string, packet: Uint8Array, first: string, again: string][] = [
     ['a SYN', tcpPacket({}), 'drop overload', 'mac b'],
-    ['an orphan', tcpPacket({ flags: 'A' }), 'drop overload', 'local'],
+    ['a flow miss', tcpPacket({ flags: 'A' }), 'drop overload', 'local'],
     ['a datagram', udpPacket({}), 'drop overload', 'mac b'],
-    ['nothing of no service', tcpPacket({ destinationPort: 81 }), 'local', 'local'],
+    ['no packet outside a service', tcpPacket({ destinationPort: 81 }), 'local', 'local'],
   ]
   it.each(rows)('%s', (_name, packet, first, again) => {
     const h = overloaded()
@@ -154,7 +154,7 @@ describe('the core sheds', () => {
     }
   })
 
-  it('a SYN with another sequence, and the handshake that it would replace goes on', () => {
+  it('a SYN with a new sequence number, and keeps the handshake that it would replace', () => {
     const h = new Harness()
     expect(h.send(tcpPacket())).toBe('mac b')
     for (let i = 0; i < 20; i++) h.core.shedding.adapt(0, 1)

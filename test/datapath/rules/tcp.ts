@@ -1,7 +1,4 @@
-/**
- * Cases of TCP that it allows, and that a benchmark seldom or never shows. A rewriter sees the client's side only; time is
- * virtual.
- */
+/** Tests valid but unusual TCP behavior in virtual time. The entry node sees only the client's packets. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { RST } from '../../../datapath/rules/flow-table.ts'
@@ -54,8 +51,8 @@ export function tcpRules(Kind: typeof Harness): void {
   /** Verdict on a packet that is placed anew: a flow must not go there unless it is a new one. */
   const MOVED = 'ipip c'
 
-  describe('TCP: long silence', () => {
-    it('keep-alive probes every two hours keep a flow for a week', () => {
+  describe('TCP: long idle periods', () => {
+    it('keepalives every two hours keep a flow for a week', () => {
       const h = remote()
       h.open()
       for (let day = 0; day < 7; day++) {
@@ -68,7 +65,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(1)
     })
 
-    it('probes with a byte of garbage do as well', () => {
+    it('keepalives with a garbage byte work too', () => {
       const h = remote()
       h.open()
       for (let i = 0; i < 36; i++) {
@@ -79,7 +76,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(0)
     })
 
-    it('a flow that is silent for longer is forgotten, and its packets are orphans', () => {
+    it('a flow that is idle for longer expires, and its packets are flow misses', () => {
       const h = remote()
       h.open()
       h.pass(5 * HOUR)
@@ -88,8 +85,8 @@ export function tcpRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('TCP: the end', () => {
-    it('half-closed: the server goes on sending for an hour, the client only acknowledges', () => {
+  describe('TCP: closing', () => {
+    it('half-closed: the server sends for another hour while the client only acknowledges', () => {
       const h = remote()
       h.open()
       expect(h.tcp('FA')).toBe('mac b')
@@ -101,7 +98,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.entries).toBe(0)
     })
 
-    it('half-closed and silent is over after some minutes', () => {
+    it('an idle half-closed flow expires after a few minutes', () => {
       const h = remote()
       h.open()
       h.tcp('FA')
@@ -132,7 +129,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect([h.shared.flowsByMember[B], h.entries]).toEqual([0, 1])
     })
 
-    it('what a client sends again after its FIN does not open the flow again; new data does', () => {
+    it('data retransmitted after the FIN does not reopen the flow, but new data does', () => {
       const h = remote()
       h.open()
       const start = h.sequence
@@ -145,7 +142,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(1)
     })
 
-    it('the client resets: over in seconds, but data after a RST that was not its own revives the flow', () => {
+    it('a client RST expires the flow in seconds, but data after a spoofed RST reopens it', () => {
       const h = remote()
       h.open()
       expect(h.tcp('R')).toBe('mac b')
@@ -159,7 +156,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.entries).toBe(0)
     })
 
-    it('the server resets, which nobody here sees: the port is free for a new connection at once', () => {
+    it('after an unseen server RST, the port is immediately free for a new connection', () => {
       const h = remote()
       h.open()
       h.sequence = 0x8000_0000
@@ -184,8 +181,8 @@ export function tcpRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('TCP: the same port again', () => {
-    it('when the end of the old connection was not seen and its server is dead since: placed anew, after some seconds', () => {
+  describe('TCP: port reuse', () => {
+    it('after an unseen close and the death of the server, a SYN is rebalanced after a few seconds', () => {
       const h = remote()
       const old = h.sequence
       h.open()
@@ -205,7 +202,7 @@ export function tcpRules(Kind: typeof Harness): void {
       ['after FIN and last ACK', (h) => [h.tcp('FA'), h.tcp('A')]],
       ['after a RST', (h) => h.tcp('R')],
     ]
-    it.each(ends)('%s, within TIME_WAIT: a new flow, placed anew', (_name, end) => {
+    it.each(ends)('%s, within TIME_WAIT: balanced as a new flow', (_name, end) => {
       const h = remote()
       expect(h.open()).toBe('mac b')
       end(h)
@@ -218,7 +215,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[C], "the old connection's FIN does not end the new one").toBe(1)
     })
 
-    it('a SYN is retransmitted to the same destination while that may serve, with backoff, and counted once', () => {
+    it('a SYN retransmitted with backoff keeps its backend node while that node is eligible, and counts once', () => {
       const h = remote()
       for (const waitMs of [0, 1, 2, 4, 8, 16]) {
         h.pass(waitMs * SECOND)
@@ -231,7 +228,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.count('flowsRedirected')).toBe(1)
     })
 
-    it('another SYN on a half-open flow (the client gave up, its port was given anew) is a new flow', () => {
+    it('a SYN with a new sequence number on a half-open flow is a new flow', () => {
       const h = remote()
       h.tcp('S')
       h.sequence = 77
@@ -239,7 +236,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.count('flowsRedirected')).toBe(2)
     })
 
-    it('two clients behind one port number are two flows', () => {
+    it('two clients with the same port number are two flows', () => {
       const h = remote()
       h.open()
       expect(h.tcp('S', { source: '10.9.0.10', sequence: 5 })).toBe(MOVED)
@@ -247,8 +244,8 @@ export function tcpRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('TCP: SYNs with more than SYN', () => {
-    it('data in the SYN (Fast Open, RFC 7413): one flow, and its end is recognised', () => {
+  describe('TCP: SYNs with data or extra flags', () => {
+    it('data in the SYN (Fast Open, RFC 7413): one flow, and its close is recognized', () => {
       const h = remote()
       const tcpOptions = Uint8Array.from([34, 10, 1, 2, 3, 4, 5, 6, 7, 8, 1, 1])
       expect(h.tcp('S', { payload: pattern(100), tcpOptions })).toBe('mac b')
@@ -262,7 +259,7 @@ export function tcpRules(Kind: typeof Harness): void {
       for (const flags of ['SEC', 'SP', 'SU']) expect(remote().tcp(flags), flags).toBe('mac b')
     })
 
-    it('a SYN-ACK, which no client sends, opens nothing', () => {
+    it('a SYN-ACK, which clients never send, opens no flow', () => {
       const h = remote()
       expect(h.tcp('SA')).toBe('local')
       expect(h.entries).toBe(0)
@@ -270,7 +267,7 @@ export function tcpRules(Kind: typeof Harness): void {
   })
 
   describe('TCP: sequence numbers', () => {
-    it('wrap in the middle of a flow, and its FIN is recognised', () => {
+    it('may wrap in the middle of a flow, and its FIN is recognized', () => {
       const h = remote()
       h.sequence = 0xffff_ff00
       h.open()
@@ -279,7 +276,7 @@ export function tcpRules(Kind: typeof Harness): void {
       expect(h.shared.flowsByMember[B]).toBe(0)
     })
 
-    it('of 10 GB pass without a loss of the place', () => {
+    it('are tracked across 10 GB of data', () => {
       const h = remote()
       h.open()
       for (let i = 0; i < 170_000; i++) h.sequence = (h.sequence + 60_000) >>> 0
@@ -290,7 +287,7 @@ export function tcpRules(Kind: typeof Harness): void {
   })
 
   describe('TCP: bytes', () => {
-    it('urgent data, every option, reserved bits and any payload leave as they came', () => {
+    it('urgent data, options, reserved bits and payload are forwarded unchanged', () => {
       const shared = sharedCounters(sharedCountersBuffer())
       const template = new Kind()
       const fields = fc.record({
@@ -335,7 +332,7 @@ export function tcpRules(Kind: typeof Harness): void {
       )
     })
 
-    it('a local flow counts and ends by the same rules', () => {
+    it('a local flow is counted and closed by the same rules', () => {
       const h = new Client({ ring: Uint16Array.from([SELF]) })
       h.open()
       expect(h.core.activeFlows(Infinity)).toBe(1)

@@ -1,4 +1,4 @@
-/** Both ends of a tunnel: RFC 2003 to the byte against another implementation, RFC 6040 in full. */
+/** Tests both tunnel endpoints: RFC 2003 byte for byte against another implementation, and all of RFC 6040. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -79,11 +79,11 @@ export function tunnelRules(Kind: typeof Harness): void {
   ]
 
   describe.each(isIpv4 ? ['RFC 2003'] : [])('%s', () => {
-    it.each(GOLDEN)('%s goes in byte for byte', (_name, id, before, after) => {
+    it.each(GOLDEN)('%s is encapsulated byte for byte', (_name, id, before, after) => {
       expect(text(encapsulated(hex(before), id))).toBe(text(hex(after)))
     })
 
-    it.each(GOLDEN)('%s comes out byte for byte', (_name, _id, before, after) => {
+    it.each(GOLDEN)('%s is decapsulated byte for byte', (_name, _id, before, after) => {
       const h = new Kind({}, 1_024, { own: DESTINATION })
       h.change({ self: C })
       const packet = hex(after)
@@ -94,7 +94,7 @@ export function tunnelRules(Kind: typeof Harness): void {
       expect(text(packet.subarray(20))).toBe(text(oneHopOn))
     })
 
-    it("another encapsulator's choices are accepted: options outside, a low TTL, DF not copied", () => {
+    it('other encapsulators are accepted: outer options, a low TTL, DF not copied', () => {
       // The packet is also by Scapy: 10.1.0.2 → 10.1.0.1.
       const packet = hex(`46000040beef00000304e1c40a0100020a01000101010101
                         45000028123440003c0618250a0900090a010065 9c400050000003e8000000005002faf000020000`)
@@ -118,11 +118,11 @@ export function tunnelRules(Kind: typeof Harness): void {
       expect(new Kind({ ring: Uint16Array.of(C) }).send(tcpPacket({ ttl }))).toBe(verdict)
     })
 
-    it('the inner TTL is nobody else’s business: 1 behind the tunnel is enough for this host', () => {
+    it('an inner TTL of 1 is enough for local delivery', () => {
       expect(new Kind().send(ipipPacket({ ttl: 1 }, tcpPacket({ ttl: 1 })))).toBe('local')
     })
 
-    it('the outer header has TTL 64, the DSCP and DF of the inner, and a right checksum', () => {
+    it('the outer header has TTL 64, the inner DSCP and DF, and a valid checksum', () => {
       for (const [tos, dontFragment] of [
         [0, true],
         [0xb8, false],
@@ -176,7 +176,7 @@ export function tunnelRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('tunnels of a member that encrypts', () => {
+  describe('tunnel packets of a peer that enables encryption', () => {
     const inner = tcpPacket()
     /** Makes a host whose peers all encrypt from now on. @param inlet index of the interface on which WireGuard delivers */
     function encrypting(inlet: number): Harness {
@@ -188,7 +188,7 @@ export function tunnelRules(Kind: typeof Harness): void {
       return h
     }
 
-    it('are taken in clear for a minute, while its kernel may not know yet, and not after that', () => {
+    it('are accepted unencrypted for one minute, while its eBPF programs may lag, and no longer', () => {
       const h = encrypting(6)
       h.nowMs += 59_000
       expect(h.send(ipipPacket({}, inner))).toBe('local')
@@ -196,7 +196,7 @@ export function tunnelRules(Kind: typeof Harness): void {
       expect(h.send(ipipPacket({}, tcpPacket({ sourcePort: 5 })))).toBe('drop ipip-clear')
     })
 
-    it('are taken from WireGuard', () => {
+    it('are accepted from WireGuard', () => {
       // The inlet has the index of the interface in the kernel's test runs.
       const h = encrypting(1)
       h.core.packet.isDecrypted = true
@@ -205,7 +205,7 @@ export function tunnelRules(Kind: typeof Harness): void {
       expect(h.send(ipipPacket({ source: '192.0.2.1' }, inner))).toBe('drop ipip-stranger')
     })
 
-    it('leave by WireGuard, which needs no neighbour', () => {
+    it('are sent through WireGuard, which needs no neighbor entry', () => {
       expect(encrypting(6).send(tcpPacket())).toBe(Kind.isAlone ? 'ipip c' : 'ipip to 10.2.0.1 by 02:00:00:00:00:00')
     })
   })
@@ -213,21 +213,16 @@ export function tunnelRules(Kind: typeof Harness): void {
   // Engines ask each other by IPv4.
   if (!isIpv4) return
 
-  describe('probes of the path', () => {
+  describe('path probes', () => {
     const probe = (fields = {}): Uint8Array => ipPacket({ source: '10.1.0.2', ...fields, protocol: 253 }, pattern(12))
     const rows: [name: string, packet: Uint8Array, fromMember: boolean, verdict: string][] = [
       ["a member's frame", probe(), true, 'probe'],
       ["a stranger's frame", probe({ source: '10.9.0.9' }), false, 'drop probe-stranger'],
-      ['a member address from an unknown MAC', probe(), false, 'drop probe-stranger'],
-      [
-        'in a tunnel from a member, to the node address',
-        ipipPacket({}, probe({ destination: '10.1.0.1' })),
-        false,
-        'probe',
-      ],
-      ['in a tunnel from a member, to a published address', ipipPacket({}, probe()), false, 'probe'],
-      ['in a tunnel from a stranger', ipipPacket({ source: '192.0.2.1' }, probe()), false, 'drop ipip-stranger'],
-      ['to no published address', probe({ destination: '10.1.0.50' }), true, 'local'],
+      ['a peer address from an unknown MAC', probe(), false, 'drop probe-stranger'],
+      ['tunneled from a peer, to the node IP', ipipPacket({}, probe({ destination: '10.1.0.1' })), false, 'probe'],
+      ['tunneled from a peer, to a VIP', ipipPacket({}, probe()), false, 'probe'],
+      ['tunneled from an unknown sender', ipipPacket({ source: '192.0.2.1' }, probe()), false, 'drop ipip-stranger'],
+      ['to an address that is not a VIP', probe({ destination: '10.1.0.50' }), true, 'local'],
       ['truncated in the tunnel', ipipPacket({}, probe().subarray(0, 25)), false, 'drop ip-total-length'],
       ['a later fragment in a tunnel', ipipPacket({}, probe({ fragmentOffset: 8 })), false, 'drop ipip-inner-source'],
     ]

@@ -1,3 +1,4 @@
+/** Tests UDP flow tracking: backend selection, timeouts, validation and ICMP errors. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
 import { flowsOf } from '../../../datapath/rules/flow-query.ts'
@@ -31,8 +32,8 @@ export function udpRules(Kind: typeof Harness): void {
     h.keepUp()
   }
 
-  describe('UDP: placing', () => {
-    it('redirects a new flow to the next slot of the ring, and its next packets after it', () => {
+  describe('UDP: backend selection', () => {
+    it('redirects a new flow to the next ring slot and keeps later packets there', () => {
       const h = new Kind()
       expect([1, 2, 3, 1, 2, 3].map((port) => h.send(query(port)))).toEqual([
         'mac b',
@@ -45,7 +46,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect([h.count('flowsRedirected'), h.core.flows.entries]).toEqual([3, 3])
     })
 
-    it('keeps new flows here while fewer than the limit are active, and those of the same second count', () => {
+    it('serves new flows locally below the local limit, counting flows from the last second', () => {
       const h = new Kind({ localLimit: 2 })
       expect([1, 2, 3].map((port) => h.send(query(port)))).toEqual(['local', 'local', 'mac b'])
       pass(h, 1_100)
@@ -53,7 +54,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(3)), 'known').toBe('mac b')
     })
 
-    it('sends flows of an anycast address where any host would, whatever its load is', () => {
+    it('selects the same backend node for anycast flows as every other node, regardless of load', () => {
       const ports = Array.from({ length: 30 }, (_, i) => i + 1)
       const placed = [{ localLimit: Infinity }, { localLimit: 0, ring: Uint16Array.of(C) }].map((table) => {
         const h = new Kind(table)
@@ -64,7 +65,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(new Set(placed[0])).toEqual(new Set(['local', 'mac b', 'ipip c']))
     })
 
-    it('looks for flows of an anycast address where they were before a host came or went', () => {
+    it('routes anycast flows by the Maglev table from before a node joined or left', () => {
       const h = new Kind({ settled: Uint16Array.of(B) })
       expect(new Set([1, 2, 3, 4].map((port) => h.send(query(port)))).size).toBeGreaterThan(1)
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
@@ -74,7 +75,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(error), 'an error about one').toBe('mac b')
     })
 
-    it('tells flows of TCP and UDP with the same ports apart', () => {
+    it('distinguishes TCP and UDP flows with the same ports', () => {
       const h = new Kind()
       h.change({ services: [...h.snapshot.services, { protocol: 17, port: 80, table: 0 }] })
       expect(h.send(tcpPacket({ sourcePort: 7 }))).toBe('mac b')
@@ -82,16 +83,16 @@ export function udpRules(Kind: typeof Harness): void {
     })
 
     const local: [name: string, packet: Uint8Array, fromMember: boolean][] = [
-      ['a port that is no service', query(1, { destinationPort: 123 }), false],
-      ['the number of a TCP service', query(1, { destinationPort: 80 }), false],
+      ['a port without a service', query(1, { destinationPort: 123 }), false],
+      ['the port of a TCP service', query(1, { destinationPort: 80 }), false],
       ['port 0', query(1, { destinationPort: 0 }), false],
-      ['a member', query(1), true],
+      ['from a peer', query(1), true],
     ]
     it.each(local)('%s: local', (_name, packet, fromMember) => {
       expect(new Kind().send(packet, { fromMember })).toBe('local')
     })
 
-    it('serves here what a member sends, though an entry of its own says otherwise', () => {
+    it('serves a packet from a peer locally, even if a flow entry says otherwise', () => {
       const h = new Kind()
       expect(h.send(query(1))).toBe('mac b')
       expect(h.send(query(1), { fromMember: true })).toBe('local')
@@ -100,7 +101,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.count('flowsReceived')).toBe(1)
     })
 
-    it('replaces a destination that is gone or silent; a suspect one only for flows that are not confirmed', () => {
+    it('replaces a dead or unresponsive backend node, and a suspect one only for unconfirmed flows', () => {
       const h = new Kind()
       const confirmed = (port: number): void => {
         h.send(query(port))
@@ -122,7 +123,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.count('flowsRedirected')).toBe(3)
     })
 
-    it('moves flows away from a host whose server has ended, its own included, if there is another one', () => {
+    it('moves flows off a node whose server is down, including this node, if another node can serve', () => {
       const h = new Kind({ localLimit: 1, ring: Uint16Array.from([B]) })
       expect([h.send(query(1)), h.send(query(2))]).toEqual(['local', 'mac b'])
       const served = (ring: readonly number[], refusing: readonly number[]): void =>
@@ -139,7 +140,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(1)), 'nobody has a server').toBe('ipip c')
     })
 
-    it('goes by the stable table after a takeover, and stays there', () => {
+    it('places flows by Maglev hash after a failover, and keeps them there', () => {
       const h = new Kind({ ring: Uint16Array.from([B]) })
       const ports = Array.from({ length: 40 }, (_, i) => i + 1)
       const first = ports.map((port) => h.send(query(port, { destination: P2 })))
@@ -154,7 +155,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(99, { destination: P2 }))).toBe('mac b')
     })
 
-    it('goes by the stable table while the flow table is full and for five minutes after', () => {
+    it('places flows by Maglev hash while the flow table is full and for five minutes after', () => {
       const h = new Kind({ localLimit: 0 }, 16)
       for (let port = 1; port <= 16; port++) {
         h.send(tcpPacket({ sourcePort: port }))
@@ -173,14 +174,14 @@ export function udpRules(Kind: typeof Harness): void {
       if (Kind.isAlone) expect(h.core.flows.entries).toBe(16)
     })
 
-    it('keeps new flows here when the control plane is dead, and known ones where they are', () => {
+    it('serves new flows locally while the control plane is dead, and keeps known flows', () => {
       const h = new Kind()
       expect(h.send(query(1))).toBe('mac b')
       h.core.leaseFresh = false
       expect([h.send(query(2)), h.send(query(1))]).toEqual(['local', 'mac b'])
     })
 
-    it('stateless: every packet of a client port goes the same way, without an entry for peers', () => {
+    it('stateless: sends all packets of a client port to the same node, without entries for redirected flows', () => {
       const h = new Kind({ stateless: true, ring: Uint16Array.from([SELF, B, C, SELF, B, C, SELF]) })
       const ports = Array.from({ length: 60 }, (_, i) => i + 1)
       const first = ports.map((port) => h.send(query(port)))
@@ -198,8 +199,8 @@ export function udpRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('UDP: time', () => {
-    it('forgets a flow of one packet after 30 s', () => {
+  describe('UDP: timeouts', () => {
+    it('expires a single-packet flow after 30 s', () => {
       const h = new Kind()
       h.send(query(1))
       pass(h, 29_500)
@@ -208,7 +209,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('keeps a flow of packets 2 s apart for five minutes of silence', () => {
+    it('keeps a flow with packets 2 s apart for five idle minutes', () => {
       const h = new Kind()
       h.send(query(1))
       pass(h, 1_900)
@@ -223,14 +224,14 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('a burst within 2 s does not confirm', () => {
+    it('a burst within 2 s does not confirm a flow', () => {
       const h = new Kind()
       for (let i = 0; i < 50; i++, h.nowMs += 39) h.send(query(1))
       pass(h, 33_000)
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('counts a flow for its first second, and a conversation as long as it goes on', () => {
+    it('counts a flow during its first second, and a session while it is active', () => {
       const h = new Kind({ localLimit: Infinity })
       const active = (): number => h.core.activeFlows(100)
       h.send(query(1))
@@ -252,7 +253,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(active(), 'goes on').toBe(1)
     })
 
-    it("the kernel's count of TCP sockets says nothing about UDP", () => {
+    it("the kernel's TCP socket count does not affect UDP flows", () => {
       const h = new Kind({ localLimit: Infinity })
       h.send(query(1))
       h.core.reconcileLocal(socketsOn(P1, [], 0))
@@ -265,7 +266,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.core.activeFlows(100)).toBe(5)
     })
 
-    it('counts what peers serve in the same way', () => {
+    it('counts redirected flows in the same way', () => {
       const h = new Kind({ ring: Uint16Array.from([B]) })
       for (let port = 1; port <= 5; port++) h.send(query(port))
       expect(h.shared.flowsByMember[B]).toBe(5 * asked)
@@ -277,7 +278,7 @@ export function udpRules(Kind: typeof Harness): void {
     })
 
     it(
-      'a flood of forged clients takes a quarter of the table, shared with half-open flows, and no established one',
+      'a spoofed flood takes a quarter of the table, shared with half-open flows, and evicts no established flow',
       { tags: 'long' },
       () => {
         const h = new Kind({}, 1_024)
@@ -298,7 +299,7 @@ export function udpRules(Kind: typeof Harness): void {
       },
     )
 
-    it('hands flows over with their state', () => {
+    it('hands off flows with their state', () => {
       const h = new Kind()
       h.send(query(1))
       pass(h, 2_000)
@@ -318,12 +319,12 @@ export function udpRules(Kind: typeof Harness): void {
     })
   })
 
-  describe('UDP: what is in the packet', () => {
+  describe('UDP: packet contents', () => {
     const carried: [name: string, packet: Uint8Array][] = [
       ['no payload', udpPacket({ sourcePort: 1 })],
       ...(familyInUse() === 4 ? [['no checksum', query(1, { checksum: 0 })] as [string, Uint8Array]] : []),
-      ['source port 0: no answer is wanted', query(0)],
-      ['a length below what the packet holds', query(1, { length: 20 })],
+      ['source port 0: no reply expected', query(0)],
+      ['a UDP length shorter than the IP payload', query(1, { length: 20 })],
       ['IP options', query(1, { options: Uint8Array.from([1, 1, 1, 0]) })],
       ['65,507 bytes', udpPacket({ sourcePort: 1, payload: pattern(65_507) })],
       ['an odd number of bytes', udpPacket({ sourcePort: 1, payload: pattern(3) })],
@@ -340,7 +341,11 @@ export function udpRules(Kind: typeof Harness): void {
       ['a wrong checksum', query(1, { checksum: 0x1234 }), 'udp-checksum'],
       ['a damaged payload', withByte(query(1), 40, 0xff), 'udp-checksum'],
       ['a wrong checksum in a tunnel', ipipPacket({}, query(1, { checksum: 0x1234 })), 'udp-checksum'],
-      ['no service, in a tunnel', ipipPacket({}, query(1, { destinationPort: 80 })), 'ipip-inner-protocol'],
+      [
+        'a tunneled packet for a port without a service',
+        ipipPacket({}, query(1, { destinationPort: 80 })),
+        'ipip-inner-protocol',
+      ],
     ]
     it.each(dropped)('%s: dropped and counted', (_name, packet, reason) => {
       const h = new Kind()
@@ -354,13 +359,13 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    it('takes a partial checksum as it is', () => {
+    it('accepts a partial checksum unchanged', () => {
       expect(new Kind().send(query(1, { checksum: 0x1234 }), { checksumKnown: true })).toBe('mac b')
     })
   })
 
   describe('UDP: ICMP errors', () => {
-    it('follow the flow that they quote, by 8 bytes of it', () => {
+    it('follow the quoted flow, with only 8 quoted bytes', () => {
       const h = new Kind()
       h.send(query(1))
       h.send(query(2))
@@ -376,7 +381,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(ipipPacket({}, icmpError(from, 3, 3, quote(1))))).toBe('local')
     })
 
-    it('follow the slot of a stateless table', () => {
+    it('follow the ring slot of a stateless service', () => {
       const h = new Kind({ stateless: true, ring: Uint16Array.from([SELF, B, C]) })
       for (let port = 1; port < 30; port++) {
         const quote = udpPacket({ source: P1, sourcePort: 53, destination: '10.9.0.9', destinationPort: port })

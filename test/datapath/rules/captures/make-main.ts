@@ -1,8 +1,10 @@
 /**
- * Makes the captures of this folder again: `node test/datapath/rules/captures/make-main.ts` as root, with tcpdump, ethtool, nft
- * and python3. Real programs talk through real kernels to a lab in which h1 announces 10.1.0.101 and sends all flows to h2, on
- * another segment, by IPIP. A capture has what h1's rewriter sees: frames that come in at its eth0; for the tunnel, those that
- * come in at h2's. The client has no checksum offload, so that every checksum is right.
+ * Regenerates the captures in this folder. Run `node test/datapath/rules/captures/make-main.ts` as root, with tcpdump,
+ * ethtool, nft and python3 installed.
+ *
+ * Real programs connect to a lab in which h1 announces 10.1.0.101 and redirects all flows by IPIP to h2 on another
+ * segment. Each capture has the ingress frames of h1's eth0, or of h2's eth0 for the tunnel capture. Checksum offload
+ * is off on the client, so all checksums are valid.
  */
 import { writeFileSync, rmSync, mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
