@@ -1,6 +1,7 @@
 /**
- * The demo's second act: a router spreads one address over four hosts, and hosts come and go. Connections that are kept open
- * all the time tell what that costs: first without DPR, then with it. Everything shown is measured here, every claim checked.
+ * The anycast demo. A router spreads one VIP over four nodes with ECMP while nodes join and leave. Long-lived
+ * connections show the impact, first without DPR and then with DPR. All results are measured, and every claim is
+ * checked.
  */
 import { run, runOk } from './command.ts'
 import type { DemoClaim } from './demo-report.ts'
@@ -57,7 +58,7 @@ export async function runAnycastDemo(
 ): Promise<{ events: SpreadEvent[]; claims: DemoClaim[] }> {
   const say = (line: string) => options.write(`${line}\n`)
   say(
-    'DPR behind routers that spread one address over four hosts, by BGP and ECMP: hosts come and go, connections stay.',
+    'DPR in anycast mode: a router spreads one VIP over four nodes with BGP and ECMP. Connections survive as nodes join and leave.',
   )
   const lab = await labUp({
     name: options.name,
@@ -82,7 +83,7 @@ export async function runAnycastDemo(
     return { events, claims }
   } catch (cause) {
     if (!options.signal.aborted) throw cause
-    throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'nothing is left of the lab', cause)
+    throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
     await story.end()
     await lab.down()
@@ -111,15 +112,15 @@ class Story {
     const lab = this.#lab
     const others = HOSTS.slice(0, 3)
     await this.#act('Without DPR', others, (host) => this.#announceByHand(host))
-    await this.#event('a host joins', false, () => this.#announceByHand(h4))
+    await this.#event('a node joins', false, () => this.#announceByHand(h4))
     await this.end()
     await Promise.all(HOSTS.map((host) => this.#withdrawByHand(host)))
 
     await this.#act('With DPR', others, (host) => this.#start(host))
-    await this.#event('a host joins', true, () => this.#start(h4))
-    await this.#event('a host drains', true, () => this.#dpr(h1, 'node', 'drain', '--timeout', '0s'))
-    await this.#event('it takes part again', true, () => this.#dpr(h1, 'node', 'undrain'))
-    await this.#event('the daemons are restarted, one after another', true, async () => {
+    await this.#event('a node joins', true, () => this.#start(h4))
+    await this.#event('a node drains', true, () => this.#dpr(h1, 'node', 'drain', '--timeout', '0s'))
+    await this.#event('the node is undrained', true, () => this.#dpr(h1, 'node', 'undrain'))
+    await this.#event('the daemons are restarted one at a time', true, async () => {
       for (const host of HOSTS) {
         await this.#restart(host)
         await this.#untilMembers(HOSTS)
@@ -129,7 +130,7 @@ class Story {
       await Promise.all(HOSTS.map((host) => this.#restart(host)))
       await this.#untilMembers(HOSTS)
     })
-    await this.#event('a host is cut off', true, () => lab.killHost(h2), h2)
+    await this.#event('a node is disconnected', true, () => lab.killHost(h2), h2)
     return this.#events
   }
 
@@ -145,7 +146,7 @@ class Story {
   async #act(title: string, hosts: readonly string[], announce: (host: string) => Promise<void>): Promise<void> {
     const { connections = CONNECTIONS, signal } = this.#options
     this.#say('')
-    this.#say(`${title}: ${connections} connections to ${this.#address}, which ${hosts.join(', ')} announce`)
+    this.#say(`${title}: ${connections} connections to ${this.#address}, announced by ${hosts.join(', ')}`)
     await Promise.all(hosts.map(announce))
     await this.#untilRoutes(hosts.length)
     const load = { counts: { echo: connections }, intervalMs: INTERVAL_MS, openPerSecond: OPEN_PER_SECOND }
@@ -164,7 +165,7 @@ class Story {
       if (line.type === 'failure') failures.push(line)
       if (line.type === 'second') answered += line.answered
     })
-    await untilTrue('new connections are answered', async () => answered > 0, READY_MS, this.#options.signal)
+    await untilTrue('new connections succeed', async () => answered > 0, READY_MS, this.#options.signal)
     return failures
   }
 
@@ -210,7 +211,7 @@ class Story {
     const show = ['ip', '-n', this.#lab.namespace('router'), 'route', 'show', this.#address]
     const hops = async () => (await runOk(show)).match(/ via /gu)?.length
     await untilTrue(
-      `the router knows ${count} ways`,
+      `the router has ${count} next hops`,
       async () => (await hops()) === count,
       READY_MS,
       this.#options.signal,
@@ -247,7 +248,7 @@ class Story {
     }))
     const missing = await waitForMembers(watched, running.length, READY_MS, this.#options.signal)
     if (missing !== undefined)
-      throw new LabError('E_LAB_NOT_READY', `${missing.host}: ${missing.reason}`, 'look at its log')
+      throw new LabError('E_LAB_NOT_READY', `${missing.host}: ${missing.reason}`, 'check the daemon log of that node')
   }
 
   async #dpr(host: string, ...args: readonly string[]): Promise<void> {
@@ -260,22 +261,22 @@ class Story {
 }
 
 function wordsOf({ what, moved, lost, withHost, refused, stallMs }: SpreadEvent): string {
-  const others = withHost === 0 ? '' : `, but the ${withHost} that it served`
+  const others = withHost === 0 ? '' : `, not counting the ${withHost} that the node served`
   return (
-    `${what}: ${Math.round(moved * 100)} % of the connections arrive elsewhere; ${lost} broke${others}; ` +
-    `the longest silence was ${stallMs} ms; ${refused.length} new ones failed`
+    `${what}: ${Math.round(moved * 100)} % of the connections moved to another entry node; ${lost} broke${others}; ` +
+    `longest stall ${stallMs} ms; ${refused.length} new connections failed`
   )
 }
 
 /** Returns the claim about an event. Without DPR connections must break, or nothing was shown. */
 function claimOf(event: SpreadEvent): DemoClaim {
   const { what, withDpr, moved, lost, refused, stallMs } = event
-  if (!withDpr) return { claim: `without DPR connections broke when ${what} (${lost})`, held: lost > 0 }
+  if (!withDpr) return { claim: `without DPR, connections break when ${what} (${lost})`, held: lost > 0 }
   // Nobody but a daemon hears of restarts: the routes stay, and with the tun engine packets wait for the next daemon.
   const isRestart = what.includes('restarted')
   const failed = [refused.length, ...new Set(refused)].join(', ')
   return {
-    claim: `${what}: no connection broke that a living host served (${lost}), no new one failed (${failed})`,
+    claim: `${what}: no connection to a surviving node broke (${lost}), no new connection failed (${failed})`,
     held: lost + refused.length === 0 && (isRestart || (stallMs <= STALL_MS_MAX && moved >= MOVED_SHARE_MIN)),
   }
 }

@@ -1,7 +1,7 @@
 /**
- * How packets for anycast addresses arrive, in a lab with `arrivals: 'anycast'`: BIRD on every host, or FRR, tells the router what
- * DPR announces, and the router spreads connections over those hosts by their ports (ECMP). The hosts' part is the one that the
- * manual has for real ones (docs/anycast.md).
+ * BGP for a lab with `arrivals: 'anycast'`. BIRD or FRR on every host advertises DPR's anycast VIPs to the router,
+ * which spreads connections over those hosts with ECMP, hashing on ports. The hosts use the configuration from
+ * docs/anycast.md.
  *
  *   client ── router ═╦═ BGP, BFD ═ h1: BIRD ◀── addresses on lo ── dpr
  *                     ╠════════════ h2: …
@@ -83,7 +83,7 @@ protocol bgp ${name} {
   error wait time 1, 2;
   bfd on;
   ${family} {
-    # One that is about to stop gets no more clients (RFC 8326).
+    # Graceful shutdown: send no more clients to a node that is about to stop (RFC 8326).
     import filter { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; };
     export none;
   };
@@ -103,7 +103,7 @@ export async function checkBird(): Promise<void> {
   if (code === 0) return
   throw new LabError(
     'E_LAB_COMMAND',
-    'there is no bird here, which announces anycast addresses',
+    'bird is not installed, but is required to announce anycast VIPs',
     'install BIRD 2 (Debian: bird2)',
   )
 }

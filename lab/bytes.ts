@@ -1,6 +1,6 @@
 /**
- * Byte streams that both ends can compute: the value at any offset follows from the seed alone, so a receiver verifies
- * every byte without having seen the sender's, and a stream may start anywhere.
+ * Deterministic byte streams. The byte at any offset depends only on the seed, so a receiver can verify every byte
+ * independently, and a stream can start at any offset.
  */
 
 /** Bytes of one step of the generator. */

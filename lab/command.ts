@@ -1,6 +1,4 @@
-/**
- * Runs short commands (ip, tc, sysctl) and long ones inside a lab's namespaces, with bounded output and time.
- */
+/** Runs short commands (ip, tc, sysctl) and long-running ones in a lab's namespaces, with output and time limits. */
 import { accessSync, constants as modes } from 'node:fs'
 import { constants } from 'node:os'
 import { delimiter, join } from 'node:path'
@@ -63,12 +61,12 @@ export async function run(argv: readonly string[], options: CommandOptions = {})
   // The module is loaded late: most commands of `dpr` run nothing.
   const { runProgram } = await import('../datapath/linux/program-run.ts')
   const end = await runProgram(file ?? program, args, limits).catch((cause: Error) => {
-    const remedy = `install what provides \`${program}\`; \`npm run setup\` installs everything a lab needs`
+    const remedy = `install the package that provides \`${program}\`; \`npm run setup\` installs everything a lab needs`
     throw new LabError('E_LAB_COMMAND', `cannot run ${program}: ${cause.message}`, remedy, cause)
   })
   if (!end.killed) return { code: exitCode(end.code, end.signal), stdout: end.stdout, stderr: end.stderr }
-  const why = `${argv.join(' ')} took longer than ${timeoutMs} ms, or said more than ${OUTPUT_BYTES_MAX} bytes`
-  throw new LabError('E_LAB_COMMAND', why, 'look at what it waits for')
+  const why = `${argv.join(' ')} took longer than ${timeoutMs} ms, or printed more than ${OUTPUT_BYTES_MAX} bytes`
+  throw new LabError('E_LAB_COMMAND', why, 'check what the command is waiting for')
 }
 
 /** Like `run`, and any exit code but 0 is an E_LAB_COMMAND as well. */
@@ -76,7 +74,7 @@ export async function runOk(argv: readonly string[], options: CommandOptions = {
   const result = await run(argv, options)
   if (result.code === 0) return result.stdout
   const words = (result.stderr.trim() || result.stdout.trim()).split('\n').slice(-4).join('; ')
-  const remedy = 'run it by hand to see more'
+  const remedy = 'run the command manually for details'
   throw new LabError('E_LAB_COMMAND', `${argv.join(' ')} failed (${result.code}): ${words}`, remedy)
 }
 

@@ -1,6 +1,6 @@
 /**
- * Programs of Debian 13, whatever release this machine has: their packages are laid out beside its own system once
- * (test/fetch-debian.sh), and each program runs with the libraries that came with it.
+ * Provides Debian 13 programs on any distribution release. Their packages are unpacked once into a separate directory
+ * (test/fetch-debian.sh), and each program runs with the libraries from there.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, readdirSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * Text of the demo: the diagram, a frame a second, and at the end what it claims and whether that held. Nothing is claimed that
- * is not checked. Pure, from what was observed; the caller owns the terminal.
+ * Formats the demo output: the topology diagram, one frame per second, and the final list of claims with their check
+ * results. All functions are pure. The caller writes to the terminal.
  */
 import type { PeerJson } from '../node/api/control-api.ts'
 import { percentileText, type PoissonSummary } from './load/poisson.ts'
@@ -120,7 +120,7 @@ export function slowHostLine(label: string, host: string, result: PoissonSummary
 function slowHostClaim({ host, without, balanced }: SlowHostFacts): DemoClaim {
   const isRelieved = servedShare(host, balanced) < SLOW_SHARE_RATIO_MAX * servedShare(host, without)
   return {
-    claim: `DPR moved requests away from the slow host ${host}, and none failed (${balanced.failed})`,
+    claim: `DPR moved requests away from the slow node ${host}, and none failed (${balanced.failed})`,
     held: isRelieved && balanced.requests > 0 && balanced.failed === 0,
   }
 }
@@ -137,37 +137,37 @@ export function demoClaims(facts: DemoFacts): DemoClaim[] {
   return [
     slowHostClaim(facts.slowHost),
     {
-      claim: `every host served a share of ${entrance}'s load${idle.length === 0 ? '' : ` (not: ${idle.join(', ')})`}`,
+      claim: `every node served a share of ${entrance}'s load${idle.length === 0 ? '' : ` (except ${idle.join(', ')})`}`,
       held: idle.length === 0 && facts.redirected > 0,
     },
     facts.isRented
       ? {
-          claim: `${entrance} redirected through tunnels, and replies came back through it`,
+          claim: `${entrance} redirected through tunnels, and replies returned through ${entrance}`,
           held: answersByMode(facts, 'mac') === 0 && answersByMode(facts, 'ipip') > 0,
         }
       : {
-          claim: `${entrance} redirected by mac within its segment and by ipip beyond it`,
+          claim: `${entrance} redirected via mac within its L2 segment and via ipip to the other segment`,
           held: answersByMode(facts, 'mac') > 0 && answersByMode(facts, 'ipip') > 0,
         },
     {
-      claim: `no request failed before ${victim} died (${failures.before.length})`,
+      claim: `no request failed before ${victim} went down (${failures.before.length})`,
       held: failures.before.length === 0,
     },
-    { claim: `every living host noticed that ${victim} is gone`, held: detected < Infinity },
+    { claim: `every surviving node detected the failure of ${victim}`, held: detected < Infinity },
     {
-      claim: `no request that a living host was serving failed (${failures.living.length})`,
+      claim: `no request failed on a surviving node (${failures.living.length})`,
       held: failures.living.length === 0,
     },
     {
-      claim: `no request failed that began after the detection (${failures.after.length})`,
+      claim: `no request that started after failure detection failed (${failures.after.length})`,
       held: failures.after.length === 0 && detected < Infinity,
     },
     {
-      claim: `the site went on: ${answeredPerSecond.toFixed(0)} answers/s of ${facts.rate} offered`,
+      claim: `the site stayed up: ${answeredPerSecond.toFixed(0)} responses/s for ${facts.rate} requests/s`,
       held: answeredPerSecond >= ANSWERED_SHARE_MIN * facts.rate,
     },
     {
-      claim: `no long-lived connection broke but those on ${victim} (${lostElsewhere}), and no byte was wrong`,
+      claim: `no long-lived connection broke except on ${victim} (${lostElsewhere}), and no data was corrupted`,
       held: lostElsewhere === 0 && facts.flows.corrupted === 0 && facts.flows.opened > 0,
     },
   ]
@@ -197,7 +197,7 @@ export function diagram(hosts: readonly LabHostPlan[], entrance: string): string
     for (const host of hosts.filter((host) => host.segmentNumber === number)) {
       const mark = host.name === entrance ? '   ◀── all requests go here' : ''
       lines.push(
-        `    ${last ? ' ' : '│'}     ${host.name}  ${host.address}  publishes ${publishedBy(host).join(', ')}${mark}`,
+        `    ${last ? ' ' : '│'}     ${host.name}  ${host.address}  serves ${publishedBy(host).join(', ')}${mark}`,
       )
     }
   })
@@ -209,7 +209,7 @@ export function frameBlock(frame: Frame): string[] {
   const perSecond = sum(frame.load?.byHost ?? {})
   return [
     `  ${frame.second} s  ${frame.caption}`,
-    '  host  segment  load   answers/s                        reached from the entrance',
+    '  node  segment  load   responses/s                      path from the entry node',
     ...frame.hosts.map((host) => {
       const answers = frame.load?.byHost[host.name] ?? 0
       const bar = '█'.repeat(perSecond === 0 ? 0 : Math.round((answers / perSecond) * BAR_WIDTH))
@@ -239,9 +239,9 @@ function loadOf(peer: PeerJson | undefined): string {
 
 function reached(peer: PeerJson | undefined): string {
   if (peer === undefined) return '?'
-  if (peer.self) return 'serves here'
+  if (peer.self) return 'local'
   if (peer.status !== 'alive') return peer.status
-  return peer.mode === null ? 'gets none' : `by ${peer.mode}, ${peer.flows} flows`
+  return peer.mode === null ? 'no path' : `via ${peer.mode}, ${peer.flows} flows`
 }
 
 function loadWords(load: LoadSecond | undefined): string {
@@ -249,14 +249,14 @@ function loadWords(load: LoadSecond | undefined): string {
   const kinds = Object.entries(load.errors).map(([kind, count]) => `${count} ${kind}`)
   const failed = load.failed === 0 ? '0 failed' : `${load.failed} failed (${kinds.join(', ')})`
   const { p50, p99 } = load.latencyMs
-  return `requests: ${load.answered}/s answered, ${failed}, ${p50.toFixed(1)} ms median, ${p99.toFixed(0)} ms p99`
+  return `requests: ${load.answered}/s completed, ${failed}, ${p50.toFixed(1)} ms median, ${p99.toFixed(0)} ms p99`
 }
 
 function flowsWords(flows: FlowsReport | undefined): string {
   if (flows === undefined) return 'long-lived connections: none yet'
-  const stall = flows.stallMsMax > 300 ? `, longest pause ${flows.stallMsMax} ms` : ''
+  const stall = flows.stallMsMax > 300 ? `, longest stall ${flows.stallMsMax} ms` : ''
   const lost = sum(lostConnections(flows))
-  return `long-lived connections: ${flows.opened - lost} exchanging bytes, ${lost} lost or silent${stall}`
+  return `long-lived connections: ${flows.opened - lost} active, ${lost} lost or stalled${stall}`
 }
 
 export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[] {
@@ -271,37 +271,37 @@ export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[
     `With ${slow} slow, p99 was ${percentileText(without.p99Ms, without)} without DPR and ` +
       `${percentileText(balanced.p99Ms, balanced)} with DPR.`,
     '',
-    `Then every request went to ${entrance}. Answered:`,
+    `Then every request went to ${entrance}. Responses by node:`,
     ...facts.hosts.map((host) => `  ${host}  ${String(facts.total[host] ?? 0).padStart(5)}   ${how(facts, host)}`),
-    `${entrance} redirected ${facts.redirected} new connections; answered through mac: ${answersByMode(facts, 'mac')}, ` +
-      `through ipip: ${answersByMode(facts, 'ipip')}. Replies went ` +
-      `${facts.isRented ? `back through ${entrance}` : 'straight to the client'}.`,
+    `${entrance} redirected ${facts.redirected} new connections; responses via mac: ${answersByMode(facts, 'mac')}, ` +
+      `via ipip: ${answersByMode(facts, 'ipip')}. Replies went ` +
+      `${facts.isRented ? `back through ${entrance}` : 'directly to the client (DSR)'}.`,
     '',
-    `${victim} lost its network without a word while serving.`,
+    `${victim} was disconnected from the network under load.`,
     detected < Infinity
-      ? `  all others knew after ${seconds(detected - facts.cutMs)}`
-      : '  not every other host noticed it',
+      ? `  all peers detected the failure after ${seconds(detected - facts.cutMs)}`
+      : '  some peers did not detect the failure',
     facts.isRented
-      ? `  its own address is gone with it: a name that clients ask for should lose it (docs/names.md)`
+      ? '  its node IP is unreachable and should be removed from DNS (docs/dns-failover.md)'
       : facts.takeoverMs === undefined
-        ? `  its own published address (nobody used it here) had no new announcer when the demo ended`
-        : `  its own published address answered again after ${seconds(facts.takeoverMs - facts.cutMs)}, from another host`,
-    `  requests failed before it: ${failures.before.length}`,
-    `  requests lost with it: ${failures.victim.length} (it was serving them, or they began before the others knew)`,
-    `  requests lost on living hosts: ${failures.living.length}; of those that began later: ${failures.after.length}`,
+        ? '  its VIP (unused in this demo) had no new owner when the demo ended'
+        : `  its VIP failed over to another node after ${seconds(facts.takeoverMs - facts.cutMs)}`,
+    `  failed requests before the failure: ${failures.before.length}`,
+    `  requests lost with ${victim}: ${failures.victim.length} (in progress on that node, or started before detection)`,
+    `  requests lost on surviving nodes: ${failures.living.length}; started after detection: ${failures.after.length}`,
     `  long-lived connections: ${facts.flows.opened} opened, ${onVictim} of them on ${victim}; ` +
-      `lost ${lost}, still exchanging bytes ${facts.flows.opened - lost}`,
+      `${lost} lost, ${facts.flows.opened - lost} still active`,
     '',
     ...claims.map(({ claim, held }) => `${held ? 'held  ' : 'FAILED'}  ${claim}`),
   ]
 }
 
 function how(facts: DemoFacts, host: string): string {
-  if (host === facts.entrance) return 'by itself'
+  if (host === facts.entrance) return 'served locally'
   const mode = facts.modes[host]
-  if (mode === 'mac') return `redirected by mac (same segment: other Ethernet addresses, a hop less)`
+  if (mode === 'mac') return 'redirected via mac (same L2 segment: MAC rewriting)'
   if (mode === 'ipip') {
-    return `redirected by ipip (${facts.isRented ? 'packet in a packet, in UDP' : 'another segment: packet in a packet'})`
+    return `redirected via ipip (${facts.isRented ? 'IP-in-UDP tunnel' : 'other segment: IP-in-IP tunnel'})`
   }
   return 'not reached'
 }

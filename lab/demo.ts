@@ -70,7 +70,7 @@ export interface DemoOptions {
 export async function runDemo(options: DemoOptions): Promise<DemoClaim[]> {
   checkName(options.name)
   const say = (line: string) => options.write(`${line}\n`)
-  say('DPR: four servers that are their own load balancer. No balancer in front, no leader.')
+  say('DPR: four servers balance their own load, without a load balancer tier or a leader.')
   const { isRented = false } = options
   const shape = { segments: 2, hostsPerSegment: 2 }
   const lab = await labUp({
@@ -90,7 +90,7 @@ export async function runDemo(options: DemoOptions): Promise<DemoClaim[]> {
     facts = await story.tell()
   } catch (cause) {
     if (!options.signal.aborted) throw cause
-    throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'nothing is left of the lab', cause)
+    throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
     await story.end()
     await removeAndVerify(lab, say)
@@ -107,9 +107,13 @@ async function removeAndVerify(lab: Lab, say: (line: string) => void): Promise<v
   await lab.down()
   const left = leftovers(lab.name, processes)
   if (left.length > 0) {
-    throw new LabError('E_LAB_LEFTOVERS', `the demo left ${left.join(', ')}`, `run \`dpr lab down --name ${lab.name}\``)
+    throw new LabError(
+      'E_LAB_LEFTOVERS',
+      `the demo could not remove ${left.join(', ')}`,
+      `run \`dpr lab down --name ${lab.name}\``,
+    )
   }
-  say('  cleaned up: no namespace, process or file of the lab is left')
+  say('  cleaned up: all namespaces, processes and files of the lab were removed')
 }
 
 class Story {
@@ -147,19 +151,19 @@ class Story {
     this.#say(`${RATE} requests/s, each held for ${HOLD_MS} ms on average, to ${urls.join(' and ')}`)
     this.#startLoads(urls)
 
-    await this.#watch(BALANCE_S, `${ENTRANCE} keeps its share and redirects the rest`)
+    await this.#watch(BALANCE_S, `${ENTRANCE} serves its share and redirects the rest`)
     const modes = Object.fromEntries(this.#peers.map((peer) => [peer.name, peer.mode]))
 
     this.#act = 'detection'
     this.#say('')
-    this.#say(`${VICTIM} loses its network now, silently, while it serves.`)
+    this.#say(`Now ${VICTIM} is disconnected from the network, under load and without warning.`)
     this.#drawnLines = 0
     const cutMs = Date.now()
     await this.#lab.killHost(VICTIM)
     const [detectedMs, takeoverMs] = await Promise.all([
       this.#detect(),
       this.#options.isRented === true ? undefined : this.#takeover(),
-      this.#watch(AFTER_S, `${VICTIM} is gone, the site goes on`),
+      this.#watch(AFTER_S, `${VICTIM} is down, the site stays up`),
     ])
     this.#act = 'ended'
     const { counters } = await this.#lab.status(ENTRANCE)
@@ -201,7 +205,7 @@ class Story {
     }
     this.#say('')
     this.#say(
-      `${SLOW_HOST} is ${SLOWDOWN} times slower than the others. ${plan.rate} requests/s arrive evenly at all four hosts.`,
+      `${SLOW_HOST} is ${SLOWDOWN} times slower than the others. ${plan.rate} requests/s arrive evenly at all four nodes.`,
     )
     const without = await measurePoisson(this.#lab, plan, this.#options.signal)
     this.#say(slowHostLine('without DPR (policy local)', SLOW_HOST, without))

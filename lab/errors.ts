@@ -1,6 +1,6 @@
 /**
- * The one error class of `lab`, for a lab that cannot be described, built, found or ended, with a stable code, the cause, and
- * what to do about it.
+ * The error class of `lab`, for a lab that is invalid or cannot be created, found or removed. Each error has a stable
+ * code, a cause and a remedy.
  */
 
 /** Codes of all faults that `lab` reports. They are stable: scripts and the error reference rely on them. */

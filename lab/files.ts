@@ -1,16 +1,16 @@
 /**
- * Files of a lab while it is up: /run/dpr-lab/<name>/state.json and a directory per host. Any process can find the lab again by
- * its name, and `down` can end what an interrupted start has left. The directory is created in one rename, so two starts of one
- * name cannot both win.
+ * Files of a running lab: /run/dpr-lab/<name>/state.json and one directory per host. They let any process find a lab by
+ * name, and let `down` clean up after an interrupted start. The directory is created by an atomic rename, so only one
+ * of two concurrent starts with the same name succeeds.
  *
- *   /run/dpr-lab/<name>/state.json        this file's LabState
- *                       cluster.key       shared by the hosts, mode 0600 (libp2p's swarm key, pnet specification v1)
- *                       h1/config.yaml    what the daemon was started with, as an operator would write it
+ *   /run/dpr-lab/<name>/state.json        LabState, defined in this file
+ *                       cluster.key       shared by the hosts, mode 0600 (libp2p swarm key, pnet specification v1)
+ *                       h1/config.yaml    the daemon's configuration, as an operator would write it
  *                       h1/daemon.log, server.log
- *                       h1/run/           runtime directory, control.sock in it
+ *                       h1/run/           runtime directory, contains control.sock
  *                       h1/state/         the node's identity
  *                       h1/work/          the server's working directory
- *                       h1/boot_id        of a host that was booted in this lab
+ *                       h1/boot_id        only for a host that was rebooted in this lab
  */
 import { createHash, randomBytes } from 'node:crypto'
 import { mkdirSync, readFileSync, renameSync, rmdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
@@ -118,13 +118,13 @@ export function orFull(cause: unknown): unknown {
   const { bavail, bsize, files, ffree } = statfsSync(RUN_DIRECTORY)
   const isFull = bavail * bsize < HOST_FILES_BYTES || (files > 0 && ffree < HOST_FILES)
   if (!isFull) return cause
-  const remedy = `make room there (\`df -h ${RUN_DIRECTORY}\` and \`df -i ${RUN_DIRECTORY}\` show it), or end other labs`
-  return new LabError('E_LAB_FULL', `${RUN_DIRECTORY} is full, where a lab has its files`, remedy, cause)
+  const remedy = `free up space (check \`df -h ${RUN_DIRECTORY}\` and \`df -i ${RUN_DIRECTORY}\`), or remove other labs`
+  return new LabError('E_LAB_FULL', `${RUN_DIRECTORY} is full, so the lab cannot write its files`, remedy, cause)
 }
 
 export function labExists(name: string, cause?: unknown): LabError {
-  const remedy = `end it with \`dpr lab down --name ${name}\`, or give the new one another --name`
-  return new LabError('E_LAB_EXISTS', `a lab named ${name} is up`, remedy, cause)
+  const remedy = `remove it with \`dpr lab down --name ${name}\`, or choose another --name`
+  return new LabError('E_LAB_EXISTS', `a lab named ${name} is already running`, remedy, cause)
 }
 
 /** Writes the state beside the old one and renames it, so a reader never sees half of it. */

@@ -1,6 +1,6 @@
 /**
- * FRR on a host of a lab, in the place of BIRD: it announces the addresses that DPR puts on `lo`. The configuration is the one
- * that the manual has for real hosts (docs/anycast.md).
+ * Runs FRR instead of BIRD on a lab host. FRR advertises the addresses that DPR adds to `lo`, using the configuration
+ * from docs/anycast.md.
  */
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -81,7 +81,7 @@ export async function startFrr(namespace: string, parent: string, host: RoutedHo
       env: cleanEnvironment(),
     })
   }
-  await untilTrue('FRR listens', async () => DAEMONS.every((name) => existsSync(file(`${name}.vty`))), START_MS)
+  await untilTrue('FRR is listening', async () => DAEMONS.every((name) => existsSync(file(`${name}.vty`))), START_MS)
   // One file configures all daemons, as with Debian's service.
   await runOk(['vtysh', '--vty_socket', directory, '--config_dir', directory, '-b'])
 }

@@ -1,6 +1,7 @@
 /**
- * A live lab: a whole cluster on one machine, real hosts in network namespaces, real daemons, real servers. Used by
- * `dpr lab`, the integration tests and the benchmarks alike. A `LabSpec` describes one; a `Lab` is one, until `down`.
+ * A running lab: a complete cluster on one machine, with hosts in network namespaces, real daemons and real servers.
+ * `dpr lab`, the integration tests and the benchmarks all use it. A `LabSpec` describes a lab, and a `Lab` controls it
+ * until `down`.
  */
 import { spawn, type ChildProcess, type SpawnOptions, type StdioOptions } from 'node:child_process'
 import { once } from 'node:events'
@@ -128,8 +129,8 @@ export class Lab {
    */
   async runAttached(node: string, argv: readonly string[]): Promise<number> {
     if (argv.length === 0) {
-      const remedy = 'write it after --, as in `dpr lab exec h1 -- ip addr`'
-      throw new LabError('E_LAB_COMMAND', 'no command is given', remedy)
+      const remedy = 'put the command after --, as in `dpr lab exec h1 -- ip addr`'
+      throw new LabError('E_LAB_COMMAND', 'no command given', remedy)
     }
     const child = this.spawn(node, argv, 'inherit')
     // Ctrl-C reaches the child by itself; TERM and HUP are sent to this process alone. Either way it outlives the child.
@@ -199,13 +200,13 @@ export class Lab {
 
   async #signal(what: string, name: string, ref: ProcessRef | undefined, signalName: NodeJS.Signals): Promise<void> {
     if (ref === undefined || !signal(ref, signalName)) {
-      throw new LabError('E_LAB_NODE', `the ${what} of ${name} is not running`, 'see `dpr lab status`')
+      throw new LabError('E_LAB_NODE', `the ${what} on ${name} is not running`, 'see `dpr lab status`')
     }
     if (signalName !== 'SIGKILL' && signalName !== 'SIGTERM') return
     const left = await waitForEnd([ref], END_TIMEOUT_MS)
     if (left.length === 0) return
-    const remedy = `look at ${what === 'daemon' ? this.paths(name).daemonLog : this.paths(name).serverLog}`
-    throw new LabError('E_LAB_NODE', `the ${what} of ${name} did not end on ${signalName}`, remedy)
+    const remedy = `check ${what === 'daemon' ? this.paths(name).daemonLog : this.paths(name).serverLog}`
+    throw new LabError('E_LAB_NODE', `the ${what} on ${name} did not exit on ${signalName}`, remedy)
   }
 
   /**
@@ -278,7 +279,7 @@ export class Lab {
     const silent = await waitForAddresses(this.namespace('client'), urls, tcp, timeoutMs, abort)
     if (silent.length === 0) return undefined
     const home = this.hosts.find((host) => publishedBy(host).some((address) => silent.includes(urlOf(address))))
-    return { host: home?.name ?? this.hosts[0]!.name, reason: `no answer from ${silent.join(', ')}` }
+    return { host: home?.name ?? this.hosts[0]!.name, reason: `no response from ${silent.join(', ')}` }
   }
 
   toJSON(): LabJson {
@@ -347,5 +348,5 @@ function runningPid(ref: ProcessRef | undefined): number | null {
 
 function unknownNode(lab: Lab, name: string, hosts: readonly LabHostPlan[]): LabError {
   const names = [...HELPERS, ...hosts.map((host) => host.name)].join(', ')
-  return new LabError('E_LAB_NODE', `the lab ${lab.name} has no ${name}`, `it has ${names}`)
+  return new LabError('E_LAB_NODE', `lab ${lab.name} has no node named ${name}`, `use one of ${names}`)
 }

@@ -1,6 +1,6 @@
 /**
- * Takes a host's power away and boots it again: what lives in its kernel is lost, and its boot id is another one, which proves
- * to its peers that its sockets are gone (`Lab.startDaemon` shows it to the daemon, from then on).
+ * Simulates a power loss and reboot of a host. The host loses its kernel state and gets a new boot ID, which proves to
+ * peers that its sockets are gone. From then on, `Lab.startDaemon` presents the new boot ID to the daemon.
  */
 import { randomUUID } from 'node:crypto'
 import { readdirSync, rmSync, writeFileSync } from 'node:fs'

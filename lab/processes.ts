@@ -1,6 +1,6 @@
 /**
- * The lab's processes: started detached, remembered by pid and start time, ended for certain. A pid alone proves
- * nothing (it is reused), so nothing is ever signalled whose start time has changed (proc(5), /proc/PID/stat field 22).
+ * Starts lab processes detached, tracks them by PID and start time, and terminates them reliably. PIDs are reused, so a
+ * process is never signaled if its start time has changed (proc(5), /proc/PID/stat field 22).
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -152,7 +152,7 @@ export async function spawnDetached(
     // signalled.
     return processRef(pid) ?? { pid, startTicks: 'ended' }
   } catch (cause) {
-    const remedy = 'install what provides it; `npm run setup` installs everything a lab needs'
+    const remedy = 'install the program; `npm run setup` installs everything a lab needs'
     throw new LabError('E_LAB_COMMAND', `cannot start ${argv.join(' ')}`, remedy, cause)
   } finally {
     closeSync(log)

@@ -1,6 +1,6 @@
 /**
- * The programs that a lab starts, as command lines: from a checkout the TypeScript sources, from an installed package
- * the compiled files beside this one.
+ * Command lines of the programs that a lab starts. A checkout runs the TypeScript sources, and an installed package
+ * runs the compiled files next to this file.
  */
 import { existsSync } from 'node:fs'
 import { dirname, extname, join } from 'node:path'

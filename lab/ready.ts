@@ -1,6 +1,6 @@
 /**
- * When is a lab ready? When every daemon sees every member alive and reports its status, and every published address
- * answers a client in another subnet. Until then: what is still missing, and at which host to look.
+ * Readiness checks. A lab is ready when every daemon reports its status and sees all nodes alive, and every service
+ * address responds to a client in another subnet. Otherwise the checks report what is missing and on which host.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -55,7 +55,7 @@ export async function waitForMembers(
   for (;;) {
     signal?.throwIfAborted()
     const ended = hosts.find((host) => !host.running())
-    if (ended !== undefined) return { host: ended.name, reason: 'its daemon has ended' }
+    if (ended !== undefined) return { host: ended.name, reason: 'the daemon exited' }
     const begun = performance.now()
     const looks = await Promise.all(hosts.map((host) => lookAt(host, members)))
     const now = performance.now()
@@ -74,7 +74,10 @@ async function lookAt(host: Watched, members: number): Promise<Look> {
     const [peers] = await Promise.all([host.peers(), host.status()])
     const alive = peers.filter((peer) => peer.status === 'alive').length
     if (alive < members || peers.length !== members) {
-      return { done: 1 + alive, missing: { host: host.name, reason: `it sees ${alive} of ${members} members alive` } }
+      return {
+        done: 1 + alive,
+        missing: { host: host.name, reason: `the daemon sees ${alive} of ${members} nodes alive` },
+      }
     }
     // Alive is not enough: a member must also accept the addresses announced here before it may be sent flows. A member
     // without a server never is.
@@ -83,11 +86,14 @@ async function lookAt(host: Watched, members: number): Promise<Look> {
     const waiting = peers.filter(isWaiting)
     const done = 1 + alive + members - waiting.length
     if (waiting.length === 0) return { done }
-    const reason = `it may not send flows to ${waiting.map(({ name }) => name).join(', ')} yet`
+    const reason = `the daemon cannot redirect to ${waiting.map(({ name }) => name).join(', ')} yet`
     return { done, missing: { host: host.name, reason } }
   } catch (error) {
     const why = error instanceof Error ? error.message : String(error)
-    return { done: 0, missing: { host: host.name, reason: `its daemon does not answer on the control socket: ${why}` } }
+    return {
+      done: 0,
+      missing: { host: host.name, reason: `the daemon does not respond on the control socket: ${why}` },
+    }
   }
 }
 

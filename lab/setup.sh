@@ -1,8 +1,9 @@
 #!/bin/sh
-# Makes a Debian-like machine able to run the lab, the tests and the benchmarks: the programs they call, and the npm
-# packages of the lock file. Idempotent; takes milliseconds when there is nothing to do. Starts no service.
+# Prepares a Debian-based machine for the lab, tests and benchmarks. Installs the required programs and the npm
+# packages in the lock file. The script is idempotent, takes milliseconds if nothing is missing, and starts no
+# services.
 #
-#     lab/setup.sh [all | package]      all: also what only the slow tests call; package: no more than `npm run package` needs
+#     lab/setup.sh [all | package]      all: include tools for the slow tests; package: only what `npm run package` needs
 set -eu
 
 cd "$(dirname "$0")/.."
@@ -15,10 +16,10 @@ fail() {
 }
 
 what=${1:-}
-# Whoever packs may be anybody, once the programs are there.
-[ "$(id -u)" -eq 0 ] || [ "$what" = package ] || fail 'needs root, as network namespaces do: sudo sh lab/setup.sh, then sudo ./cli/dpr lab demo (older npms run scripts as the owner of the directory)'
+# Packaging does not need root once the tools are installed.
+[ "$(id -u)" -eq 0 ] || [ "$what" = package ] || fail 'root is required for network namespaces: run sudo sh lab/setup.sh, then sudo ./cli/dpr lab demo (older npm versions run scripts as the owner of the directory)'
 
-# What is called, and the Debian package that brings it.
+# Pairs of a required command and its Debian package.
 packing='llvm-objcopy:llvm apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent'
 slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils chromium:chromium /usr/lib/frr/bgpd:frr'
 lab='ip:iproute2 nft:nftables tcpdump:tcpdump wrk:wrk nginx:nginx-light curl:curl ethtool:ethtool ps:procps
@@ -37,7 +38,7 @@ done
 
 install_missing() {
   [ "$(id -u)" -eq 0 ] || fail "install as root:$missing"
-  command -v apt-get >/dev/null 2>&1 || fail "there is no apt-get here; install by other means:$missing"
+  command -v apt-get >/dev/null 2>&1 || fail "apt-get not found; install these packages manually:$missing"
   echo "setup: installing$missing" >&2
   # Debian starts what it installs unless this file says no (invoke-rc.d, exit code 101): nginx must not take port 80.
   policy=/usr/sbin/policy-rc.d
@@ -49,17 +50,17 @@ install_missing() {
   fi
   DEBIAN_FRONTEND=noninteractive
   export DEBIAN_FRONTEND
-  apt-get update -qq >/dev/null || fail 'apt-get update failed; its reason is above'
+  apt-get update -qq >/dev/null || fail 'apt-get update failed; see the output above'
   # Unquoted: one word for each package.
   # shellcheck disable=SC2086
   apt-get install -y -qq --no-install-recommends $missing >/dev/null || fail "apt-get could not install$missing"
-  # Nor when the machine starts anew.
+  # Do not start these services at boot either.
   for pair in nginx:nginx-light haproxy:haproxy ipvsadm:ipvsadm bird:bird2 frr:frr prometheus:prometheus; do
     case "$missing " in *" ${pair#*:} "*) update-rc.d "${pair%%:*}" disable >/dev/null 2>&1 || true ;; esac
   done
 }
 
-# npm writes its list last. Without vitest, somebody has installed only what a host needs.
+# npm writes its list last. Without vitest, only the production dependencies are installed.
 complete() {
   [ -f node_modules/.package-lock.json ] && [ -f node_modules/.bin/vitest ]
 }
@@ -70,14 +71,13 @@ stamped() {
   complete && [ -f .setup-stamp ] && [ "$(cat .setup-stamp)" = "$lock" ]
 }
 
-# Newer than the lock file: somebody ran npm already.
+# Newer than the lock file: npm has already been run.
 installed() {
   complete && [ ! -f .setup-stamp ] &&
     [ -n "$(find node_modules/.package-lock.json -newer package-lock.json)" ]
 }
 
-# Without programs: headers for the compiler, a module of nginx, and the letters of pictures, as wide as Helvetica, which they
-# are laid out for.
+# Packages without a command: compiler headers, an nginx module, and a chart font with the metrics of Helvetica.
 for pair in /usr/include/bpf/bpf_helpers.h:libbpf-dev /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
   /usr/share/fonts/truetype/liberation/LiberationSans-Regular.ttf:fonts-liberation; do
   [ "$what" = package ] || [ -f "${pair%%:*}" ] || missing="$missing ${pair#*:}"
@@ -87,11 +87,11 @@ done
 sh datapath/kernel/compile.sh
 if ! stamped; then
   if ! installed; then
-    command -v npm >/dev/null 2>&1 || fail 'there is no npm here; install Node.js with npm'
+    command -v npm >/dev/null 2>&1 || fail 'npm not found; install Node.js with npm'
     echo 'setup: npm ci' >&2
     rm -f .setup-stamp
-    # Said in full even under `npm --silent`, which nested calls inherit.
-    npm ci --no-progress --loglevel=error >&2 || fail 'npm ci failed; its reason is above'
+    # Print errors even under `npm --silent`, which nested calls inherit.
+    npm ci --no-progress --loglevel=error >&2 || fail 'npm ci failed; see the output above'
   fi
   printf '%s\n' "$lock" >.setup-stamp
 fi

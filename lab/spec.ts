@@ -1,15 +1,17 @@
 /**
- * Description of a lab as plain data: how many hosts on how many L2 segments, which addresses they have and what runs on them.
- * Everything else (commands, config files, diagrams) is computed from this; nothing here touches the machine.
+ * Lab specification as plain data: the hosts, their L2 segments, their addresses and what runs on them. Commands,
+ * configuration files and diagrams are derived from it. This file has no side effects.
  *
- *   client 10.9.0.9 ── router .254 ─┬─ lan-a 10.1.0.0/24: h1 .1, h2 .2 …   published 10.1.0.101, .102 …
- *                                   └─ lan-b 10.2.0.0/24: h3 .1, h4 .2 …   published 10.2.0.101, .102 …
+ *   client 10.9.0.9 ── router .254 ─┬─ lan-a 10.1.0.0/24: h1 .1, h2 .2 …   VIPs 10.1.0.101, .102 …
+ *                                   └─ lan-b 10.2.0.0/24: h3 .1, h4 .2 …   VIPs 10.2.0.101, .102 …
  *
- * With `network: 'provider'` hosts are rented: each publishes its own address, reaches the others only through the router, and
- * gets nothing through but TCP, UDP and ICMP from that address; with `family: '6'` they have no address of IPv4. With
- * `arrivals: 'anycast'` all hosts publish 10.99.0.1 as well, and the router spreads its clients over them. With IPv6 the client
- * is 2001:db8:0:9::9, and 2001:db8:0:1::101 is published on lan-a. Hosts have no address of IPv6 but that of the link, as on a
- * site that has begun to offer it.
+ * `network: 'provider'` emulates rented servers in node-IP mode. Hosts reach each other only through the router, which
+ * passes only TCP, UDP and ICMP from each host's node IP. With `family: '6'`, these hosts have no IPv4 address.
+ *
+ * With `arrivals: 'anycast'`, all hosts also announce 10.99.0.1, and the router spreads clients over them with ECMP.
+ *
+ * With IPv6, the client is 2001:db8:0:9::9, and 2001:db8:0:1::101 is a VIP on lan-a. Hosts have only link-local IPv6
+ * addresses, as on a site that is just starting to offer IPv6.
  */
 import { existsSync } from 'node:fs'
 import { endpointText } from '../gossip/endpoint.ts'
@@ -169,18 +171,19 @@ export function labSpec(options: LabSpecOptions = {}): LabSpec {
   checkChoice('network', spec.network, NETWORK_NAMES)
   checkChoice('arrivals', spec.arrivals, ARRIVALS_NAMES)
   if (spec.network === 'provider') {
-    if (spec.arrivals === 'anycast') throw invalid('a provider announces no addresses of others; arrivals must be arp')
+    if (spec.arrivals === 'anycast') throw invalid('a provider network does not support anycast; arrivals must be arp')
     if (spec.addressing === 'nat' || spec.addressing === 'mac') {
-      throw invalid(`addressing ${spec.addressing} does not pass a provider’s network; it must be auto or ipip`)
+      throw invalid(`addressing ${spec.addressing} does not work in a provider network; it must be auto or ipip`)
     }
     if (spec.family === '6' && spec.encryption !== 'all') {
-      throw invalid('hosts with IPv6 alone reach each other by WireGuard; encryption must be all')
+      throw invalid('IPv6-only nodes need WireGuard to reach each other; encryption must be all')
     }
   }
   if (spec.arrivals === 'anycast' && spec.addressing === 'nat') {
-    throw invalid('addressing nat knows one announcer; arrivals must be arp')
+    throw invalid('addressing nat requires a single VIP owner; arrivals must be arp')
   }
-  if (spec.family !== '4' && spec.addressing === 'nat') throw invalid('addressing nat is for IPv4; family must be 4')
+  if (spec.family !== '4' && spec.addressing === 'nat')
+    throw invalid('addressing nat supports only IPv4; family must be 4')
   checkRange('capacity.workers', spec.capacity.workers, 1, WORKERS_MAX)
   const { speeds = {} } = spec.capacity
   checkHosts(spec, 'overrides', spec.overrides)
@@ -213,20 +216,20 @@ function usualEncryption(options: LabSpecOptions): LabSpec['encryption'] {
 /** Checks a lab's name, which is part of namespace names, paths and a socket path of at most 107 bytes. */
 export function checkName(name: string): void {
   if (!/^[a-z0-9][a-z0-9-]{0,23}$/.test(name)) {
-    throw invalid(`the lab's name "${name}" must be 1 to 24 lower-case letters, digits and hyphens`)
+    throw invalid(`the lab name "${name}" must be 1 to 24 lower-case letters, digits and hyphens`)
   }
 }
 
 function checkRange(option: string, value: number, min: number, max: number): void {
   if (!Number.isInteger(value) || value < min || value > max) {
-    throw invalid(`${option} is ${value}; it must be a whole number from ${min} to ${max}`)
+    throw invalid(`${option} is ${value}; it must be an integer from ${min} to ${max}`)
   }
 }
 
 function checkHosts(spec: LabSpec, option: string, byHost: Readonly<Record<string, unknown>>): void {
   const names = new Set(labHosts(spec).map((host) => host.name))
   for (const name of Object.keys(byHost)) {
-    if (!names.has(name)) throw invalid(`${option} name the host ${name}, which this lab does not have`)
+    if (!names.has(name)) throw invalid(`${option} refers to host ${name}, which is not in this lab`)
   }
 }
 
@@ -235,7 +238,7 @@ function checkChoice(option: string, value: string, choices: readonly string[]):
 }
 
 function invalid(message: string): LabError {
-  return new LabError('E_LAB_SPEC', message, 'correct the option; `dpr lab up --help` lists them all')
+  return new LabError('E_LAB_SPEC', message, 'correct the option; see `dpr lab up --help`')
 }
 
 export function namespaceOf(labName: string, node: string): string {

@@ -1,6 +1,6 @@
 /**
- * Ends a lab, whatever state it is in: running, half built by a start that was killed, half removed, or with namespaces
- * that have lost their names. Processes first (by pid and start time), then namespaces, then files.
+ * Removes a lab in any state: running, partly created, partly removed, or with namespaces whose names were deleted. It
+ * terminates the processes first (by PID and start time), then removes the namespaces and finally the files.
  */
 import { existsSync, readdirSync, rmSync, closeSync, fstatSync, openSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -63,7 +63,7 @@ export async function removeLab(name: string): Promise<void> {
     } while (left.length > 0 && performance.now() < deadline)
     if (left.length === 0) return
     const remedy = `run \`dpr lab down --name ${name}\` again`
-    throw new LabError('E_LAB_LEFTOVERS', `the lab ${name} left ${left.join(', ')}`, remedy)
+    throw new LabError('E_LAB_LEFTOVERS', `lab ${name}: could not remove ${left.join(', ')}`, remedy)
   } finally {
     networks.close()
   }

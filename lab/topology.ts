@@ -1,14 +1,15 @@
 /**
- * A lab's network as commands: pure, so that what will run can be read and tested without running it.
+ * Generates the commands that create a lab's network. The functions are pure, so the commands can be tested without
+ * running them.
  *
  *   dpr-NAME-client         dpr-NAME-router            dpr-NAME-switch              dpr-NAME-h1 …
  *     eth0 10.9.0.9 ────────── client .254
  *                              lan-a 10.1.0.254 ─────── rt-a ┐ bridge br-a
  *                                                       h1   ┘ ───────────────────── eth0 10.1.0.1
  *
- * The switch is a namespace of its own, so a port can be cut there (`ip link set h1 down`) or flooding be forced
- * (`ageing_time 0`) without touching a host. Every veth is created with both ends inside namespaces: the machine's own
- * network never sees one. Commands are batched, so that a lab of four hosts takes some 25 short processes.
+ * The switch has its own namespace, so a test can take a port down (`ip link set h1 down`) or force flooding
+ * (`ageing_time 0`) without touching a host. Both ends of every veth are created inside namespaces, so they never
+ * appear in the machine's network. Commands are batched: a four-host lab needs about 25 short-lived processes.
  */
 import {
   areIpv6Alone,

@@ -1,6 +1,4 @@
-/**
- * Builds a lab, or finds one that is up. `labUp` returns a ready cluster or throws and leaves nothing behind.
- */
+/** Creates a lab or finds a running one. `labUp` either returns a ready cluster, or cleans up and throws. */
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs'
 import { checkBird, startBird } from './bird.ts'
 import { inNamespace, runOk } from './command.ts'
@@ -41,7 +39,7 @@ export async function labUp(options: LabUpOptions = {}): Promise<Lab> {
   const state: LabState = { version: 1, spec, owner, phase: 'starting', daemons: {}, servers: {} }
   createState(state)
   try {
-    progress(`${labHosts(spec).length} hosts on ${spec.segments} segments: namespaces and links`)
+    progress(`creating namespaces and links for ${labHosts(spec).length} hosts on ${spec.segments} segments`)
     await buildTopology(topologyPlan(spec))
     writeHostFiles(spec)
     const lab = await startProcesses(state, progress, signal)
@@ -51,10 +49,10 @@ export async function labUp(options: LabUpOptions = {}): Promise<Lab> {
     return lab
   } catch (error) {
     const cause = orFull(error)
-    progress('removing what was built')
+    progress('cleaning up')
     await removeLab(spec.name)
     if (signal?.aborted !== true) throw cause
-    throw new LabError('E_LAB_INTERRUPTED', 'interrupted before the lab was up', 'nothing is left of it', cause)
+    throw new LabError('E_LAB_INTERRUPTED', 'interrupted before the lab was up', 'the lab was removed', cause)
   }
 }
 
@@ -68,7 +66,7 @@ export function labOpen(name: string): Lab {
   const state = readState(name)
   if (state?.phase === 'up' && isUp(state)) return new Lab(state)
   const remedy = `start it with \`dpr lab up --name ${name}\``
-  throw new LabError('E_LAB_UNKNOWN', `no lab named ${name} is up`, remedy)
+  throw new LabError('E_LAB_UNKNOWN', `no lab named ${name} is running`, remedy)
 }
 
 /** Ends a lab by name and removes every trace; a name that nobody uses is no error. */
@@ -81,7 +79,7 @@ export async function labDown(name: string): Promise<void> {
 /** @throws LabError E_LAB_NOT_ROOT */
 export function requireRoot(): void {
   if (process.getuid?.() === 0) return
-  throw new LabError('E_LAB_NOT_ROOT', 'a lab needs root to make network namespaces', 'run it with sudo')
+  throw new LabError('E_LAB_NOT_ROOT', 'a lab needs root to create network namespaces', 'run the command with sudo')
 }
 
 /** Refuses a living lab of that name; removes a dead one. */
@@ -119,16 +117,18 @@ async function startProcesses(
 ): Promise<Lab> {
   const lab = new Lab(state)
   if (lab.spec.servers) {
-    progress(`servers on ${lab.hosts.length} hosts: ${lab.spec.server ?? 'the built-in web server'}`)
+    progress(`starting servers on ${lab.hosts.length} hosts: ${lab.spec.server ?? 'the built-in web server'}`)
     for (const host of lab.hosts) await lab.startServer(host.name)
   }
   signal?.throwIfAborted()
   if (lab.spec.arrivals === 'anycast') {
-    progress('BIRD on the router and on all hosts')
+    progress('starting BIRD on the router and on all hosts')
     await startBird(lab.spec)
   }
   if (lab.spec.daemons) {
-    progress(`daemons on ${lab.hosts.length} hosts: waiting until all see all and every address answers`)
+    progress(
+      `starting daemons on ${lab.hosts.length} hosts: waiting until the cluster converges and every address responds`,
+    )
     for (const host of lab.hosts) await lab.startDaemon(host.name)
   }
   return lab
@@ -136,13 +136,13 @@ async function startProcesses(
 
 function notReady(lab: Lab, missing: NotReady, progress: (line: string) => void): LabError {
   const log = lab.paths(missing.host).daemonLog
-  progress(`the last lines of ${log}:`)
+  progress(`last lines of ${log}:`)
   for (const line of logTail(log)) progress(`  ${line}`)
   const { serverLog } = lab.paths(missing.host)
   const words = lab.spec.server === undefined ? [] : logTail(serverLog).filter((line) => line !== '')
-  if (words.length > 0) progress(`and of ${serverLog}:`)
+  if (words.length > 0) progress(`last lines of ${serverLog}:`)
   for (const line of words) progress(`  ${line}`)
-  const remedy = 'the lines above are the last of its log; the lab is removed'
+  const remedy = 'see the log lines above; the lab was removed'
   return new LabError('E_LAB_NOT_READY', `${missing.host}: ${missing.reason}`, remedy)
 }
 

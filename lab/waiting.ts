@@ -1,4 +1,4 @@
-/** Waiting that a signal cuts short: for a condition, for work, for time to pass. */
+/** Abortable waits for a condition, a task or a delay. */
 import { setTimeout as sleep } from 'node:timers/promises'
 
 const POLL_MS = 25

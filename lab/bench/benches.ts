@@ -1,6 +1,6 @@
 /**
- * Everything that `dpr bench` measures, each with a sentence that says what. The modules are loaded when they are needed: the
- * command line reads this list for its help.
+ * Registry of the `dpr bench` benchmarks, each with a one-line description. Benchmark modules are loaded lazily,
+ * because the CLI reads this list for its help text.
  */
 import type { BenchResult, RunContext } from './tables.ts'
 import type { EngineName } from '../spec.ts'
@@ -9,7 +9,7 @@ import { NodeError } from '../../node/errors.ts'
 
 /** Benches that write a report with figures, each a command of its own. */
 export const REPORTS = {
-  paper: "Run the paper's experiments again, and draw its figures.",
+  paper: 'Reproduce the experiments and figures of the DPR paper.',
   peers: 'Compare DPR with HAProxy, nginx, nftables and IPVS.',
   balance: 'Compare response times with HAProxy leastconn and DNS round robin.',
 } as const
@@ -33,28 +33,28 @@ const TUN = ['tun'] as const
 export const TABLE_BENCHES: readonly TableBench[] = [
   {
     name: 'cost',
-    measures: 'ns per packet of the program in the kernel, and with a million flows against a thousand',
+    measures: 'ns per packet of the eBPF program, with up to a million flows',
     engines: BPF,
     needsRoot: true,
     load: async () => (await import('./engine/cost.ts')).benchCost,
   },
   {
     name: 'core',
-    measures: 'ns per packet of the rewriting decision alone, and packets/s',
+    measures: 'ns per packet and packets/s of the forwarding decision alone',
     engines: TUN,
     needsRoot: false,
     load: async () => (await import('./engine/core.ts')).benchCore,
   },
   {
     name: 'packets',
-    measures: 'packets/s through the engine alone, and ÷ those of a C program that only reads and writes',
+    measures: 'packets/s through the TUN datapath alone, compared with a C program that only reads and writes',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./engine/packets.ts')).benchPackets,
   },
   {
     name: 'hop',
-    measures: 'GET/s redirected by mac and by ipip ÷ through a bare hop, which decides nothing',
+    measures: 'GET/s redirected via mac and ipip ÷ through a bare hop (a static tc forwarder)',
     engines: BPF,
     needsRoot: true,
     load: async () => (await import('./hosts/hop.ts')).benchHop,
@@ -68,7 +68,7 @@ export const TABLE_BENCHES: readonly TableBench[] = [
   },
   {
     name: 'get',
-    measures: 'GET/s through DPR ÷ direct: redirected by mac and by ipip, and served locally through the engine',
+    measures: 'GET/s through DPR ÷ direct: redirected via mac and ipip, and served locally through the datapath',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./hosts/get.ts')).benchGet,
@@ -89,21 +89,21 @@ export const TABLE_BENCHES: readonly TableBench[] = [
   },
   {
     name: 'dns',
-    measures: 'DNS answers/s redirected ÷ direct, and ÷ through nginx stream on the same hosts',
+    measures: 'DNS responses/s redirected ÷ direct, and ÷ through nginx stream on the same hosts',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./hosts/dns.ts')).benchDns,
   },
   {
     name: 'own',
-    measures: 'GET/s redirected at a host’s own address, with replies back ÷ with direct ones, and ÷ through HAProxy',
+    measures: 'GET/s redirected in node-IP mode ÷ with direct server return, and ÷ through HAProxy',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./hosts/own.ts')).benchOwn,
   },
   {
     name: 'latency',
-    measures: 'what redirecting adds to the time of one GET',
+    measures: 'latency that redirecting adds to one GET',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./hosts/latency.ts')).benchLatency,
@@ -124,105 +124,105 @@ export const TABLE_BENCHES: readonly TableBench[] = [
   },
   {
     name: 'local',
-    measures: 'CPU that the engine takes from a host that redirects nothing, at 10,000 GET/s',
+    measures: 'CPU overhead of the datapath on a node that redirects nothing, at 10,000 GET/s',
     engines: BPF,
     needsRoot: true,
     load: async () => (await import('./hosts/local.ts')).benchLocal,
   },
   {
     name: 'replace',
-    measures: 'packets lost while the daemon of a host that redirects is replaced',
+    measures: 'packet loss while the daemon of an entry node restarts',
     engines: BPF,
     needsRoot: true,
     load: async () => (await import('./hosts/replace.ts')).benchReplace,
   },
   {
     name: 'handoff',
-    measures: '10,000 and 100,000 connections that a new announcer takes over, and gives back',
+    measures: 'time to sync 10,000 and 100,000 flows on VIP failover and failback',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./hosts/handoff.ts')).benchHandoff,
   },
   {
     name: 'moved',
-    measures: 'the next answer to 100,000 connections of an anycast address that routers send to other hosts at once',
+    measures: 'response time of 100,000 anycast connections after an ECMP rehash moves them all at once',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./hosts/moved.ts')).benchMoved,
   },
   {
     name: 'flood',
-    measures: 'SYNs, ACKs, datagrams and blind handshakes from forged addresses, against flows that transfer',
+    measures: 'effect of spoofed SYN, ACK, UDP and blind handshake floods on active connections',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./hosts/flood.ts')).benchFlood,
   },
   {
     name: 'heap',
-    measures: 'heap in use after a forced collection, early and late at full packet rate',
+    measures: 'heap usage after forced garbage collection, early and late in a run at full packet rate',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./engine/heap.ts')).benchHeap,
   },
   {
     name: 'sockets',
-    measures: 'listing 20,000 real sockets by netlink ÷ by text, and working them into the flow table',
+    measures: 'time to list 20,000 sockets via netlink ÷ via /proc, and to reconcile the flow table',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./engine/sockets.ts')).benchSockets,
   },
   {
     name: 'checks',
-    measures: 'what health checks of ten services cost a daemon',
+    measures: 'CPU cost of health checks for ten services',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./hosts/checks.ts')).benchChecks,
   },
   {
     name: 'idle',
-    measures: 'what a daemon costs while nothing happens, among 4, 16 and 100 members',
+    measures: 'resource usage of an idle daemon in clusters of 4, 16 and 100 nodes',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./members/idle.ts')).benchIdle,
   },
   {
     name: 'console',
-    measures: 'what ten browsers at the console cost the daemon that serves it',
+    measures: 'resource usage of the web console with ten browsers',
     engines: BPF,
     needsRoot: true,
     load: async () => (await import('./members/console.ts')).benchConsole,
   },
   {
     name: 'liar',
-    measures: 'what one member that lies costs the four others',
+    measures: 'load that one malicious node causes on its four peers',
     engines: BOTH,
     needsRoot: true,
     load: async () => (await import('./members/liar.ts')).benchLiar,
   },
   {
     name: 'links',
-    measures: 'what membership costs a node with 50 peers',
+    measures: 'resource usage of the membership protocol with 50 peers',
     engines: TUN,
     needsRoot: false,
     load: async () => (await import('./members/links.ts')).benchLinks,
   },
   {
     name: 'detect',
-    measures: 'time until all see a killed daemon or a cut host, without and with 15 % packet loss',
+    measures: 'time until all nodes detect a killed daemon or a disconnected host, with and without 15 % packet loss',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./members/detect.ts')).benchDetect,
   },
   {
     name: 'calm',
-    measures: 'living members declared dead while 15 % of all packets are lost',
+    measures: 'healthy nodes falsely declared dead at 15 % packet loss',
     engines: TUN,
     needsRoot: true,
     load: async () => (await import('./members/calm.ts')).benchCalm,
   },
   {
     name: 'simulation',
-    measures: '5 to 1,000 simulated members: false deaths, detection, traffic, age of load reports',
+    measures: '5 to 1,000 simulated nodes: false positives, detection time, gossip traffic, age of load reports',
     engines: TUN,
     needsRoot: false,
     load: async () => (await import('./members/simulation.ts')).benchSimulation,
@@ -244,8 +244,8 @@ export function chosenBenches(names: readonly string[], engine?: EngineName): Ch
   const datapath = engine ?? (wanted.some(({ engines }) => !engines.includes('bpf')) ? 'tun' : 'bpf')
   const unfit = wanted.find(({ engines }) => !engines.includes(datapath))
   if (unfit !== undefined) {
-    const remedy = engine === undefined ? 'run it by itself' : `leave --datapath ${engine} out`
-    throw new NodeError('E_USAGE', `${unfit.name} has no figures of the ${datapath} engine`, { remedy })
+    const remedy = engine === undefined ? 'run that benchmark separately' : `omit --datapath ${engine}`
+    throw new NodeError('E_USAGE', `${unfit.name} does not support the ${datapath} datapath`, { remedy })
   }
   const isWanted = (bench: TableBench): boolean => wanted.includes(bench) || names.includes('all')
   return { benches: TABLE_BENCHES.filter((bench) => isWanted(bench) && bench.engines.includes(datapath)), datapath }
@@ -255,10 +255,10 @@ function benchNamed(name: string): TableBench {
   const bench = TABLE_BENCHES.find((one) => one.name === name)
   if (bench !== undefined) return bench
   if (name in REPORTS) {
-    const remedy = `run dpr bench ${name} by itself`
-    throw new NodeError('E_USAGE', `${name} writes a report of its own`, { remedy })
+    const remedy = `run dpr bench ${name} separately`
+    throw new NodeError('E_USAGE', `${name} writes a separate report`, { remedy })
   }
   const guess = nearest(name, [...Object.keys(REPORTS), ...TABLE_BENCHES.map((one) => one.name)])
-  const remedy = guess === undefined ? 'dpr bench --list names all' : `did you mean ${guess}?`
-  throw new NodeError('E_USAGE', `there is no bench ${name}`, { remedy })
+  const remedy = guess === undefined ? 'run dpr bench --list to see all benchmarks' : `did you mean ${guess}?`
+  throw new NodeError('E_USAGE', `unknown benchmark ${name}`, { remedy })
 }

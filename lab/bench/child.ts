@@ -1,4 +1,4 @@
-/** A child that answers over an IPC channel, one question at a time; its stderr explains a failure. */
+/** A child process that handles one IPC request at a time. Errors include its stderr output. */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { basename, extname } from 'node:path'
@@ -67,12 +67,12 @@ export class Child<Sent extends { type: string }, Received extends { type: strin
     while (this.#received.length === 0) {
       this.#signal.throwIfAborted()
       const left = deadline - performance.now()
-      if (this.#ended) throw new Error(`${this.#name} ended: ${this.#stderr.trim()}`)
-      if (left <= 0) throw new Error(`${this.#name} has not said "${type}" within ${timeoutMs} ms`)
+      if (this.#ended) throw new Error(`${this.#name} exited: ${this.#stderr.trim()}`)
+      if (left <= 0) throw new Error(`${this.#name} did not send "${type}" within ${timeoutMs} ms`)
       await this.#somethingHappens(left)
     }
     const message = this.#received.shift()!
-    if (message.type !== type) throw new Error(`${this.#name} said "${message.type}" instead of "${type}"`)
+    if (message.type !== type) throw new Error(`${this.#name} sent "${message.type}" instead of "${type}"`)
     return message as Extract<Received, { type: T }>
   }
 

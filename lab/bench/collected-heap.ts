@@ -1,13 +1,14 @@
 /**
- * Heap in use after a forced collection: of every isolate of this process, and of a running daemon's main thread.
+ * Measures heap usage after a forced garbage collection, either for every isolate of this process or for the main
+ * thread of a running daemon.
  *
- * An engine's worker never returns to its event loop, so in this process it is asked through the inspector: what it evaluates
- * runs as an interrupt, between two statements of the packet loop. (The inspector's own `collectGarbage` waits for the event
- * loop; a heap snapshot collects, too, but leaves tables behind that are larger than the heap.) Each collection proves that it
- * collects: some megabytes are planted before, and must be gone after it.
+ * A datapath worker never returns to its event loop, so this process queries it through the inspector. The evaluated
+ * code runs as an interrupt between two statements of the packet loop. The inspector's `collectGarbage` is unsuitable
+ * because it waits for the event loop. A heap snapshot also collects, but leaves behind tables larger than the heap. To
+ * verify each collection, a few megabytes are allocated first and must be gone afterwards.
  *
- * A daemon is asked over the inspector, which it must have been started with. Its worker answers nobody; what that keeps is in
- * the resident memory.
+ * A daemon must have been started with the inspector enabled. Its worker cannot be queried, so the worker's heap shows
+ * up only in resident memory.
  */
 import { once } from 'node:events'
 import { Session } from 'node:inspector'
@@ -82,7 +83,7 @@ export class IsolateHeaps {
   #askWorker(method: string, params: object = {}): Promise<Answer> {
     const id = ++this.#asked
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => reject(new Error(`the worker did not answer to ${method}`)), ANSWER_MS)
+      const timer = setTimeout(() => reject(new Error(`the worker did not respond to ${method}`)), ANSWER_MS)
       this.#pending.set(id, (answer) => {
         clearTimeout(timer)
         this.#pending.delete(id)
@@ -137,6 +138,6 @@ process.exit()
 export async function collectedHeapMiB(lab: Lab, host: string): Promise<number> {
   const argv = [process.execPath, '--input-type=module', '-e', ASK_DAEMON]
   const { code, stdout, stderr } = await lab.exec(host, argv, { timeoutMs: 30_000 })
-  if (code !== 0) throw new Error(`the heap of ${host}: ${stderr.trim()}`)
+  if (code !== 0) throw new Error(`cannot measure the heap of ${host}: ${stderr.trim()}`)
   return Number(stdout) / 2 ** 20
 }

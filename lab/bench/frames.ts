@@ -1,6 +1,6 @@
 /**
- * Frames that no client would send, for senders that write very many a second: floods from forged addresses, and clients that
- * come and go. All checksums are right.
+ * Builds synthetic frames for high-rate senders: floods with spoofed source addresses, and short-lived clients. All
+ * checksums are valid.
  */
 import * as libc from '../../datapath/linux/libc.ts'
 import { formatIpv4, parseIpv4, put16, put32 } from '../../datapath/packet/bytes.ts'

@@ -1,4 +1,4 @@
-/** Counts of the kernel: processor time of threads, processes and the machine, memory, and packets of interfaces. */
+/** Reads kernel statistics: CPU time of threads, processes and the machine, memory usage, and interface counters. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { cpuTime } from './machine.ts'
 

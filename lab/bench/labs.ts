@@ -1,6 +1,6 @@
 /**
- * The labs in which benches run: built, used and removed; given another policy; and what their engines have counted, once they
- * have come to rest.
+ * Lab helpers for benchmarks: create and remove a lab, change its policy, and read the datapath counters after they
+ * settle.
  */
 import { linkCounts, type LinkCounts } from './kernel-counts.ts'
 import { pauseRun, type RunContext } from './tables.ts'
@@ -45,7 +45,7 @@ export async function setPolicy(lab: Lab, name: PolicyName, signal: AbortSignal)
     const { members } = await controlGet<PolicyJson>(socket, '/v1/policy')
     return members.every(({ inStep }) => inStep === true)
   }
-  await untilTrue(`the policy ${name} is in force everywhere`, inForce, POLICY_MS, signal)
+  await untilTrue(`policy ${name} is applied on all nodes`, inForce, POLICY_MS, signal)
 }
 
 const REST_POLL_MS = 100
@@ -75,7 +75,7 @@ export async function countsAtRest(context: RunContext, lab: Lab): Promise<LabCo
     await pauseRun(context, REST_POLL_MS)
     const now = await readCounts(lab)
     if (JSON.stringify(now) === JSON.stringify(last)) return now
-    if (performance.now() > deadline) throw new Error('packets still pass the engines though nobody sends any')
+    if (performance.now() > deadline) throw new Error('the datapaths still count packets after the clients stopped')
     last = now
   }
 }

@@ -1,4 +1,4 @@
-/** Machine on which the figures were measured: without it they mean nothing. */
+/** Describes the machine that ran a benchmark. Results cannot be interpreted without this information. */
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { cpus, loadavg, release, totalmem } from 'node:os'
@@ -80,12 +80,12 @@ export function describeMachine({ kernel, cores, cpu, memoryMiB, node, loadAvera
 /** Reasons why absolute figures from now on would not be those of this machine; empty if it is idle. */
 export function doubtsBefore({ loadAverage }: MachineFacts): string[] {
   if (loadAverage <= LOAD_AVERAGE_MAX) return []
-  return [`the machine was not idle (load average above ${LOAD_AVERAGE_MAX}): do not publish these figures`]
+  return [`the machine was not idle (load average above ${LOAD_AVERAGE_MAX}): do not publish these results`]
 }
 
 /** Reasons why figures were not those of this machine, from what the hypervisor did during the run. */
 export function doubtsAfter(stolen: number): string[] {
   if (stolen <= STEAL_MAX) return []
   const share = `${(stolen * 100).toFixed(1)} %`
-  return [`${share} of all CPU time went to other guests of the hypervisor: do not publish these figures`]
+  return [`CPU steal time was ${share}: do not publish these results`]
 }

@@ -1,4 +1,4 @@
-/** Progress for people: a bar with the time left on a terminal, a line for each step elsewhere. */
+/** Progress output: a bar with the remaining time on a terminal, otherwise one line per step. */
 import { SingleBar } from 'cli-progress'
 import type { Progress } from './run-bench.ts'
 

@@ -1,6 +1,7 @@
 /**
- * A report as pages: one HTML file that needs nothing else, with the pictures inside and without a script, light or dark as the
- * reader's system is; and Markdown, for places that show a repository's files, with the pictures of figures/ beside it.
+ * Renders a report as HTML and Markdown. The HTML file is self-contained, with inline charts and no scripts, and
+ * follows the system's light or dark theme. The Markdown file is for repository browsers and links to the charts in
+ * figures/.
  */
 import { describeMachine } from './machine.ts'
 import {
@@ -161,7 +162,7 @@ function aboutRun(report: Report, run: RunFacts): Section {
   const minutes = run.seconds < 120 ? `${run.seconds} s` : `${Math.round(run.seconds / 60)} min`
   return {
     title: 'About this run',
-    text: ['Everything that was measured is in results.json, beside this page.'],
+    text: ['All raw measurements are in results.json, next to this page.'],
     table: {
       columns: ['what', 'value'],
       rows: [
@@ -170,7 +171,7 @@ function aboutRun(report: Report, run: RunFacts): Section {
         ['started', run.machine.startedAt],
         ['took', minutes],
         ['machine', describeMachine(run.machine)],
-        ['taken by the hypervisor', `${(run.stealShare * 100).toFixed(1)} % of all CPU time`],
+        ['CPU steal time', `${(run.stealShare * 100).toFixed(1)} % of all CPU time`],
         ['versions', versions.join('; ')],
       ],
     },

@@ -1,6 +1,6 @@
 /**
- * Result of a bench that writes a report: text, tables and pictures as plain data. And facts of the run that a reader must know
- * besides: who measured, on what, for how long, and how to do it again. report-pages.ts makes pages of both.
+ * Data model of a benchmark report: text, tables and charts, plus run metadata (version, machine, duration and the
+ * command to reproduce it). report-pages.ts renders both.
  */
 import { cpuTime, doubtsAfter, doubtsBefore, machineFacts, type MachineFacts, stealShare } from './machine.ts'
 import type { BarChart } from '../charts/bars.ts'
@@ -81,7 +81,7 @@ export function doubtsOf({ machine, stealShare, quick }: RunFacts): string[] {
   return [
     ...doubtsBefore(machine),
     ...doubtsAfter(stealShare),
-    ...(quick ? ['this was a quick run: it shows that everything works, and too few figures to rely on'] : []),
+    ...(quick ? ['this was a quick run: it is a smoke test with too few samples for reliable results'] : []),
   ]
 }
 

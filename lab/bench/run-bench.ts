@@ -1,6 +1,6 @@
 /**
- * One run of a bench that writes a report, from its checks to its report. Whatever could spoil the end is looked at first: rights,
- * the directory, the program that draws.
+ * Runs a benchmark that writes a report. Privileges, the output directory and the chart converter are checked first, so
+ * that a long run does not fail at the end.
  */
 import { showProgress } from './progress.ts'
 import { doubtsOf, observeRun, type Report, type RunIntent } from './report.ts'
@@ -58,7 +58,7 @@ export async function runBench(run: BenchRun, measure: (context: BenchContext) =
   const progress = showProgress(stderr)
   const onAbort = (): void => {
     progress.end()
-    stderr.write('removing what was built\n')
+    stderr.write('cleaning up\n')
   }
   signal.addEventListener('abort', onAbort, { once: true })
   try {

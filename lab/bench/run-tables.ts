@@ -1,6 +1,6 @@
 /**
- * A run of benches that print tables: one after the other, whatever becomes of each. Tables are printed as they come; everything
- * that was measured goes into a file, or into a report as the other benches write it.
+ * Runs table benchmarks in sequence and continues if one fails. Tables are printed as they finish. All measurements are
+ * written to a JSON file or to a report.
  */
 import { closeSync, openSync, writeFileSync } from 'node:fs'
 import type { TableBench } from './benches.ts'
@@ -48,7 +48,7 @@ export async function runTables(run: TablesRun): Promise<boolean> {
   const { machine } = observed()
   print(describeMachine(machine))
   warn(doubtsBefore(machine))
-  signal.addEventListener('abort', () => say('\nremoving what was built'), { once: true })
+  signal.addEventListener('abort', () => say('\ncleaning up'), { once: true })
   const outcome = await measureAll(run)
   const facts = observed()
   warn(doubtsAfter(facts.stealShare))
@@ -56,7 +56,7 @@ export async function runTables(run: TablesRun): Promise<boolean> {
   if (signal.aborted) return false
   const refused = refusals(tablesOf(outcome))
   const failed = Object.keys(outcome.failures).length
-  print(`\n${facts.seconds} s; ${refused} figures refused, ${failed} benchmarks failed`)
+  print(`\n${facts.seconds} s; ${refused} results rejected, ${failed} benchmarks failed`)
   return refused + failed === 0
 }
 
@@ -74,7 +74,7 @@ async function measureAll({ benches, options, signal, print, say }: TablesRun): 
     } catch (error) {
       if (signal.aborted) break
       failures[name] = wordsOf(error)
-      print(`\n${name}: no figures: ${failures[name]}`)
+      print(`\n${name}: no results: ${failures[name]}`)
     }
   }
   return { results, failures }
@@ -115,10 +115,10 @@ function reportOf(benches: readonly string[], outcome: Outcome): Report {
   const tables = tablesOf(outcome)
   const rows = tables.reduce((sum, table) => sum + table.rows.length, 0)
   return {
-    title: `DPR, measured by ${benches.join(', ')}`,
+    title: `DPR benchmarks: ${benches.join(', ')}`,
     summary: [
-      `${rows} rows in ${tables.length} tables, of which ${refusals(tables)} have no figure`,
-      ...Object.entries(outcome.failures).map(([name, why]) => `${name}: no figures: ${why}`),
+      `${rows} rows in ${tables.length} tables; ${refusals(tables)} rows have no result`,
+      ...Object.entries(outcome.failures).map(([name, why]) => `${name}: no results: ${why}`),
     ],
     sections: tables.map(sectionOf),
     raw: outcome,

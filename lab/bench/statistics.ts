@@ -1,7 +1,7 @@
 /**
- * Statistics of a handful of measurements. Benchmark noise on a shared machine is skewed and has outliers, so nothing here
- * assumes a distribution: medians, ratios of runs that lie side by side in time, and the classic interval of the median from
- * order statistics (Thompson 1936; David and Nagaraja, "Order Statistics", 7.1).
+ * Statistics for small samples. Benchmark noise on a shared machine is skewed and has outliers, so all methods are
+ * distribution-free: medians, ratios of paired runs, and the confidence interval of the median from order statistics
+ * (Thompson 1936; David and Nagaraja, "Order Statistics", 7.1).
  */
 
 export interface Interval {
@@ -56,7 +56,8 @@ export function medianInterval(values: readonly number[], confidence = CONFIDENC
 
 /** Ratios pair by pair: what disturbs both halves of a pair alike cancels. */
 export function pairedRatios(ours: readonly number[], reference: readonly number[]): number[] {
-  if (ours.length !== reference.length) throw new RangeError(`${ours.length} runs cannot pair with ${reference.length}`)
+  if (ours.length !== reference.length)
+    throw new RangeError(`cannot pair ${ours.length} runs with ${reference.length} reference runs`)
   return ours.map((value, i) => value / reference[i]!)
 }
 
@@ -80,7 +81,7 @@ export function judge(target: Target, { interval }: Summary): 'met' | 'missed' |
 
 function ascending(values: readonly number[]): number[] {
   if (values.length === 0 || !values.every(Number.isFinite)) {
-    throw new RangeError(`no measurements: [${values.join(', ')}]`)
+    throw new RangeError(`invalid measurements: [${values.join(', ')}]`)
   }
   return values.toSorted((a, b) => a - b)
 }

@@ -1,6 +1,6 @@
 /**
- * Common parts of the benches whose result is a table: what each of them is given, runs in turns, and rows that hold a figure
- * with its target beside it, or the reasons why there is none.
+ * Shared code for benchmarks that print tables: options, interleaved runs, and rows. A row holds either a result and
+ * its target, or the reasons why the result was rejected.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import Table from 'cli-table3'
@@ -88,7 +88,7 @@ export interface BenchResult {
   raw: unknown
 }
 
-export const RATIO_COLUMNS = ['target', 'median', '95 % interval', 'verdict', 'each pair', 'ours', 'reference'] as const
+export const RATIO_COLUMNS = ['target', 'median', '95 % interval', 'verdict', 'each pair', 'DPR', 'reference'] as const
 
 /** The cells under RATIO_COLUMNS. */
 export function ratioCells(
@@ -144,11 +144,11 @@ export function refusals(tables: readonly ResultTable[]): number {
 }
 
 function cellsOf(row: Row, columns: readonly string[]): string[] {
-  return [row.name, ...('cells' in row ? row.cells : columns.map(() => 'no figure'))]
+  return [row.name, ...('cells' in row ? row.cells : columns.map(() => 'no result'))]
 }
 
 function reasonsOf(rows: readonly Row[]): string[] {
-  return rows.flatMap((row) => ('refused' in row ? [`no figure for ${row.name}: ${row.refused.join('; ')}`] : []))
+  return rows.flatMap((row) => ('refused' in row ? [`no result for ${row.name}: ${row.refused.join('; ')}`] : []))
 }
 
 /** Table as text for a terminal. */

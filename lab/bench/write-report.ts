@@ -1,10 +1,10 @@
 /**
- * Puts a report into its directory:
+ * Writes a report to its directory:
  *
- *     report.html    everything, in one file that needs no other
- *     report.md      the same for places that show Markdown
- *     results.json   everything that was measured
- *     figures/       each figure as SVG and PNG
+ *     report.html    the self-contained report
+ *     report.md      the same report in Markdown
+ *     results.json   all raw measurements
+ *     figures/       each chart as SVG and PNG
  */
 import { accessSync, constants, existsSync, mkdirSync, readdirSync, readFileSync, rmdirSync } from 'node:fs'
 import { mkdir, readdir, rm } from 'node:fs/promises'
@@ -67,8 +67,8 @@ export function claimDirectory(directory: string, bench: string): () => void {
   const isNew = !existsSync(directory)
   const entries = madeWritable(directory)
   if (entries.length > 0 && benchOf(join(directory, 'results.json')) !== bench) {
-    const message = `${directory} holds something else than a report of dpr bench ${bench}`
-    throw new NodeError('E_FILE_EXISTS', message, { remedy: 'name another directory with --out' })
+    const message = `${directory} contains files other than a report of dpr bench ${bench}`
+    throw new NodeError('E_FILE_EXISTS', message, { remedy: 'choose another directory with --out' })
   }
   return () => {
     if (isNew && readdirSync(directory).length === 0) rmdirSync(directory)
@@ -81,7 +81,7 @@ function madeWritable(directory: string): string[] {
     accessSync(directory, constants.W_OK | constants.X_OK)
     return readdirSync(directory)
   } catch (cause) {
-    throw new NodeError('E_FILE_UNWRITABLE', `cannot write into ${directory} (${errnoOf(cause) ?? 'error'})`, { cause })
+    throw new NodeError('E_FILE_UNWRITABLE', `cannot write to ${directory} (${errnoOf(cause) ?? 'error'})`, { cause })
   }
 }
 

@@ -1,6 +1,6 @@
 /**
- * Pictures: panels with lines in them, as plain data, drawn as one SVG by echarts without a browser. Deterministic: no animation,
- * no date, nothing of the machine.
+ * Renders line charts from plain data to one SVG, using echarts without a browser. The output is deterministic, with no
+ * animation, date or machine-specific content.
  */
 import { LineChart, type LineSeriesOption } from 'echarts/charts'
 import {
@@ -385,7 +385,7 @@ export function scaleOf({ min, max, log = false }: Axis, values: readonly number
     const ticks = marks.filter((mark) => mark >= from && mark <= to)
     if (ticks.length <= TICKS_MAX || steps.length === 1) return { min: from, max: to, ticks }
   }
-  throw new RangeError('the last of the decades has one mark')
+  throw new RangeError('the last decade of a logarithmic axis has only one tick')
 }
 
 /** Marks from the decade of the lowest value to the one above the highest. */

@@ -1,6 +1,6 @@
 /**
- * PNG for places that show no SVG, by librsvg's rsvg-convert. It takes fonts from the system: Helvetica, which the
- * pictures ask for, is Liberation Sans on a machine that has it.
+ * Converts SVG to PNG with librsvg's rsvg-convert, which uses system fonts. The charts request Helvetica, which maps to
+ * Liberation Sans if that font is installed.
  */
 import { execFile, execFileSync } from 'node:child_process'
 import { errnoOf } from '../../node/errors.ts'
@@ -39,8 +39,13 @@ export function pngOf(svg: string): Promise<Buffer> {
 
 function failure(cause: unknown): LabError {
   if (errnoOf(cause) === 'ENOENT') {
-    return new LabError('E_LAB_COMMAND', `${CONVERTER} is missing, which draws PNG`, 'apt install librsvg2-bin', cause)
+    return new LabError(
+      'E_LAB_COMMAND',
+      `${CONVERTER} is not installed, but is required to render PNG`,
+      'apt install librsvg2-bin',
+      cause,
+    )
   }
   const words = cause instanceof Error ? cause.message.trim() : String(cause)
-  return new LabError('E_LAB_COMMAND', words, `look at what ${CONVERTER} says`, cause)
+  return new LabError('E_LAB_COMMAND', words, `check the output of ${CONVERTER}`, cause)
 }

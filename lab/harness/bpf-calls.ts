@@ -1,4 +1,4 @@
-/** Calls of bpf(2) that tests and benchmarks need, not the daemon: a program's verdict on a frame, and what is in a map. */
+/** bpf(2) calls that only tests and benchmarks need: test-run a program on a frame, and access eBPF maps. */
 import * as libc from '../../datapath/linux/libc.ts'
 import { putAddress } from '../../datapath/kernel/bpf-maps.ts'
 

@@ -1,4 +1,4 @@
-/** Compiles programs for the kernel that only tests and benchmarks use: on demand, into a folder that goes afterwards. */
+/** Compiles the eBPF programs for tests and benchmarks on demand, in a temporary directory. */
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { arch, tmpdir } from 'node:os'

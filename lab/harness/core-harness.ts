@@ -1,4 +1,7 @@
-/** A rewriting core with a small cluster around it: host a (self, 10.1.0.1), b on the same LAN, c behind a router. */
+/**
+ * Test harness for the rewriting core in a three-node cluster: a (self, 10.1.0.1), b on the same LAN, c behind a
+ * router.
+ */
 import type { HostCounts } from '../../datapath/rules/active-flows.ts'
 import {
   COUNTER,

@@ -1,6 +1,6 @@
 /**
- * The rewriting core behind the programs in the kernel, as the bpf engine has it: packets are run through the real program,
- * and what that passes on the core decides. Answers in the words of core-harness.ts, so the same tests hold for both.
+ * Test harness for the eBPF datapath. Packets run through the real eBPF program, and the rewriting core handles those
+ * punted to user space. Results use the format of core-harness.ts, so the same tests apply to both harnesses.
  */
 import { KernelFlows } from '../../datapath/kernel/kernel-flows.ts'
 import { EVENTS, SHARED } from '../../datapath/kernel/layout.ts'

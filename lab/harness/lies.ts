@@ -1,7 +1,7 @@
 /**
- * Lies that a compromised member can tell: messages that are well-formed, with fields changed, lists swollen or crossed with
- * those of other messages, and records and accusations signed anew with the one key it has (and with those of members that it
- * invents). The code goes by shape alone, so that it works on after a change of the protocol.
+ * Generates the well-formed but false messages that a compromised node could send. It changes fields, inflates lists or
+ * mixes them with those of other messages, and re-signs records and accusations with the node's key or the keys of fake
+ * members. The code depends only on message structure, so it keeps working when the protocol changes.
  */
 import { accuse, isGenuine, type Accusation } from '../../gossip/members/accusations.ts'
 import { isSignedBy, parseRecord, signRecord, type SignedRecord } from '../../gossip/members/member-record.ts'

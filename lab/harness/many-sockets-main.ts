@@ -1,6 +1,6 @@
 /**
- * Holds both ends of many TCP connections to one address, port 80, until its stdin ends: `ADDRESS COUNT`. Blocking calls
- * of the C library, since a socket object of Node for each would take a minute to make.
+ * Holds both ends of many TCP connections to port 80 of one address until stdin closes. Arguments: `ADDRESS COUNT`. It
+ * uses blocking libc calls, because creating a Node socket object per connection would take a minute.
  */
 import koffi from 'koffi'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'

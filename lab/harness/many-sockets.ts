@@ -1,4 +1,7 @@
-/** Many real connections in the network namespace of the caller, held by children: one process may not open so many files. */
+/**
+ * Opens many real connections in the caller's network namespace, spread over child processes because of the open file
+ * limit.
+ */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { extname, join } from 'node:path'
@@ -35,7 +38,9 @@ export async function holdSockets(count: number): Promise<HeldSockets> {
         stdio: ['pipe', 'pipe', 'inherit'],
       })
       children.push(child)
-      const ended = once(child, 'exit').then(() => Promise.reject(new Error('a holder of sockets has ended')))
+      const ended = once(child, 'exit').then(() =>
+        Promise.reject(new Error('a child process that holds sockets exited')),
+      )
       ended.catch(() => undefined)
       await Promise.race([once(child.stdout, 'data'), ended])
     }

@@ -1,7 +1,7 @@
 /**
- * Mutations of encoded messages: one byte of version, then MessagePack. Blind ones (flipped bits, cut ends) are stopped
- * by the outermost checks, so most of these know where values begin and end, and lie about one thing at a time:
- * a length, a type, a number, the depth, a key that comes twice.
+ * Fuzzing mutations for encoded messages (a version byte followed by MessagePack). The outermost checks reject blind
+ * mutations such as bit flips and truncation. Most mutations are therefore structure-aware and corrupt one thing at a
+ * time: a length, a type, a number, the nesting depth, or a duplicate key.
  */
 import type { Random } from '../simulate/random.ts'
 

@@ -1,7 +1,7 @@
 /**
- * Moves the calling thread into a network namespace of its own. Threads and processes that it starts from then on are
- * in it too, so a test may create devices without touching the machine's network; the kernel removes the namespace
- * with its last thread.
+ * Moves the calling thread into a new network namespace. Threads and processes that it starts afterwards inherit the
+ * namespace, so a test can create devices without affecting the machine's network. The kernel removes the namespace
+ * when its last thread exits.
  */
 import koffi from 'koffi'
 

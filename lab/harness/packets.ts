@@ -1,9 +1,9 @@
 /**
- * Builds packets for tests and benchmarks: readable fields in, right bytes out, every checksum valid unless somebody breaks it.
+ * Builds packets from readable fields for tests and benchmarks. Checksums are valid unless the caller corrupts them.
  *
- * The same fields make packets of IPv6 after `useFamily(6)`, so that one set of tests holds for both. Addresses are written as
- * those of IPv4 then, too, and lie in 2001:db8::/96; 250.x.y.z, the inner address of 10.x.y.z, lies in a001:db8::/96. What IPv6
- * has no field for goes into extension headers.
+ * After `useFamily(6)`, the same fields produce IPv6 packets, so one set of tests covers both families. Addresses are
+ * still written in IPv4 notation and are mapped into 2001:db8::/96. 250.x.y.z, the alias address of 10.x.y.z, is mapped
+ * into a001:db8::/96. IPv4 fields that the IPv6 header lacks become extension headers.
  */
 import { parseIpv4, put16, put32 } from '../../datapath/packet/bytes.ts'
 import { fold, addWords, pseudoHeaderSum, setIpv4Checksum } from '../../datapath/packet/checksum.ts'

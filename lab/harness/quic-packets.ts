@@ -1,4 +1,7 @@
-/** Datagrams of QUIC clients (RFC 9000, 17) as a rewriter sees them: headers in clear, and behind them what only the server can read. */
+/**
+ * Builds QUIC client datagrams (RFC 9000, section 17) as the datapath sees them: cleartext headers and an opaque
+ * payload.
+ */
 import { pattern } from './packets.ts'
 
 export const QUIC_VERSION_1 = 1

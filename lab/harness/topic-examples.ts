@@ -1,4 +1,4 @@
-/** Questions and answers as they should be, for each topic on which members ask each other: bytes, for whoever changes them. */
+/** Valid encoded requests and responses for each RPC topic, as input for mutation. */
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'

@@ -1,6 +1,6 @@
 /**
- * Load generators at work in a lab's client namespace: started, listened to line by line, stopped. `startLoad` runs any
- * mode; `SteadyClient` and `ProbeClient` keep what theirs say, for tests that ask what a fault has cost.
+ * Starts and stops load generators in a lab's client namespace and parses their output. `startLoad` runs any mode.
+ * `SteadyClient` and `ProbeClient` record the output for tests that measure the impact of a fault.
  */
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
@@ -52,8 +52,8 @@ export function startLoad(lab: Lab, args: readonly string[], onLine: (line: Load
   let stopped = false
   const done = once(child, 'close').then(([code]) => {
     if (code === 0 || stopped) return
-    const remedy = 'see lab/load/main.ts for what it takes'
-    throw new LabError('E_LAB_LOAD', `the load generator ended (${code}): ${stderr.trim()}`, remedy)
+    const remedy = 'see lab/load/main.ts for the options'
+    throw new LabError('E_LAB_LOAD', `the load generator exited (${code}): ${stderr.trim()}`, remedy)
   })
   // A failure that nobody awaits yet must not end the process.
   done.catch(() => undefined)
@@ -168,15 +168,15 @@ export class SteadyClient {
     const isOpen = async () => this.open() >= this.wanted
     await untilTrue(`${this.wanted} connections are open`, isOpen, timeoutMs).catch((error: unknown) => {
       const [first] = this.ended.values()
-      const ended = first === undefined ? 'none has ended' : `${this.ended.size} have ended: ${JSON.stringify(first)}`
-      throw new Error(`${String(error)}; ${this.open()} are, ${ended}`, { cause: error })
+      const ended = first === undefined ? 'none closed' : `${this.ended.size} closed: ${JSON.stringify(first)}`
+      throw new Error(`${String(error)}; ${this.open()} open, ${ended}`, { cause: error })
     })
   }
 
   /** Waits until no connection stands still, those of these hosts aside. */
   async untilMoving(except: readonly string[] = [], timeoutMs = 20_000): Promise<void> {
     await untilTrue(
-      'all connections move',
+      'all connections transfer data',
       async () => {
         const last = this.seconds.at(-1)
         const still = except.reduce((sum, host) => sum + (last?.byHost[host] ?? 0), 0)

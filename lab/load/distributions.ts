@@ -1,6 +1,6 @@
 /**
- * The distributions of web traffic, with their analytic moments. Each is drawn from by inverse transform sampling, so one
- * uniform number makes one value. Exponential and Zipf are in simulate/random.ts.
+ * Probability distributions for web traffic, with their analytic moments. All use inverse transform sampling, so each
+ * value consumes one uniform random number. The exponential and Zipf distributions are in simulate/random.ts.
  */
 import { boundedPareto, type Random } from '../simulate/random.ts'
 

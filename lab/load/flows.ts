@@ -1,6 +1,6 @@
 /**
- * Long-lived connections that exchange small messages and verify every byte that comes back: the way to see whether a
- * connection survived what happened to the cluster, and how long it stood still.
+ * Long-lived connections that exchange small messages and verify every echoed byte. They show whether a connection
+ * survived a cluster event, and how long it stalled.
  */
 import { request as httpRequest } from 'node:http'
 import type { Socket } from 'node:net'

@@ -1,7 +1,7 @@
 /**
- * The open model of web clients, as SPECweb96 has it: GETs are due at a constant rate whatever the servers do, but its
- * clients were a fixed number of processes, each with one GET at a time. So only so many are under way; the others wait
- * their turn, and beyond saturation the achieved rate levels off while the time of a GET does not grow without end.
+ * Open-loop web client model, as in SPECweb96. GETs are scheduled at a constant rate regardless of server performance.
+ * SPECweb96 used a fixed number of client processes with one GET each, so the number of GETs in flight is limited and
+ * the rest are queued. Beyond saturation, the achieved rate levels off and response time stays bounded.
  */
 import { randomStream, indexByShare, type Random } from '../simulate/random.ts'
 import { checkRange, dueBy, type LoadSignals } from './load.ts'

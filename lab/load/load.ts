@@ -1,7 +1,8 @@
 /**
- * The load models. Open: requests are due at a constant rate whatever the servers do, as from many independent
- * clients, and each holds its connection for an exponentially distributed service time (rate × mean hold = mean number
- * of active flows, Little's law). Closed: N clients, each sends its next request when the last one is answered.
+ * Load models. Open loop: requests are scheduled at a constant rate regardless of server performance, as from many
+ * independent clients. Each request holds its connection for an exponentially distributed service time (Little's law:
+ * rate × mean hold time = mean active flows). Closed loop: each of N clients sends its next request after the previous
+ * response.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { LabError } from '../errors.ts'
@@ -52,9 +53,9 @@ export function checkLoadPlan(plan: LoadPlan): LoadPlan {
 }
 
 export function checkUrls(urls: readonly string[]): void {
-  if (urls.length === 0) throw invalidLoad('no --url is given')
+  if (urls.length === 0) throw invalidLoad('--url is required')
   for (const url of urls)
-    if (!URL.canParse(url) || !url.startsWith('http://')) throw invalidLoad(`${url} is no http URL`)
+    if (!URL.canParse(url) || !url.startsWith('http://')) throw invalidLoad(`${url} is not an http URL`)
 }
 
 export function checkRange(option: string, value: number, min: number, max: number): void {

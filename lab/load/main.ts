@@ -1,6 +1,7 @@
 /**
- * Process entry of the load generator, run inside a lab's client namespace. JSON lines on stdout. TERM or INT: nothing
- * new is started, what is under way finishes, the summary is written; a second one ends it at once.
+ * Entry point of the load generator, which runs in a lab's client namespace and prints JSON lines on stdout. On SIGTERM
+ * or SIGINT, it starts no new requests, finishes those in flight and prints the summary. A second signal exits
+ * immediately.
  *
  *   main.ts open   --url U … --rate 100 [--hold-ms 500] [--duration-s 30] [--count N] [--timeout-ms 5000] [--seed 1]
  *   main.ts closed --url U … --concurrency 16 [the same]
@@ -16,7 +17,8 @@
  *   main.ts probe  --url U [--interval-ms 20] [--timeout-ms 200] [--duration-s 30]
  *   main.ts wait   --url U … [--timeout-ms 30000] [--tcp]
  *
- * `wait` tries every URL until it answers, exit code 1 if one does not in time; with --tcp a connection is an answer.
+ * `wait` retries every URL until it responds, and exits with code 1 on timeout. With --tcp, a successful connect is
+ * enough.
  */
 import { parseArgs } from 'node:util'
 import { LabError } from '../errors.ts'
@@ -173,8 +175,8 @@ async function main(mode: string): Promise<number> {
     default:
       throw new LabError(
         'E_LAB_LOAD',
-        `"${mode}" is no mode`,
-        'say open, closed, get, surge, poisson, flows, steady, probe or wait',
+        `unknown mode "${mode}"`,
+        'use open, closed, get, surge, poisson, flows, steady, probe or wait',
       )
   }
 }

@@ -1,7 +1,7 @@
 /**
- * Two modes that ask only whether somebody answers. `probe` opens one new connection after another, for tests that want to
- * know when an address was gone and when it was back. `wait` tries addresses until all of them answer, as a client sees
- * them: the last thing that `dpr lab up` makes sure of.
+ * Two modes that only test reachability. `probe` opens new connections in sequence, so that tests can tell when an
+ * address went down and came back. `wait` retries addresses until all respond to the client. It is the last readiness
+ * check of `dpr lab up`.
  */
 import { checkRange, type LoadSignals } from './load.ts'
 import { pause } from '../waiting.ts'

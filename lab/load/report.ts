@@ -1,6 +1,6 @@
 /**
- * Reports of the load generator on its work: JSON lines, one a second, one for each failure, one at the end. Types for the
- * readers (demo, tests, benchmarks) and the counting behind them; no sockets here.
+ * Output of the load generator as JSON lines: one per second, one per failure, and a final summary. Defines the types
+ * for consumers (demo, tests, benchmarks) and the counters. This file does no network I/O.
  */
 import { build, type Histogram } from 'hdr-histogram-js'
 import type { WorkSummary } from './work.ts'

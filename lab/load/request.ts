@@ -1,7 +1,7 @@
 /**
- * One HTTP request on one new connection, with a deadline. A new connection each time because connections, not requests,
- * are what DPR distributes. `requestOnce` is node:http's; `getOnce` does the same as cheaply as Node can, since load
- * generators share the machine with the cluster that they measure, and node:http takes more than twice the time.
+ * Sends one HTTP request on a new connection, with a timeout. Each request uses a new connection because DPR balances
+ * connections, not requests. `requestOnce` uses node:http. `getOnce` does the same in less than half the CPU time,
+ * which matters because load generators share the machine with the cluster under test.
  */
 import { type Agent, request as httpRequest } from 'node:http'
 import { HOST_HEADER } from '../server/streams.ts'

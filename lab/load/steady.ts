@@ -1,6 +1,7 @@
 /**
- * The `steady` mode of the load generator: many long-lived connections of several kinds at once, verified byte by byte,
- * each told about one by one. For tests that break things and want to know what exactly that cost whom.
+ * The `steady` mode of the load generator: many concurrent long-lived connections of several types. Every byte is
+ * verified and every connection is reported individually, so fault injection tests can see exactly which connections
+ * were affected.
  */
 import { addressOf } from './request.ts'
 import { checkRange, type LoadSignals } from './load.ts'

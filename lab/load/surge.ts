@@ -1,10 +1,10 @@
 /**
- * The closed model of web clients, as Surge has it (P. Barford, M. Crovella, Generating Representative Web Workloads for
- * Network and Server Performance Evaluation, SIGMETRICS 1998): a fixed population of users, each of whom asks for an object
- * and then for what is embedded in it, with short pauses in which a browser works (active OFF), and then reads (inactive
- * OFF). The next request is sent only after the last one was answered.
+ * Closed-loop web client model, as in Surge (P. Barford, M. Crovella, Generating Representative Web Workloads for
+ * Network and Server Performance Evaluation, SIGMETRICS 1998). Each user in a fixed population requests an object and
+ * then its embedded objects, with short pauses for browser processing (active OFF). The user then reads the page
+ * (inactive OFF). A request is sent only after the previous response.
  *
- * Left out: temporal locality. It decides what a cache holds, and the servers here have none.
+ * Temporal locality is not modeled. It only affects caches, and the lab's servers have none.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { checkRange, type LoadSignals } from './load.ts'

@@ -1,10 +1,10 @@
 /**
- * The load generators of others, run in a lab's client namespace, and what they say, as figures.
+ * Runs third-party load generators in a lab's client namespace and parses their output.
  *
- * wrk (Debian) sends HTTP GETs from one thread and 50 connections for a bounded time. ab (Debian's apache2-utils) sends one
- * GET after the other over one kept connection and tells percentiles of their times; wrk would do as well but for its
- * correction: it adds requests that were never sent wherever one was late. curl sends one large body in one connection, up
- * or down, to nginx (server/nginx.ts).
+ * wrk sends HTTP GETs from one thread over 50 connections for a fixed time. ab (Debian: apache2-utils) sends sequential
+ * GETs over one keep-alive connection and reports latency percentiles. wrk is unsuitable for that, because it corrects
+ * for coordinated omission by adding samples for requests that it never sent. curl uploads or downloads one large body
+ * over one connection to nginx (server/nginx.ts).
  */
 import { once } from 'node:events'
 import { writeFileSync, readFileSync, rmSync, closeSync, ftruncateSync, openSync } from 'node:fs'
@@ -28,7 +28,8 @@ export interface WrkResult {
 export function parseWrk(output: string): WrkResult {
   const requests = /^\s*(\d+) requests in /m.exec(output)?.[1]
   const rate = /^Requests\/sec:\s+([\d.]+)$/m.exec(output)?.[1]
-  if (requests === undefined || rate === undefined) throw new Error(`wrk said: ${output.trim().slice(-400)}`)
+  if (requests === undefined || rate === undefined)
+    throw new Error(`unexpected wrk output: ${output.trim().slice(-400)}`)
   const errors = /^\s*Socket errors: connect (\d+), read (\d+), write (\d+), timeout (\d+)$/m.exec(output)
   return {
     requests: Number(requests),
@@ -48,7 +49,7 @@ export async function runWrk(
   const argv = wrkCommand(url, seconds, args)
   const run = lab.exec('client', argv, { timeoutMs: seconds * 1_000 + OVERTIME_MS })
   const { code, stdout, stderr } = await unlessEnded(signal, run)
-  if (code !== 0) throw new Error(`${argv.join(' ')} ended with ${code}: ${stderr.trim()}`)
+  if (code !== 0) throw new Error(`${argv.join(' ')} exited with ${code}: ${stderr.trim()}`)
   return parseWrk(stdout)
 }
 
@@ -66,7 +67,7 @@ export async function runWrkDuring(
   const ended = once(child, 'close')
   try {
     await act()
-    if (child.exitCode !== null) throw new Error(`wrk ended before what it was to accompany: ${output.trim()}`)
+    if (child.exitCode !== null) throw new Error(`wrk exited before the measurement finished: ${output.trim()}`)
   } finally {
     // On this signal wrk stops asking, and says what there was.
     child.kill('SIGINT')
@@ -115,7 +116,7 @@ export function parseAb(output: string, csv: string): AbResult {
   }
   const [requests, p50Us, p99Us] = [counted('Complete requests'), percentileUs(50), percentileUs(99)]
   if (requests === undefined || p50Us === undefined || p99Us === undefined) {
-    throw new Error(`ab said: ${output.trim().slice(-400)}`)
+    throw new Error(`unexpected ab output: ${output.trim().slice(-400)}`)
   }
   const failed = counted('Failed requests') ?? 0
   const kept = counted('Keep-Alive requests') ?? 0
@@ -133,7 +134,7 @@ export async function runAb(
   const argv = ['ab', '-q', '-k', '-c', '1', '-t', String(seconds), '-n', String(REQUESTS_MAX), '-e', csvFile, url]
   const run = lab.exec('client', argv, { timeoutMs: seconds * 1_000 + OVERTIME_MS })
   const { code, stdout, stderr } = await unlessEnded(signal, run)
-  if (code !== 0) throw new Error(`${argv.join(' ')} ended with ${code}: ${stderr.trim()}`)
+  if (code !== 0) throw new Error(`${argv.join(' ')} exited with ${code}: ${stderr.trim()}`)
   try {
     return parseAb(stdout, readFileSync(csvFile, 'utf8'))
   } finally {

@@ -1,7 +1,8 @@
 /**
- * Common part of the two models of web clients (get.ts, surge.ts): GETs that cost a server time and bytes, each on a new
- * connection as in the days of the paper. A plan says where they go and what one costs, a client sends and measures them, and
- * a report makes one JSON line of it. Only GETs that end in the measured time count, after the warm-up.
+ * Shared code of the two web client models (get.ts, surge.ts). Each GET has a service time and a response size, and
+ * uses a new connection, as in the DPR paper. A plan defines the targets and the cost per GET, a client sends and times
+ * the GETs, and a report summarizes them in one JSON line. Only GETs that finish in the measurement window, after the
+ * warm-up, are counted.
  */
 import { exponential, type Random } from '../simulate/random.ts'
 import { checkRange, checkUrls, invalidLoad, type LoadSignals } from './load.ts'
@@ -31,7 +32,7 @@ export function checkWorkPlan(plan: WorkPlan): void {
   const { urls, weights, workSpread } = plan
   checkUrls(urls)
   if (weights.length > 0) {
-    if (weights.length !== urls.length) throw invalidLoad(`weights are ${weights.length}, urls ${urls.length}`)
+    if (weights.length !== urls.length) throw invalidLoad(`got ${weights.length} weights for ${urls.length} URLs`)
     for (const weight of weights) checkRange('weights', weight, 0, 1_000_000)
     if (weights.every((weight) => weight === 0)) throw invalidLoad('weights are all 0')
   }

@@ -1,4 +1,4 @@
-/** `npm run build`: the program as npm installs it, in `dist/`, with its dependencies beside it. */
+/** `npm run build`: builds the npm distribution in `dist/`, with its dependencies alongside. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { bundle, PROJECT } from './bundle.ts'

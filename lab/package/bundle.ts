@@ -1,6 +1,6 @@
 /**
- * The program in few files, as it is installed: without a checkout, npm or a compiler. A daemon starts with a third less work
- * than from the sources, and in an emulated machine four times as fast.
+ * Bundles DPR into a few files that run without a checkout, npm or a compiler. Compared with running from source,
+ * daemon startup takes a third less work, and is four times faster in an emulated machine.
  */
 import { execFileSync } from 'node:child_process'
 import { cpSync, globSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'

@@ -1,4 +1,4 @@
-/** Completion of `dpr` in bash and zsh: made from the commands, so it knows each flag that there is. */
+/** Generates bash and zsh completions for `dpr` from the command definitions, so they cover every flag. */
 import type { Command } from '@oclif/core'
 import type { CommandsById, Topics } from './manual.ts'
 
@@ -52,13 +52,13 @@ export function bashCompletion(commands: CommandsById): string {
       .flatMap((place) => flagsOf(commands, place))
       .flatMap(([name, flag]) => (flag.type === 'option' ? [[name, flag.options?.join(' ') ?? ''] as const] : [])),
   )
-  return `# Made from the commands of dpr.
+  return `# Generated from the dpr command definitions.
 _dpr() {
   local typed=("\${COMP_WORDS[@]:1:COMP_CWORD-1}") places='${known.slice(1).join('|')}' offers=${FIND_PLACE}
   case "$place" in
 ${offers.join('\n')}
   esac
-  # The value of a flag; where nothing is offered, readline takes files.
+  # Complete flag values. Without candidates, readline falls back to file names.
   case "\${COMP_WORDS[COMP_CWORD-1]}" in
 ${[...values].map(([name, options]) => `    ${name}) offers='${options}' ;;`).join('\n')}
   esac
@@ -86,16 +86,16 @@ export function zshCompletion(commands: CommandsById, topics: Topics): string {
       flags=(${flags.join(' ')}) ;;`
   })
   return `#compdef dpr
-# Made from the commands of dpr.
+# Generated from the dpr command definitions.
 _dpr() {
   local -a typed=("\${(@)words[2,CURRENT-1]}") next flags
   local places='${known.slice(1).join('|')}'${FIND_PLACE}
   case "$place" in
 ${cases.join('\n')}
   esac
-  # Without a word about the others, zsh offers no flag after them.
+  # Without a spec for positional arguments, zsh offers no flags after them.
   if (( $#next )); then _describe command next; flags+=('*: :'); else flags+=('*:file:_files'); fi
-  _arguments $flags '--help[what it does and takes]'
+  _arguments $flags '--help[show help]'
 }
 _dpr "$@"
 `

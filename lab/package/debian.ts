@@ -1,4 +1,4 @@
-/** Packs a tree as Debian's package, by dpkg-deb alone. */
+/** Builds the Debian package from an installation tree, using only dpkg-deb. */
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { globSync, lstatSync, readFileSync, rmSync } from 'node:fs'
@@ -50,10 +50,11 @@ Depends: ${DEPENDS}
 Recommends: wireguard-tools
 Section: net
 Priority: optional
-Description: servers that are their own load balancer
- Distributed Packet Rewriting turns a number of servers into their own load
- balancer. Every host runs one daemon; there is no balancer in front, no central
- router and no leader. When a host dies, another one takes its address over.
+Description: distributed layer 4 load balancer without a balancer tier
+ DPR (Distributed Packet Rewriting) balances connections across the servers
+ that it runs on. Every server runs one daemon, and a busy node redirects new
+ connections to its peers. There is no dedicated load balancer and no leader.
+ If a node fails, its virtual IP fails over to another node.
 `,
   )
   for (const name of SCRIPTS)

@@ -1,10 +1,10 @@
 #!/bin/sh
-# What installing takes besides files. Debian's package calls it by itself; after the archive was unpacked, somebody must:
+# Installation and removal steps. The Debian package runs this script automatically. With the tarball, run it manually:
 #   /usr/lib/dpr/package/host activate
-#   /usr/lib/dpr/current/host remove      stops the node, and leaves /etc/dpr and /var/lib/dpr
+#   /usr/lib/dpr/current/host remove      stops the node and keeps /etc/dpr and /var/lib/dpr
 #
-# A daemon loads files as it needs them, so the ones that it was started from must stay until it has ended. Therefore each
-# version is moved, or linked, from package/ to a directory of its own; current names the one that is started next.
+# A daemon loads files lazily, so its files must remain until it exits. Each version is therefore moved or hard-linked
+# from package/ to its own directory. The symlink "current" points to the version that starts next.
 set -eu
 
 library=/usr/lib/dpr
@@ -20,13 +20,13 @@ has_systemd() {
   [ -d /run/systemd/system ]
 }
 
-# Debian's knows whether services may be started here.
+# Prefer deb-systemd-invoke, which honors the local policy on starting services.
 service() {
   if command -v deb-systemd-invoke >/dev/null; then deb-systemd-invoke "$@"; else systemctl "$@"; fi
 }
 
-# Starts a unit that waits for the end of the boot. Nobody waits for that here: the boot may wait for the script that installs
-# DPR. deb-systemd-invoke always waits, so its questions are asked here: may services start, and is the unit enabled?
+# Starts a unit that waits for the end of the boot. Does not block, because the boot may be waiting for this script.
+# deb-systemd-invoke always blocks, so its checks are repeated here: policy-rc.d, and whether the unit is enabled.
 start_later() {
   answer=0
   [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" start || answer=$?
@@ -36,7 +36,7 @@ start_later() {
 # $1: linked, if package/ belongs to a package manager
 settle() {
   version=$(sed -n 's/^ *"version": "\(.*\)",$/\1/p' "$unpacked/package.json")
-  [ -n "$version" ] || { say "$unpacked is not complete"; exit 1; }
+  [ -n "$version" ] || { say "$unpacked is incomplete"; exit 1; }
   if [ "$1" != linked ]; then
     rm -rf "${library:?}/$version"
     mv "$unpacked" "$library/$version"
@@ -44,20 +44,20 @@ settle() {
     # Some file systems have no hard links.
     cp -af "$unpacked/." "$library/$version/" || {
       [ "$version" = "$before" ] || rm -rf "${library:?}/$version"
-      say "there is no space for this version${before:+; $before goes on}"
+      say "not enough disk space for this version${before:+; keeping $before}"
       exit 1
     }
   fi
-  # With SELinux all that tar makes has the type of its directory, and a service must begin with a program.
+  # With SELinux, extracted files inherit their directory's type, but a service must start from an executable type.
   ! command -v restorecon >/dev/null || restorecon -R "$library/$version" || true
-  # Not on this processor, or with this C library.
+  # Fails on the wrong architecture or with an incompatible C library.
   "$library/$version/cli/dpr" --version >/dev/null || {
     [ "$version" = "$before" ] || rm -rf "${library:?}/$version"
-    say "this version does not run here${before:+; $before goes on}"
+    say "this version does not run on this host${before:+; keeping $before}"
     exit 1
   }
   ln -sfn "$version" "$library/current.new"
-  # Early versions of uutils take the link that is there for the directory behind it.
+  # Early versions of uutils treat the existing symlink as its target directory.
   mv -fT "$library/current.new" "$library/current" 2>/dev/null || {
     ln -sfn "$version" "$library/current"
     rm -f "$library/current.new"
@@ -72,7 +72,7 @@ take_over() {
   if [ -L "$link" ] && [ "$checkout" != "$program" ] && grep -qs '"name": "dpr-cluster"' "$checkout/package.json"; then
     # Scripts may call it.
     ln -sfn /usr/bin/dpr "$link"
-    say "$link leads here now; once you need nothing else in $checkout: rm -r $checkout"
+    say "$link now points to the packaged version; if you no longer need the checkout, run: rm -r $checkout"
     taken=yes
   fi
   for name in $services; do
@@ -83,7 +83,7 @@ take_over() {
     if grep -qF "${sum%% *}" "$library/current/former-units"; then
       rm "$file"
     else
-      say "$file has changes of yours and stays in force. Better keep them alone: systemctl edit $name"
+      say "$file has local changes and overrides the packaged unit. Move the changes to a drop-in: systemctl edit $name"
     fi
   done
 }
@@ -97,12 +97,12 @@ start() {
   systemctl daemon-reload || true
   start_later dpr-shutdown.service || true
   case $(systemctl is-active dpr.service) in
-    active | activating | reloading) service restart dpr.service || say 'the daemon did not start again: systemctl status dpr' ;;
+    active | activating | reloading) service restart dpr.service || say 'the daemon failed to restart; see systemctl status dpr' ;;
     *) [ -n "$before$taken" ] || service start dpr.service || true ;;
   esac
 }
 
-# Versions that nothing runs from.
+# Removes versions that no process uses.
 sweep() {
   programs=$(ls -l /proc/[0-9]*/exe 2>/dev/null || true)
   for directory in "$library"/*/; do
@@ -124,7 +124,7 @@ case ${1:-} in
     start
     sweep
     ;;
-  # Before the files go: nobody could undo afterwards what a daemon has changed on the host.
+  # Runs before the files are removed, because they are needed to revert the daemon's changes to the host.
   retire | remove)
     "$library/current/cli/dpr" node stop || true
     if command -v systemctl >/dev/null; then
@@ -142,7 +142,7 @@ case ${1:-} in
     ! has_systemd || systemctl daemon-reload
     ;;
   *)
-    say "$0 takes activate or remove"
+    say "usage: $0 activate|remove"
     exit 2
     ;;
 esac

@@ -1,4 +1,4 @@
-/** The licenses of all that is part of the installed program, as Debian wants them: in one file. */
+/** Collects the licenses of all bundled components in one file, as Debian requires. */
 import { globSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { PROJECT } from './bundle.ts'
@@ -18,14 +18,14 @@ export function licenses(packages: readonly string[]): string {
     }
     const texts = readdirSync(directory, { withFileTypes: true })
       .filter((entry) => entry.isFile() && /^(?:licen[cs]e|copying|notice)/iu.test(entry.name))
-      .map((entry) => readFileSync(join(directory, entry.name), 'utf8').replace(APACHE, 'As that of DPR itself.'))
+      .map((entry) => readFileSync(join(directory, entry.name), 'utf8').replace(APACHE, 'Same license as DPR.'))
     const title = name.startsWith('node-linux-') ? 'node' : name
     return section(`${title} ${version}`, license, texts)
   })
   const libbpf = readFileSync(join(PROJECT, 'datapath/kernel/lib/LICENSE'), 'utf8')
   return [
-    'DPR is under the Apache License, version 2.0: the file LICENSE beside this one, on Debian also',
-    '/usr/share/common-licenses/Apache-2.0. It contains what follows, each part under its own license.',
+    'DPR is licensed under the Apache License, version 2.0. See the file LICENSE in this directory or, on Debian,',
+    '/usr/share/common-licenses/Apache-2.0. DPR includes the following components, each under its own license.',
     section('libbpf', 'BSD-2-Clause', [libbpf]),
     ...parts,
   ].join('\n')

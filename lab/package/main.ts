@@ -1,7 +1,7 @@
 /**
- * `npm run package`: Debian's package and the archive for other distributions, in `packages/`, for the processor of this machine
- * unless another is named, and in `packages/apt` a repository with all that were made so far. The same commit gives the same
- * packages.
+ * `npm run package`: builds the Debian package and the tarball for other distributions in `packages/`, by default for
+ * this machine's architecture. It also updates the APT repository in `packages/apt`, which holds all packages built so
+ * far. Builds are reproducible for a given commit.
  *
  *     npm run package -- [--machine x64|arm64|all] [--key GPG-KEY] [--fast] [--version V] [--out DIRECTORY]
  */
@@ -32,7 +32,7 @@ if (machines.length === 0) {
 }
 const key = values.fast ? undefined : signingKey(values.key)
 if (!values.fast && key === undefined) {
-  console.error(`gpg has no secret key ${values.key ?? `in ${KEPT_HOME}`}: name one with --key`)
+  console.error(`gpg has no secret key ${values.key ?? `in ${KEPT_HOME}`}: specify one with --key`)
   process.exit(2)
 }
 const commit = git('log', '-1', '--format=%ct %h %cn <%ce>').split(' ')
@@ -66,7 +66,7 @@ try {
   if (key !== undefined) {
     const repository = join(out, 'apt')
     writeRepository(repository, packages, key)
-    console.log(`${repository}/  for a web server, signed by ${key.fingerprint}: see docs/updates.md`)
+    console.log(`${repository}/  APT repository, signed by ${key.fingerprint}: see docs/upgrades.md`)
   }
 } finally {
   rmSync(work, { recursive: true, force: true })

@@ -1,4 +1,4 @@
-/** Manual pages from the commands themselves: `dpr(8)` and one for each command, in the language of man(7). */
+/** Generates man pages in man(7) format from the command definitions: `dpr(8)` and one page per command. */
 import type { Command } from '@oclif/core'
 import type { Build } from './tree.ts'
 
@@ -12,7 +12,7 @@ type Flag = Command.Class['flags'][string]
 export function manualPages(commands: CommandsById, topics: Topics, { version, date }: Build): Map<string, string> {
   const ids = Object.keys(commands)
   const overview = [
-    '.SH NAME\ndpr \\- servers that are their own load balancer',
+    '.SH NAME\ndpr \\- distributed layer 4 load balancer',
     '.SH SYNOPSIS\n.B dpr\n.I COMMAND\n[FLAGS]',
     ...section('COMMANDS', ids, (id) => [nameOf(id), commands[id]!.summary ?? '']),
     ...section('TOPICS', Object.entries(topics), ([name, { description }]) => [`dpr ${name}`, description]),

@@ -1,6 +1,6 @@
 /**
- * A signed repository of apt, as a folder that any web server can serve: the packages, what is known of them, and the key that
- * hosts must have. Versions that are there stay, so that hosts can go back.
+ * Builds a signed APT repository that any web server can serve: the packages, their metadata and the public key.
+ * Existing versions are kept, so that hosts can downgrade.
  */
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * Key that signs a repository: one of the operator's, or one that is made the first time and kept for later. Hosts take no
- * packages that another key has signed.
+ * The repository signing key: either the operator's key, or a key that is generated on first use and kept. Hosts reject
+ * packages signed with any other key.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdirSync, rmSync } from 'node:fs'
@@ -37,7 +37,7 @@ export function signingKey(named: string | undefined, keptHome = KEPT_HOME): Sig
     rmSync(keptHome, { recursive: true })
     throw error
   }
-  console.log(`${keptHome} has a new key, which signs packages from now on: keep a copy of it`)
+  console.log(`created a package signing key in ${keptHome}: back it up`)
   return find(kept)
 }
 

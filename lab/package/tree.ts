@@ -1,6 +1,6 @@
 /**
- * All that is installed of one version for one kind of processor: the program with its own Node, and what a host's systemd,
- * man and shells read. Debian's package and the archive for other distributions have the same.
+ * The installation tree for one version and architecture: DPR with its bundled Node, systemd units, man pages and shell
+ * completions. The Debian package and the tarball contain the same tree.
  */
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
@@ -35,11 +35,13 @@ export const MACHINES = [
 export type Machine = (typeof MACHINES)[number]
 
 const UNITS = ['dpr.service', 'dpr-shutdown.service'] as const
-/** SHA-256 of the units that people were told to copy to /etc, from 501e46e on. Unchanged copies can be removed. */
+/** SHA-256 of every released unit that users may have copied to /etc, since 501e46e. Unmodified copies can be removed. */
 const RELEASED_UNITS = [
   'db67ca5bfa201f9ad8aa8bda1e42cd558ea47eba4e51464bd5c6adf105ea8aa8',
   '4e785c5cf2dd99c10740a337571af86d4a7fe888fb754e746ec07b1d17c62539',
   '5a5ffb9f1612211648bc0899b326686c99af4c2315c51f48b5239ddaf8cf3470',
+  'e75ee458b86324d013df1f2acc4dd994e0741361525c55a68cd3477cb5f2fa4f',
+  'b4c63322b21216c5a3e5c2742275d65309d6b525cad4b53d2ac93729d33c386e',
 ]
 
 export interface Build {
@@ -167,7 +169,7 @@ function npmPackage(name: string): string {
     const [archive] = globSync('*.tgz', { cwd: work })
     const bytes = readFileSync(join(work, archive!))
     if (`sha512-${createHash('sha512').update(bytes).digest('base64')}` !== integrity) {
-      throw new Error(`${name}@${version} from the registry is not the one of package-lock.json`)
+      throw new Error(`${name}@${version} from the registry does not match the checksum in package-lock.json`)
     }
     execFileSync('tar', ['-xzf', archive!, '--no-same-owner'], { cwd: work })
     renameSync(join(work, 'package'), kept)

@@ -1,4 +1,6 @@
-/** DNS in a lab: Knot of Debian 13 beside every host's web server, with one zone; and dnsperf, which asks as often as it can. */
+/**
+ * DNS for a lab: Knot from Debian 13 serves one zone next to each host's web server, and dnsperf generates the load.
+ */
 import { DebianPrograms } from '../debian-programs.ts'
 import { NGINX_SERVER } from './nginx.ts'
 

@@ -1,6 +1,6 @@
 /**
- * HTTP/3 in a lab: nginx 1.26 as the server of every host, and the client of ngtcp2, which can get another port in the middle as
- * behind a NAT. Both from Debian 13.
+ * HTTP/3 for a lab: nginx 1.26 on every host, and the ngtcp2 client, which can change its source port mid-connection to
+ * emulate NAT rebinding. Both come from Debian 13.
  */
 import { join } from 'node:path'
 import { DebianPrograms } from '../debian-programs.ts'

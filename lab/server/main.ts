@@ -1,6 +1,6 @@
 /**
- * Process entry of the built-in web server. DPR_HOST names the host, DPR_PORT the port, DPR_WORKERS and DPR_SPEED what it
- * can do (work.ts); TERM ends it.
+ * Entry point of the built-in web server. DPR_HOST sets the host name and DPR_PORT the port. DPR_WORKERS and DPR_SPEED
+ * set the capacity (work.ts). The server exits on SIGTERM.
  */
 import { labServer } from './server.ts'
 
@@ -12,9 +12,9 @@ const port = Number(process.env['DPR_PORT'] ?? '80')
 const capacity = { workers: Number(process.env['DPR_WORKERS'] ?? '1'), speed: Number(process.env['DPR_SPEED'] ?? '1') }
 const server = labServer(host, capacity)
 server.on('error', (error) => {
-  console.error(`cannot serve on port ${port}: ${error.message}`)
+  console.error(`cannot listen on port ${port}: ${error.message}`)
   process.exit(1)
 })
 const family = process.env['DPR_PUBLISHED']?.includes(':') === true ? '::' : '0.0.0.0'
-server.listen({ host: family, port, backlog: BACKLOG }, () => console.log(`${host} serves on port ${port}`))
+server.listen({ host: family, port, backlog: BACKLOG }, () => console.log(`${host} is listening on port ${port}`))
 for (const name of ['SIGTERM', 'SIGINT'] as const) process.on(name, () => process.exit(0))

@@ -1,6 +1,6 @@
 /**
- * nginx from Debian as a lab's web server, where the built-in one would be the limit. It serves the host's name, a file to
- * download, uploads by PUT, and at `/status` how many requests it has seen. Its `/work` costs no time: it answers at once.
+ * Debian's nginx as a lab web server, for cases where the built-in server would be the bottleneck. It serves the host
+ * name, a file to download, PUT uploads, and its request count at `/status`. Its `/work` responds immediately.
  */
 
 /** Size of a download and an upload: far above any buffer on the way, so that windows, super-packets and cuts are exercised. */

@@ -1,17 +1,17 @@
 /**
- * The lab's built-in web server: says which host answered, holds connections for a service time, and serves streams that a
- * client can verify byte by byte. It has what a load balancer's tests need from a server, and no more.
+ * The lab's built-in web server, with only the features that load balancer tests need. It identifies the serving host,
+ * holds connections for a service time, and serves streams that a client can verify byte by byte.
  *
- *   GET  /                 the host's name
- *   GET  /hold?ms=500      headers at once, the end of the body after 500 ms
- *   GET  /bytes?n=1&seed=2 n bytes of the stream that belongs to the seed
- *   GET  /work?ms=9&bytes=5 5 bytes, once a worker has been busy with it for 9 ms: see work.ts
+ *   GET  /                 the host name
+ *   GET  /hold?ms=500      sends the headers immediately and ends the body after 500 ms
+ *   GET  /bytes?n=1&seed=2 n bytes of the stream for that seed
+ *   GET  /work?ms=9&bytes=5 5 bytes, after occupying a worker for 9 ms: see work.ts
  *   POST /capacity?workers=8&speed=0.5 replaces the worker pool of /work; accepted requests finish in the old pool
  *   POST /sink             {"bytes": 3, "sha256": "…"} of the body
- *   POST /reset            resets all other connections, as SO_LINGER with 0 s does, and says how many
+ *   POST /reset            resets all other connections, like SO_LINGER with 0 s, and returns their count
  *   GET  /echo, /stream, /collect: long-lived connections, see streams.ts
  *
- * Every answer carries `x-dpr-host`.
+ * Every response has an `x-dpr-host` header.
  */
 import { createHash } from 'node:crypto'
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http'
@@ -45,7 +45,7 @@ export function labServer(host: string, capacity: Capacity = { workers: 1, speed
       answer(response, 200, `${JSON.stringify(wanted)}\n`)
     } else if (route === 'POST /sink') sink(request, response)
     else if (route === 'POST /reset') answer(response, 200, `${resetAll(sockets, request.socket)}\n`)
-    else answer(response, 404, 'no such thing here\n')
+    else answer(response, 404, 'not found\n')
   })
   server.on('connection', (socket) => {
     sockets.add(socket)

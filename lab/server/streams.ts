@@ -1,12 +1,12 @@
 /**
- * The built-in web server's long-lived connections, in both directions, each byte of which the other side can verify. They
- * begin with an HTTP Upgrade, so that one port serves all and the first answer says who serves.
+ * Long-lived connections of the built-in web server. The receiver can verify every byte in either direction. Each
+ * connection starts with an HTTP Upgrade, so all types share one port and the first response identifies the backend.
  *
- *   GET /echo                            Upgrade: dpr-echo     every byte comes back
- *   GET /stream?seed=2&bytes=512&ms=100  Upgrade: dpr-stream   so many bytes of the seed's stream every so many ms; when
- *                                                              the client has closed its half, the end of a piece and FIN
- *   GET /collect?seed=2                  Upgrade: dpr-collect  verifies what comes; for each chunk four bytes: the count
- *                                                              of right bytes so far, modulo 2^32; a wrong one is a RST
+ *   GET /echo                            Upgrade: dpr-echo     echoes every byte
+ *   GET /stream?seed=2&bytes=512&ms=100  Upgrade: dpr-stream   sends 512 bytes of the seed's stream every 100 ms; after
+ *                                                              a client half-close, finishes the chunk and sends FIN
+ *   GET /collect?seed=2                  Upgrade: dpr-collect  verifies the data and acknowledges each chunk with a 32-bit
+ *                                                              count of valid bytes; a wrong byte causes a RST
  */
 import type { IncomingMessage } from 'node:http'
 import type { Socket } from 'node:net'

@@ -1,6 +1,6 @@
 /**
- * `GET /work?ms=12.5&bytes=2000`: an answer that costs a worker's time, so that a host is full where the lab says and
- * not where the machine's processors are.
+ * `GET /work?ms=12.5&bytes=2000` occupies a worker for the given time. A host therefore saturates at its configured
+ * capacity, not at the CPU limit of the machine.
  */
 import type { ServerResponse } from 'node:http'
 
@@ -32,10 +32,10 @@ export function workService(capacity: Capacity): (url: URL, response: ServerResp
     const bytes = Number(url.searchParams.get('bytes') ?? 0)
     if (!(ms >= 0 && ms <= SERVICE_MS_MAX)) return refuse(response, 400, `ms must be 0 to ${SERVICE_MS_MAX}`)
     if (!(Number.isInteger(bytes) && bytes >= 0 && bytes <= WORK_BYTES_MAX)) {
-      return refuse(response, 400, `bytes must be a whole number from 0 to ${WORK_BYTES_MAX}`)
+      return refuse(response, 400, `bytes must be an integer from 0 to ${WORK_BYTES_MAX}`)
     }
     const work = { response, bytes }
-    if (!workers.add(work, ms, performance.now())) return refuse(response, 503, 'too many requests wait')
+    if (!workers.add(work, ms, performance.now())) return refuse(response, 503, 'the request queue is full')
     response.on('close', () => {
       if (!response.writableEnded) workers.leave(work, performance.now())
     })

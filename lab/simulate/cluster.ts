@@ -1,9 +1,9 @@
 /**
- * A whole cluster in virtual time, from one seed: every member is the daemon's own membership (gossip/peer.ts) over a
- * simulated network. What can happen to it is said in the words that people use: kill a daemon, cut the power, pull a
- * cable one way, let a member stand still. The same seed and the same calls give the same run, event for event.
+ * Simulates a cluster in virtual time from one seed. Every node runs the real membership code (gossip/peer.ts) over a
+ * simulated network. Faults include a killed daemon, power loss, a one-way link failure and a stalled process. The same
+ * seed and calls produce exactly the same events.
  *
- * CPU time is not simulated, except where a member is told to be slow.
+ * CPU time is not simulated, except for nodes that are configured to be slow.
  */
 import { lanConfig, type GossipConfig } from '../../gossip/config.ts'
 import type { Signer } from '../../gossip/members/identity.ts'

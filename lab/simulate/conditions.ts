@@ -1,6 +1,5 @@
 /**
- * Conditions in the simulated network at this moment: who can reach whom, how many packets are lost, how long they take.
- * Hosts are numbers here.
+ * Current conditions of the simulated network: reachability, packet loss and latency. Hosts are identified by number.
  */
 import { exponential, type Random } from './random.ts'
 

@@ -1,16 +1,16 @@
 /**
- * One connection between two simulated daemons: two ends and a pipe in each direction, with what the kernels below them
- * do. A killed process's sockets are closed in order (FIN), an aborted connection with a RST; a segment for a socket
- * that is no more is answered with a RST, if the host is up. Into a pipe goes a frame, the first sign of the connection
- * (`open`) or its orderly end (`fin`); what comes out, and when, is one of two models.
+ * One connection between two simulated daemons: two endpoints, one pipe per direction, and the kernel's behavior. A
+ * killed process closes its sockets with FIN, and an aborted connection sends a RST. A running host answers a segment
+ * for a closed socket with a RST. A pipe carries frames, the connection's opening (`open`) and its orderly close
+ * (`fin`). There are two delivery models.
  *
- * Streams are TCP as gossip feels it. Nothing is lost or overtaken, but a lost segment waits for its retransmission,
- * which is sent after 200 ms, then after twice as long, and so on; all that follows waits with it. Where nothing comes
- * back either (no acknowledgement), the sender stops as well: a cut in one direction silences both. Fast retransmit is
- * left out: gossip's frames are so far apart that three duplicates rarely come in time.
+ * The stream model is TCP as gossip experiences it. Nothing is lost or reordered, but a lost segment is retransmitted
+ * after 200 ms, with exponential backoff, and blocks all later data. The sender also stops if no ACKs return, so a
+ * one-way link failure blocks both directions. Fast retransmit is not modeled, because gossip frames are too far apart
+ * to produce three duplicate ACKs in time.
  *
- * Datagrams are the other extreme: each frame on its own, delayed, lost, doubled or overtaken. That breaks the seam's
- * promise of order on purpose: the core has to bear it.
+ * In the datagram model, each frame is independently delayed, lost, duplicated or reordered. This deliberately violates
+ * the ordering guarantee of the network interface, because the protocol core must tolerate it.
  */
 import type { Lane, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 import type { Conditions } from './conditions.ts'

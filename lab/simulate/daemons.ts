@@ -1,10 +1,10 @@
 /**
- * The hosts of a simulated cluster and the lives of their daemons, one after the other: each life is a membership of its
- * own (gossip/peer.ts) with a process loop and an access to the network; what outlasts it is what a disk would remember.
+ * Simulated hosts and the lifecycle of their daemons. Each daemon run has its own membership instance (gossip/peer.ts),
+ * event loop and network access. Only state that a real daemon stores on disk survives a restart.
  *
- *     down ──start──▶ up ──leave──▶ leaving ──said goodbye──▶ down
+ *     down ──start──▶ up ──leave──▶ leaving ──leave sent──▶ down
  *      ▲               │ │
- *      └──killDaemon───┘ └──crash──▶ off ──start (another boot)──▶ up
+ *      └──killDaemon───┘ └──crash──▶ off ──start (new boot)──▶ up
  */
 import type { GossipConfig } from '../../gossip/config.ts'
 import type { RecordReader } from '../../gossip/members/member-record.ts'

@@ -1,10 +1,10 @@
 /**
- * Clients of the simulated cluster: flows arrive, last, and end; each host decides with the real policy, from its own
- * view of the others, where a new one goes; loads follow from that and are gossiped. No packets.
+ * Flow-level client model of the simulated cluster, without packets. Each node places new flows with the real policy,
+ * based on its own view of its peers. The resulting loads are gossiped.
  *
- * Arrivals are a Poisson process and durations bounded Pareto, from a random stream of their own: every policy meets
- * the same flows. A host that has lost power gets none (another one announces its address); its flows are lost. A host
- * whose daemon was killed keeps what arrives there: its steering is open.
+ * Arrivals are a Poisson process, and durations follow a bounded Pareto distribution. Both use a separate random
+ * stream, so every policy gets the same flows. A host without power loses its flows and gets no new ones, because a
+ * peer announces its VIP. A host whose daemon was killed fails open and serves all arriving flows locally.
  */
 import type { PolicyName, RoutingTable } from '../../policy/types.ts'
 import type { SimulatedCluster } from './cluster.ts'

@@ -1,7 +1,7 @@
 /**
- * Members made of a seed: their keys, names, addresses and records. Signatures are real, and so is their verification, but
- * each signature is verified once for all members, and each record parsed once: a thousand simulated members on one machine
- * would do little else.
+ * Derives the keys, names, addresses and records of simulated members from a seed. Signatures and their verification
+ * are real. Each signature is verified once and each record is parsed once for all members, because that work would
+ * otherwise dominate a simulation with 1,000 members.
  */
 import { generateKeyPairFromSeed, privateKeyToProtobuf } from '@libp2p/crypto/keys'
 import { readRecord, type RecordReader } from '../../gossip/members/member-record.ts'

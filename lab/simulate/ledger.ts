@@ -1,6 +1,6 @@
 /**
- * A ledger of who sees whom as what, kept from the events of all members, and what follows from it: how fast deaths are
- * noticed, and which are wrong. One byte for each pair, so that a thousand members fit.
+ * Tracks every member's view of every other member from their events, and derives detection times and false positives.
+ * It uses one byte per pair to scale to 1,000 members.
  */
 import type { MemberStatus, MembershipEvent } from '../../gossip/types.ts'
 

@@ -1,11 +1,11 @@
 /**
- * The network that all simulated hosts share, and each daemon's access to it: the third implementation of the seam
- * (gossip/network.ts). Hosts have an address; a dial to it meets the kernel first, then the daemon:
+ * The simulated network and each daemon's access to it. This is the third implementation of the interface in
+ * gossip/network.ts. Each host has an address. A dial reaches the kernel first and then the daemon:
  *
- *     host off, or the way is cut    nothing (ARP finds nobody): the dial times out
- *     nobody listens                 a RST: refused, at once
- *     a lost SYN or SYN-ACK          again after 1 s, 2 s, 4 s …  (RFC 6298; Linux: TCP_TIMEOUT_INIT)
- *     connected                      then the handshake of noise and yamux, for which both daemons must be awake
+ *     host off, or link down         no reply (ARP fails): the dial times out
+ *     no listener                    RST: refused immediately
+ *     lost SYN or SYN-ACK            retransmitted after 1 s, 2 s, 4 s …  (RFC 6298; Linux: TCP_TIMEOUT_INIT)
+ *     connected                      the Noise and yamux handshake follows, which needs both daemons to be responsive
  */
 import type { DialOutcome, Network, NetworkHandlers } from '../../gossip/network.ts'
 import type { Conditions } from './conditions.ts'
@@ -182,7 +182,7 @@ export class SimulatedAccess implements Network, Owner {
   #meet(dial: Dial, to: number, listener: SimulatedAccess): void {
     const { clock } = this.#fabric
     if (listener.#identity.clusterKey !== this.#identity.clusterKey) {
-      listener.handlers.stranger(this.#identity.address, 'another cluster key')
+      listener.handlers.stranger(this.#identity.address, 'the peer uses a different cluster key')
       clock.at(clock.now() + this.#flightsMs(to, 1), () => this.#fail(dial, 'key'))
       return
     }

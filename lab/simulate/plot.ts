@@ -1,4 +1,4 @@
-/** A simulation's report as pictures, in one SVG. */
+/** Renders a simulation report as charts in one SVG. */
 import { drawPanels, type ChartLine, type Panel } from '../charts/draw.ts'
 import type { SimulationReport } from './report.ts'
 import { figures, simulationHeadline } from './summary.ts'
@@ -9,7 +9,7 @@ export function plot(report: SimulationReport): string {
   return drawPanels({
     ...simulationHeadline(report.spec),
     panels: panelsOf(report),
-    notes: { title: 'In figures', rows: figures(report) },
+    notes: { title: 'Key results', rows: figures(report) },
   })
 }
 
@@ -19,13 +19,13 @@ function panelsOf(report: SimulationReport): Panel[] {
   const panels: Panel[] = []
   const kinds = [
     { name: 'daemon killed', kind: detection.daemons },
-    { name: 'host without power', kind: detection.hosts },
+    { name: 'power loss', kind: detection.hosts },
   ]
   if (detection.deaths.length > 0) {
     panels.push({
-      title: 'How fast a death is noticed',
-      x: { name: 'time since the death, s' },
-      y: { name: 'share of members, %', max: 100 },
+      title: 'Failure detection time',
+      x: { name: 'time since the failure, s' },
+      y: { name: 'share of nodes, %', max: 100 },
       lines: kinds.flatMap(({ name, kind }) =>
         kind === null ? [] : [{ name, points: cumulative(kind.distribution), steps: true }],
       ),
@@ -34,7 +34,7 @@ function panelsOf(report: SimulationReport): Panel[] {
   if (policies.length > 0) {
     panels.push(
       {
-        title: 'Balance: the most loaded host ÷ the mean',
+        title: 'Balance: busiest node ÷ mean',
         x: time,
         y: { name: 'ratio of active flows', min: 1, log: true },
         lines: policies.map(({ policy, series }) => ({
@@ -55,13 +55,13 @@ function panelsOf(report: SimulationReport): Panel[] {
   }
   panels.push(
     {
-      title: "Age of load reports in the others' views",
+      title: 'Age of load reports at peers',
       x: { name: 'age, s' },
       y: { name: 'share of reports, %', max: 100 },
       lines: [{ name: 'reports', points: cumulative(reportAge.distribution) }],
     },
     {
-      title: 'What a member sends for gossip',
+      title: 'Gossip traffic sent per node',
       x: time,
       y: { name: 'KB/s' },
       lines: [

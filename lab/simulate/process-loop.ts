@@ -1,7 +1,7 @@
 /**
- * One life of a simulated daemon: the event loop through which everything reaches it. A loop that is paused (a stall, a
- * suspended machine) runs nothing; when it goes on, what has come meanwhile is worked off in order. A loop that has
- * ended runs nothing ever again: whatever was on its way to it comes to nobody.
+ * The event loop of one simulated daemon process, which handles all of its input. A paused loop (a stall or a suspended
+ * machine) runs nothing, and processes its backlog in order when it resumes. A stopped loop discards all pending and
+ * future input.
  */
 import type { Clock } from '../../gossip/network.ts'
 import type { Random } from './random.ts'

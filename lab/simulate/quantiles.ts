@@ -1,4 +1,4 @@
-/** Distributions as reports show them. */
+/** Quantile summaries of distributions, for reports. */
 
 export interface Quantiles {
   count: number

@@ -1,6 +1,6 @@
 /**
- * Seeded randomness: a run is a function of its seed. Every concern (network, arrivals, each member) draws from a
- * stream of its own, named by a label, so that another policy meets the same arrivals and the same losses.
+ * Seeded random numbers, which make a run deterministic. Each component (network, arrivals, each member) uses a
+ * separate labeled stream, so different policies get the same arrivals and the same packet loss.
  */
 
 /** Returns numbers that are uniform in [0, 1). */

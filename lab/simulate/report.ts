@@ -1,6 +1,6 @@
 /**
- * Report of a simulation, as plain data: the same for the same seed, to the byte. Times are ms of virtual time. Below its
- * types are pure functions: how detection, false alarms and traffic follow from what the cluster went through.
+ * Simulation report as plain data, byte-identical for the same seed. Times are in ms of virtual time. Pure functions
+ * derive detection times, false positives and traffic from the recorded events.
  */
 import type { PolicyName } from '../../policy/types.ts'
 import type { SimulatedCluster } from './cluster.ts'

@@ -1,6 +1,6 @@
 /**
- * Each simulated host's routing table, made by the real policy from what that host knows at the moment. A table is made
- * when a flow needs one, so that hosts without arrivals cost nothing, and not more often than the pace says.
+ * Builds each simulated node's routing table with the real policy, from that node's current view. Tables are built
+ * lazily, so nodes without arrivals cost nothing, and rebuilds are rate-limited.
  */
 import type { Member } from '../../gossip/types.ts'
 import { DEFAULTS } from '../../node/config/keys.ts'

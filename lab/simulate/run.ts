@@ -1,6 +1,6 @@
 /**
- * One run of a simulation: the cluster forms, then for the given time flows arrive, members stall and die as the spec
- * says, and what is to be reported is written down.
+ * One simulation run. The cluster converges, then flows arrive and nodes stall and fail according to the spec, for the
+ * given duration. The run records the data for the report.
  */
 import type { PolicyName } from '../../policy/types.ts'
 import { SimulatedCluster } from './cluster.ts'

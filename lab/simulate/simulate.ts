@@ -1,6 +1,6 @@
 /**
- * `simulate(spec)`: a whole simulation, for the command line and for benchmarks. One run for each policy; several are shared
- * out to worker threads, and so is a large one, which changes nothing but the time it takes.
+ * `simulate(spec)` runs a complete simulation for the CLI and benchmarks, with one run per policy. Multiple runs and
+ * large runs use worker threads, which does not change the results.
  */
 import { availableParallelism } from 'node:os'
 import { Worker } from 'node:worker_threads'
@@ -83,6 +83,6 @@ function inWorker(task: WorkerTask, progress: SimulationProgress): Promise<RunRe
       else progress(word.done)
     })
     worker.on('error', reject)
-    worker.on('exit', () => reject(new Error('a simulation ended without a report')))
+    worker.on('exit', () => reject(new Error('a simulation exited without a report')))
   })
 }

@@ -1,4 +1,4 @@
-/** Description of a simulation, as plain data, checked once. Times are milliseconds of virtual time. */
+/** Simulation parameters as plain data, validated once. Times are in ms of virtual time. */
 import type { GossipConfig } from '../../gossip/config.ts'
 import type { PolicyName } from '../../policy/types.ts'
 import { LabError } from '../errors.ts'
@@ -76,11 +76,15 @@ export function simulationSpec(options: Partial<SimulationSpec> = {}): Simulatio
   within('duration', spec.durationMs, DURATION_MS, 'ms')
   whole('seed', spec.seed, 0, 2 ** 32 - 1)
   within('latency', spec.latencyMs, LATENCY_MS, 'ms')
-  if (!(spec.loss >= 0 && spec.loss < 1)) throw invalid('loss', spec.loss, 'a share of at least 0 and below 1')
+  if (!(spec.loss >= 0 && spec.loss < 1)) throw invalid('loss', spec.loss, 'a fraction of at least 0 and below 1')
   whole('kill', spec.kill, 0, spec.members - 1)
   whole('crash', spec.crash, 0, spec.members - 1)
   if (spec.kill + spec.crash >= spec.members) {
-    throw invalid('kill', `${spec.kill} and crash ${spec.crash}`, `so that somebody of ${spec.members} is left`)
+    throw invalid(
+      'kill',
+      `${spec.kill} and crash ${spec.crash}`,
+      `low enough that one of the ${spec.members} nodes survives`,
+    )
   }
   within('stall', spec.stallMs, STALL_MS, 'ms')
   within('stall-every', spec.stallEveryMs, STALL_EVERY_MS, 'ms')
@@ -93,7 +97,7 @@ export function simulationSpec(options: Partial<SimulationSpec> = {}): Simulatio
 
 function whole(option: string, value: number, least: number, most: number): void {
   if (!Number.isInteger(value) || value < least || value > most) {
-    throw invalid(option, value, `a whole number from ${least} to ${most}`)
+    throw invalid(option, value, `an integer from ${least} to ${most}`)
   }
 }
 

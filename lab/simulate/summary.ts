@@ -1,4 +1,4 @@
-/** A simulation's report in words: what stands above and beside its pictures, and in the table of `dpr simulate`. */
+/** Text summary of a simulation report, for the charts and the table of `dpr simulate`. */
 import type { KindReport, SimulationReport } from './report.ts'
 import { LARGE_MEMBERS, type SimulationSpec } from './spec.ts'
 
@@ -11,10 +11,10 @@ export function simulationHeadline(spec: SimulationSpec): { title: string; detai
     arrivals === 'none' ? 'no flows' : `arrivals ${arrivals}`,
     ...(kill > 0 ? [`${count(kill, 'daemon')} killed`] : []),
     ...(crash > 0 ? [`${count(crash, 'host')} without power`] : []),
-    ...(stallMs > 0 ? [`one member stalls for ${ms(stallMs)} every ${ms(stallEveryMs)}`] : []),
+    ...(stallMs > 0 ? [`one node stalls for ${ms(stallMs)} every ${ms(stallEveryMs)}`] : []),
     `seed ${seed}`,
   ]
-  return { title: `${thousands(members)} simulated members for ${ms(durationMs)}`, detail: parts.join(' · ') }
+  return { title: `${thousands(members)} simulated nodes for ${ms(durationMs)}`, detail: parts.join(' · ') }
 }
 
 /** The figures that matter most. */
@@ -22,15 +22,16 @@ export function figures(report: SimulationReport): NamedFigure[] {
   const { falseAlarms, traffic, reportAge, policies } = report
   const { daemons, hosts } = report.detection
   const { deaths, membersDeclaredDead, awakeDeathsPerMemberHour } = falseAlarms
-  const wrong = membersDeclaredDead === 0 ? '' : ` (${deaths.stalled} times stalled, ${deaths.awake} awake)`
+  const wrong =
+    membersDeclaredDead === 0 ? '' : ` (${deaths.stalled} times while stalled, ${deaths.awake} while responsive)`
   return [
-    ['formed after', report.formedAfterMs === null ? 'not in time' : ms(report.formedAfterMs)],
-    ...noticed('killed daemons noticed', daemons),
-    ...noticed('dead hosts noticed', hosts),
-    ['living declared dead', `${membersDeclaredDead} of ${thousands(report.spec.members)}${wrong}`],
-    ['awake, a member-hour', `${awakeDeathsPerMemberHour} deaths`],
+    ['converged after', report.formedAfterMs === null ? 'timed out' : ms(report.formedAfterMs)],
+    ...noticed('daemon kill detected', daemons),
+    ...noticed('power loss detected', hosts),
+    ['falsely declared dead', `${membersDeclaredDead} of ${thousands(report.spec.members)}${wrong}`],
+    ['while responsive', `${awakeDeathsPerMemberHour} per node-hour`],
     ['false suspicions', thousands(falseAlarms.suspicions)],
-    ['sent by a member', `${rate(traffic.mean.payloadSent)}, on the wire ${rate(traffic.mean.wireSent)} (estimate)`],
+    ['sent per node', `${rate(traffic.mean.payloadSent)}, on the wire ${rate(traffic.mean.wireSent)} (estimate)`],
     ['received', `${rate(traffic.mean.payloadReceived)}, on the wire ${rate(traffic.mean.wireReceived)} (estimate)`],
     ['age of load reports', spread(reportAge)],
     ...policies.map(
@@ -51,17 +52,15 @@ function noticed(name: string, kind: KindReport | null): NamedFigure[] {
 /** Remarks that a reader must know to believe the figures. */
 export function remarks({ spec, tablePace, policies }: SimulationReport): string[] {
   const large = spec.members >= LARGE_MEMBERS
-  const from = `from ${LARGE_MEMBERS} members on`
+  const from = `with ${LARGE_MEMBERS} or more nodes,`
   return [
-    'CPU time is not simulated: every member is as fast as it needs to be',
-    ...(policies.length > 0 ? ['balance and redirected flows are those of the second half of the time'] : []),
-    ...(large
-      ? [`${from} members are introduced to each other at the start; they do not find each other themselves`]
-      : []),
+    'CPU time is not simulated: every node has unlimited CPU',
+    ...(policies.length > 0 ? ['balance and redirected flows are measured in the second half of the run'] : []),
+    ...(large ? [`${from} all nodes start with the full member list, so discovery is not simulated`] : []),
     ...(large && policies.length > 0
       ? [
-          `${from} a host makes its routing table anew at most every ${ms(tablePace.everyMs)}, after ` +
-            `${tablePace.flows} flows or ${ms(tablePace.atMostMs)} (a daemon: every 100 ms)`,
+          `${from} a node rebuilds its routing table at most every ${ms(tablePace.everyMs)}, after ` +
+            `${tablePace.flows} flows or ${ms(tablePace.atMostMs)} (a real daemon: every 100 ms)`,
         ]
       : []),
   ]

@@ -1,10 +1,10 @@
 /**
- * Bytes that a member sends and receives: what gossip itself wrote (payload), and an estimate of what that is on the
- * wire with libp2p over TCP over Ethernet. The constants are what every frame on the interface of one of five idle
- * daemons added up to, in 30 s: 10.1 messages a second of 54 bytes on average (1,550 B/s), 7.6 bare acknowledgements
- * (500 B/s), and ARP (25 B/s), which is not estimated here. Sent and received alike.
+ * Counts the bytes that a member sends and receives: the gossip payload, and an estimate of the size on the wire with
+ * libp2p, TCP and Ethernet. The constants come from a 30 s capture on one of five idle daemons. In each direction, it
+ * showed 10.1 messages per second averaging 54 bytes (1,550 B/s), 7.6 pure ACKs per second (500 B/s), and ARP (25 B/s).
+ * The estimate excludes ARP.
  *
- *     Ethernet 14 │ IPv4 20 │ TCP 32 │ noise 2 │ yamux 12 │ ours 4 │ message … │ noise 16          one segment
+ *     Ethernet 14 │ IPv4 20 │ TCP 32 │ noise 2 │ yamux 12 │ DPR 4 │ message … │ noise 16          one segment
  */
 
 /** Length prefix of our framing (gossip/links/libp2p-network.ts). */

@@ -1,6 +1,6 @@
 /**
- * Time that passes only when everything due has been done. Events of one moment run in the order in which they were
- * scheduled, so that a run depends on nothing but its inputs. Implements the clock of the seam (gossip/network.ts).
+ * A virtual clock that advances only after all due events have run. Simultaneous events run in scheduling order, which
+ * makes a run deterministic. Implements the clock interface in gossip/network.ts.
  */
 import type { Clock } from '../../gossip/network.ts'
 

@@ -1,4 +1,4 @@
-/** Entry of a worker thread that runs one simulation: see simulate.ts. */
+/** Entry point of a worker thread that runs one simulation (see simulate.ts). */
 import { parentPort, workerData } from 'node:worker_threads'
 import { runSimulation } from './run.ts'
 import type { WorkerTask, WorkerWord } from './simulate.ts'

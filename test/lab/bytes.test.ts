@@ -1,11 +1,11 @@
-/** Streams that both ends can compute. */
+/** Tests the deterministic byte streams. */
 import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { StreamVerifier, streamBytes } from '../../lab/bytes.ts'
 
 const seeds = fc.integer({ min: 0, max: 0xffff_ffff })
 
-test('any slice equals that slice of the whole', () => {
+test('any slice equals the same range of the full stream', () => {
   fc.assert(
     fc.property(seeds, fc.nat(5_000), fc.nat(5_000), (seed, offset, length) => {
       const whole = streamBytes(seed, 0, offset + length)
@@ -15,11 +15,11 @@ test('any slice equals that slice of the whole', () => {
   )
 })
 
-test('the first bytes of seed 1 stay what they are', () => {
+test('the first bytes for seed 1 are stable', () => {
   expect(streamBytes(1, 0, 12).toString('hex')).toBe('eb02fd11d93d4ba65d27327e')
 })
 
-test('the verifier accepts a stream in any pieces and sees any flipped bit', () => {
+test('the verifier accepts any chunking and detects any flipped bit', () => {
   fc.assert(
     fc.property(seeds, fc.array(fc.integer({ min: 1, max: 300 }), { minLength: 1 }), fc.nat(), (seed, sizes, where) => {
       const total = sizes.reduce((sum, size) => sum + size, 0)

@@ -1,4 +1,4 @@
-/** A terminal that is closed while the demo builds its lab: the demo cleans up, and says what it would say after Ctrl-C. */
+/** Closes the terminal while the demo creates its lab. The demo must clean up and report the same as after Ctrl-C. */
 import { spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -11,7 +11,7 @@ import { uniqueName } from './labs.ts'
 
 const dpr = join(import.meta.dirname, '..', '..', 'cli', 'dpr')
 
-test('a terminal that closes during the demo leaves nothing and no complaint', async () => {
+test('closing the terminal during the demo removes the lab without errors', async () => {
   const name = uniqueName()
   const directory = mkdtempSync(join(tmpdir(), 'dpr-terminal-'))
   onTestFinished(async () => {

@@ -1,4 +1,4 @@
-/** A lab with daemons: ready means ready, daemons can be killed and restarted, and the end leaves nothing. */
+/** Tests a lab with daemons: readiness, killing and restarting daemons, and teardown. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
@@ -11,7 +11,7 @@ import { uniqueName } from './labs.ts'
 
 const dpr = join(import.meta.dirname, '..', '..', 'cli', 'dpr')
 
-test('up says where everything is; a killed daemon is restarted; down leaves nothing', async () => {
+test('up reports the lab layout, a killed daemon can be restarted, and down removes everything', async () => {
   const name = uniqueName()
   onTestFinished(() => labDown(name))
   const up = await run([dpr, 'lab', 'up', '--name', name, '--hosts-per-segment', '1', '--json'], { timeoutMs: 300_000 })
@@ -39,12 +39,12 @@ test('up says where everything is; a killed daemon is restarted; down leaves not
   expect(leftovers(name, processes)).toEqual([])
 })
 
-test('a cluster that cannot start says why and leaves nothing', async () => {
+test('a cluster that cannot start reports the reason and is removed', async () => {
   const name = uniqueName()
   const lines: string[] = []
   const overrides = { h1: { nodeAddress: '10.77.0.1' } }
   const start = labUp({ name, segments: 1, hostsPerSegment: 1, overrides, progress: (line) => lines.push(line) })
-  await expect(start).rejects.toMatchObject({ code: 'E_LAB_NOT_READY', message: 'h1: its daemon has ended' })
+  await expect(start).rejects.toMatchObject({ code: 'E_LAB_NOT_READY', message: 'h1: the daemon exited' })
   expect(lines.join('\n')).toContain('10.77.0.1')
   expect(leftovers(name, [])).toEqual([])
 })

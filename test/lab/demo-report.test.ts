@@ -1,4 +1,4 @@
-/** The demo's verdict: which runs count as held, among those that went well and those that did not. */
+/** Tests the demo's claims and output for successful and failed runs. */
 import { describe, expect, test } from 'vitest'
 import {
   classifyFailures,
@@ -64,7 +64,7 @@ function failure(startedMs: number, failedMs: number, host: string | null): Load
 }
 
 describe('claims', () => {
-  test('all hold for a run as it should be', () => {
+  test('all hold for a successful run', () => {
     expect(demoClaims(good).filter(({ held }) => !held)).toEqual([])
     expect(detectedByAll(good)).toBe(DETECTED)
   })
@@ -72,7 +72,7 @@ describe('claims', () => {
     const balanced = { ...slowHost.balanced, p99Ms: 4_000 }
     expect(demoClaims({ ...good, slowHost: { ...slowHost, balanced } })).toEqual(demoClaims(good))
   })
-  test('on rented servers, where all is passed on through tunnels', () => {
+  test('hold in node-IP mode, where all redirects use tunnels', () => {
     const rented = { ...good, isRented: true, takeoverMs: undefined }
     const heldOf = (facts: DemoFacts) => demoClaims(facts).find(({ claim }) => claim.includes('tunnels'))?.held
     expect(heldOf(rented)).toBe(false)
@@ -80,24 +80,36 @@ describe('claims', () => {
   })
 
   const rows: [string, Partial<DemoFacts>, RegExp][] = [
-    ['a slow host that kept its share', { slowHost: { ...slowHost, balanced: slowHost.without } }, /slow host h4/],
+    ['a slow node that kept its share', { slowHost: { ...slowHost, balanced: slowHost.without } }, /slow node h4/],
     [
-      'a failure beside the slow host',
+      'a failed request in the slow node step',
       { slowHost: { ...slowHost, balanced: summaryOf({ failed: 1 }) } },
       /slow.*\(1\)/,
     ],
-    ['a host that served nothing', { before: { h1: 1_000, h2: 450, h3: 450 } }, /every host served.*not: h4/],
-    ['a home that redirected nothing', { redirected: 0 }, /every host served/],
-    ['no tunnel was used', { modes: { h1: 'self', h2: 'mac', h3: 'mac', h4: 'mac' } }, /by mac .* by ipip/],
-    ['a failure in good times', { failures: [failure(-900, -100, 'h3')] }, /failed before h2 died \(1\)/],
-    ['one host that never noticed', { detectedMs: { h1: DETECTED, h3: DETECTED } }, /noticed/],
-    ['a living host lost a request', { failures: [failure(-100, 300, 'h4')] }, /living host was serving failed \(1\)/],
-    ['a new request failed later', { failures: [failure(1_801, 7_000, null)] }, /began after the detection \(1\)/],
-    ['half of the load went unanswered', { after: { h1: 300, h3: 350 } }, /site went on: 50 answers/],
-    ['nothing was answered at all', { after: {}, afterSeconds: 0 }, /site went on: 0/],
+    ['a node that served nothing', { before: { h1: 1_000, h2: 450, h3: 450 } }, /every node served.*except h4/],
+    ['an entry node that redirected nothing', { redirected: 0 }, /every node served/],
+    ['no tunnel was used', { modes: { h1: 'self', h2: 'mac', h3: 'mac', h4: 'mac' } }, /via mac .* via ipip/],
+    [
+      'a failed request before the node failure',
+      { failures: [failure(-900, -100, 'h3')] },
+      /failed before h2 went down \(1\)/,
+    ],
+    ['a node that never detected the failure', { detectedMs: { h1: DETECTED, h3: DETECTED } }, /noticed/],
+    [
+      'a request lost on a surviving node',
+      { failures: [failure(-100, 300, 'h4')] },
+      /failed on a surviving node \(1\)/,
+    ],
+    [
+      'a new request failed later',
+      { failures: [failure(1_801, 7_000, null)] },
+      /started after failure detection failed \(1\)/,
+    ],
+    ['half of the load went unanswered', { after: { h1: 300, h3: 350 } }, /site stayed up: 50 responses/],
+    ['nothing was answered at all', { after: {}, afterSeconds: 0 }, /site stayed up: 0/],
     ['a connection on h3 broke', { flows: { ...flows, broken: 5, brokenByHost: { h2: 4, h3: 1 } } }, /broke.*\(1\)/],
-    ['a connection on h4 stands still', { flows: { ...flows, stalledByHost: { h4: 1 } } }, /broke.*\(1\)/],
-    ['a wrong byte', { flows: { ...flows, corrupted: 1 } }, /no byte was wrong/],
+    ['a stalled connection on h4', { flows: { ...flows, stalledByHost: { h4: 1 } } }, /broke.*\(1\)/],
+    ['a wrong byte', { flows: { ...flows, corrupted: 1 } }, /no data was corrupted/],
     ['no connection was ever open', { flows: { ...flows, opened: 0 } }, /long-lived/],
   ]
   test.each(rows)('fail for %s', (_, change, claim) => {
@@ -115,20 +127,20 @@ describe('claims', () => {
   })
 })
 
-describe('what is printed', () => {
+describe('output', () => {
   const hosts = labHosts(labSpec())
 
-  test('the diagram shows each host once and marks the entrance', () => {
+  test('the diagram shows each node once and marks the entry node', () => {
     const text = diagram(hosts, 'h1')
     for (const host of hosts) expect(text.filter((line) => line.includes(host.address + ' '))).toHaveLength(1)
     expect(text.filter((line) => line.includes('◀──'))).toEqual([expect.stringContaining('h1')])
   })
 
-  test('a frame has the same height whatever is known, so that it can be redrawn in place', () => {
+  test('a frame has a constant height, so that it can be redrawn in place', () => {
     const frame = { second: 3, caption: 'c', hosts, peers: [], load: undefined, flows: undefined }
     expect(frameBlock(frame)).toHaveLength(frameBlock({ ...frame, flows }).length)
     expect(frameLine(frame)).not.toContain('\n')
-    expect(frameBlock({ ...frame, flows }).join('\n')).toContain('15 exchanging bytes, 5 lost')
+    expect(frameBlock({ ...frame, flows }).join('\n')).toContain('15 active, 5 lost')
   })
 
   test('the slow host step shows p99 without and with DPR', () => {
@@ -138,12 +150,12 @@ describe('what is printed', () => {
     expect(summary(good, [])[0]).toBe('With h4 slow, p99 was 2,100 ms without DPR and 290 ms with DPR.')
   })
 
-  test('the summary names counts, detection and what failed', () => {
+  test('the summary shows counts, detection time and failed claims', () => {
     const text = summary(good, demoClaims({ ...good, redirected: 0 })).join('\n')
-    expect(text).toMatch(/h2 +460 +redirected by mac/)
-    expect(text).toContain('through mac: 460, through ipip: 1810')
-    expect(text).toContain('all others knew after 1.8 s')
-    expect(text).toContain('requests lost with it: 2')
-    expect(text).toMatch(/FAILED +every host served/)
+    expect(text).toMatch(/h2 +460 +redirected via mac/)
+    expect(text).toContain('via mac: 460, via ipip: 1810')
+    expect(text).toContain('all peers detected the failure after 1.8 s')
+    expect(text).toContain('requests lost with h2: 2')
+    expect(text).toMatch(/FAILED +every node served/)
   })
 })

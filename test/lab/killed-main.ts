@@ -1,4 +1,4 @@
-/** Builds a lab of the given name, says so, and waits for its own violent end. */
+/** Creates a lab with the given name, reports that it is ready, and waits to be killed. */
 import { labUp } from '../../lab/up.ts'
 import './reaper.ts'
 

@@ -1,4 +1,4 @@
-/** Real namespaces: what is built works, what is ended leaves nothing, and nobody else's things are touched. */
+/** Tests labs in real namespaces: they work, teardown removes everything, and unrelated resources are untouched. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
@@ -34,7 +34,7 @@ test('up and down, twice: works each time, leaves no namespace, process, file or
   }
 })
 
-test('two labs side by side have the same addresses and nothing in common', async () => {
+test('two concurrent labs use the same addresses and are isolated', async () => {
   const [one, two] = await Promise.all([bareLab(), bareLab()])
   await Promise.all([answering(one), answering(two)])
   const pids = [one, two].flatMap((lab) => lab.toJSON().hosts.map((host) => host.serverPid))
@@ -44,7 +44,7 @@ test('two labs side by side have the same addresses and nothing in common', asyn
   expect(labOpen(two.name).toJSON()).toEqual(two.toJSON())
 })
 
-test('a living lab is refused, a dead one is repaired', async () => {
+test('the name of a running lab is rejected, and a dead lab is replaced', async () => {
   const lab = await bareLab()
   await expect(labUp({ name: lab.name, daemons: false })).rejects.toMatchObject({ code: 'E_LAB_EXISTS' })
   await answering(lab)
@@ -60,7 +60,7 @@ test('an interrupted start leaves nothing', async () => {
   expect(leftovers(name, [])).toEqual([])
 })
 
-test('down never ends a process that has only inherited a recorded pid', async () => {
+test('down never kills a process that reuses a recorded PID', async () => {
   const lab = await bareLab()
   const stranger = spawn('sleep', ['60'])
   onTestFinished(() => void stranger.kill('SIGKILL'))
@@ -73,7 +73,7 @@ test('down never ends a process that has only inherited a recorded pid', async (
   expect(isAlive(processRef(stranger.pid!)!)).toBe(true)
 })
 
-test('another server command knows its host, and all its children end with the lab', async () => {
+test('a custom server command gets the host environment, and its children exit with the lab', async () => {
   const server =
     'echo $DPR_HOST $DPR_ADDRESS $DPR_PUBLISHED $DPR_PORT >$DPR_DIR/env; sleep 300 & trap "" TERM; sleep 300'
   const lab = await bareLab({ server })
@@ -89,7 +89,7 @@ test('another server command knows its host, and all its children end with the l
   expect(processes.filter(isAlive)).toEqual([])
 })
 
-test('a host that is cut off is silent until its port is up again; the others go on', async () => {
+test('a disconnected host is unreachable until its port is up again, and other hosts are unaffected', async () => {
   const lab = await bareLab()
   await answering(lab)
   const get = async (host: string, seconds: number) =>
@@ -100,7 +100,7 @@ test('a host that is cut off is silent until its port is up again; the others go
   await untilPasses(async () => expect(await get('h2', 2)).toBe('h2'))
 })
 
-test('a limited link is as slow as it was told to be', async () => {
+test('a rate-limited link has the configured rate', async () => {
   const lab = await bareLab({ segments: 1, linkMbit: 20 })
   await answering(lab)
   const url = 'http://10.1.0.1/bytes?n=5000000'
@@ -110,7 +110,7 @@ test('a limited link is as slow as it was told to be', async () => {
   expect(mbit).toBeLessThan(24)
 })
 
-test('hosts are as the kernel makes them, without IPv6, and reach other segments', async () => {
+test('hosts have kernel defaults and no IPv6, and reach other segments', async () => {
   const lab = await bareLab()
   const { stdout } = await lab.exec('h1', [
     'sh',
@@ -124,7 +124,7 @@ test('hosts are as the kernel makes them, without IPv6, and reach other segments
   expect((await lab.exec('h1', ['curl', '-s', 'http://10.2.0.1/'])).stdout).toBe('h2\n')
 })
 
-test('`dpr lab exec` runs what was typed, and passes output and exit code through; `dpr lab status` names the hosts', async () => {
+test('`dpr lab exec` passes through the command, output and exit code; `dpr lab status` lists the hosts', async () => {
   const lab = await bareLab()
   const dpr = join(import.meta.dirname, '..', '..', 'cli', 'dpr')
   const result = await run([dpr, 'lab', 'exec', '--name', lab.name, 'h2', '--', 'sh', '-c', 'echo $DPR_SOCKET; exit 7'])

@@ -1,4 +1,4 @@
-/** Labs for tests: names nobody else has, and an end for each of them whatever the test does. */
+/** Creates labs with unique names for tests, and always removes them afterwards. */
 import { onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp, type LabUpOptions } from '../../lab/up.ts'

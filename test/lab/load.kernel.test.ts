@@ -1,4 +1,4 @@
-/** The built-in server and the load generator, against each other over a real network. */
+/** Tests the load generator against the built-in server over a real network. */
 import { createHash } from 'node:crypto'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { streamBytes } from '../../lab/bytes.ts'
@@ -27,12 +27,12 @@ function curl(...args: string[]): Promise<{ code: number; stdout: string }> {
 }
 
 describe('the server', () => {
-  test('says who it is', async () => {
+  test('returns its host name', async () => {
     expect((await curl('-i', `${h1}/`)).stdout).toMatch(/x-dpr-host: h1\r\n[^]*\r\n\r\nh1\n$/)
     expect((await curl(`${h2}/`)).stdout).toBe('h2\n')
   })
 
-  test('holds for the time asked, with its name sent first', async () => {
+  test('sends its name first, then holds the connection for the requested time', async () => {
     const format = '%{time_starttransfer} %{time_total}'
     const [first, total] = (await curl('-o', '/dev/null', '-w', format, `${h1}/hold?ms=3000`)).stdout
       .split(' ')
@@ -41,7 +41,7 @@ describe('the server', () => {
     expect(total! - first!).toBeGreaterThan(0.3)
   })
 
-  test('streams the bytes that belong to a seed', async () => {
+  test('streams the bytes for a seed', async () => {
     const { stdout } = await lab.exec('client', ['sh', '-c', `curl -s '${h1}/bytes?n=300001&seed=9' | sha256sum`])
     expect(stdout.slice(0, 64)).toBe(
       createHash('sha256')
@@ -50,7 +50,7 @@ describe('the server', () => {
     )
   })
 
-  test('tells what it was sent', async () => {
+  test('reports the size and hash of an upload', async () => {
     const body = 'x'.repeat(100_000)
     const { stdout } = await lab.exec('client', ['curl', '-s', '--data-binary', '@-', `${h2}/sink`], { input: body })
     expect(JSON.parse(stdout)).toEqual({ bytes: 100_000, sha256: createHash('sha256').update(body).digest('hex') })
@@ -58,10 +58,10 @@ describe('the server', () => {
 
   test.each([
     ['an unknown path', '/x', 404],
-    ['a hold that is no number', '/hold?ms=1e3', 400],
-    ['a hold without end', '/hold?ms=99999999', 400],
+    ['a non-numeric hold time', '/hold?ms=1e3', 400],
+    ['an excessive hold time', '/hold?ms=99999999', 400],
     ['a negative length', '/bytes?n=-1', 400],
-    ['work that is no number', '/work?ms=long', 400],
+    ['a non-numeric work time', '/work?ms=long', 400],
   ])('refuses %s', async (_, path, status) => {
     expect((await curl('-o', '/dev/null', '-w', '%{http_code}', `${h1}${path}`)).stdout).toBe(String(status))
   })
@@ -87,7 +87,7 @@ const ofType = <T extends LoadLine>(lines: readonly LoadLine[], type: T['type'])
   lines.filter((line): line is T => line.type === type)
 
 describe('the load generator', () => {
-  test('open: sends what is due, to every url in turn, and counts every answer', async () => {
+  test('open: sends scheduled requests to the URLs in round robin, and counts every response', async () => {
     const args = [
       'open',
       '--url',
@@ -110,13 +110,13 @@ describe('the load generator', () => {
     expect(seconds.reduce((sum, second) => sum + second.started, 0)).toBe(300)
   })
 
-  test('closed: never more than N at a time, ends after its count', async () => {
+  test('closed: keeps at most N requests in flight, and stops after the given count', async () => {
     const lines = await load(['closed', '--url', `${h1}/hold?ms=20`, '--concurrency', '4', '--count', '40'])
     expect(ofType<LoadSummary>(lines, 'summary')[0]).toMatchObject({ answered: 40, failed: 0, byHost: { h1: 40 } })
     for (const second of ofType<LoadSecond>(lines, 'second')) expect(second.inFlight).toBeLessThanOrEqual(4)
   })
 
-  test('says when and where a request failed, and which host had it', async () => {
+  test('reports the time, target and serving host of a failed request', async () => {
     const refused = await load(['open', '--url', `${h1}:81/`, '--rate', '20', '--count', '5'])
     const failures = ofType<LoadFailure>(refused, 'failure')
     expect(failures.map(({ kind, host }) => `${kind} ${host}`)).toEqual(Array(5).fill('ECONNREFUSED null'))
@@ -138,7 +138,7 @@ describe('the load generator', () => {
     expect(ofType<LoadSummary>(late, 'summary')[0]).toMatchObject({ answered: 0, failed: 2, errors: { timeout: 2 } })
   })
 
-  test('stopped: nothing new, what is under way is answered, the summary comes', async () => {
+  test('on stop: starts no new requests, finishes those in flight, and prints the summary', async () => {
     const args = ['open', '--url', `${h1}/`, '--rate', '50', '--hold-ms', '300', '--duration-s', '600']
     const lines = await load(args, (line) => line.type === 'second')
     const summary = ofType<LoadSummary>(lines, 'summary')[0]!
@@ -146,14 +146,14 @@ describe('the load generator', () => {
     expect(summary).toMatchObject({ failed: 0, answered: summary.started })
   })
 
-  test('says which parameter is wrong', async () => {
+  test('reports which parameter is invalid', async () => {
     await expect(load(['open', '--rate', '5'])).rejects.toMatchObject({
       code: 'E_LAB_LOAD',
       message: expect.stringContaining('--url') as string,
     })
   })
 
-  test('get: beyond saturation, each host answers what its workers can do, and the rest waits its turn', async () => {
+  test('get: beyond saturation, each host responds at its capacity and other requests are queued', async () => {
     const args = ['get', '--url', h1, '--url', h2, '--weights', '2,1', '--rate', '1000', '--in-flight-max', '60']
     const lines = await load([...args, '--work-ms', '20', '--bytes', '500', '--warm-up-s', '1', '--duration-s', '4'])
     const summary = ofType<WorkSummary>(lines, 'work-summary')[0]!
@@ -165,7 +165,7 @@ describe('the load generator', () => {
     expect(summary.dueMs!.p50).toBeGreaterThan(summary.getMs.p50)
   })
 
-  test('surge: more users than the servers can serve get what the workers can do', async () => {
+  test('surge: with too many users, throughput equals the server capacity', async () => {
     const args = ['surge', '--url', h1, '--url', h2, '--users', '200', '--time-scale', '10', '--work-ms', '20']
     const lines = await load([...args, '--warm-up-s', '1', '--duration-s', '4'])
     const summary = ofType<WorkSummary>(lines, 'work-summary')[0]!
@@ -176,7 +176,7 @@ describe('the load generator', () => {
     expect(summary.byHost['h1']! / summary.byHost['h2']!).toBeCloseTo(2, 0)
   })
 
-  test('flows: every byte comes back; a cut shows as a stall and heals', async () => {
+  test('flows: every byte is echoed, and a link failure shows as a temporary stall', async () => {
     const args = ['flows', '--url', h1, '--url', h2, '--connections', '6', '--interval-ms', '50', '--duration-s', '60']
     let cut = false
     const lines = await load(args, async (line) => {
@@ -196,7 +196,7 @@ describe('the load generator', () => {
     expect(summary.verifiedBytes).toBeGreaterThan(6 * 64 * 10)
   })
 
-  test('flows: a connection whose server dies is broken, and counted for its host', async () => {
+  test('flows: a connection to a killed server counts as broken for that host', async () => {
     const args = ['flows', '--url', h1, '--url', h2, '--connections', '4', '--duration-s', '60']
     let killed = false
     const lines = await load(args, async (line) => {

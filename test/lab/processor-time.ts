@@ -1,7 +1,7 @@
 /**
- * Notes what a file of tests costs in processor time: its own process, and all processes that it has started and that have ended,
- * the daemons of its labs included. Where the processors are busy all the time, that decides how long all tests take, and not how
- * long one of them waits. `test/run.ts` says where to write the figures, and lists them.
+ * Records the CPU time of a test file: its own process and all exited child processes, including lab daemons. On a
+ * CPU-bound machine, CPU time determines the duration of the suite, whereas a test's waiting time does not.
+ * `test/run.ts` sets the output path and lists the results.
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'

@@ -1,7 +1,7 @@
 /**
- * Labs outlive the process that builds them, so tests that are killed (Ctrl-C, a CI that has lost its patience) would leave
- * theirs for ever. A process that imports this file has a shell that outlives it as well: at the end of its input, which is the
- * end of the process however that comes, the shell ends the labs that the process owns. Usually there is none left by then.
+ * Removes the labs of a test process that was killed (Ctrl-C, CI timeout). Labs outlive the process that creates them
+ * and would otherwise leak. Importing this file spawns a shell that also outlives the process. The shell's stdin closes
+ * when the process exits for any reason, and the shell then removes any labs that the process still owns.
  */
 import { spawn } from 'node:child_process'
 import { join } from 'node:path'

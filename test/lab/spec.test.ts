@@ -1,4 +1,4 @@
-/** A lab's description: who gets which address, and what is refused. */
+/** Tests the lab specification: address assignment and validation. */
 import { describe, expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { hostConfig, newClusterKey } from '../../lab/files.ts'
@@ -14,7 +14,7 @@ import {
 } from '../../lab/spec.ts'
 
 describe('addresses', () => {
-  test('hosts are numbered through, addresses start anew in each segment', () => {
+  test('hosts are numbered consecutively, and addresses restart in each segment', () => {
     const hosts = labHosts(labSpec({ name: 'x' }))
     expect(
       hosts.map(({ name, namespace, segment, address, published, gateway }) =>
@@ -28,7 +28,7 @@ describe('addresses', () => {
     ])
   })
 
-  test('the largest lab has no address twice, and every published address lies in its range', () => {
+  test('the largest lab has no duplicate addresses, and every VIP is within its range', () => {
     const spec = labSpec({ segments: SEGMENTS_MAX, hostsPerSegment: HOSTS_PER_SEGMENT_MAX })
     const hosts = labHosts(spec)
     const addresses = hosts.flatMap((host) => [host.address, host.gateway, ...host.published])
@@ -43,7 +43,7 @@ describe('addresses', () => {
     }
   })
 
-  test('a host asks others first, never itself', () => {
+  test('the seeds of a host are other hosts, never the host itself', () => {
     const spec = labSpec({ segments: 1, hostsPerSegment: 8 })
     for (const host of labHosts(spec)) {
       expect(seedsOf(spec, host)).toHaveLength(5)
@@ -53,20 +53,20 @@ describe('addresses', () => {
   })
 })
 
-describe('refused', () => {
+describe('invalid specifications', () => {
   const rows: [string, LabSpecOptions, string][] = [
-    ['a name that is no part of a file name', { name: '../x' }, 'name'],
+    ['a name that is not valid in a file name', { name: '../x' }, 'name'],
     ['a name too long for a socket path', { name: 'x'.repeat(25) }, 'name'],
     ['no segment', { segments: 0 }, 'segments'],
-    ['half a host', { hostsPerSegment: 1.5 }, 'hosts-per-segment'],
-    ['published addresses beyond their range', { hostsPerSegment: 27 }, 'hosts-per-segment'],
-    ['a policy nobody wrote', { policy: 'least-loaded' as 'ring' }, 'policy'],
-    ['an MTU below what IPv4 asks for', { mtu: 500 }, 'mtu'],
+    ['a fractional host count', { hostsPerSegment: 1.5 }, 'hosts-per-segment'],
+    ['VIPs outside their range', { hostsPerSegment: 27 }, 'hosts-per-segment'],
+    ['an unknown policy', { policy: 'least-loaded' as 'ring' }, 'policy'],
+    ['an MTU below the IPv4 minimum', { mtu: 500 }, 'mtu'],
     ['not a number', { fullAt: Number.NaN }, 'full-at'],
-    ['a host that is not there', { overrides: { h9: {} } }, 'h9'],
-    ['nobody to serve', { capacity: { workers: 0 } }, 'capacity.workers'],
-    ['the speed of a host that is not there', { capacity: { workers: 1, speeds: { h9: 1 } } }, 'h9'],
-    ['a host that stands still', { capacity: { workers: 1, speeds: { h2: 0 } } }, 'h2'],
+    ['an unknown host', { overrides: { h9: {} } }, 'h9'],
+    ['no workers', { capacity: { workers: 0 } }, 'capacity.workers'],
+    ['a speed for an unknown host', { capacity: { workers: 1, speeds: { h9: 1 } } }, 'h9'],
+    ['a speed of zero', { capacity: { workers: 1, speeds: { h2: 0 } } }, 'h2'],
   ]
   test.each(rows)('%s', (_, options, word) => {
     const error = catchError(() => labSpec(options))
@@ -77,7 +77,7 @@ describe('refused', () => {
 })
 
 describe('config files', () => {
-  test('say what the description says', () => {
+  test('match the specification', () => {
     const spec = labSpec({ name: 'x', fullAt: 50, policy: 'ring', addressing: 'ipip' })
     expect(parse(hostConfig(spec, labHosts(spec)[2]!))).toMatchObject({
       name: 'h3',
@@ -93,13 +93,13 @@ describe('config files', () => {
     })
   })
 
-  test('take overrides for one host only', () => {
+  test('apply overrides to only one host', () => {
     const spec = labSpec({ overrides: { h2: { capacity: 3 } } })
     const configs = labHosts(spec).map((host) => parse(hostConfig(spec, host)) as { capacity?: number })
     expect(configs.map((config) => config.capacity)).toEqual([undefined, 3, undefined, undefined])
   })
 
-  test('the cluster key has the form of a libp2p swarm key, and is new each time', () => {
+  test('the cluster key is a libp2p swarm key and differs each time', () => {
     expect(newClusterKey()).toMatch(/^\/key\/swarm\/psk\/1\.0\.0\/\n\/base16\/\n[0-9a-f]{64}\n$/)
     expect(newClusterKey()).not.toBe(newClusterKey())
   })

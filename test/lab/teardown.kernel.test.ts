@@ -1,4 +1,4 @@
-/** The end of a lab that is not as it was left: everything of the lab ends, and nobody else's processes. */
+/** Tests the teardown of damaged labs. All lab resources must be removed, and unrelated processes must survive. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
@@ -12,7 +12,7 @@ import { startNode } from '../integration/hosts.ts'
 import { untilPasses } from '../patience.ts'
 import { bareLab, uniqueName } from './labs.ts'
 
-test.each(['with its files', 'without any file'])('namespaces that have lost their names, %s', async (files) => {
+test.each(['with its files', 'without any file'])('removes namespaces whose names were deleted, %s', async (files) => {
   const lab = await bareLab({ segments: 1, hostsPerSegment: 2 })
   const daemon = startNode(lab, 'h2')
   const stranger = spawn('unshare', ['--net', 'sleep', '60'], { env: { ...process.env, DPR_DIR: '/run/dpr-lab' } })
@@ -33,7 +33,7 @@ test.each(['with its files', 'without any file'])('namespaces that have lost the
   expect(isAlive(processRef(stranger.pid!)!)).toBe(true)
 })
 
-test('processes that are started inside while the lab ends', async () => {
+test('kills processes that start in the lab during teardown', async () => {
   const lab = await bareLab({ segments: 1, hostsPerSegment: 1 })
   const networks = new LabNetworks(lab.name, [])
   onTestFinished(() => networks.close())
@@ -46,7 +46,7 @@ test('processes that are started inside while the lab ends', async () => {
   expect(networks.processes()).toEqual([])
 })
 
-test('a lab whose tests are killed', async () => {
+test('removes the lab of a killed test process', async () => {
   const name = uniqueName()
   onTestFinished(() => labDown(name))
   const tests = spawn(process.execPath, [join(import.meta.dirname, 'killed-main.ts'), name], {

@@ -1,4 +1,4 @@
-/** Commands that a description becomes: what would run, without running it. */
+/** Tests the commands generated from a lab specification, without running them. */
 import { describe, expect, test } from 'vitest'
 import { labSpec } from '../../lab/spec.ts'
 import { belongsTo, namespacesOf, topologyPlan } from '../../lab/topology.ts'
@@ -33,7 +33,7 @@ describe('the plan', () => {
     ])
   })
 
-  test('gives the router a leg in each segment and one to the client', () => {
+  test('gives the router an interface in each segment and one toward the client', () => {
     expect(inside('router').ip.filter((line) => line.startsWith('addr'))).toEqual([
       'addr add 10.9.0.254/24 dev client',
       'addr add 10.1.0.254/24 dev lan-a',
@@ -42,11 +42,11 @@ describe('the plan', () => {
     expect(inside('router').sysctls).toContain('net.ipv4.ip_forward=1')
   })
 
-  test('switches IPv6 off everywhere', () => {
+  test('disables IPv6 everywhere', () => {
     for (const { sysctls } of plan.inside) expect(sysctls).toContain('net.ipv6.conf.all.disable_ipv6=1')
   })
 
-  test('limits a host both ways, and nothing unless asked', () => {
+  test('rate-limits a host in both directions, and only when configured', () => {
     expect(plan.inside.flatMap(({ tc }) => tc)).toEqual([])
     const limited = topologyPlan(labSpec({ name: 'x', linkMbit: 100, segments: 1 }))
     expect(limited.inside.flatMap(({ namespace, tc }) => tc.map((line) => `${namespace}: ${line}`))).toEqual(
@@ -57,7 +57,7 @@ describe('the plan', () => {
   })
 })
 
-describe('whose namespace is it', () => {
+describe('namespace ownership', () => {
   const rows: [string, string, boolean][] = [
     ['a host', 'dpr-x-h1', true],
     ['a helper', 'dpr-x-router', true],

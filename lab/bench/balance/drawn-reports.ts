@@ -1,8 +1,8 @@
 /**
- * A cluster whose members know each other by load reports that arrive as late as real gossip brings them, without any
- * gossip: gaps and ages are drawn from distributions that `node lab/bench/balance/gossip-delays-main.ts` has measured in
- * simulations of the whole protocol, without loss. Nobody ever dies. A thousand members cost a hundredth of what `dpr simulate`
- * needs, and balance comes out the same, which a test checks.
+ * A cluster model that delivers load reports with realistic gossip delays, without running the gossip protocol. Report
+ * intervals and ages are sampled from distributions that `node lab/bench/balance/gossip-delays-main.ts` measured in
+ * lossless simulations of the full protocol. No node fails. With 1,000 nodes, the model costs a hundredth as much as
+ * `dpr simulate`. A test checks that both give the same balance.
  */
 import type { Member } from '../../../gossip/types.ts'
 import { recordOf } from '../../simulate/identities.ts'

@@ -1,6 +1,6 @@
 /**
- * Measures how late load reports are in a simulated cluster, and prints the line for drawn-reports.ts:
- * `node lab/bench/balance/gossip-delays-main.ts MEMBERS SECONDS`. A thousand members take minutes.
+ * Measures load report delays in a simulated cluster and prints a table row for drawn-reports.ts. Usage: `node
+ * lab/bench/balance/gossip-delays-main.ts MEMBERS SECONDS`. A run with 1,000 nodes takes minutes.
  */
 import { SimulatedCluster } from '../../simulate/cluster.ts'
 import { LARGE_MEMBERS } from '../../simulate/spec.ts'

@@ -1,4 +1,4 @@
-/** Entry of a worker thread: one simulation after the other, as they are sent. */
+/** Worker thread entry point. Runs the requested simulations one at a time. */
 import { parentPort } from 'node:worker_threads'
 import { simulateFlows } from './flow-simulation.ts'
 import { type Job, requestSpecOf } from './plan.ts'

@@ -1,8 +1,9 @@
 /**
- * Sends TCP frames as fast as one thread can: ACKs of one or of many flows that SYNs have opened before, through a
- * packet socket and sendmmsg(2), from a network namespace of its own that goes when this process does.
+ * Single-threaded packet generator. It opens one or more flows with SYNs, then sends their ACKs at the maximum rate
+ * through a packet socket with sendmmsg(2). It runs in a private network namespace that is removed when the process
+ * exits.
  *
- * Spawned by engine-alone.ts, and asked over the IPC channel.
+ * Spawned by engine-alone.ts and controlled over IPC.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, writeFileSync } from 'node:fs'
@@ -35,10 +36,10 @@ class Blaster {
   readonly #churnMemory = new libc.NativeMemory(BATCH_FRAMES * CHURN_SLOT_BYTES)
 
   constructor(ifindex: number, from: Uint8Array, to: Uint8Array, flows: number, clients: number) {
-    if (flows < 1 || flows > FLOWS_MAX) throw new RangeError(`${flows} flows are not within 1 to ${FLOWS_MAX}`)
+    if (flows < 1 || flows > FLOWS_MAX) throw new RangeError(`flow count ${flows} is out of range (1 to ${FLOWS_MAX})`)
     if (clients < 1 || clients > CLIENTS_MAX)
-      throw new RangeError(`${clients} clients are not within 1 to ${CLIENTS_MAX}`)
-    if (flows > clients * PORTS_MAX) throw new RangeError(`${flows} flows of ${clients} clients: too few ports`)
+      throw new RangeError(`client count ${clients} is out of range (1 to ${CLIENTS_MAX})`)
+    if (flows > clients * PORTS_MAX) throw new RangeError(`not enough ports for ${flows} flows from ${clients} clients`)
     this.#flows = flows
     const sender = frameSender(ifindex, BATCH_FRAMES)
     this.#fd = sender.fd
@@ -57,7 +58,8 @@ class Blaster {
         await sleep(OPENING_PAUSE_MS)
       }
     }
-    if (this.#batch.queueFull + this.#batch.failed > 0) throw new Error('opening the flows: frames were refused')
+    if (this.#batch.queueFull + this.#batch.failed > 0)
+      throw new Error('cannot open the flows: the socket rejected frames')
   }
 
   /** Sends ACKs for that long, and blocks meanwhile. The flows take turns. */

@@ -1,7 +1,7 @@
 /**
- * Nanoseconds of CPU time per packet of the rewriting decision alone (datapath/rules/core.ts): no device, no system call. One
- * packet buffer is written again and again, as the engine's slots are, so that it lies in the cache as a packet that
- * was just read does; the flow table does not, and shows what that costs.
+ * Measures the CPU time per packet of the forwarding decision alone (datapath/rules/core.ts), without devices or system
+ * calls. One packet buffer is reused, like the datapath's slots, so it stays in the CPU cache as a freshly read packet
+ * would. The flow table does not fit in the cache, so the results include its cache misses.
  */
 import { COUNTER, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { threadCpuMs } from '../../../datapath/linux/libc.ts'
@@ -71,7 +71,7 @@ const CASES: readonly Case[] = [
     verdict: VERDICT_MAC,
     known: false,
   },
-  { name: 'orphan, stays local', ...ACK, flows: MANY_FLOWS, ring: [B], verdict: VERDICT_LOCAL, known: false },
+  { name: 'flow miss, delivered locally', ...ACK, flows: MANY_FLOWS, ring: [B], verdict: VERDICT_LOCAL, known: false },
 ]
 
 interface CoreRaw {
@@ -97,13 +97,11 @@ export async function benchCore(context: RunContext): Promise<BenchResult> {
   }
   const loop = median(raw.map(({ loopNs }) => loopNs))
   const section = {
-    title: 'Rewriting decision alone',
-    how:
-      `CPU time, median of ${ROUNDS} rounds of ${count(PACKETS)} packets (SYNs: ${count(SYNS)}, TCP checksum verified); many flows ` +
-      'are drawn uniformly at random.',
+    title: 'Forwarding decision alone',
+    how: `CPU time, median of ${ROUNDS} rounds of ${count(PACKETS)} packets (SYNs: ${count(SYNS)}, TCP checksum verified). With multiple flows, each packet belongs to a uniformly random flow.`,
     columns: ['median', 'min', 'max'],
     rows: raw.map(rowOf),
-    remarks: [`choosing a flow and writing its port is in every figure: ${loop.toFixed(1)} ns`],
+    remarks: [`every result includes ${loop.toFixed(1)} ns for choosing a flow and writing its port`],
   }
   return { sections: [section, rateSection(raw)], raw }
 }
@@ -112,8 +110,8 @@ export async function benchCore(context: RunContext): Promise<BenchResult> {
 function rateSection(raw: readonly CoreRaw[]): ResultTable {
   const millions = (perSecond: number): string => `${(perSecond / 1e6).toFixed(2)} M/s`
   return {
-    title: 'Rewriting decision alone, packets per second',
-    how: `The same ${ROUNDS} rounds, for one thread that does nothing else.`,
+    title: 'Forwarding decision alone, packets per second',
+    how: `The same ${ROUNDS} rounds, on one dedicated thread.`,
     columns: ['target', 'median', '95 % interval', 'verdict'],
     rows: raw
       .filter(({ known }) => known)
@@ -222,13 +220,14 @@ class CoreBench {
   problems(verdicts: number): string[] {
     const { packets, verdict, known, flags, flows } = this.#spec
     const problems: string[] = []
-    if (verdicts !== packets * verdict) problems.push(`verdicts sum up to ${verdicts}, not ${packets * verdict}`)
+    if (verdicts !== packets * verdict)
+      problems.push(`the sum of all verdicts is ${verdicts}, expected ${packets * verdict}`)
     const counted = this.#count() - this.#counted
     if (counted !== packets) problems.push(`the core counted ${counted} of ${packets} packets`)
     const entries = known || flags === 'S' ? flows : 0
     const { flows: table } = this.#core
-    if (table.entries !== entries) problems.push(`${table.entries} flows in the table, not ${entries}`)
-    if (table.evicted > 0) problems.push(`${table.evicted} flows gave way to others`)
+    if (table.entries !== entries) problems.push(`the flow table has ${table.entries} entries, expected ${entries}`)
+    if (table.evicted > 0) problems.push(`${table.evicted} flows were evicted`)
     return problems
   }
 

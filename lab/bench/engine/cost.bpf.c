@@ -1,6 +1,6 @@
 /*
- * Runs a program again and again on a packet that it changes: `again` writes the headers anew and calls it. What that costs
- * by itself is measured with `nothing` in the program's place.
+ * Repeatedly runs an eBPF program that modifies its packet. `again` restores the headers and then calls the program.
+ * The overhead of `again` is measured by calling `nothing` instead.
  */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>

@@ -1,7 +1,7 @@
 /**
- * Cost of the program in the kernel, ns per packet: what the kernel itself says of a few hundred thousand runs
- * (program-runs.ts), less the same of a program that does nothing. All kinds are measured in turns, so what else happens on the
- * machine meets them alike.
+ * Measures the eBPF program's cost in ns per packet: the time that the kernel reports for a few hundred thousand test
+ * runs (program-runs.ts), minus the time of an empty program. Packet types are interleaved, so background load affects
+ * them equally.
  */
 import { ProgramRuns } from './program-runs.ts'
 import { median, pairedRatios, summarize, type Target } from '../statistics.ts'
@@ -36,37 +36,37 @@ interface CostRow {
 
 const PACKET_ROWS: readonly CostRow[] = [
   {
-    name: 'known flow, by mac',
+    name: 'known flow, mac',
     atMost: 25,
     whole: (runs) => runs.run('dpr_xdp', 'known, by mac', PACKETS),
     subtracted: (runs) => runs.run('nothing', 'known, by mac', PACKETS),
   },
   {
-    name: 'known flow of UDP, by mac',
+    name: 'known UDP flow, mac',
     atMost: undefined,
     whole: (runs) => runs.run('dpr_xdp', 'known, of UDP', PACKETS),
     subtracted: (runs) => runs.run('nothing', 'known, of UDP', PACKETS),
   },
   {
-    name: 'known flow, by ipip',
+    name: 'known flow, ipip',
     atMost: 60,
     whole: (runs) => runs.run('dpr_xdp', 'known, by ipip', PACKETS),
     subtracted: (runs) => runs.run('move', 'known, by ipip', PACKETS),
   },
   {
-    name: 'new flow, by mac',
+    name: 'new flow, mac',
     atMost: 120,
     whole: (runs) => runs.runSyns('dpr_xdp', SYN_BURSTS),
     subtracted: (runs) => runs.runSyns('nothing', SYN_BURSTS),
   },
   {
-    name: 'not to an address of ours',
+    name: 'not addressed to a VIP',
     atMost: 15,
     whole: (runs) => runs.run('dpr_xdp', 'not ours', PACKETS),
     subtracted: (runs) => runs.run('nothing', 'not ours', PACKETS),
   },
   {
-    name: 'leaves this host as it is (tc)',
+    name: 'unmodified egress packet (tc)',
     atMost: 5,
     whole: (runs) => runs.runLeaving('dpr_reply', PACKETS),
     subtracted: (runs) => runs.runLeaving('nothing', PACKETS),
@@ -74,7 +74,7 @@ const PACKET_ROWS: readonly CostRow[] = [
 ]
 /** Rows of known flows that stay here, over IPv4 and over IPv6. */
 const LOCAL_ROWS = ([4, 6] as const).map((family): CostRow => ({
-  name: `known flow that stays here (tc), IPv${family}`,
+  name: `known local flow (tc), IPv${family}`,
   atMost: undefined,
   whole: (runs) => runs.runLocal(family, PACKETS),
   subtracted: (runs) => runs.runLocal('nothing', PACKETS),
@@ -90,7 +90,7 @@ const FLOWS_ROWS = (
     [MANY_FLOWS, 250],
   ] as const
 ).map(([random, atMost]): CostRow => ({
-  name: `known flow, by mac, one of ${count(random)}`,
+  name: `known flow, mac, ${count(random)} flows`,
   atMost,
   whole: (runs) => runs.run('dpr_xdp', 'ack', PACKETS, { random }),
   subtracted: (runs) => runs.run('nothing', 'ack', PACKETS, { random }),
@@ -113,14 +113,15 @@ export async function benchCost(context: RunContext): Promise<BenchResult> {
     const ackNs = await runs.fill(MANY_FLOWS)
     raw.push(...(await measure(context, runs, FLOWS_ROWS)))
     const section = {
-      title: 'The program in the kernel, ns per packet',
+      title: 'eBPF program, ns per packet',
       how:
-        `BPF test runs of dpr_xdp, ${count(PACKETS)} packets at a time; rounds: ${raw[0]!.wholeNs.length}, all kinds in turns. Subtracted is the same run\n` +
-        'with a program that only returns XDP_TX; by ipip also what it takes to remove the outer header before the next packet.',
-      columns: ['target', 'median', '95 % interval', 'verdict', 'whole', 'subtracted'],
+        `BPF test runs of dpr_xdp, ${count(PACKETS)} packets each; ${raw[0]!.wholeNs.length} interleaved rounds. ` +
+        'The time of a program that only returns XDP_TX is subtracted.\n' +
+        'For ipip, the time to remove the outer header between packets is also subtracted.',
+      columns: ['target', 'median', '95 % interval', 'verdict', 'total', 'subtracted'],
       rows: raw.map(report),
       remarks: [
-        `a new flow costs its SYN; the ACK that follows puts it into the map, for ${ackNs.toFixed(0)} ns on average`,
+        `the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ${ackNs.toFixed(0)} ns on average`,
       ],
     }
     const ratio = (name: string, target: Target, ours: number[], reference: number[]): Row => ({
@@ -133,12 +134,12 @@ export async function benchCost(context: RunContext): Promise<BenchResult> {
       ),
     })
     const ratios = {
-      title: 'One kind of packet ÷ another',
-      how: 'Of the medians above, round by round.',
+      title: 'Cost ratios between packet types',
+      how: 'Ratios of the results above, computed per round.',
       columns: RATIO_COLUMNS,
       rows: [
-        ratio('known flow that stays here (tc), IPv6 ÷ IPv4', IPV6_TARGET, ipv6, ipv4),
-        ratio('known flow, by mac, UDP ÷ TCP', UDP_TARGET, udp, tcp),
+        ratio('known local flow (tc), IPv6 ÷ IPv4', IPV6_TARGET, ipv6, ipv4),
+        ratio('known flow, mac, UDP ÷ TCP', UDP_TARGET, udp, tcp),
       ],
       remarks: [],
     }

@@ -1,11 +1,11 @@
 /**
- * A tun engine alone: no daemon, no peer, a network namespace of its own that goes when this process does. Or the C program of
- * reference.c in its place: same network, same questions and answers, and its counts are the device's own, since it keeps none.
- * Spawned by engine-alone.ts, and asked over the IPC channel.
+ * Runs the TUN datapath without a daemon or peers, in a private network namespace that is removed when the process
+ * exits. It can run the C program in reference.c instead, with the same network and IPC messages. That program has no
+ * counters, so the device counters are used. Spawned by engine-alone.ts and controlled over IPC.
  *
- * Interface, addresses and steering are as on a real host, with nobody behind them. One member is known, at a MAC that nobody has
- * (`mac`) or behind a gateway with such a MAC (`ipip`), so that what is forwarded leaves through eth0 and nobody minds it; what
- * stays local is dropped by nft before TCP could answer with a RST.
+ * The interface, addresses and steering filters match a real node. One peer is configured, either at an unused MAC
+ * address (`mac`) or behind a gateway with an unused MAC address (`ipip`). Forwarded packets therefore leave through
+ * eth0 and are ignored. An nft rule drops local packets before TCP can reply with a RST.
  */
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -79,7 +79,7 @@ function sampleOf(engine: TunEngine): Omit<EngineSample, 'links'> {
   const { counters, flowEntries } = engine.state()
   const atMs = performance.now()
   const { ranMs, waitedMs } = workerTimes(process.pid)
-  if (ranMs === 0) throw new Error('the engine has no thread named dpr-tun')
+  if (ranMs === 0) throw new Error('the datapath has no thread named dpr-tun')
   const { packetsLocal, packetsMac, packetsIpip, packetsHeld, drops } = counters
   const packets = { packetsLocal, packetsMac, packetsIpip, packetsHeld, drops }
   return { atMs, flowEntries, ...packets, workerCpuMs: ranMs, workerWaitMs: waitedMs }
@@ -110,7 +110,7 @@ async function startProgram(program: string, blasterPid: number): Promise<Measur
   const { mac } = makeNetwork(blasterPid)
   const child = spawn(program, [ENGINE_DEVICE], { stdio: ['ignore', 'pipe', 'inherit'] })
   child.on('exit', (code) => {
-    console.error(`${program} ended with ${code}`)
+    console.error(`${program} exited with ${code}`)
     process.exit(1)
   })
   await once(child.stdout, 'data')
@@ -137,7 +137,7 @@ function govern(engine: TunEngine, snapshot: Snapshot): void {
   const scope = new SocketScope([parseIpv4(PUBLISHED_ADDRESS)], [SERVICE_PORT])
   let { version } = snapshot
   setInterval(() => {
-    if (engine.state().counters.packetsHeld > 0) throw new Error('packets were held though nobody was asked to')
+    if (engine.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
     engine.renewLease(boottimeMs() + LEASE_MS)
   }, LEASE_EVERY_MS)
   let listing = false

@@ -1,11 +1,11 @@
 /**
- * One run of an engine alone: a fresh engine, a sender, a way to forward, a number of flows. Engine and sender are processes,
- * each with a network namespace of its own. Frames are counted at every place where they can go; a run whose sum does not come
- * out is refused.
+ * One standalone datapath run, with a fresh datapath, a sender, a forwarding mode and a flow count. The datapath and
+ * the sender are processes in separate network namespaces. Frames are counted at every exit point, and the run is
+ * rejected if the counts do not add up.
  *
- *   blaster ──▶ peer0 ═ eth0 ──tc──▶ dpr0 ──▶ worker ──┬─ mac, ipip ──▶ eth0 ═ peer0: nobody's MAC, ignored
- *      │ refused                       │ queue full    ├─ local ──▶ dpr0 ──▶ the stack, dropped by nft, counted
- *      ▼                               ▼               └─ dropped by the engine, counted by reason
+ *   blaster ──▶ peer0 ═ eth0 ──tc──▶ dpr0 ──▶ worker ──┬─ mac, ipip ──▶ eth0 ═ peer0: unused MAC, ignored
+ *      │ send failed                   │ queue full    ├─ local ──▶ dpr0 ──▶ network stack, dropped by nft, counted
+ *      ▼                               ▼               └─ dropped by the datapath, counted by reason
  */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -148,7 +148,7 @@ export async function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<Al
     await blaster.ask({ type: 'open', mac, flows, clients }, 'opened', ANSWER_MS)
     const before = await quiet(engine, signal)
     if (program === undefined && before.flowEntries !== flows) {
-      throw new Error(`the engine knows ${before.flowEntries} flows after ${flows} were opened`)
+      throw new Error(`the flow table has ${before.flowEntries} entries after ${flows} flows were opened`)
     }
     const blasted = blaster.ask(
       { type: 'blast', forMs: RAMP_MS + spec.windowMs + TAIL_MS },
@@ -178,7 +178,7 @@ async function quiet(engine: EngineChild, signal: AbortSignal): Promise<EngineSa
   for (let last = -1; ;) {
     const decided = decidedPackets(await sampleOf(engine, false))
     if (decided === last) return sampleOf(engine, true)
-    if (performance.now() > deadline) throw new Error('packets still arrive though nobody sends any')
+    if (performance.now() > deadline) throw new Error('packets still arrive after the sender stopped')
     last = decided
     await sleep(QUIET_MS, undefined, { signal })
   }
@@ -234,12 +234,12 @@ export function aloneProblems({ mode }: Pick<AloneSpec, 'mode'>, { before, after
   const arrived = mode === 'local' ? grown(({ links }) => links!.deliveredPackets) : leftOnEth0
   const problems: string[] = []
   const equal = (what: string, a: number, b: number): void => {
-    if (Math.abs(a - b) > STRAYS_MAX) problems.push(`${what}: ${a} against ${b}`)
+    if (Math.abs(a - b) > STRAYS_MAX) problems.push(`${what}: ${a} vs. ${b}`)
   }
-  equal('sent against read or dropped at the device', blast.sent, read + deviceDropped)
-  equal('read against forwarded', read, forwarded + lostOnLeaving)
-  equal(mode === 'local' ? 'forwarded against delivered' : 'forwarded against left on eth0', forwarded, arrived)
-  if (refused > 0) problems.push(`the engine refused ${refused} packets of known flows`)
+  equal('sent vs. read or dropped at the device', blast.sent, read + deviceDropped)
+  equal('read vs. forwarded', read, forwarded + lostOnLeaving)
+  equal(mode === 'local' ? 'forwarded vs. delivered' : 'forwarded vs. transmitted on eth0', forwarded, arrived)
+  if (refused > 0) problems.push(`the datapath rejected ${refused} packets of known flows`)
   if (forwarded <= 0) problems.push('nothing was forwarded')
   return problems
 }

@@ -1,7 +1,7 @@
 /**
- * Whether an engine at full packet rate keeps what it has used: heap in use after a forced collection, early and late
- * in one long run. Half of the frames are ACKs of known flows, half of clients that come and go (frames.ts), and the
- * engine is governed as a daemon does it. Nothing here needs an idle machine.
+ * Checks the datapath for memory leaks at full packet rate. Compares heap usage after a forced garbage collection early
+ * and late in one long run. Half of the frames are ACKs of known flows, and half come from short-lived clients
+ * (frames.ts). The datapath is driven as in a daemon. This benchmark does not need an idle machine.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type IsolateHeap, PLANTED_BYTES_MIN } from '../collected-heap.ts'
@@ -70,16 +70,16 @@ export function heapProblems({ readings, from, to }: HeapRaw): string[] {
   const [first, last] = [readings[0]!, readings.at(-1)!]
   for (const isolate of ['main', 'worker'] as const) {
     const kept = readings.filter((reading) => !wasCollected(reading[isolate])).length
-    must(kept === 0, `${kept} collections of the ${isolate} isolate left what was planted`)
+    must(kept === 0, `${kept} garbage collections in the ${isolate} isolate did not free the test allocation`)
   }
   const handled = (name: keyof EngineSample & `packets${string}`): number => to[name] - from[name]
   must(handled('packetsMac') >= PACKETS_MIN, `only ${handled('packetsMac')} packets were forwarded`)
-  must(handled('packetsLocal') >= PACKETS_MIN, `only ${handled('packetsLocal')} packets stayed local`)
+  must(handled('packetsLocal') >= PACKETS_MIN, `only ${handled('packetsLocal')} packets were delivered locally`)
   must(last.flowsRedirected > first.flowsRedirected, 'no flow was opened')
   for (const event of ['orphansLocal', 'fragmentsWaited']) {
     must(last.events[event]! > first.events[event]!, `no packet was counted as ${event}`)
   }
-  must(to.links!.device.txDropped > from.links!.device.txDropped, 'the sender was slower than the engine')
+  must(to.links!.device.txDropped > from.links!.device.txDropped, 'the sender was slower than the datapath')
   return problems
 }
 
@@ -105,22 +105,22 @@ export function heapSection(raw: HeapRaw): ResultTable {
   const packets = to.packetsMac + to.packetsLocal - from.packetsMac - from.packetsLocal
   const flows = last.flowsRedirected - first.flowsRedirected
   return {
-    title: 'Heap in use after a forced collection, at full packet rate',
+    title: 'Heap usage after forced garbage collection, at full packet rate',
     how:
-      `A tun engine for ${minutes} minutes; each fifth of them ends with a reading, and the last is compared with the\n` +
-      'first. Half of the frames are ACKs of known flows, the rest SYNs, FINs, RSTs, orphans, fragments and ICMP errors.',
-    columns: ['target', 'grown', 'verdict', 'each reading'],
+      `The TUN datapath runs for ${minutes} minutes. Of five evenly spaced readings, the last is compared with the first.\n` +
+      'Half of the frames are ACKs of known flows. The rest are SYNs, FINs, RSTs, flow misses, fragments and ICMP errors.',
+    columns: ['target', 'growth', 'verdict', 'each reading'],
     rows: [
       row('both isolates', ({ main, worker }) => main.usedBytes + worker.usedBytes, GROWN_BYTES_MAX),
       row('main isolate', ({ main }) => main.usedBytes),
-      row("worker's isolate", ({ worker }) => worker.usedBytes),
-      row('array buffers of both', ({ main, worker }) => main.bufferBytes + worker.bufferBytes),
+      row('worker isolate', ({ worker }) => worker.usedBytes),
+      row('array buffers, both isolates', ({ main, worker }) => main.bufferBytes + worker.bufferBytes),
       row('resident memory', ({ rssBytes }) => rssBytes),
     ],
     remarks: [
-      `${count(packets / seconds)} packets/s and ${count(flows / seconds)} new flows/s; the worker had a core for ` +
-        `${percent((to.workerCpuMs - from.workerCpuMs) / (to.atMs - from.atMs))} of the time`,
-      `flows in the table at each reading: ${readings.map(({ flowEntries }) => count(flowEntries)).join(' ')}`,
+      `${count(packets / seconds)} packets/s and ${count(flows / seconds)} new flows/s; worker CPU utilization ` +
+        percent((to.workerCpuMs - from.workerCpuMs) / (to.atMs - from.atMs)),
+      `flow entries at each reading: ${readings.map(({ flowEntries }) => count(flowEntries)).join(' ')}`,
     ],
   }
 }

@@ -1,10 +1,10 @@
 /**
- * Packets per second through the tun engine alone, offered more than it can take. What the engine reads but cannot send, and
- * what it has no time to read, is no throughput.
+ * Measures packets per second through the TUN datapath alone, under overload. Packets that the datapath does not read
+ * or cannot send do not count as throughput.
  *
- * The engine then runs in turns with a C program (reference.c) that only reads and writes the same kind of device. `local` is
- * like for like; `mac` reads there and sends through a packet socket. CPU time is compared as well: it is the figure that holds
- * when somebody else needs a core.
+ * The datapath then alternates with a C program (reference.c) that only reads and writes the same type of device.
+ * `local` is the like-for-like comparison. `mac` reads from the device and sends through a packet socket. CPU time is
+ * also compared, because it stays valid when other processes compete for a core.
  */
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -56,30 +56,30 @@ export async function benchPackets(context: RunContext): Promise<BenchResult> {
     const problems = aloneProblems(spec, run)
     const figures = problems.length === 0 ? aloneFigures(spec, run) : undefined
     cells.push({ spec, run, problems, figures })
-    context.say(`  ${nameOf(spec)}: ${figures === undefined ? 'no figure' : count(figures.forwardedPerSecond)}/s`)
+    context.say(`  ${nameOf(spec)}: ${figures === undefined ? 'no result' : count(figures.forwardedPerSecond)}/s`)
   }
   const pairs = await benchPairs(context)
   return { sections: [sectionOf(cells), pairs.section], raw: { cells, pairs: pairs.raw } }
 }
 
 function nameOf({ mode, flows, clients, workers = 1 }: AloneSpec): string {
-  const from = clients === undefined ? '' : ` of ${clients} clients, ${workers} worker${workers === 1 ? '' : 's'}`
+  const from = clients === undefined ? '' : ` from ${clients} clients, ${workers} worker${workers === 1 ? '' : 's'}`
   return `${mode}, ${count(flows)} flow${flows === 1 ? '' : 's'}${from}`
 }
 
 function sectionOf(cells: readonly Measured[]): ResultTable {
   return {
-    title: 'Packets per second through the tun engine alone',
+    title: 'Packets per second through the TUN datapath alone',
     how:
-      'ACKs of established flows in the smallest Ethernet frames from a packet socket, faster than the engine can take\n' +
-      'them; the sender has the other core, and shares it with the second worker where there are two. CPU is that of all workers.',
+      'A packet socket overloads the datapath with ACKs of established flows in minimum-size Ethernet frames.\n' +
+      'The sender runs on the other core, which it shares with the second worker, if any. CPU time covers all workers.',
     columns: [
       'forwarded/s',
       'offered/s',
       'dropped at the device',
       'CPU per packet',
-      'worker on a core',
-      'waiting for one',
+      'worker running',
+      'waiting for CPU',
     ],
     rows: cells.map(rowOf),
     remarks: cells.flatMap(remarksOf),
@@ -104,7 +104,7 @@ function rowOf({ spec, figures, problems }: Measured): Row {
 function remarksOf({ spec, figures }: Measured): string[] {
   if (figures === undefined || figures.workerShare >= SATURATED_SHARE) return []
   return [
-    `${nameOf(spec)}: no maximum of the engine, a worker had a core for ${percent(figures.workerShare)} of the time`,
+    `${nameOf(spec)}: not the maximum rate, because a worker ran only ${percent(figures.workerShare)} of the time`,
   ]
 }
 
@@ -146,7 +146,7 @@ async function measure(context: RunContext, { program }: Reference): Promise<Pai
   const run = async (side: Side): Promise<PairRun> => pairRun(specs[side], await runAlone(specs[side], context.signal))
   return inTurns(pairs, { local: () => run('local'), mac: () => run('mac'), C: () => run('C') }, (pair, latest) => {
     const rates = SIDES.map((side) => `${side} ${count(latest[side].figures?.forwardedPerSecond ?? 0)}/s`)
-    context.say(`  engine and C program: pair ${pair} of ${pairs}: ${rates.join(', ')}`)
+    context.say(`  datapath and C program: pair ${pair} of ${pairs}: ${rates.join(', ')}`)
   })
 }
 
@@ -155,7 +155,9 @@ export function pairRun(spec: AloneSpec, run: AloneRun): PairRun {
   if (problems.length > 0) return { run, figures: undefined, problems }
   const figures = aloneFigures(spec, run)
   if (figures.deviceDropShare < OVERRUN_SHARE_MIN) {
-    problems.push(`only ${percent(figures.deviceDropShare)} found no room: the sender was the limit, not the reader`)
+    problems.push(
+      `the device dropped only ${percent(figures.deviceDropShare)}: the bottleneck was the sender, not the reader`,
+    )
   }
   return { run, figures, problems }
 }
@@ -174,10 +176,10 @@ export function pairsSection(raw: PairsRaw, refusal: string): ResultTable {
     return { name, cells: ratioCells(pairedRatios(ours, reference), target, show(ours), show(reference)) }
   }
   return {
-    title: 'The tun engine ÷ a C program that does only read() and write()',
+    title: 'TUN datapath ÷ a C program that only calls read() and write()',
     how:
-      `${count(PAIR_FLOWS)} flows, the smallest Ethernet frames, more than either can take, in turns. The C program hands every\n` +
-      'frame back to the same device, as the engine does in `local`, and looks at nothing.',
+      `${count(PAIR_FLOWS)} flows, minimum-size Ethernet frames, interleaved runs under overload. The C program writes every\n` +
+      'frame back to the same device without parsing it. The datapath uses the same path in `local`.',
     columns: RATIO_COLUMNS,
     rows: [row('local', false, TARGET), row('mac', false), row('local', true), row('mac', true)],
     remarks: (['local', 'mac', 'C'] as const).flatMap((side) => waitRemark(side, raw[side])),
@@ -187,7 +189,9 @@ export function pairsSection(raw: PairsRaw, refusal: string): ResultTable {
 function waitRemark(side: Side, runs: readonly PairRun[]): string[] {
   const shares = runs.flatMap(({ figures }) => (figures === undefined ? [] : [figures.workerShare]))
   if (shares.every((share) => share >= SATURATED_SHARE)) return []
-  return [`${side}: no maximum, its thread had a core for ${percent(Math.min(...shares))} of the time of a run`]
+  return [
+    `${side}: not the maximum rate, because the thread ran only ${percent(Math.min(...shares))} of the time in one run`,
+  ]
 }
 
 const SOURCE = join(import.meta.dirname, 'reference.c')
@@ -213,7 +217,7 @@ export function compileReference(compiler = 'cc'): Reference {
   } catch (error) {
     const missing = (error as NodeJS.ErrnoException).code === 'ENOENT'
     const refusal = missing
-      ? `there is no C compiler ${compiler}; Debian has one in the package gcc, with libc6-dev`
+      ? `C compiler ${compiler} not found; on Debian, install the packages gcc and libc6-dev`
       : wordsOf(error)
     return { program: undefined, refusal, remove }
   }

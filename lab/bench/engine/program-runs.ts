@@ -1,10 +1,10 @@
 /**
- * The engine's programs in the kernel, run by the kernel itself on packets that we write (BPF test run): ns per packet, without
- * devices, drivers or anybody else's code. `dpr_xdp` changes its packets, so each run gets the packet anew, by cost.bpf.c,
- * whose own time is that of a run with a program that does nothing.
+ * Runs the eBPF programs on synthetic packets with BPF test runs, to measure ns per packet without devices, drivers or
+ * other kernel code. `dpr_xdp` modifies its packets, so cost.bpf.c restores the packet before each run. That overhead
+ * is measured with an empty program.
  *
- * Beside the programs stands the worker's end of the memory that they share, as in a daemon, but for one thing: news from them
- * is thrown away, since a million packets a second bring more than a worker reads.
+ * The worker side of the shared memory is set up as in a daemon, except that events from the eBPF programs are
+ * discarded. A million packets per second produce more events than a worker can read.
  */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -109,7 +109,7 @@ export class ProgramRuns {
   run(program: 'dpr_xdp' | 'nothing' | 'move', name: PacketName, packets: number, clients: Clients = 'same'): number {
     const { ns, counted } = this.#test(program, name, packets, clients)
     if (program !== 'dpr_xdp' || counted === undefined || counted === packets) return ns
-    throw new Error(`${name}: only ${counted} of ${packets} packets went by ${PACKETS[name].counter}`)
+    throw new Error(`${name}: ${PACKETS[name].counter} counted only ${counted} of ${packets} packets`)
   }
 
   #test(
@@ -224,7 +224,7 @@ export class ProgramRuns {
 function open(harness: KernelHarness, known: TcpFields, way: string): void {
   for (const packet of [{ ...known, ...PACKETS.syn.fields }, known]) {
     const went = harness.send(tcpPacket(packet))
-    if (went !== way) throw new Error(`a packet that should go ${way} went ${went}`)
+    if (went !== way) throw new Error(`expected verdict ${way} for a packet, got ${went}`)
   }
 }
 
@@ -257,7 +257,7 @@ function frameOf(packet: Fields, to: Uint8Array = new Uint8Array(6)): Uint8Array
 
 function checked(name: string, { verdict, nanoseconds }: ReturnType<typeof runRepeatedly>, wanted: number): number {
   if (verdict === wanted) return nanoseconds
-  throw new Error(`${name}: the program said ${verdict}, not ${wanted}`)
+  throw new Error(`${name}: the program returned ${verdict}, expected ${wanted}`)
 }
 
 function wordOf(value: number): Buffer {

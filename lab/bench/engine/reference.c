@@ -1,9 +1,10 @@
 /*
- * What a rewriter costs at least: frames are read from the same kind of TAP as the engine's (datapath/tun/tap.ts: flags,
- * offloads, queue) and written back with the device's own MAC as destination, as the engine delivers what stays local.
- * Blocking read() and write(), nothing else; not even the Ethernet type is looked at.
+ * Lower bound for the cost of a user-space datapath. Reads frames from a TAP device with the same flags, offloads and
+ * queue as the TUN datapath (datapath/tun/tap.ts). Writes them back with the device's MAC address as the destination,
+ * as the datapath does for local delivery. Uses only blocking read() and write(), and does not even check the
+ * EtherType.
  *
- *   reference NAME     says "ready" once the device is up, and ends with its parent
+ *   reference NAME     prints "ready" once the device is up, and exits with its parent
  */
 #include <fcntl.h>
 #include <linux/if_tun.h>

@@ -1,6 +1,6 @@
 /**
- * Lists 20,000 real sockets in a network namespace of its own, in turns by netlink and by text, and works lists into a
- * flow table of the default size. Spawned by sockets.ts, which asks over the IPC channel.
+ * Lists 20,000 real sockets in a private network namespace, alternating between netlink and /proc text, and reconciles
+ * a default-size flow table with the lists. Spawned by sockets.ts and controlled over IPC.
  */
 import { execFileSync } from 'node:child_process'
 import { threadCpuMs } from '../../../datapath/linux/libc.ts'
@@ -49,7 +49,7 @@ async function measure(held: HeldSockets, rounds: number): Promise<Extract<FromS
       ways[way].established.push(sockets.established)
     }
   }
-  if (readers.netlink.counters().fromText > 0) throw new Error('this kernel offers no sock_diag')
+  if (readers.netlink.counters().fromText > 0) throw new Error('this kernel does not support sock_diag')
   return { type: 'measured', ways, reconcile: await reconcile(scope, rounds) }
 }
 

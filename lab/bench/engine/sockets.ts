@@ -1,4 +1,6 @@
-/** Cost of the truth about local flows, once a second: listing 20,000 sockets by netlink ÷ by text, in turns. */
+/**
+ * Measures the cost of the once-per-second socket scan for local flows: 20,000 sockets via netlink ÷ via /proc text.
+ */
 import { join } from 'node:path'
 import { Child } from '../child.ts'
 import { pairedRatios, summarize, type Target } from '../statistics.ts'
@@ -26,7 +28,7 @@ export async function benchSockets(context: RunContext): Promise<BenchResult> {
   try {
     await child.receive('held', HELD_MS)
     const rounds = context.options.pairs * ROUNDS_PER_PAIR
-    context.say(`  ${count(SOCKETS)} sockets are open; ${rounds} lists of each kind`)
+    context.say(`  ${count(SOCKETS)} sockets open; ${rounds} listings per method`)
     const raw = await child.ask({ type: 'measure', rounds }, 'measured', HELD_MS + rounds * ROUND_MS)
     return { sections: [costSection(raw), ratioSection(raw)], raw }
   } finally {
@@ -41,18 +43,18 @@ export function costSection(raw: Measured): ResultTable {
     cells: summaryCells(summarize(values), target, (ms) => `${ms.toFixed(ms < 10 ? 2 : 1)} ms`),
   })
   return {
-    title: `Listing ${count(SOCKETS)} sockets, once`,
+    title: `Cost of one listing of ${count(SOCKETS)} sockets`,
     how:
-      'CPU time of the whole process, user and system. A turn is what the event loop does in one go, in CPU time of its\n' +
-      `thread. A list is then worked into the flow table in ${raw.reconcile.slices} slices, between which packets pass.`,
+      'User and system CPU time of the whole process. A turn is one event loop iteration, in thread CPU time.\n' +
+      `The flow table is then reconciled with the list in ${raw.reconcile.slices} slices, with packets forwarded in between.`,
     columns: ['target', 'median', '95 % interval', 'verdict'],
     rows: [
       row('netlink, CPU', netlink.cpuMs, CPU_MS_MAX),
       row('text, CPU', text.cpuMs),
       row('netlink, longest turn', netlink.longestTurnMs),
       row('text, longest turn', text.longestTurnMs),
-      row('into the flow table, CPU', raw.reconcile.cpuMs),
-      row('into the flow table, longest slice', raw.reconcile.longestSliceMs),
+      row('reconciliation, CPU', raw.reconcile.cpuMs),
+      row('reconciliation, longest slice', raw.reconcile.longestSliceMs),
     ],
     remarks: [],
   }
@@ -60,7 +62,7 @@ export function costSection(raw: Measured): ResultTable {
 
 export function ratioSection({ ways }: Measured): ResultTable {
   const problems = LISTING_WAYS.flatMap((way) =>
-    ways[way].established.some((established) => established !== SOCKETS) ? [`a list by ${way} was not whole`] : [],
+    ways[way].established.some((established) => established !== SOCKETS) ? [`a ${way} listing was incomplete`] : [],
   )
   const ratios = pairedRatios(ways.netlink.cpuMs, ways.text.cpuMs)
   const show = (values: readonly number[]): string => `${summarize(values).median.toFixed(0)} ms`
@@ -69,8 +71,8 @@ export function ratioSection({ ways }: Measured): ResultTable {
   cells[RATIO_COLUMNS.indexOf('each pair')] = `n = ${ratios.length}`
   const name = 'netlink ÷ text, CPU'
   return {
-    title: 'Both ways in turns',
-    how: 'Every list must hold all the sockets.',
+    title: 'Both methods, interleaved',
+    how: 'Every listing must contain all sockets.',
     columns: RATIO_COLUMNS,
     rows: [problems.length > 0 ? { name, refused: problems } : { name, cells }],
     remarks: [],

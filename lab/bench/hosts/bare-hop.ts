@@ -1,12 +1,13 @@
 /**
- * The bare hop (hop.bpf.c) on h1 of a lab. Its filter stands ahead of the engine's, which then sees none of the packets that
- * the hop takes. The hop comes and goes in a moment, and everything else (daemons, gossip, path probes) goes on as before: so
- * both ways alternate within one lab.
+ * Installs the bare hop (hop.bpf.c), a static tc forwarder, on h1 of a lab. Its filter runs before the datapath's
+ * filter, so the datapath never sees the packets that it forwards. It attaches and detaches instantly without
+ * disturbing daemons, gossip or path probes, so one lab can alternate between both paths.
  *
- *   client ─▶ router ─▶ h1 ┬ preference 48000: the bare hop ──────┬─▶ h2 ─▶ client
- *                          └ preference 48100: the engine's program ┘
+ *   client ─▶ router ─▶ h1 ┬ tc priority 48000: bare hop ──────┬─▶ h2 ─▶ client
+ *                          └ tc priority 48100: eBPF datapath ─┘
  *
- * To h2 both are packets from a member, by the MAC address or the outer header, and its engine does the same with them.
+ * On both paths, h2 identifies the sender as a peer by the MAC address or outer header and handles the packets
+ * identically.
  */
 import { join } from 'node:path'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'

@@ -1,20 +1,21 @@
 /**
- * Bytes per second of one large transfer through DPR ÷ direct, over links of 1 Gbit/s and as fast as memory goes. An
- * upload passes h1 whole; segments travel as super-packets of up to 64 KB, so it measures copying and system calls per
- * super-packet where `get` measures those per small packet. Of a download only the acknowledgements pass h1.
+ * Measures the throughput of one large transfer through DPR ÷ direct, over 1 Gbit/s links and without a rate limit. An
+ * upload passes through h1 entirely, in GSO packets of up to 64 KB. It therefore measures copying and system calls per
+ * GSO packet, whereas `get` measures them per small packet. In a download, only the ACKs pass through h1.
  *
- *   through   client ─▶ router ─▶ h1 (policy router: nothing stays) ─▶ h2 ─▶ client   ÷   client ─▶ router ─▶ h2
+ *   through   client ─▶ router ─▶ h1 (policy router: redirects all) ─▶ h2 ─▶ client   ÷   client ─▶ router ─▶ h2
  *
- * The bpf engine neither copies nor calls: it is compared with the bare hop instead (bare-hop.ts), by uploads as fast as
- * memory goes, which show what else it might break, such as super-packets.
+ * The eBPF datapath needs no copies or system calls, so it is compared with the bare hop (bare-hop.ts) instead. That
+ * comparison uses uploads without a rate limit, which reveal other regressions such as broken GSO.
  *
- * The limit is a token bucket on each host's link, both directions. A transfer to h1 meets its switch port first and one
- * to h2 directly the port of h2: the same bucket, so the client is held to the same rate both ways; the links behind h1
- * add what they add. Client, router and switch are not limited otherwise.
+ * The rate limit is a token bucket on each host's link, in both directions. A transfer first passes the switch port of
+ * h1, or that of h2 if it is direct. Both ports have the same bucket, so the client has the same limit on both paths.
+ * The links after h1 may add further delay. The client, router and switch have no other limits.
  *
- * nginx reads an uploaded body and throws it away, and serves a sparse file: disks would hide the network. It answers an
- * upload early, and curl stops its clock when the last byte is handed to the kernel; at most a socket buffer (some MB of
- * 1 GiB, both ways alike) is still under way then. That all of it went the way claimed is read from the interfaces.
+ * nginx discards uploads and serves a sparse file, so that disk I/O does not mask network performance. nginx responds
+ * to an upload early, and curl stops its timer when it hands the last byte to the kernel. At most one socket buffer (a
+ * few MB of 1 GiB, on both paths) is still in flight then. Interface counters verify that all data took the expected
+ * path.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -209,7 +210,7 @@ function problemsOf({ row, runs, linkMbit, reference }: Measured): string[] {
 
 function sectionsOf(measured: readonly Measured[], linkMbit: number | undefined, reference: Reference): ResultTable[] {
   const other = REFERENCE_NAMES[reference]
-  const over = linkMbit === undefined ? 'at memory speed' : `over links of ${linkMbit / 1_000} Gbit/s`
+  const over = linkMbit === undefined ? 'without a rate limit' : `over ${linkMbit / 1_000} Gbit/s links`
   const ratioRow = (one: Measured): Row => {
     const { row, runs } = one
     const problems = problemsOf(one)
@@ -231,10 +232,10 @@ function sectionsOf(measured: readonly Measured[], linkMbit: number | undefined,
   }
   return [
     {
-      title: `Bulk through DPR ÷ ${other}, ${over}`,
+      title: `Bulk throughput through DPR ÷ ${other}, ${over}`,
       how:
-        `${count(BULK_BYTES)} bytes by curl, one connection; nginx discards what is uploaded and serves a sparse file.\n` +
-        `Pairs: ${measured[0]!.runs.ours.length}, in turns.`,
+        `curl transfers ${count(BULK_BYTES)} bytes over one connection; nginx discards uploads and serves a sparse file.\n` +
+        `Interleaved pairs: ${measured[0]!.runs.ours.length}.`,
       columns: RATIO_COLUMNS,
       rows: measured.map(ratioRow),
       remarks: measured.flatMap((one) => (problemsOf(one).length > 0 ? [] : remarksOf(one))),
@@ -242,9 +243,9 @@ function sectionsOf(measured: readonly Measured[], linkMbit: number | undefined,
     {
       title: `CPU seconds per GB, ${over}`,
       how:
-        "Medians. Of h1's daemon, all its threads, by the scheduler; of the machine, everything that ran on it, client and\n" +
-        'server among them. Its daemon has no part in transfers that go the other way: its time then is that of being idle.',
-      columns: ['daemon, ours', `daemon, ${other}`, 'machine, ours', `machine, ${other}`],
+        "Medians. Daemon: scheduler time of all threads of h1's daemon. Machine: all processes, including client and server.\n" +
+        'The daemon is idle during the reference transfers.',
+      columns: ['daemon, DPR', `daemon, ${other}`, 'machine, DPR', `machine, ${other}`],
       rows: measured.map(cpuRow),
       remarks: [],
     },
@@ -258,14 +259,14 @@ function remarksOf({ row, runs, linkMbit, reference }: Measured): string[] {
   if (direction === 'upload') {
     const packets = (run: Transfer): number => (mode === 'mac' ? run.h1.packetsMac : run.h1.packetsIpip)
     const bytes = median(ours.map((run) => BULK_BYTES / packets(run)))
-    remarks.push(`${name}: ${count(bytes)} bytes of body per packet that h1's engine handled, median`)
+    remarks.push(`${name}: median of ${count(bytes)} body bytes per packet in h1's datapath`)
   }
   const dropped = ours.reduce((sum, run) => sum + run.h1.dropped + run.h2.dropped, 0)
-  if (dropped > 0) remarks.push(`${name}: the engines dropped ${count(dropped)} packets; TCP sent them again`)
+  if (dropped > 0) remarks.push(`${name}: the datapaths dropped ${count(dropped)} packets, which TCP retransmitted`)
   const rate = median(runs.reference.map(({ bytesPerSecond }) => bytesPerSecond))
   if (linkMbit !== undefined && rate * 8 < linkMbit * 1e6 * FILLED_SHARE) {
     remarks.push(
-      `${name}: transfers ${REFERENCE_NAMES[reference]} reached ${gigabits(rate)} only, so something else than the link was the limit`,
+      `${name}: reference transfers (${REFERENCE_NAMES[reference]}) reached only ${gigabits(rate)}, so the link was not the bottleneck`,
     )
   }
   return remarks
@@ -315,33 +316,34 @@ export function transferProblems(
   const must = (holds: boolean, otherwise: string): void => {
     if (!holds) problems.push(otherwise)
   }
-  must(run.status === 200, `the server answered ${run.status}`)
-  must(run.bodyBytes === BULK_BYTES, `curl moved ${run.bodyBytes} bytes`)
+  must(run.status === 200, `the server returned status ${run.status}`)
+  must(run.bodyBytes === BULK_BYTES, `curl transferred ${run.bodyBytes} bytes`)
   if (linkMbit !== undefined) {
     const mbit = (run.bytesPerSecond * 8) / 1e6
-    must(mbit <= linkMbit * LIMIT_TOLERANCE, `${mbit.toFixed(0)} Mbit/s went through links of ${linkMbit}`)
+    must(mbit <= linkMbit * LIMIT_TOLERANCE, `${mbit.toFixed(0)} Mbit/s exceeds the link limit of ${linkMbit} Mbit/s`)
   }
   if (direction === 'upload') must(run.h2Rx >= BULK_BYTES, `only ${run.h2Rx} bytes arrived at h2`)
   else must(run.h2Tx >= BULK_BYTES, `only ${run.h2Tx} bytes left h2`)
   if (way === 'direct') {
     must(run.h1Rx <= OTHER_BYTES_MAX, `${run.h1Rx} bytes of a direct ${direction} reached h1`)
     const packets = h1.packetsLocal + h1.packetsMac + h1.packetsIpip + h2.packetsLocal
-    must(packets === 0, `${packets} packets of a direct ${direction} passed an engine`)
+    must(packets === 0, `${packets} packets of a direct ${direction} went through a datapath`)
     return problems
   }
   if (way === 'hop') {
     const packets = h1.packetsLocal + h1.packetsMac + h1.packetsIpip
-    must(packets === 0, `the engine of h1 saw ${packets} packets of the bare hop`)
-    must(run.h1Tx >= BULK_BYTES, `only ${run.h1Tx} bytes passed the bare hop`)
-    must(h2.flowsReceived === 1, `h2 received ${h2.flowsReceived} flows by the bare hop, not 1`)
+    must(packets === 0, `h1's datapath saw ${packets} packets meant for the bare hop`)
+    must(run.h1Tx >= BULK_BYTES, `only ${run.h1Tx} bytes went through the bare hop`)
+    must(h2.flowsReceived === 1, `h2 received ${h2.flowsReceived} flows via the bare hop, not 1`)
     return problems
   }
   const [packets, others] = way === 'mac' ? [h1.packetsMac, h1.packetsIpip] : [h1.packetsIpip, h1.packetsMac]
   must(h1.flowsRedirected === 1, `${h1.flowsRedirected} flows were redirected, not 1`)
   must(h2.flowsReceived === 1, `h2 received ${h2.flowsReceived} flows, not 1`)
-  must(packets > 0, `no packet went by ${way}`)
-  must(others === 0, `${others} packets went by the other mode`)
-  if (direction === 'upload') must(run.h1Rx >= BULK_BYTES, `only ${run.h1Rx} bytes passed h1`)
-  else must(run.h1Tx <= ACK_BYTES_MAX, `${run.h1Tx} bytes of a download left h1: the replies did not go directly`)
+  must(packets > 0, `no packet was forwarded via ${way}`)
+  must(others === 0, `${others} packets used the wrong forwarding mode`)
+  if (direction === 'upload') must(run.h1Rx >= BULK_BYTES, `only ${run.h1Rx} bytes went through h1`)
+  else
+    must(run.h1Tx <= ACK_BYTES_MAX, `${run.h1Tx} bytes of a download left h1: replies did not use direct server return`)
   return problems
 }

@@ -1,6 +1,6 @@
 /**
- * Cost of health checks to a daemon: its CPU with ten services checked at nginx, against the same daemon without a check. The
- * configuration is changed under the running daemon (`dpr node reload`), so both are the same process, in turns.
+ * Measures the CPU cost of health checks: a daemon that checks ten nginx services, compared with the same daemon
+ * without checks. `dpr node reload` switches between the two configurations, so both are measured in the same process.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parse, stringify } from 'yaml'
@@ -116,12 +116,12 @@ function sectionOf(runs: readonly Run[]): BenchResult['sections'][number] {
     return { name: nameOf(kind), cells }
   })
   return {
-    title: `${SERVICES} services of one host, checked on one address`,
-    how: `CPU of the whole daemon by the scheduler's count, over ${Math.round(runs[0]!.seconds)} s, less that of the run without checks before it.`,
-    columns: ['checks a second', 'more of a core', 'a check', 'each pair'],
+    title: `Health checks of ${SERVICES} services on one node and one address`,
+    how: `Scheduler CPU time of the daemon over ${Math.round(runs[0]!.seconds)} s, minus that of the preceding run without checks.`,
+    columns: ['checks per second', 'added CPU, % of a core', 'per check', 'each pair'],
     rows,
     remarks: [
-      'What nginx and the kernel spend on behalf of nginx is not in it; the kernel’s work in the daemon’s calls is.',
+      'The results include kernel time in the system calls of the daemon. They exclude the user and kernel time of nginx.',
     ],
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Opens very many connections from one address and proves later that they live: `SOURCE TARGET COUNT`; prints "ready",
- * then answers each line of its input, an `Order`, with a `ClientProof`.
+ * Opens a large number of connections from one address and verifies on request that they still work. Arguments: `SOURCE
+ * TARGET COUNT`. Prints "ready", then responds to each `Order` line on stdin with a `ClientProof`.
  */
 import { createInterface } from 'node:readline'
 import * as libc from '../../../datapath/linux/libc.ts'

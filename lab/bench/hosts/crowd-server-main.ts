@@ -1,6 +1,6 @@
 /**
- * Accepts very many connections on port 80 and echoes what comes. Several such processes share the port (SO_REUSEPORT), as one
- * may not open so many files.
+ * Echo server on port 80 for a large number of connections. Several processes share the port (SO_REUSEPORT) because of
+ * the per-process limit on open files.
  */
 import koffi from 'koffi'
 import * as libc from '../../../datapath/linux/libc.ts'

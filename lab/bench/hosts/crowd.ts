@@ -1,6 +1,6 @@
 /**
- * Very many connections to one address of a lab, held by processes in the client's namespace, and the servers that hold the other
- * ends: whether all of them live after something has happened, and how long that took.
+ * Manages a large number of connections to one lab address, with client processes in the client namespace and echo
+ * servers on the nodes. Checks whether all connections survive an event, and how long they take to respond.
  */
 import type { ChildProcess } from 'node:child_process'
 import { extname, join } from 'node:path'
@@ -93,7 +93,7 @@ export class Crowd {
 function nextLine({ child, lines }: { child: ChildProcess; lines: Interface }): Promise<string> {
   return new Promise((resolve, reject) => {
     lines.once('line', resolve)
-    child.once('exit', (code) => reject(new Error(`a process that holds connections has ended with ${code}`)))
+    child.once('exit', (code) => reject(new Error(`a client process exited with ${code}`)))
   })
 }
 

@@ -1,5 +1,5 @@
 /**
- * Answers a second of a service of UDP, all passed on: by DPR, and by nginx in its place; and without anybody in between.
+ * Measures responses per second of a UDP service: redirected by DPR, proxied by nginx, and direct.
  *
  *   DPR     client ─▶ router ─▶ h1 (policy router) ─▶ h2 ─▶ client
  *   nginx   client ─▶ router ─▶ h1 (one worker, stream module) ─▶ h2 ─▶ h1 ─▶ client
@@ -60,8 +60,8 @@ export async function benchDatagrams(context: RunContext, service: DatagramServi
         ratioRow(name, atLeast === undefined ? undefined : { atLeast }, [ours, reference], (run) => run.perSecond, show)
       const { pairs, seconds } = context.options
       const section = {
-        title: `${service.answers} a second, all passed on`,
-        how: `By mac to one server; ${service.how}; ${seconds} s each; pairs: ${pairs}, in turns, after a discarded warm-up of each.`,
+        title: `${service.answers} per second, all redirected`,
+        how: `Forwarded via mac to one server; ${service.how}; ${seconds} s per run; interleaved pairs: ${pairs}, after a warm-up.`,
         columns: RATIO_COLUMNS,
         rows: [
           row('DPR ÷ direct', OF_DIRECT, raw.through, raw.direct),
@@ -97,7 +97,7 @@ async function measure(context: RunContext, lab: Lab, service: DatagramService):
   const { pairs, seconds } = context.options
   return inTurns(pairs, ways(seconds), (pair, { through, proxied, direct }) => {
     const rates = [through, proxied, direct].map(({ perSecond }) => count(perSecond)).join(', ')
-    context.say(`  pair ${pair} of ${pairs}: DPR, nginx, direct: ${rates} a second`)
+    context.say(`  pair ${pair} of ${pairs}: DPR, nginx, direct: ${rates} per second`)
   })
 }
 
@@ -105,9 +105,9 @@ type Way = 'through' | 'proxied' | 'direct'
 
 /** Reasons why packets did not go the way that is claimed; empty if they did. */
 function wayProblems(way: Way, { flowsLocal, flowsRedirected }: EngineCounts): string[] {
-  if (flowsLocal > 0) return [`h1 has served ${flowsLocal} flows itself`]
-  if (way === 'through') return flowsRedirected === 0 ? ['h1 has passed nothing on'] : []
-  return flowsRedirected === 0 ? [] : [`${flowsRedirected} flows went through the engine of h1`]
+  if (flowsLocal > 0) return [`h1 served ${flowsLocal} flows locally`]
+  if (way === 'through') return flowsRedirected === 0 ? ['h1 redirected no flows'] : []
+  return flowsRedirected === 0 ? [] : [`${flowsRedirected} flows went through h1's datapath`]
 }
 
 async function startProxy(context: RunContext, lab: Lab, service: DatagramService): Promise<ChildProcess> {
@@ -131,7 +131,7 @@ stream { server { ${listen}; ${service.session} } }
     if (stdout !== '') return child
     if (child.exitCode !== null || performance.now() > deadline) {
       await endProxy(child)
-      throw new Error(`${argv.join(' ')} does not listen: ${words.trim()}`)
+      throw new Error(`${argv.join(' ')} is not listening: ${words.trim()}`)
     }
     await pauseRun(context, LISTEN_POLL_MS)
   }

@@ -1,4 +1,7 @@
-/** Answers of a DNS server a second: see datagrams.ts. Nearly every question begins a flow, since each client port is one. */
+/**
+ * Measures DNS responses per second (see datagrams.ts). Each client port is a separate flow, so nearly every query
+ * starts one.
+ */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { benchDatagrams } from './datagrams.ts'
@@ -26,25 +29,26 @@ export function parseDnsperf(output: string): DnsperfResult {
     figure('Queries completed'),
     figure('Queries per second'),
   ]
-  if (Number.isNaN(sent + completed + perSecond)) throw new Error(`dnsperf said: ${output.trim().slice(-400)}`)
+  if (Number.isNaN(sent + completed + perSecond))
+    throw new Error(`unexpected dnsperf output: ${output.trim().slice(-400)}`)
   const good = Number(/NOERROR (\d+)/u.exec(output)?.[1] ?? 0)
   const lost = sent - completed
   return {
     perSecond,
     problems: [
-      ...(lost > sent * LOST_SHARE_MAX ? [`${lost} of ${sent} questions were not answered`] : []),
-      ...(good < completed ? [`${completed - good} answers were errors`] : []),
+      ...(lost > sent * LOST_SHARE_MAX ? [`${lost} of ${sent} queries got no response`] : []),
+      ...(good < completed ? [`${completed - good} responses were errors`] : []),
     ],
   }
 }
 
 export function benchDns(context: RunContext): Promise<BenchResult> {
   return benchDatagrams(context, {
-    answers: 'DNS answers',
+    answers: 'DNS responses',
     port: DNS_PORT,
     session: 'proxy_responses 1; proxy_timeout 5s;',
     server: dnsServer(),
-    how: `Knot with one worker; dnsperf from ${CLIENTS} ports, ${OPEN} questions at a time`,
+    how: `Knot with one worker; dnsperf with ${CLIENTS} source ports and ${OPEN} outstanding queries`,
     async load(lab, address, port, seconds) {
       const questions = join(lab.paths('h1').work, 'questions')
       writeFileSync(questions, `${DNS_NAME} A\n`, { mode: 0o644 })
@@ -52,7 +56,7 @@ export function benchDns(context: RunContext): Promise<BenchResult> {
       const argv = dnsperf(Object.entries(options).flatMap(([name, value]) => [name, String(value)]))
       const asked = lab.exec('client', argv, { timeoutMs: seconds * 1_000 + OVERTIME_MS })
       const { code, stdout, stderr } = await unlessEnded(context.signal, asked)
-      if (code !== 0) throw new Error(`dnsperf ended with ${code}: ${stderr.trim()}`)
+      if (code !== 0) throw new Error(`dnsperf exited with ${code}: ${stderr.trim()}`)
       return parseDnsperf(stdout)
     },
   })

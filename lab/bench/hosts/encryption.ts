@@ -1,9 +1,10 @@
 /**
- * Cost of redirecting through WireGuard. The encryption itself, by the kernel or by wireguard-go, is the larger part, so the
- * reference is the same WireGuard without DPR; direct, and IPIP in clear, stand beside it.
+ * Measures the cost of redirecting through WireGuard. Encryption, in the kernel or in wireguard-go, dominates that
+ * cost, so the reference is the same WireGuard tunnel without DPR. Direct connections and unencrypted IPIP are also
+ * measured.
  *
- *   ours        client ─▶ router ─▶ h1, its engine ─▶ WireGuard ─▶ h2 ─▶ client
- *   the same    client ─▶ router ─▶ h1, by its routes ─▶ WireGuard ─▶ h2 ─▶ client
+ *   DPR         client ─▶ router ─▶ h1, datapath ─▶ WireGuard ─▶ h2 ─▶ client
+ *   reference   client ─▶ router ─▶ h1, kernel routing ─▶ WireGuard ─▶ h2 ─▶ client
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -73,10 +74,10 @@ export async function benchEncryption(context: RunContext): Promise<BenchResult>
   try {
     await encrypting('all', async (lab) => {
       const { encryption } = await lab.status('h1')
-      by = encryption!.by === 'kernel' ? 'the kernel’s WireGuard' : 'wireguard-go'
+      by = encryption!.by === 'kernel' ? 'kernel WireGuard' : 'wireguard-go'
       await withPlainTunnel(lab, DEVICE_MTU, MSS, async () => {
         for (const kind of ['GET/s', 'upload'] as const) {
-          const name = `${kind}, WireGuard ÷ the same without DPR`
+          const name = `${kind}, WireGuard ÷ WireGuard without DPR`
           await compare(lab, { name, kind, target: TARGET, reference: TUNNELLED_ADDRESS })
         }
       })
@@ -85,17 +86,17 @@ export async function benchEncryption(context: RunContext): Promise<BenchResult>
     })
     await encrypting('none', async (lab) => {
       for (const kind of ['GET/s', 'upload'] as const)
-        await compare(lab, { name: `${kind}, IPIP in clear ÷ direct`, kind, reference: lab.host('h2').address })
+        await compare(lab, { name: `${kind}, unencrypted IPIP ÷ direct`, kind, reference: lab.host('h2').address })
     })
   } finally {
     rmSync(directory, { recursive: true, force: true })
   }
   const { pairs, seconds } = context.options
   const section = {
-    title: `Redirected through WireGuard, by ${by}`,
+    title: `Redirected through WireGuard, using ${by}`,
     how:
-      `nginx with one worker. GET/s: wrk -t1 -c${CONNECTIONS} -d${seconds}, kept connections. Uploads: ${count(UPLOAD_BYTES)} bytes by ` +
-      `curl, one connection.\nPairs: ${pairs}, in turns, after a discarded run of each.`,
+      `nginx with one worker. GET/s: wrk -t1 -c${CONNECTIONS} -d${seconds}, keep-alive. Uploads: ${count(UPLOAD_BYTES)} bytes with ` +
+      `curl, one connection.\nInterleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows,
     remarks: [],
@@ -111,7 +112,7 @@ async function measure(context: RunContext, lab: Lab, file: string, comparison: 
     const { result: run, h1 } = await counting(context, lab, () => one(lab.host('h1').published[0]!))
     const { packetsIpip, packetsMac, flowsLocal } = h1
     const went = packetsIpip > 0 && packetsMac === 0 && flowsLocal === 0
-    return went ? run : { ...run, problems: [...run.problems, 'not all of it went through the tunnel'] }
+    return went ? run : { ...run, problems: [...run.problems, 'some traffic bypassed the tunnel'] }
   }
   const ways = { ours, reference: () => one(reference) }
   await inTurns(1, ways)
@@ -125,14 +126,16 @@ async function measure(context: RunContext, lab: Lab, file: string, comparison: 
 async function gets(context: RunContext, lab: Lab, address: string): Promise<Run> {
   const wrk = await runWrk(lab, `http://${address}/`, context.options.seconds, [], context.signal)
   const problems =
-    wrk.socketErrors + wrk.badAnswers > 0 ? [`${wrk.socketErrors} errors, ${wrk.badAnswers} bad answers`] : []
+    wrk.socketErrors + wrk.badAnswers > 0
+      ? [`${wrk.socketErrors} socket errors, ${wrk.badAnswers} error responses`]
+      : []
   return { rate: wrk.requestsPerSecond, problems }
 }
 
 async function upload(context: RunContext, lab: Lab, address: string, file: string): Promise<Run> {
   const { status, bytes, bytesPerSecond } = await runCurl(lab, 'upload', address, file, context.signal)
   const isWhole = status === 200 && bytes === UPLOAD_BYTES
-  return { rate: bytesPerSecond, problems: isWhole ? [] : [`${bytes} bytes were taken, with status ${status}`] }
+  return { rate: bytesPerSecond, problems: isWhole ? [] : [`${bytes} bytes were uploaded, with status ${status}`] }
 }
 
 function show(kind: Kind, rate: number): string {

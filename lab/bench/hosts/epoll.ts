@@ -1,6 +1,6 @@
 /**
- * Very many sockets in one process, by calls of the C library: a socket object of Node for each would cost more memory and time
- * than what is to be measured.
+ * Handles a large number of sockets in one process through libc calls. One Node socket object per connection would use
+ * more memory and CPU than the code being measured.
  */
 import koffi from 'koffi'
 import * as libc from '../../../datapath/linux/libc.ts'

@@ -1,9 +1,9 @@
 /**
- * Share of the direct way's GET/s that is left when they are redirected, over IPv6 ÷ over IPv4, by the same hosts at the same
- * time: what the engine does differently, without what the families cost everybody.
+ * Compares IPv6 with IPv4 by the ratio of redirected to direct GET/s, on the same hosts at the same time. Using ratios
+ * isolates the datapath's overhead from the general cost of each address family.
  *
- *   redirected   client ─▶ router ─▶ h1 (policy router: nothing stays) ─▶ h2 ─▶ client, at both of h1's published addresses
- *   direct       client ─▶ router ─▶ h2, at an address of each family that is not published
+ *   redirected   client ─▶ router ─▶ h1 (policy router: redirects all) ─▶ h2 ─▶ client, to h1's IPv4 and IPv6 VIPs
+ *   direct       client ─▶ router ─▶ h2, to an IPv4 and an IPv6 address that are not VIPs
  */
 import { type GetRun, getsInTurns, runGets } from './gets.ts'
 import { inLab } from '../labs.ts'
@@ -50,9 +50,7 @@ export async function benchFamilies(context: RunContext): Promise<BenchResult> {
   const { pairs, seconds } = context.options
   const section = {
     title: 'GET/s redirected ÷ direct, over IPv6 ÷ over IPv4',
-    how:
-      `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; pairs: ${pairs}, in turns, after a discarded warm-up of ` +
-      'each.',
+    how: `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows: raw.map(report),
     remarks: [],
@@ -66,7 +64,7 @@ async function measure(
   way: (typeof MODES)[number],
   connectionPerGet: boolean,
 ): Promise<FamiliesRaw> {
-  const name = `by ${way}, ${connectionPerGet ? 'a connection per GET' : 'keep-alive'}`
+  const name = `via ${way}, ${connectionPerGet ? 'a connection per GET' : 'keep-alive'}`
   const { published, published6 } = lab.host('h1')
   const to = (address: string, by: typeof way | 'direct') => (seconds: number) =>
     runGets(context, lab, { way: by, address, seconds, connectionPerGet })

@@ -1,6 +1,7 @@
 /**
- * The good client of a flood: flows that were there before and transfer all the time, and new ones that try to come in.
- * `node flood-client-main.ts '{"address": …}'`; prints "ready" when every flow stands, and a line of JSON at the end.
+ * The legitimate client in a flood benchmark. It transfers data continuously on established flows and keeps opening new
+ * connections. Usage: `node flood-client-main.ts '{"address": …}'`. Prints "ready" once all flows are established, and
+ * one JSON line at the end.
  */
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
@@ -59,7 +60,7 @@ async function open(order: LoadOrder, outcome: LoadOutcome): Promise<void> {
   const fromMs = performance.now()
   const { intact, error } = await talk(order, 1_000, 1, () => undefined, true)
   if (intact) outcome.openedMs.push(performance.now() - fromMs)
-  else outcome.failures.push(error === '' ? 'no answer' : error)
+  else outcome.failures.push(error === '' ? 'no response' : error)
 }
 
 async function run(order: LoadOrder): Promise<LoadOutcome> {

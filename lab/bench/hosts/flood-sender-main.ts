@@ -1,6 +1,6 @@
 /**
- * Sends a flood through a packet socket, as many frames a second as asked and no more: `node flood-sender-main.ts
- * '{"kind":"syn", …}'` in the namespace from which it shall come. Says what it sent as one line of JSON.
+ * Sends a flood through a packet socket at no more than the requested frame rate. Run `node flood-sender-main.ts
+ * '{"kind":"syn", …}'` in the source namespace. Prints its send statistics as one JSON line.
  */
 import { setPriority } from 'node:os'
 import * as libc from '../../../datapath/linux/libc.ts'

@@ -1,6 +1,6 @@
 /**
- * Server that the floods must not harm: reads a line with a number of bytes, reads so many, answers with its host's name and
- * their SHA-256, and ends. The lab sets DPR_HOST.
+ * The backend server in a flood benchmark. It reads a line with a byte count, reads that many bytes, replies with its
+ * host name and their SHA-256, and closes the connection. The lab sets DPR_HOST.
  */
 import { createHash } from 'node:crypto'
 import { createServer } from 'node:net'

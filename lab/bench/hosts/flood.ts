@@ -1,8 +1,8 @@
 /**
- * Floods from forged addresses against an announcer, `--seconds` long (30 for a verdict): what they do to flows that transfer
- * meanwhile, to new connections and to memory. Three hosts on one segment; h1 is flooded from the client's network, by way of
- * the router. All is in namespaces of this machine, sender included, so rates are those of the whole lab; the engine's own is
- * its CPU time per packet.
+ * Floods a VIP owner from spoofed source addresses for `--seconds` (a verdict needs 30). Measures the effect on active
+ * flows, new connections and memory. Three nodes share one L2 segment, and h1 is flooded from the client network
+ * through the router. The sender runs on the same machine, so packet rates reflect the whole lab. CPU time per packet
+ * reflects the datapath alone.
  */
 import { execFileSync } from 'node:child_process'
 import { extname, join } from 'node:path'
@@ -46,19 +46,19 @@ export async function benchFlood(context: RunContext): Promise<BenchResult> {
     }
   })
   const section = {
-    title: 'Floods from forged addresses',
-    how: `${context.options.seconds} s each, after ${FLOWS} flows to three hosts had begun to transfer; a new connection every 100 ms.`,
+    title: 'Floods with spoofed source addresses',
+    how: `${context.options.seconds} s per flood, while ${FLOWS} flows to three nodes transfer data and a new connection opens every 100 ms.`,
     columns: [
       'frames/s',
       'read',
-      'lost at the device',
-      'refused as overload',
+      'dropped at the device',
+      'dropped by overload protection',
       'worker CPU per frame read',
       'flows intact',
       'new connections',
-      'median, longest',
+      'median, max',
       'resident memory',
-      'heap, collected',
+      'heap after GC',
     ],
     rows: runs.map(rowOf),
     remarks: [],
@@ -83,11 +83,10 @@ function perSecond({ sent }: FloodRun): number {
 function harm({ load, rssMiB, heapMiB }: Measured): string[] {
   const problems: string[] = []
   const broken = load.flows.filter(({ intact }) => !intact)
-  if (broken.length > 0)
-    problems.push(`${broken.length} flows were broken: ${broken.map(({ error }) => error).join(' ')}`)
+  if (broken.length > 0) problems.push(`${broken.length} flows broke: ${broken.map(({ error }) => error).join(' ')}`)
   if (load.failures.length > 0)
     problems.push(`${load.failures.length} new connections failed: ${load.failures.join(' ')}`)
-  if (load.openedMs.length === 0) problems.push('no new connection was tried')
+  if (load.openedMs.length === 0) problems.push('no new connection was attempted')
   const grown = rssMiB.at(-1)! - rssMiB[Math.min(2, rssMiB.length - 1)]!
   if (grown > GROWN_MIB_MAX) problems.push(`resident memory grew by ${grown.toFixed(0)} MiB`)
   const heap = heapMiB.after - heapMiB.before
@@ -217,7 +216,7 @@ export async function flood(lab: Lab, address: string, spec: FloodSpec, kind: Fl
   const program = entry('flood-sender-main')
   const argv = [process.execPath, program, JSON.stringify(order)]
   const { code, stdout, stderr } = await lab.exec('client', argv, { timeoutMs: spec.seconds * 1_000 + READY_MS })
-  if (code !== 0) throw new Error(`the sender: ${stderr}`)
+  if (code !== 0) throw new Error(`the sender failed: ${stderr}`)
   return JSON.parse(stdout) as FloodSent
 }
 
@@ -256,7 +255,7 @@ function startLoad(lab: Lab, order: LoadOrder): { ready: Promise<void>; outcome:
   const outcome = Promise.withResolvers<LoadOutcome>()
   const timer = setTimeout(() => {
     child.kill('SIGKILL')
-    ready.reject(new Error('the flows do not stand'))
+    ready.reject(new Error('the flows were not established'))
   }, READY_MS)
   createInterface({ input: child.stdout! }).on('line', (line) => {
     clearTimeout(timer)
@@ -265,7 +264,7 @@ function startLoad(lab: Lab, order: LoadOrder): { ready: Promise<void>; outcome:
   })
   child.on('close', (code) => {
     clearTimeout(timer)
-    const error = new Error(`the client ended with ${code}: ${words}`)
+    const error = new Error(`the client exited with ${code}: ${words}`)
     ready.reject(error)
     outcome.reject(error)
   })

@@ -1,10 +1,10 @@
 /**
- * GET/s through DPR ÷ direct: the price of the extra hop, and of the engine where there is none. Client, router and both
- * hosts share this machine's cores, so every cycle that DPR takes is missing elsewhere: the ratio is a lower bound of
- * what separate machines would show.
+ * Measures GET/s through DPR ÷ direct: the cost of the extra hop for redirected flows, and of the datapath for local
+ * flows. The client, router and both nodes share this machine's cores, so DPR takes CPU time away from them. The ratio
+ * is therefore a lower bound for separate machines.
  *
- *   redirected   client ─▶ router ─▶ h1 (policy router: nothing stays) ─▶ h2 ─▶ client   ÷   client ─▶ router ─▶ h2
- *   local        client ─▶ router ─▶ h1 through its engine (policy local)                ÷   the same h1, no engine
+ *   redirected   client ─▶ router ─▶ h1 (policy router: redirects all) ─▶ h2 ─▶ client   ÷   client ─▶ router ─▶ h2
+ *   local        client ─▶ router ─▶ h1 through its datapath (policy local)              ÷   h1 without the datapath
  */
 import { type GetRun, getsInTurns, getsRow, runGets, type GetWay } from './gets.ts'
 import { inLab } from '../labs.ts'
@@ -30,13 +30,13 @@ const GROUPS: readonly { lab: LabSpecOptions; rows: readonly GetRow[] }[] = [
   {
     lab: { policy: 'router', addressing: 'mac' },
     rows: [
-      { name: 'redirected by mac, keep-alive', way: 'mac', connectionPerGet: false, target: REDIRECTED },
-      { name: 'redirected by mac, a connection per GET', way: 'mac', connectionPerGet: true, target: REDIRECTED },
+      { name: 'redirected via mac, keep-alive', way: 'mac', connectionPerGet: false, target: REDIRECTED },
+      { name: 'redirected via mac, a connection per GET', way: 'mac', connectionPerGet: true, target: REDIRECTED },
     ],
   },
   {
     lab: { policy: 'router', addressing: 'ipip' },
-    rows: [{ name: 'redirected by ipip, keep-alive', way: 'ipip', connectionPerGet: false, target: REDIRECTED }],
+    rows: [{ name: 'redirected via ipip, keep-alive', way: 'ipip', connectionPerGet: false, target: REDIRECTED }],
   },
   {
     lab: { policy: 'local' },
@@ -69,9 +69,7 @@ export async function benchGet(context: RunContext): Promise<BenchResult> {
   const { pairs, seconds } = context.options
   const section = {
     title: 'GET/s through DPR ÷ direct',
-    how:
-      `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; pairs: ${pairs}, through and direct in turns, after a ` +
-      'discarded warm-up of each.',
+    how: `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows,
     remarks: dropRemarks(raw),
@@ -94,6 +92,6 @@ async function measure(context: RunContext, lab: Lab, row: GetRow): Promise<GetR
 function dropRemarks(raw: readonly GetRaw[]): string[] {
   return raw.flatMap(({ name, through }) => {
     const dropped = through.reduce((sum, run) => sum + run.h1.dropped + run.h2.dropped, 0)
-    return dropped === 0 ? [] : [`${name}: the engines dropped ${count(dropped)} packets; TCP sent them again`]
+    return dropped === 0 ? [] : [`${name}: the datapaths dropped ${count(dropped)} packets, which TCP retransmitted`]
   })
 }

@@ -1,6 +1,6 @@
 /**
- * GETs by wrk through a lab of two hosts, and whether they went the way that is claimed: the engines' counters must show it, and
- * wrk must have had no trouble. A figure is as good as these checks; they are pure, so each of them is tested.
+ * Runs wrk against a two-node lab and validates each run. The datapath counters must show that traffic took the
+ * expected path, and wrk must report no errors. The checks are pure functions with unit tests.
  */
 import { type BothCounts, counting, type EngineCounts } from '../labs.ts'
 import { count, inTurns, ratioRow, type Row, type RunContext } from '../tables.ts'
@@ -97,7 +97,7 @@ export function runProblems(way: GetWay, connectionPerGet: boolean, run: Checked
   }
   if (way === 'direct') {
     const packets = enginePackets(h1) + enginePackets(h2)
-    must(packets === 0, `${packets} packets of a direct run passed an engine`)
+    must(packets === 0, `${packets} packets of a direct run went through a datapath`)
     return problems
   }
   const flows = connectionPerGet ? wrk.requests : CONNECTIONS
@@ -105,12 +105,12 @@ export function runProblems(way: GetWay, connectionPerGet: boolean, run: Checked
     must(h1.flowsLocal >= flows, `${h1.flowsLocal} flows stayed on h1, not ${flows}`)
     must(h1.packetsLocal >= wrk.requests, `${h1.packetsLocal} packets stayed on h1 for ${wrk.requests} requests`)
     must(h1.flowsRedirected === 0, `${h1.flowsRedirected} flows were redirected`)
-    must(enginePackets(h2) === 0, `${enginePackets(h2)} packets reached the engine of h2`)
+    must(enginePackets(h2) === 0, `${enginePackets(h2)} packets reached h2's datapath`)
     return problems
   }
   if (way === 'hop') {
-    must(enginePackets(h1) === 0, `the engine of h1 saw ${enginePackets(h1)} packets of the bare hop`)
-    must(h2.flowsReceived >= flows, `h2 received ${h2.flowsReceived} flows by the bare hop, not ${flows}`)
+    must(enginePackets(h1) === 0, `h1's datapath saw ${enginePackets(h1)} packets meant for the bare hop`)
+    must(h2.flowsReceived >= flows, `h2 received ${h2.flowsReceived} flows via the bare hop, not ${flows}`)
     must(h2.packetsLocal >= wrk.requests, `${h2.packetsLocal} packets arrived at h2 for ${wrk.requests} requests`)
     return problems
   }
@@ -121,16 +121,16 @@ export function runProblems(way: GetWay, connectionPerGet: boolean, run: Checked
   const uncounted = flows * (1 - COUNTED_SHARE_MIN)
   const isRight = late >= -uncounted && late <= Math.max(LATE_MAX, uncounted)
   must(isRight, `h2 received ${h2.flowsReceived} of ${h1.flowsRedirected} flows`)
-  must(packets >= wrk.requests, `${packets} packets went by ${way} for ${wrk.requests} requests`)
-  must(others === 0, `${others} packets went by the other mode`)
+  must(packets >= wrk.requests, `${packets} packets were forwarded via ${way} for ${wrk.requests} requests`)
+  must(others === 0, `${others} packets used the wrong forwarding mode`)
   return problems
 }
 
 function wrkProblems({ requests, socketErrors, badAnswers }: WrkResult): string[] {
   return [
-    ...(requests > 0 ? [] : ['no request was answered']),
+    ...(requests > 0 ? [] : ['no request got a response']),
     ...(socketErrors === 0 ? [] : [`wrk had ${socketErrors} socket errors`]),
-    ...(badAnswers === 0 ? [] : [`${badAnswers} answers were neither 2xx nor 3xx`]),
+    ...(badAnswers === 0 ? [] : [`${badAnswers} responses were neither 2xx nor 3xx`]),
   ]
 }
 
@@ -146,8 +146,8 @@ export function bpfProblems(counts: BothCounts): string[] {
     const most = Math.max(PASSED_MAX, packets * PASSED_SHARE_MAX)
     const slow = packets - one.packetsBypassed
     return [
-      ...(slow > most ? [`the worker of ${host} saw to ${slow} of ${packets} packets`] : []),
-      ...(one.packetsPassed > most ? [`the kernel of ${host} left ${one.packetsPassed} packets to the worker`] : []),
+      ...(slow > most ? [`${host} handled ${slow} of ${packets} packets in user space`] : []),
+      ...(one.packetsPassed > most ? [`${host} punted ${one.packetsPassed} packets to user space`] : []),
     ]
   })
 }

@@ -1,9 +1,9 @@
 /**
- * Measures how long a handoff takes: 10,000 and 100,000 established connections to h1's address, which h2 and h3 serve. h1's
- * daemon is killed, and whoever takes the address over pulls their flows; h1's daemon comes back, pulls them and gets its
- * address back. The time is that from the first question to the last flow in the table, as the daemons' logs say; and every
- * connection has to prove afterwards that it lives. Beside it stands how long packets wait while a worker takes flows: its
- * longest slice.
+ * Measures flow handoff time with 10,000 and 100,000 established connections to h1's VIP, served by h2 and h3. h1's
+ * daemon is killed, and the new VIP owner syncs the flows. Then h1's daemon restarts, syncs the flows and takes its VIP
+ * back. The time runs from the first sync request until the last flow is in the table, according to the daemon logs.
+ * Every connection must still work afterwards. The benchmark also measures the packet delay while a worker imports
+ * flows, which is the worker's longest time slice.
  */
 import { readFileSync } from 'node:fs'
 import { COUNTER } from '../../../datapath/counters.ts'
@@ -72,7 +72,7 @@ async function runRounds(context: RunContext, lab: Lab, flows: number): Promise<
     const rounds: Round[] = []
     for (let i = 0; i < context.options.pairs; i++) {
       rounds.push(await killed(context, lab, address, crowd), await returned(context, lab, address, crowd))
-      for (const { kind, pulledMs } of rounds.slice(-2)) context.say(`  ${kind}: ${Math.round(pulledMs)} ms`)
+      for (const { kind, pulledMs } of rounds.slice(-2)) context.say(`  ${labelOf(kind)}: ${Math.round(pulledMs)} ms`)
     }
     return rounds
   } finally {
@@ -98,7 +98,7 @@ async function returned(context: RunContext, lab: Lab, address: string, crowd: C
   await lab.startDaemon('h1')
   const { begunMs, endedMs } = await handoff(context, lab, ['h1'], address, sinceMs)
   const isBack = async (): Promise<boolean> => (await lab.status('h1')).announces.includes(address)
-  await untilTrue('its address at h1', isBack, DEADLINE_MS, context.signal)
+  await untilTrue('h1 owns its VIP', isBack, DEADLINE_MS, context.signal)
   const proof = await crowd.prove(crowd.count)
   const pulledMs = endedMs - begunMs
   return { kind: 'home returns', flows: crowd.count, pulledMs, sample: undefined, threads: undefined, proof }
@@ -118,7 +118,7 @@ async function handoff(context: RunContext, lab: Lab, hosts: readonly string[], 
     }
     return found !== undefined
   }
-  await untilTrue('a handoff that ends', hasEnded, DEADLINE_MS, context.signal)
+  await untilTrue('the flow handoff completes', hasEnded, DEADLINE_MS, context.signal)
   return found!
 }
 
@@ -139,27 +139,39 @@ function difference(from: Threads, to: Threads): Threads {
 
 function handoffSection(rounds: readonly Round[]): ResultTable {
   return {
-    title: 'Flows of an address handed over to its next announcer, 3 hosts',
-    how:
-      'From the first question to the last flow in the table, by the log of whoever takes the address over. Every ' +
-      'connection then said something and had to hear it back.',
-    columns: ['target', 'median', '95 % interval', 'verdict', 'max', 'sample', 'CPU main / engine', 'no core', 'alive'],
+    title: 'Flow handoff to the new VIP owner, 3 nodes',
+    how: 'Time from the first sync request until the last flow is in the table, according to the log of the new VIP owner. Every connection must then pass an echo test.',
+    columns: [
+      'target',
+      'median',
+      '95 % interval',
+      'verdict',
+      'max',
+      'sample',
+      'CPU main / datapath',
+      'CPU wait',
+      'alive',
+    ],
     rows: SIZES.flatMap((size) =>
       (['daemon killed', 'home returns'] as const).map((kind) => rowOf(size, kind, rounds)),
     ),
     remarks: [
-      'sample: 1,000 connections that speak when the daemon has just died, until all were answered, detection included',
-      'no core: for how long the main thread stood in the queue for a core meanwhile; beyond a few ms the machine was busy',
+      'sample: time until 1,000 connections that send right after the daemon is killed all have a response, including failure detection',
+      'CPU wait: time that the main thread spent in the run queue; more than a few ms means that the machine was busy',
     ],
   }
 }
 
+function labelOf(kind: Kind): string {
+  return kind === 'home returns' ? 'failback' : kind
+}
+
 function rowOf({ flows, targetMs }: (typeof SIZES)[number], kind: Kind, rounds: readonly Round[]): Row {
-  const name = `${kind}, ${count(flows)}`
+  const name = `${labelOf(kind)}, ${count(flows)}`
   const own = rounds.filter((round) => round.kind === kind && round.flows === flows)
   const proofs = own.flatMap(({ sample, proof }) => (sample === undefined ? [proof] : [sample, proof]))
   const lost = proofs.flatMap((proof) => (proof.alive === proof.asked ? [] : [JSON.stringify(proof)]))
-  if (own.length === 0) return { name, refused: ['no round'] }
+  if (own.length === 0) return { name, refused: ['no rounds were measured'] }
   if (lost.length > 0) return { name, refused: lost }
   const summary = summarize(own.map(({ pulledMs }) => pulledMs))
   const most = (of: (round: Round) => number | undefined): string => {
@@ -201,8 +213,8 @@ function measureTake(flows: number): Slices {
     handed.ports[i] = (((1_024 + (i & 0xff)) << 16) | 80) >>> 0
   }
   desk.take(handed, () => undefined)
-  const slices = work(`taking ${count(flows)} flows`, desk)
-  if (values[COUNTER.flowsTaken] !== flows) throw new Error(`${core.flows.entries} of ${flows} flows were taken`)
+  const slices = work(`importing ${count(flows)} flows`, desk)
+  if (values[COUNTER.flowsTaken] !== flows) throw new Error(`${core.flows.entries} of ${flows} flows were imported`)
   return slices
 }
 
@@ -210,7 +222,7 @@ function measureForget(): Slices {
   const { core, desk } = newDesk()
   core.flows.insert(1, 1, parseIpv4(P1), 1, 6, 3, B, 1, 0)
   desk.forget({ published: parseIpv4(P1), destinations: [{ index: B, generation: 2 }] }, () => undefined)
-  return work('looking for stale flows', desk)
+  return work('scanning for stale flows', desk)
 }
 
 function newDesk() {
@@ -232,9 +244,9 @@ function work(name: string, desk: WorkerFlowTransfer): Slices {
 
 function sliceSection(all: readonly Slices[]): ResultTable {
   return {
-    title: 'For how long packets wait while a worker takes flows',
-    how: 'CPU time of one thread, code that has not run before, a flow table of the default size, memory untouched.',
-    columns: ['longest slice', 'target', 'slices', 'in all'],
+    title: 'Packet delay while a worker imports flows',
+    how: 'CPU time of one thread, with cold code and an untouched flow table of the default size.',
+    columns: ['longest slice', 'target', 'slices', 'total'],
     rows: all.map(({ name, slices, longestMs, sumMs }) => ({
       name,
       cells: [

@@ -1,12 +1,12 @@
 /*
- * The bare hop: what it costs that packets take the way over another host, whatever decides about them. It sends all TCP of
- * one address on to one host. Nothing is looked up, and no hop of the TTL is spent.
+ * The bare hop: a static forwarder that measures the cost of an extra hop without any load balancing logic. It forwards
+ * all TCP packets for one address to one host. It does no lookups and does not decrement the TTL.
  *
- * Compiled for a lab, whose constants are given by -D:
+ * It is compiled for each lab, with these -D constants:
  *
- *   PUBLISHED        the address
- *   HERE, THERE      node addresses of this host and of the one that serves
- *   MACS             destination and source, three words as they lie in memory
+ *   PUBLISHED        the VIP
+ *   HERE, THERE      node IPs of this node and of the backend node
+ *   MACS             destination and source MAC addresses, as three words in memory order
  */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>

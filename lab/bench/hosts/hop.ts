@@ -1,8 +1,9 @@
 /**
- * GET/s redirected by the bpf engine ÷ through a bare hop on the same host (bare-hop.ts): what deciding costs, where the
- * way over another host costs nothing more. No engine can be faster than the bare hop on this layout.
+ * Measures GET/s redirected by the eBPF datapath ÷ through a bare hop on the same host (bare-hop.ts). The ratio
+ * isolates the cost of the forwarding decision from the cost of the extra hop. No datapath can beat the bare hop in
+ * this topology.
  *
- *   client ─▶ router ─▶ h1 (policy router: nothing stays) ─▶ h2 ─▶ client   ÷   the same, by the bare hop of h1
+ *   client ─▶ router ─▶ h1 (policy router: redirects all) ─▶ h2 ─▶ client   ÷   the same path via h1's bare hop
  */
 import { type BareHop, withBareHop } from './bare-hop.ts'
 import { type GetRun, getsInTurns, getsRow, runGets } from './gets.ts'
@@ -46,9 +47,8 @@ export async function benchHop(context: RunContext): Promise<BenchResult> {
   const section = {
     title: 'GET/s through DPR ÷ through a bare hop',
     how:
-      'The bare hop is a tc program on the same host that writes constant MAC addresses, by ipip a constant outer header,\n' +
-      `too, and redirects. nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; pairs: ${pairs}, in turns, after a discarded ` +
-      'warm-up of each.',
+      'The bare hop is a tc program on the same host that forwards with constant MAC addresses and, for ipip, a constant outer header.\n' +
+      `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows: raw.map(({ name, target, ours, reference }) => getsRow(name, target, ours, reference)),
     remarks: [],
@@ -57,7 +57,7 @@ export async function benchHop(context: RunContext): Promise<BenchResult> {
 }
 
 async function measure(context: RunContext, lab: Lab, hop: BareHop, mode: Mode, perGet: boolean): Promise<HopRaw> {
-  const name = `redirected by ${mode}, ${perGet ? 'a connection per GET' : 'keep-alive'}`
+  const name = `redirected via ${mode}, ${perGet ? 'a connection per GET' : 'keep-alive'}`
   const address = lab.host('h1').published[0]!
   const run = (way: Mode | 'hop', seconds: number): Promise<GetRun> =>
     runGets(context, lab, { way, address, seconds, connectionPerGet: perGet })

@@ -1,7 +1,7 @@
 /**
- * Requests by HTTP/3 a second: see datagrams.ts. Answers have 10 KB, as parts of pages do: of shorter ones a datagram holds
- * many, and nothing between client and server costs enough to be measured. The server leaves it to the kernel to cut its
- * datagrams, as sites that want speed do; a proxy in between gets and sends them one by one.
+ * Measures HTTP/3 requests per second (see datagrams.ts). Responses are 10 KB, like typical page assets. Many shorter
+ * responses would fit in one datagram, which makes the forwarding cost too small to measure. The server uses UDP GSO,
+ * as performance-tuned sites do. A proxy receives and sends the datagrams individually.
  */
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
@@ -27,7 +27,7 @@ export function benchHttp3(context: RunContext): Promise<BenchResult> {
     port: HTTP3_PORT,
     session: 'proxy_timeout 30s;',
     server: http3Server(CUT_LATE),
-    how: `nginx with one worker; ${CLIENTS} clients of ngtcp2, a connection each, answers of 10 KB, quic_gso`,
+    how: `nginx with one worker; ${CLIENTS} ngtcp2 clients with one connection each, 10 KB responses, quic_gso`,
     async load(lab, address, port, seconds) {
       const options = ['--quiet', '--no-http-dump', '--no-quic-dump', '-n', String(REQUESTS_MAX)]
       const argv = http3Client([...options, address, String(port), `https://${address}/files/${FILE}`])
@@ -44,7 +44,7 @@ export function benchHttp3(context: RunContext): Promise<BenchResult> {
         const [to, endedMs] = [await requestsAt(lab), performance.now()]
         const ended = clients.filter(({ exitCode }) => exitCode !== null).length
         const perSecond = ((to - from) * 1_000) / (endedMs - begunMs)
-        return { perSecond, problems: ended === 0 ? [] : [`${ended} clients ended early`] }
+        return { perSecond, problems: ended === 0 ? [] : [`${ended} clients exited early`] }
       } finally {
         const ends = clients.map(async (client) => client.exitCode ?? (await once(client, 'exit')))
         for (const client of clients) client.kill('SIGKILL')
@@ -58,7 +58,6 @@ export function benchHttp3(context: RunContext): Promise<BenchResult> {
 async function requestsAt(lab: Lab): Promise<number> {
   const { stdout } = await lab.exec('h2', ['curl', '-sS', `http://${lab.host('h2').address}/status`])
   const requests = /^\s*\d+ \d+ (\d+)/mu.exec(stdout)?.[1]
-  if (requests === undefined)
-    throw new Error(`the web server of h2 does not say how many requests it has seen: ${stdout}`)
+  if (requests === undefined) throw new Error(`the web server on h2 did not report its request count: ${stdout}`)
   return Number(requests)
 }

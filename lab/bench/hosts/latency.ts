@@ -1,6 +1,6 @@
 /**
- * Time that redirecting adds to one GET: through DPR − direct, one request after the other on one connection that is kept.
- * Client and hosts share this machine's cores, of which one such request needs one at a time.
+ * Measures the latency that redirecting adds to one GET (through DPR − direct), with sequential requests on one
+ * keep-alive connection. The client and nodes share this machine's cores, but a request uses only one core at a time.
  *
  *   through   client ─▶ router ─▶ h1 (policy router) ─▶ h2 ─▶ client   −   client ─▶ router ─▶ h2
  */
@@ -48,10 +48,8 @@ export async function benchLatency(context: RunContext): Promise<BenchResult> {
     }
     const { pairs, seconds } = context.options
     const section = {
-      title: 'What redirecting adds to the time of one GET',
-      how:
-        `Through DPR − direct; ab -k -c 1 -t ${seconds}, nginx with one worker; pairs: ${pairs}, through and direct in turns,\n` +
-        'after a discarded warm-up of each.',
+      title: 'Latency that redirecting adds to one GET',
+      how: `Through DPR − direct; ab -k -c 1 -t ${seconds}, nginx with one worker; interleaved pairs: ${pairs}, after a warm-up.`,
       columns: ['target', 'median', '95 % interval', 'verdict', 'each pair', 'through', 'direct'],
       rows: raw.flatMap(latencyRows),
       remarks: [],
@@ -77,7 +75,7 @@ async function measure(context: RunContext, lab: Lab, mode: Mode, csvFile: strin
   await inTurns(1, lasting(Math.min(seconds, WARM_UP_SECONDS_MAX)))
   const runs = await inTurns(pairs, lasting(seconds), (pair, { through, direct }) => {
     const [a, b] = [through, direct].map(({ ab }) => `${count(ab.p50Us)} / ${count(ab.p99Us)}`)
-    context.say(`  ${mode}: pair ${pair} of ${pairs}: p50 / p99 ${a} µs against ${b} µs`)
+    context.say(`  ${mode}: pair ${pair} of ${pairs}: p50 / p99 ${a} µs vs. ${b} µs`)
   })
   return { datapath, mode, ...runs }
 }
@@ -90,7 +88,7 @@ export function latencyRows({ datapath, mode, through, direct }: LatencyRaw): Ro
   ]
   const show = (us: number): string => `${count(us)} µs`
   return PERCENTILES.map(({ name: percentile, of, atMost }) => {
-    const name = `${percentile}, redirected by ${mode}`
+    const name = `${percentile}, redirected via ${mode}`
     if (problems.length > 0) return { name, refused: [...new Set(problems)] }
     const added = through.map((run, i) => of(run) - of(direct[i]!))
     const sides = [through, direct].map((runs) => show(median(runs.map(of))))
@@ -120,17 +118,17 @@ export function latencyProblems(way: 'mac' | 'ipip' | 'direct', { ab, h1, h2 }: 
   }
   must(ab.requests >= REQUESTS_MIN, `${ab.requests} requests are too few for a 99th percentile`)
   must(ab.failed === 0, `${ab.failed} requests failed`)
-  must(ab.badAnswers === 0, `${ab.badAnswers} answers were not 2xx`)
-  must(ab.kept >= ab.requests, `${ab.requests - ab.kept} answers closed the connection`)
+  must(ab.badAnswers === 0, `${ab.badAnswers} responses were not 2xx`)
+  must(ab.kept >= ab.requests, `${ab.requests - ab.kept} responses closed the connection`)
   if (way === 'direct') {
     const packets = h1.packetsLocal + h1.packetsMac + h1.packetsIpip + h2.packetsLocal
-    must(packets === 0, `${packets} packets of a direct run passed an engine`)
+    must(packets === 0, `${packets} packets of a direct run went through a datapath`)
     return problems
   }
   const [packets, others] = way === 'mac' ? [h1.packetsMac, h1.packetsIpip] : [h1.packetsIpip, h1.packetsMac]
   must(h1.flowsRedirected === 1, `${h1.flowsRedirected} flows were redirected, not 1`)
   must(h2.flowsReceived === 1, `h2 received ${h2.flowsReceived} flows, not 1`)
-  must(packets >= ab.requests, `${packets} packets went by ${way} for ${ab.requests} requests`)
-  must(others === 0, `${others} packets went by the other mode`)
+  must(packets >= ab.requests, `${packets} packets were forwarded via ${way} for ${ab.requests} requests`)
+  must(others === 0, `${others} packets used the wrong forwarding mode`)
   return problems
 }

@@ -1,8 +1,8 @@
 /**
- * Share of a core that the bpf engine takes from a host that redirects nothing, at 10,000 GET/s: CPU time of the daemon beyond
- * what it needs when nobody asks, and the program's own time for each packet. The first is read from the scheduler, in turns
- * with and without clients. The second cannot be read there, since it is part of receiving a packet, whoever's time that is
- * taken from; so it is what a test run says (engine/program-runs.ts), for as many packets as were counted.
+ * Measures the CPU overhead of the eBPF datapath on a node that redirects nothing, at 10,000 GET/s. The overhead has
+ * two parts. The daemon's CPU time above idle comes from the scheduler, in alternating runs with and without clients.
+ * The eBPF program runs during packet reception, so the scheduler charges its time to arbitrary processes. That part is
+ * therefore computed as the packet count times the per-packet time of a test run (engine/program-runs.ts).
  */
 import { ProgramRuns } from '../engine/program-runs.ts'
 import { bpfProblems, runProblems } from './gets.ts'
@@ -50,11 +50,11 @@ export async function benchLocal(context: RunContext): Promise<BenchResult> {
     return [keepAlive, await measure(context, lab, packetNs, true)]
   })
   const section = {
-    title: `What the engine takes from a host that serves ${count(RATE)} GET/s and redirects nothing`,
+    title: `Datapath CPU overhead on a node that serves ${count(RATE)} GET/s and redirects nothing`,
     how:
-      'Share of a core: CPU time of the daemon, less that without clients before or after, and the packets that were counted ×\n' +
-      `${packetNs} ns, which the program in the kernel takes for one in a test run. Scaled to ${count(RATE)} GET/s.\n` +
-      `${context.options.seconds} s each; pairs: ${context.options.pairs}, in turns.`,
+      'Share of a core: CPU time of the daemon above its idle usage, plus the packet count ×\n' +
+      `${packetNs} ns (the eBPF program's time per packet in a test run). Scaled to ${count(RATE)} GET/s.\n` +
+      `${context.options.seconds} s per run; interleaved pairs: ${context.options.pairs}.`,
     columns: ['target', 'median', '95 % interval', 'verdict', 'each pair', 'daemon', 'program', 'measured at'],
     rows: raw.map(localRow),
     remarks: [],

@@ -1,7 +1,7 @@
 /**
- * Routers that spread an address over four hosts send 100,000 connections to other hosts than before, all in one moment: how
- * long each waits for the answer to what it says next. They move alone, and beside ACKs from forged addresses, which look the
- * same.
+ * Measures response times after an ECMP rehash moves 100,000 anycast connections to different entry nodes at once, in a
+ * four-node cluster. The benchmark runs with and without a flood of spoofed ACKs, which look the same as packets of
+ * moved connections.
  */
 import { runOk } from '../../command.ts'
 import type { Lab } from '../../lab.ts'
@@ -50,13 +50,11 @@ export async function benchMoved(context: RunContext): Promise<BenchResult> {
     runs.push(await inLab(context, MOVED_LAB, (lab) => measure(context, lab, forged)))
   }
   const section = {
-    title: 'Connections of an anycast address that routers move to other hosts at once',
-    how:
-      `${count(CONNECTIONS)} connections over four hosts; each says something once within ${WITHIN_MS / 1_000} s after the ` +
-      'move. From the moment at which it was to say it until it has the answer.',
-    columns: ['answered: median', '99 % within', 'slowest', 'target', 'usually', 'memory of a daemon'],
+    title: 'Anycast connections after an ECMP rehash moves them all to other nodes',
+    how: `${count(CONNECTIONS)} connections on four nodes. Each sends one message within ${WITHIN_MS / 1_000} s after the rehash. Response time is measured from the scheduled send time.`,
+    columns: ['median response', 'p99', 'slowest', 'target', 'baseline', 'daemon memory'],
     rows: runs.map(rowOf),
-    remarks: ['usually: median and slowest before the move'],
+    remarks: ['baseline: median and slowest response time before the rehash'],
   }
   return { sections: [section], raw: runs }
 }
@@ -78,8 +76,8 @@ async function measure(context: RunContext, lab: Lab, forged: number): Promise<M
     await arriveAt(lab, address, ['h3', 'h4'])
     const moved = await crowd.prove(CONNECTIONS, WITHIN_MS)
     await flooding
-    const name = forged === 0 ? 'alone' : `beside ${count(forged)} forged ACKs/s`
-    context.say(`  ${name}: the slowest after ${moved.slowestMs} ms`)
+    const name = forged === 0 ? 'without a flood' : `with ${count(forged)} spoofed ACKs/s`
+    context.say(`  ${name}: slowest response after ${moved.slowestMs} ms`)
     return { name, usual, moved, rssMiB: [before, residentMiB(pid)] }
   } finally {
     crowd.end()

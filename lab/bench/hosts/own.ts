@@ -1,13 +1,13 @@
 /**
- * Cost of replies that go back through the host which was asked, as they must where clients are told the hosts' own addresses.
- * All connections are passed on through the same tunnel. HAProxy stands where an operator would put it instead, on hosts of its
- * own that differ in nothing but that they have no DPR, whose filters and daemons it would pay for.
+ * Measures the cost of sending replies back through the entry node, as node-IP mode requires. All connections are
+ * redirected through the same tunnel. HAProxy is the alternative that an operator would deploy. It runs on separate,
+ * otherwise identical hosts without DPR, so that it does not pay for DPR's filters and daemons.
  *
- *   back      client ─▶ h1's own address ══ tunnel ══▶ h2 ══ tunnel ══▶ h1 ─▶ client
- *   straight  client ─▶ published at h1   ══ tunnel ══▶ h2 ─▶ client
+ *   back      client ─▶ h1's node IP ══ tunnel ══▶ h2 ══ tunnel ══▶ h1 ─▶ client
+ *   straight  client ─▶ h1's VIP     ══ tunnel ══▶ h2 ─▶ client
  *   HAProxy   client ─▶ h1 (one thread, TCP mode) ─▶ h2 ─▶ h1 ─▶ client
  *
- * Where the tunnel is WireGuard, HAProxy goes through one as well in a second comparison: in the first it sends in clear.
+ * If the tunnel is WireGuard, HAProxy is measured twice: unencrypted and through WireGuard.
  */
 import { tunnelForProxy } from './encryption.ts'
 import { endProxy, startProxy } from './proxies.ts'
@@ -45,19 +45,17 @@ export async function benchOwn(context: RunContext): Promise<BenchResult> {
   await inLab(context, ours, async (lab) => {
     if (encryption === 'all') {
       const { by } = (await lab.status('h1')).encryption!
-      tunnels = by === 'kernel' ? 'the kernel’s WireGuard' : 'wireguard-go'
+      tunnels = by === 'kernel' ? 'kernel WireGuard' : 'wireguard-go'
     }
     await inLab(besides, { ...hosts, daemons: false }, async (plain) => (raw = await measure(context, lab, plain)))
   })
   const { pairs, seconds } = context.options
   const section = {
-    title: 'GET/s at a host’s own address, all passed on, replies back through it',
-    how:
-      `Tunnels in ${tunnels}, nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}; pairs: ${pairs}, in turns, after a ` +
-      'discarded warm-up of each.',
+    title: 'GET/s in node-IP mode, all redirected, with replies through the entry node',
+    how: `Tunnel: ${tunnels}; nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows: raw.flatMap(({ name, back, straight, proxied, encrypted }) => [
-      getsRow(`${name} ÷ direct replies`, OF_STRAIGHT, back, straight),
+      getsRow(`${name} ÷ direct server return`, OF_STRAIGHT, back, straight),
       getsRow(`${name} ÷ HAProxy in TCP mode`, OF_PROXY, back, proxied),
       ...(encrypted ? [getsRow(`${name} ÷ HAProxy through WireGuard`, OF_PROXY, back, encrypted)] : []),
     ]),
@@ -75,7 +73,7 @@ async function measure(context: RunContext, lab: Lab, plain: Lab): Promise<OwnRa
   try {
     if (isEncrypted) proxies.push(await startProxy(context, plain, ENCRYPTED_PROXY, await tunnelForProxy(plain)))
     for (const connectionPerGet of [true, false]) {
-      const name = connectionPerGet ? 'a connection each' : 'kept connections'
+      const name = connectionPerGet ? 'a connection per GET' : 'keep-alive'
       const through = (to: string) => (seconds: number) =>
         runGets(context, lab, { way: 'ipip', address: to, seconds, connectionPerGet })
       const by = (port: number) => (seconds: number) =>

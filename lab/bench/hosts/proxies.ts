@@ -1,12 +1,13 @@
 /**
- * GET/s through DPR ÷ GET/s through a proxy that forwards everything, on the same hosts: what an operator would install
- * instead. Both pass every connection from h1 to h2; DPR's replies go straight to the client, a proxy's come back.
+ * Measures GET/s through DPR ÷ GET/s through a proxy on the same hosts. Both forward every connection from h1 to h2.
+ * DPR uses direct server return, whereas a proxy's replies return through h1.
  *
  *   DPR     client ─▶ router ─▶ h1 (policy router) ─▶ h2 ─▶ client
  *   proxy   client ─▶ router ─▶ h1 (one thread, TCP mode) ─▶ h2 ─▶ h1 ─▶ client
  *   direct  client ─▶ router ─▶ h2 ─▶ client
  *
- * The proxies come from Debian's packages and run with one worker, and otherwise as lab/bench/peers/proxies.ts sets them up.
+ * The proxies are Debian's packages. They run with one worker and otherwise use the configuration in
+ * lab/bench/peers/proxies.ts.
  */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -49,7 +50,7 @@ interface Body {
 const LARGE_BYTES = 102_400
 const LARGE_FILE = '100k'
 const BODIES: readonly Body[] = [
-  { name: 'tiny, a connection each', path: '/', connectionPerGet: true, bpfTarget: 1.4, directTarget: 0.8 },
+  { name: 'tiny, a connection per GET', path: '/', connectionPerGet: true, bpfTarget: 1.4, directTarget: 0.8 },
   { name: 'tiny', path: '/', bpfTarget: 1.7, directTarget: 0.9 },
   { name: '100 KB', path: `/files/${LARGE_FILE}`, bpfTarget: 2.5 },
 ]
@@ -93,9 +94,7 @@ export async function benchProxies(context: RunContext): Promise<BenchResult> {
   const { pairs, seconds } = context.options
   const section = {
     title: 'GET/s through DPR ÷ through a proxy on the same host',
-    how:
-      `Everything redirected by mac, or forwarded by one proxy thread, to nginx with one worker; wrk -t1 ` +
-      `-c${CONNECTIONS} -d${seconds}, kept connections unless it says otherwise; pairs: ${pairs}, in turns, after a discarded warm-up of each.`,
+    how: `All connections are redirected via mac, or forwarded by one proxy thread, to nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}, keep-alive unless noted; interleaved pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows,
     remarks: [],
@@ -126,8 +125,8 @@ export async function startProxy(
     if (code === 0) return child
     if (child.exitCode !== null || performance.now() > deadline) {
       await endProxy(child)
-      const hint = `it is in the packages ${program.packages}`
-      throw new Error(`${program.argv(file).join(' ')} does not forward: ${words.trim() || hint}`)
+      const hint = `install the packages ${program.packages}`
+      throw new Error(`${program.argv(file).join(' ')} is not forwarding: ${words.trim() || hint}`)
     }
     await pauseRun(context, LISTEN_POLL_MS)
   }

@@ -1,9 +1,9 @@
 /**
- * Packets that are lost while the daemon of a host that redirects is replaced: TERM, as a supervisor says it, and a new
- * one. 50 connections that h1 redirects ask some 10,000 times a second meanwhile. A packet is lost that the client has sent
- * and that h2's own stack never saw; TCP sends it again, so nobody but its connection notices.
+ * Measures packet loss while an entry node's daemon is restarted with SIGTERM, as a supervisor would do. Meanwhile, 50
+ * connections that h1 redirects send about 10,000 requests per second. A packet counts as lost if the client sent it
+ * and h2's network stack never received it. TCP retransmits it, so only that connection is affected.
  *
- *   client (counts what leaves) ─▶ router ─▶ h1, its daemon ends and begins ─▶ h2 (counts what arrives) ─▶ client
+ *   client (counts sent packets) ─▶ router ─▶ h1 (daemon restarts) ─▶ h2 (counts received packets) ─▶ client
  */
 import { inLab, interfaceCounts } from '../labs.ts'
 import { median } from '../statistics.ts'
@@ -28,10 +28,10 @@ export async function benchReplace(context: RunContext): Promise<BenchResult> {
     raw.push({ mode, ...(await inLab(context, spec, (lab) => measure(context, lab, mode))) })
   }
   const section = {
-    title: 'Packets lost while the daemon of a host that redirects is replaced',
+    title: 'Packet loss while the daemon of an entry node restarts',
     how:
-      'Sent by the client − arrived at the host that serves, over kept connections: from some seconds before the daemon is told to\n' +
-      `end until some seconds after the new one steers. Replacements: ${context.options.pairs}, each beside a run of the same length without one.`,
+      'Packets sent by the client − packets received by the backend node, on keep-alive connections, from a few seconds before SIGTERM\n' +
+      `until a few seconds after the new daemon forwards. Restarts: ${context.options.pairs}, each paired with an equally long control run.`,
     columns: REPLACE_COLUMNS,
     rows: raw.map(replacementRow),
     remarks: [],
@@ -78,9 +78,7 @@ async function measure(context: RunContext, lab: Lab, mode: string): Promise<Pic
     })
   return inTurns(context.options.pairs, { ours: replaced, reference: undisturbed }, (pair, { ours, reference }) => {
     const lost = [ours, reference].map(({ sent, arrived }) => count(sent - arrived))
-    context.say(
-      `  ${mode}: ${pair} of ${context.options.pairs}: ${lost[0]} packets lost, ${lost[1]} without a replacement`,
-    )
+    context.say(`  ${mode}: ${pair} of ${context.options.pairs}: ${lost[0]} packets lost, ${lost[1]} without a restart`)
   })
 }
 
@@ -94,7 +92,7 @@ async function replaceDaemon(context: RunContext, lab: Lab): Promise<number> {
     const tookMs = performance.now() - startedMs
     const isBack = status?.steering === 'on' && status.announces.includes(lab.host('h1').published[0]!)
     if (isBack && status.members.alive === lab.hosts.length) return tookMs
-    if (tookMs > START_DEADLINE_MS) throw new Error(`the new daemon of h1 is not ready after ${START_DEADLINE_MS} ms`)
+    if (tookMs > START_DEADLINE_MS) throw new Error(`the new daemon on h1 is not ready after ${START_DEADLINE_MS} ms`)
     await pauseRun(context, POLL_MS)
   }
 }
@@ -104,13 +102,13 @@ const GETS_PER_SECOND_MIN = 1_000
 
 export const REPLACE_COLUMNS = [
   'target',
-  'lost, at most',
+  'max lost',
   'verdict',
-  'each replacement',
+  'each restart',
   'sent',
-  'came to h1 itself',
+  'delivered locally on h1',
   'socket errors',
-  'replaced within',
+  'max restart time',
 ] as const
 
 export interface ReplaceRun {
@@ -132,7 +130,7 @@ interface ReplaceRaw {
 
 /** Row that says what runs with and without a replacement have shown; refused if they show nothing. */
 export function replacementRow({ mode, ours, reference }: ReplaceRaw): Row {
-  const name = `redirected by ${mode}`
+  const name = `redirected via ${mode}`
   const problems = [...[...ours, ...reference].flatMap(notSteady), ...reference.flatMap(disturbed)]
   if (problems.length > 0) return { name, refused: [...new Set(problems)] }
   const lost = ours.map(({ sent, arrived }) => sent - arrived)
@@ -153,10 +151,10 @@ export function replacementRow({ mode, ours, reference }: ReplaceRaw): Row {
 function notSteady({ wrk, sent, passed }: ReplaceRun): string[] {
   const problems: string[] = []
   if (wrk.requestsPerSecond < GETS_PER_SECOND_MIN) {
-    problems.push(`${count(wrk.requestsPerSecond)} GET/s are too few to notice what is lost`)
+    problems.push(`${count(wrk.requestsPerSecond)} GET/s is too low to detect packet loss`)
   }
   if (passed < sent) {
-    problems.push(`only ${count(passed)} of ${count(sent)} packets came by h1: another host took its address over`)
+    problems.push(`only ${count(passed)} of ${count(sent)} packets went through h1: another node took over its VIP`)
   }
   return problems
 }
@@ -165,7 +163,7 @@ function notSteady({ wrk, sent, passed }: ReplaceRun): string[] {
 function disturbed({ sent, arrived, wrk }: ReplaceRun): string[] {
   if (sent === arrived && wrk.socketErrors === 0) return []
   return [
-    `${count(sent - arrived)} packets were lost, with ${wrk.socketErrors} socket errors, though nobody was replaced`,
+    `${count(sent - arrived)} packets were lost, with ${wrk.socketErrors} socket errors, in the control run without a restart`,
   ]
 }
 

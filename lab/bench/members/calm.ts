@@ -1,7 +1,7 @@
 /**
- * Does anybody alive get declared dead while every host loses 15 % of all packets that reach it? Five hosts, nothing
- * fails, for some minutes. Deaths are read from every daemon's log, which holds all changes of status, however short,
- * so nothing falls between two questions.
+ * Checks for false positives in failure detection. Five healthy nodes run for several minutes while each host drops 15
+ * % of incoming packets. The benchmark reads the daemon logs, which record every status change. Polling could miss a
+ * brief one.
  */
 import { closeSync, fstatSync, openSync, readSync, statSync } from 'node:fs'
 import {
@@ -52,7 +52,7 @@ export async function benchCalm(context: RunContext): Promise<BenchResult> {
       while (performance.now() < untilMs) {
         await pauseRun(context, Math.min(SAY_EVERY_MS, untilMs - performance.now()))
         const dead = readLogs(lab, offsets).changes.filter(({ status }) => status === 'dead').length
-        context.say(`  after ${minutesSince(startedMs).toFixed(1)} minutes: ${dead} deaths`)
+        context.say(`  after ${minutesSince(startedMs).toFixed(1)} minutes: ${dead} false positives`)
       }
       const minutes = minutesSince(startedMs)
       return { minutes, ...readLogs(lab, offsets), loss: await lossCounts(lab, names) }
@@ -106,23 +106,23 @@ export function parseChanges(observer: string, log: string): StatusChange[] {
 
 export function calmSection({ minutes, changes, loss, incomplete }: Calm): ResultTable {
   const times = (status: string): number => changes.filter((change) => change.status === status).length
-  const problems = [...lossProblems(loss), ...incomplete.map((name) => `the log of ${name} has holes`)]
+  const problems = [...lossProblems(loss), ...incomplete.map((name) => `the log of ${name} has gaps`)]
   const deaths = times('dead')
   const verdict = deaths > 0 ? 'missed' : minutes >= MINUTES_WANTED ? 'met' : 'open'
   const row: Row =
     problems.length > 0
-      ? { name: 'five members, 15 % loss', refused: problems }
+      ? { name: 'five nodes, 15 % loss', refused: problems }
       : {
-          name: 'five members, 15 % loss',
+          name: 'five nodes, 15 % loss',
           cells: ['0', count(deaths), verdict, minutes.toFixed(1), count(times('suspect')), shownLoss(loss)],
         }
   const wrong = changes.filter(({ status }) => status === 'dead')
   return {
-    title: 'Living members declared dead while 15 % of all packets are lost',
-    how: 'Read from the logs of all five daemons. Nothing fails; every host drops 15 % of the frames that reach it.',
-    columns: ['target', 'deaths', 'verdict', 'minutes', 'suspicions', 'really lost'],
+    title: 'Healthy nodes falsely declared dead at 15 % packet loss',
+    how: 'Read from the logs of all five daemons. No node fails, and every host drops 15 % of incoming frames.',
+    columns: ['target', 'false positives', 'verdict', 'minutes', 'suspicions', 'measured loss'],
     rows: [row],
-    remarks: [...new Set(wrong.map(({ observer, member }) => `${observer} took ${member} for dead`))],
+    remarks: [...new Set(wrong.map(({ observer, member }) => `${observer} declared ${member} dead`))],
   }
 }
 

@@ -1,4 +1,6 @@
-/** Cost of the console: CPU and memory of the daemon that serves it while ten browsers look, and while none does, in turn. */
+/**
+ * Measures the CPU and memory usage of a daemon that serves the web console, alternating between ten browsers and none.
+ */
 import { processSeconds, residentMiB } from '../kernel-counts.ts'
 import { inLab } from '../labs.ts'
 import { median } from '../statistics.ts'
@@ -51,7 +53,7 @@ async function measure(context: RunContext, lab: Lab, viewers: ReturnType<Lab['s
     const [before, startedMs] = [processSeconds(pid), performance.now()]
     await pauseRun(context, context.options.seconds * RUNS * 1_000)
     const cpu = (processSeconds(pid) - before) / ((performance.now() - startedMs) / 1_000)
-    if (viewers.some(({ exitCode }) => exitCode !== null)) throw new Error('the console has sent a viewer away')
+    if (viewers.some(({ exitCode }) => exitCode !== null)) throw new Error('the console rejected a viewer')
     return { viewers: viewers.length, cpu, rssMiB: residentMiB(pid) }
   } finally {
     for (const viewer of viewers) viewer.kill()
@@ -68,11 +70,11 @@ export function consoleSection(costs: readonly ConsoleCost[]): ResultTable {
     return { name, cells: [`≤ ${show(most)}`, show(more), more <= most ? 'met' : 'missed', without!, looked!] }
   }
   return {
-    title: `The console, with ${VIEWERS} viewers and with none`,
-    how: 'The daemon that serves it, in a cluster of four; medians of pairs.',
-    columns: ['target', 'more', 'verdict', 'nobody', 'ten'],
+    title: `Web console with ${VIEWERS} viewers and without viewers`,
+    how: 'Resource usage of the daemon that serves the console in a four-node cluster; medians of paired runs.',
+    columns: ['target', 'added', 'verdict', 'no viewers', 'ten viewers'],
     rows: [
-      row('CPU of a core', ({ cpu }) => cpu, share, CPU_SHARE_MAX),
+      row('CPU, % of a core', ({ cpu }) => cpu, share, CPU_SHARE_MAX),
       row('resident memory', ({ rssMiB }) => rssMiB, mib, MEMORY_MIB_MAX),
     ],
     remarks: [],

@@ -1,8 +1,8 @@
 /**
- * Measures how long it takes until every other member of five sees a failure: a daemon that is killed (its host answers, so the
- * refused port is proof), and a host whose switch port goes down (silence must last). Both again while every host loses 15 % of
- * all packets. All members are asked every 10 ms, so a figure is up to 10 ms and one answer too large; the clock starts before
- * the fault is made, never after.
+ * Measures the time until all other nodes in a five-node cluster detect a failure. One failure is a killed daemon,
+ * which peers detect from the refused port. The other is a switch port that goes down, which peers detect by timeout.
+ * Both are repeated with 15 % packet loss on every host. Nodes are polled every 10 ms, so a result can be too high by
+ * 10 ms plus one response time. The timer always starts before the fault is injected.
  */
 import type { DeadReason } from '../../../gossip/types.ts'
 import {
@@ -107,14 +107,17 @@ async function runRounds(context: RunContext, lab: Lab, lossy: boolean): Promise
       const names = members(lab)
       const round = await runRound(context, lab, fault, lossy, names[i % names.length]!)
       rounds.push(round)
-      context.say(`  ${nameOf(fault, lossy)}, ${round.victim}: seen by all after ${shown(seenByAllMs(round))}`)
+      context.say(
+        `  ${nameOf(fault, lossy)}, ${round.victim}: detected by all nodes after ${shown(seenByAllMs(round))}`,
+      )
     }
   }
   return rounds
 }
 
 function nameOf({ name }: { name: string }, lossy: boolean): string {
-  return lossy ? `${name}, ${percent(LOSS_SHARE)} loss` : name
+  const label = name === 'host silently cut' ? 'host disconnected' : name
+  return lossy ? `${label}, ${percent(LOSS_SHARE)} loss` : label
 }
 
 async function runRound(context: RunContext, lab: Lab, fault: Fault, lossy: boolean, victim: string): Promise<Round> {
@@ -165,9 +168,9 @@ export function seenByAllMs({ seen }: Round): number | undefined {
 
 export function detectSection(rounds: readonly Round[], loss: readonly LossCount[]): ResultTable {
   return {
-    title: 'Failed member noticed by all, 5 hosts on 2 segments (serf, for comparison: 5.7 s, at most 7.9 s)',
-    how: `Every survivor asked every ${POLL_MS} ms; a round counts when the last of them says dead.`,
-    columns: ['target', 'median', '95 % interval', 'verdict', 'max', 'each round', 'by proof or silence as expected'],
+    title: 'Time until all nodes detect a failure, 5 nodes on 2 segments (Serf, for comparison: 5.7 s, max 7.9 s)',
+    how: `Every surviving node is polled every ${POLL_MS} ms. A round ends when all of them report the failed node as dead.`,
+    columns: ['target', 'median', '95 % interval', 'verdict', 'max', 'each round', 'with the expected reason'],
     rows: [false, true].flatMap((lossy) => {
       const problems = lossy ? lossProblems(loss) : []
       return FAULTS.map((fault) =>
@@ -177,7 +180,7 @@ export function detectSection(rounds: readonly Round[], loss: readonly LossCount
     remarks: rounds.flatMap(({ fault, lossy, victim, seen }) => {
       const wrong = [...new Set(seen.flatMap((one) => one.wrong))]
       const where = `${nameOf({ name: fault }, lossy)}, ${victim}`
-      return wrong.length === 0 ? [] : [`${where}: the living ${wrong.join(', ')} were taken for dead`]
+      return wrong.length === 0 ? [] : [`${where}: ${wrong.join(', ')} falsely declared dead`]
     }),
   }
 }
@@ -190,7 +193,7 @@ function rowOf(fault: Fault, lossy: boolean, rounds: readonly Round[]): Row {
   const missed = own.filter((_round, i) => times[i] === undefined)
   if (missed.length > 0) {
     const victims = missed.map(({ victim }) => victim).join(', ')
-    return { name, refused: [`${victims}: not seen by all within ${DEADLINE_MS} ms`] }
+    return { name, refused: [`${victims}: not detected by all nodes within ${DEADLINE_MS} ms`] }
   }
   const seconds = (times as number[]).map((ms) => ms / 1_000)
   const summary = summarize(seconds)

@@ -1,7 +1,7 @@
 /**
- * Part of an engine that a member without a daemon needs, so that others find the way to it open: the daemon's own prober
- * (path-prober.ts) asks and answers at one node address, over raw sockets. All others are beyond a router, so everything
- * travels by `ipip`.
+ * Minimal datapath for a gossip-only member, so that its peers see a working path to it. The real path prober
+ * (path-prober.ts) sends and answers probes on one node IP over raw sockets. All peers are behind a router, so every
+ * path uses `ipip`.
  */
 import { randomInt } from 'node:crypto'
 import { MEMBERS_MAX, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
@@ -25,8 +25,8 @@ export class FarEngine {
   readonly #address: number
   readonly #prober: PathProber
   readonly #paths = sharedPaths(sharedPathsBuffer())
-  readonly #tunnelled = new RawSocket(PROTOCOL_IPIP, 'a socket for tunnels', PACKET_BYTES_MAX)
-  readonly #direct = new RawSocket(PROTOCOL_PROBE, 'a socket for answers to path probes')
+  readonly #tunnelled = new RawSocket(PROTOCOL_IPIP, 'the tunnel socket', PACKET_BYTES_MAX)
+  readonly #direct = new RawSocket(PROTOCOL_PROBE, 'the socket for path probe replies')
   readonly #memory = new libc.NativeMemory(PACKET_BYTES_MAX + SOCKADDR_IN_BYTES)
   readonly #view = new IpView()
   readonly #out: number

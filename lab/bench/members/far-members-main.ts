@@ -1,6 +1,6 @@
 /**
- * A process with members that have no daemon: real memberships, each at a node address of its own, with records like those of
- * daemons, and the part of an engine that asks and answers about ways. It is told what to do over IPC, and ended by a kill.
+ * Process that hosts gossip-only members. Each runs the real membership protocol on its own node IP, publishes a record
+ * like a daemon's, and sends and answers path probes. The process is controlled over IPC and stopped by a kill.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { Socket, type NetConnectOpts } from 'node:net'
@@ -118,7 +118,7 @@ async function answer(message: ToFarMembers): Promise<FromFarMembers> {
 raisePriority()
 dialFromOwnAddress()
 out = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, libc.IPPROTO_RAW)
-if (out < 0) throw new Error(`no raw socket: ${libc.describeErrno(libc.errno())}`)
+if (out < 0) throw new Error(`cannot open a raw socket: ${libc.describeErrno(libc.errno())}`)
 setInterval(look, LOOK_EVERY_MS)
 setInterval(() => {
   for (const { address, membership } of members) {

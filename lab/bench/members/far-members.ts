@@ -1,7 +1,7 @@
 /**
- * Members for a cluster that is larger than what a machine has room for: they have no daemons, live in a few processes, and to
- * the lab's daemons look like hosts on a segment of their own behind the router. They are in the client's namespace, each at a
- * node address there.
+ * Gossip-only members, for clusters with more nodes than one machine can run as daemons. They run in a few processes in
+ * the client namespace, each with its own node IP. The lab's daemons see them as nodes on a separate L2 segment behind
+ * the router.
  */
 import { join } from 'node:path'
 import { labDirectory } from '../../files.ts'
@@ -116,7 +116,7 @@ export class FarMembers {
         one.ask({ ...common, members: next.filter(({ index }) => index % PROCESSES === i) }, 'started', START_MS)
       await Promise.all(this.#processes.map(start))
       await this.agree(from + next.length)
-      this.#context.say(`  ${from + next.length} members without daemons have met`)
+      this.#context.say(`  ${from + next.length} gossip-only members have joined`)
     }
   }
 
@@ -126,7 +126,8 @@ export class FarMembers {
     for (;;) {
       const reports = await Promise.all(this.#processes.map((one) => one.ask({ type: 'report' }, 'report', START_MS)))
       if (reports.every(({ fewestAlive, closed }) => fewestAlive === members && closed === 0)) return
-      if (performance.now() > untilMs) throw new Error(`far members do not agree: ${JSON.stringify(reports)}`)
+      if (performance.now() > untilMs)
+        throw new Error(`the gossip-only members did not converge: ${JSON.stringify(reports)}`)
       await pauseRun(this.#context, POLL_MS)
     }
   }

@@ -1,8 +1,8 @@
 /**
- * Five members on two segments, 3 + 2: the cluster on which membership is measured. If wanted, under packet loss: every host
- * then drops its share of all frames that reach its interface, ARP, handshakes and gossip alike (an nftables netdev chain, which
- * sees frames before IP does). Between two hosts a packet and its answer are each lost with this probability. What was really
- * dropped is counted, so that a figure can be refused.
+ * The cluster for membership benchmarks: five nodes on two L2 segments (3 + 2), with optional packet loss. For packet
+ * loss, an nftables netdev chain on every host drops a share of all incoming frames, including ARP, handshakes and
+ * gossip. A packet and its reply are each lost with that probability. Actual drops are counted, so that a run with the
+ * wrong loss rate can be rejected.
  */
 import { Agent, request } from 'node:http'
 import { inLab } from '../labs.ts'
@@ -154,7 +154,7 @@ export class MemberPoll {
         response.setEncoding('utf8').on('data', (chunk: string) => (text += chunk))
         response.once('end', () => resolve(text)).once('error', reject)
       })
-      sent.once('timeout', () => sent.destroy(new Error(`${this.#socketPath} does not answer`)))
+      sent.once('timeout', () => sent.destroy(new Error(`no response from ${this.#socketPath}`)))
       sent.once('error', reject)
       sent.end()
     })

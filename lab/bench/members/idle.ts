@@ -1,6 +1,6 @@
 /**
- * Cost of a daemon while nothing happens, in clusters of 4, 16 and 100 that publish addresses of both families: its own time
- * and that of the programs that it starts, bytes and memory, two minutes after the start and over some seconds.
+ * Measures an idle daemon in clusters of 4, 16 and 100 nodes with IPv4 and IPv6 VIPs: CPU time including child
+ * processes, network traffic and memory. The measurement starts two minutes after startup and lasts several seconds.
  */
 import { processSeconds, programSeconds, residentMiB } from '../kernel-counts.ts'
 import { inLab, interfaceCounts } from '../labs.ts'
@@ -66,7 +66,7 @@ export async function benchIdle(context: RunContext): Promise<BenchResult> {
   for (const cluster of clusters) {
     const costs = await costsOf(context, cluster)
     measured.push({ cluster, costs })
-    context.say(`  one of ${cluster.members}: ${(100 * median(costs.map(cpuShare))).toFixed(2)} % of a core`)
+    context.say(`  one daemon of ${cluster.members}: ${(100 * median(costs.map(cpuShare))).toFixed(2)} % of a core`)
   }
   return { sections: measured.map(({ cluster, costs }) => idleSection(cluster, costs)), raw: measured }
 }
@@ -87,7 +87,7 @@ function costsOf(context: RunContext, { members, far = 0 }: Cluster): Promise<Id
       const all = lab.hosts.map(({ name }) => name)
       await untilAgreed(context, lab, all, members)
       await others.agree(members)
-      context.say(`  ${members} members have met`)
+      context.say(`  ${members} nodes have joined`)
       await pauseRun(context, SETTLE_MS)
       const costs = await measureIdle(context, lab)
       // A daemon that had lost some members meanwhile would have had less to do.
@@ -184,16 +184,16 @@ export function idleSection(cluster: Cluster, costs: readonly IdleCost[]): Resul
     return { name, cells: [verdict[0]!, show(middle), verdict[1]!, show(Math.max(...values)), serf] }
   }
   return {
-    title: `One daemon of ${cluster.members} while nothing happens`,
-    how: `Over ${costs[0]!.seconds.toFixed(0)} s, two minutes after the start, IPv4 and IPv6 published: whole process, whole interface (announcements and headers included).`,
+    title: `One idle daemon in a cluster of ${cluster.members} nodes`,
+    how: `Measured for ${costs[0]!.seconds.toFixed(0)} s, two minutes after startup, with IPv4 and IPv6 VIPs. Covers the whole process and all traffic on the interface, including VIP announcements and headers.`,
     columns: ['target', 'median', 'verdict', 'max', 'serf'],
     rows: [
-      row('CPU of a core', '0.3 %', cpuShare, share, cluster.cpuShareMax),
-      row('of it, programs that it started', '–', (c) => c.programSeconds / c.seconds, share),
+      row('CPU, % of a core', '0.3 %', cpuShare, share, cluster.cpuShareMax),
+      row('of which child processes', '–', (c) => c.programSeconds / c.seconds, share),
       row('bytes received', '345 B/s', (c) => c.rxBytes / c.seconds, rate, cluster.bytesPerSecondMax),
       row('bytes sent', '345 B/s', (c) => c.txBytes / c.seconds, rate, cluster.bytesPerSecondMax),
-      row('gossip alone, received', '–', (c) => c.gossipReceivedBytes / c.seconds, rate),
-      row('gossip alone, sent', '–', (c) => c.gossipSentBytes / c.seconds, rate),
+      row('gossip only, received', '–', (c) => c.gossipReceivedBytes / c.seconds, rate),
+      row('gossip only, sent', '–', (c) => c.gossipSentBytes / c.seconds, rate),
       row(
         'resident memory',
         '–',
@@ -201,6 +201,8 @@ export function idleSection(cluster: Cluster, costs: readonly IdleCost[]): Resul
         (mib) => `${count(mib)} MiB`,
       ),
     ],
-    remarks: ['From a checkout a daemon takes some 35 MiB more than as installed: Node strips types there.'],
+    remarks: [
+      'A daemon run from a checkout uses about 35 MiB more than an installed daemon, because Node has to strip types.',
+    ],
   }
 }

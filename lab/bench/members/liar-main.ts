@@ -1,10 +1,10 @@
 /**
- * A member that lies, in a host of a lab: it holds the cluster's key, takes part as any other does, and on top of that asks,
- * answers and says what nobody should. It is told what to do over IPC, and ended by a kill.
+ * A malicious node on a lab host. It has the cluster key and joins normally, but also sends abusive requests, responses
+ * and gossip. It is controlled over IPC and stopped by a kill.
  *
- * A history is what it does for some tenths of a second, from a seed: it asks as dearly as it may, or what makes no sense; it
- * changes its own answers; it spreads lies. Only what others may send is asked at all, so it is cut off now and then, and comes
- * back.
+ * A history is a seeded attack sequence that lasts a few tenths of a second. The node sends the most expensive requests
+ * allowed, sends invalid requests, mutates its responses, and gossips false information. Peers sometimes disconnect the
+ * node, and it then reconnects.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { lanConfig } from '../../../gossip/config.ts'

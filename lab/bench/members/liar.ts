@@ -1,7 +1,7 @@
 /**
- * Cost of one member that lies for the others, among five with 20,000 connections: a thousand histories over everything that
- * members can ask, answer and say (liar-main.ts), while an operator looks at the whole cluster and an address moves now and
- * then.
+ * Measures the load that one malicious node causes on its peers, in a five-node cluster with 20,000 connections. The
+ * node runs 1,000 attack sequences that cover every request, response and gossip message (liar-main.ts). Meanwhile an
+ * operator runs cluster queries, and a VIP moves occasionally.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -127,7 +127,7 @@ export async function liveBesideLiar(lab: Lab, { histories, quietMs, signal, say
       for (let from = 1; from <= histories; from += step) {
         const lives = Math.min(step, histories + 1 - from)
         total += (await liar.ask({ type: 'live', from, count: lives }, 'lived', ANSWER_MS)).said
-        say(`  ${from + lives - 1} histories, ${count(total)} messages`)
+        say(`  ${from + lives - 1} attack sequences, ${count(total)} messages`)
       }
       return total
     })
@@ -238,7 +238,7 @@ class Operator {
       at >= sinceMs && type === 'member-dead' && HONEST.some((host) => host === member)
     return all.flatMap((events, i) =>
       events.filter(isDeath).map(({ member, why, at }) => {
-        return `${member}, says ${HONEST[i]!} after ${((at - sinceMs) / 1_000).toFixed(1)} s: ${why}`
+        return `${HONEST[i]!} declared ${member} dead after ${((at - sinceMs) / 1_000).toFixed(1)} s: ${why}`
       }),
     )
   }
@@ -254,32 +254,30 @@ function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['s
   const mib = (value: number): string => `${value.toFixed(1)} MiB`
   const more = most(({ cpu: [without, beside] }) => beside - without)
   return {
-    title: 'One of five members lies',
-    how:
-      `${count(HISTORIES)} histories of ${count(said)} messages in ${seconds.toFixed(0)} s, over every topic, with ` +
-      `${count(CONNECTIONS)} connections; the honest host that it costs most.`,
+    title: 'One malicious node in a cluster of five',
+    how: `${count(HISTORIES)} attack sequences with ${count(said)} messages in ${seconds.toFixed(0)} s, covering every RPC topic, with ${count(CONNECTIONS)} open connections. Results are for the most affected honest node.`,
     columns: ['target', 'measured', 'verdict'],
     rows: [
       row(
-        'processor time for its questions, of a core',
+        'CPU for the malicious requests, % of a core',
         most(({ questions }) => questions),
         CPU_SHARE_MAX,
         percent,
       ),
       row(
-        'for the dearest question',
+        'most expensive request',
         most(({ dearestMs }) => dearestMs),
         QUESTION_MS_MAX,
         ms,
       ),
       row(
-        'heap after a collection, more than before',
+        'heap growth after GC',
         most(({ heapMiB: [a, b] }) => b - a),
         HEAP_MIB_MAX,
         mib,
       ),
-      row('honest members declared dead', deaths.length, 0, String),
-      { name: 'all that it costs a daemon, more than without it', cells: ['–', percent(more), '–'] },
+      row('honest nodes declared dead', deaths.length, 0, String),
+      { name: 'total added CPU per daemon', cells: ['–', percent(more), '–'] },
     ],
     remarks: deaths,
   }

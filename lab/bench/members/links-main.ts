@@ -1,4 +1,7 @@
-/** A process with real members on 127.0.0.1, for the benchmark of a node with 50 peers: told over IPC, ended by a kill. */
+/**
+ * Process that hosts real members on 127.0.0.1 for the 50-peer benchmark. It is controlled over IPC and stopped by a
+ * kill.
+ */
 import { createServer, type AddressInfo } from 'node:net'
 import { generateIdentity } from '../../../gossip/members/identity.ts'
 import { createMembership } from '../../../gossip/shell.ts'

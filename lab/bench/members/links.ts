@@ -1,6 +1,6 @@
 /**
- * Cost of membership for a node with 50 peers: a process of its own with one member, and 50 more in five processes, all real
- * libp2p on 127.0.0.1, every pair linked, everybody's load changing all the time.
+ * Measures the cost of the membership protocol for a node with 50 peers. The measured member has its own process, and
+ * the peers run in five more. All use real libp2p on 127.0.0.1 in a full mesh, and their loads change constantly.
  */
 import { join } from 'node:path'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
@@ -61,11 +61,11 @@ async function measure(context: RunContext, startHost: () => Host): Promise<Peer
     const host = others[i % PROCESSES]!
     await host.ask({ ...first, firstIndex: i, seed: ports[0] }, 'started', ANSWER_MS)
     await linked(context, host, i, startedMs)
-    if (i % 10 === 0) context.say(`  ${i} peers are linked`)
+    if (i % 10 === 0) context.say(`  ${i} peers are connected`)
   }
   await settled(context, [hub, ...others], startedMs)
   const settledAfterMs = performance.now() - startedMs
-  context.say(`  every pair linked after ${(settledAfterMs / 1_000).toFixed(0)} s`)
+  context.say(`  full mesh after ${(settledAfterMs / 1_000).toFixed(0)} s`)
   await pauseRun(context, REST_MS)
   const seconds = context.options.seconds * RUNS
   context.say(`  measuring for ${seconds} s`)
@@ -84,7 +84,7 @@ async function linked(context: RunContext, host: Host, links: number, startedMs:
   for (;;) {
     const report = await reportOf(host)
     if (report.fewestLinks >= links) return
-    if (performance.now() - startedMs > SETTLE_DEADLINE_MS) throw new Error(`not linked: ${JSON.stringify(report)}`)
+    if (performance.now() - startedMs > SETTLE_DEADLINE_MS) throw new Error(`not connected: ${JSON.stringify(report)}`)
     await pauseRun(context, STEP_MS)
   }
 }
@@ -95,7 +95,7 @@ async function settled(context: RunContext, hosts: readonly Host[], startedMs: n
     const done = reports.every((r) => r.fewestLinks === PEERS && r.connections === PEERS && r.notAlive === 0)
     if (done) return
     if (performance.now() - startedMs > SETTLE_DEADLINE_MS) {
-      throw new Error(`not every pair is linked: ${JSON.stringify(reports)}`)
+      throw new Error(`the mesh is incomplete: ${JSON.stringify(reports)}`)
     }
     await pauseRun(context, POLL_MS)
   }
@@ -111,7 +111,7 @@ function sectionOf(cost: PeersCost): BenchResult['sections'][0] {
   const rate = (of: (report: Report) => number): string => count((of(after) - of(before)) / seconds)
   const rows: Row[] = [
     {
-      name: 'CPU of a core',
+      name: 'CPU, % of a core',
       cells: [`≤ ${percent(CPU_SHARE_MAX)}`, percent(cpuShare), met(cpuShare <= CPU_SHARE_MAX)],
     },
     {
@@ -123,14 +123,14 @@ function sectionOf(cost: PeersCost): BenchResult['sections'][0] {
       cells: ['–', `${rate((r) => r.framesSent)}/s, ${rate((r) => r.framesReceived)}/s`, '–'],
     },
     {
-      name: 'bytes of messages sent, received',
+      name: 'message bytes sent, received',
       cells: ['–', `${rate((r) => r.bytesSent)}/s, ${rate((r) => r.bytesReceived)}/s`, '–'],
     },
   ]
-  const remarks = after.notAlive > 0 ? [`${after.notAlive} members were not alive in its view at the end`] : []
+  const remarks = after.notAlive > 0 ? [`the measured node saw ${after.notAlive} peers as not alive at the end`] : []
   return {
     title: `One node with ${PEERS} peers`,
-    how: `Real libp2p on 127.0.0.1, all pairs linked, over ${seconds.toFixed(0)} s, whole process: membership and nothing else.`,
+    how: `Real libp2p on 127.0.0.1, full mesh, measured for ${seconds.toFixed(0)} s. The process runs only the membership protocol.`,
     columns: ['target', 'measured', 'verdict'],
     rows,
     remarks,

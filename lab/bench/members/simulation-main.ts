@@ -1,4 +1,4 @@
-/** Runs the simulations that it is asked for, one after the other, until its parent is gone. Spawned by simulation.ts. */
+/** Runs the requested simulations one at a time until the parent process exits. Spawned by simulation.ts. */
 import type { FromSimulator, ToSimulator } from './simulation.ts'
 import { wordsOf } from '../../errors.ts'
 import { simulate } from '../../simulate/simulate.ts'

@@ -1,8 +1,8 @@
 /**
- * Membership at sizes that no machine here can hold, in virtual time: false deaths, detection, traffic and the age of
- * load reports, each in both models of the network, since TCP turns a lost packet into a late one and hides what datagrams show.
- * Runs are shared out to one process for each core; virtual time does not mind the other. The largest ones come first, so that
- * no core waits long for the other.
+ * Simulates the membership protocol in virtual time, at cluster sizes too large for one machine. Measures false
+ * positives, detection time, traffic and the age of load reports. Each is measured in both network models, because TCP
+ * turns loss into delay and hides effects that datagrams expose. Runs are distributed over one process per core, which
+ * does not affect virtual time. The largest runs start first to keep all cores busy.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
@@ -92,12 +92,12 @@ export function simulationSection(jobs: readonly Job[], effort: { seeds: number;
     }),
   )
   return {
-    title: 'Simulated members, in virtual time',
-    how: 'The daemon’s own membership over a simulated network: streams as TCP behaves, or datagrams that are lost one by one.',
-    columns: ['target', 'measured', 'verdict', 'runs', 'besides'],
+    title: 'Simulated clusters, in virtual time',
+    how: 'The real membership code runs over a simulated network, with either TCP-like streams or datagrams with independent loss.',
+    columns: ['target', 'measured', 'verdict', 'runs', 'details'],
     rows,
     remarks: [
-      `verdicts on stalls need 100 seeds, on deaths per member-hour 10 minutes; these are ${effort.seeds} and ${effort.minutes}`,
+      `verdicts need 100 seeds for stalls and 10 minutes for false positives per node-hour; this run used ${effort.seeds} and ${effort.minutes}`,
     ],
   }
 }
@@ -161,7 +161,7 @@ function seeds(effort: Effort, max = Infinity): number[] {
 
 function stalls(members: number, shareMax: number): Question {
   return {
-    name: `${members} members, one frozen for 500 ms every 2 s, 2 minutes: declared dead`,
+    name: `${members} nodes, one stalled for 500 ms every 2 s for 2 minutes: declared dead`,
     target: shareMax === 0 ? 'none' : `≤ ${percent(shareMax)}`,
     wanted: { seeds: SEEDS_WANTED },
     specs: (effort) =>
@@ -180,7 +180,7 @@ function stalls(members: number, shareMax: number): Question {
       return {
         shown: `${dead} of ${count(all)} (${((100 * dead) / all).toFixed(2)} %)`,
         isMet: dead / all <= shareMax,
-        more: `${count(suspicions)} members suspected that were awake`,
+        more: `${count(suspicions)} suspicions of responsive nodes`,
       }
     },
   }
@@ -188,7 +188,7 @@ function stalls(members: number, shareMax: number): Question {
 
 function traffic(members: number, kilobytesMax: number): Question {
   return {
-    name: `${count(members)} members, gossip traffic each way`,
+    name: `${count(members)} nodes, gossip traffic per direction`,
     target: `≤ ${kilobytesMax} KB/s`,
     wanted: {},
     specs: (effort) =>
@@ -202,7 +202,7 @@ function traffic(members: number, kilobytesMax: number): Question {
       return {
         shown: `${Math.max(sent, received).toFixed(1)} KB/s`,
         isMet: Math.max(sent, received) <= kilobytesMax,
-        more: `payload ${payload.toFixed(1)}, the busiest member ${most.toFixed(1)} KB/s`,
+        more: `payload ${payload.toFixed(1)}, busiest node ${most.toFixed(1)} KB/s`,
       }
     },
   }
@@ -215,8 +215,8 @@ const AWAKE_DEATHS_MAX = 0.01
 
 export const QUESTIONS: readonly Question[] = [
   {
-    name: '1,000 members, 2 % loss, 1 % of them standing still for 5 s at any time: deaths of those awake',
-    target: `≤ ${AWAKE_DEATHS_MAX} per member-hour`,
+    name: '1,000 nodes, 2 % loss, 1 % of nodes in a 5 s stall at any time: responsive nodes declared dead',
+    target: `≤ ${AWAKE_DEATHS_MAX} per node-hour`,
     wanted: { minutes: MINUTES_WANTED },
     specs: ({ minutes }) => [
       {
@@ -237,12 +237,12 @@ export const QUESTIONS: readonly Question[] = [
       return {
         shown: `${(deaths / hours).toFixed(3)} (${deaths} in ${hours.toFixed(1)} h)`,
         isMet: deaths / hours <= AWAKE_DEATHS_MAX,
-        more: `${count(stalled)} deaths of members that stood still, of ${count(sum(reports, ({ falseAlarms }) => falseAlarms.stalls))} stalls`,
+        more: `${count(stalled)} stalled nodes declared dead in ${count(sum(reports, ({ falseAlarms }) => falseAlarms.stalls))} stalls`,
       }
     },
   },
   {
-    name: '1,000 members, 1 % loss, 10 deaths at once: noticed by all, 99th percentile',
+    name: '1,000 nodes, 1 % loss, 10 simultaneous failures: detected by all, 99th percentile',
     target: '≤ 4 s',
     wanted: {},
     specs: (effort) =>
@@ -262,13 +262,13 @@ export const QUESTIONS: readonly Question[] = [
       return {
         shown: inSeconds(p99Ms),
         isMet: p99Ms <= NOTICED_P99_MS_MAX && unaware === 0,
-        more: `the slowest ${inSeconds(slowest)}; ${unaware} never noticed`,
+        more: `slowest ${inSeconds(slowest)}; ${unaware} never detected`,
       }
     },
   },
   traffic(1_000, 60),
   {
-    name: '100 members, age of load reports, median / 99th percentile',
+    name: '100 nodes, age of load reports, median / 99th percentile',
     target: '≤ 0.8 s / 2 s',
     wanted: {},
     specs: (effort) =>

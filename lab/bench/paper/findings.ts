@@ -1,4 +1,4 @@
-/** Findings from the points: saturation, speedup, and how far each is from the ideal. Pure functions. */
+/** Pure functions that derive saturation, speedup and the gap to the ideal from the data points. */
 import type { Point } from './measure.ts'
 import { type Configuration, HOST_CAPACITY, SATURATED_RATE, SATURATED_USERS, scaled, TWO_HOSTS } from './plan.ts'
 import { median } from '../statistics.ts'

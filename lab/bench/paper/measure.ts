@@ -1,6 +1,6 @@
 /**
- * One point of one curve: clients at work against a cluster, what they got, and whether it went the way that the point is
- * about. A point whose packets went another way has problems instead of a place in a picture.
+ * Measures one data point: runs clients against a cluster and verifies that the traffic took the expected path. A point
+ * that fails verification is reported with its problems and is not plotted.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { processSeconds } from '../kernel-counts.ts'
@@ -97,7 +97,7 @@ async function runClient(
     signal.removeEventListener('abort', end)
   }
   signal.throwIfAborted()
-  if (summary === undefined) throw new Error(`the clients did not end in time: ${args.join(' ')}`)
+  if (summary === undefined) throw new Error(`the clients did not finish in time: ${args.join(' ')}`)
   return summary
 }
 
@@ -120,7 +120,7 @@ async function usageAtRest(lab: Lab, signal: AbortSignal): Promise<Usage> {
     await sleep(REST_POLL_MS, undefined, { signal })
     const now = await readUsage(lab)
     if (now.local === last.local && now.redirected === last.redirected) return now
-    if (performance.now() > deadline) throw new Error('new flows are counted though nobody makes any')
+    if (performance.now() > deadline) throw new Error('new flows are still counted after the clients stopped')
     last = now
   }
 }
@@ -156,17 +156,17 @@ export function pointProblems(cell: Cell, used: Usage, clients: readonly WorkSum
   const answered = clients.reduce((sum, client) => sum + client.answered, 0)
   const failed = clients.reduce((sum, client) => sum + client.failed, 0)
   const problems: string[] = []
-  if (answered === 0) return ['nobody got an answer']
+  if (answered === 0) return ['no request got a response']
   if (failed > FAILED_MAX * answered) problems.push(`${failed} of ${answered + failed} GETs failed`)
   const servers = new Set(clients.flatMap(({ byHost }) => Object.keys(byHost)))
   // A host that redirects only above the average may keep all of a light load.
   const mayBeFewer = configuration.policy === 'above-average'
   if (mayBeFewer ? servers.size > configuration.servers : servers.size !== configuration.servers) {
-    problems.push(`answers came from ${[...servers].toSorted().join(', ')}`)
+    problems.push(`responses came from ${[...servers].toSorted().join(', ')}`)
   }
   if (configuration.policy === null) return problems
   const flows = used.local + used.redirected
-  if (flows < answered * (1 - FLOWS_MISSING_MAX)) problems.push(`the engines saw ${flows} of ${answered} connections`)
+  if (flows < answered * (1 - FLOWS_MISSING_MAX)) problems.push(`the datapaths saw ${flows} of ${answered} connections`)
   const share = used.redirected / Math.max(1, flows)
   const [least, most] = redirectedShare(cell)
   if (share < least || share > most) {

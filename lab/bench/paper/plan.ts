@@ -1,9 +1,9 @@
 /**
- * Comparisons of the paper as data, and everything that is to be measured for them.
+ * The experiments of the DPR paper as data, and the list of points to measure.
  *
- * Section 4.1: six configurations of two servers under an open load; section 4.2: DPR and a centralized router with two to five
- * servers under a fixed population of users. The paper had one policy, a ring of all hosts; its better one, to redirect only
- * above the average, is measured beside it.
+ * Section 4.1 has six two-server configurations under open-loop load. Section 4.2 compares DPR with a centralized
+ * router, with two to five servers and a fixed user population. The paper measured only round robin over all hosts. The
+ * policy that it proposes, redirecting only above the average load, is also measured here.
  */
 import type { EngineName } from '../../spec.ts'
 import type { PolicyName } from '../../../policy/types.ts'

@@ -1,4 +1,4 @@
-/** The evaluation in words and tables: the paper's numbers beside ours, the targets, and what all this can show. */
+/** Report of `dpr bench paper`: the measured results next to those in the paper, the targets, and the limitations. */
 import type { Report, Section, Figure } from '../report.ts'
 import { curveOf, loadOf, processorShare, saturation, speedup, keptUp, peak } from './findings.ts'
 import type { Point } from './measure.ts'
@@ -32,7 +32,7 @@ export function reportOf(points: readonly Point[], engines: readonly EngineName[
   const targets = engines.flatMap(targetsOf)
   const [figure2, figure3, figure4, figure5] = picturesOf(points, engines)
   return {
-    title: 'The paper’s experiments, again',
+    title: 'Reproduction of the experiments in the DPR paper',
     summary: targets.map((target) => {
       const { value, verdict } = judged(target, points)
       return `${target.what}: ${value} (target ≥ ${target.atLeast}, paper ${target.paper}): ${verdict}`
@@ -79,7 +79,7 @@ function targetsOf(engine: EngineName): Target[] {
 
 function judged({ measured, atLeast }: Target, points: readonly Point[]): { value: string; verdict: string } {
   const value = measured(points)
-  if (value === undefined) return { value: 'no figure', verdict: 'open' }
+  if (value === undefined) return { value: 'no result', verdict: 'open' }
   return { value: ratio(value), verdict: value >= atLeast ? 'met' : 'missed' }
 }
 
@@ -87,15 +87,13 @@ function overhead(points: readonly Point[], engines: readonly EngineName[]): Sec
   const perSecond = (engine: EngineName | null, configuration: (typeof THROUGH_DPR)[number]): string => {
     const found = curveOf(points, engine, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
     const sum = found.reduce((total, { achievedPerS }) => total + achievedPerS, 0)
-    return found.length === 0 ? 'no figure' : (sum / found.length).toFixed(1)
+    return found.length === 0 ? 'no result' : (sum / found.length).toFixed(1)
   }
   return {
     title: 'Overhead (section 4.1)',
     text: [
-      `Two clients ask at a constant rate, as SPECweb96 does. A server has ${HOST_CAPACITY.workers} workers, and a GET keeps one ` +
-        `busy for ${HOST_CAPACITY.workMs} ms on average, so it saturates at ${HOST_CAPACITY.getsPerSecond} GET/s: where the ` +
-        'paper’s servers did. Imbalanced: all requests arrive at one host. Balanced: each host gets half.',
-      'Beside the paper’s configurations stands its own proposal, to redirect only what arrives above the average load.',
+      `Two clients send requests at a constant rate, as in SPECweb96. A server has ${HOST_CAPACITY.workers} workers, and a GET occupies a worker for ${HOST_CAPACITY.workMs} ms on average. A server therefore saturates at ${HOST_CAPACITY.getsPerSecond} GET/s, like the servers in the paper. Imbalanced: all requests arrive at one host. Balanced: each host gets half.`,
+      'The table also includes a policy that the paper only proposes: redirect only the load above the average.',
     ],
     table: {
       columns: [
@@ -133,9 +131,7 @@ function scalability(points: readonly Point[], engines: readonly EngineName[]): 
   return {
     title: 'Scalability (section 4.2)',
     text: [
-      'A fixed population of users, as Surge makes it: heavy-tailed file sizes, Zipf’s popularity, pages with embedded objects, ' +
-        `pauses with heavy tails. Peak is the mean from ${SATURATED_USERS} user equivalents a server on; the ideal is that of ` +
-        'one host without DPR, times the number of servers. The centralized router is one host more.',
+      `A fixed user population follows the Surge model: heavy-tailed file sizes, Zipf popularity, pages with embedded objects and heavy-tailed think times. Peak is the mean throughput at ${SATURATED_USERS} or more user equivalents per server. Ideal is the peak of one host without DPR times the number of servers. The centralized router is an additional host.`,
     ],
     table: {
       columns: ['peak ÷ ideal', ...SIZES.map((size) => `${size} servers`)],
@@ -155,18 +151,11 @@ function scalability(points: readonly Point[], engines: readonly EngineName[]): 
 
 function limits(): Section {
   return {
-    title: 'What this can show, and what it cannot',
+    title: 'Limitations',
     text: [
-      'Hosts are network namespaces of one machine; packets, engines, daemons and connections are real, the servers’ work is not: ' +
-        'a worker waits as long as a GET would keep it busy. So servers saturate where the experiment says, and not where ' +
-        'the machine does. What the ratios show is whether DPR leaves a server idle that could have worked, by sending ' +
-        'requests to the wrong host, late, or not at all.',
-      'They do not show what DPR takes of a busy processor. The column CPU does: the part of one core that a daemon takes on a ' +
-        'saturated host, with the clients’ connections, its gossip and everything else that it does. At a hundred connections a ' +
-        'second most of that does not grow with them. Work of the kernel on behalf of packets, the bpf engine’s program ' +
-        'among it, is not in that column; docs/measurements.md has figures of both.',
-      'The paper’s centralized router ran out of processor time at four servers. Ours passes on a few hundred connections a second, ' +
-        'which is no load for it: no bottleneck is to be expected here, and none would prove anything about a larger one.',
+      'The hosts are network namespaces on one machine. Packets, datapaths, daemons and connections are real, but server work is emulated: a worker sleeps for the service time of a GET. Servers therefore saturate at the configured rate, not at the limit of the machine. The ratios show whether DPR wastes server capacity by sending requests to the wrong host, delaying them or dropping them.',
+      'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that the daemon uses on a saturated host, including gossip and all other work. At 100 connections per second, most of this is fixed overhead. The column excludes packet processing in the kernel, including the eBPF program. See docs/performance.md for both.',
+      'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a few hundred connections per second, so no bottleneck is expected. The result says nothing about larger clusters.',
     ],
   }
 }
@@ -178,12 +167,12 @@ function refused(points: readonly Point[]): Section[] {
   return [
     {
       title: 'Refused',
-      text: ['These points are in no table and no picture, because they did not measure what they were to measure.'],
+      text: ['These data points failed validation and are excluded from all tables and charts.'],
       table: {
-        columns: ['', 'load', 'why'],
+        columns: ['', 'load', 'reason'],
         rows: wrong.map((point) => [
           `${point.cell.engine ?? 'no DPR'}: ${point.cell.configuration.name}`,
-          `${loadOf(point)} ${point.cell.load.kind === 'get' ? 'GET/s' : 'users a server'}`,
+          `${loadOf(point)} ${point.cell.load.kind === 'get' ? 'GET/s' : 'users per server'}`,
           point.problems.join('; '),
         ]),
       },
@@ -191,7 +180,7 @@ function refused(points: readonly Point[]): Section[] {
   ]
 }
 
-function shown(value: number | undefined, show: (value: number) => string, otherwise = 'no figure'): string {
+function shown(value: number | undefined, show: (value: number) => string, otherwise = 'no result'): string {
   return value === undefined ? otherwise : show(value)
 }
 
@@ -211,24 +200,23 @@ function picturesOf(points: readonly Point[], engines: readonly EngineName[]): F
   return [
     {
       file: 'figure-2',
-      caption: 'Throughput of DPR variants (the paper’s figure 2): what was achieved, by what was requested.',
+      caption: 'Throughput of DPR variants (figure 2 in the paper): achieved rate against requested rate.',
       panels: each((engine) => throughput(points, engine)),
     },
     {
       file: 'figure-3',
-      caption:
-        'Request delay of DPR variants (figure 3): mean time of a GET, at loads that were kept up with. A GET keeps a ' +
-        `worker busy for ${HOST_CAPACITY.workMs} ms on average.`,
+      caption: `Request delay of DPR variants (figure 3): mean response time at loads below saturation. A GET occupies a worker for ${HOST_CAPACITY.workMs} ms on average.`,
       panels: each((engine) => delay(points, engine)),
     },
     {
       file: 'figure-4',
-      caption: 'Throughput by user equivalents for each server (figure 4): DPR, and one host that routes for all.',
+      caption: 'Throughput against user equivalents per server (figure 4), for DPR and a centralized router.',
       panels: engines.flatMap((engine) => [growth(points, engine, 'ring'), growth(points, engine, 'above-average')]),
     },
     {
       file: 'figure-5',
-      caption: 'Peak throughput by the number of servers (figure 5), beside the ideal and what the paper measured.',
+      caption:
+        'Peak throughput against the number of servers (figure 5), compared with the ideal and with the results in the paper.',
       panels: each((engine) => peakThroughput(points, engine)),
     },
   ]
@@ -241,7 +229,7 @@ function throughput(points: readonly Point[], engine: EngineName): Panel {
       curveOf(points, from, configuration, 'get').map((point) => [loadOf(point), point.achievedPerS]),
     )
   return {
-    title: `Throughput, ${engine} engine`,
+    title: `Throughput, ${engine} datapath`,
     x: { name: 'requested GET/s', min: 0 },
     y: { name: 'achieved GET/s', min: 0 },
     lines: [
@@ -261,9 +249,9 @@ function delay(points: readonly Point[], engine: EngineName): Panel {
     )
   }
   return {
-    title: `Delay, ${engine} engine`,
+    title: `Delay, ${engine} datapath`,
     x: { name: 'achieved GET/s', min: 0 },
-    y: { name: 'ms a GET', min: 0 },
+    y: { name: 'ms per GET', min: 0 },
     lines: [
       reference(curve(null, ONE_HOST)),
       reference(curve(null, TWO_HOSTS)),
@@ -286,8 +274,8 @@ function growth(points: readonly Point[], engine: EngineName, policy: 'ring' | '
   const drawn = (which: 'ring' | 'above-average' | 'router', dashed: boolean): ChartLine[] =>
     SIZES.map((servers) => curve(scaled(which, servers), dashed)).filter(({ points: found }) => found.length > 0)
   return {
-    title: `DPR (${policy}) and centralized, ${engine} engine`,
-    x: { name: 'user equivalents a server', min: 0 },
+    title: `DPR (${policy}) and centralized, ${engine} datapath`,
+    x: { name: 'user equivalents per server', min: 0 },
     y: { name: 'GET/s', min: 0 },
     lines: [...drawn(policy, false), ...drawn('router', true)],
   }
@@ -311,7 +299,7 @@ function peakThroughput(points: readonly Point[], engine: EngineName): Panel {
           return factor === undefined ? [] : [[servers, single * servers * factor]]
         })
   return {
-    title: `Peak throughput, ${engine} engine`,
+    title: `Peak throughput, ${engine} datapath`,
     x: { name: 'servers', min: 1 },
     y: { name: 'GET/s', min: 0 },
     lines: [

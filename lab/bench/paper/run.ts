@@ -50,7 +50,7 @@ async function measureLab(plan: LabPlan, context: BenchContext): Promise<Point[]
 }
 
 function describe({ engine, configuration, load }: Cell): string {
-  const asked = load.kind === 'get' ? `${load.rate} GET/s` : `${load.users} users a server`
+  const asked = load.kind === 'get' ? `${load.rate} GET/s` : `${load.users} users per server`
   return `${engine ?? 'no DPR'}: ${configuration.name}, ${asked}`
 }
 

@@ -1,7 +1,7 @@
 /**
- * Measures what becomes of connections when something dies: the process that forwards, the host that it is on, a server, a
- * server's host. One death after the other, for everybody who could die of it: each time connections that verify every byte are
- * open, and new ones are tried all the time.
+ * Measures the effect of failures on connections: the load balancer process, its host, a backend server, or a backend
+ * host. Each failure is injected in turn into every setup to which it applies. Open connections verify every byte, and
+ * new connections are attempted continuously.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Ground, mortalsOf, withLabs } from './labs.ts'
@@ -117,7 +117,7 @@ function allOpen(client: SteadyClient): true {
   if (client.open() >= client.wanted) return true
   const ends = [...client.ended.values()].map(({ how, code }) => code ?? how)
   throw new Error(
-    `${client.open()} of ${client.wanted} are, and others ended: ${[...new Set(ends)].join(', ') || 'none'}`,
+    `${client.open()} of ${client.wanted} are open; close reasons: ${[...new Set(ends)].join(', ') || 'none'}`,
   )
 }
 

@@ -1,4 +1,4 @@
-/** DPR on the servers themselves: no host of its own, three published addresses, and one engine for a lab's life. */
+/** The DPR setup: DPR runs on the three servers with three VIPs and no extra host. Each lab uses one datapath. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { processSeconds } from '../kernel-counts.ts'
 import { setPolicy } from '../labs.ts'
@@ -16,10 +16,11 @@ const LAST_PACKETS_MS = 300
 
 const SETTINGS: Readonly<Partial<Record<PolicyName, readonly string[]>>> = {
   ring: [
-    'every server gets its part of all connections, whatever their loads, as behind the others; a TCP check of each server ' +
-      'every second, down after 2 failures',
+    'round robin over all servers regardless of load, like the other balancers; a TCP health check of each server every second, down after 2 failures',
   ],
-  'above-average': ['the default policy: who is not busier than the others keeps what comes; otherwise as above'],
+  'above-average': [
+    'the default policy: a node serves new connections locally unless its load is above the average; otherwise as above',
+  ],
 }
 
 export class DprSetup implements Setup {
@@ -45,7 +46,7 @@ export class DprSetup implements Setup {
 
   /** Gives the running cluster the policy. Its daemons are the lab's, and stay. */
   async start(signal: AbortSignal): Promise<void> {
-    await untilTrue('the cluster is whole', () => this.#isWhole(), WHOLE_MS, signal)
+    await untilTrue('the cluster has converged', () => this.#isWhole(), WHOLE_MS, signal)
     await setPolicy(this.lab, this.#policy, signal)
   }
 
@@ -139,14 +140,14 @@ export function dprProblems(
 ): string[] {
   const problems: string[] = []
   const flows = counts.local + counts.redirected
-  if (flows < connections * COUNTED_MIN) problems.push(`the engines saw ${flows} of ${connections} connections`)
+  if (flows < connections * COUNTED_MIN) problems.push(`the datapaths saw ${flows} of ${connections} connections`)
   const share = counts.redirected / Math.max(1, flows)
   if (policy === 'ring' && (share < RING_REDIRECTED.min || share > RING_REDIRECTED.max)) {
     problems.push(`${Math.round(share * 100)} % of all connections were redirected, not two thirds`)
   }
   const slow = counts.packets - counts.bypassed
   if (engine === 'bpf' && slow > Math.max(SLOW_MAX, counts.packets * SLOW_SHARE_MAX)) {
-    problems.push(`the workers saw to ${slow} of ${counts.packets} packets, not the programs in the kernel`)
+    problems.push(`${slow} of ${counts.packets} packets were handled in user space instead of in eBPF`)
   }
   return problems
 }

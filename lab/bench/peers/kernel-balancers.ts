@@ -1,4 +1,4 @@
-/** Balancers without a process, whose work is all the kernel's: nftables and IPVS. */
+/** In-kernel load balancers that have no process: nftables and IPVS. */
 import {
   addAddress,
   BALANCER,
@@ -50,9 +50,9 @@ export class NftablesSetup implements Setup {
   readonly addresses: readonly string[]
   readonly forwarder = BALANCER
   readonly settings = [
-    'round robin by “numgen inc”; conntrack keeps each connection at its server; its timeouts and table size are defaults',
-    '“snat” on the way to the servers, so that replies come back; servers see the balancer’s address',
-    'no health checks: nftables has none, and a script or daemon that edits the map is left to the operator',
+    'round robin with “numgen inc”; conntrack pins each connection to its server; default timeouts and table size',
+    'SNAT toward the servers, so that replies return through the balancer; servers see the address of the balancer',
+    'no health checks: the operator would need a script or daemon that edits the nftables map',
   ]
   /** No process can die: rules and connections are the kernel's. */
   readonly crash = null
@@ -72,7 +72,7 @@ export class NftablesSetup implements Setup {
     await runOk(inNamespace(lab.namespace(BALANCER), ['sysctl', '-qw', ...forwarding(true)]))
     const rules = nftRules(balancerAddress(lab), serverAddresses(lab))
     await runOk(inNamespace(lab.namespace(BALANCER), ['nft', '-f', '-']), { input: rules })
-    await untilForwarding(lab, signal, () => 'nft took the rules')
+    await untilForwarding(lab, signal, () => 'nft accepted the rules')
   }
 
   async stop(): Promise<void> {
@@ -117,8 +117,8 @@ export class IpvsSetup implements Setup {
   readonly addresses: readonly string[]
   readonly forwarder = BALANCER
   readonly settings = [
-    'direct routing, round robin: servers answer clients themselves; its timeouts and tables are defaults',
-    'no health checks: IPVS leaves them to keepalived or ldirectord',
+    'direct routing (DSR), round robin; default timeouts and table sizes',
+    'no health checks: IPVS relies on keepalived or ldirectord',
   ]
   /** No process can die: table and connections are the kernel's. */
   readonly crash = null
@@ -132,7 +132,7 @@ export class IpvsSetup implements Setup {
   async missing(): Promise<string | undefined> {
     if (!isInstalled('ipvsadm')) return 'not installed: apt-get install ipvsadm'
     const { code, stderr } = await this.lab.exec(BALANCER, ['ipvsadm', '--list', '--numeric'])
-    return code === 0 ? undefined : `absent: this kernel has no ip_vs (${stderr.trim().split('\n', 1)[0]})`
+    return code === 0 ? undefined : `unavailable: this kernel has no ip_vs (${stderr.trim().split('\n', 1)[0]})`
   }
 
   async start(signal: AbortSignal): Promise<void> {
@@ -146,7 +146,7 @@ export class IpvsSetup implements Setup {
     for (const argv of ipvsCommands(address, serverAddresses(lab))) {
       await runOk(inNamespace(lab.namespace(BALANCER), argv))
     }
-    await untilForwarding(lab, signal, () => 'ipvsadm took the service')
+    await untilForwarding(lab, signal, () => 'ipvsadm accepted the service')
   }
 
   /** Takes the address from `lo` before ARP is answered as usual: without it, a server has nothing to be silent about. */

@@ -1,6 +1,6 @@
 /**
- * Labs of the same three servers: one with a fourth host for the balancers, and one for each engine of DPR. Side by side
- * they can be measured in turns; what has no turn is idle.
+ * Creates labs with the same three servers: one with a fourth host for the other load balancers, and one for each DPR
+ * datapath. All labs are up at once so that runs can be interleaved. The labs not being measured are idle.
  */
 import { DprSetup } from './dpr.ts'
 import { IpvsSetup, NftablesSetup } from './kernel-balancers.ts'
@@ -60,7 +60,7 @@ async function startServers(lab: Lab, signal: AbortSignal): Promise<void> {
   const addresses = serversOf(lab).map(({ address }) => address)
   const silent = await lab.waitAnswers(addresses, SERVERS_MS, signal)
   if (silent === undefined) return
-  const remedy = `look at ${lab.paths(silent.host).serverLog} in another run`
+  const remedy = `run again and check ${lab.paths(silent.host).serverLog}`
   throw new LabError('E_LAB_NOT_READY', `${silent.host}: ${silent.reason}`, remedy)
 }
 

@@ -1,4 +1,4 @@
-/** Extent of the measurements, and how long they take. */
+/** Scope and estimated duration of `dpr bench peers`. */
 
 export interface Plan {
   /** Number of rounds, in each of which everybody has a turn. An interval of the median needs six. */
@@ -16,10 +16,10 @@ export interface Plan {
 
 /** Deaths in the order in which they happen: whoever forwards comes back last. */
 export const DEATHS = {
-  'forwarder-killed': 'the process that forwards is killed',
-  'server-killed': 'a server is killed',
-  'server-cut': 'the host of a server is cut off',
-  'forwarder-cut': 'the host that forwards is cut off',
+  'forwarder-killed': 'the load balancer process is killed',
+  'server-killed': 'a backend server is killed',
+  'server-cut': 'a backend host is disconnected',
+  'forwarder-cut': 'the load balancer host is disconnected',
 } as const
 export type DeathKind = keyof typeof DEATHS
 

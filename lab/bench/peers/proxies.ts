@@ -1,7 +1,6 @@
 /**
- * HAProxy in TCP mode and nginx's stream module as operators set them up: Debian's packages, their own defaults, and the
- * few settings without which neither would stand the death of a server well. What differs from a default is said here and
- * in the report.
+ * HAProxy in TCP mode and the nginx stream module in a typical configuration: Debian's packages with their defaults,
+ * plus the few settings needed to handle a backend failure. Non-default settings are documented here and in the report.
  */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -44,7 +43,7 @@ export interface ProxyProgram {
 export const HAPROXY: ProxyProgram = {
   name: 'HAProxy',
   packages: 'haproxy',
-  missing: () => (isInstalled('haproxy') ? undefined : 'the program haproxy'),
+  missing: () => (isInstalled('haproxy') ? undefined : 'the haproxy binary'),
   config: (from, to, _pidFile, threads) => `global
   maxconn 4096
 ${threads === undefined ? '' : `  nbthread ${threads}\n`}defaults
@@ -60,9 +59,9 @@ backend servers
 ${to.map(({ name, address }) => `  server ${name} ${address} check\n`).join('')}`,
   argv: (file) => ['haproxy', '-db', '-f', file],
   settings: [
-    'TCP mode, round robin, one thread for each core; timeouts of Debian’s configuration (connect 5 s)',
+    'TCP mode, round robin, one thread per core; the default timeouts of Debian (connect 5 s)',
     '“check” with its defaults: a connection every 2 s, down after 3 failures, up after 2 successes',
-    '“option redispatch 1”, which is no default: a connection that a server refuses goes to another one at once',
+    '“option redispatch 1” (not a default): a refused connection is retried on another server immediately',
   ],
 }
 
@@ -72,7 +71,7 @@ export const NGINX_STREAM: ProxyProgram = {
   name: 'nginx stream',
   packages: 'nginx-light libnginx-mod-stream',
   missing: () =>
-    isInstalled('nginx') ? (existsSync(STREAM_MODULE) ? undefined : 'the stream module of nginx') : 'the program nginx',
+    isInstalled('nginx') ? (existsSync(STREAM_MODULE) ? undefined : 'the nginx stream module') : 'the nginx binary',
   config: (from, to, pidFile, threads) => `load_module ${STREAM_MODULE};
 worker_processes ${threads ?? 'auto'};
 pid ${pidFile};
@@ -87,9 +86,9 @@ ${to.map(({ address }) => `    server ${address};\n`).join('')}  }
 `,
   argv: (file) => ['nginx', '-c', file, '-g', 'daemon off; user root;'],
   settings: [
-    'round robin, one worker for each core, one memory zone, so that what a worker learns of a server the others know',
-    'passive health checks by default: a server that fails once is left out for 10 s; the connection goes to another one',
-    '“proxy_connect_timeout 5s” as in HAProxy: by default clients of a silent server would wait for 60 s',
+    'round robin, one worker per core, and a shared memory zone so that all workers share the server state',
+    'default passive health checks: after one failure, a server is skipped for 10 s and the connection is retried on another server',
+    '“proxy_connect_timeout 5s” as in HAProxy: by default, clients of an unresponsive server would wait for 60 s',
   ],
 }
 
@@ -125,7 +124,7 @@ export class ProxySetup implements Setup {
   async start(signal: AbortSignal): Promise<void> {
     await addAddress(this.lab)
     this.#spawn()
-    await untilForwarding(this.lab, signal, () => `${this.name} said: ${this.#words.trim()}`)
+    await untilForwarding(this.lab, signal, () => `output of ${this.name}: ${this.#words.trim()}`)
   }
 
   async stop(): Promise<void> {

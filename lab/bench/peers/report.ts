@@ -1,4 +1,4 @@
-/** The report of `dpr bench peers`. Pure: results in, text, tables and figures out. */
+/** Pure functions that turn the results of `dpr bench peers` into text, tables and charts. */
 import { OPEN_CONNECTIONS, type DeathResults, type DeathRun, PROBE_TIMEOUT_MS } from './deaths.ts'
 import { type DeathKind, DEATHS, type Plan } from './plan.ts'
 import { KEPT_CONNECTIONS, type SpeedResults, type Visit } from './speed.ts'
@@ -16,7 +16,7 @@ export interface PeersResults {
 export function peersReport(results: PeersResults): Report {
   const { plan, speed, deaths, versions } = results
   return {
-    title: 'DPR beside what else is installed for this',
+    title: 'DPR compared with other load balancers',
     summary: summaryOf(results),
     sections: [setupSection(speed), ...speedSections(speed, plan.rounds), ...deathSections(deaths, plan)],
     raw: { plan, speed, deaths },
@@ -26,18 +26,14 @@ export function peersReport(results: PeersResults): Report {
 
 function setupSection({ setups, absences }: SpeedResults): Section {
   return {
-    title: 'Who is compared',
+    title: 'Setups',
     text: [
-      'Three servers on one segment, and a client behind a router. HAProxy, nginx, nftables and IPVS are on a fourth host ' +
-        'of that segment and have one address, which clients are told. DPR is on the three servers themselves, and clients ' +
-        'are told three addresses, as by round-robin DNS. “Direct” is a client that knows the servers.',
-      'Proxies can do what nobody else here can: speak TLS and HTTP, try a request again elsewhere, hold back what a ' +
-        'server cannot take. None of that is asked of them.',
-      'Everybody has to prove that every server gets its part before a figure of theirs counts, and in every run again, by ' +
-        'what the servers have counted.',
+      'Three servers share one L2 segment, and the client is behind a router. HAProxy, nginx, nftables and IPVS run on a fourth host in that segment, with one VIP. DPR runs on the three servers, with three VIPs as in round-robin DNS. “Direct” means that the client connects to the servers without a load balancer.',
+      'Only the proxies can terminate TLS, parse HTTP, retry a request on another server and queue requests. This benchmark uses none of these features.',
+      'A result counts only if every server received its share of the traffic. The request counters of the servers verify this before the first run and in every run.',
     ],
     table: {
-      columns: ['', 'set up'],
+      columns: ['', 'configuration'],
       rows: setups.map(({ name, settings }) => [
         name,
         absences.find(({ setup }) => setup === name)?.reason ?? settings.join('; '),
@@ -54,8 +50,8 @@ function summaryOf({ speed, deaths }: PeersResults): string[] {
   const killed = deaths.runs.filter(({ death }) => death === 'forwarder-killed')
   const lost = killed.map(({ setup, fates }) => `${setup} ${fates.broken + fates.still} of ${fates.living}`)
   return [
-    ...(ratios.length === 0 ? [] : [`GET/s with a connection for each, direct = 1: ${ratios.join(', ')}.`]),
-    ...(lost.length === 0 ? [] : [`Connections lost when the process that forwards is killed: ${lost.join(', ')}.`]),
+    ...(ratios.length === 0 ? [] : [`GET/s with a connection per GET, direct = 1: ${ratios.join(', ')}.`]),
+    ...(lost.length === 0 ? [] : [`Connections lost when the load balancer process is killed: ${lost.join(', ')}.`]),
     ...speed.absences.map(({ setup, reason }) => `${setup}: ${reason}.`),
   ]
 }
@@ -130,28 +126,18 @@ const one = (value: number): string => value.toFixed(1)
 function speedSections(results: SpeedResults, rounds: number): Section[] {
   const present = results.setups.filter(({ name }) => results.visits.some(({ setup }) => setup === name))
   const names = present.map(({ name }) => name)
-  const middles = `Medians of ${rounds} ${rounds === 1 ? 'round' : 'rounds'}, in which everybody had a turn${rounds < 6 ? '' : '; in brackets the 95 % interval'}.`
+  const middles = `Medians of ${rounds} ${rounds === 1 ? 'round' : 'rounds'}, each with one run per setup${rounds < 6 ? '' : '; 95 % confidence interval in parentheses'}.`
   return [
     {
-      title: 'GETs as fast as they go',
+      title: 'Maximum throughput',
       text: [
-        `wrk with ${KEPT_CONNECTIONS} connections, a third of them to each address that clients are told (to the one address ` +
-          `of a balancer all of them). ${middles}`,
-        'All hosts share the cores of one machine, which are the limit. So these are figures of how much work a GET is, ' +
-          'for everybody together: what a balancer takes is missing in the servers. If the balancer had ' +
-          'a machine of its own, the servers would not notice it until it is full.',
-        ...refusals(results, names, 'a connection for each GET', perGet),
-        ...refusals(results, names, 'kept connections', kept),
+        `wrk with ${KEPT_CONNECTIONS} connections, spread evenly over the addresses of each setup. ${middles}`,
+        'All hosts share the cores of one machine, and CPU is the bottleneck. The results therefore measure the total work per GET: CPU time used by a load balancer is not available to the servers. A load balancer on a dedicated machine would not slow the servers down until it saturates.',
+        ...refusals(results, names, 'a connection per GET', perGet),
+        ...refusals(results, names, 'keep-alive', kept),
       ],
       table: {
-        columns: [
-          '',
-          'GET/s, a connection for each',
-          '÷ direct',
-          'GET/s, kept connections',
-          '÷ direct',
-          'sent on by DPR',
-        ],
+        columns: ['', 'GET/s, a connection per GET', '÷ direct', 'GET/s, keep-alive', '÷ direct', 'redirected by DPR'],
         rows: names.map((name) => [
           name,
           shown(valuesOf(results, name, perGet), whole),
@@ -164,10 +150,9 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
       ...(rounds > 1 ? { figures: [speedFigure(results, names)] } : {}),
     },
     {
-      title: `The time of a GET at ${whole(results.rate)} GET/s`,
+      title: `Latency at ${whole(results.rate)} GET/s`,
       text: [
-        `At this rate, which is below a third of what the slowest can do, nobody is busy. A new connection for each GET; ` +
-          `the time runs from the moment when the GET was due to the end of the answer. ${middles}`,
+        `This rate is below a third of the maximum of the slowest setup, so no setup is saturated. Each GET uses a new connection. Latency is measured from the scheduled send time to the end of the response. ${middles}`,
         ...refusals(results, names, 'at a constant rate', machine),
       ],
       table: {
@@ -180,18 +165,14 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
       figures: [latencyFigure(results, names)],
     },
     {
-      title: 'Processor time',
+      title: 'CPU time',
       text: [
-        `Seconds for 1,000 GETs at ${whole(results.rate)} GET/s. ${middles}`,
-        '“Whole machine” is all the time in which a processor was not idle, less that of the direct way in the same ' +
-          'round: what the way through costs, whoever pays for it, with all that the kernel does in softirqs, and with ' +
-          'what a host more or a connection more costs client, router and servers.',
-        '“Own processes” is what the scheduler gave to the proxy, or to DPR’s three daemons, less what those took during ' +
-          'the direct way, when they had nothing to do. nftables, IPVS and the programs of DPR’s bpf engine work inside the ' +
-          'kernel, in softirqs: no process is charged for that, and only the first column has it.',
+        `CPU seconds per 1,000 GETs at ${whole(results.rate)} GET/s. ${middles}`,
+        '“Whole machine” is all non-idle CPU time, minus that of the direct setup in the same round. It is the total cost of the load balancer, including softirqs and the extra work that an additional hop or connection causes on the client, router and servers.',
+        '“Balancer processes” is the scheduler time of the proxy or the three DPR daemons, minus their idle usage during the direct run. nftables, IPVS and the eBPF datapath of DPR run in softirqs. No process is charged for that time, so it appears only in the first column.',
       ],
       table: {
-        columns: ['', 'whole machine, more than direct', 'own processes'],
+        columns: ['', 'whole machine, above direct', 'balancer processes'],
         rows: names
           .filter((name) => name !== DIRECT)
           .map((name) => [
@@ -220,7 +201,7 @@ function redirected({ visits }: SpeedResults, setup: string): string {
 function refusals({ visits }: SpeedResults, names: readonly string[], what: string, read: Read): string[] {
   return names.flatMap((name) => {
     const problems = visits.filter(({ setup }) => setup === name).flatMap((visit) => read(visit).problems)
-    return problems.length === 0 ? [] : [`No figure for ${name}, ${what}: ${[...new Set(problems)].join('; ')}.`]
+    return problems.length === 0 ? [] : [`No result for ${name}, ${what}: ${[...new Set(problems)].join('; ')}.`]
   })
 }
 
@@ -240,8 +221,8 @@ function speedFigure({ visits }: SpeedResults, names: readonly string[]): Figure
   })
   return {
     file: 'speed',
-    caption: 'GET/s of every round: lines that keep their order say more than any of their points.',
-    panels: [panel('A connection for each GET', perGet), panel('Kept connections', kept)],
+    caption: 'GET/s in each round. A consistent order of the lines is more meaningful than any single point.',
+    panels: [panel('A connection per GET', perGet), panel('Keep-alive', kept)],
   }
 }
 
@@ -256,12 +237,12 @@ const PERCENTILES = [
 function latencyFigure(results: SpeedResults, names: readonly string[]): Figure {
   return {
     file: 'latency',
-    caption: 'Median, 90th, 99th and 99.9th percentile of the time of a GET.',
+    caption: 'Median, 90th, 99th and 99.9th percentile of GET latency.',
     panels: [
       {
         title: `At ${whole(results.rate)} GET/s`,
-        x: { name: 'one GET of so many takes longer', log: true },
-        y: { name: 'time, ms', log: true },
+        x: { name: '1 in N GETs takes longer', log: true },
+        y: { name: 'latency, ms', log: true },
         lines: names.flatMap((name) => {
           const points = PERCENTILES.flatMap(([oneOf, which]) => {
             const values = valuesOf(results, name, latency(which))
@@ -277,32 +258,18 @@ function latencyFigure(results: SpeedResults, names: readonly string[]): Figure 
 /** Answers to what an expert would ask about each death. */
 const WORDS: Readonly<Record<DeathKind, readonly string[]>> = {
   'forwarder-killed': [
-    'kill -9, as a crash would be. Its supervisor starts it again after 100 ms (systemd’s default, and so in Debian’s ' +
-      'unit of HAProxy; that of nginx has no Restart=, which is added here), DPR’s after 200 ms, as its unit says. Where ' +
-      'only a worker of nginx dies, its master starts another one at once, and the connections of other workers go on.',
-    'DPR: the daemon of the first server, whose address all new connections use here. nftables and IPVS have no process ' +
-      'that could die: their rules and connections are the kernel’s.',
+    'kill -9 simulates a crash. A supervisor restarts a proxy after 100 ms, which is the systemd default. The Debian unit for HAProxy uses that default. The unit for nginx has no Restart=, so the benchmark adds it. DPR restarts after 200 ms, as in its unit. If only an nginx worker dies, the master replaces it immediately, and connections on other workers survive.',
+    'For DPR, the daemon on the first server is killed, and all new connections use the VIP of that server. nftables and IPVS have no process to kill: their rules and connection state are in the kernel.',
   ],
   'server-killed': [
-    'kill -9 of the web server on the second host; nobody starts another. Its own connections end with it, whatever is ' +
-      'in front. A proxy that is refused tries the next server for the same client, which nobody does who only passes ' +
-      'packets on: there new connections fail until a check has noticed. nftables has no checks, and IPVS leaves them to ' +
-      'keepalived or ldirectord, so a third of all connections fail until somebody changes the rules.',
+    'The web server on the second host is killed with kill -9 and not restarted. Its connections are lost with every load balancer. A proxy retries a refused connection on the next server. A packet forwarder cannot, so new connections fail until a health check detects the failure. nftables has no health checks, and IPVS relies on keepalived or ldirectord, so a third of all connections fail until the rules are changed.',
   ],
   'server-cut': [
-    'The switch port of the second host goes down, silently. For DPR it is one of the hosts that forward, too; new ' +
-      'connections are tried through the address of another one, and the last section is about its own.',
-    'HAProxy’s checks need up to 10 s by their defaults to give up a silent server (its options fastinter and inter make ' +
-      'that less). nginx learns it from the first client that has waited for 5 s, and lets one client try again every 10 s. ' +
-      'Clients that were connected to the host hear of it when a proxy’s timeout has passed: 50 s here, 10 min by nginx’s ' +
-      'default. DPR resets them after 5 s, idle ones too.',
+    'The switch port of the second host goes down silently. With DPR, this host is also an entry node. New connections use the VIP of another node. The last section covers the VIP of the failed node.',
+    'With default settings, HAProxy needs up to 10 s to mark an unresponsive server as down (the options fastinter and inter shorten this). nginx detects the failure when the first client has waited for 5 s, and retries with one client every 10 s. Clients connected to the failed host are notified only when the proxy times out: after 50 s here, or 10 min with the nginx default. DPR resets these connections after 5 s, including idle ones.',
   ],
   'forwarder-cut': [
-    'The switch port of the balancer goes down, silently; for DPR that of the first server, whose address all new ' +
-      'connections use here (the other two addresses answer all the time). One balancer has nobody to take its place. ' +
-      'With a second one, keepalived would move the address after some 3.5 s by its defaults; connections through a ' +
-      'proxy would be lost all the same, and those of nftables and IPVS unless conntrackd or IPVS’s own ' +
-      'synchronisation had copied their state. None of this was measured here.',
+    'The switch port of the load balancer goes down silently. For DPR, this is the port of the first server, whose VIP all new connections use (the other two VIPs stay reachable). A single load balancer has no standby. With a second one, keepalived would move the VIP after about 3.5 s by default. Proxied connections would still be lost. So would nftables and IPVS connections, unless conntrackd or the IPVS sync daemon had replicated their state. Setups with a standby were not measured.',
   ],
 }
 
@@ -316,18 +283,16 @@ function deathSections({ runs, failures }: DeathResults, plan: Plan): Section[] 
     const missing = failures.filter((failure) => failure.death === death)
     return {
       title: titleOf(death),
-      text: [...WORDS[death], ...missing.map(({ setup, reason }) => `No figures for ${setup}: ${reason}.`)],
+      text: [...WORDS[death], ...missing.map(({ setup, reason }) => `No results for ${setup}: ${reason}.`)],
       table: { columns: COLUMNS, rows: here.map(rowOf) },
     }
   })
   const [first, ...others] = sections
   if (first === undefined) return []
-  const intro =
-    `${OPEN_CONNECTIONS} open connections exchange messages and verify every byte; every 25 ms a new one is tried, which ` +
-    `counts as answered within ${PROBE_TIMEOUT_MS / 1_000} s. Watched for ${plan.watchSeconds} s, once each.`
+  const intro = `${OPEN_CONNECTIONS} open connections exchange messages and verify every byte. A new connection is attempted every 25 ms, and succeeds if it gets a response within ${PROBE_TIMEOUT_MS / 1_000} s. Each failure is injected once and observed for ${plan.watchSeconds} s.`
   const figure = {
     file: 'deaths',
-    caption: 'Share of new connections that were answered, by when they were tried.',
+    caption: 'Success rate of new connections, by start time.',
     panels: plan.deaths.map((death) => panelOf(death, runs)),
   }
   return [{ ...first, text: [intro, ...first.text], figures: [figure] }, ...others]
@@ -335,16 +300,16 @@ function deathSections({ runs, failures }: DeathResults, plan: Plan): Section[] 
 
 const COLUMNS = [
   '',
-  'lost, of those whose server lives',
-  'longest pause of the others',
-  'new connections work after',
-  'clients of the dead server are told after',
+  'lost connections to healthy servers',
+  'longest stall of surviving connections',
+  'new connections recover after',
+  'clients of the failed server notified after',
 ]
 
 function rowOf({ setup, death, fates, recovery, watchedMs }: DeathRun): string[] {
   const { living, broken, still, pauseMs, orphaned, told, toldMs } = fates
   const lost = broken + still
-  const how = still === 0 ? 'closed' : broken === 0 ? 'silent' : `${still} of them silent`
+  const how = still === 0 ? 'closed' : broken === 0 ? 'stalled' : `${still} of them stalled`
   const never = `not within ${watchedMs / 1_000} s`
   return [
     setup,
@@ -361,7 +326,7 @@ function rowOf({ setup, death, fates, recovery, watchedMs }: DeathRun): string[]
 
 function neverAgain(death: DeathKind, failing: number, never: string): string {
   if (failing < 1) return `${never}: ${Math.round(failing * 100)} % still fail`
-  return death === 'forwarder-cut' ? `${never}: none without a second balancer` : never
+  return death === 'forwarder-cut' ? `${never}: needs a second balancer` : never
 }
 
 function seconds(ms: number): string {
@@ -373,8 +338,8 @@ function panelOf(death: DeathKind, runs: readonly DeathRun[]): Panel {
   const here = runs.filter((run) => run.death === death)
   return {
     title: titleOf(death),
-    x: { name: 'time since the death, s', min: -1 },
-    y: { name: 'new connections answered, %', max: 100 },
+    x: { name: 'time since the failure, s', min: -1 },
+    y: { name: 'successful new connections, %', max: 100 },
     lines: here.map(({ setup, answered }) => ({
       name: setup,
       points: answered.flatMap(([at, share]) => (at < -1 ? [] : [[at, share * 100] as const])),

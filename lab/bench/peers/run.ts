@@ -1,6 +1,6 @@
 /**
- * `dpr bench peers`: DPR beside what people install today, on the same hosts with the same servers and clients. Speed
- * first, everybody in turns; then what becomes of connections when something dies.
+ * `dpr bench peers`: compares DPR with common load balancers, using the same hosts, servers and clients. It first
+ * measures performance in interleaved runs, then the effect of failures on connections.
  */
 import { measureDeaths } from './deaths.ts'
 import { type Ground, withLabs } from './labs.ts'
@@ -23,7 +23,7 @@ export async function runPeers({ datapaths }: PeersOptions, context: BenchContex
   const plan = context.quick ? QUICK : FULL
   const grounds: Ground[] = ['balancers', ...datapaths]
   progress.begin(estimatedSeconds(plan, datapaths.length))
-  progress.say('building a lab for everybody')
+  progress.say('creating the labs')
   const speed = await withLabs(context, grounds, NGINX_SERVER, async (labs) => {
     progress.advance(LAB_SECONDS * labs.length)
     return measureSpeed(context, plan, labs)

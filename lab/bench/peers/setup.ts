@@ -1,10 +1,10 @@
 /**
- * One way for clients' connections to reach the servers: DPR, a balancer in front, or nobody in between. All of them are
- * measured by the same code, so none is treated better than another.
+ * A setup is one way for clients to reach the servers: DPR, a dedicated load balancer, or direct. The same code
+ * measures all setups, which keeps the comparison fair.
  *
  *   direct     client ─▶ router ─▶ h1, h2 or h3
- *   balancer   client ─▶ router ─▶ h4 ─▶ h1, h2 or h3, and back by h4 (IPVS: straight back)
- *   DPR        client ─▶ router ─▶ h1, h2 or h3 ─▶ that one or another of them, and straight back
+ *   balancer   client ─▶ router ─▶ h4 ─▶ h1, h2 or h3; replies via h4 (IPVS: direct server return)
+ *   DPR        client ─▶ router ─▶ h1, h2 or h3 ─▶ the same node or a peer; direct server return
  */
 import { runOk } from '../../command.ts'
 import type { Lab } from '../../lab.ts'
@@ -77,7 +77,7 @@ export async function untilForwarding(lab: Lab, signal: AbortSignal, words: () =
     if (code === 0) return true
     throw new Error(`${stderr.trim()}; ${words()}`)
   }
-  await untilTrue(`${balancerAddress(lab)} answers`, answers, FORWARDING_MS, signal)
+  await untilTrue(`${balancerAddress(lab)} responds`, answers, FORWARDING_MS, signal)
 }
 
 /** Addresses of the servers: `10.1.0.1`, … */
@@ -91,7 +91,7 @@ export class DirectSetup implements Setup {
   readonly lab: Lab
   readonly addresses: readonly string[]
   readonly forwarder = undefined
-  readonly settings = ['each client knows one server: what is to be had without any balancing']
+  readonly settings = ['each client connects to one server: the baseline without load balancing']
   readonly crash = null
 
   constructor(lab: Lab) {

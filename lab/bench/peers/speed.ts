@@ -1,7 +1,7 @@
 /**
- * Measures how fast, how soon, and for how much processor time GETs are answered: everybody in turns, so that what disturbs the
- * machine for a while meets all alike. Three runs each: as many GETs as it can, with a connection for each and with kept ones
- * (wrk), and a constant rate that everybody manages. A run counts if every server got its part, and nobody failed.
+ * Measures throughput, latency and CPU time per GET. Setups are interleaved, so that temporary noise affects them
+ * equally. Each setup gets three runs: maximum throughput with wrk, with and without keep-alive, and a constant rate
+ * that all setups can sustain. A run is valid if every server got its share and no request failed.
  */
 import { writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
@@ -77,7 +77,7 @@ export async function measureSpeed(context: BenchContext, plan: Plan, labs: read
   for (const setup of setups) {
     const reason = await setup.missing()
     if (reason !== undefined) absences.push({ setup: setup.name, reason })
-    progress.say(`${setup.name}: does every server get its part?`)
+    progress.say(`${setup.name}: verifying that every server gets its share`)
     await attempt(setup, async () => (slowestPerS = Math.min(slowestPerS, await look(setup, signal))))
     if (isHere(setup)) progress.advance(LOOK_SECONDS)
   }
@@ -176,7 +176,7 @@ async function servedSoFar(lab: Lab): Promise<Record<string, Served>> {
   const servers = serversOf(lab)
   const urls = servers.map(({ address }) => `http://${address}/status`)
   const { code, stdout, stderr } = await lab.exec('client', ['curl', '-sS', '-m', '5', ...urls])
-  if (code !== 0) throw new Error(`the servers do not say what they served: ${stderr.trim()}`)
+  if (code !== 0) throw new Error(`cannot read the request counters of the servers: ${stderr.trim()}`)
   const counts = parseServed(stdout)
   return Object.fromEntries(servers.map(({ name }, i) => [name, counts[i]!]))
 }
@@ -218,7 +218,7 @@ async function runConstant(
     const to = processorSeconds(everybody)
     await unlessEnded(signal, load.done)
     const summary = summaries[0]
-    if (summary === undefined) throw new Error('the load generator ended without a summary')
+    if (summary === undefined) throw new Error('the load generator exited without a summary')
     const thousands = (summary.achievedPerS * (to.atS - from.atS)) / 1_000
     return {
       summary,
@@ -283,7 +283,7 @@ function sharingProblems(connections: Readonly<Record<string, number>>, servers:
   const strangers = Object.keys(connections).filter((host) => !servers.includes(host))
   return [
     ...idle.map((server) => `${server} got ${connections[server] ?? 0} of ${all} connections`),
-    ...strangers.map((host) => `${host} answered, which is no server`),
+    ...strangers.map((host) => `a response came from ${host}, which is not a server`),
   ]
 }
 
@@ -295,11 +295,11 @@ export function wrkProblems(wrk: WrkResult, served: Readonly<Record<string, Serv
   const accepted = Object.fromEntries(Object.entries(served).map(([host, one]) => [host, one.connections]))
   const problems = sharingProblems(accepted, Object.keys(served))
   const all = sum(Object.values(served).map(({ requests }) => requests))
-  if (wrk.requests === 0) problems.push('no request was answered')
+  if (wrk.requests === 0) problems.push('no request got a response')
   if (wrk.socketErrors > 0) problems.push(`wrk had ${wrk.socketErrors} socket errors`)
-  if (wrk.badAnswers > 0) problems.push(`${wrk.badAnswers} answers were neither 2xx nor 3xx`)
+  if (wrk.badAnswers > 0) problems.push(`${wrk.badAnswers} responses were neither 2xx nor 3xx`)
   if (all < wrk.requests || all > wrk.requests + UNHEARD_FOR_EACH * connections) {
-    problems.push(`the servers counted ${all} requests, and wrk ${wrk.requests} answers`)
+    problems.push(`the servers counted ${all} requests, but wrk counted ${wrk.requests} responses`)
   }
   return problems
 }

@@ -1,4 +1,4 @@
-/** Benches that a command line means, and the engine on which they run. */
+/** Tests how command-line arguments select benchmarks and their datapath. */
 import { expect, it } from 'vitest'
 import { chosenBenches, REPORTS, TABLE_BENCHES } from '../../../lab/bench/benches.ts'
 import type { EngineName } from '../../../lab/spec.ts'
@@ -11,7 +11,7 @@ function chosen(names: string[], engine?: EngineName): { names: string[]; datapa
 const allOf = (engine: EngineName): string[] =>
   TABLE_BENCHES.filter(({ engines }) => engines.includes(engine)).map(({ name }) => name)
 
-it('every name is there once', () => {
+it('benchmark names are unique', () => {
   const names = [...Object.keys(REPORTS), ...TABLE_BENCHES.map(({ name }) => name)]
   expect(new Set(names).size).toBe(names.length)
 })
@@ -27,13 +27,13 @@ it.each<{ names: string[]; engine?: EngineName; means: string[]; on: EngineName 
   { names: ['bulk', 'hop'], means: ['hop', 'bulk'], on: 'bpf' },
   { names: ['bulk', 'get'], means: ['get', 'bulk'], on: 'tun' },
   { names: ['latency', 'hop'], engine: 'bpf', means: ['hop', 'latency'], on: 'bpf' },
-])('$names on $engine means $means', ({ names, engine, means, on }) => {
+])('$names on $engine selects $means', ({ names, engine, means, on }) => {
   expect(chosen(names, engine)).toEqual({ names: means, datapath: on })
 })
 
 it.each<{ names: string[]; engine?: EngineName; says: RegExp }>([
-  { names: ['gte'], says: /there is no bench gte/ },
-  { names: ['hop', 'get'], says: /hop has no figures of the tun engine/ },
-  { names: ['get'], engine: 'bpf', says: /get has no figures of the bpf engine/ },
-  { names: ['get', 'paper'], says: /paper writes a report of its own/ },
-])('refuses $names on $engine', ({ names, engine, says }) => expect(() => chosenBenches(names, engine)).toThrow(says))
+  { names: ['gte'], says: /unknown benchmark gte/ },
+  { names: ['hop', 'get'], says: /hop does not support the tun datapath/ },
+  { names: ['get'], engine: 'bpf', says: /get does not support the bpf datapath/ },
+  { names: ['get', 'paper'], says: /paper writes a separate report/ },
+])('rejects $names on $engine', ({ names, engine, says }) => expect(() => chosenBenches(names, engine)).toThrow(says))

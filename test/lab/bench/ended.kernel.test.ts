@@ -1,4 +1,7 @@
-/** Somebody ends a bench while its clusters are up: nothing of them is left, and the exit code says which signal it was. */
+/**
+ * Interrupts a benchmark while its labs are running. The labs must be removed, and the exit code must identify the
+ * signal.
+ */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
@@ -13,8 +16,8 @@ import { uniqueName } from '../labs.ts'
 const dpr = join(import.meta.dirname, '../../../cli/dpr')
 
 test.each([
-  { signal: 'SIGINT', to: 'it and all that it runs, as Ctrl-C does', exitCode: 130 },
-  { signal: 'SIGTERM', to: 'it alone', exitCode: 143 },
+  { signal: 'SIGINT', to: 'the process group, like Ctrl-C', exitCode: 130 },
+  { signal: 'SIGTERM', to: 'the main process only', exitCode: 143 },
 ] as const)('$signal to $to', async ({ signal, exitCode }) => {
   const name = uniqueName()
   const directory = mkdtempSync(join(tmpdir(), 'dpr-ended-'))
@@ -30,7 +33,7 @@ test.each([
   await untilPasses(() => expect(said).toContain('GET/s'))
   process.kill(signal === 'SIGINT' ? -bench.pid! : bench.pid!, signal)
   expect(await ended).toEqual([exitCode, null])
-  expect(said).toMatch(new RegExp(`\nremoving what was built\nended by ${signal}; there is no report\n$`, 'u'))
+  expect(said).toMatch(new RegExp(`\ncleaning up\ninterrupted by ${signal}; no report was written\n$`, 'u'))
   expect(leftovers(name, [])).toEqual([])
   expect(readdirSync(directory)).toEqual([])
 })

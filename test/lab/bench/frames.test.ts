@@ -1,4 +1,4 @@
-/** Clients that come and go, seen by the rewriting core: each kind of frame is what it claims to be. */
+/** Tests that the rewriting core classifies each generated frame type of short-lived clients as intended. */
 import { expect, it } from 'vitest'
 import { Churn, CHURN_KINDS, CHURN_SLOT_BYTES, type ChurnKind, orderOfTurn } from '../../../lab/bench/frames.ts'
 import { Harness } from '../../../lab/harness/core-harness.ts'
@@ -14,7 +14,7 @@ function packetOf(kind: ChurnKind, turn: number): Uint8Array {
   return slot.slice(ETHERNET_BYTES, bytes)
 }
 
-it('turns open flows, close them, and bring what belongs to none', () => {
+it('the frames open flows, close flows and cause flow misses', () => {
   const harness = new Harness({ ring: Uint16Array.of(1) }, 4_096)
   const verdicts: Record<string, Set<string>> = {}
   for (let turn = 0; turn < 400; turn++) {

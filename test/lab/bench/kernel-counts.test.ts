@@ -1,8 +1,8 @@
-/** Counts of the kernel, as figures. */
+/** Tests the parsing of kernel statistics. */
 import { describe, expect, it } from 'vitest'
 import { linkCounts, parseProgramSeconds, parseRssMiB } from '../../../lab/bench/kernel-counts.ts'
 
-describe('the kernel', () => {
+describe('kernel statistics', () => {
   it('resident memory', () => expect(parseRssMiB('VmPeak:\t 99999 kB\nVmRSS:\t  20480 kB\n')).toBe(20))
 
   it('counters of one interface among several', () => {
@@ -17,7 +17,7 @@ describe('the kernel', () => {
   })
 })
 
-it('the time of programs that a process has started is told from its own, whatever it is called', () => {
+it('separates child CPU time from the CPU time of the process, for any process name', () => {
   const stat = '7 (a) b) S 1 7 7 0 -1 4194304 900 80000 0 12 11 13 250 60 20 0 12 0 5000 1 2'
   expect(parseProgramSeconds(stat)).toBe(3.1)
 })

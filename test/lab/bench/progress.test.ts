@@ -38,7 +38,7 @@ it('a file gets a line for each step, and no control characters', () => {
   ])
 })
 
-it('a terminal gets a bar, which is gone at the end', () => {
+it('a terminal gets a progress bar, which is cleared at the end', () => {
   const terminal = new Screen(true)
   const progress = showProgress(terminal)
   progress.begin(600)
@@ -64,15 +64,15 @@ function after(steps: number, secondsEach: number): Pace {
 describe('time left', () => {
   it.each([
     { name: 'before the first step: the estimate', pace: after(0, 0), now: 0, left: 100 },
-    { name: 'which goes on while that step lasts', pace: after(0, 0), now: 7, left: 93 },
-    { name: 'steps that take what they should', pace: after(4, 10), now: 40, left: 60 },
+    { name: 'counts down during the first step', pace: after(0, 0), now: 7, left: 93 },
+    { name: 'steps that match their estimates', pace: after(4, 10), now: 40, left: 60 },
     { name: 'within the fifth', pace: after(4, 10), now: 45, left: 55 },
-    { name: 'a step that takes longer than all that was left', pace: after(9, 10), now: 300, left: 0 },
+    { name: 'a step that exceeds the remaining estimate', pace: after(9, 10), now: 300, left: 0 },
     { name: 'all done', pace: after(10, 20), now: 200, left: 0 },
     { name: 'more done than was estimated', pace: after(12, 10), now: 120, left: 0 },
   ])('$name', ({ pace, now, left }) => expect(pace.outlook(START + now).secondsLeft).toBeCloseTo(left, 9))
 
-  it('follows the real pace, the more so the more is done', () => {
+  it('converges to the actual pace as more steps finish', () => {
     const leftWhenSlow = [1, 3, 6, 9].map((steps) => {
       const { secondsLeft } = after(steps, 20).outlook(START + steps * 20)
       return secondsLeft / ((10 - steps) * 20)
@@ -83,12 +83,12 @@ describe('time left', () => {
   })
 })
 
-describe('share of the time', () => {
+describe('progress fraction', () => {
   it.each([
     { name: 'nothing yet', pace: after(0, 0), now: 0, share: 0 },
     { name: 'half', pace: after(5, 10), now: 50, share: 0.5 },
     { name: 'all', pace: after(10, 7), now: 70, share: 1 },
-    { name: 'of nothing to do', pace: new Pace(0, START), now: 0, share: 1 },
+    { name: 'no work to do', pace: new Pace(0, START), now: 0, share: 1 },
   ])('$name', ({ pace, now, share }) => expect(pace.outlook(START + now).share).toBeCloseTo(share, 9))
 })
 

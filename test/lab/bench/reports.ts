@@ -1,4 +1,4 @@
-/** A small report with everything that a report can have, and the facts of a run that nobody can doubt. */
+/** Test fixtures: a small report that uses every report feature, and run metadata that causes no warnings. */
 import type { Report, RunFacts } from '../../../lab/bench/report.ts'
 import type { Panel } from '../../../lab/charts/draw.ts'
 

@@ -23,7 +23,7 @@ const runInto = (out: string, more: Partial<BenchRun> = {}): BenchRun => ({
   ...more,
 })
 
-it('gives the bench its context, and writes what it hands back', async () => {
+it('passes the context to the benchmark and writes the returned report', async () => {
   let given: BenchContext | undefined
   const { summary, doubts } = await runBench(runInto('deep/below'), (context) => {
     given = context
@@ -35,7 +35,7 @@ it('gives the bench its context, and writes what it hands back', async () => {
   expect(readdirSync(join(root, 'deep/below'))).toContain('report.html')
 })
 
-it('replaces an earlier report of the same bench, and of no other', { tags: 'long' }, async () => {
+it('replaces an earlier report only if it is from the same benchmark', { tags: 'long' }, async () => {
   const measure = (): Promise<Report> => Promise.resolve(REPORT)
   await runBench(runInto('twice'), measure)
   await runBench(runInto('twice'), measure)
@@ -49,7 +49,7 @@ it.each([
     make: (path: string) => mkdirSync(join(path, 'photos'), { recursive: true }),
   },
   { name: 'a file', code: 'E_FILE_UNWRITABLE', make: (path: string) => writeFileSync(path, '') },
-])('refuses $name before it measures', async ({ name, code, make }) => {
+])('rejects $name before measuring', async ({ name, code, make }) => {
   make(join(root, name))
   let measured = false
   const run = runBench(runInto(name), () => {
@@ -60,12 +60,12 @@ it.each([
   expect(measured).toBe(false)
 })
 
-it('refuses what cannot be made, below /proc for instance', async () => {
+it('rejects a directory that cannot be created, for example under /proc', async () => {
   const run = runBench({ ...runInto(''), out: '/proc/report' }, () => Promise.resolve(REPORT))
   await expect(run).rejects.toMatchObject({ code: 'E_FILE_UNWRITABLE' })
 })
 
-it('leaves nothing of a run that was told to end, whatever the bench made of that', async () => {
+it('leaves no output after an aborted run, however the benchmark handles the abort', async () => {
   const end = new AbortController()
   const run = runBench(runInto('ended', { signal: end.signal }), () => {
     end.abort()

@@ -1,8 +1,8 @@
-/** Runs in turns, and the tables that come of them. */
+/** Tests interleaved runs and result tables. */
 import { describe, expect, it } from 'vitest'
 import { inTurns, ratioCells, refusals, renderTable, type ResultTable, sectionOf } from '../../../lab/bench/tables.ts'
 
-it('takes runs in turns, and every other round backwards', async () => {
+it('interleaves runs and reverses the order in every other round', async () => {
   const order: string[] = []
   const run = (kind: string) => async () => {
     order.push(kind)
@@ -31,23 +31,23 @@ describe('tables', () => {
     remarks: ['mind this'],
   }
 
-  it('say why there is no figure, and count it', () => {
+  it('explain and count missing results', () => {
     const text = renderTable(section)
-    expect(text).toMatch(/broken\s+│ no figure │ no figure/)
-    expect(text).toContain('no figure for broken: first reason; second reason')
+    expect(text).toMatch(/broken\s+│ no result │ no result/)
+    expect(text).toContain('no result for broken: first reason; second reason')
     expect(text).toContain('note: mind this')
     expect(refusals([section, section])).toBe(2)
   })
 
-  it('say the same on the pages of a report', () => {
+  it('have the same content in a report', () => {
     expect(sectionOf(section)).toEqual({
       title: 'T',
-      text: ['H', 'no figure for broken: first reason; second reason', 'mind this'],
+      text: ['H', 'no result for broken: first reason; second reason', 'mind this'],
       table: {
         columns: ['', 'a', 'b'],
         rows: [
           ['fine', '1', '2'],
-          ['broken', 'no figure', 'no figure'],
+          ['broken', 'no result', 'no result'],
         ],
       },
     })

@@ -14,29 +14,29 @@ const PICTURES = new Map([
 const html = htmlOf(REPORT, RUN, PICTURES)
 const markdown = markdownOf(REPORT, RUN)
 
-describe('the page', () => {
-  it('is well-formed, and nothing in it comes from elsewhere', () => {
+describe('the HTML page', () => {
+  it('is well-formed and self-contained', () => {
     expect(unbalanced(html.replace(/^<!doctype html>/u, ''))).toEqual([])
     expect(html).not.toMatch(/<(?:script|link|img|iframe)|url\((?!#)|@import/u)
   })
 
-  it('shows text as it is', () => {
+  it('escapes text', () => {
     expect(html).toContain('<h1>Ours &amp; &lt;theirs&gt;</h1>')
     expect(html).toContain('<p>&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt;</p>')
   })
 
-  it('aligns figures, and only those', () => {
+  it('right-aligns only numeric columns', () => {
     expect(html).toContain('<td>a|b</td><td class="right">≥ 1,024</td><td>met</td>')
     expect(html).toContain('<td>c</td><td class="right">–</td><td>0 of 2</td>')
   })
 
-  it('has every picture above its caption', () => {
+  it('has every chart above its caption', () => {
     expect(html).toMatch(/<svg id="second">.*?Figure 2\. &quot;All&quot; of it\..*?<svg id="third">.*?Figure 3</su)
   })
 })
 
 describe('Markdown', () => {
-  it('shows text as it is', () => {
+  it('escapes text', () => {
     expect(markdown).toContain('\n- 0.99 of the ideal \\| \\*nearly\\*\n')
     expect(markdown).toContain('\n\\<script\\>alert("1")\\</script\\>\n\n\\- no list\n')
   })
@@ -51,7 +51,7 @@ describe('Markdown', () => {
     expect(markdown).toContain(`\n${table.join('\n')}\n`)
   })
 
-  it('refers to the pictures', () => {
+  it('links to the charts', () => {
     expect(markdown).toContain('(figures/figure-2.png)](figures/figure-2.svg)')
   })
 })
@@ -62,14 +62,14 @@ describe('both', () => {
     ['command', 'dpr bench paper --seed 7'],
     ['took', '67 min'],
     ['versions', 'commit 0123456789ab; Linux 6.18.0; Node 24.21.0; haproxy 2.6.12'],
-  ])('tell about the run: %s', (what, value) => {
+  ])('include the run metadata: %s', (what, value) => {
     expect(markdown).toMatch(new RegExp(`\\| ${what} \\| [^|]*${value}`, 'u'))
     expect(html).toMatch(new RegExp(`<td>${what}</td><td>[^<]*${value}`, 'u'))
   })
 
   it.each([
-    { name: 'a machine that was busy', run: { machine: { ...RUN.machine, loadAverage: 3 } }, says: 'not idle' },
-    { name: 'a hypervisor that was busy', run: { stealShare: 0.05 }, says: '5.0 % of all CPU time' },
+    { name: 'a busy machine', run: { machine: { ...RUN.machine, loadAverage: 3 } }, says: 'not idle' },
+    { name: 'high CPU steal time', run: { stealShare: 0.05 }, says: 'CPU steal time was 5.0 %' },
     { name: 'a quick run', run: { quick: true }, says: 'quick run' },
   ])('warn of $name', ({ run, says }) => {
     for (const page of [markdownOf(REPORT, { ...RUN, ...run }), htmlOf(REPORT, { ...RUN, ...run }, PICTURES)]) {
@@ -79,7 +79,7 @@ describe('both', () => {
   })
 })
 
-it('a report is written whole, and leaves nothing of the one before', async () => {
+it('a report is written completely and replaces all files of the previous report', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-report-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
   const [first, second] = REPORT.sections

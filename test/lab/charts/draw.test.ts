@@ -33,7 +33,7 @@ function textsOf(svg: string): string[] {
   )
 }
 
-describe('a picture', () => {
+describe('a chart', () => {
   const svg = drawPanels({ panels: PANELS, id: 'figure-2' })
 
   it('shows every title, axis and line by name', () => {
@@ -47,13 +47,13 @@ describe('a picture', () => {
     ).toHaveLength(2)
   })
 
-  it('has a path for every line, and dashes for what is dashed', () => {
+  it('has a path for every line, and draws dashed lines with dashes', () => {
     const clipped = [...svg.matchAll(/<g clip-path="url\(#figure-2-c\d+\)">\s*<path[^>]*>/gu)].map(([path]) => path)
     expect(clipped).toHaveLength(5)
     expect(clipped.filter((path) => path.includes('stroke-dasharray'))).toHaveLength(1)
   })
 
-  it('is well-formed, the same each time, and can be read without a browser', async () => {
+  it('is well-formed and deterministic, and renders without a browser', async () => {
     expect(unbalanced(svg)).toEqual([])
     expect(drawPanels({ panels: PANELS, id: 'figure-2' })).toBe(svg)
     const png = await pngOf(svg)
@@ -62,13 +62,13 @@ describe('a picture', () => {
     expect(png.readUInt32BE(16)).toBe(2 * Number(width))
   })
 
-  it('can stand beside others in one page', () => {
+  it('can be embedded with other charts in one page', () => {
     const ids = (id: string): string[] =>
       [...drawPanels({ panels: PANELS, id }).matchAll(/ id="([^"]*)"/gu)].map(String)
     expect(new Set([...ids('a'), ...ids('b')]).size).toBe(2 * ids('a').length)
   })
 
-  it('has no legend for one line, and entries that do not touch for many', () => {
+  it('has no legend for one line, and non-overlapping entries for many lines', () => {
     expect(textsOf(drawPanels({ panels: [panel('One', [rising('alone')])] }))).not.toContain('alone')
     const names = Array.from({ length: 9 }, (_, i) => `configuration ${'x'.repeat(i)}`)
     const crowded = drawPanels({
@@ -90,24 +90,24 @@ describe('a picture', () => {
   })
 })
 
-describe('a converter that refuses', () => {
-  it('is an error with its words', async () => {
+describe('a converter failure', () => {
+  it('throws an error with the converter output', async () => {
     await expect(pngOf('no picture')).rejects.toThrow(/rsvg-convert/u)
   })
 })
 
-describe('styles of lines', () => {
+describe('line styles', () => {
   const styles = lineStyles([
     panel('1', [rising('a'), rising('b')]),
     panel('2', [rising('c')]),
     panel('3', [rising('c'), rising('a'), rising('r', { dashed: true })]),
   ])
-  it('differ within a panel, also where names come from several', () => {
+  it('are unique within a panel, even if names are shared between panels', () => {
     const [a, b, c, r] = ['a', 'b', 'c', 'r'].map((name) => styles.get(name)!.colour)
     expect(new Set([a, b]).size).toBe(2)
     expect(new Set([a, c, r]).size).toBe(3)
   })
-  it('start anew where no name is common', () => {
+  it('are reused in panels that share no names', () => {
     const apart = lineStyles([panel('1', [rising('a')]), panel('2', [rising('b')])])
     expect(apart.get('b')).toEqual(apart.get('a'))
   })

@@ -3,8 +3,8 @@ import { scaleOf } from '../../../lab/charts/draw.ts'
 
 describe('a linear axis', () => {
   it.each([
-    { axis: {}, is: { min: 0, max: undefined }, name: 'starts at nothing' },
-    { axis: { min: 2, max: 5 }, is: { min: 2, max: 5 }, name: 'goes as far as it is told' },
+    { axis: {}, is: { min: 0, max: undefined }, name: 'starts at zero' },
+    { axis: { min: 2, max: 5 }, is: { min: 2, max: 5 }, name: 'uses the given maximum' },
   ])('$name', ({ axis, is }) => expect(scaleOf({ name: '', ...axis }, [3, 4])).toMatchObject(is))
 })
 
@@ -28,7 +28,7 @@ describe('a logarithmic axis', () => {
     expect(ticks).toEqual(is.ticks.map((tick) => expect.closeTo(tick, 9) as number))
   })
 
-  it('keeps the ends that it is given', () => {
+  it('keeps the given limits', () => {
     const { min, max, ticks } = scaleOf({ name: '', log: true, min: 3, max: 40 }, [5, 100])
     expect({ min, max, ticks }).toEqual({ min: 3, max: 40, ticks: [3, 4, 5, 7, 10, 12, 15, 20, 30, 40] })
   })

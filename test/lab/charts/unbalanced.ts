@@ -1,4 +1,4 @@
-/** Finds tags that are opened and not closed, or the other way round. HTML's elements without content count as closed. */
+/** Finds unmatched opening and closing tags. HTML void elements count as closed. */
 const EMPTY = /^(?:meta|br|img|hr|link)$/u
 
 export function unbalanced(markup: string): string[] {

@@ -1,4 +1,4 @@
-/** Every distribution of the web clients: samples against what analysis says. */
+/** Compares samples of each web client distribution with the analytic values. */
 import { describe, expect, test } from 'vitest'
 import {
   draw,
@@ -18,14 +18,14 @@ const SAMPLES = 100_000
 const STANDARD_ERRORS = 4
 
 test.each<[string, Distribution]>([
-  ['sizes of files, the body', BODY],
-  ['sizes of files, the tail', TAIL],
+  ['file sizes, body', BODY],
+  ['file sizes, tail', TAIL],
   ['pauses within a page', ACTIVE_OFF],
   ['pauses between pages', INACTIVE_OFF],
-  ['a lognormal distribution with next to no end', lognormal(1, 0.5, 1e6)],
+  ['a nearly untruncated lognormal distribution', lognormal(1, 0.5, 1e6)],
   ['a Pareto distribution with a light tail', pareto(9, 2, 1e6)],
-  ['a Pareto distribution that ends early', pareto(1.5, 1, 3)],
-  ['an exponential one, which Weibull has too', weibull(1, 3)],
+  ['a heavily truncated Pareto distribution', pareto(1.5, 1, 3)],
+  ['a Weibull distribution that is exponential', weibull(1, 3)],
 ])('%s: mean, mean square and quantiles', { tags: 'long' }, (_, distribution) => {
   const random = randomStream(1, 'distributions')
   const values = Array.from({ length: SAMPLES }, () => draw(distribution, random))
@@ -51,8 +51,8 @@ describe('known values', () => {
     ['Γ(5) = 4!', gamma(5), 24],
     ['Γ(1/2) = √π', gamma(0.5), Math.sqrt(Math.PI)],
     ['95 % lie within 1.96 standard deviations', normalCdf(1.959964), 0.975],
-    ['of the normal distribution', normalQuantile(0.025), -1.959964],
-    ['and nothing far away', normalCdf(-40), 0],
+    ['half of the normal distribution lies below the mean', normalQuantile(0.025), -1.959964],
+    ['the far tail of the normal distribution is zero', normalCdf(-40), 0],
   ])('%s', (_, found, expected) => {
     expect(found).toBeCloseTo(expected, 6)
   })

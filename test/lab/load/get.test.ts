@@ -1,4 +1,4 @@
-/** The open model of web clients: the GETs that it decides to send, and what is refused. */
+/** Tests the open-loop web client model: the generated GETs and parameter validation. */
 import { describe, expect, test } from 'vitest'
 import { checkGetPlan, getsOf, type GetPlan } from '../../../lab/load/get.ts'
 import { turnsOf } from '../../../lab/load/work.ts'
@@ -22,26 +22,26 @@ function some<T>(count: number, next: () => T): T[] {
   return Array.from({ length: count }, next)
 }
 
-describe('whose turn it is', () => {
+describe('URL selection', () => {
   test.each([
-    ['without weights, one after the other', [], '0 1 0 1 0 1 0 1'],
-    ['with equal ones, the same', [5, 5], '0 1 0 1 0 1 0 1'],
+    ['round robin without weights', [], '0 1 0 1 0 1 0 1'],
+    ['round robin with equal weights', [5, 5], '0 1 0 1 0 1 0 1'],
     ['three to one, spread evenly', [3, 1], '0 0 1 0 0 0 1 0'],
-    ['nothing for a weight of zero', [0, 1], '1 1 1 1 1 1 1 1'],
+    ['no requests for a weight of zero', [0, 1], '1 1 1 1 1 1 1 1'],
   ])('%s', (_, weights, turns) => {
     expect(some(8, turnsOf({ ...plan, weights })).join(' ')).toBe(turns)
   })
 })
 
-describe('what is asked for', () => {
+describe('generated requests', () => {
   const mixed: GetPlan = { ...plan, bytes: 'specweb96', workMsPerKb: 0.5, workSpread: 'exponential' }
 
-  test('is a function of the seed', () => {
+  test('are deterministic for a given seed', () => {
     expect(some(100, getsOf(mixed))).toEqual(some(100, getsOf(mixed)))
     expect(some(100, getsOf(mixed))).not.toEqual(some(100, getsOf({ ...mixed, seed: 2 })))
   })
 
-  test('has the sizes of SPECweb96: shares of the classes, and the mean', () => {
+  test('have the SPECweb96 size classes and mean size', () => {
     const sizes = some(200_000, getsOf(mixed)).map(({ bytes }) => bytes)
     const ends = [0, 1_000, 10_000, 100_000, 1_000_000]
     const shares = ends
@@ -52,7 +52,7 @@ describe('what is asked for', () => {
     expect(sizes.reduce((sum, size) => sum + size, 0) / 200_000 / 15_027).toBeCloseTo(1, 1)
   })
 
-  test('costs so much for each, and so much for each kilobyte', () => {
+  test('have a fixed cost plus a cost per kilobyte', () => {
     const [get] = some(1, getsOf({ ...plan, workMsPerKb: 0.5 }))
     expect(get).toEqual({ url: 0, bytes: 2_000, serviceMs: 21 })
     const times = some(50_000, getsOf({ ...plan, workSpread: 'exponential' })).map(({ serviceMs }) => serviceMs)
@@ -63,15 +63,15 @@ describe('what is asked for', () => {
 
 test.each<[string, Partial<GetPlan>, string]>([
   ['no url', { urls: [] }, '--url'],
-  ['a weight too few', { weights: [1] }, 'weights'],
+  ['too few weights', { weights: [1] }, 'weights'],
   ['only weights of zero', { weights: [0, 0] }, 'weights'],
-  ['a weight that is no number', { weights: [1, Number.NaN] }, 'weights'],
+  ['a non-numeric weight', { weights: [1, Number.NaN] }, 'weights'],
   ['no rate', { rate: 0 }, 'rate'],
   ['no connection', { inFlightMax: 0 }, 'in-flight-max'],
-  ['a size that is no number', { bytes: Number.NaN }, 'bytes'],
-  ['a service without end', { workMs: Infinity }, 'work-ms'],
-  ['an unknown spread of service times', { workSpread: 'uniform' as 'constant' }, 'work'],
-  ['a warm-up before now', { warmUpMs: -1 }, 'warm-up-s'],
+  ['a non-numeric size', { bytes: Number.NaN }, 'bytes'],
+  ['an excessive service time', { workMs: Infinity }, 'work-ms'],
+  ['an unknown service time distribution', { workSpread: 'uniform' as 'constant' }, 'work'],
+  ['a negative warm-up', { warmUpMs: -1 }, 'warm-up-s'],
 ])('refuses %s', (_, change, word) => {
   expect(checkGetPlan(plan)).toBe(plan)
   expect(() => checkGetPlan({ ...plan, ...change })).toThrow(

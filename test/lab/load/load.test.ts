@@ -1,21 +1,21 @@
-/** The load generator's arithmetic: which requests are due when, how long they hold, what the lines say. */
+/** Tests the load generator's request schedule, hold times and output lines. */
 import { describe, expect, test } from 'vitest'
 import { LabError } from '../../../lab/errors.ts'
 import { checkLoadPlan, dueBy, exponentialMs, mulberry32, type LoadPlan } from '../../../lab/load/load.ts'
 import { RequestReport, add } from '../../../lab/load/report.ts'
 
-describe('the open model', () => {
+describe('the open-loop model', () => {
   test.each([
-    ['the first is due at once', 100, 0, 1],
-    ['and no other before its time', 100, 9.9, 1],
-    ['after a second, rate + 1', 100, 1_000, 101],
-    ['slower than one a second', 0.5, 1_999, 1],
-    ['a generator that was late owes them all', 1_000, 5_000, 5_001],
+    ['the first request is due immediately', 100, 0, 1],
+    ['no later request is due early', 100, 9.9, 1],
+    ['rate + 1 requests are due after one second', 100, 1_000, 101],
+    ['a rate below one per second', 0.5, 1_999, 1],
+    ['a late generator catches up on all due requests', 1_000, 5_000, 5_001],
   ])('%s', (_, rate, elapsedMs, due) => {
     expect(dueBy(rate, elapsedMs)).toBe(due)
   })
 
-  test('holding times are exponential: mean, share above the mean, bound', () => {
+  test('hold times are exponential: mean, share above the mean, upper limit', () => {
     const random = mulberry32(7)
     const holds = Array.from({ length: 20_000 }, () => exponentialMs(random(), 500))
     const mean = holds.reduce((sum, hold) => sum + hold, 0) / holds.length
@@ -28,8 +28,8 @@ describe('the open model', () => {
   })
 })
 
-describe('the lines', () => {
-  test('a second counts what happened in it, the summary all', () => {
+describe('output lines', () => {
+  test('a per-second line counts that second, and the summary counts the whole run', () => {
     const report = new RequestReport(1_000)
     for (let i = 0; i < 4; i++) report.start()
     report.answered('h1', 2)
@@ -60,7 +60,7 @@ describe('the lines', () => {
     })
   })
 
-  test('percentiles are those of the values, within a thousandth', () => {
+  test('percentiles are accurate to 0.1 %', () => {
     const report = new RequestReport(0)
     for (let ms = 1; ms <= 1_000; ms++) {
       report.start()
@@ -78,11 +78,11 @@ describe('the lines', () => {
     }
   })
 
-  test('an empty second has zeros, not absurd numbers', () => {
+  test('an empty second reports zeros', () => {
     expect(new RequestReport(0).second().latencyMs).toEqual({ count: 0, p50: 0, p90: 0, p99: 0, max: 0 })
   })
 
-  test('labels from the network are bounded', () => {
+  test('labels received from the network are limited', () => {
     const counts: Record<string, number> = {}
     for (let i = 0; i < 1_000; i++) add(counts, `host-${i}`, 1)
     expect(Object.keys(counts).length).toBeLessThanOrEqual(65)
@@ -90,7 +90,7 @@ describe('the lines', () => {
   })
 })
 
-describe('refused loads', () => {
+describe('invalid load parameters', () => {
   const good: LoadPlan = {
     model: { kind: 'open', rate: 1 },
     urls: ['http://10.1.0.101/'],
@@ -102,10 +102,10 @@ describe('refused loads', () => {
   }
   test.each<[string, Partial<LoadPlan>]>([
     ['no url', { urls: [] }],
-    ['a url of another scheme', { urls: ['https://10.1.0.101/'] }],
-    ['no number', { model: { kind: 'open', rate: Number.NaN } }],
-    ['more clients than it can have', { model: { kind: 'closed', concurrency: 1e6 } }],
-    ['for ever', { durationMs: Infinity }],
+    ['a URL with another scheme', { urls: ['https://10.1.0.101/'] }],
+    ['a non-numeric value', { model: { kind: 'open', rate: Number.NaN } }],
+    ['too many clients', { model: { kind: 'closed', concurrency: 1e6 } }],
+    ['an excessive duration', { durationMs: Infinity }],
   ])('%s', (_, change) => {
     expect(checkLoadPlan(good)).toBe(good)
     expect(() => checkLoadPlan({ ...good, ...change })).toThrow(LabError)

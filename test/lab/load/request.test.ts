@@ -1,4 +1,4 @@
-/** HTTP answers as they are understood, however they are cut into pieces. */
+/** Tests HTTP response parsing with arbitrary chunk boundaries. */
 import { once } from 'node:events'
 import { createServer, type AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
@@ -6,7 +6,7 @@ import { AnswerReader, getOnce } from '../../../lab/load/request.ts'
 
 const ANSWER = 'HTTP/1.1 200 OK\r\nDate: today\r\nX-Dpr-Host: h3\r\nContent-Length: 5\r\n\r\nhello'
 
-test('an answer may come in two pieces, cut anywhere', () => {
+test('a response may be split into two chunks at any offset', () => {
   for (let cut = 0; cut <= ANSWER.length; cut++) {
     const answer = new AnswerReader()
     for (const piece of [ANSWER.slice(0, cut), ANSWER.slice(cut)]) answer.read(Buffer.from(piece))
@@ -16,11 +16,11 @@ test('an answer may come in two pieces, cut anywhere', () => {
 
 test.each([
   ['nothing at all', '', 'truncated'],
-  ['a head without end', ANSWER.slice(0, 40), 'truncated'],
+  ['unterminated headers', ANSWER.slice(0, 40), 'truncated'],
   ['a body that is too short', ANSWER.slice(0, -1), 'truncated'],
   ['a refusal', ANSWER.replace('200 OK', '503 No'), 'status-503'],
   ['another protocol', `${'x'.repeat(100)}\r\n\r\n`, 'truncated'],
-  ['an answer that ends with its connection', 'HTTP/1.0 200 OK\r\n\r\nhello', undefined],
+  ['a response delimited by connection close', 'HTTP/1.0 200 OK\r\n\r\nhello', undefined],
 ])('%s', (_, text, fault) => {
   const answer = new AnswerReader()
   answer.read(Buffer.from(text))
@@ -44,7 +44,7 @@ async function serverThat(answers: (write: (text: string) => void, end: () => vo
   return (server.address() as AddressInfo).port
 }
 
-test('over connections: answered, cut short, silent, refused, given up', async () => {
+test('over real connections: success, truncation, timeout, refusal and abort', async () => {
   const get = (port: number, timeoutMs: number, abort = wait) =>
     getOnce({ address: '127.0.0.1', port, path: '/', timeoutMs }, abort)
   const whole = await serverThat((write, end) => (write(ANSWER), end()))

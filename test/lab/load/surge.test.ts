@@ -1,4 +1,4 @@
-/** The closed model of web clients: its files, and what its users do. */
+/** Tests the closed-loop web client model: its file set and user behavior. */
 import { describe, expect, test } from 'vitest'
 import {
   checkSurgePlan,
@@ -29,11 +29,11 @@ const plan: SurgePlan = {
 describe('files', () => {
   const files = surgeFiles()
 
-  test('93 % are from the body of the distribution of sizes', () => {
+  test('93 % come from the body of the size distribution', () => {
     expect(files.filter(({ bytes }) => bytes < 133_000).length / files.length).toBeCloseTo(0.93, 3)
   })
 
-  test("have the popularity of Zipf's law", () => {
+  test('have Zipf-distributed popularity', () => {
     expect(files.map(({ share }) => share)).toEqual(zipfShares(files.length, 1))
   })
 
@@ -61,23 +61,23 @@ function stepsWithin(seconds: number, users = plan.users): SurgeStep[] {
 describe('users', () => {
   const steps = stepsWithin(60)
 
-  test('ask for as much as was computed, from the first minute on', () => {
+  test('send requests at the computed rate, starting in the first minute', () => {
     expect(steps.length / (60 * plan.users * demandOfUser(plan))).toBeCloseTo(1, 1)
   })
 
-  test('ask for as many objects between two times of reading as was computed', () => {
+  test('request the computed number of objects per page', () => {
     // Nobody reads for less than a second, and 98 % of the other pauses are shorter.
     const pages = steps.filter(({ offMs }) => offMs >= 1_000).length
     expect(steps.length / pages / meanObjects()).toBeCloseTo(1, 1)
   })
 
-  test('ask for sizes with the mean that was computed', () => {
+  test('request files with the computed mean size', () => {
     const mean = steps.reduce((sum, { get }) => sum + get.bytes, 0) / steps.length
     expect(mean / meanRequestBytes()).toBeGreaterThan(0.8)
     expect(mean / meanRequestBytes()).toBeLessThan(1.2)
   })
 
-  test('are all different, and the same again from the same seed', () => {
+  test('differ from each other and are deterministic for a given seed', () => {
     const some = (change: Partial<SurgePlan>, user: number) => {
       const session = surgeSession({ ...plan, ...change }, user, 0)
       return Array.from({ length: 20 }, () => session.next().value)
@@ -92,7 +92,7 @@ describe('users', () => {
 
 test.each<[string, Partial<SurgePlan>, string]>([
   ['nobody', { users: 0 }, 'users'],
-  ['time that stands still', { timeScale: 0 }, 'time-scale'],
+  ['a time scale of zero', { timeScale: 0 }, 'time-scale'],
   ['no url', { urls: [] }, '--url'],
 ])('refuses %s', (_, change, word) => {
   expect(checkSurgePlan(plan)).toBe(plan)

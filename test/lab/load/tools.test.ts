@@ -1,4 +1,4 @@
-/** Output of wrk, as figures; and output that must not pass for figures. */
+/** Tests the parsing of wrk output, and the rejection of invalid output. */
 import { describe, expect, it } from 'vitest'
 import { parseWrk } from '../../../lab/load/tools.ts'
 
@@ -22,13 +22,13 @@ describe('wrk', () => {
       socketErrors: 4_321,
       badAnswers: 0,
     },
-    { name: 'bad answers', extra: '  Non-2xx or 3xx responses: 17\n', socketErrors: 0, badAnswers: 17 },
+    { name: 'error responses', extra: '  Non-2xx or 3xx responses: 17\n', socketErrors: 0, badAnswers: 17 },
   ])('$name', ({ extra, socketErrors, badAnswers }) => {
     const expected = { requests: 108_341, requestsPerSecond: 21_625.15, socketErrors, badAnswers }
     expect(parseWrk(WRK_HEAD + extra + WRK_TAIL)).toEqual(expected)
   })
 
   it.each(['', 'unable to connect to 10.1.0.101:80 Connection refused\n', WRK_HEAD])('refuses %j', (output) => {
-    expect(() => parseWrk(output)).toThrow(/wrk said/)
+    expect(() => parseWrk(output)).toThrow(/unexpected wrk output/)
   })
 })

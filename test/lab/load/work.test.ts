@@ -1,8 +1,8 @@
-/** The summary of the web clients' GETs. */
+/** Tests the summary of the web client models. */
 import { expect, test } from 'vitest'
 import { WorkReport } from '../../../lab/load/work.ts'
 
-test('counts answers and failures, and measures from sending as well as from the due time', () => {
+test('counts responses and failures, and measures latency from both the send time and the scheduled time', () => {
   const report = new WorkReport()
   for (let i = 1; i <= 1_000; i++) {
     const host = i % 4 === 0 ? 'h2' : 'h1'
@@ -29,7 +29,7 @@ test('counts answers and failures, and measures from sending as well as from the
   near(summary.dueMs, [1_000, 1_000, 1_400, 1_490, 1_499, 1_500])
 })
 
-test('says zeros if nothing was answered, and no due times of a closed model', () => {
+test('reports zeros without responses, and no scheduled times for a closed-loop model', () => {
   const nothing = { mean: 0, p50: 0, p90: 0, p99: 0, p999: 0, max: 0 }
   expect(new WorkReport().summary('closed', 1, 0, 0)).toMatchObject({ achievedPerS: 0, getMs: nothing, dueMs: null })
 })

@@ -1,4 +1,4 @@
-/** The archive for other distributions, on a host that has SELinux: files that systemd starts must count as programs there. */
+/** Tests the tarball on a host with SELinux. The files that systemd starts must be labeled as executables. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -28,7 +28,7 @@ afterAll(async () => {
   rmSync(files, { recursive: true })
 })
 
-it('the launcher and its Node are programs once the archive is installed', () => {
+it('the launcher and Node are labeled as executables after the tarball is installed', () => {
   host.run(`printf '%s' '${RESTORECON}' >/usr/sbin/restorecon; chmod 755 /usr/sbin/restorecon`)
   // The archive has the same files as the package.
   host.run('dpkg-deb -x /mnt/1.0.0.deb /; /usr/lib/dpr/package/host activate')

@@ -1,6 +1,6 @@
 /**
- * A host with Debian 12 and its own systemd, in namespaces on this machine. Its files are written to memory and gone with it, so
- * each test begins with a fresh host.
+ * Runs a Debian 12 host with its own systemd in namespaces on this machine. All writes go to memory and are discarded,
+ * so each test starts with a fresh host.
  */
 import { execFile, execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { existsSync, mkdirSync, readFileSync } from 'node:fs'

@@ -1,4 +1,4 @@
-/** Modes of what is packed; the archive for other distributions has the same files. */
+/** Tests the file modes in the Debian package. The tarball contains the same files. */
 import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,7 +9,7 @@ import { temporaryDirectory } from '../../temporary.ts'
 
 const directory = temporaryDirectory('debian')
 
-test.each(['002', '077'])('only root may write to what is packed, and all may read it, with umask %s', (umask) => {
+test.each(['002', '077'])('packaged files are world-readable and writable only by root, with umask %s', (umask) => {
   const before = process.umask(umask)
   onTestFinished(() => void process.umask(before))
   const root = join(directory, `root-${umask}`)

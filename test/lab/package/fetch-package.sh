@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the Debian package of an earlier commit for this machine, by that commit's own sources and npm packages. Once it is
-# there, that is all.
+# Builds the Debian package of an earlier commit for this machine, from that commit's sources and npm packages. Does
+# nothing if the file exists.
 #   fetch-package.sh COMMIT FILE
 set -eu
 

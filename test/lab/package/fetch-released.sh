@@ -1,5 +1,5 @@
 #!/bin/sh
-# What a host has after it was installed as the manual of 501e46e says, as a layer over its root. Once it is there, that is all.
+# Creates an overlay layer with DPR installed as the manual at 501e46e describes. Does nothing if the directory exists.
 #   fetch-released.sh DIRECTORY
 set -eu
 

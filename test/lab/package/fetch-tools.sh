@@ -1,5 +1,5 @@
 #!/bin/sh
-# What hosts of Debian 12 may have besides, as a layer over their root: iptables and WireGuard. Once it is there, that is all.
+# Creates an overlay layer for Debian 12 hosts with iptables and WireGuard. Does nothing if the directory exists.
 #   fetch-tools.sh DIRECTORY
 set -eu
 

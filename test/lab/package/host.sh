@@ -1,7 +1,7 @@
 #!/bin/sh
-# A host of its own in new namespaces, which end with this process: the layers as its root, whatever it writes in memory.
+# Runs a host in new namespaces that are removed when this process exits. Its root is an overlay with writes in memory.
 #   host.sh NAME LAYERS FILES COMMAND...
-# LAYERS are directories with colons between, the uppermost first. FILES are at /mnt there. COMMAND is its process 1.
+# LAYERS is a colon-separated list of directories, top layer first. FILES is mounted at /mnt. COMMAND runs as PID 1.
 set -eu
 
 name=$1 layers=$2 files=$3

@@ -1,4 +1,4 @@
-/** What installing asks systemd for: the script of the packages, with paths below a directory of the test. */
+/** Tests the systemd calls of the installation script, with its paths redirected to a temporary directory. */
 import { execFileSync } from 'node:child_process'
 import { chmodSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -33,7 +33,7 @@ function starts(name: string, policy?: number): string[] {
     .filter((line) => / start dpr-shutdown/u.test(line))
 }
 
-test('an installation during the boot does not wait for the unit that waits for the boot', () => {
+test('an installation during boot does not block on the unit that waits for boot to finish', () => {
   const queued = ['systemctl --no-block start dpr-shutdown.service']
   expect(starts('no-policy')).toEqual(queued)
   expect(starts('allowed', 104)).toEqual(queued)

@@ -1,7 +1,4 @@
-/**
- * Debian's package on plain hosts: what apt and systemd make of it, from the first installation to the last file that a purge
- * removes.
- */
+/** Tests the Debian package with real apt and systemd, from the first installation to the purge. */
 import type { ChildProcess } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -38,7 +35,7 @@ function files(host: DebianHost): string[] {
   return found.split('\n').filter((path) => /\bdpr/u.test(path))
 }
 
-describe('on a host as the manual of 501e46e sets it up', () => {
+describe('on a host installed as the manual at 501e46e describes', () => {
   let host: DebianHost
   let server: ChildProcess
   let client: ChildProcess
@@ -77,7 +74,7 @@ describe('on a host as the manual of 501e46e sets it up', () => {
     expect(client.exitCode).toBeNull()
   }
 
-  it('the package takes over, and the connection goes on', async () => {
+  it('the package replaces the checkout, and the connection survives', async () => {
     expect(host.run('dpr --version')).toContain('0.1.0')
     expect(installed(host, VERSIONS[0])).toContain('rm -r /opt/dpr')
     expect(host.run('systemctl is-active dpr dpr-shutdown')).toBe('active\nactive\n')
@@ -86,14 +83,14 @@ describe('on a host as the manual of 501e46e sets it up', () => {
     await connectionGoesOn()
   })
 
-  it('so it does when the next version comes, and nothing is left of the one before', async () => {
+  it('the connection survives an upgrade, and the previous version is removed', async () => {
     expect(installed(host, VERSIONS[1])).not.toContain('dpr: ')
     expect(JSON.parse(host.run('dpr status --json'))).toMatchObject({ version: VERSIONS[1] })
     expect(host.run('ls /usr/lib/dpr')).toBe(`${VERSIONS[1]}\ncurrent\npackage\n`)
     await connectionGoesOn()
   })
 
-  it('a removal undoes what the daemon has changed and keeps the configuration, a purge leaves nothing', () => {
+  it('remove reverts the host changes and keeps the configuration, and purge deletes everything', () => {
     client.kill()
     host.run('apt-get remove -y dpr')
     expect(host.run('ip address show; nft list ruleset')).not.toMatch(/dpr|10\.1\.0\.101/u)
@@ -103,7 +100,7 @@ describe('on a host as the manual of 501e46e sets it up', () => {
   })
 })
 
-describe('on a host without systemd, whose disk is small', () => {
+describe('on a host with a small disk and no systemd', () => {
   const [old, next] = VERSIONS
   let host: DebianHost
 
@@ -118,21 +115,21 @@ describe('on a host without systemd, whose disk is small', () => {
 
   const running = (): string => (JSON.parse(host.run('dpr status --json')) as { version: string }).version
 
-  it('a daemon of an installed version runs', async () => {
+  it('the installed daemon runs', async () => {
     installed(host, old)
     host.run(`${INIT}; dpr node start >/tmp/log 2>&1 &`)
     await eventually('the daemon', () => host.run('dpr status >/dev/null 2>&1 && echo serves || true'), Boolean)
     expect(running()).toBe(old)
   })
 
-  it('where there is no space for the next version, the one before goes on', () => {
+  it('without space for the upgrade, the previous version keeps running', () => {
     const said = host.run(`apt-get install -y /mnt/${next}.deb || echo refused`)
     expect(said).toMatch(/No space left on device[^]*refused/u)
     expect(host.run('dpr --version')).toContain(old)
     expect(running()).toBe(old)
   })
 
-  it('with more space there are both, until the daemon of the one before has ended', () => {
+  it('with enough space, both versions stay installed until the old daemon exits', () => {
     host.run('mount -o remount,size=400m /usr/lib/dpr')
     expect(installed(host, next)).toContain(`a daemon still runs from /usr/lib/dpr/${old}: restart it`)
     expect(host.run('dpr --version')).toContain(next)

@@ -1,4 +1,4 @@
-/** Pages for man and completions for shells, made from the commands. */
+/** Tests the generated man pages and shell completions. */
 import { spawnSync } from 'node:child_process'
 import { describe, expect, it, test } from 'vitest'
 import { COMMANDS, TOPICS } from '../../../cli/commands.ts'
@@ -9,7 +9,7 @@ const BUILD = { version: '1.2.3', date: new Date('2026-12-20T12:00:00Z') }
 const loaded = Object.entries(COMMANDS).map(async ([id, load]) => [id, (await load()).default] as const)
 const commands: CommandsById = Object.fromEntries(await Promise.all(loaded))
 
-test('each command has a page with its flags, which man has nothing against', { tags: 'long' }, () => {
+test('each command has a man page that lists its flags and renders without warnings', { tags: 'long' }, () => {
   const pages = manualPages(commands, TOPICS, BUILD)
   expect([...pages.keys()]).toEqual(['dpr', ...Object.keys(COMMANDS).map((id) => `dpr-${id.replaceAll(':', '-')}`)])
   for (const [name, input] of pages) {
@@ -25,17 +25,17 @@ test('each command has a page with its flags, which man has nothing against', { 
   }
 })
 
-describe('bash offers', () => {
+describe('bash completion', () => {
   const script = bashCompletion(commands)
 
   it.each([
     ['', 'commands and topics', ['init', 'config', 'peers', 'lab']],
     ['node ', 'the commands of a topic', ['start', 'drain', 'stop']],
-    ['node st', 'what begins so', ['start', 'stop']],
+    ['node st', 'commands with that prefix', ['start', 'stop']],
     ['node stop --', 'flags', ['--timeout', '--no-drain', '--socket', '--json']],
-    ['peers ', 'more commands after one that is a command itself', ['forget', '--json']],
-    ['node start --log-level ', 'files, or what a flag takes', []],
-    ['policy set ', 'its flags where it takes no more commands', ['--json']],
+    ['peers ', 'subcommands of a command', ['forget', '--json']],
+    ['node start --log-level ', 'files or flag values', []],
+    ['policy set ', 'flags, if there are no subcommands', ['--json']],
   ])('after "dpr %s": %s', (typed, _what, expected) => {
     const words = ['dpr', ...typed.split(' ')]
     const ask = `COMP_WORDS=(${words.map((word) => `'${word}'`).join(' ')}) COMP_CWORD=${words.length - 1}; _dpr; echo "\${COMPREPLY[*]}"`

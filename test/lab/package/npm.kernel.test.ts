@@ -1,4 +1,4 @@
-/** The package that `npm pack` makes, installed with its dependencies and nothing else. */
+/** Tests the `npm pack` tarball, installed with only its dependencies. */
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -33,7 +33,7 @@ function dpr(...words: string[]): string {
   return execFileSync(program, words, { cwd: directory, env, encoding: 'utf8', stdio: ['ignore', 'pipe', 'pipe'] })
 }
 
-it('a cluster with the engine in the kernel runs', () => {
+it('a cluster runs with the eBPF datapath', () => {
   try {
     dpr('lab', 'up', '--name', NAME)
     const status = JSON.parse(dpr('lab', 'exec', 'h1', '--name', NAME, '--', 'dpr', 'status', '--json')) as object
@@ -43,7 +43,7 @@ it('a cluster with the engine in the kernel runs', () => {
   }
 })
 
-it('a simulation draws its pictures', () => {
+it('a simulation renders its charts', () => {
   dpr('simulate', '--members', '3', '--duration', '2s', '--plot', 'plot.svg')
   expect(readFileSync(join(directory, 'plot.svg'), 'utf8')).toMatch(/^<svg /u)
 })

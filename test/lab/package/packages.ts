@@ -1,4 +1,4 @@
-/** Debian packages for this machine, of these sources and of earlier commits. */
+/** Builds Debian packages for this machine from the current sources and from earlier commits. */
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'

@@ -1,4 +1,7 @@
-/** Words that a first installation says, and no other: the script of the package, with paths below a directory of the test. */
+/**
+ * Tests that postinst prints the next steps only on a first installation. Its paths are redirected to a temporary
+ * directory.
+ */
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -10,7 +13,12 @@ const directory = temporaryDirectory('postinst')
 
 test.each([
   ['a first installation', [], ['configure', ''], /dpr init[^]*dpr doctor[^]* dpr node start  /u],
-  ['the same with systemd', ['run/systemd/system/'], ['configure', ''], /dpr init[^]* systemctl start dpr  /u],
+  [
+    'a first installation with systemd',
+    ['run/systemd/system/'],
+    ['configure', ''],
+    /dpr init[^]* systemctl start dpr  /u,
+  ],
   ['an update', [], ['configure', '1.0.0'], /^$/u],
   ['a host that has a configuration', ['etc/dpr/config.yaml'], ['configure', ''], /^$/u],
 ])('%s', (name, there, args, said) => {

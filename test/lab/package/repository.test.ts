@@ -1,4 +1,4 @@
-/** The repository as hosts meet it: served on loopback, read by an apt that has its own directories. */
+/** Tests the APT repository, served on loopback and read by an apt with private directories. */
 import { execFile, execFileSync } from 'node:child_process'
 import { existsSync, globSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
@@ -62,8 +62,8 @@ afterAll(() => {
   server.close()
 })
 
-describe('a host that has the key', { tags: 'long' }, () => {
-  test('gets the package, and the next one, and can go back', async () => {
+describe('a host that trusts the key', { tags: 'long' }, () => {
+  test('can install, upgrade and downgrade the package', async () => {
     expect(await apt('update')).not.toMatch(/^[EW]:/mu)
     expect(await apt('download', 'dpr')).not.toMatch(/^[EW]:/mu)
     writeRepository(folder, [pack('1.1')], signingKey(undefined, join(root, 'key'))!)
@@ -73,7 +73,7 @@ describe('a host that has the key', { tags: 'long' }, () => {
     expect(globSync('*.deb', { cwd: host })).toHaveLength(1)
   })
 
-  test('refuses a package that somebody has changed', async () => {
+  test('rejects a tampered package', async () => {
     const file = join(folder, 'dpr_1.1_all.deb')
     writeFileSync(file, readFileSync(file).toReversed())
     expect(await apt('download', 'dpr')).toContain('Hash Sum mismatch')
@@ -81,9 +81,9 @@ describe('a host that has the key', { tags: 'long' }, () => {
   })
 
   test.each([
-    ['a list of packages that somebody has changed', 'Packages', 'Hash Sum mismatch'],
-    ['a signed file that somebody has changed', 'InRelease', 'BADSIG'],
-    ['what another key has signed', undefined, 'NO_PUBKEY'],
+    ['a tampered package index', 'Packages', 'Hash Sum mismatch'],
+    ['a tampered signed file', 'InRelease', 'BADSIG'],
+    ['a signature from another key', undefined, 'NO_PUBKEY'],
   ])('refuses %s', async (_, name, why) => {
     const key = signingKey(undefined, join(root, name === undefined ? 'other' : 'key'))!
     writeRepository(folder, [pack('2.0')], key)
@@ -96,7 +96,7 @@ describe('a host that has the key', { tags: 'long' }, () => {
   })
 })
 
-test('nothing secret is in the folder', () => {
+test('the repository contains no secrets', () => {
   expect(
     globSync('**', { cwd: folder, exclude: ['*.deb'] })
       .filter((name) => /^\w/u.test(name))

@@ -1,4 +1,4 @@
-/** `GET /work`: the queue in virtual time, then over real connections. */
+/** Tests `GET /work`: the queue in virtual time, then over real connections. */
 import { once } from 'node:events'
 import { get, type ClientRequest, type IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -25,7 +25,7 @@ const scripts: [string, { workers: number; speed: number }, Step[]][] = [
     ],
   ],
   [
-    'several workers serve several at a time',
+    'several workers serve requests concurrently',
     { workers: 2, speed: 1 },
     [
       [0, 'a+10'],
@@ -45,7 +45,7 @@ const scripts: [string, { workers: number; speed: number }, Step[]][] = [
     ],
   ],
   [
-    'a timer that is late costs no capacity: the next one began at the planned end',
+    'a late timer costs no capacity: the next request starts at the planned completion time',
     { workers: 1, speed: 1 },
     [
       [0, 'a+10'],
@@ -56,7 +56,7 @@ const scripts: [string, { workers: number; speed: number }, Step[]][] = [
     ],
   ],
   [
-    'a worker without work waits for the next request, and catches nothing up',
+    'an idle worker waits for the next request and accumulates no credit',
     { workers: 1, speed: 1 },
     [
       [0, 'a+10'],
@@ -77,7 +77,7 @@ const scripts: [string, { workers: number; speed: number }, Step[]][] = [
     ],
   ],
   [
-    'a client that leaves while it is served is served to the end',
+    'a request in service completes even if the client disconnects',
     { workers: 1, speed: 1 },
     [
       [0, 'a+10'],
@@ -101,7 +101,7 @@ describe('the queue', () => {
     }
   })
 
-  test('the queue is bounded, and one that left makes room', () => {
+  test('the queue is limited, and a canceled request frees its slot', () => {
     const workers = new Workers<number>({ workers: 3, speed: 1 })
     for (let i = 0; i < 3 + WAITING_MAX; i++) expect(workers.add(i, 10, 0)).toBe(true)
     expect(workers.add(-1, 10, 0)).toBe(false)
@@ -113,7 +113,7 @@ describe('the queue', () => {
     [1, 1],
     [4, 1],
     [3, 0.5],
-  ])('%d workers of speed %d do exactly that much while requests wait, with timers late at random', (count, speed) => {
+  ])('%d workers of speed %d reach exactly their capacity under backlog, with randomly late timers', (count, speed) => {
     const random = randomStream(3, 'late')
     const workers = new Workers<number>({ workers: count, speed })
     const service = Array.from({ length: 2_000 }, () => exponential(random, 10))
@@ -157,11 +157,11 @@ describe('over real connections', () => {
     return { status: response.statusCode, bytes }
   }
 
-  test.each([0, 1, 65_536, 65_537, 1_000_000])('answers %d bytes', async (bytes) => {
+  test.each([0, 1, 65_536, 65_537, 1_000_000])('responds with %d bytes', async (bytes) => {
     expect(await answer(send(`/work?bytes=${bytes}`))).toEqual({ status: 200, bytes })
   })
 
-  test('answers one after the other, at the speed of this host', async () => {
+  test('responds sequentially at the configured speed', async () => {
     const slow = labServer('h2', { workers: 1, speed: 0.1 })
     await once(slow.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => void slow.close())
@@ -171,7 +171,7 @@ describe('over real connections', () => {
     expect(performance.now() - startMs).toBeGreaterThan(395)
   })
 
-  test('POST /capacity replaces the worker pool, and refuses a wrong one', async () => {
+  test('POST /capacity replaces the worker pool, and rejects invalid parameters', async () => {
     const resized = labServer('h2', { workers: 1, speed: 0.000_1 })
     await once(resized.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => void resized.close())
@@ -187,7 +187,7 @@ describe('over real connections', () => {
     expect(await status('GET', '/work?ms=1000')).toBe(200)
   })
 
-  test('who goes away while waiting is not served', async () => {
+  test('a client that disconnects while queued is not served', async () => {
     const first = answer(send('/work?ms=3000'))
     // An answer shows that the server has seen what was sent before.
     await answer(send('/'))

@@ -1,4 +1,4 @@
-/** The simulated cluster, which says what its members say, and the same whenever it is asked with the same seed. */
+/** Tests that the simulated cluster reports its members' views accurately and is deterministic for a given seed. */
 import { describe, expect, test } from 'vitest'
 import { SimulatedCluster, type ClusterSpec } from '../../../lab/simulate/cluster.ts'
 
@@ -10,7 +10,7 @@ async function formed(spec: Partial<ClusterSpec> = {}): Promise<SimulatedCluster
 }
 
 describe('the ledger', () => {
-  test('agrees with what the members themselves hold, through deaths and returns', async () => {
+  test('matches the views of the members through failures and rejoins', async () => {
     const cluster = await formed({ members: 12 })
     const compare = (): void => {
       for (const viewer of cluster.up()) {
@@ -37,7 +37,7 @@ describe('the ledger', () => {
     compare()
   })
 
-  test('tells a death from a wrong verdict', async () => {
+  test('distinguishes a real failure from a false positive', async () => {
     const cluster = await formed()
     cluster.crash(1)
     expect(cluster.run(10_000, () => cluster.allSee(1, 'dead'))).toBe(true)
@@ -48,7 +48,7 @@ describe('the ledger', () => {
     expect(cluster.wrongDeaths()[0]).toMatchObject({ subject: 2, stalled: true, first: true })
   })
 
-  test('calls nobody wrong who could not know better', async () => {
+  test('does not count an unavoidable verdict as a false positive', async () => {
     const cluster = await formed()
     cluster.partition([0, 1, 2], [3, 4])
     expect(cluster.run(15_000, () => cluster.seen(0, 3) === 'dead' && cluster.seen(3, 0) === 'dead')).toBe(true)
@@ -58,7 +58,7 @@ describe('the ledger', () => {
   })
 })
 
-describe('what can happen to a member', () => {
+describe('member faults', () => {
   test.each([
     ['killed', (c: SimulatedCluster) => c.killDaemon(1), 'dead', 300],
     ['without power', (c: SimulatedCluster) => c.crash(1), 'dead', 6_000],
@@ -73,7 +73,7 @@ describe('what can happen to a member', () => {
     expect(cluster.run(15_000, () => cluster.converged())).toBe(true)
   })
 
-  test('members that are introduced know each other like those who found each other', async () => {
+  test('pre-seeded members have the same view as members that used discovery', async () => {
     const cluster = await SimulatedCluster.create({ seed: 5, members: 80 })
     cluster.startIntroduced()
     expect(cluster.run(5_000, () => cluster.converged())).toBe(true)
@@ -83,7 +83,7 @@ describe('what can happen to a member', () => {
   })
 })
 
-test('the same seed gives the same run, event for event; another seed another one', async () => {
+test('the same seed gives the same events, and another seed gives different events', async () => {
   const events = async (seed: number): Promise<string> => {
     const cluster = await SimulatedCluster.create({ seed, members: 8, network: { loss: 0.05 } })
     cluster.startAll()

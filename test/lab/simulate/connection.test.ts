@@ -1,9 +1,9 @@
-/** Buffers of frames: right bytes, and never one that somebody still holds. */
+/** Tests the frame buffer pool: contents are correct, and a buffer in use is never reused. */
 import { expect, test } from 'vitest'
 import { FramePool } from '../../../lab/simulate/connection.ts'
 import { randomStream } from '../../../lab/simulate/random.ts'
 
-test.each([0, 1, 255, 256, 257, 1_600, 65_536])('a copy of %d bytes is equal, and its own', (length) => {
+test.each([0, 1, 255, 256, 257, 1_600, 65_536])('a copy of %d bytes is equal and independent', (length) => {
   const frame = Uint8Array.from({ length }, (_, at) => at % 251)
   const copy = new FramePool().copyOf(frame)
   expect(Buffer.compare(copy, frame)).toBe(0)
@@ -11,14 +11,14 @@ test.each([0, 1, 255, 256, 257, 1_600, 65_536])('a copy of %d bytes is equal, an
   expect([...copy].every((byte, at) => byte === at % 251)).toBe(true)
 })
 
-test('what was given back is used again, whatever part of it the frame took', () => {
+test('a released buffer is reused, however much of it the frame occupied', () => {
   const pool = new FramePool()
   const first = pool.copyOf(new Uint8Array(300))
   pool.giveBack(first)
   expect(pool.copyOf(new Uint8Array(512)).buffer).toBe(first.buffer)
 })
 
-test('frames of other sizes do not share a buffer', () => {
+test('frames of different sizes do not share a buffer', () => {
   const pool = new FramePool()
   const first = pool.copyOf(new Uint8Array(300))
   pool.giveBack(first)
@@ -26,7 +26,7 @@ test('frames of other sizes do not share a buffer', () => {
   expect(pool.copyOf(new Uint8Array(256)).buffer).not.toBe(first.buffer)
 })
 
-test('no frame under way is ever overwritten, in any order of coming and going', () => {
+test('an in-flight frame is never overwritten, for any order of allocation and release', () => {
   const random = randomStream(5, 'frames')
   const pool = new FramePool()
   const underWay: { mark: number; copy: Uint8Array }[] = []

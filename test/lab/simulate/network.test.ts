@@ -1,4 +1,4 @@
-/** The simulated network keeps the seam's promises, as the real one and the plain one do. */
+/** Tests that the simulated network meets the same contract as the real network and the fake. */
 import { describe, expect, test } from 'vitest'
 import type { NetworkHandlers, PeerConnection } from '../../../gossip/network.ts'
 import { Conditions, type Weather } from '../../../lab/simulate/conditions.ts'
@@ -92,7 +92,7 @@ function connect(world: World, from: Node, to: Node): PeerConnection {
 const text = (value: number | string): Uint8Array => Buffer.from(String(value))
 
 describe('streams', () => {
-  test('a lost segment comes 200 ms late, and what follows comes with it, in order', () => {
+  test('a lost segment arrives 200 ms late and delays later segments, which stay in order', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -113,7 +113,7 @@ describe('streams', () => {
     expect(b.frames[1]!.atMs).toBe(b.frames[0]!.atMs)
   })
 
-  test('a cut one way silences both within 200 ms, since nothing is acknowledged any more', () => {
+  test('a one-way link failure blocks both directions within 200 ms, because ACKs stop', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -128,7 +128,7 @@ describe('streams', () => {
     expect(b.frames.map((frame) => frame.text)).toEqual(['0', '1', '2', '3', '4', '5', '6', '7', '8', '9'])
   })
 
-  test('a killed daemon refuses at once; a host without power says nothing', () => {
+  test('a killed daemon refuses connections immediately, and a host without power does not respond', () => {
     const world = new World('streams')
     const [a, b, c] = [start(world), start(world), start(world)]
     connect(world, a, b)
@@ -150,7 +150,7 @@ describe('streams', () => {
     expect(a.closed).toHaveLength(1)
   })
 
-  test('a host that comes back after a power cut knows no old connection', () => {
+  test('a host that reboots after power loss has no old connections', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -165,7 +165,7 @@ describe('streams', () => {
     expect(b.frames).toEqual([])
   })
 
-  test('keep their order whatever is lost, in both directions', () => {
+  test('preserve order under packet loss, in both directions', () => {
     const world = new World('streams', { loss: 0.2 })
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -180,7 +180,7 @@ describe('streams', () => {
     expect(a.frames.map((frame) => frame.text)).toEqual(sent)
   })
 
-  test('a RST that is lost is sent again when the other side speaks', () => {
+  test('a lost RST is sent again when the peer sends data', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -208,7 +208,7 @@ describe('streams', () => {
 })
 
 describe('datagrams', () => {
-  test('are lost, doubled and overtaken, each on its own', () => {
+  test('are lost, duplicated and reordered independently', () => {
     const world = new World('datagrams', { duplicates: 0.1, reordered: 0.2, reorderMs: 50 })
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -228,7 +228,7 @@ describe('datagrams', () => {
 })
 
 describe('a paused daemon', () => {
-  test('hears nothing meanwhile and everything afterwards, in order; its timers are late', () => {
+  test('receives all input in order after it resumes, and its timers fire late', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)
@@ -247,7 +247,7 @@ describe('a paused daemon', () => {
     expect(rang).toEqual([500])
   })
 
-  test('that is slow works off one input after the other', () => {
+  test('that is slow processes its input sequentially', () => {
     const world = new World('streams')
     const [a, b] = [start(world), start(world)]
     const connection = connect(world, a, b)

@@ -1,4 +1,4 @@
-/** `simulate(spec)` and its command: what is reported, that it is the same each time, and what wrong options get. */
+/** Tests `simulate(spec)` and `dpr simulate`: report contents, determinism and errors for invalid options. */
 import { execFileSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,7 +10,7 @@ import { DPR, runDpr, startDpr } from '../../cli/run-dpr.ts'
 import { unbalanced } from '../charts/unbalanced.ts'
 
 describe('a report', () => {
-  test('tells deaths apart, finds nobody wrongly dead, and shows what balancing does', async () => {
+  test('separates failure types, has no false positives, and shows the effect of balancing', async () => {
     const report = await simulate({
       members: 10,
       durationMs: 20_000,
@@ -37,7 +37,7 @@ describe('a report', () => {
     expect(local!.arrived, 'the same arrivals').toBe(balanced!.arrived)
   })
 
-  test('counts stalls, and lists a member that stood still for long as wrongly dead, stalled', async () => {
+  test('counts stalls, and reports a long stall as a false positive while stalled', async () => {
     const report = await simulate({
       members: 6,
       durationMs: 30_000,
@@ -54,7 +54,7 @@ describe('a report', () => {
 describe('dpr simulate', () => {
   const args = 'simulate --members 6 --duration 5s --kill 1 --loss 2% --network datagrams --policy above-average,ring'
 
-  test('prints the same bytes for the same seed, and others for another', () => {
+  test('prints identical output for the same seed, and different output for another seed', () => {
     const run = (seed: string): string =>
       execFileSync(DPR, [...args.split(' '), '--seed', seed, '--json'], { encoding: 'utf8', stdio: 'pipe' })
     const first = run('3')
@@ -63,7 +63,7 @@ describe('dpr simulate', () => {
     expect(JSON.parse(first)).toMatchObject({ spec: { members: 6, loss: 0.02, network: 'datagrams' } })
   })
 
-  test('draws a picture that is XML, the same each time', () => {
+  test('renders a deterministic, well-formed SVG', () => {
     const dir = mkdtempSync(join(tmpdir(), 'dpr-simulate-'))
     try {
       const draw = (name: string): string => {
@@ -74,7 +74,7 @@ describe('dpr simulate', () => {
       const svg = draw('a.svg')
       expect(draw('b.svg')).toBe(svg)
       expect(svg).toMatch(/^<svg /u)
-      for (const word of ['How fast a death is noticed', 'above-average', 'ring', 'KB/s']) expect(svg).toContain(word)
+      for (const word of ['Failure detection time', 'above-average', 'ring', 'KB/s']) expect(svg).toContain(word)
       expect(unbalanced(svg)).toEqual([])
     } finally {
       rmSync(dir, { recursive: true })
@@ -83,21 +83,21 @@ describe('dpr simulate', () => {
 
   test.each([
     ['--loss', 'lots', '--loss is "lots"; give it a share'],
-    ['--loss', '100%', '--loss is 1; it must be a share'],
-    ['--members', '1', '--members is 1; it must be a whole number from 2 to 5000'],
+    ['--loss', '100%', '--loss is 1; it must be a fraction'],
+    ['--members', '1', '--members is 1; it must be an integer from 2 to 5000'],
     ['--members', '1e3', '--members is "1e3"; give it a whole number'],
     ['--duration', '60', '--duration is "60"; give it a time with its unit'],
     ['--policy', 'best', '--policy is "best"; give it one or more of above-average, ring'],
     ['--kill', '100', '--kill is 100; it must be'],
     ['--network', 'pigeons', '--network'],
-  ])('%s %s is refused', async (flag, value, message) => {
+  ])('%s %s is rejected', async (flag, value, message) => {
     const { exitCode, stderr, stdout } = await runDpr(['simulate', flag, value])
     expect(stderr[0]).toContain(message)
     expect(stderr[0]).toMatch(/^dpr: E_USAGE: /u)
     expect([exitCode, stdout]).toEqual([2, ''])
   })
 
-  test('a plot that cannot be written is refused before anything is simulated', async () => {
+  test('an unwritable plot path is rejected before the simulation starts', async () => {
     const args = ['simulate', '--members', '5000', '--duration', '1h', '--plot', '/nowhere/picture.svg']
     const { exitCode, stderr, stdout } = await startDpr(args)
     expect(stderr[0]).toMatch(/^dpr: E_FILE_UNWRITABLE: cannot write the plot \/nowhere\/picture\.svg/u)

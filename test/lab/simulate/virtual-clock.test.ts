@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { randomStream } from '../../../lab/simulate/random.ts'
 import { VirtualClock } from '../../../lab/simulate/virtual-clock.ts'
 
-test('events run by time, those of one moment in the order of scheduling: as a sorted list would have it', () => {
+test('events run in time order, and simultaneous events run in scheduling order', () => {
   const random = randomStream(3, 'clock')
   const clock = new VirtualClock()
   const expected: { atMs: number; order: number }[] = []
@@ -21,7 +21,7 @@ test('events run by time, those of one moment in the order of scheduling: as a s
   expect(clock.now()).toBe(1_000)
 })
 
-test('what is scheduled while running, even for the past, runs now and after what was there', () => {
+test('an event scheduled for the past during a run executes now, after the events already due', () => {
   const clock = new VirtualClock()
   const ran: string[] = []
   clock.at(10, () => {
@@ -33,7 +33,7 @@ test('what is scheduled while running, even for the past, runs now and after wha
   expect(ran).toEqual(['first', 'second', 'past, at 10'])
 })
 
-test('stops when the condition holds, and at the end of the time given otherwise', () => {
+test('stops when the condition holds, or else at the time limit', () => {
   const clock = new VirtualClock()
   let count = 0
   for (let i = 1; i <= 10; i++) clock.at(i * 10, () => count++)
@@ -43,7 +43,7 @@ test('stops when the condition holds, and at the end of the time given otherwise
   expect([clock.now(), count]).toEqual([55, 5])
 })
 
-test('streams of one seed have nothing in common, those of one seed and label everything', () => {
+test('random streams are identical for the same seed and label, and independent for different labels', () => {
   const draw = (seed: number, label: string): number[] => {
     const random = randomStream(seed, label)
     return Array.from({ length: 1_000 }, random)

@@ -22,15 +22,19 @@ describe('load source flows, at over 200 connections per host', () => {
 })
 
 describe('the flow simulation', () => {
-  it('depends on the seed and on nothing else', { tags: 'long' }, async () => {
+  it('is deterministic for a given seed', { tags: 'long' }, async () => {
     const [first, again, other] = [await run({}), await run({}), await run({ seed: 4 })]
     expect(again).toEqual(first)
     expect(other).not.toEqual(first)
   })
 
-  it('balances alike with drawn report delays and with the whole gossip protocol', { tags: 'long' }, async () => {
-    const [drawn, simulated] = [await run({ arrivals: 'one' }), await run({ arrivals: 'one', gossip: 'simulated' })]
-    expect(Math.abs(drawn.redirected - simulated.redirected)).toBeLessThan(0.05)
-    expect(Math.abs(drawn.maxToMean - simulated.maxToMean)).toBeLessThan(0.1)
-  })
+  it(
+    'gives the same balance with sampled report delays as with the full gossip protocol',
+    { tags: 'long' },
+    async () => {
+      const [drawn, simulated] = [await run({ arrivals: 'one' }), await run({ arrivals: 'one', gossip: 'simulated' })]
+      expect(Math.abs(drawn.redirected - simulated.redirected)).toBeLessThan(0.05)
+      expect(Math.abs(drawn.maxToMean - simulated.maxToMean)).toBeLessThan(0.1)
+    },
+  )
 })

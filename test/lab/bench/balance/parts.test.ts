@@ -3,8 +3,8 @@ import { delaysFor, drawMs } from '../../../../lab/bench/balance/drawn-reports.t
 import { Queues } from '../../../../lab/bench/balance/flow-simulation.ts'
 import { exponential, randomStream } from '../../../../lab/simulate/random.ts'
 
-describe('hosts with workers', () => {
-  it('serve first come, first served, and know each end beforehand', () => {
+describe('hosts with worker pools', () => {
+  it('serve requests in FIFO order and compute each completion time in advance', () => {
     const queues = new Queues([2])
     const ends = [10, 30, 5, 5].map((serviceMs) => queues.enter(0, serviceMs, 0))
     // The third request waits for the first worker that is free, the fourth for the same one again.
@@ -16,7 +16,7 @@ describe('hosts with workers', () => {
     { workers: 1, utilisation: 0.5 },
     { workers: 1, utilisation: 0.8 },
     { workers: 4, utilisation: 0.8 },
-  ])('let requests wait as long as Erlang says: $workers at $utilisation', ({ workers, utilisation }) => {
+  ])('match the Erlang waiting time: $workers workers at $utilisation', ({ workers, utilisation }) => {
     const random = randomStream(7, 'erlang')
     const queues = new Queues([workers])
     const [meanMs, requests] = [10, 400_000]
@@ -42,12 +42,12 @@ function erlangC(workers: number, load: number): number {
   return all / (sum + all)
 }
 
-describe('delays of load reports', () => {
-  it('are those of the measured cluster that is nearest in size, by ratio', () => {
+describe('load report delays', () => {
+  it('come from the measured cluster with the closest size, by ratio', () => {
     expect([2, 9, 11, 40, 50, 5_000].map((members) => delaysFor(members).members)).toEqual([5, 5, 20, 20, 100, 1_000])
   })
 
-  it('lie on straight lines between measured quantiles', () => {
+  it('are interpolated linearly between measured quantiles', () => {
     const quantiles = [0, 1, 5, 10, 25, 50, 75, 90, 95, 99, 100]
     for (const share of [0, 0.3, 0.5, 0.97, 1]) expect(drawMs(quantiles, share)).toBeCloseTo(share * 100, 9)
   })

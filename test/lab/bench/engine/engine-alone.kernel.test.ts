@@ -1,4 +1,7 @@
-/** An engine alone on the kernel: every frame is accounted for, on every way, however busy the machine is. */
+/**
+ * Runs the standalone datapath on a real kernel. Every frame must be accounted for in every mode, even on a busy
+ * machine.
+ */
 import { expect, it, onTestFinished } from 'vitest'
 import { aloneFigures, aloneProblems, type AloneSpec, runAlone } from '../../../../lab/bench/engine/engine-alone.ts'
 import { compileReference } from '../../../../lab/bench/engine/packets.ts'
@@ -14,7 +17,7 @@ it.each<AloneSpec>([
   expect(aloneFigures(spec, run).forwardedPerSecond).toBeGreaterThan(0)
 })
 
-it('the C program in the place of the engine', async () => {
+it('runs the reference C program instead of the datapath', async () => {
   const { program, remove } = compileReference()
   onTestFinished(remove)
   const spec: AloneSpec = { mode: 'local', flows: 100, windowMs: 100, program: program! }
@@ -23,7 +26,7 @@ it('the C program in the place of the engine', async () => {
   expect(aloneFigures(spec, run).forwardedPerSecond).toBeGreaterThan(0)
 })
 
-it('ends when the run is told to end', async () => {
+it('stops when the run is aborted', async () => {
   const abort = new AbortController()
   const run = runAlone({ mode: 'mac', flows: 1, windowMs: 60_000 }, abort.signal)
   abort.abort(new Error('enough'))

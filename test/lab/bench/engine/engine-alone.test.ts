@@ -1,4 +1,4 @@
-/** Runs of an engine alone: which of them count, and what they say. */
+/** Tests the validation and results of standalone datapath runs. */
 import { describe, expect, it } from 'vitest'
 import {
   aloneFigures,
@@ -62,14 +62,24 @@ interface Case {
 
 const good: Omit<Case, 'says'>[] = [
   { name: 'all forwarded', mode: 'mac', sent: 900, after: { packets: 900, eth0Sent: 900 } },
-  { name: 'some found no room', mode: 'mac', sent: 900, after: { packets: 700, deviceDropped: 200, eth0Sent: 700 } },
+  {
+    name: 'some dropped at a full queue',
+    mode: 'mac',
+    sent: 900,
+    after: { packets: 700, deviceDropped: 200, eth0Sent: 700 },
+  },
   {
     name: 'some could not be sent',
     mode: 'mac',
     sent: 900,
     after: { packets: 900, drops: { 'send-queue-full': 50 }, eth0Sent: 850, eth0Dropped: 50 },
   },
-  { name: 'raw socket: lost unseen', mode: 'ipip', sent: 900, after: { packets: 900, eth0Sent: 890, eth0Dropped: 10 } },
+  {
+    name: 'raw socket: losses are not counted',
+    mode: 'ipip',
+    sent: 900,
+    after: { packets: 900, eth0Sent: 890, eth0Dropped: 10 },
+  },
   { name: 'local', mode: 'local', sent: 900, after: { packets: 900, delivered: 900 } },
   {
     name: 'device drops are not counted twice',
@@ -80,8 +90,14 @@ const good: Omit<Case, 'says'>[] = [
 ]
 
 const bad: Case[] = [
-  { name: 'vanished before the engine', mode: 'mac', sent: 900, after: { packets: 800, eth0Sent: 800 }, says: /sent/ },
-  { name: 'vanished behind it', mode: 'mac', sent: 900, after: { packets: 900, eth0Sent: 800 }, says: /left on eth0/ },
+  { name: 'lost before the datapath', mode: 'mac', sent: 900, after: { packets: 800, eth0Sent: 800 }, says: /sent/ },
+  {
+    name: 'lost after the datapath',
+    mode: 'mac',
+    sent: 900,
+    after: { packets: 900, eth0Sent: 800 },
+    says: /transmitted on eth0/,
+  },
   { name: 'not delivered', mode: 'local', sent: 900, after: { packets: 900, delivered: 1 }, says: /delivered/ },
   {
     name: 'another verdict',
@@ -91,11 +107,11 @@ const bad: Case[] = [
     says: /nothing was forwarded/,
   },
   {
-    name: 'refused by the core',
+    name: 'rejected by the core',
     mode: 'mac',
     sent: 900,
     after: { packets: 800, drops: { 'tcp-checksum': 100 }, eth0Sent: 800 },
-    says: /refused 100/,
+    says: /rejected 100/,
   },
 ]
 
@@ -103,13 +119,13 @@ describe('frames are all accounted for', () => {
   it.each(good)('$name', ({ mode, sent, after }) => expect(aloneProblems({ mode }, run(mode, sent, after))).toEqual([]))
 })
 
-describe('a cell is refused when frames', () => {
+describe('a run is rejected when frames', () => {
   it.each(bad)('are $name', ({ mode, sent, after, says }) => {
     expect(aloneProblems({ mode }, run(mode, sent, after)).join('; ')).toMatch(says)
   })
 })
 
-it('figures come from the window; losses on leaving do not count as forwarded', () => {
+it('results cover the measurement window, and egress drops do not count as forwarded', () => {
   const figures = aloneFigures({ mode: 'ipip' }, run('ipip', 900, { packets: 900, eth0Sent: 810, eth0Dropped: 90 }))
   expect(figures.forwardedPerSecond).toBeCloseTo(540)
   expect(figures.offeredPerSecond).toBe(450)

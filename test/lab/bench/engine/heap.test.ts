@@ -1,4 +1,4 @@
-/** Runs about memory: which of them say something, and what. */
+/** Tests the validation and verdicts of the heap benchmark. */
 import { describe, expect, it } from 'vitest'
 import { PLANTED_BYTES_MIN } from '../../../../lab/bench/collected-heap.ts'
 import type { EngineSample, HeapSample } from '../../../../lab/bench/engine/engine-alone.ts'
@@ -41,30 +41,34 @@ function raw(minutes: number, grownBytes = 0): HeapRaw {
 }
 
 it.each([
-  { name: 'no more than at first', run: raw(10), grown: '0.00 MB', verdict: 'met' },
+  { name: 'no growth', run: raw(10), grown: '0.00 MB', verdict: 'met' },
   { name: 'less', run: raw(10, -2_000), grown: '0.00 MB', verdict: 'met' },
-  { name: 'a megabyte more', run: raw(10, 1e6), grown: '1.00 MB', verdict: 'met' },
-  { name: 'more than that', run: raw(10, 1.1e6), grown: '1.10 MB', verdict: 'missed' },
-  { name: 'more, but too short to say', run: raw(2, 1.1e6), grown: '1.10 MB', verdict: 'open' },
+  { name: 'growth of one megabyte', run: raw(10, 1e6), grown: '1.00 MB', verdict: 'met' },
+  { name: 'growth above one megabyte', run: raw(10, 1.1e6), grown: '1.10 MB', verdict: 'missed' },
+  { name: 'growth in a run too short for a verdict', run: raw(2, 1.1e6), grown: '1.10 MB', verdict: 'open' },
 ])('$name', ({ run, grown, verdict }) => {
   const [row] = heapSection(run).rows
   expect('cells' in row! ? row.cells.slice(1, 3) : row).toEqual([grown, verdict])
 })
 
-describe('is refused if', () => {
+describe('is rejected if', () => {
   const kept = { ...reading(2), worker: { usedBytes: 10e6, bufferBytes: 0, plantedBytes: 10e6 } }
   it.each<{ name: string; change: Partial<HeapRaw>; says: RegExp }>([
-    { name: 'nothing was collected', change: { readings: [kept, reading(10)] }, says: /1 collections of the worker/ },
+    {
+      name: 'nothing was collected',
+      change: { readings: [kept, reading(10)] },
+      says: /1 garbage collections in the worker/,
+    },
     { name: 'nothing was forwarded', change: { to: { ...sample(10), packetsMac: 40_000 } }, says: /only 0 packets/ },
     {
-      name: 'nothing was out of the ordinary',
+      name: 'no slow path was exercised',
       change: { readings: [reading(2), { ...reading(10), events: reading(2).events, flowsRedirected: 2_000 }] },
       says: /no flow was opened; .*orphansLocal; .*fragmentsWaited/,
     },
     {
-      name: 'the engine had time to spare',
+      name: 'the datapath was not saturated',
       change: { to: { ...sample(10), links: sample(2).links! } },
-      says: /slower than the engine/,
+      says: /slower than the datapath/,
     },
   ])('$name', ({ change, says }) => expect(heapProblems({ ...raw(10), ...change }).join('; ')).toMatch(says))
 })

@@ -1,4 +1,4 @@
-/** Comparisons of the engine with the C program: when they are allowed, and what is said when they are not. */
+/** Tests when a comparison of the datapath with the C program is valid, and the reasons given when it is not. */
 import { describe, expect, it } from 'vitest'
 import type { AloneRun, EngineSample } from '../../../../lab/bench/engine/engine-alone.ts'
 import { compileReference, pairRun, type PairsRaw, pairsSection } from '../../../../lab/bench/engine/packets.ts'
@@ -28,7 +28,7 @@ function raw(ours: AloneRun, reference: AloneRun): PairsRaw {
   return { local: [pairRun(spec, ours)], mac: [pairRun(spec, ours)], C: [pairRun(spec, reference)] }
 }
 
-it('shows the ratio of both figures', () => {
+it('shows the ratio for both metrics', () => {
   const { rows } = pairsSection(raw(run(80_000, 20_000), run(100_000, 2_000)), '')
   expect(rows.map((row) => ('cells' in row ? [row.cells[0], row.cells[1]] : row))).toEqual([
     ['≥ 0.800', '0.800'],
@@ -38,22 +38,22 @@ it('shows the ratio of both figures', () => {
   ])
 })
 
-describe('is refused', () => {
+describe('is rejected', () => {
   it.each([
-    { name: 'a sender that was too slow', reference: run(100_000, 100), says: /the sender was the limit/ },
-    { name: 'frames that were not delivered', reference: run(100_000, 2_000, 5), says: /forwarded against delivered/ },
+    { name: 'a sender that was too slow', reference: run(100_000, 100), says: /the bottleneck was the sender/ },
+    { name: 'frames that were not delivered', reference: run(100_000, 2_000, 5), says: /forwarded vs\. delivered/ },
     { name: 'a missing program', reference: run(100_000, 2_000), refusal: 'no compiler', says: /^no compiler$/ },
   ])('$name', ({ reference, refusal = '', says }) => {
     const { rows } = pairsSection(raw(run(80_000, 20_000), reference), refusal)
     for (const row of rows) expect('refused' in row ? row.refused.join('; ') : 'a figure').toMatch(says)
   })
 
-  it('a machine without a compiler, with a word about the package', () => {
+  it('a missing compiler gives an error that names the package', () => {
     const { program, refusal, remove } = compileReference('no-such-compiler')
     remove()
     expect([program, refusal]).toEqual([
       undefined,
-      expect.stringMatching(/no C compiler no-such-compiler.*package gcc/),
+      expect.stringMatching(/C compiler no-such-compiler not found.*packages gcc/),
     ])
   })
 })

@@ -1,4 +1,4 @@
-/** Test runs of programs, which must measure what they say: the engine's programs must have done it with every packet. */
+/** Tests that BPF test runs are valid: the eBPF programs must process every packet as the measured case requires. */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { ProgramRuns } from '../../../../lab/bench/engine/program-runs.ts'
 
@@ -12,17 +12,17 @@ beforeAll(() => {
 afterAll(() => runs.close())
 
 describe('a test run', () => {
-  it.each(['known, by mac', 'known, by ipip', 'not ours'] as const)('of packets %s', (name) => {
+  it.each(['known, by mac', 'known, by ipip', 'not ours'] as const)('measures packets of type %s', (name) => {
     expect(runs.run('dpr_xdp', name, PACKETS)).toBeGreaterThan(0)
   })
 
-  it('of new flows', () => expect(runs.runSyns('dpr_xdp', 2)).toBeGreaterThan(0))
+  it('measures new flows', () => expect(runs.runSyns('dpr_xdp', 2)).toBeGreaterThan(0))
 
-  it.each([4, 6] as const)('of packets of IPv%i that stay', (family) =>
+  it.each([4, 6] as const)('measures local IPv%i packets', (family) =>
     expect(runs.runLocal(family, PACKETS)).toBeGreaterThan(0),
   )
 
-  it('of many flows is refused when some of them are not in the map', async () => {
+  it('with many flows is rejected if some flows are missing from the eBPF map', async () => {
     await runs.fill(PACKETS)
     expect(runs.run('dpr_xdp', 'ack', PACKETS, { random: PACKETS })).toBeGreaterThan(0)
     expect(() => runs.run('dpr_xdp', 'ack', PACKETS, { random: 1_000 * PACKETS })).toThrow(/^ack: /)

@@ -11,13 +11,13 @@ function measured(established = SOCKETS): Measured {
   return { type: 'measured', ways: { netlink, text: way(100) }, reconcile }
 }
 
-it('compares round by round, and judges the cost of one list', () => {
+it('compares the methods per round and checks the cost of one listing against the target', () => {
   const [cpu] = costSection(measured()).rows
   expect(cpu).toMatchObject({ cells: ['≤ 50.0 ms', '25.0 ms', '25.0 ms to 25.0 ms', 'met'] })
   const [row] = ratioSection(measured()).rows
   expect(row).toMatchObject({ cells: ['–', '0.250', '0.250 to 0.250', '–', 'n = 7', '25 ms', '100 ms'] })
 })
 
-it('refuses the ratio if a list lacked a socket', () => {
-  expect(ratioSection(measured(SOCKETS - 1)).rows).toMatchObject([{ refused: ['a list by netlink was not whole'] }])
+it('rejects the ratio if a listing missed a socket', () => {
+  expect(ratioSection(measured(SOCKETS - 1)).rows).toMatchObject([{ refused: ['a netlink listing was incomplete'] }])
 })

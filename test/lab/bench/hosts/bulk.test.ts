@@ -1,4 +1,4 @@
-/** Transfers: which of them count, and for which reason one does not. */
+/** Tests the validation of bulk transfers. */
 import { describe, expect, it } from 'vitest'
 import { BULK_BYTES, type BulkWay, type Transfer, transferProblems } from '../../../../lab/bench/hosts/bulk.ts'
 import type { EngineCounts } from '../../../../lab/bench/labs.ts'
@@ -38,7 +38,7 @@ function good(direction: Direction, way: BulkWay): Transfer {
   }
 }
 
-describe('counts if all of it went the way claimed', () => {
+describe('is valid if all data took the expected path', () => {
   const ways = ['mac', 'ipip', 'direct'] as const
   it.each(ways)('upload, %s', (way) => expect(transferProblems('upload', way, 1_000, good('upload', way))).toEqual([]))
   it.each(ways)('download, %s', (way) =>
@@ -46,11 +46,11 @@ describe('counts if all of it went the way claimed', () => {
   )
 })
 
-it('counts by the bare hop, which takes uploads', () => {
+it('accepts an upload via the bare hop', () => {
   expect(transferProblems('upload', 'hop', undefined, good('upload', 'hop'))).toEqual([])
 })
 
-it('may be fast where nothing limits it', () => {
+it('accepts any rate on an unlimited link', () => {
   const fast = { ...good('upload', 'mac'), bytesPerSecond: 2e9 }
   expect(transferProblems('upload', 'mac', undefined, fast)).toEqual([])
 })
@@ -66,7 +66,7 @@ interface Bad {
 }
 
 const bad: Bad[] = [
-  { name: 'another answer', direction: 'upload', way: 'mac', change: { status: 405 }, says: /answered 405/ },
+  { name: 'an error status', direction: 'upload', way: 'mac', change: { status: 405 }, says: /returned status 405/ },
   {
     name: 'no limit',
     direction: 'upload',
@@ -74,7 +74,7 @@ const bad: Bad[] = [
     change: { bytesPerSecond: 2e8 },
     says: /1600 Mbit.s .* 1000/,
   },
-  { name: 'half a body', direction: 'download', way: 'mac', change: { bodyBytes: 5 }, says: /moved 5 bytes/ },
+  { name: 'half a body', direction: 'download', way: 'mac', change: { bodyBytes: 5 }, says: /transferred 5 bytes/ },
   {
     name: 'bytes missing at h2',
     direction: 'upload',
@@ -89,35 +89,41 @@ const bad: Bad[] = [
     change: { h2Tx: 5 },
     says: /5 bytes left h2/,
   },
-  { name: 'bytes past h1', direction: 'upload', way: 'ipip', change: { h1Rx: 5 }, says: /5 bytes passed h1/ },
+  {
+    name: 'bytes that bypassed h1',
+    direction: 'upload',
+    way: 'ipip',
+    change: { h1Rx: 5 },
+    says: /5 bytes went through h1/,
+  },
   {
     name: 'replies through h1',
     direction: 'download',
     way: 'mac',
     change: { h1Tx: WHOLE },
-    says: /did not go directly/,
+    says: /did not use direct server return/,
   },
-  { name: 'a flow that stayed', direction: 'upload', way: 'mac', h1: { flowsRedirected: 0 }, says: /0 flows were/ },
+  { name: 'a flow served locally', direction: 'upload', way: 'mac', h1: { flowsRedirected: 0 }, says: /0 flows were/ },
   {
-    name: 'a flow that never came',
+    name: 'a flow that never reached h2',
     direction: 'upload',
     way: 'mac',
     h2: { flowsReceived: 0 },
     says: /received 0 flows/,
   },
   {
-    name: 'the other mode',
+    name: 'the wrong forwarding mode',
     direction: 'download',
     way: 'ipip',
     h1: { packetsMac: 2 },
-    says: /2 packets went by the other/,
+    says: /2 packets used the wrong/,
   },
   {
-    name: 'no packet of this mode',
+    name: 'no packet in this forwarding mode',
     direction: 'upload',
     way: 'mac',
     h1: { packetsMac: 0 },
-    says: /no packet went by mac/,
+    says: /no packet was forwarded via mac/,
   },
   { name: 'direct through h1', direction: 'upload', way: 'direct', change: { h1Rx: WHOLE }, says: /reached h1/ },
   {
@@ -128,22 +134,28 @@ const bad: Bad[] = [
     says: /3 packets of a direct/,
   },
   {
-    name: 'a bare hop that the engine took over',
+    name: 'bare hop traffic handled by the datapath',
     direction: 'upload',
     way: 'hop',
     h1: { packetsMac: 7 },
     says: /7 pack/,
   },
-  { name: 'bytes past the bare hop', direction: 'upload', way: 'hop', change: { h1Tx: 5 }, says: /5 bytes passed/ },
   {
-    name: 'a bare hop to nowhere',
+    name: 'bytes that bypassed the bare hop',
+    direction: 'upload',
+    way: 'hop',
+    change: { h1Tx: 5 },
+    says: /5 bytes went through/,
+  },
+  {
+    name: 'bare hop traffic that never reached h2',
     direction: 'upload',
     way: 'hop',
     h2: { flowsReceived: 0 },
     says: /received 0 flows/,
   },
   {
-    name: "direct through h2's engine",
+    name: "direct traffic through h2's datapath",
     direction: 'upload',
     way: 'direct',
     h2: { packetsLocal: 9 },
@@ -151,7 +163,7 @@ const bad: Bad[] = [
   },
 ]
 
-describe('is refused for', () => {
+describe('is rejected for', () => {
   it.each(bad)('$name', ({ direction, way, change, h1, h2, says }) => {
     const run = good(direction, way)
     const changed = { ...run, ...change, h1: { ...run.h1, ...h1 }, h2: { ...run.h2, ...h2 } }

@@ -1,4 +1,4 @@
-/** Runs of ab: what it prints, which runs count, and what is made of them. */
+/** Tests the parsing of ab output, the validation of runs, and the latency table. */
 import { describe, expect, it } from 'vitest'
 import { latencyProblems, latencyRows, type LatencyRun } from '../../../../lab/bench/hosts/latency.ts'
 import type { EngineCounts } from '../../../../lab/bench/labs.ts'
@@ -16,13 +16,17 @@ describe('ab', () => {
   const expected = { requests: 50_000, failed: 0, kept: 50_000, badAnswers: 0, p50Us: 90, p99Us: 250 }
   it.each([
     { name: 'a clean run', output: OUTPUT, result: expected },
-    { name: 'other answers', output: `${OUTPUT}Non-2xx responses:      3\n`, result: { ...expected, badAnswers: 3 } },
+    {
+      name: 'non-2xx responses',
+      output: `${OUTPUT}Non-2xx responses:      3\n`,
+      result: { ...expected, badAnswers: 3 },
+    },
   ])('$name', ({ output, result }) => expect(parseAb(output, CSV)).toEqual(result))
 
   it.each([
     { name: 'nothing', output: '', csv: CSV },
     { name: 'no percentiles', output: OUTPUT, csv: 'Percentage served,Time in ms\n' },
-  ])('refuses $name', ({ output, csv }) => expect(() => parseAb(output, csv)).toThrow(/ab said/))
+  ])('rejects $name', ({ output, csv }) => expect(() => parseAb(output, csv)).toThrow(/unexpected ab output/))
 })
 
 const NONE: EngineCounts = {
@@ -46,19 +50,31 @@ function good(way: 'mac' | 'ipip' | 'direct', p50Us = 90, p99Us = 250): LatencyR
 }
 
 describe('a run', () => {
-  it.each(['mac', 'ipip', 'direct'] as const)('%s counts', (way) => expect(latencyProblems(way, good(way))).toEqual([]))
+  it.each(['mac', 'ipip', 'direct'] as const)('%s is valid', (way) =>
+    expect(latencyProblems(way, good(way))).toEqual([]),
+  )
 
   it.each<{ name: string; way: 'mac' | 'direct'; ab?: object; h1?: object; h2?: object; says: RegExp }>([
     { name: 'too few requests', way: 'mac', ab: { requests: 999, kept: 999 }, says: /999 requests are too few/ },
     { name: 'failures', way: 'mac', ab: { failed: 1 }, says: /1 requests failed/ },
-    { name: 'bad answers', way: 'direct', ab: { badAnswers: 2 }, says: /2 answers/ },
+    { name: 'error responses', way: 'direct', ab: { badAnswers: 2 }, says: /2 responses/ },
     { name: 'a connection per GET', way: 'mac', ab: { kept: 0 }, says: /closed the connection/ },
-    { name: 'a flow that stayed', way: 'mac', h1: { flowsRedirected: 0 }, says: /0 flows were redirected/ },
-    { name: 'a flow that never came', way: 'mac', h2: { flowsReceived: 0 }, says: /received 0 flows/ },
-    { name: 'requests past the engine', way: 'mac', h1: { packetsMac: 9 }, says: /9 packets went by mac/ },
-    { name: 'the other mode', way: 'mac', h1: { packetsIpip: 9 }, says: /9 packets went by the other/ },
-    { name: 'direct through an engine', way: 'direct', h2: { packetsLocal: 4 }, says: /4 packets of a direct run/ },
-  ])('is refused for $name', ({ way, ab, h1, h2, says }) => {
+    { name: 'a flow served locally', way: 'mac', h1: { flowsRedirected: 0 }, says: /0 flows were redirected/ },
+    { name: 'a flow that never reached h2', way: 'mac', h2: { flowsReceived: 0 }, says: /received 0 flows/ },
+    {
+      name: 'requests that bypassed the datapath',
+      way: 'mac',
+      h1: { packetsMac: 9 },
+      says: /9 packets were forwarded via mac/,
+    },
+    { name: 'the wrong forwarding mode', way: 'mac', h1: { packetsIpip: 9 }, says: /9 packets used the wrong/ },
+    {
+      name: 'direct traffic through a datapath',
+      way: 'direct',
+      h2: { packetsLocal: 4 },
+      says: /4 packets of a direct run/,
+    },
+  ])('is rejected for $name', ({ way, ab, h1, h2, says }) => {
     const run = good(way)
     const changed = { ab: { ...run.ab, ...ab }, h1: { ...run.h1, ...h1 }, h2: { ...run.h2, ...h2 } }
     expect(latencyProblems(way, changed).join('; ')).toMatch(says)
@@ -66,7 +82,7 @@ describe('a run', () => {
 })
 
 describe('the rows', () => {
-  it('show what is added, pair by pair', () => {
+  it('show the added latency for each pair', () => {
     const rows = latencyRows({
       datapath: 'tun',
       mode: 'mac',
@@ -74,20 +90,20 @@ describe('the rows', () => {
       direct: [good('direct', 90, 250), good('direct', 80, 300)],
     })
     expect(rows.map((row) => ('cells' in row ? [row.name, row.cells[1], row.cells[4]] : row))).toEqual([
-      ['p50, redirected by mac', '85 µs', '60 110'],
-      ['p99, redirected by mac', '925 µs', '650 1,200'],
+      ['p50, redirected via mac', '85 µs', '60 110'],
+      ['p99, redirected via mac', '925 µs', '650 1,200'],
     ])
   })
 
-  it('are refused for the bpf engine when its worker saw to the packets', () => {
+  it('are rejected for the eBPF datapath when user space handled the packets', () => {
     const rows = latencyRows({ datapath: 'bpf', mode: 'mac', through: [good('mac')], direct: [good('direct')] })
     expect(rows.map((row) => ('refused' in row ? row.refused : row))).toEqual([
-      ['the worker of h1 saw to 60000 of 60000 packets'],
-      ['the worker of h1 saw to 60000 of 60000 packets'],
+      ['h1 handled 60000 of 60000 packets in user space'],
+      ['h1 handled 60000 of 60000 packets in user space'],
     ])
   })
 
-  it('are refused when one run is', () => {
+  it('are rejected if any run is invalid', () => {
     const rows = latencyRows({ datapath: 'tun', mode: 'ipip', through: [good('mac')], direct: [good('direct')] })
     expect(rows.map((row) => 'refused' in row)).toEqual([true, true])
   })

@@ -1,4 +1,4 @@
-/** The figure of a host that redirects nothing, made from shares of a core. */
+/** Tests how the CPU overhead is computed for a node that redirects nothing. */
 import { describe, expect, it } from 'vitest'
 import { type LocalRaw, localRow } from '../../../../lab/bench/hosts/local.ts'
 
@@ -12,10 +12,10 @@ function rowOf(...ours: Partial<LocalRaw['ours'][number]>[]): ReturnType<typeof 
   })
 }
 
-describe('what the engine takes', () => {
+describe('datapath CPU overhead', () => {
   it.each([
     {
-      name: 'is what the daemon needs beyond being idle, and the program',
+      name: 'is the daemon CPU time above idle plus the eBPF program time',
       run: {},
       cells: ['0.54 %', '0.50 %', '0.04 %'],
     },
@@ -25,7 +25,7 @@ describe('what the engine takes', () => {
     expect('cells' in row && [row.cells[1], row.cells[5], row.cells[6]]).toEqual(cells)
   })
 
-  it('is not told when a run is refused', () => {
+  it('is not reported when a run is rejected', () => {
     expect(rowOf({}, { problems: ['only 2 GET/s'] })).toEqual({ name: 'keep-alive', refused: ['only 2 GET/s'] })
   })
 })

@@ -1,4 +1,4 @@
-/** Replacements of a daemon: which of them count, and what is said about them; and the output of nft. */
+/** Tests the validation and results of the daemon restart benchmark, and the parsing of nft counters. */
 import { describe, expect, it } from 'vitest'
 import { parseCounter, REPLACE_COLUMNS, replacementRow, type ReplaceRun } from '../../../../lab/bench/hosts/replace.ts'
 
@@ -12,33 +12,49 @@ function cellsOf(ours: ReplaceRun[]): Record<string, string> {
   return Object.fromEntries(REPLACE_COLUMNS.map((column, i) => [column, row.cells[i]!]))
 }
 
-describe('a replacement', () => {
-  it('is as it should be when nothing is lost', () => {
+describe('a daemon restart', () => {
+  it('meets the target when nothing is lost', () => {
     expect(cellsOf([REPLACED, { ...REPLACED, tookMs: 900 }])).toEqual({
       target: '0',
-      'lost, at most': '0',
+      'max lost': '0',
       verdict: 'met',
-      'each replacement': '0 0',
+      'each restart': '0 0',
       sent: '50,300',
-      'came to h1 itself': '0',
+      'delivered locally on h1': '0',
       'socket errors': '0',
-      'replaced within': '1,200 ms',
+      'max restart time': '1,200 ms',
     })
   })
 
   it.each<{ name: string; run: Partial<ReplaceRun>; says: Record<string, string> }>([
-    { name: 'one packet is lost', run: { arrived: 50_299 }, says: { 'lost, at most': '1', 'each replacement': '0 1' } },
+    { name: 'one packet is lost', run: { arrived: 50_299 }, says: { 'max lost': '1', 'each restart': '0 1' } },
     { name: 'a connection breaks', run: { wrk: { ...WRK, socketErrors: 1 } }, says: { 'socket errors': '1' } },
   ])('misses the target when $name', ({ run, says }) => {
     expect(cellsOf([REPLACED, { ...REPLACED, ...run }])).toMatchObject({ verdict: 'missed', ...says })
   })
 
   it.each<{ name: string; ours?: Partial<ReplaceRun>; reference?: Partial<ReplaceRun>; says: RegExp }>([
-    { name: 'packets are lost anyway', reference: { arrived: 50_290 }, says: /^10 packets were lost, .* nobody was/ },
-    { name: 'connections break anyway', reference: { wrk: { ...WRK, socketErrors: 2 } }, says: /2 socket errors/ },
-    { name: 'another host takes over', ours: { passed: 50_299 }, says: /^only 50,299 of 50,300 packets came by h1/ },
-    { name: 'hardly anybody asks', ours: { wrk: { ...WRK, requestsPerSecond: 999 } }, says: /^999 GET.s are too few/ },
-  ])('says nothing when $name', ({ ours, reference, says }) => {
+    {
+      name: 'the control run loses packets',
+      reference: { arrived: 50_290 },
+      says: /^10 packets were lost, .* without a restart/,
+    },
+    {
+      name: 'connections break in the control run',
+      reference: { wrk: { ...WRK, socketErrors: 2 } },
+      says: /2 socket errors/,
+    },
+    {
+      name: 'another node takes over the VIP',
+      ours: { passed: 50_299 },
+      says: /^only 50,299 of 50,300 packets went through h1/,
+    },
+    {
+      name: 'the request rate is too low',
+      ours: { wrk: { ...WRK, requestsPerSecond: 999 } },
+      says: /^999 GET.s is too low/,
+    },
+  ])('gives no result when $name', ({ ours, reference, says }) => {
     const row = replacementRow({
       mode: 'mac',
       ours: [{ ...REPLACED, ...ours }],
@@ -48,11 +64,11 @@ describe('a replacement', () => {
   })
 })
 
-describe('a counter of nft', () => {
-  it('is read from its listing', () => {
+describe('an nft counter', () => {
+  it('is parsed from the nft listing', () => {
     const listing = { nftables: [{ metainfo: {} }, { counter: { name: 'seen', packets: 7, bytes: 420 } }] }
     expect(parseCounter(JSON.stringify(listing))).toBe(7)
   })
 
-  it('must be there', () => expect(() => parseCounter('{"nftables":[]}')).toThrow(/no counter/))
+  it('throws if it is missing', () => expect(() => parseCounter('{"nftables":[]}')).toThrow(/no counter/))
 })

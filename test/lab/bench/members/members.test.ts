@@ -1,4 +1,6 @@
-/** The benchmarks of membership, without a lab: what is read from logs, nft and the kernel, and what follows from it. */
+/**
+ * Tests the membership benchmarks without a lab: parsing of logs, nft counters and kernel statistics, and the verdicts.
+ */
 import { describe, expect, it } from 'vitest'
 import { type Calm, calmSection, parseChanges } from '../../../../lab/bench/members/calm.ts'
 import { type Round, detectSection, seenByAllMs } from '../../../../lab/bench/members/detect.ts'
@@ -21,14 +23,14 @@ describe('packet loss', () => {
       ],
     })
 
-  it('is a share of a thousand, at the interface, and counted', () => {
+  it('is applied per mille at the interface and counted', () => {
     expect(lossRules('eth0', 0.15)).toContain('hook ingress device "eth0"')
     expect(lossRules('eth0', 0.15)).toMatch(/counter\n\s+numgen random mod 1000 < 150 counter drop/)
   })
 
   it('is read back from nft', () => expect(parseLoss(listing(1_000, 149))).toEqual({ arrived: 1_000, dropped: 149 }))
 
-  it('without its counters is an error', () => expect(() => parseLoss(listing(5))).toThrow(/no counters/))
+  it('throws if the counters are missing', () => expect(() => parseLoss(listing(5))).toThrow(/no counters/))
 
   it.each([
     { name: 'as intended', arrived: 10_000, dropped: 1_512, problems: 0 },
@@ -51,26 +53,26 @@ describe('calm', () => {
   ].join('\n')
   const changes = parseChanges('h1', log)
 
-  it('reads all changes of status from a log, and nothing else', () => {
+  it('reads only the status changes from a log', () => {
     expect(changes.map(({ member, status }) => `${member} ${status}`)).toEqual(['h2 suspect', 'h2 dead'])
     expect(changes[0]!.atMs).toBe(Date.UTC(2026, 10, 22, 18))
   })
 
   const loss = [{ host: 'h1', arrived: 1_000, dropped: 150 }]
   it.each<[string, Partial<Calm>, string]>([
-    ['ten minutes without a death', { minutes: 10 }, 'met'],
-    ['less is no verdict', { minutes: 2 }, 'open'],
-    ['a death is one at any time', { minutes: 2, changes }, 'missed'],
+    ['ten minutes without a false positive', { minutes: 10 }, 'met'],
+    ['a shorter run gives no verdict', { minutes: 2 }, 'open'],
+    ['a false positive misses the target in a run of any length', { minutes: 2, changes }, 'missed'],
   ])('%s', (_name, calm, verdict) => {
     const section = calmSection({ minutes: 10, changes: [], loss, incomplete: [], ...calm })
     expect(cellsOf(section.rows[0])[2]).toBe(verdict)
-    expect(section.remarks).toEqual(verdict === 'missed' ? ['h1 took h2 for dead'] : [])
+    expect(section.remarks).toEqual(verdict === 'missed' ? ['h1 declared h2 dead'] : [])
   })
 
   it.each<[string, Partial<Calm>]>([
-    ['the loss was not what it should be', { loss: [{ host: 'h1', arrived: 1_000, dropped: 0 }] }],
-    ['a log has holes', { incomplete: ['h4'] }],
-  ])('is refused when %s', (_name, calm) => {
+    ['the loss rate was wrong', { loss: [{ host: 'h1', arrived: 1_000, dropped: 0 }] }],
+    ['a log has gaps', { incomplete: ['h4'] }],
+  ])('is rejected when %s', (_name, calm) => {
     const section = calmSection({ minutes: 10, changes: [], loss, incomplete: [], ...calm })
     expect(section.rows[0]).toHaveProperty('refused')
   })
@@ -103,18 +105,18 @@ describe('detection', () => {
     expect(cellsOf(row(name))[4]).toBe(max)
   })
 
-  it('is refused when one never saw it, and the living taken for dead are named', () => {
-    expect(row('host silently cut, 15 % loss')).toHaveProperty('refused')
-    expect(section.remarks).toEqual(['host silently cut, 15 % loss, h1: the living h3 were taken for dead'])
+  it('is rejected when a node never detected the failure, and lists false positives', () => {
+    expect(row('host disconnected, 15 % loss')).toHaveProperty('refused')
+    expect(section.remarks).toEqual(['host disconnected, 15 % loss, h1: h3 falsely declared dead'])
   })
 
-  it('under loss is refused when there was none', () => {
+  it('with packet loss is rejected when no packets were lost', () => {
     const { rows } = detectSection(rounds, [{ host: 'h1', arrived: 1_000, dropped: 0 }])
     expect(rows.map((one) => 'refused' in one)).toEqual([false, false, true, true])
   })
 })
 
-it('an idle daemon is judged by the median, with the programs that it starts', () => {
+it('the idle verdict uses the median and includes child processes', () => {
   const cost = (host: string, cpuSeconds: number, rxBytes: number) => ({
     host,
     cpuSeconds,
@@ -133,20 +135,20 @@ it('an idle daemon is judged by the median, with the programs that it starts', (
   expect(cellsOf(rows[2]).slice(0, 3)).toEqual(['≤ 3,000 B/s', '4,000 B/s', 'missed'])
 })
 
-it('the console is judged by what viewers add, pair by pair', () => {
+it('the console verdict uses the added cost of viewers in each pair', () => {
   const cost = (viewers: number, cpu: number, rssMiB: number) => ({ viewers, cpu, rssMiB })
   const { rows } = consoleSection([cost(0, 0.02, 110), cost(10, 0.025, 135), cost(0, 0.03, 112), cost(10, 0.033, 136)])
   expect(cellsOf(rows[0]).slice(1)).toEqual(['0.40 %', 'met', '2.50 %', '2.90 %'])
   expect(cellsOf(rows[1]).slice(1)).toEqual(['25 MiB', 'missed', '111 MiB', '136 MiB'])
 })
 
-it('what gossip alone sends is read from the metrics', () => {
+it('gossip traffic is read from the metrics', () => {
   const metrics = '# TYPE dpr_gossip_bytes_total counter\ndpr_gossip_bytes_total{direction="out"} 12345\n'
   expect(parseGossipBytes(metrics, 'out')).toBe(12_345)
   expect(() => parseGossipBytes(metrics, 'in')).toThrow(/dpr_gossip_bytes_total/)
 })
 
-describe('a failure is noticed by all', () => {
+describe('time until all nodes detect a failure', () => {
   const seen = (...times: (number | undefined)[]): number | undefined =>
     seenByAllMs({
       fault: 'f',
@@ -155,6 +157,6 @@ describe('a failure is noticed by all', () => {
       actMs: 1,
       seen: times.map((afterMs) => ({ observer: 'h', afterMs, reason: undefined, wrong: [] })),
     })
-  it('when the last has', () => expect(seen(10, 30, 20)).toBe(30))
-  it('never, if one never does', () => expect(seen(10, undefined, 20)).toBeUndefined())
+  it('is that of the slowest node', () => expect(seen(10, 30, 20)).toBe(30))
+  it('is undefined if one node never detects the failure', () => expect(seen(10, undefined, 20)).toBeUndefined())
 })

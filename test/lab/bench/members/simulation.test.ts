@@ -1,4 +1,4 @@
-/** Questions to the simulations, and how answers are read and judged. */
+/** Tests the scenarios of the simulation benchmark, and how their results are evaluated. */
 import { describe, expect, it } from 'vitest'
 import { fileName, QUESTIONS, simulationSection, verdictOf } from '../../../../lab/bench/members/simulation.ts'
 import { simulate } from '../../../../lab/simulate/simulate.ts'
@@ -12,38 +12,38 @@ function question(start: string) {
   return found
 }
 
-it.each(QUESTIONS)('$name: can be simulated, and seeds differ', (asked) => {
+it.each(QUESTIONS)('$name: has a valid spec and distinct seeds', (asked) => {
   const all = asked.specs(FULL).map((spec) => simulationSpec(spec))
   expect(new Set(all.map(({ seed }) => seed)).size).toBe(all.length)
 })
 
-describe('answers', () => {
-  it('come from reports', async () => {
+describe('results', () => {
+  it('are derived from reports', async () => {
     const spec = { members: 3, durationMs: 2_000, arrivals: 'none' as const }
     const report = await simulate(spec)
-    const { shown, isMet } = question('5 members, one frozen').answer([report])
+    const { shown, isMet } = question('5 nodes, one stalled').answer([report])
     expect([shown, isMet]).toEqual(['0 of 3 (0.00 %)', true])
     const frozen = { ...report, falseAlarms: { ...report.falseAlarms, membersDeclaredDead: 1 } }
-    expect(question('5 members, one frozen').answer([report, frozen]).isMet).toBe(false)
-    expect(question('50 members, one frozen').answer([frozen]).isMet).toBe(false)
+    expect(question('5 nodes, one stalled').answer([report, frozen]).isMet).toBe(false)
+    expect(question('50 nodes, one stalled').answer([frozen]).isMet).toBe(false)
     const awake = { ...report, falseAlarms: { ...report.falseAlarms, deaths: { stalled: 5, awake: 1 } } }
-    expect(question('1,000 members, 2 % loss').answer([awake]).isMet).toBe(false)
-    expect(question('1,000 members, 2 % loss').answer([report]).isMet).toBe(true)
-    expect(question('5 members, gossip').answer([report]).isMet).toBe(true)
+    expect(question('1,000 nodes, 2 % loss').answer([awake]).isMet).toBe(false)
+    expect(question('1,000 nodes, 2 % loss').answer([report]).isMet).toBe(true)
+    expect(question('5 nodes, gossip').answer([report]).isMet).toBe(true)
     // Nobody died, so nothing was noticed.
-    expect(question('1,000 members, 1 % loss').answer([report]).isMet).toBe(false)
+    expect(question('1,000 nodes, 1 % loss').answer([report]).isMet).toBe(false)
   })
 
   it.each([
-    { name: 'as much as wanted', effort: FULL, isMet: true, verdict: 'met' },
+    { name: 'enough seeds', effort: FULL, isMet: true, verdict: 'met' },
     { name: 'too few seeds', effort: { seeds: 10, minutes: 10 }, isMet: true, verdict: 'open' },
-    { name: 'one that fails is enough', effort: { seeds: 1, minutes: 1 }, isMet: false, verdict: 'missed' },
+    { name: 'one failure misses the target', effort: { seeds: 1, minutes: 1 }, isMet: false, verdict: 'missed' },
   ])('$name: $verdict', ({ effort, isMet, verdict }) => {
-    expect(verdictOf(question('5 members, one frozen'), effort, isMet)).toBe(verdict)
+    expect(verdictOf(question('5 nodes, one stalled'), effort, isMet)).toBe(verdict)
   })
 })
 
-it('what was not simulated has no verdict, and what failed no figure', () => {
+it('a skipped scenario has no verdict, and a failed scenario has no result', () => {
   const { rows } = simulationSection([], FULL)
   expect(rows.length).toBe(2 * QUESTIONS.length)
   expect(rows.every((row) => 'cells' in row && row.cells[2] === 'open')).toBe(true)
@@ -51,7 +51,7 @@ it('what was not simulated has no verdict, and what failed no figure', () => {
   expect(simulationSection([failed], FULL).rows.filter((row) => 'refused' in row)).toHaveLength(1)
 })
 
-it('pictures are named by what they show', () => {
-  expect(fileName('1,000 members, 2 % loss, 1 % of them')).toBe('1000-members-2-loss-1-of-them')
+it('chart files are named after their scenario', () => {
+  expect(fileName('1,000 nodes, 2 % loss, 1 % of nodes')).toBe('1000-members-2-loss-1-of-them')
   expect(new Set(QUESTIONS.map(({ name }) => fileName(name))).size).toBe(QUESTIONS.length)
 })

@@ -19,7 +19,7 @@ const QUICK_SECONDS_MAX = 300
 const FULL_SECONDS_MAX = 3 * 3_600
 
 describe('the plan', () => {
-  it('has every point of every curve once, each in a lab that is large enough', () => {
+  it('has every data point once, each in a large enough lab', () => {
     const plan = planOf(['tun', 'bpf'], FULL)
     const cells = plan.flatMap((lab) => lab.cells)
     const keys = cells.map(({ engine, configuration, load }) => JSON.stringify([engine, configuration.name, load]))
@@ -31,14 +31,14 @@ describe('the plan', () => {
     }
   })
 
-  it('builds no cluster twice, and DPR on exactly as many hosts as it is about', () => {
+  it('builds each cluster once, and runs DPR on exactly the required number of hosts', () => {
     const plan = planOf(['tun', 'bpf'], FULL)
     expect(new Set(plan.map(({ engine, hosts }) => `${engine} ${hosts}`)).size).toBe(plan.length)
     const withDpr = plan.filter(({ engine }) => engine !== null)
     for (const lab of withDpr) for (const cell of lab.cells) expect(hostsOf(cell.configuration)).toBe(lab.hosts)
   })
 
-  it('keeps to its time', () => {
+  it('stays within its time budget', () => {
     expect(secondsOf(planOf(['tun', 'bpf'], QUICK))).toBeLessThan(QUICK_SECONDS_MAX)
     expect(secondsOf(planOf(['tun', 'bpf'], FULL))).toBeLessThan(FULL_SECONDS_MAX)
   })
@@ -50,31 +50,31 @@ describe('findings', () => {
   // DPR loses a tenth in these points, as the paper's did; without DPR nothing is lost.
   const points = cells.map((cell) => pointOf(cell, cell.engine === null ? 1 : 0.9))
 
-  it('saturation is what two hosts with DPR reach of what they reach without', () => {
+  it('saturation is the throughput of two hosts with DPR relative to two hosts without DPR', () => {
     expect(saturation(points, 'tun', stateful)).toBeCloseTo(0.9, 9)
   })
 
-  it('loads that two hosts can carry say nothing about saturation', () => {
+  it('loads below the capacity of two hosts do not count toward saturation', () => {
     const light = points.filter(({ requestedPerS }) => requestedPerS !== null && requestedPerS <= 200)
     expect(saturation(light, 'tun', stateful)).toBeUndefined()
   })
 
-  it('a peak is the mean from 50 users a host on, and speedup compares it with one host times the number', () => {
+  it('the peak is the mean at 50 or more users per host, and speedup compares it with linear scaling', () => {
     expect(peak(points, null, scaled(null, 1))).toBeCloseTo(100, 9)
     expect(peak(points, 'tun', scaled('ring', 5))).toBeCloseTo(450, 9)
     expect(speedup(points, 'tun', scaled('router', 5))).toBeCloseTo(0.9, 9)
   })
 
-  it('the processor share is the daemons’ time for a GET ÷ what a full host has for one', () => {
+  it('the CPU share is the daemon time per GET ÷ the time per GET of a saturated host', () => {
     expect(processorShare(points, 'tun', stateful)).toBeCloseTo(0.02, 9)
   })
 
-  it('points that did not keep up with what was requested are told from those that did', () => {
+  it('distinguishes points that reached the requested rate from points that did not', () => {
     const curve = curveOf(points, null, TWO_HOSTS, 'get')
     expect(curve.filter(keptUp).map(({ requestedPerS }) => requestedPerS)).toEqual([40, 80, 120, 160, 180, 200])
   })
 
-  it('a point with a problem is in no curve, and stands in the report with its reason', () => {
+  it('an invalid point is not plotted, and the report lists it with the reason', () => {
     const wrong = points.map((point) =>
       point.cell.configuration === ONE_HOST ? { ...point, problems: ['7 of 9 GETs failed'] } : point,
     )
@@ -92,7 +92,7 @@ describe('the report', () => {
     .map((cell) => pointOf(cell, cell.engine === null ? 1 : cell.engine === 'tun' ? 0.96 : 0.99))
   const report = reportOf(points, ['tun', 'bpf'])
 
-  it('draws figures 2 to 5, with all configurations and both engines', () => {
+  it('draws figures 2 to 5, with all configurations and both datapaths', () => {
     const figures = report.sections.flatMap((section) => section.figures ?? []).filter((figure) => 'panels' in figure)
     expect(figures.map(({ file }) => file)).toEqual(['figure-2', 'figure-3', 'figure-4', 'figure-5'])
     const names = figures[0]!.panels.map((panel) => panel.lines.map(({ name }) => name))
@@ -103,7 +103,7 @@ describe('the report', () => {
     }
   })
 
-  it('judges each target by what was measured', () => {
+  it('checks each target against the measurements', () => {
     const rows = new Map(report.sections[0]!.table!.rows.map((row) => [row[0], row]))
     expect(rows.get('tun: saturation, Stateful/Balanced ÷ Baseline 2-Host')).toEqual(
       expect.arrayContaining(['0.900', '≥ 0.95', '0.960', 'met']),
@@ -112,7 +112,7 @@ describe('the report', () => {
     expect(rows.get('bpf: peak of 5 hosts with ring ÷ ideal')!.at(-1)).toBe('met')
   })
 
-  it('claims nothing where nothing was measured', () => {
+  it('gives no verdict without measurements', () => {
     const rows = reportOf([], ['bpf']).sections[0]!.table!.rows
     expect(rows.map((row) => row.at(-1))).toEqual(rows.map(() => 'open'))
   })

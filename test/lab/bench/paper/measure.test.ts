@@ -28,41 +28,41 @@ const [centralized, stateless, stateful] = THROUGH_DPR as [Configuration, Config
 const halves = client({ h1: ANSWERED / 2, h2: ANSWERED / 2 })
 const none = { local: 0, redirected: 0, daemonSeconds: 0 }
 
-describe('a point is refused', () => {
+describe('a data point is rejected', () => {
   it.each([
-    ['unless somebody got an answer', TWO_HOSTS, none, client({}), 'nobody got an answer'],
+    ['when no request got a response', TWO_HOSTS, none, client({}), 'no request got a response'],
     ['when GETs failed', TWO_HOSTS, none, client({ h1: 500, h2: 500 }, 3), '3 of 1003 GETs failed'],
-    ['when a server got nothing', TWO_HOSTS, none, client({ h1: ANSWERED }), 'answers came from h1'],
+    ['when a server got no requests', TWO_HOSTS, none, client({ h1: ANSWERED }), 'responses came from h1'],
     [
-      'when a router served',
+      'when the router served requests',
       centralized,
       { ...none, redirected: 1_000 },
       client({ h1: 1, h2: 500, h3: 500 }),
-      'answers came from h1, h2, h3',
+      'responses came from h1, h2, h3',
     ],
     [
-      'when a router kept flows',
+      'when the router kept flows local',
       centralized,
       { ...none, local: 10, redirected: 990 },
       halves,
       '99.0 % were redirected instead of 100.0 % to 100.0 %',
     ],
     [
-      'when connections went past the engines',
+      'when connections bypassed the datapaths',
       stateful,
       { ...none, local: 400, redirected: 400 },
       halves,
-      'the engines saw 800 of 1000 connections',
+      'the datapaths saw 800 of 1000 connections',
     ],
     [
-      'when a ring dealt unevenly',
+      'when round robin was uneven',
       stateful,
       { ...none, local: 600, redirected: 400 },
       halves,
       '40.0 % were redirected instead of 47.0 % to 53.0 %',
     ],
     [
-      'when a hash sent all one way',
+      'when hashing was too skewed',
       stateless,
       { ...none, local: 300, redirected: 700 },
       halves,
@@ -83,12 +83,12 @@ describe('a point is refused', () => {
     [stateful, { ...none, local: 501, redirected: 503 }],
     [stateless, { ...none, local: 450, redirected: 554 }],
     [scaled('above-average', 2), { ...none, local: 1_000, redirected: 2 }],
-  ])('but not when all went as it should have: $name', (configuration, used) => {
+  ])('but not after a valid run: $name', (configuration, used) => {
     const cell = { engine: null, configuration, load: { kind: 'surge', users: 10 } as const, seconds: 4 }
     expect(pointProblems(cell, used, [halves])).toEqual([])
   })
 
-  it('nor when one host could carry a light load alone, and kept it', () => {
+  it('but not when one host served a light load locally', () => {
     const cell = {
       engine: 'tun',
       configuration: scaled('above-average', 2),

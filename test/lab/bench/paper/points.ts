@@ -1,4 +1,4 @@
-/** Points as a run would have measured them, for tests of what follows from them. */
+/** Synthetic data points for tests of the derived results. */
 import type { Point } from '../../../../lab/bench/paper/measure.ts'
 import { type Cell, HOST_CAPACITY } from '../../../../lab/bench/paper/plan.ts'
 

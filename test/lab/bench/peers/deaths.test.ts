@@ -30,22 +30,22 @@ interface Case {
   fates: Partial<Fates>
 }
 
-describe('the fate of a connection that was open', () => {
+describe('outcome of an open connection', () => {
   const cases: Case[] = [
-    { name: 'goes on as if nothing had happened', how: 'closed', fates: { living: 1 } },
-    { name: 'pauses and goes on', how: 'closed', pause: [1_100, 3_100], fates: { living: 1, pauseMs: 2_000 } },
-    { name: 'had paused before', how: 'closed', pause: [200, 900], fates: { living: 1 } },
+    { name: 'is unaffected', how: 'closed', fates: { living: 1 } },
+    { name: 'stalls and recovers', how: 'closed', pause: [1_100, 3_100], fates: { living: 1, pauseMs: 2_000 } },
+    { name: 'stalled before the failure', how: 'closed', pause: [200, 900], fates: { living: 1 } },
     { name: 'is reset', how: 'rst', atMs: 1_020, fates: { living: 1, broken: 1 } },
-    { name: 'stands still for ever', how: 'missing', pause: [1_100, 11_100], fates: { living: 1, still: 1 } },
-    { name: 'had ended before', how: 'rst', atMs: 900, fates: {} },
+    { name: 'stalls forever', how: 'missing', pause: [1_100, 11_100], fates: { living: 1, still: 1 } },
+    { name: 'closed before the failure', how: 'rst', atMs: 900, fates: {} },
     {
-      name: 'is told that its server died',
+      name: 'is notified that its server failed',
       host: 'h2',
       how: 'rst',
       atMs: 6_500,
       fates: { orphaned: 1, told: 1, toldMs: 5_500 },
     },
-    { name: 'never learns that its server died', host: 'h2', how: 'missing', fates: { orphaned: 1 } },
+    { name: 'is never notified that its server failed', host: 'h2', how: 'missing', fates: { orphaned: 1 } },
   ]
   const none: Fates = { living: 0, broken: 0, still: 0, pauseMs: 0, orphaned: 0, told: 0, toldMs: 0 }
 
@@ -59,7 +59,7 @@ describe('the fate of a connection that was open', () => {
     expect(fatesOf(ledger, WATCHED, 'h2')).toEqual({ ...none, ...fates })
   })
 
-  test('one that was opened afterwards does not count', () => {
+  test('a connection opened after the failure is not counted', () => {
     const ledger = {
       opened: new Map([[1, opened(1, 'h1', 2_000)]]),
       ended: new Map([[1, ended(1, 'h1', 'closed')]]),
@@ -87,16 +87,16 @@ function attempts(ok: (ms: number) => boolean): ProbeAttempt[] {
 describe('new connections', () => {
   test.each([
     ['never fail', () => true, 0, 0],
-    ['work again after 2.1 s', (ms: number) => ms <= 1_000 || ms >= 3_100, 2_100, 0],
-    ['never work again', (ms: number) => ms <= 1_000, null, 1],
-    ['fail now and then until the end', (ms: number) => ms <= 1_000 || ms % 300 !== 0, null, 1 / 3],
+    ['recover after 2.1 s', (ms: number) => ms <= 1_000 || ms >= 3_100, 2_100, 0],
+    ['never recover', (ms: number) => ms <= 1_000, null, 1],
+    ['fail intermittently until the end', (ms: number) => ms <= 1_000 || ms % 300 !== 0, null, 1 / 3],
   ])('%s', (_name, ok, afterMs, failingInTheEnd) => {
     const recovery = recoveryOf(attempts(ok), WATCHED)
     expect(recovery.afterMs).toBe(afterMs)
     expect(recovery.failingInTheEnd).toBeCloseTo(failingInTheEnd, 1)
   })
 
-  test('are shown as shares over the time since the death', () => {
+  test('are shown as a success rate over the time since the failure', () => {
     const shares = answeredOverTime(
       attempts((ms) => ms < 1_000 || ms >= 1_600),
       WATCHED,

@@ -60,7 +60,7 @@ const RESULTS: PeersResults = {
       visit('HAProxy', round, 500 * round, { HAProxy: 0.1 }, round === 3 ? ['h3 got 0 of 51 connections'] : []),
       visit('DPR bpf, ring', round, 900 * round, { 'DPR bpf, ring': 0.025 }),
     ]),
-    absences: [{ setup: 'IPVS', reason: 'absent: this kernel has no ip_vs' }],
+    absences: [{ setup: 'IPVS', reason: 'unavailable: this kernel has no ip_vs' }],
   },
   deaths: {
     runs: [
@@ -87,13 +87,13 @@ function row(title: string, name: string): readonly string[] | undefined {
 }
 
 describe('the report', () => {
-  test('says how everybody is set up, or why it is absent', () => {
-    expect(row('Who is compared', 'HAProxy')?.[1]).toBe('as HAProxy is')
-    expect(row('Who is compared', 'IPVS')?.[1]).toBe('absent: this kernel has no ip_vs')
+  test('describes each setup, or why it is unavailable', () => {
+    expect(row('Setups', 'HAProxy')?.[1]).toBe('as HAProxy is')
+    expect(row('Setups', 'IPVS')?.[1]).toBe('unavailable: this kernel has no ip_vs')
   })
 
-  test('compares round by round with the direct way', () => {
-    expect(row('GETs as fast as they go', 'DPR bpf, ring')).toEqual([
+  test('compares each round with the direct setup', () => {
+    expect(row('Maximum throughput', 'DPR bpf, ring')).toEqual([
       'DPR bpf, ring',
       '1,800',
       '0.90',
@@ -101,35 +101,35 @@ describe('the report', () => {
       '0.90',
       '66.7 %',
     ])
-    expect(row('Processor time', 'DPR bpf, ring')).toEqual(['DPR bpf, ring', '0.006', '0.020'])
+    expect(row('CPU time', 'DPR bpf, ring')).toEqual(['DPR bpf, ring', '0.006', '0.020'])
   })
 
-  test('refuses a figure if one of its runs could not be verified, and says why', () => {
-    expect(row('GETs as fast as they go', 'HAProxy')).toEqual(['HAProxy', 'refused', 'refused', '1,000', '0.50', '–'])
+  test('rejects a result if one of its runs is invalid, and gives the reason', () => {
+    expect(row('Maximum throughput', 'HAProxy')).toEqual(['HAProxy', 'refused', 'refused', '1,000', '0.50', '–'])
     const text = report.sections.flatMap((section) => section.text)
-    expect(text).toContain('No figure for HAProxy, a connection for each GET: h3 got 0 of 51 connections.')
-    expect(text).toContain('No figures for nginx stream: it rained.')
+    expect(text).toContain('No result for HAProxy, a connection per GET: h3 got 0 of 51 connections.')
+    expect(text).toContain('No results for nginx stream: it rained.')
   })
 
   test.each([
-    ['The process that forwards is killed', 'HAProxy', ['60 of 60, closed', '–', '0.2 s', '–']],
-    ['The process that forwards is killed', 'DPR bpf, ring', ['0 of 60', '0.4 s', '0 s', '–']],
+    ['The load balancer process is killed', 'HAProxy', ['60 of 60, closed', '–', '0.2 s', '–']],
+    ['The load balancer process is killed', 'DPR bpf, ring', ['0 of 60', '0.4 s', '0 s', '–']],
     [
-      'The host that forwards is cut off',
+      'The load balancer host is disconnected',
       'HAProxy',
-      ['60 of 60, silent', '–', 'not within 14 s: none without a second balancer', '–'],
+      ['60 of 60, stalled', '–', 'not within 14 s: needs a second balancer', '–'],
     ],
-    ['The host that forwards is cut off', 'DPR bpf, ring', ['0 of 60', 'none', '1.8 s', '6.4 s, 19 of 21']],
-    ['A server is killed', 'nftables DNAT', ['0 of 40', 'none', 'not within 14 s: 33 % still fail', '0.09 s']],
+    ['The load balancer host is disconnected', 'DPR bpf, ring', ['0 of 60', 'none', '1.8 s', '6.4 s, 19 of 21']],
+    ['A backend server is killed', 'nftables DNAT', ['0 of 40', 'none', 'not within 14 s: 33 % still fail', '0.09 s']],
   ])('%s: %s', (title, name, cells) => {
     expect(row(title, name)?.slice(1)).toEqual(cells)
   })
 
-  test('sums up what came out', () => {
+  test('summarizes the results', () => {
     expect(report.summary).toEqual([
-      'GET/s with a connection for each, direct = 1: DPR bpf, ring 0.90.',
-      'Connections lost when the process that forwards is killed: HAProxy 60 of 60, DPR bpf, ring 0 of 60.',
-      'IPVS: absent: this kernel has no ip_vs.',
+      'GET/s with a connection per GET, direct = 1: DPR bpf, ring 0.90.',
+      'Connections lost when the load balancer process is killed: HAProxy 60 of 60, DPR bpf, ring 0 of 60.',
+      'IPVS: unavailable: this kernel has no ip_vs.',
     ])
   })
 })

@@ -1,6 +1,5 @@
 /**
- * Everything that DPR is compared with, on real hosts, where it does what is claimed: connections reach every server, as the
- * servers count them.
+ * Runs every compared setup on real hosts, and checks with the servers' counters that connections reach every server.
  */
 import { describe, expect, test } from 'vitest'
 import { type Ground, setupsOf, withLabs } from '../../../../lab/bench/peers/labs.ts'
@@ -36,10 +35,10 @@ describe('connections reach every server', () => {
     const { IPVS: ipvs, ...others } = await look('balancers')
     expect(others).toEqual({ direct: [], HAProxy: [], 'nginx stream': [], 'nftables DNAT': [] })
     // IPVS is the only balancer that a kernel may lack.
-    expect(ipvs!.filter((words) => !words.startsWith('absent: this kernel has no ip_vs'))).toEqual([])
+    expect(ipvs!.filter((words) => !words.startsWith('unavailable: this kernel has no ip_vs'))).toEqual([])
   })
 
-  test('through DPR by both policies', async () => {
+  test('through DPR with both policies', async () => {
     expect(await look('tun')).toEqual({ 'DPR tun, ring': [], 'DPR tun, above-average': [] })
   })
 })

@@ -6,35 +6,40 @@ import type { WorkSummary } from '../../../../lab/load/work.ts'
 const page = (accepts: number, requests: number): string =>
   `Active connections: 1 \nserver accepts handled requests\n ${accepts} ${accepts} ${requests} \nReading: 0 Writing: 1 Waiting: 0 \n`
 
-test('what nginx has served is read from the pages of its stub_status', () => {
+test('nginx request counts are read from stub_status', () => {
   expect(parseServed(page(12, 400) + page(3, 9))).toEqual([
     { connections: 12, requests: 400 },
     { connections: 3, requests: 9 },
   ])
 })
 
-describe('a run of wrk', () => {
+describe('a wrk run', () => {
   const wrk = { requests: 3_000, requestsPerSecond: 3_000, socketErrors: 0, badAnswers: 0 }
   const served = (...connections: number[]) =>
     Object.fromEntries(connections.map((count, i) => [`h${i + 1}`, { connections: count, requests: 1_001 }]))
 
   test.each([
-    ['is one if every server got its part', wrk, served(17, 17, 17), []],
-    ['is none if a server got nothing', wrk, served(34, 17, 0), ['h3 got 0 of 51 connections']],
+    ['is valid if every server got its share', wrk, served(17, 17, 17), []],
+    ['is invalid if a server got nothing', wrk, served(34, 17, 0), ['h3 got 0 of 51 connections']],
     [
-      'is none if answers came from elsewhere',
+      'is invalid if responses came from elsewhere',
       { ...wrk, requests: 9_000 },
       served(17, 17, 17),
-      ['the servers counted 3003 requests, and wrk 9000 answers'],
+      ['the servers counted 3003 requests, but wrk counted 9000 responses'],
     ],
-    ['is none with socket errors', { ...wrk, socketErrors: 2 }, served(17, 17, 17), ['wrk had 2 socket errors']],
-    ['is none with bad answers', { ...wrk, badAnswers: 1 }, served(17, 17, 17), ['1 answers were neither 2xx nor 3xx']],
+    ['is invalid with socket errors', { ...wrk, socketErrors: 2 }, served(17, 17, 17), ['wrk had 2 socket errors']],
+    [
+      'is invalid with error responses',
+      { ...wrk, badAnswers: 1 },
+      served(17, 17, 17),
+      ['1 responses were neither 2xx nor 3xx'],
+    ],
   ])('%s', (_name, result, counted, problems) => {
     expect(wrkProblems(result, counted, 51)).toEqual(problems)
   })
 })
 
-test('a constant rate that was not reached is none, nor one with failures or a stranger among the servers', () => {
+test('a constant-rate run is invalid if it missed the rate, had failures or reached an unknown server', () => {
   const spread = { mean: 1, p50: 1, p90: 1, p99: 1, p999: 1, max: 1 }
   const summary: WorkSummary = {
     type: 'work-summary',
@@ -55,46 +60,52 @@ test('a constant rate that was not reached is none, nor one with failures or a s
   expect(constantProblems({ ...summary, achievedPerS: 400 }, 500, servers)).toEqual(['400 of 500 GET/s were achieved'])
   expect(constantProblems({ ...summary, failed: 1, errors: { timeout: 1 } }, 500, servers)).toHaveLength(1)
   expect(constantProblems({ ...summary, byHost: { ...summary.byHost, h4: 700 } }, 500, servers)).toEqual([
-    'h4 answered, which is no server',
+    'a response came from h4, which is not a server',
   ])
 })
 
-test('the constant rate is a third of what the slowest can do, in steps, and never more than 1,000 GET/s', () => {
+test('the constant rate is a third of the slowest setup, rounded to a step, and at most 1,000 GET/s', () => {
   expect([90, 1_000, 2_000, 50_000].map(constantRate)).toEqual([50, 300, 600, 1_000])
 })
 
-describe('DPR did what is claimed', () => {
+describe('a DPR run is valid', () => {
   const counts: DprCounts = { local: 1_000, redirected: 2_000, packets: 30_000, bypassed: 29_950 }
 
   test.each([
-    ['if two thirds were redirected by ring', counts, 'ring', 'bpf', []],
+    ['if policy ring redirected two thirds', counts, 'ring', 'bpf', []],
     [
-      'but not if all stayed',
+      'but not if all flows stayed local',
       { ...counts, local: 3_000, redirected: 0 },
       'ring',
       'bpf',
       ['0 % of all connections were redirected, not two thirds'],
     ],
-    ['if all stayed by above-average', { ...counts, local: 3_000, redirected: 0 }, 'above-average', 'tun', []],
     [
-      'but not if connections passed no engine',
+      'if policy above-average kept all flows local',
+      { ...counts, local: 3_000, redirected: 0 },
+      'above-average',
+      'tun',
+      [],
+    ],
+    [
+      'but not if connections bypassed the datapaths',
       { ...counts, redirected: 0 },
       'above-average',
       'tun',
-      ['the engines saw 1000 of 3000 connections'],
+      ['the datapaths saw 1000 of 3000 connections'],
     ],
     [
-      'but not if the workers of the bpf engine did it',
+      'but not if the eBPF datapath handled the packets in user space',
       { ...counts, bypassed: 0 },
       'ring',
       'bpf',
-      ['the workers saw to 30000 of 30000 packets, not the programs in the kernel'],
+      ['30000 of 30000 packets were handled in user space instead of in eBPF'],
     ],
   ] as const)('%s', (_name, counted, policy, engine, problems) => {
     expect(dprProblems(counted, 3_000, policy, engine)).toEqual(problems)
   })
 
-  test('by the sum of what its hosts have counted in the run', () => {
+  test('based on the counters of all nodes during the run', () => {
     const status = (n: number) => ({
       counters: { local: n, redirected: 2 * n, received: 0, dropped: 0 },
       packets: { local: 3 * n, mac: n, ipip: n, nat: 0, decapsulated: 0, restored: 0, held: 0 },
