@@ -4,22 +4,25 @@ import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 
 /**
- * Node strips types by WebAssembly, in each of the many threads that kernel tests start and end. What V8 does to its
- * shared wrappers after many calls is no safe thing to do while other threads end: "Check failed: jit_page.has_value()" in
+ * Node strips types with WebAssembly in each of the many threads that kernel tests start and stop. V8's tier-up of
+ * shared wasm wrappers can crash while other threads exit: "Check failed: jit_page.has_value()" in
  * UnregisterWasmAllocation below TierUpWasmToJSWrapper, seen with Node 24.21.
  */
 const NO_TIERING = '--wasm-wrapper-tiering-budget=2147483647'
 
-/** As in cli/dpr. Hundreds of engines start a thread that reads the sources: the last time's work is half of that. */
+/**
+ * Enables the compile cache, as cli/dpr does. Hundreds of datapath threads load the sources, and the cache halves that
+ * work.
+ */
 process.env['NODE_COMPILE_CACHE'] ??= join(import.meta.dirname, 'node_modules', '.cache', 'dpr')
 
-/** Whole clusters in virtual time, and mutated messages by the thousand. */
+/** Cluster simulations in virtual time, and gossip fuzz tests. */
 const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
 
-/** A cluster for every change; `kernel` has the others. */
+/** The one cluster test that runs for every change. The `kernel` project has the others. */
 const CLUSTER = 'test/integration/wire.test.ts'
 
-/** What `npm run test:ci` leaves to `npm run test:all`. */
+/** Files that `npm run test:ci` skips and `npm run test:all` runs. */
 const NOT_IN_CI = [
   'test/updates/**',
   'test/lab/package/*.kernel.test.ts',
@@ -29,16 +32,20 @@ const NOT_IN_CI = [
   'test/datapath/kernel/rules-ipv6.kernel.test.ts',
 ]
 
-/** Marks what `npm test` leaves to `npm run test:all`. */
+/** Tag for tests that `npm test` skips and `npm run test:all` runs. */
 const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
 
-/** No test takes a tenth of it on an idle machine: a verdict must not depend on who else is busy. */
+/**
+ * Timeouts only catch hangs. They are over ten times the longest test on an idle machine, so load does not cause
+ * failures.
+ */
 const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
 
 const KERNEL_WORKERS = Number(process.env['KERNEL_WORKERS'] ?? 1)
 /**
- * What is common to tests with real namespaces. Each has its own, so `KERNEL_WORKERS=3` runs three files side by side. By
- * default it is one: some judge what a host does within a second, and a starved one does it late. test/run.ts repeats those.
+ * Options for tests with real network namespaces. Each file has its own namespaces, so `KERNEL_WORKERS=3` runs three
+ * files in parallel. The default is one, because some tests have one-second deadlines that a CPU-starved node misses.
+ * test/run.ts retries those tests.
  */
 const KERNEL = {
   maxWorkers: KERNEL_WORKERS,
@@ -50,7 +57,7 @@ const KERNEL = {
   hookTimeout: 600_000,
 }
 
-/** These take minutes, and what begins last ends last. */
+/** These files take minutes, so they start first. */
 const LONGEST = [
   'test/updates',
   'rules.kernel',
@@ -76,8 +83,8 @@ class LongestFirst extends BaseSequencer {
 }
 
 /**
- * `unit` and `simulation`: pure cores, no privileges. `cluster`, `kernel` and `fault`: real namespaces, devices and daemons.
- * `kernel-tun`: those of them again, on labs with the other engine, that send packets of every kind.
+ * `unit` and `simulation` test pure logic without privileges. `cluster`, `kernel` and `fault` use real namespaces,
+ * devices and daemons. `kernel-tun` repeats the packet-level tests with the TUN datapath.
  */
 export default defineConfig({
   test: {
@@ -93,9 +100,10 @@ export default defineConfig({
             'test/**/*.kernel.test.ts',
             ...SIMULATIONS,
           ],
-          // Loading modules anew for each file is a quarter of the work. Who changes state of one puts it back.
+          // Reloading modules for each file would be a quarter of the work. A test that changes module state must
+          // restore it.
           isolate: false,
-          // Some wait for timers and sockets. By default vitest leaves one of two cores idle.
+          // Some tests wait for timers and sockets. By default, vitest leaves one of two cores idle.
           maxWorkers: availableParallelism() + 1,
           tags: TAGS,
           ...FOR_HANGING,
@@ -124,7 +132,7 @@ export default defineConfig({
           ...KERNEL,
           name: 'fault',
           include: ['test/fault/*.test.ts'],
-          // After the others, two at a time at most: what is measured there is how soon a cluster notices.
+          // Runs last and at most two at a time, because these tests measure failure detection time.
           maxWorkers: Math.min(2, KERNEL_WORKERS),
           sequence: { groupOrder: 2 },
         },

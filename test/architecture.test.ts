@@ -1,4 +1,4 @@
-/** Folders that there are, and what each may import: docs/architecture.md, "Folders". */
+/** Checks the list of source folders and what each may import. See "Folders" in docs/architecture.md. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, relative, resolve } from 'node:path'
 import { describe, expect, it } from 'vitest'
@@ -119,7 +119,7 @@ function folderOf(path: string): string | undefined {
 }
 
 describe('folders', () => {
-  it.each(Object.entries(FOLDERS))('%s imports nothing of its room but %j', (folder, allowed) => {
+  it.each(Object.entries(FOLDERS))('%s imports only %j from its top-level folder', (folder, allowed) => {
     const files = filesOf(folder)
     expect(files.length, 'files found').toBeGreaterThan(0)
     const room = roomOf(folder)!
@@ -134,7 +134,7 @@ describe('folders', () => {
     expect(wrong).toEqual([])
   })
 
-  it('there are no others', () => {
+  it('no unlisted folder exists', () => {
     const found = (['policy', 'gossip', 'datapath', 'node', 'lab'] as const).flatMap((room) =>
       readdirSync(join(ROOT, room), { withFileTypes: true })
         .filter((entry) => entry.isDirectory())
@@ -145,7 +145,7 @@ describe('folders', () => {
     expect(found.toSorted()).toEqual(Object.keys(FOLDERS).toSorted())
   })
 
-  it('none of them needs itself by way of others', () => {
+  it('folders have no import cycles', () => {
     const below = (folder: string, seen: readonly string[]): string[] =>
       FOLDERS[folder]!.flatMap((name) => {
         const next = `${roomOf(folder)!}/${name}`
@@ -172,7 +172,7 @@ function circles(imports: readonly Import[]): Record<string, string[]> {
 }
 
 describe('files', () => {
-  it('do not need each other in circles: one can be read without opening the other', () => {
+  it('have no import cycles', () => {
     const imports = ROOMS.flatMap(filesOf).flatMap(importsOf)
     expect(imports.length).toBeGreaterThan(1_000)
     expect(circles(imports)).toEqual({})
@@ -198,25 +198,25 @@ const READS_RECORDED_CLAIMS = [
   'node/handoff/pull-tracker.ts',
 ]
 
-describe('who announces an address', () => {
+describe('VIP ownership', () => {
   const using = (parts: RegExp): string[] =>
     filesOf('node').filter((file) => parts.test(readFileSync(join(ROOT, file), 'utf8')))
 
-  it('is worked out by one module: nobody else has its parts', () => {
+  it('is computed by one module, and no other module imports its internals', () => {
     const found = using(ANNOUNCER_PARTS)
     expect(found).toContain(WORKS_OUT_ANNOUNCERS[0])
     expect(found.filter((file) => !WORKS_OUT_ANNOUNCERS.includes(file))).toEqual([])
   })
 
-  it('is read in the picture of the cluster, not in the members’ records', () => {
+  it('is read from the cluster state, not from member records', () => {
     const found = using(RECORDED_CLAIMS)
     expect(found).toContain(WORKS_OUT_ANNOUNCERS[0])
     expect(found.filter((file) => !READS_RECORDED_CLAIMS.includes(file))).toEqual([])
   })
 })
 
-describe('rooms', () => {
-  it.each(ROOMS)('%s imports only what it may', (room) => {
+describe('top-level folders', () => {
+  it.each(ROOMS)('%s imports only allowed folders', (room) => {
     const files = filesOf(room)
     expect(files.length, 'files found').toBeGreaterThan(3)
     const wrong = files
@@ -229,7 +229,7 @@ describe('rooms', () => {
     expect(wrong).toEqual([])
   })
 
-  it('nothing imports tests', () => {
+  it('no source file imports tests', () => {
     const wrong = ROOMS.flatMap(filesOf)
       .flatMap(importsOf)
       .filter(({ to }) => to.startsWith('test/'))
@@ -244,7 +244,7 @@ describe('rooms', () => {
     }
   })
 
-  it('the command line loads nothing heavy until a command needs it', () => {
+  it('the CLI loads heavy dependencies lazily', () => {
     const seen = new Set<string>()
     const queue = ['cli/main.ts']
     const wrong: string[] = []

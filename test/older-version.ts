@@ -1,4 +1,4 @@
-/** The released version, from git, to run beside this one. */
+/** Extracts an older release from git, to run next to the current version. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, mkdirSync, symlinkSync } from 'node:fs'
 import { join, resolve } from 'node:path'

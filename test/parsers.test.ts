@@ -1,8 +1,8 @@
 /**
- * Parsers of bytes or words of others, each with thousands of inputs that nobody should send: no exception but the one
- * that is promised, and what is taken makes sense. Messages of gossip and questions have more of their own
- * (gossip/members/fuzz.test.ts, gossip/links/asks.test.ts), as have packets (datapath/rules/fuzz.test.ts). The seed is the same every
- * time; for others, and more:
+ * Fuzzes every parser of untrusted bytes or text with thousands of malformed inputs. A parser may throw only its
+ * documented exception, and accepted values must be valid. Gossip messages and RPCs have additional fuzz tests
+ * (gossip/members/fuzz.test.ts, gossip/links/asks.test.ts), as do packets (datapath/rules/fuzz.test.ts). The seed is
+ * fixed. To use another seed or more inputs:
  *
  *     FUZZ_SEED=7 FUZZ_COUNT=1000000 npx vitest run --testTimeout 600000 test/parsers.test.ts
  */
@@ -124,7 +124,7 @@ function mdns(): Parser {
 }
 
 function answerAbout(subject: survey.Subject): string {
-  return `what a member tells, asked for its ${subject}`
+  return `cluster query response: ${subject}`
 }
 
 const NO_SERIES = { local: [1], redirected: [null], received: [0], packets: [2.5], dropped: [] }
@@ -183,7 +183,7 @@ function answersAboutAHost(): Record<string, Parser> {
 const QUERY = sign(queryFor(7, 'www.example.org', 'A'), NAMES_KEY, 1_800_000_000)
 
 const PARSERS: Readonly<Record<string, Parser>> = {
-  'answers of a name server': {
+  'a DNS response': {
     valid: [
       plainReply(QUERY, [{ name: 'www.example.org', type: 'A', ttl: 30, data: '10.1.0.101' }]),
       signedReply(QUERY, plainReply(QUERY, [{ name: 'www.example.org', type: 'A', ttl: 30, data: '10.1.0.101' }])),
@@ -213,7 +213,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return message !== undefined
     },
   },
-  'a frame of neighbour discovery': {
+  'an NDP frame': {
     valid: [solicitation(new Uint8Array(6).fill(2), new Uint8Array(16).fill(32), new Uint8Array(16).fill(33))],
     parse: (bytes) => {
       // The checksum is made right, since most damage would end there.
@@ -239,7 +239,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return isTaken
     },
   },
-  'a router that says "too big"': {
+  'an ICMP "too big" error': {
     valid: [
       icmpError(
         { source: '10.1.0.254', destination: '10.1.0.1' },
@@ -254,11 +254,11 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return found !== undefined
     },
   },
-  'a sign that a host lives': {
+  'an ICMP reply to a host probe': {
     valid: [icmpError({ source: '10.1.0.2', destination: '10.1.0.1' }, 3, 3, tcpPacket())],
     parse: (bytes) => readIcmpSign(bytes, 7) !== undefined,
   },
-  'a question for flows': {
+  'a flow sync request': {
     valid: [
       encodePullQuestion({ address: PUBLISHED, epoch: 3, rewritten: true, conversations: 'too', list: 1, page: 2 }),
     ],
@@ -268,7 +268,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return question !== undefined
     },
   },
-  'a page of flows': {
+  'a flow sync page': {
     valid: [
       encodePage({
         word: 'ends',
@@ -307,7 +307,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return true
     },
   },
-  'a question about flows that nobody knows': {
+  'a flow lookup request': {
     valid: [encodeFlows(new Uint32Array([CLIENT, PUBLISHED, 80, CLIENT, PUBLISHED, 81]))],
     parse: (bytes) => {
       const question = decodeFlows(bytes)
@@ -315,7 +315,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return question !== undefined
     },
   },
-  'flows that are said to be over': {
+  'a closed-flow notification': {
     valid: [encodeEnded(new Uint32Array([CLIENT, PUBLISHED, 80, 7, CLIENT, PUBLISHED, 81, 0]))],
     parse: (bytes) => {
       const flows = decodeEnded(bytes)
@@ -323,7 +323,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return flows !== undefined
     },
   },
-  'a question whether an address is given up': {
+  'a VIP release request': {
     valid: [packValue({ address: '10.1.0.101', epoch: 4 })],
     parse: (bytes) => {
       const claim = TOPIC_RELEASE.read(bytes)
@@ -339,7 +339,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return flow !== undefined
     },
   },
-  'a question about a host': {
+  'a cluster query': {
     valid: [
       survey.encodeSurveyQuestion('host', {}),
       survey.encodeSurveyQuestion('events', { after: '7', latest: '100' }),
@@ -359,7 +359,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       }
     },
   },
-  'whose flows these are': {
+  'a flow lookup response': {
     valid: [Uint8Array.of(1, 0, 0, 0, 1, 2), Uint8Array.of(1, 0, 0, 0, 1, 2, 0, 0, 0, 7, 0xff, 0xff, 0xff, 0xff)],
     parse: (bytes) => {
       const answer = decodeFlowsAnswer(bytes, 2)
@@ -367,7 +367,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return answer !== undefined
     },
   },
-  'whether an address was given up': {
+  'a VIP release response': {
     valid: [packValue({ stopped: true }), packValue({ stopped: true, why: 'so' })],
     parse: (bytes) => {
       const { stopped, why = '' } = readReleased(bytes)
@@ -375,7 +375,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return stopped
     },
   },
-  'by which policy a member goes': {
+  'the active policy of a peer': {
     valid: [Buffer.from(JSON.stringify({ version: 3, writer: null, inForce: true }))],
     parse: (bytes) => {
       const stand = readStand(bytes)
@@ -383,7 +383,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return stand !== undefined
     },
   },
-  'where a member sees another one': {
+  'the address at which a peer sees this node': {
     valid: [Buffer.from(JSON.stringify({ address: '203.0.113.1', answers: true }))],
     parse: (bytes) => {
       const seen = readSighting(bytes)
@@ -392,7 +392,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     },
   },
   ...answersAboutAHost(),
-  'a policy for the whole cluster': {
+  'a cluster-wide policy': {
     valid: [policyBytes(POLICY)],
     parse: (bytes) => {
       const policy = policyFrom(bytes)
@@ -404,18 +404,18 @@ const PARSERS: Readonly<Record<string, Parser>> = {
 
 /** Parsers that read the questions and answers of a topic, by its name in the code; some of either have no words. */
 const TOPICS: Readonly<Record<string, readonly string[]>> = {
-  TOPIC_PULL: ['a question for flows', 'a page of flows'],
-  TOPIC_LATE: ['a page of flows'],
-  TOPIC_WHO: ['a question about flows that nobody knows', 'whose flows these are'],
-  TOPIC_OVER: ['flows that are said to be over'],
-  TOPIC_SURVEY: ['a question about a host', ...survey.SUBJECTS.map(answerAbout)],
-  TOPIC_RELEASE: ['a question whether an address is given up', 'whether an address was given up'],
+  TOPIC_PULL: ['a flow sync request', 'a flow sync page'],
+  TOPIC_LATE: ['a flow sync page'],
+  TOPIC_WHO: ['a flow lookup request', 'a flow lookup response'],
+  TOPIC_OVER: ['a closed-flow notification'],
+  TOPIC_SURVEY: ['a cluster query', ...survey.SUBJECTS.map(answerAbout)],
+  TOPIC_RELEASE: ['a VIP release request', 'a VIP release response'],
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
-  TOPIC_POLICY: ['by which policy a member goes'],
-  TOPIC_REACH: ['where a member sees another one'],
+  TOPIC_POLICY: ['the active policy of a peer'],
+  TOPIC_REACH: ['the address at which a peer sees this node'],
 }
 
-test('whatever members can be asked is read by one of these', () => {
+test('every RPC topic has a fuzzed parser', () => {
   const sources = readdirSync(join(import.meta.dirname, '../node'), { recursive: true, encoding: 'utf8' })
     .filter((name) => name.endsWith('.ts'))
     .map((name) => readFileSync(join(import.meta.dirname, '../node', name), 'utf8'))
@@ -424,7 +424,7 @@ test('whatever members can be asked is read by one of these', () => {
   expect(Object.keys(PARSERS)).toEqual(expect.arrayContaining(Object.values(TOPICS).flat()))
 })
 
-describe('bytes of others', () => {
+describe('untrusted bytes', () => {
   test.each(Object.entries(PARSERS))('%s', (name, { valid, parse }) => {
     const random = mulberry32(SEED)
     expect(valid.length).toBeGreaterThan(0)
@@ -503,12 +503,12 @@ const QUESTIONS: Readonly<Record<string, (words: Record<string, string>) => unkn
     const { client, published } = traceRequest(words)
     for (const { address, port } of [client, published]) expect(address >>> 0 === address && port <= 65_535).toBe(true)
   },
-  'how old events may be': (words) => expect(survey.readWhole(words, 'limit') ?? 0).toBeGreaterThanOrEqual(0),
-  'how long to follow': ({ limit = '' }) => expect(followSeconds(limit)).toBeGreaterThan(0),
-  'a changed policy': (words) => expect(policyFrom(policyBytes(changedPolicy(POLICY, words)))).toBeDefined(),
+  'maximum event age': (words) => expect(survey.readWhole(words, 'limit') ?? 0).toBeGreaterThanOrEqual(0),
+  'follow duration': ({ limit = '' }) => expect(followSeconds(limit)).toBeGreaterThan(0),
+  'policy change': (words) => expect(policyFrom(policyBytes(changedPolicy(POLICY, words)))).toBeDefined(),
 }
 
-describe('words of the control socket', () => {
+describe('control socket parameters', () => {
   const right: Record<string, string> = {
     client: '10.9.0.9:40000',
     published: '10.1.0.101:80',
@@ -519,12 +519,12 @@ describe('words of the control socket', () => {
   const asked: Readonly<Record<string, readonly string[]>> = {
     flows: ['client', 'protocol', 'limit'],
     trace: ['client', 'published', 'protocol'],
-    'how old events may be': ['limit'],
-    'how long to follow': ['limit'],
-    'a changed policy': ['name'],
+    'maximum event age': ['limit'],
+    'follow duration': ['limit'],
+    'policy change': ['name'],
   }
 
-  test.each(Object.entries(QUESTIONS))('%s: understood, or refused with what is wrong', (name, ask) => {
+  test.each(Object.entries(QUESTIONS))('%s: parsed, or rejected with a reason', (name, ask) => {
     const random = mulberry32(SEED)
     const outcomes = { understood: 0, refused: 0 }
     const text = (original = '') => {

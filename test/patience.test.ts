@@ -1,25 +1,29 @@
-/** Time that counts as waiting, and time that does not. */
+/** Tests which time counts toward a test's timeout. */
 import { describe, expect, it } from 'vitest'
 import { eventually, Patience, untilPasses } from './patience.ts'
 
-describe('patience of a second', () => {
+describe('a one-second timeout', () => {
   const rows: { name: string; turnsAtMs: number[]; isOver: boolean }[] = [
-    { name: 'no turn', turnsAtMs: [], isOver: false },
+    { name: 'no event loop turn', turnsAtMs: [], isOver: false },
     {
-      name: 'a turn every 50 ms, for less',
+      name: 'an event loop turn every 50 ms, for less than the timeout',
       turnsAtMs: Array.from({ length: 19 }, (_, i) => 50 * (i + 1)),
       isOver: false,
     },
     {
-      name: 'a turn every 50 ms, for as long',
+      name: 'an event loop turn every 50 ms, for the whole timeout',
       turnsAtMs: Array.from({ length: 20 }, (_, i) => 50 * (i + 1)),
       isOver: true,
     },
-    { name: 'an hour without a turn', turnsAtMs: [50, 3_600_000], isOver: false },
-    { name: 'a stop before each turn', turnsAtMs: Array.from({ length: 9 }, (_, i) => 5_000 * (i + 1)), isOver: false },
-    { name: 'one stop too many', turnsAtMs: Array.from({ length: 10 }, (_, i) => 5_000 * (i + 1)), isOver: true },
+    { name: 'an hour without an event loop turn', turnsAtMs: [50, 3_600_000], isOver: false },
+    {
+      name: 'a stall before each event loop turn',
+      turnsAtMs: Array.from({ length: 9 }, (_, i) => 5_000 * (i + 1)),
+      isOver: false,
+    },
+    { name: 'one stall too many', turnsAtMs: Array.from({ length: 10 }, (_, i) => 5_000 * (i + 1)), isOver: true },
   ]
-  it.each(rows)('$name: over is $isOver', ({ turnsAtMs, isOver }) => {
+  it.each(rows)('$name: expired is $isOver', ({ turnsAtMs, isOver }) => {
     const patience = new Patience(1_000, 0)
     for (const atMs of turnsAtMs) patience.turn(atMs)
     expect(patience.isOver).toBe(isOver)
@@ -27,7 +31,7 @@ describe('patience of a second', () => {
 })
 
 describe('waiting', () => {
-  it('ends when it is so, with the value, and after the patience without it', async () => {
+  it('returns the value when the condition holds, and throws after the timeout otherwise', async () => {
     let looks = 0
     const fifth = await eventually(
       'the fifth look',
@@ -48,14 +52,14 @@ describe('waiting', () => {
     await expect(untilPasses(never, { withinMs: 50, everyMs: 1 })).rejects.toThrow('not yet')
   })
 
-  it('outlives a process that stands still for longer than the patience', async () => {
+  it('tolerates a process stall longer than the timeout', async () => {
     const startMs = performance.now()
     const isSo = (): boolean => performance.now() - startMs > 1_550
     setTimeout(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_500), 1)
     expect(await eventually('it is so', isSo, Boolean, { withinMs: 600, everyMs: 5 })).toBe(true)
   })
 
-  it('counts what a look takes by itself', async () => {
+  it('counts the time that each poll takes', async () => {
     let looks = 0
     const slow = async (): Promise<boolean> => {
       looks++

@@ -1,8 +1,8 @@
 /**
- * Ways for a test to wait for something: it looks again and again, until it is so or its patience is over. Only the time counts
- * in which this process had its turns: on a machine that stands still for seconds, the thing that is waited for has stood still
- * as well, and whatever has arrived meanwhile is read only after the timers that are overdue. So a turn of the event loop counts
- * for a bounded time, and the last look comes after a turn in which everything that had arrived was read.
+ * Polling helpers for tests: they retry until a condition holds or a timeout expires. Only time in which this process
+ * was running counts. If the machine stalls for seconds, the system under test has stalled too, and pending input is
+ * read only after overdue timers fire. So each event loop turn counts for a limited time, and the last poll follows a
+ * turn in which all pending input was read.
  */
 import { setImmediate as afterReading, setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'

@@ -1,10 +1,10 @@
 /**
- * The checks in one command, here and in CI. `npm test` has what takes minutes: types, lint, format, unused code, unit tests
- * and one real cluster. `npm run test:all` adds the rest, and `npm run test:ci` the rest without the slowest files. A check that
- * is no test runner counts as one.
+ * Runs all checks, locally and in CI. `npm test` takes minutes: types, lint, format, unused code, unit tests and one
+ * real cluster. `npm run test:all` adds everything else, and `npm run test:ci` does the same without the slowest files.
+ * A check that is not a test runner counts as one test.
  *
- * The last line sums up what was counted. With `--tally FILE` one run goes on where another ended: what FILE names is not
- * repeated, and counts.
+ * The last line prints the totals. `--tally FILE` resumes an earlier run: checks recorded in FILE are skipped, and
+ * their results are included in the totals.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -52,7 +52,7 @@ type Check = { name: string } & (
 
 const QUICK: readonly Check[] = [
   { name: 'types', command: ['tsc', '--noEmit'] },
-  { name: 'types of the console’s page', command: ['tsc', '--noEmit', '-p', 'node/console/page'] },
+  { name: 'console page types', command: ['tsc', '--noEmit', '-p', 'node/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
   // Of a file that was right and has not changed, only the checksum is made again.
   {
@@ -74,7 +74,7 @@ const SLOW: readonly Check[] = [
   },
   // Emulated machines take all that the cores have.
   { name: 'stock kernels', projects: ['stock-kernels'], onHosts: true },
-  { name: 'large uploads to a cluster', projects: ['cluster'], onHosts: true, long: true },
+  { name: 'cluster test with large uploads', projects: ['cluster'], onHosts: true, long: true },
   { name: 'kernel tests', projects: ['kernel', 'kernel-tun', 'fault'], onHosts: true },
 ]
 /** CI boots one stock kernel of three. vitest.config.ts names the files that it skips. */
@@ -125,7 +125,7 @@ function runFiles(projects: readonly string[], more: readonly string[] = []): Ou
 
 function failuresOf({ name, assertionResults }: FileReport): string[] {
   const failed = assertionResults.filter(({ status }) => status === 'failed')
-  if (failed.length === 0) return [`${relative(process.cwd(), name)}: no test failed, but the file`]
+  if (failed.length === 0) return [`${relative(process.cwd(), name)}: the file failed outside any test`]
   return failed.map(({ fullName, failureMessages = [] }) => {
     const [why = 'no reason'] = (failureMessages[0] ?? '').split('\n')
     return `${relative(process.cwd(), name)}: ${fullName}: ${why.slice(0, REASON_MAX)}`

@@ -1,4 +1,4 @@
-/** Temporary directories of tests, which are gone when the tests have ended. */
+/** Temporary directories that are removed when the tests end. */
 import { randomUUID } from 'node:crypto'
 import { mkdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

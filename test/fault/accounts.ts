@@ -1,4 +1,4 @@
-/** Fates of connections, and whose they were: pure arithmetic on what the clients said. */
+/** Pure functions that compute connection losses and stalls per host from the clients' reports. */
 import { build, type Histogram } from 'hdr-histogram-js'
 import { absentBetween, type Absence, type ClientFlow } from './wire/verdicts.ts'
 import type { SteadyEnded, SteadyOpened, SteadyStall } from '../../lab/load/steady.ts'

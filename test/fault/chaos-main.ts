@@ -1,8 +1,10 @@
 /**
- * Chaos by hand: `npm run chaos -- [--seed N] [--minutes M] [--repeat STEP] [--out FILE]`. The same seed draws the same faults;
- * `--repeat` takes only one of its steps, again and again. Prints the seed first, each step with its verdict, and the memory of
- * the daemons at the end. Exit code: 0 when everything held, 1 when an invariant was violated, 2 for a command line that cannot
- * be followed, 128 + the signal's number when one ended it. Nothing stays behind, however it ends.
+ * Runs a chaos test: `npm run chaos -- [--seed N] [--minutes M] [--repeat STEP] [--out FILE]`. The same seed produces
+ * the same faults, and `--repeat` runs one step repeatedly. Prints the seed, each step with its result, and finally the
+ * daemons' memory use. The lab is always removed on exit.
+ *
+ * Exit code: 0 on success, 1 if an invariant was violated, 2 for invalid arguments, 128 + the signal number if
+ * interrupted.
  */
 import { wordsOf } from '../../lab/errors.ts'
 import { writeFileSync } from 'node:fs'
@@ -21,7 +23,7 @@ const MB_PER_HOUR_MAX = 1
 function whole(option: string, text: string): number {
   const value = Number(text)
   if (/^\d{1,9}(?:\.\d+)?$/.test(text) && value > 0) return value
-  throw new Error(`--${option} is ${text}; it must be a number above 0`)
+  throw new Error(`--${option} is ${text}; use a number greater than 0`)
 }
 
 function options() {
@@ -41,7 +43,7 @@ function options() {
 function memoryVerdicts({ memory }: ChaosReport): string[] {
   return memory.flatMap(({ host, mbPerHour, overMinutes }) =>
     overMinutes >= MEMORY_MINUTES_MIN && mbPerHour > MB_PER_HOUR_MAX
-      ? [`the memory of ${host} grows by ${mbPerHour} MB an hour`]
+      ? [`memory use on ${host} grows by ${mbPerHour} MB per hour`]
       : [],
   )
 }
@@ -54,7 +56,7 @@ async function main(): Promise<number> {
   for (const name of ['SIGINT', 'SIGTERM'] as const) {
     process.on(name, () => {
       endedBy ??= name
-      console.log(`${name}: removing what was built`)
+      console.log(`${name}: removing the lab`)
       stop.abort()
       // Nobody waits for daemons and clients: they heard the same Ctrl-C, or stand still.
       void removed().finally(() => process.exit(128 + constants.signals[name]))
@@ -70,15 +72,15 @@ async function main(): Promise<number> {
   const violations = [...report.violations, ...memoryVerdicts(report)]
   console.log(
     `${report.steps} steps; ${report.connections} connections, ${report.lost} lost, ${report.lostWithHost} lost with their ` +
-      `host, ${report.unopened} never opened; ${(report.verifiedBytes / 1e6).toFixed(0)} MB verified; two announcers for ` +
-      `${report.overlapAfterHealMs} ms after healing at most`,
+      `host, ${report.unopened} never opened; ${(report.verifiedBytes / 1e6).toFixed(0)} MB verified; duplicate VIP owners for ` +
+      `at most ${report.overlapAfterHealMs} ms after a partition healed`,
   )
   for (const { host, mbPerHour, heapMbPerHour, overMinutes, nowMb } of report.memory) {
     const growth = `${mbPerHour} MB/h, its heap by ${heapMbPerHour} MB/h`
-    console.log(`memory of ${host} without garbage: ${nowMb} MB, grows by ${growth} over ${overMinutes} minutes`)
+    console.log(`memory use on ${host} after GC: ${nowMb} MB, grows by ${growth} over ${overMinutes} minutes`)
   }
   for (const text of violations) console.log(`VIOLATED: ${text}`)
-  console.log(`seed ${seed}: ${violations.length} violated`)
+  console.log(`seed ${seed}: ${violations.length} violations`)
   if (out !== undefined) {
     writeFileSync(out, `${JSON.stringify({ machine: machineFacts(), minutes, ...report, violations }, null, 2)}\n`)
   }

@@ -1,7 +1,7 @@
 /**
- * A random sequence of faults from a seed: pure, so that the same seed gives the same sequence whatever happens while it
- * runs. Durations stay below what may cost a connection (a host that is silent for `resetAfterMs` may have its clients
- * reset), unless the step says that its host counts as gone.
+ * Generates a random fault sequence from a seed. The function is pure, so a seed always gives the same sequence. Faults
+ * are too short to break a connection (the clients of a host that is unresponsive for `resetAfterMs` may be reset),
+ * unless the step marks its host as down.
  */
 import { mulberry32 } from '../../lab/load/load.ts'
 
@@ -123,29 +123,29 @@ function weighted(at: number): StepKind {
 
 export function describeStep({ kind, host, crashToo, durationMs, percent, policy }: Step): string {
   const what: Record<StepKind, string> = {
-    crash: `the daemon of ${host} crashes and is started again`,
-    'dead-daemon': `the daemon of ${host} is killed, another one starts after ${durationMs} ms`,
-    freeze: `the daemon of ${host} stands still for ${durationMs} ms`,
-    restart: `the daemon of ${host} is restarted in order`,
+    crash: `the daemon of ${host} crashes and restarts`,
+    'dead-daemon': `the daemon of ${host} is killed and restarted after ${durationMs} ms`,
+    freeze: `the daemon of ${host} is paused for ${durationMs} ms`,
+    restart: `the daemon of ${host} restarts gracefully`,
     drain: `${host} is drained for ${durationMs} ms`,
-    policy: `the policy is ${policy}`,
-    worker: `a thread of ${host}'s engine ends`,
+    policy: `the policy changes to ${policy}`,
+    worker: `a datapath thread on ${host} exits`,
     server: `the server of ${host} is killed for ${durationMs} ms`,
-    cut: `${host} is cut off for ${durationMs} ms`,
+    cut: `${host} is disconnected for ${durationMs} ms`,
     power: `${host} loses power for ${durationMs} ms`,
-    split: `${host} is split off for ${durationMs} ms`,
-    'split-segments': `the segments are apart for ${durationMs} ms`,
-    dumb: `what ${host} sends is lost for ${durationMs} ms`,
-    deaf: `what ${host} is sent is lost for ${durationMs} ms`,
-    loss: `${percent} % loss everywhere for ${durationMs} ms`,
-    flap: `the port of ${host} flaps for ${durationMs} ms`,
+    split: `${host} is partitioned from its segment for ${durationMs} ms`,
+    'split-segments': `the segments are partitioned for ${durationMs} ms`,
+    dumb: `packets from ${host} are dropped for ${durationMs} ms`,
+    deaf: `packets to ${host} are dropped for ${durationMs} ms`,
+    loss: `${percent} % packet loss on all links for ${durationMs} ms`,
+    flap: `the switch port of ${host} flaps for ${durationMs} ms`,
     gossip: `gossip of ${host} is blocked for ${durationMs} ms`,
-    datapath: `redirected packets to ${host} vanish for ${durationMs} ms`,
+    datapath: `redirected packets to ${host} are dropped for ${durationMs} ms`,
     mac: `the MAC of ${host} changes for ${durationMs} ms`,
     cpu: `both cores are saturated for ${durationMs} ms`,
     'many-killed': `the daemons of ${MORTAL.join(', ')} are killed for ${durationMs} ms`,
   }
-  return what[kind] + (crashToo === undefined ? '' : `, and the daemon of ${crashToo} crashes meanwhile`)
+  return what[kind] + (crashToo === undefined ? '' : `, and the daemon of ${crashToo} crashes at the same time`)
 }
 
 /** Slope of a line through points by least squares; 0 for fewer than two. */

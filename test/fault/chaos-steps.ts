@@ -1,4 +1,4 @@
-/** Carries out one step of chaos, and undoes it. Its cost is judged elsewhere. */
+/** Injects and reverts one chaos step. chaos.ts evaluates the effect. */
 import { pause, type FaultCluster } from './cluster.ts'
 import { MORTAL, type Step, type StepKind } from './chaos-plan.ts'
 import {

@@ -1,6 +1,6 @@
 /**
- * Chaos: one fault after another, drawn from a seed, on one cluster under verified load that goes on all the time. After
- * each step the cluster must become whole, and what must always hold is checked for the time since the step began.
+ * Chaos test: injects a seeded sequence of faults into one cluster under continuous, verified load. After each step the
+ * cluster must recover, and the invariants are checked for the duration of that step.
  */
 import { wordsOf } from '../../lab/errors.ts'
 import { clientFlows, lossesOf, total } from './accounts.ts'
@@ -83,7 +83,7 @@ export async function chaos(
         if (step.kind === 'power') lostPower.set(step.host, mendedMs)
         for (const [host, atMs] of lostPower) if (mendedMs - atMs > FORGOTTEN_MS) lostPower.delete(host)
         await client.untilMoving([...lostPower.keys()])
-        say(`   whole ${((Date.now() - mendedMs) / 1_000).toFixed(1)} s after it`)
+        say(`   recovered after ${((Date.now() - mendedMs) / 1_000).toFixed(1)} s`)
       } catch (error) {
         if (stop.aborted) break
         bad.push(wordsOf(error))
@@ -97,9 +97,9 @@ export async function chaos(
       lostBefore = total(losses.lost)
       if (lost > 0) {
         const which = losses.ends.slice(-lost).map((end) => describeEnd(end, sinceMs))
-        bad.push(`${lost} connections lost on hosts that were there: ${which.join('; ')}`)
+        bad.push(`${lost} connections lost on live hosts: ${which.join('; ')}`)
       }
-      if (losses.corrupted > 0) bad.push(`${losses.corrupted} connections got wrong bytes`)
+      if (losses.corrupted > 0) bad.push(`${losses.corrupted} connections received corrupted data`)
       const resets = cluster.observer.resets.filter(({ atMs }) => atMs >= sinceMs)
       const wrong = wrongResets(resets, clientFlows(client), cluster.absences)
       if (wrong.length > 0)

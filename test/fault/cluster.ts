@@ -1,7 +1,7 @@
 /**
- * The cluster that the fault suite breaks: five hosts on two segments (h1 to h3, h4 and h5) and a sixth that may join;
- * a second bridge beside each segment's, so that a segment can be cut in two; an observer in the switch. And what
- * "as before" means after a fault: everybody sees everybody, every home announces its addresses, nothing is left over.
+ * The cluster for the fault suite: five hosts on two segments (h1 to h3, h4 and h5), and a sixth that can join. Each
+ * segment has a second bridge so that it can be partitioned, and an observer runs in the switch. Also defines recovery
+ * after a fault: all nodes see each other, every VIP is on its preferred owner, and no state has leaked.
  */
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -212,7 +212,7 @@ export class FaultCluster {
   /** Waits until every home announces its addresses, and nobody else does. */
   async untilHome(timeoutMs = WHOLE_MS): Promise<void> {
     await eventually(
-      'every home announces what is its own',
+      'every VIP is on its preferred owner',
       async () => {
         const announced = await Promise.all(
           [...this.running].map(async (name) => [name, (await this.lab.status(name)).announces] as const),

@@ -1,6 +1,7 @@
 /**
- * Clients whose destination is dead: told by a RST when its host is proven to be gone, and never while it answers. h1 gives a
- * silent host up after two seconds; h4 waits for so long that only another boot id is a proof for it.
+ * Clients of a dead backend node get a RST once its host is confirmed down, and never while the host still responds. h1
+ * gives up on an unresponsive host after two seconds. The timeout on h4 is so long that only a new boot ID confirms the
+ * failure.
  */
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
@@ -99,7 +100,7 @@ async function untilTold({ ended }: SteadyClient, ids: readonly number[]): Promi
 it.each([
   { victim: 'h2', way: 'mac' },
   { victim: 'h3', way: 'ipip' },
-])('a host without power, by $way: its clients get a RST, idle ones too, in time and not before', async ({ victim, way }) => {
+])("a host loses power, by $way: its clients, including idle ones, get a RST on time and not earlier", async ({ victim, way }) => {
   expect((await lab.peers('h1')).find((peer) => peer.name === victim)!.mode).toBe(lab.spec.encryption === 'all' ? 'ipip' : way)
   const flows = await connect('h1')
   const theirs = servedBy(flows, victim)
@@ -126,7 +127,7 @@ it.each([
   await untilWhole()
 }) // prettier-ignore
 
-it('a host without power, and a rewriter whose daemon has been replaced: idle clients are told, too', async () => {
+it("a host loses power after the entry node's daemon has restarted: idle clients still get a RST", async () => {
   const flows = await connect('h1')
   await lab.killDaemon('h1')
   await lab.startDaemon('h1')
@@ -145,7 +146,7 @@ it('a host without power, and a rewriter whose daemon has been replaced: idle cl
   await untilWhole()
 }) // prettier-ignore
 
-it('its daemon alone is killed: no RST, however long, while another host is proven to be gone', async () => {
+it('only the daemon is killed: its clients never get a RST, even while another host is confirmed down', async () => {
   const flows = await connect('h1')
   const resets = await captureResets()
   await lab.killDaemon('h2')
@@ -168,7 +169,7 @@ it('its daemon alone is killed: no RST, however long, while another host is prov
   expect(portsOf(flows, theirs).filter((port) => !times.has(port))).toEqual([])
 })
 
-it('a host that reboots: its clients are held until it is back, and told then', async () => {
+it("a host reboots: its clients get a RST only after it is back", async () => {
   const flows = await connect('h4')
   const theirs = servedBy(flows, 'h2')
   expect(theirs.length).toBeGreaterThan(10)

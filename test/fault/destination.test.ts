@@ -1,6 +1,6 @@
 /**
- * A destination that fails: its host is cut off, or only its daemon dies. With a capture running on every host and both bridges
- * flooding, since promiscuous and flooded frames have misled steering before.
+ * A backend node fails: either its host is disconnected or only its daemon dies. Every host runs a packet capture and
+ * both bridges flood, because promiscuous mode and flooded frames can confuse the steering filters.
  */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -122,8 +122,8 @@ const served = (recorded: RecordedLoad, host: string): number =>
 describe.each([
   { victim: 'h2', way: 'mac' },
   { victim: 'h3', way: 'ipip' },
-])('destination $victim, reached by $way', ({ victim, way }) => {
-  it('its host is cut: peers drop it, its share goes to the rest, no request that starts after that fails', async () => {
+])('backend node $victim, reached by $way', ({ victim, way }) => {
+  it('its host is disconnected: peers remove it and share its traffic, and no later request fails', async () => {
     expect((await lab.peers('h1')).find((peer) => peer.name === victim)!.mode).toBe(
       lab.spec.encryption === 'all' ? 'ipip' : way,
     )
@@ -157,7 +157,7 @@ describe.each([
     await untilWhole()
   })
 
-  it('only its daemon is killed: no connection fails, new or old', async () => {
+  it('only its daemon is killed: no new or existing connection fails', async () => {
     const recorded = requests()
     const flows = longLived()
     await eventually(

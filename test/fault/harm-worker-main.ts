@@ -1,6 +1,6 @@
 /**
- * Ends a worker thread of the daemon in this network namespace, or makes it stand still, through the inspector that the daemon
- * was started with: `node harm-worker-main.ts end|hang`. The daemon itself goes on.
+ * Terminates or hangs a worker thread of the daemon in this network namespace, through the daemon's inspector port:
+ * `node harm-worker-main.ts end|hang`. The main thread keeps running.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 

@@ -1,7 +1,6 @@
 /**
- * Faults of the network, all of them in the switch: no host knows why its frames do not arrive. A rule drops frames as
- * they enter the switch at a host's port (from that host) or leave it there (to that host), before any host's own
- * filters could see them.
+ * Injects network faults in the switch, so hosts cannot see why their frames are lost. A rule drops frames on a host's
+ * switch port, either at ingress (from the host) or at egress (to the host), outside the host's own filters.
  */
 import { inNamespace, runOk } from '../../lab/command.ts'
 import { GOSSIP_PORT } from '../../lab/spec.ts'

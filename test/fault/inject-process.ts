@@ -1,4 +1,4 @@
-/** Faults of hosts and processes: they end, stand still, or find no room, time or descriptors. */
+/** Injects host and process faults: crashes, pauses, and exhaustion of disk space, CPU time or file descriptors. */
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'

@@ -1,4 +1,6 @@
-/** A load generator whose lines a test keeps: what failed and when, and how long-lived flows fared. */
+/**
+ * Runs a load generator and records its output: which requests failed and when, and the outcome of long-lived flows.
+ */
 import type { Lab } from '../../lab/lab.ts'
 import type { FlowsReport, LoadFailure, LoadSecond, LoadSummary } from '../../lab/load/report.ts'
 import { startLoad, type LoadProcess } from '../../lab/load/clients.ts'

@@ -1,8 +1,9 @@
 /**
- * The fault suite by hand: `npm run faults -- [--only NAME]… [--out FILE] [--repetitions N] [--datapath auto|bpf|tun]
- * [--encryption all] [--list]`. Runs the scenarios one after another on one cluster, prints its findings and, at the end, the
- * table of results; writes FILE.json and FILE.md. Exit code: 0 when all held, 1 when something did not, 2 for a command line that
- * cannot be followed.
+ * Runs the fault suite: `npm run faults -- [--only NAME]… [--out FILE] [--repetitions N] [--datapath auto|bpf|tun]
+ * [--encryption all] [--list]`. Runs the scenarios in sequence on one cluster, prints each result and a summary table,
+ * and writes FILE.json and FILE.md.
+ *
+ * Exit code: 0 if all scenarios passed, 1 if any failed, 2 for invalid arguments.
  */
 import { wordsOf } from '../../lab/errors.ts'
 import { writeFileSync } from 'node:fs'
@@ -37,7 +38,7 @@ function parsed() {
 
 function chosen(only: readonly string[]): readonly Scenario[] {
   const unknown = only.find((name) => !SCENARIOS.some((scenario) => scenario.name === name))
-  if (unknown !== undefined) throw new Error(`${unknown} is no scenario; --list names them all`)
+  if (unknown !== undefined) throw new Error(`unknown scenario ${unknown}; --list shows all scenarios`)
   return only.length === 0 ? SCENARIOS : SCENARIOS.filter(({ name }) => only.includes(name))
 }
 
@@ -55,8 +56,8 @@ async function runAll(
       say(`${scenario.name}: ${scenario.title}`)
       const result = await runScenario(cluster, scenario, { repetitions, say, firstId: 1 + i * IDS_EACH })
       results.push(result)
-      for (const problem of result.problems) say(`  NOT HELD: ${problem}`)
-      say(`  ${result.problems.length === 0 ? 'held' : 'not held'}, ${result.seconds} s`)
+      for (const problem of result.problems) say(`  FAILED: ${problem}`)
+      say(`  ${result.problems.length === 0 ? 'passed' : 'failed'}, ${result.seconds} s`)
       // A broken cluster must not break the next scenario.
       if (result.problems.length > 0 && i + 1 < scenarios.length) {
         await cluster.down().catch((error: unknown) => say(`  ${wordsOf(error)}`))
@@ -78,7 +79,7 @@ async function main(): Promise<number> {
   const scenarios = chosen(only)
   for (const name of ['SIGINT', 'SIGTERM'] as const) {
     process.once(name, () => {
-      console.error(`\n${name}: removing what was built`)
+      console.error(`\n${name}: removing the lab`)
       void labDown(LAB_NAME)
         .catch(() => labDown(LAB_NAME))
         .finally(() => process.exit(128 + constants.signals[name]))

@@ -1,6 +1,6 @@
 /**
- * Memory of daemons that live through everything, to see whether they keep what they have used: once a minute their garbage is
- * collected, and the rest is measured. Without that, one sees V8's heuristics, which let some ten megabytes come and go.
+ * Watches long-running daemons for memory leaks. Once a minute it forces a garbage collection and measures the
+ * remaining memory. Without the forced collection, V8's heuristics cause swings of tens of megabytes.
  */
 import { collectedHeapMiB } from '../../lab/bench/collected-heap.ts'
 import { slope } from './chaos-plan.ts'

@@ -1,7 +1,7 @@
 /**
- * Addressing `nat`, and a destination whose daemon is killed: its sockets are on the published address, and redirected packets
- * name its node address. Somebody has to go on putting the published address back. And the announcer's daemon is killed: the host
- * that takes the address over finds the flows in the same sockets.
+ * Daemon crashes in NAT mode. On a backend node, sockets are bound to the VIP while redirected packets are addressed to
+ * the node IP, so the reverse translation must continue without the daemon. When the VIP owner's daemon is killed, the
+ * new owner recovers the flows from the same sockets.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
@@ -52,7 +52,7 @@ function longLived(): RecordedLoad {
   return load
 }
 
-describe.each(['h2', 'h3'])('the daemon of the destination %s is killed', (victim) => {
+describe.each(['h2', 'h3'])('the daemon of backend node %s is killed', (victim) => {
   const at = (flows: RecordedLoad): number => flows.flows.at(-1)?.byHost[victim] ?? 0
   const areOpen = async (flows: RecordedLoad): Promise<boolean> => flows.flows.at(-1)?.open === FLOWS && at(flows) > 5
 
@@ -71,7 +71,7 @@ describe.each(['h2', 'h3'])('the daemon of the destination %s is killed', (victi
     await untilWhole()
   }
 
-  it('its connections go on without it: the kernel puts the address back', async () => {
+  it('its connections survive, because the kernel keeps restoring the VIP', async () => {
     await untilWhole()
     const flows = longLived()
     await eventually('flows live there', () => areOpen(flows), Boolean, { withinMs: 20_000 })
@@ -93,7 +93,7 @@ describe.each(['h2', 'h3'])('the daemon of the destination %s is killed', (victi
     expect([last.broken, last.corrupted], JSON.stringify(last)).toEqual([0, 0])
   })
 
-  it('where the kernel takes no classifier they pause until it is back, and nothing resets them', async () => {
+  it('if the kernel rejects the tc classifier, connections pause until the daemon is back, and are not reset', async () => {
     await untilWhole()
     const flows = longLived()
     await eventually('flows live there', () => areOpen(flows), Boolean, { withinMs: 20_000 })
@@ -112,7 +112,7 @@ describe.each(['h2', 'h3'])('the daemon of the destination %s is killed', (victi
   })
 })
 
-it('the daemon of the announcer is killed: its flows go on through the next one, and through itself when it is back', async () => {
+it("the VIP owner's daemon is killed: its flows survive failover and failback", async () => {
   await untilWhole()
   const flows = longLived()
   const latest = () => flows.flows.at(-1)!

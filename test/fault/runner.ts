@@ -1,7 +1,7 @@
 /**
- * Runs one scenario on a cluster and judges it. Besides what the scenario asserts itself, this must always hold: no connection is
- * lost but with its host, no byte is lost or wrong, an address has one announcer, no connection is reset whose host was there,
- * and the cluster is as it was before.
+ * Runs one scenario on a cluster and evaluates it. In addition to the scenario's own assertions, these invariants must
+ * hold: a connection is lost or reset only if its host failed, no data is lost or corrupted, each VIP has one owner,
+ * and the cluster returns to its initial state.
  */
 import { wordsOf } from '../../lab/errors.ts'
 import { lossesOf, clientFlows, stallsOf, total } from './accounts.ts'
@@ -66,8 +66,8 @@ function judge(
   if (total(losses.lost) > 0) {
     problems.push(`lost ${JSON.stringify(losses.lost)} (${JSON.stringify(losses.ways)}) of ${losses.connections}`)
   }
-  if (losses.corrupted > 0) problems.push(`${losses.corrupted} connections got wrong bytes`)
-  if (losses.missingBytes > 0) problems.push(`${losses.missingBytes} bytes never came`)
+  if (losses.corrupted > 0) problems.push(`${losses.corrupted} connections received corrupted data`)
+  if (losses.missingBytes > 0) problems.push(`${losses.missingBytes} bytes were lost`)
   for (const { kind, address, port, code } of losses.unopened.slice(0, 3)) {
     problems.push(`${kind} to ${address} from port ${port} never opened: ${code}`)
   }
@@ -142,7 +142,7 @@ async function footprints(cluster: FaultCluster): Promise<Map<string, Footprint>
 async function sameFootprints(cluster: FaultCluster, before: ReadonlyMap<string, Footprint>): Promise<void> {
   let words = ''
   await eventually(
-    'the hosts are as they were',
+    'the hosts are back in their initial state',
     async () => {
       const now = await footprints(cluster)
       words = differences(before, now)
@@ -151,7 +151,7 @@ async function sameFootprints(cluster: FaultCluster, before: ReadonlyMap<string,
     Boolean,
     { withinMs: FOOTPRINT_MS },
   ).catch(() => {
-    throw new Error(`left over: ${words}`)
+    throw new Error(`leaked state: ${words}`)
   })
 }
 

@@ -1,6 +1,6 @@
 /**
- * Scenarios, and the results of one run. A scenario is a name, a load and a short function that breaks something and waits for
- * conditions; what is measured and what must hold is the same for all (runner.ts).
+ * Types for scenarios and their results. A scenario has a name, a load and a short function that injects a fault and
+ * waits for conditions. Measurements and invariants are the same for all scenarios (runner.ts).
  */
 import type { SteadyLoad } from '../../lab/load/clients.ts'
 import type { Losses, Stalls } from './accounts.ts'

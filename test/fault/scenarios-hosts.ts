@@ -1,4 +1,4 @@
-/** Daemons, servers and hosts that die, stand still, sleep, or have no processor to run on. */
+/** Scenarios in which daemons, servers and hosts crash, stall, suspend or run out of CPU time. */
 import { stallsOf } from './accounts.ts'
 import { pause } from './cluster.ts'
 import {
@@ -30,7 +30,7 @@ const AFTERMATH_MS = 2_000
 async function cutRewriter(stage: Stage, victim: string, how: 'cut' | 'power'): Promise<void> {
   const { cluster, client } = stage
   const probe = await stage.probe(cluster.published(victim))
-  const cutMs = stage.mark(`${victim} is ${how === 'cut' ? 'cut off' : 'without power'}`)
+  const cutMs = stage.mark(`${victim} is ${how === 'cut' ? 'disconnected' : 'powered off'}`)
   if (how === 'cut') await cutHost(cluster, victim)
   else await killHost(cluster, victim)
   await stage.untilSeen(victim, ['dead'])
@@ -66,19 +66,19 @@ async function untilReset(stage: Stage, victim: string, cutMs: number): Promise<
   const told = theirs.filter(({ address }) => !cluster.addressesOf(victim).includes(address))
   const atMs = () => told.flatMap(({ id }) => client.ended.get(id)?.atMs ?? [])
   await stage.until(
-    `${told.length} clients of ${victim} are told that it is gone`,
+    `${told.length} clients of ${victim} are reset`,
     async () => atMs().length === told.length,
     3 * RESET_AFTER_MS,
   )
   const ways = told.map(({ id }) => client.ended.get(id)!.how)
   stage.expect(
     ways.every((way) => way === 'rst'),
-    `clients of ${victim} were told otherwise than by RST: ${[...new Set(ways)].join(', ')}`,
+    `connections to ${victim} ended without a RST: ${[...new Set(ways)].join(', ')}`,
   )
   const lastMs = Math.max(...atMs()) - cutMs
   stage.measure('resetLastMs', lastMs)
   stage.measure('resetFirstMs', Math.min(...atMs()) - cutMs)
-  stage.expect(lastMs <= RESET_AFTER_MS + RESET_SLACK_MS, `the last client was told after ${Math.round(lastMs)} ms`)
+  stage.expect(lastMs <= RESET_AFTER_MS + RESET_SLACK_MS, `the last client was reset after ${Math.round(lastMs)} ms`)
 }
 
 /** Measures again and again for how long new connections to one address fail. */
@@ -106,12 +106,12 @@ async function repeatTakeover(stage: Stage, how: 'killed' | 'cut'): Promise<void
 
 const frozen = (seconds: number): Scenario => ({
   name: `daemon-frozen-${seconds}s`,
-  title: `SIGSTOP of a daemon for ${seconds} s: nothing is lost, and it takes nothing from anybody when it wakes`,
+  title: `SIGSTOP of a daemon for ${seconds} s: no loss, and no VIP conflict when it resumes`,
   ci: seconds === 5,
   rows: ['announcers', 'bytes'],
   async run(stage) {
     const { cluster, client } = stage
-    stage.mark(`h2 stands still for ${seconds} s`)
+    stage.mark(`h2 is paused for ${seconds} s`)
     await freezeDaemon(cluster, 'h2', seconds * 1_000)
     cluster.healed()
     await cluster.untilWhole()
@@ -123,40 +123,40 @@ const frozen = (seconds: number): Scenario => ({
 export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'host-cut',
-    title: 'the host of a rewriter is cut off silently, with 1,240 connections open',
+    title: 'an entry node is silently disconnected with 1,240 open connections',
     load: MANY,
     rows: ['rewriter-dies', 'stall', 'reset', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => cutRewriter(stage, 'h2', 'cut'),
   },
   {
     name: 'host-cut-few',
-    title: 'the host of a rewriter is cut off silently and comes back',
+    title: 'an entry node is silently disconnected and comes back',
     rows: ['rewriter-dies', 'reset', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => cutRewriter(stage, 'h2', 'cut'),
   },
   {
     name: 'host-power',
-    title: 'a host loses power and boots again: its clients are reset, all others go on',
+    title: 'a host loses power and reboots: its clients are reset, and all other connections survive',
     rows: ['rewriter-dies', 'reset', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => cutRewriter(stage, 'h3', 'power'),
   },
   {
     name: 'takeover-killed',
-    title: 'a daemon is killed and nobody starts another: its address goes to a successor',
+    title: 'a daemon is killed and not restarted: its VIP fails over',
     load: { counts: { echo: 50 } },
     rows: ['new-killed', 'announcers', 'bytes'],
     run: (stage) => repeatTakeover(stage, 'killed'),
   },
   {
     name: 'takeover-cut',
-    title: 'a host is cut off silently: its address goes to a successor',
+    title: 'a host is silently disconnected: its VIP fails over',
     load: { counts: { echo: 50 } },
     rows: ['new-cut', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => repeatTakeover(stage, 'cut'),
   },
   {
     name: 'daemon-killed',
-    title: 'kill -9 of a daemon, nobody starts another for 12 s: nothing is lost, neither local nor redirected',
+    title: 'kill -9 of a daemon, restarted after 12 s: no local or redirected connection is lost',
     rows: ['rewriter-dies', 'planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
@@ -174,7 +174,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'daemon-crashes',
-    title: 'kill -9 of a daemon under a supervisor, three hosts in turn: nothing is lost',
+    title: 'kill -9 of a supervised daemon on three hosts in turn: no loss',
     ci: true,
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
@@ -190,12 +190,12 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'guard-late',
-    title: 'a daemon is killed and its guard stands still until another host has the address: that one keeps it alone',
+    title: 'a daemon is killed and its guard process is paused until after failover: the VIP has only its new owner',
     ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
-      const sinceMs = stage.mark('the daemon of h2 is killed, and its guard stands still')
+      const sinceMs = stage.mark('the daemon of h2 is killed, and its guard process is paused')
       const goOn = await crashWithoutGuard(cluster, 'h2')
       stage.afterwards(goOn)
       await stage.untilTakenOver('h2', sinceMs)
@@ -209,7 +209,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'all-daemons-killed',
-    title: 'kill -9 of every daemon at once; all come back: nothing is lost',
+    title: 'kill -9 and restart of all daemons at once: no loss',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
@@ -225,7 +225,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'server-killed',
-    title: 'a server dies under a living daemon: its clients are told by its kernel, new ones go to peers',
+    title: 'a backend server dies while its daemon runs: the kernel resets its clients, and new clients go to peers',
     ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
@@ -253,7 +253,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   frozen(30),
   {
     name: 'host-suspended',
-    title: 'a host sleeps for 20 s, silent, and wakes: it takes nothing from anybody',
+    title: 'a host is suspended for 20 s: no VIP conflict when it resumes',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       stage.mark('h3 sleeps')
@@ -264,14 +264,14 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   },
   ...(['end', 'hang'] as const).map((how): Scenario => ({
     name: how === 'end' ? 'worker-killed' : 'worker-hangs',
-    title: `a thread of the engine ${how === 'end' ? 'ends' : 'stands still'} under a living daemon, which a supervisor starts again`,
+    title: `a datapath thread ${how === 'end' ? 'exits' : 'hangs'}, and the supervisor restarts the daemon`,
     ci: how === 'hang',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
-      stage.mark(`the worker of h2 ${how === 'end' ? 'ends' : 'hangs'}`)
+      stage.mark(`the worker of h2 ${how === 'end' ? 'exits' : 'hangs'}`)
       await harmWorker(cluster, 'h2', how)
-      await stage.until('the daemon ends by itself', async () => !cluster.lab.daemonRunning('h2'), 10_000)
+      await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'), 10_000)
       await cluster.startDaemon('h2')
       await cluster.untilWhole()
       await client.untilMoving()
@@ -280,7 +280,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   })),
   {
     name: 'cpu-saturated',
-    title: 'four busy loops on two cores for 10 s: nobody is declared dead, nothing is lost',
+    title: 'four busy loops on two cores for 10 s: no node is declared dead, no loss',
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
@@ -298,7 +298,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       } finally {
         clearInterval(watch)
       }
-      stage.expect(deaths.length === 0, `declared dead though alive: ${[...new Set(deaths)].join(', ')}`)
+      stage.expect(deaths.length === 0, `falsely declared dead: ${[...new Set(deaths)].join(', ')}`)
       await client.untilMoving()
     },
   },

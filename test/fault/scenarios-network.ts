@@ -1,4 +1,4 @@
-/** Partitions, losses, flapping links: everybody lives, and not everybody hears everybody. */
+/** Scenarios with partitions, packet loss and flapping links. All nodes stay up, but some cannot reach each other. */
 import { pause } from './cluster.ts'
 import {
   blockDatapath,
@@ -26,7 +26,7 @@ async function whole(stage: Stage): Promise<void> {
 
 const loss = (percent: number): Scenario => ({
   name: `loss-${percent}`,
-  title: `${percent} % of the frames between hosts are lost, each way, for 10 s: nothing is lost${percent <= 15 ? ', and nobody takes over' : ''}`,
+  title: `${percent} % packet loss between hosts in both directions for 10 s: no connection is lost${percent <= 15 ? ', and no VIP fails over' : ''}`,
   ci: percent === 15,
   rows: ['announcers', 'bytes'],
   async run(stage) {
@@ -42,10 +42,7 @@ const loss = (percent: number): Scenario => ({
       ({ atMs, address, mac }) => atMs > sinceMs && own.get(address) !== mac,
     )
     if (percent <= 15) {
-      stage.expect(
-        foreign.length === 0,
-        `${new Set(foreign.map(({ address }) => address)).size} addresses were taken over`,
-      )
+      stage.expect(foreign.length === 0, `${new Set(foreign.map(({ address }) => address)).size} VIPs failed over`)
     }
     await whole(stage)
   },
@@ -54,13 +51,13 @@ const loss = (percent: number): Scenario => ({
 export const NETWORK_SCENARIOS: readonly Scenario[] = [
   {
     name: 'split-segment',
-    title: 'a segment falls apart: h1 alone without the router, h2 and h3 with it; healed after 8 s',
+    title: 'a segment is partitioned for 8 s: h1 is isolated, while h2 and h3 still reach the router',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       const { cluster } = stage
       // Clients reach the router's side only, so connections that h1 serves wait.
       const probe = await stage.probe(cluster.published('h1'))
-      const sinceMs = stage.mark('h1 is split off')
+      const sinceMs = stage.mark('h1 is isolated')
       const heal = await split(cluster, ['h1'])
       stage.afterwards(heal)
       cluster.absent('h1')
@@ -75,11 +72,11 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'split-short',
-    title: 'a segment falls apart for 3.5 s: shorter than any proof of death, so nothing is lost',
+    title: 'a segment is partitioned for 3.5 s, too short to confirm a host failure: no loss',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       const { cluster } = stage
-      stage.mark('h1 is split off')
+      stage.mark('h1 is isolated')
       const heal = await split(cluster, ['h1'])
       stage.afterwards(heal)
       await pause(3_500)
@@ -89,10 +86,10 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'split-segments',
-    title: 'the segments do not reach each other, the clients reach both, for 3.5 s: nothing is lost',
+    title: 'the segments are partitioned for 3.5 s while clients still reach both: no loss',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
-      stage.mark('the segments are apart')
+      stage.mark('the segments are partitioned')
       const heal = await splitSegments(stage.cluster)
       stage.afterwards(heal)
       await pause(3_500)
@@ -103,11 +100,11 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   {
     name: 'one-way-from',
     // The cut is shorter than any proof of death: nobody may be reset.
-    title: 'what h2 sends is lost for 3.5 s, what it is sent arrives',
+    title: 'one-way loss: packets from h2 are dropped for 3.5 s',
     ci: true,
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
-      stage.mark('h2 is dumb')
+      stage.mark('packets from h2 are dropped')
       const unmute = stage.cluster.mute('h2')
       const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'from', match: MATCH.everything }])
       stage.afterwards(undo)
@@ -119,10 +116,10 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'one-way-to',
-    title: 'what h2 is sent is lost for 4 s, what it sends arrives',
+    title: 'one-way loss: packets to h2 are dropped for 4 s',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
-      stage.mark('h2 is deaf')
+      stage.mark('packets to h2 are dropped')
       const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything }])
       stage.afterwards(undo)
       await pause(4_000)
@@ -136,7 +133,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   loss(30),
   {
     name: 'flap-port',
-    title: "the announcer's switch port flaps ten times in 5 s",
+    title: "the VIP owner's switch port flaps ten times in 5 s",
     ci: true,
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
@@ -147,7 +144,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'flap-host',
-    title: "a host's own interface goes down and up five times in 5 s",
+    title: "a host's interface flaps five times in 5 s",
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       stage.mark('eth0 of h3 flaps')
@@ -157,17 +154,17 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'datapath-one-way',
-    title: 'redirected packets to h3 vanish, gossip and ARP do not: nothing new goes there, nothing is lost',
+    title: 'redirected packets to h3 are dropped while gossip and ARP work: h3 gets no new flows, no loss',
     ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
       const { cluster, client } = stage
       const probe = await stage.probe(cluster.published('h1'), 20, 1_500)
-      const sinceMs = stage.mark('redirected packets to h3 vanish')
+      const sinceMs = stage.mark('redirected packets to h3 are dropped')
       const undo = await blockDatapath(cluster, 'h3')
       stage.afterwards(undo)
       await stage.until(
-        'nobody sends new flows to h3',
+        'no node sends new flows to h3',
         async () => {
           const views = await Promise.all(cluster.others('h3').map((host) => cluster.lab.peers(host)))
           return views.every((view) => view.find(({ name }) => name === 'h3')?.eligible === false)
@@ -183,7 +180,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'gossip-blocked',
-    title: 'the gossip port of h2 is blocked, everything else works: nobody takes its address, no client is reset',
+    title: 'only the gossip port of h2 is blocked: its VIP does not fail over, and no client is reset',
     ci: true,
     rows: ['announcers', 'bytes'],
     async run(stage) {
@@ -198,7 +195,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       const taken = cluster.observer.announcements.some(
         (one) => one.atMs > sinceMs && one.address === address && one.mac !== own,
       )
-      stage.expect(!taken, `${address} was taken over though its announcer answered ARP`)
+      stage.expect(!taken, `${address} failed over although its owner answered ARP`)
       await undo()
       cluster.healed()
       await whole(stage)
@@ -206,13 +203,13 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'mac-changed',
-    title: 'the MAC of a host changes while it announces and serves',
+    title: 'the MAC of a node changes while it owns a VIP and serves connections',
     ci: true,
     rows: ['bytes'],
     async run(stage) {
       const { cluster } = stage
       const { mac } = cluster.lab.host('h2')
-      stage.mark('h2 has another MAC')
+      stage.mark('the MAC of h2 changes')
       stage.afterwards(() => changeMac(cluster, 'h2', mac))
       await changeMac(cluster, 'h2', '02:64:70:72:01:fe')
       cluster.healed()

@@ -1,4 +1,6 @@
-/** Configurations that contradict each other, clocks that jump, disks and descriptors that run out, another version. */
+/**
+ * Scenarios with conflicting configurations, clock jumps, full disks, file descriptor exhaustion and mixed versions.
+ */
 import { pause } from './cluster.ts'
 import { crashDaemon, exhaustDescriptors, startOnSmallDisk, startWithClock } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
@@ -35,17 +37,17 @@ async function restartWith(
 export const ODD_SCENARIOS: readonly Scenario[] = [
   {
     name: 'gateway-published',
-    title: "a home publishes the gateway's address: refused and said, the gateway stays reachable",
+    title: 'a node lists the gateway address as a VIP: it is rejected and reported, and the gateway stays reachable',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
       const own = cluster.addressesOf('h2')
       const ranges = [...publishedRanges(cluster.lab.spec), `${GATEWAY}/32`]
-      stage.mark('h2 publishes the gateway')
+      stage.mark('h2 lists the gateway as a VIP')
       const sinceMs = Date.now()
       await restartWith(stage, 'h2', { published: [...own, GATEWAY], publishedRanges: ranges })
       await stage.until(
-        'h2 runs, or has said why not',
+        'h2 is running or has exited',
         async () => !cluster.lab.daemonRunning('h2') || (await cluster.lab.status('h2')).steering === 'on',
         15_000,
       )
@@ -71,13 +73,13 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'two-homes',
-    title: 'two homes list one address: one of them announces it, status says so',
+    title: 'two nodes list the same VIP: only one announces it, and status warns',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
       const own = cluster.addressesOf('h2')
       const twice = cluster.published('h1')
-      stage.mark('h2 lists the address of h1 as well')
+      stage.mark('h2 also lists the VIP of h1')
       await restartWith(stage, 'h2', { published: [...own, twice] })
       await cluster.untilMembers()
       await pause(4_000)
@@ -93,14 +95,14 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'same-name',
-    title: 'two nodes have one name: both serve, status says so',
+    title: 'two nodes have the same name: both serve, and status warns',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
-      stage.mark('h5 calls itself h4')
+      stage.mark('h5 is renamed to h4')
       await restartWith(stage, 'h5', { name: 'h4' })
       await stage.until(
-        'h1 sees two of that name',
+        'h1 sees two nodes named h4',
         async () =>
           (await cluster.lab.peers('h1')).filter(({ name, status }) => name === 'h4' && status === 'alive').length ===
           2,
@@ -119,7 +121,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'clock-jumps',
-    title: 'the wall clock of a daemon jumps an hour ahead, and two back: nobody notices',
+    title: "a daemon's wall clock jumps one hour forward and two hours back: no effect",
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
@@ -135,14 +137,14 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
           await pause(4_000)
         }
       })
-      stage.expect(deaths.length === 0, `declared dead though alive: ${deaths.join(', ')}`)
+      stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
       await cluster.restartDaemon('h2')
       await whole(stage)
     },
   },
   {
     name: 'disk-full',
-    title: "a daemon's disk is full: it goes on, and so does its next start",
+    title: "a daemon's disk is full: it keeps running, and can restart",
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
@@ -159,7 +161,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       // The restart of a member gives the daemon something to write: members are remembered.
       await crashDaemon(cluster, 'h5', true)
       await pause(4_000)
-      stage.expect(cluster.lab.daemonRunning('h3'), 'the daemon on the full disk has ended')
+      stage.expect(cluster.lab.daemonRunning('h3'), 'the daemon with the full disk exited')
       await warned(stage, 'h3', 'is free in')
       await cluster.untilMembers()
       await crashDaemon(cluster, 'h3', true)
@@ -168,15 +170,15 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'no-descriptors',
-    title: 'a daemon has no descriptor left for 6 s: what it has goes on',
+    title: 'a daemon runs out of file descriptors for 6 s: existing connections survive',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
-      stage.mark('h2 has no descriptor left')
+      stage.mark('h2 runs out of file descriptors')
       const lift = await exhaustDescriptors(cluster, 'h2')
       stage.afterwards(lift)
       await pause(6_000)
-      stage.expect(cluster.lab.daemonRunning('h2'), 'the daemon without descriptors has ended')
+      stage.expect(cluster.lab.daemonRunning('h2'), 'the daemon without file descriptors exited')
       await lift()
       // The daemon could not be asked while it lacked descriptors; it warns of that for a while.
       if (cluster.lab.daemonRunning('h2')) await warned(stage, 'h2', 'file descriptor')
@@ -186,7 +188,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'older-version',
-    title: 'a node of an older version beside the others: it serves, and is replaced by this one',
+    title: 'a node runs an older release: it serves connections, and is then upgraded',
     rows: ['announcers', 'bytes'],
     avoids: 'h5',
     async run(stage) {
@@ -199,7 +201,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       )
       await cluster.untilMembers()
       await stage.client.untilMoving()
-      const sinceMs = stage.mark('a neighbour of it is killed')
+      const sinceMs = stage.mark('its neighbor h4 is killed')
       await crashDaemon(cluster, 'h4', false)
       await stage.untilSeen('h4', ['dead'])
       await pause(Math.max(0, sinceMs + 4_000 - Date.now()))

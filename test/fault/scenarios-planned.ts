@@ -1,4 +1,4 @@
-/** Things that operators do on purpose: nobody may notice them. */
+/** Planned maintenance scenarios. Clients must not be affected. */
 import type { Lab } from '../../lab/lab.ts'
 import type { EventJson, PolicyJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
@@ -37,7 +37,8 @@ async function notedAt(lab: Lab, host: string, version: number): Promise<number>
 export const PLANNED_SCENARIOS: readonly Scenario[] = [
   {
     name: 'drain',
-    title: 'a node is drained: its address goes elsewhere, its connections go on, no new ones; undrained it comes home',
+    title:
+      'a node is drained: its VIP moves, its connections survive, and it gets no new ones; undrain fails the VIP back',
     rows: ROWS,
     async run(stage) {
       const { cluster, client } = stage
@@ -61,7 +62,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'restart',
-    title: 'SIGTERM of a supervised daemon, and another one starts',
+    title: 'SIGTERM of a supervised daemon, followed by a restart',
     ci: true,
     rows: ROWS,
     async run(stage) {
@@ -73,7 +74,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'other-engine',
-    title: 'the daemon of a host is restarted with the other engine, and back again',
+    title: 'a daemon is restarted with the other datapath, and back again',
     ci: true,
     rows: ROWS,
     async run(stage) {
@@ -82,7 +83,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(async () => cluster.configure('h2', undefined))
       for (const engine of [usual === 'tun' ? 'bpf' : 'tun', usual]) {
         cluster.configure('h2', { datapath: { engine } })
-        stage.mark(`the daemon of h2 is restarted with the engine ${engine}`)
+        stage.mark(`the daemon of h2 is restarted with the ${engine} datapath`)
         await cluster.restartDaemon('h2')
         await whole(stage)
         const { datapath } = await cluster.lab.status('h2')
@@ -92,7 +93,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'rolling-restart',
-    title: 'every daemon is restarted, one after another, each when the one before is back',
+    title: 'rolling restart of all daemons',
     rows: ROWS,
     async run(stage) {
       const { cluster } = stage
@@ -106,11 +107,11 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'stop',
-    title: 'a node is stopped for good: what it served is cut when its time is over, what it only rewrote goes on',
+    title: 'a node is stopped: its local connections are reset after the timeout, and those that it redirected survive',
     rows: ROWS,
     async run(stage) {
       const { cluster, client } = stage
-      const sinceMs = stage.mark('h2 is told to stop within 2 s')
+      const sinceMs = stage.mark('h2 is stopped with a 2 s timeout')
       stage.afterwards(async () => {
         if (!cluster.lab.daemonRunning('h2')) await cluster.startDaemon('h2')
         cluster.present('h2')
@@ -127,7 +128,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'policy-change',
-    title: 'the policy of the running cluster changes: in effect everywhere within 2 s',
+    title: 'the policy of the running cluster changes: all nodes apply it within 2 s',
     rows: ROWS,
     async run(stage) {
       const { cluster } = stage
@@ -148,7 +149,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
         // All hosts of a lab have one clock, and note a policy once they go by it.
         const noted = await Promise.all([...cluster.running].map((host) => notedAt(cluster.lab, host, version)))
         stage.measure('everywhereMs', Math.max(...noted) - setAt!)
-        stage.expect(tookMs <= 2_000, `${policy} was everywhere after ${Math.round(tookMs)} ms`)
+        stage.expect(tookMs <= 2_000, `all nodes applied ${policy} after ${Math.round(tookMs)} ms`)
       }
       stage.afterwards(async () => void (await cluster.dpr('h3', 'policy', 'set', before)))
       for (const policy of ['above-average', 'router', before]) {
@@ -160,7 +161,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   },
   {
     name: 'join',
-    title: 'a sixth node joins and leaves: nothing moves',
+    title: 'a sixth node joins and leaves: no VIP or connection moves',
     ci: true,
     rows: ROWS,
     async run(stage) {

@@ -1,4 +1,4 @@
-/** All scenarios, in the order in which they run. */
+/** All scenarios, in execution order. */
 import type { Scenario } from './scenario.ts'
 import { HOST_SCENARIOS } from './scenarios-hosts.ts'
 import { NETWORK_SCENARIOS } from './scenarios-network.ts'

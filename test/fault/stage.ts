@@ -1,4 +1,4 @@
-/** The stage on which a scenario acts: the cluster, its clients, and a book for what it measures. */
+/** The context in which a scenario runs: the cluster, its clients and the recorded measurements. */
 import { ProbeClient, type SteadyClient } from '../../lab/load/clients.ts'
 import type { FaultCluster } from './cluster.ts'
 import { eventually } from '../patience.ts'
@@ -86,7 +86,7 @@ export class Stage {
     const address = this.cluster.published(host)
     const own = this.cluster.lab.host(host).mac
     await this.until(
-      `${address} is taken over`,
+      `${address} has failed over`,
       async () =>
         observer.announcements.some((one) => one.atMs > sinceMs && one.address === address && one.mac !== own),
       timeoutMs,
@@ -96,7 +96,7 @@ export class Stage {
 
   async end(): Promise<void> {
     for (const undo of this.#undo.splice(0).toReversed()) {
-      await undo().catch((error: unknown) => this.problem(`undoing: ${String(error)}`))
+      await undo().catch((error: unknown) => this.problem(`cleanup failed: ${String(error)}`))
     }
     await Promise.all(this.#probes.splice(0).map((probe) => probe.end()))
   }

@@ -1,4 +1,4 @@
-/** Planned acts, and faults of hosts. */
+/** Runs the planned maintenance and host fault scenarios. */
 import { HOST_SCENARIOS } from './scenarios-hosts.ts'
 import { PLANNED_SCENARIOS } from './scenarios-planned.ts'
 import { testFaults } from './suite.ts'

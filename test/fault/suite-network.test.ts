@@ -1,4 +1,4 @@
-/** Faults of the network, and odd cases. */
+/** Runs the network fault and edge case scenarios. */
 import { NETWORK_SCENARIOS } from './scenarios-network.ts'
 import { ODD_SCENARIOS } from './scenarios-odd.ts'
 import { testFaults } from './suite.ts'

@@ -1,4 +1,4 @@
-/** Differences between the engines: who goes on with flows, and who notices what. */
+/** Runs the scenarios in which the TUN datapath differs from eBPF in flow recovery or failure detection. */
 import { SCENARIOS } from './scenarios.ts'
 import { testFaults } from './suite.ts'
 

@@ -1,6 +1,7 @@
 /**
- * The part of the fault suite that every change must pass, on one cluster, one scenario after another. Each file that calls this has
- * a cluster of its own, and two run side by side. All of it: `npm run faults`, `npm run chaos`.
+ * The subset of the fault suite that every change must pass. Scenarios run in sequence on one cluster. Each calling
+ * file has its own cluster, and two files run in parallel. For the full suite, use `npm run faults` and `npm run
+ * chaos`.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { EngineName } from '../../lab/spec.ts'
@@ -25,7 +26,7 @@ export function testFaults(datapath: EngineName, scenarios: readonly Scenario[])
     await broken?.down()
   }
 
-  describe(`${datapath}: nothing is lost but what nobody can save, and the wire shows one announcer`, () => {
+  describe(`${datapath}: no avoidable connection loss, and one owner per VIP on the wire`, () => {
     beforeAll(async () => void (await whole()))
     afterAll(() => cluster?.down())
 

@@ -1,4 +1,6 @@
-/** The table of results: each question with its answer, the command that measured it, and how often. Pure. */
+/**
+ * Pure functions that build the results table: each metric with its target, measured value, sample count and command.
+ */
 import type { Row, ScenarioResult } from './scenario.ts'
 import { RESET_AFTER_MS } from './scenarios-hosts.ts'
 import { total } from './accounts.ts'
@@ -55,19 +57,19 @@ function atMost(name: string, boundMs: number): RowPlan['judge'] {
 const PLANS: readonly RowPlan[] = [
   {
     row: 'rewriter-dies',
-    what: 'established connections lost when the rewriter dies, of those that end on living hosts',
+    what: 'established connections to live backends lost when the entry node fails',
     target: '0',
     judge: lost,
   },
   {
     row: 'planned',
-    what: 'the same on drain, return of the home, daemon restart, rolling restart, policy change, join',
+    what: 'connections lost on drain, failback, daemon restart, rolling restart, policy change or join',
     target: '0',
     judge: lost,
   },
   {
     row: 'stall',
-    what: "stall of such a connection when its rewriter's host is cut silently, median / max",
+    what: 'stall of a redirected connection when its entry node is silently disconnected, median / max',
     target: '≤ 2.3 s / 3.3 s',
     judge: (results) => {
       const [medians, maxima] = [figures(results, 'stallMedianMs'), figures(results, 'stallMaxMs')]
@@ -79,19 +81,19 @@ const PLANS: readonly RowPlan[] = [
   },
   {
     row: 'new-killed',
-    what: 'time until new connections to the published address succeed, client in another subnet: killed daemon',
+    what: 'time until new connections to the VIP succeed, client in another subnet: daemon killed',
     target: '≤ 0.5 s median',
     judge: atMost('newConnectionsMs', 500),
   },
   {
     row: 'new-cut',
-    what: 'the same: silent cut (keepalived: 3.5 s)',
+    what: 'time until new connections to the VIP succeed: host silently disconnected (keepalived: 3.5 s)',
     target: '≤ 2.3 s median',
     judge: atMost('newConnectionsMs', 2_300),
   },
   {
     row: 'announcers',
-    what: 'questions in ARP that two announcers answered, outside partitions and their healing',
+    what: 'ARP requests answered by two VIP owners, excluding partitions and their recovery',
     target: '0',
     judge: (results) => {
       const count = sum(results, ({ overlaps }) => overlaps)
@@ -100,7 +102,7 @@ const PLANS: readonly RowPlan[] = [
   },
   {
     row: 'announcers-healed',
-    what: 'two announcers for one address, after healing',
+    what: 'duration of duplicate VIP ownership after a partition heals',
     target: '≤ 3 s',
     judge: (results) => {
       const longest = Math.max(0, ...results.map(({ overlapAfterHealMs }) => overlapAfterHealMs))
@@ -113,13 +115,13 @@ const PLANS: readonly RowPlan[] = [
   },
   {
     row: 'reset',
-    what: "RST at a client whose destination's host is really gone, after the cut",
+    what: 'time from the failure of a backend host until its clients get a RST',
     target: `≤ ${ms(RESET_AFTER_MS + 1_000)}`,
     judge: (results) => {
       const values = figures(results, 'resetLastMs')
       if (values.length === 0) return undefined
       const last = Math.max(...values)
-      return { measured: `${ms(last)} the last one`, met: last <= RESET_AFTER_MS + 1_000, n: values.length }
+      return { measured: `${ms(last)} max`, met: last <= RESET_AFTER_MS + 1_000, n: values.length }
     },
   },
   {
@@ -143,7 +145,7 @@ export function tableOf(results: readonly ScenarioResult[]): TableRow[] {
   return PLANS.flatMap(({ row, what, target, judge }) => {
     const those = results.filter(({ rows }) => rows.includes(row))
     if (those.length === 0) return []
-    const verdict = judge(those) ?? { measured: 'no figure', met: false, n: 0 }
+    const verdict = judge(those) ?? { measured: 'no data', met: false, n: 0 }
     return [{ what, target, ...verdict, from: those.map(({ name }) => name) }]
   })
 }
@@ -157,11 +159,11 @@ export function markdownOf(results: readonly ScenarioResult[], command: string):
   return [
     `Measured by \`${command}\`.`,
     '',
-    '| what | target | measured | verdict | n | from |',
+    '| metric | target | measured | result | n | scenarios |',
     '| --- | --- | --- | --- | --- | --- |',
     ...rows,
     '',
-    '| scenario | connections | lost | lost with their host | stalled: median / max | two announcers after healing | figures | verdict |',
+    '| scenario | connections | lost | lost with their host | stalled: median / max | duplicate VIP owners after healing | measurements | result |',
     '| --- | --- | --- | --- | --- | --- | --- | --- |',
     ...lines,
     '',
@@ -181,6 +183,6 @@ function cells(result: ScenarioResult): string[] {
     stalls.stalled === 0 ? 'none' : `${stalls.stalled}: ${ms(stalls.medianMs)} / ${ms(stalls.maxMs)}`,
     ms(overlapAfterHealMs),
     figuresText.join(', ') || '–',
-    problems.length === 0 ? 'held' : problems.map((text) => text.replaceAll('|', '/')).join('; '),
+    problems.length === 0 ? 'passed' : problems.map((text) => text.replaceAll('|', '/')).join('; '),
   ]
 }

@@ -1,6 +1,6 @@
 /**
- * An announcer that fails, and comes back: who answers ARP for its address, as a witness on the wire sees it. One cluster for
- * all, in real namespaces. How long things take is for the suite of faults to measure; only what happens counts in these tests.
+ * VIP failover and failback. An observer on the wire checks which node answers ARP for the VIP. All tests share one
+ * cluster in real namespaces. They check only the outcome; the fault suite measures the timing.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -75,25 +75,25 @@ async function untilHome(): Promise<void> {
 }
 
 describe.each([
-  { what: 'its daemon is killed, and nobody starts it again', cut: () => lab.killDaemon('h1', 'SIGKILL') },
+  { what: 'its daemon is killed and not restarted', cut: () => lab.killDaemon('h1', 'SIGKILL') },
   { what: 'its switch port goes down', cut: () => lab.killHost('h1') },
 ])('$what', ({ cut }) => {
   const isDaemon = (): boolean => !lab.daemonRunning('h1')
 
-  it('a member of its segment answers for its address, and gives it back when its home returns', async () => {
+  it('the VIP fails over to a node on the same segment, and fails back when the preferred owner returns', async () => {
     await untilHome()
     const cutMs = Date.now()
     await cut()
     const heir = await untilAnswered(cutMs, (host) => host !== 'h1')
     expect(lab.host(heir).segment).toBe(lab.host('h1').segment)
-    expect(await why(heir)).toBe('took over from h1, which is dead')
+    expect(await why(heir)).toBe('failover from h1, which is dead')
 
     const backMs = Date.now()
     if (isDaemon()) await lab.startDaemon('h1')
     else await lab.restoreHost('h1')
     await untilAnswered(backMs, (host) => host === 'h1')
     await untilHome()
-    expect(await why('h1')).toBe(`its home, got it back from ${heir}`)
+    expect(await why('h1')).toBe(`failback from ${heir} to the preferred owner`)
 
     const overlaps = overlapsOf(witness.answers.filter(({ askedMs }) => askedMs > cutMs))
     expect(

@@ -1,6 +1,6 @@
 /**
- * FRR with the configuration that the manual has for it (docs/anycast.md), as it stands there, in the versions of two Debians:
- * the router hears of an address of each family while DPR serves it, and no longer.
+ * Runs the FRR versions of two Debian releases with the unmodified configuration from docs/anycast.md. The router must
+ * have an IPv4 and an IPv6 route while DPR serves the addresses, and lose both routes afterwards.
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -74,7 +74,7 @@ it.for([
   // FRR of Debian 12 does not know `redistribute local`, and says so.
   { debian: 12, root: '', config: FRR.replaceAll(/^ *redistribute local .*\n/gmu, '') },
   { debian: 13, root: DEBIAN_13, config: FRR },
-])('of Debian $debian announces both families, and withdraws them', async ({ root, config }, { skip }) => {
+])('on Debian $debian, announces and withdraws IPv4 and IPv6 routes', async ({ root, config }, { skip }) => {
   if (!existsSync(join(FRR_DIRECTORY, 'bgpd'))) skip('FRR is not installed (Debian: frr)')
   if (root !== '') execFileSync('sh', [join(HERE, '..', 'fetch-debian.sh'), root, 'frr'], { stdio: 'inherit' })
   const file = (name: string) => join(directory, name)

@@ -1,6 +1,6 @@
 /**
- * An upgrade that reaches one host after the other, while an anycast address is published already: a member of the released version
- * knows nothing of it, and neither claims it nor costs a connection.
+ * Rolling upgrade while an anycast VIP is already in use. A node of an older release has no anycast support. It must
+ * neither claim the VIP nor break a connection.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -29,7 +29,7 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-it('members of the released version leave anycast addresses alone, and are upgraded one by one', async () => {
+it('nodes of an older release ignore anycast VIPs during a rolling upgrade', async () => {
   const [address] = anycastOf(lab.spec) as [string]
   const configs = new Map(HOSTS.map((host) => [host, readFileSync(lab.paths(host).config, 'utf8')]))
   const older = olderDaemon(join(directory, 'older'))

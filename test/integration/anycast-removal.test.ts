@@ -1,4 +1,4 @@
-/** An operator takes an address out of `anycast`, on one host after the other: by a reload, and by a restart. */
+/** Removes a VIP from `anycast` on one node at a time, first by reload and then by restart. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { parse, stringify } from 'yaml'
@@ -51,7 +51,7 @@ async function untilNowhere(): Promise<void> {
   await eventually('nothing is left of the address', text, isGone)
 }
 
-it('its clients go to the other hosts; on the last one it stays until its connections have finished', async () => {
+it('by reload: clients move to other nodes, and the last node keeps the VIP until its connections close', async () => {
   await untilWays(lab, 2)
   const client = new SteadyClient(lab, [address], { counts: { echo: 100 }, intervalMs: 500 }, 1)
   onTestFinished(() => client.end(200))
@@ -72,7 +72,7 @@ it('its clients go to the other hosts; on the last one it stays until its connec
   await untilNowhere()
 })
 
-it('the same by restarts', async () => {
+it('by restart: clients move to other nodes, and the last node removes the VIP', async () => {
   const restart = async (host: string, anycast: readonly string[]): Promise<void> => {
     setAnycast(host, anycast)
     await lab.killDaemon(host, 'SIGTERM')

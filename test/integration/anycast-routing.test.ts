@@ -1,6 +1,6 @@
 /**
- * Anycast addresses of a host as a router hears of them, through each routing daemon of the manual, over the host's life: it
- * joins, drains, stops, and crashes for good. Connections that live elsewhere go on.
+ * Checks the router's anycast routes, with each routing daemon from the manual, while a node joins, drains, stops and
+ * crashes permanently. Connections served by other nodes must survive.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -23,44 +23,47 @@ afterEach(async () => {
   await labDown(NAME)
 })
 
-it.for(['bird', 'frr'] as const)('%s announces what the host does, and withdraws it', async (routing, { skip }) => {
-  if (routing === 'frr' && !existsSync(join(FRR_DIRECTORY, 'bgpd'))) skip('FRR is not installed (Debian: frr)')
-  const lab = await labUp({
-    name: NAME,
-    segments: 1,
-    hostsPerSegment: 3,
-    arrivals: 'anycast',
-    // Devices for encryption outlive a daemon.
-    encryption: 'all',
-    family: 'both',
-    routing,
-    daemons: false,
-    overrides: { h1: { exits }, h2: { exits }, h3: { exits } },
-  })
-  await Promise.all(['h1', 'h2'].map((host) => lab.startDaemon(host)))
-  await untilWays(lab, 2)
-  client = new SteadyClient(lab, anycastOf(lab.spec), { counts: { echo: 100 }, intervalMs: 500 }, 1)
-  await client.untilOpen()
+it.for(['bird', 'frr'] as const)(
+  '%s announces and withdraws routes as the node changes state',
+  async (routing, { skip }) => {
+    if (routing === 'frr' && !existsSync(join(FRR_DIRECTORY, 'bgpd'))) skip('FRR is not installed (Debian: frr)')
+    const lab = await labUp({
+      name: NAME,
+      segments: 1,
+      hostsPerSegment: 3,
+      arrivals: 'anycast',
+      // Devices for encryption outlive a daemon.
+      encryption: 'all',
+      family: 'both',
+      routing,
+      daemons: false,
+      overrides: { h1: { exits }, h2: { exits }, h3: { exits } },
+    })
+    await Promise.all(['h1', 'h2'].map((host) => lab.startDaemon(host)))
+    await untilWays(lab, 2)
+    client = new SteadyClient(lab, anycastOf(lab.spec), { counts: { echo: 100 }, intervalMs: 500 }, 1)
+    await client.untilOpen()
 
-  await lab.startDaemon('h3')
-  await untilWays(lab, 3)
-  await client.untilMoving()
-  await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
-  await untilWays(lab, 2)
-  await client.untilMoving()
-  expect([...client.ended.values()]).toEqual([])
+    await lab.startDaemon('h3')
+    await untilWays(lab, 3)
+    await client.untilMoving()
+    await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
+    await untilWays(lab, 2)
+    await client.untilMoving()
+    expect([...client.ended.values()]).toEqual([])
 
-  // The kernel of h2 goes on serving; the lease ends that.
-  await lab.killDaemon('h2')
-  await untilWays(lab, 1)
-  await lab.exec('h1', ['dpr', 'node', 'undrain'])
-  await untilWays(lab, 2)
-  if (routing === 'frr') {
-    const words = ['configure terminal', `router bgp ${ANYCAST_AS.hosts}`, 'bgp graceful-shutdown']
-    const sockets = join(lab.paths('h1').directory, 'frr')
-    await runOk(['vtysh', '--vty_socket', sockets, ...words.flatMap((line) => ['-c', line])])
+    // The kernel of h2 goes on serving; the lease ends that.
+    await lab.killDaemon('h2')
     await untilWays(lab, 1)
-  }
-  await lab.exec('h3', ['dpr', 'node', 'stop', '--no-drain'])
-  await untilWays(lab, 1)
-})
+    await lab.exec('h1', ['dpr', 'node', 'undrain'])
+    await untilWays(lab, 2)
+    if (routing === 'frr') {
+      const words = ['configure terminal', `router bgp ${ANYCAST_AS.hosts}`, 'bgp graceful-shutdown']
+      const sockets = join(lab.paths('h1').directory, 'frr')
+      await runOk(['vtysh', '--vty_socket', sockets, ...words.flatMap((line) => ['-c', line])])
+      await untilWays(lab, 1)
+    }
+    await lab.exec('h3', ['dpr', 'node', 'stop', '--no-drain'])
+    await untilWays(lab, 1)
+  },
+)

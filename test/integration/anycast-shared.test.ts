@@ -1,4 +1,7 @@
-/** Two clusters, with keys of their own, announce one anycast address: a host that gets the other's greetings says so. */
+/**
+ * Two clusters with different keys announce the same anycast VIP. A node that receives the other cluster's hello
+ * packets must warn.
+ */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
@@ -40,7 +43,7 @@ function told(host: string): Promise<string[]> {
   return eventually(`${host} has heard`, read, (texts) => texts.length > 0)
 }
 
-it('and names a host of the other one; members are no others', async () => {
+it('warns about a node of the other cluster, but not about its own peers', async () => {
   await arriveAt('h3')
   const [text] = await told('h3')
   expect(text).toContain(address)

@@ -1,4 +1,7 @@
-/** UDP at an address that routers spread: nothing in a packet says that it goes on, and yet it finds the server that it had. */
+/**
+ * UDP sessions to an anycast VIP behind ECMP. A UDP packet does not show whether it belongs to an existing session, but
+ * it must still reach the same backend.
+ */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { anycastOf } from '../../lab/spec.ts'
@@ -35,7 +38,7 @@ afterAll(async () => await labDown(name))
 
 const servers = async (): Promise<string[]> => (await ask(lab, address, WHO, PORTS)).map(hostOf)
 
-it('conversations keep their server when a host joins and when one drains', async () => {
+it('UDP sessions keep their backend when a node joins and when a node drains', async () => {
   await Promise.all(['h1', 'h2', 'h3'].map((host) => lab.startDaemon(host)))
   await untilWays(lab, 3)
   await new Promise((resolve) => setTimeout(resolve, OLDER_MS))

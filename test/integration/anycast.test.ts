@@ -1,8 +1,11 @@
-/** One address on all hosts, announced by BGP, while hosts join, drain, restart and fail: what the demo claims, with each engine. */
+/**
+ * Runs the anycast demo with each datapath: all nodes announce one VIP over BGP while nodes join, drain, restart and
+ * fail.
+ */
 import { expect, it } from 'vitest'
 import { runAnycastDemo } from '../../lab/anycast-demo.ts'
 
-it.each(['bpf', 'tun'] as const)('connections stay while routers send them elsewhere, %s', async (datapath) => {
+it.each(['bpf', 'tun'] as const)('connections survive ECMP rehashing, %s', async (datapath) => {
   const said: string[] = []
   const { events, claims } = await runAnycastDemo({
     name: `any${process.pid}`,

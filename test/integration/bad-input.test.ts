@@ -1,6 +1,7 @@
 /**
- * Faults of command line, files, host or cluster: each gives one line on stderr that says what is wrong and what to do, an exit
- * code of its own, and a host on which nothing has changed. h2 runs a daemon; h1 is the one that does not start.
+ * Startup errors caused by the command line, files, the host or the cluster. Each must print one line on stderr with
+ * the problem and the remedy, return its own exit code and leave the host unchanged. h2 runs a daemon, and h1 fails to
+ * start.
  */
 import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -152,7 +153,7 @@ const commandLine: Case[] = [
     args: () => ['node', 'start', '--config'],
   },
   {
-    name: 'a configuration file that is not there',
+    name: 'a missing configuration file',
     code: 'E_CONFIG_MISSING',
     exitCode: 3,
     says: '/nowhere/config.yaml',
@@ -172,44 +173,44 @@ const configuration: Case[] = [
   { name: 'a missing key', says: 'publishedRanges is missing', config: () => ({ publishedRanges: undefined }) },
   { name: 'a wrong type', says: /capacity is "much"; .*number/, config: () => ({ capacity: 'much' }) },
   {
-    name: 'an allowed node that is none',
+    name: 'an invalid node ID in the allowlist',
     says: /gossip\.allow\[0\] is "h2"; .*12D3KooW/,
     config: () => ({ gossip: { allow: ['h2'] } }),
   },
   {
-    name: 'metrics on a published address',
+    name: 'metrics listening on a VIP',
     says: /metrics\.listen is "10\.1\.0\.97:9600", inside publishedRanges/,
     config: () => ({ metrics: { listen: '10.1.0.97:9600' } }),
   },
-  { name: 'a port that is none', says: 'gossip.port is 70000', config: () => ({ gossip: { port: 70_000 } }) },
+  { name: 'a port out of range', says: 'gossip.port is 70000', config: () => ({ gossip: { port: 70_000 } }) },
   {
     name: 'a protocol without ports',
     says: /services\[0\]\.protocol is "icmp"; .*udp/,
     config: () => ({ services: [{ protocol: 'icmp', port: 53 }] }),
   },
   {
-    name: 'a published address outside publishedRanges',
+    name: 'a VIP outside publishedRanges',
     says: /published\[0\] is "10\.7\.0\.1", outside publishedRanges/,
     config: () => ({ published: ['10.7.0.1'] }),
   },
   {
-    name: 'the node address published',
+    name: 'the node IP used as a VIP',
     says: /published\[0\] is "10\.1\.0\.1", the nodeAddress/,
     config: () => ({ published: ['10.1.0.1'], publishedRanges: ['10.1.0.0/24'] }),
   },
   {
-    name: 'encryption of what travels in clear',
-    says: /encryption is "all", more than addressing mac can do/,
+    name: 'encryption with MAC forwarding only',
+    says: /encryption is "all", but addressing mac has no tunnels to encrypt/,
     config: () => ({ addressing: 'mac', encryption: 'all' }),
   },
   {
-    name: 'a WireGuard device that is an attachment',
-    says: /wireguard\.device is "eth0", another interface of this configuration/,
+    name: 'a WireGuard device named like a configured interface',
+    says: /wireguard\.device is "eth0", the name of another interface in this configuration/,
     config: () => ({ ...encrypted(), wireguard: { device: 'eth0' } }),
   },
   {
-    name: 'YAML that is none',
-    says: 'no valid YAML',
+    name: 'invalid YAML',
+    says: 'not valid YAML',
     args: () => ['node', 'start', '--config', file('broken.yaml', 'name: [h1\n', 0o644)],
   },
 ].map((row) => ({ code: 'E_CONFIG_INVALID', exitCode: 4, ...row }))
@@ -223,14 +224,14 @@ const files: Case[] = [
     config: () => ({ clusterKeyFile: '/nowhere/cluster.key' }),
   },
   {
-    name: 'another cluster key that is not there',
+    name: 'a missing additional cluster key file',
     code: 'E_CLUSTER_KEY_MISSING',
     exitCode: 13,
     says: '/nowhere/other.key',
     config: () => ({ gossip: { otherClusterKeyFiles: ['/nowhere/other.key'] } }),
   },
   {
-    name: 'a cluster key that is none',
+    name: 'an invalid cluster key',
     code: 'E_CLUSTER_KEY_INVALID',
     exitCode: 14,
     says: 'garbage.key',
@@ -240,21 +241,21 @@ const files: Case[] = [
     name: 'a directory as cluster key file',
     code: 'E_CLUSTER_KEY_INVALID',
     exitCode: 14,
-    says: 'key.d is no file',
+    says: 'key.d is not a regular file',
     config: () => {
       mkdirSync(join(directory, 'key.d'), { mode: 0o700, recursive: true })
       return { clusterKeyFile: join(directory, 'key.d') }
     },
   },
   {
-    name: 'a cluster key that everybody may read',
+    name: 'a world-readable cluster key',
     code: 'E_CLUSTER_KEY_EXPOSED',
     exitCode: 15,
     says: /exposed\.key has mode 0644.*chmod 600/,
     config: () => ({ clusterKeyFile: file('exposed.key', newClusterKey(), 0o644) }),
   },
   {
-    name: 'an identity that is none',
+    name: 'an invalid identity key',
     code: 'E_GOSSIP_IDENTITY',
     exitCode: 38,
     says: 'identity',
@@ -265,7 +266,7 @@ const files: Case[] = [
     },
   },
   {
-    name: 'a WireGuard key that everybody may read',
+    name: 'a world-readable WireGuard key',
     code: 'E_WIREGUARD_KEY',
     exitCode: 84,
     says: /wireguard\.key has mode 0644.*chmod 600/,
@@ -273,15 +274,15 @@ const files: Case[] = [
     prepare: wireguardKey(`${Buffer.alloc(32, 7).toString('base64')}\n`, 0o644),
   },
   {
-    name: 'a WireGuard key that is none',
+    name: 'an invalid WireGuard key',
     code: 'E_WIREGUARD_KEY',
     exitCode: 84,
-    says: 'wireguard.key holds no WireGuard key',
+    says: 'wireguard.key does not contain a valid WireGuard key',
     config: encrypted,
     prepare: wireguardKey('open sesame\n', 0o600),
   },
   {
-    name: 'a journal that is none',
+    name: 'an invalid journal',
     code: 'E_JOURNAL',
     exitCode: 28,
     says: join(runtime, 'host.json'),
@@ -292,7 +293,7 @@ const files: Case[] = [
     },
   },
   {
-    name: 'a runtime directory that cannot be written',
+    name: 'a read-only runtime directory',
     code: 'E_FILE_UNWRITABLE',
     exitCode: 24,
     says: `${readOnly}/run`,
@@ -300,7 +301,7 @@ const files: Case[] = [
     wrapper: withMounts(`mount -t tmpfs -o ro none ${readOnly}`),
   },
   {
-    name: 'a state directory that cannot be written',
+    name: 'a read-only state directory',
     code: 'E_FILE_UNWRITABLE',
     exitCode: 24,
     says: `${readOnly}/state`,
@@ -308,7 +309,7 @@ const files: Case[] = [
     wrapper: withMounts(`mount -t tmpfs -o ro none ${readOnly}`),
   },
   {
-    name: 'a file where the control socket should be',
+    name: 'a regular file at the control socket path',
     code: 'E_FILE_EXISTS',
     exitCode: 23,
     says: join(runtime, 'control.sock'),
@@ -322,14 +323,14 @@ const files: Case[] = [
 
 const host: Case[] = [
   {
-    name: 'a node address that no interface has',
+    name: 'a node IP that is not on any interface',
     code: 'E_ADDRESS_NOT_LOCAL',
     exitCode: 5,
     says: /nodeAddress 10\.1\.0\.77 .*eth0 10\.1\.0\.1\/24/,
     config: () => ({ nodeAddress: '10.1.0.77' }),
   },
   {
-    name: 'an interface that is not there',
+    name: 'a missing interface',
     code: 'E_INTERFACE_UNKNOWN',
     exitCode: 6,
     says: /attachments\[0\]\.interface eth7 .*eth0/,
@@ -380,7 +381,7 @@ const host: Case[] = [
         } as const,
       ]),
   {
-    name: 'the port of WireGuard in use',
+    name: 'the WireGuard port in use',
     code: 'E_WIREGUARD',
     exitCode: 83,
     says: /UDP port 51820.*wireguard\.port/,
@@ -388,10 +389,10 @@ const host: Case[] = [
     prepare: listener(51_820, 'udp'),
   },
   {
-    name: 'somebody else’s device where that of WireGuard should be',
+    name: 'the WireGuard device name in use',
     code: 'E_WIREGUARD',
     exitCode: 83,
-    says: /taken is there already.*wireguard\.device/,
+    says: /taken already exists.*wireguard\.device/,
     config: () => ({ ...encrypted(), wireguard: { device: 'taken' } }),
     prepare: inHost('ip link add taken type bridge', 'ip link del taken'),
   },
@@ -410,36 +411,36 @@ const host: Case[] = [
     prepare: listener(7_600),
   },
   {
-    name: 'the port of metrics in use',
+    name: 'the metrics port in use',
     code: 'E_METRICS_LISTEN',
     exitCode: 44,
-    says: /10\.1\.0\.1:9600: the port is taken; ss .*:9600/,
+    says: /10\.1\.0\.1:9600: the port is already in use; find the other process with ss .*:9600/,
     config: () => ({ metrics: { listen: '10.1.0.1:9600' } }),
     prepare: listener(9_600),
   },
   {
-    name: 'metrics on an address of another host',
+    name: 'metrics listening on a non-local address',
     code: 'E_METRICS_LISTEN',
     exitCode: 44,
-    says: '10.2.0.1:9600: no such address here',
+    says: '10.2.0.1:9600: the address is not configured on this host',
     config: () => ({ metrics: { listen: '10.2.0.1:9600' } }),
   },
   {
-    name: 'a device of that name',
+    name: 'the TUN device name in use by a bridge',
     code: 'E_ENGINE',
     exitCode: 33,
     says: /dpr0 .*datapath\.device/,
     prepare: inHost('ip link add dpr0 type bridge', 'ip link del dpr0'),
   },
   {
-    name: "an operator's own TAP of that name",
+    name: 'the TUN device name in use by a TAP device',
     code: 'E_ENGINE',
     exitCode: 33,
     says: /dpr0 .*datapath\.device/,
     prepare: inHost('ip tuntap add dpr0 mode tap', 'ip link del dpr0'),
   },
   {
-    name: "somebody else's filter at our preference",
+    name: 'a third-party tc filter at the same priority',
     code: 'E_FILTER_TAKEN',
     exitCode: 29,
     says: /eth0 .*48101/,
@@ -452,14 +453,14 @@ const host: Case[] = [
 
 const cluster: Case[] = [
   {
-    name: 'another cluster key than that of the seeds',
+    name: 'a cluster key that the seeds reject',
     code: 'E_CLUSTER_KEY_REFUSED',
     exitCode: 16,
     says: /10\.2\.0\.1:7600.*other\.key/,
     config: () => ({ clusterKeyFile: file('other.key', newClusterKey()) }),
   },
   {
-    name: 'another cluster key, and seeds of which one is ourselves and one is silent',
+    name: 'a wrong cluster key, when the seeds include this node and an unresponsive host',
     code: 'E_CLUSTER_KEY_REFUSED',
     exitCode: 16,
     says: /10\.2\.0\.1:7600.*other\.key/,
@@ -502,7 +503,7 @@ describe.each([
   })
 })
 
-it('the other daemon has not noticed, or says so politely', async () => {
+it("the peer's daemon keeps running and logs no errors", async () => {
   expect(other.isRunning()).toBe(true)
   const living = async () =>
     (await lab.peers('h2')).filter(({ status }) => status === 'alive' || status === 'suspect').map(({ name }) => name)
@@ -519,7 +520,7 @@ it('the other daemon has not noticed, or says so politely', async () => {
   expect(filesIn(runtime)).toEqual([])
 })
 
-it('a stranger with another key is in nobody’s peers, and costs a line a minute', async () => {
+it('a node with a different cluster key never becomes a peer, and is logged at most once a minute', async () => {
   await stopNode(other)
   const seeds = (...addresses: string[]) => ({ gossip: { seeds: addresses.map((address) => `${address}:7600`) } })
   const strange = { clusterKeyFile: file('other.key', newClusterKey()), ...seeds('10.2.0.1') }

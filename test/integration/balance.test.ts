@@ -1,6 +1,6 @@
 /**
- * The default policy on a real cluster: nothing is redirected while this host is at or below the average, and above it
- * the active flows even out, although all clients use one address.
+ * The default policy on a real cluster. A node at or below the average load redirects nothing. Above the average,
+ * active flows even out across nodes, although all clients connect to one VIP.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, expect, it } from 'vitest'
@@ -36,7 +36,7 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(name))
 
-it('redirects nothing below the minimum load, however idle the others are', async () => {
+it('redirects nothing below the minimum load, even if peers are idle', async () => {
   const load = recordLoad(lab, ['open', ...urls(['h1']), '--rate', '30', '--hold-ms', '500', '--duration-s', '8'])
   await load.process.done
   expect(load.summary!.failed).toBe(0)
@@ -45,7 +45,7 @@ it('redirects nothing below the minimum load, however idle the others are', asyn
   expect([counters.redirected, counters.local >= load.summary!.answered]).toEqual([0, true])
 })
 
-it('redirects next to nothing while everybody has the average', async () => {
+it('redirects almost nothing while all nodes have the average load', async () => {
   const before = await Promise.all(hosts().map((host) => lab.status(host)))
   const args = ['--rate', '160', '--hold-ms', '2500', '--duration-s', '60', '--timeout-ms', '30000']
   const load = recordLoad(lab, ['open', ...urls(hosts()), ...args])
@@ -63,7 +63,7 @@ it('redirects next to nothing while everybody has the average', async () => {
   await load.end(1)
 })
 
-it('evens out what all arrives at one host: largest/mean ≤ 1.2 over half a minute', async () => {
+it('balances traffic that arrives at one node: max/mean ≤ 1.2 over 30 s', async () => {
   const seconds = (WARM_UP_MS + MEASURE_MAX_MS) / 1_000 + 20
   const args = ['--rate', String(RATE), '--hold-ms', String(HOLD_MS), '--duration-s', String(seconds)]
   const load = recordLoad(lab, ['open', ...urls(['h1']), ...args, '--timeout-ms', '120000'])

@@ -1,4 +1,4 @@
-/** Debian's Chromium in a host's namespace: it sees what runs there, and nothing else. */
+/** Runs Debian's Chromium in a lab host's network namespace, so the browser has only that host's network access. */
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,6 +1,6 @@
 /**
- * Packets of flows that end on a host bypass its tun engine, in a real cluster of three: h1 spreads over all, h2 and h3 keep
- * what they get, and h3 does without the bypass.
+ * Packets of local flows bypass the TUN datapath. The cluster has three nodes: h1 balances across all nodes, h2 and h3
+ * serve everything locally, and h3 has the bypass disabled.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -77,7 +77,7 @@ function next() {
 next()
 `
 
-it('a client port that is used again goes where it is placed, whoever served it before', async () => {
+it('a reused client port goes to the newly selected backend, not the previous one', async () => {
   const counts = async () => {
     const all = await Promise.all(HOSTS.map((host) => lab.status(host)))
     return all.map(({ packets, events }) => ({ bypassed: events['packetsBypassed']!, local: packets.local }))
@@ -114,14 +114,14 @@ it('a client port that is used again goes where it is placed, whoever served it 
   )
 })
 
-it('status says whether there is a bypass, and why not', async () => {
+it('status shows whether the bypass is active, or why it is not', async () => {
   expect((await lab.status('h1')).bypass).toEqual({ active: true })
   expect((await lab.status('h3')).bypass).toEqual({ active: false, reason: 'datapath.bypass is false' })
   const { stdout } = await lab.exec('h3', ['tc', 'filter', 'show', 'dev', 'eth0', 'ingress'])
   expect(stdout).not.toContain('48100')
 })
 
-it('kill -9 and a restart lose no connection and leave no classifier of the dead', async () => {
+it('kill -9 and a restart lose no connection and leave no stale tc classifier', async () => {
   const p2 = lab.host('h2').published[0]!
   let latest: FlowsReport | undefined
   const load = startLoad(

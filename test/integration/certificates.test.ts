@@ -1,7 +1,6 @@
 /**
- * Certificates as the manual has them (docs/certificates.md): its configuration and its commands, as they stand there, with
- * directories of the test in the place of the system's. certbot runs on each host, pebble is the authority, and DPR tells the
- * name server who lives.
+ * Runs the configuration and commands from docs/certificates.md, with system paths replaced by test directories.
+ * certbot runs on each node, pebble is the CA, and DPR keeps the DNS records of the live nodes up to date.
  */
 import { execFileSync } from 'node:child_process'
 import { X509Certificate } from 'node:crypto'
@@ -196,7 +195,7 @@ const untilServed = (host: string, serials: readonly string[]) =>
     (serial) => serials.includes(serial),
   )
 
-it('every host gets a certificate, also when the authority asks another one', async () => {
+it("every node gets a certificate, even when the CA's challenge reaches another node", async () => {
   await untilNamed(HOSTS)
   const serials: string[] = []
   for (const host of HOSTS) {
@@ -212,12 +211,12 @@ it('every host gets a certificate, also when the authority asks another one', as
   expect(new Set(serials).size).toBe(HOSTS.length)
 })
 
-it('a file that no host has is not looked for in a circle', async () => {
+it('a request for an unknown challenge file does not loop between nodes', async () => {
   const url = `http://${lab.host('h1').address}/.well-known/acme-challenge/none`
   expect(await sh('client', `curl -sS -o /dev/null -w '%{http_code}' -H 'Host: www.example.org' ${url}`)).toBe('404')
 })
 
-it('renews while a host is dead', async () => {
+it('renews certificates while a node is down', async () => {
   const [dead, ...living] = HOSTS
   await lab.killHost(dead)
   await untilNamed(living)

@@ -1,7 +1,7 @@
 /**
- * The lab's server with a socket of its own for each published address: a web server on port 80, and on UDP port 7 one that
- * answers with the name of its host. The files `tcp` and `udp` in its directory name the addresses, a line each; without a file it
- * is all of DPR_TEST_ADDRESSES.
+ * Lab server that binds a separate socket to each service address: HTTP on port 80, and UDP on port 7, which replies
+ * with the host name. The files `tcp` and `udp` in its directory list the addresses, one per line. If a file is
+ * missing, the server binds to all of DPR_TEST_ADDRESSES.
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { existsSync, readFileSync } from 'node:fs'

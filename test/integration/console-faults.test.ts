@@ -1,7 +1,7 @@
 /**
- * "What is wrong?": eleven faults in a real cluster, each named on the first page with its host, its cause and what to do, and gone from
- * there when it is mended. In a real browser, which shows one page for each window that people have: light and dark, wide and narrow.
- * How long it took is printed at the end; no verdict depends on it.
+ * Injects eleven faults into a real cluster. The console's overview page must show each one with its node, cause and
+ * remedy, and clear it after the repair. A real browser also checks every page in light and dark mode and at desktop
+ * and phone widths. Timings are printed at the end, but not asserted.
  */
 import { cpSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -53,7 +53,9 @@ beforeAll(async () => {
   await untilSilent()
 })
 afterAll(async () => {
-  console.log(['named on the first page, and silent again after it was mended', ...took].join('\n  '))
+  console.log(
+    ['time until the overview page showed the problem, and until it cleared after the repair', ...took].join('\n  '),
+  )
   await chromium?.close()
   await labDown(NAME)
 })
@@ -115,7 +117,7 @@ interface Fault {
 
 const FAULTS: readonly Fault[] = [
   {
-    name: 'a server is dead',
+    name: 'a backend server is down',
     said: /h2.*tcp\/80.*refused.*server/su,
     async begin() {
       await lab.killServer('h2')
@@ -123,16 +125,16 @@ const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: 'a host is cut off',
-    said: /h3.*(?:does not answer.*wait|nothing is heard.*look whether)/su,
+    name: 'a node is unreachable',
+    said: /h3.*(?:missing its probes.*will recover|down or unreachable.*check that the host is running)/su,
     async begin() {
       await lab.killHost('h3')
       return () => lab.restoreHost('h3')
     },
   },
   {
-    name: 'a drain is forgotten',
-    said: /h2.*somebody drained it.*dpr node undrain/su,
+    name: 'a node is left drained',
+    said: /h2.*the node is drained.*dpr node undrain/su,
     async begin() {
       await drain('h2')
       return () => run('h2', ['dpr', 'node', 'undrain'])
@@ -140,12 +142,12 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'versions differ',
-    said: /h3.*version 99\.0\.0.*let all have the same/su,
+    said: /h3.*version 99\.0\.0.*bring all nodes to the same version/su,
     begin: replaced('h3', otherVersion),
   },
   {
     name: 'a disk is full',
-    said: /h3.*is free in.*Make room there/su,
+    said: /h3.*is free in.*Free up disk space/su,
     async begin() {
       await lab.killDaemon('h3', 'SIGTERM')
       const cluster = { lab, startDaemon: (host: string) => lab.startDaemon(host) } as unknown as FaultCluster
@@ -161,13 +163,13 @@ const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: 'the engine fell back',
-    said: /h2.*slower engine.*CAP_BPF.*run it with/su,
+    name: 'a node falls back to the TUN datapath',
+    said: /h2.*slower TUN datapath.*CAP_BPF.*run the daemon with/su,
     begin: replaced('h2', () => ['setpriv', '--bounding-set=-bpf,-perfmon,-sys_admin', '--inh-caps=-all']),
   },
   {
-    name: 'a host is overloaded',
-    said: /h\d.*more load than it can carry.*add a host/su,
+    name: 'a node is overloaded',
+    said: /h\d.*the node is overloaded.*add a node/su,
     async begin() {
       const addresses = lab.hosts.flatMap(publishedBy)
       const client = new SteadyClient(lab, addresses, { counts: { idle: 6 * FULL_AT }, intervalMs: 1_000 }, 1)
@@ -176,7 +178,7 @@ const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: 'a service has no check',
+    name: 'a service has no health check',
     said: /h3.*tcp\/80 has no health check.*check: \{ type: tcp \}/su,
     async begin() {
       await configured('h3', { services: [{ protocol: 'tcp', port: 80 }] })
@@ -184,8 +186,8 @@ const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: 'a firewall shuts a service',
-    said: /h2.*its server fails: tcp\/80.*no answer/su,
+    name: 'a firewall blocks a service',
+    said: /h2.*all services are unhealthy: tcp\/80.*timed out/su,
     async begin() {
       const rules = 'table inet site { chain in { type filter hook input priority 0; tcp dport 80 drop; }; }'
       await run('h2', ['nft', rules])
@@ -207,8 +209,8 @@ const FAULTS: readonly Fault[] = [
     },
   },
   {
-    name: 'another machine has an address',
-    said: /h2.*claims 10\.1\.0\.102 as well.*some clients reach that machine/su,
+    name: 'a conflicting host uses a VIP',
+    said: /h2.*also uses VIP 10\.1\.0\.102.*some clients reach that host/su,
     isKept: true,
     async begin() {
       const [address] = publishedBy(lab.host('h2'))
@@ -237,7 +239,7 @@ it.each(FAULTS)('$name', async ({ name, said, begin, isKept }) => {
   took.push(`${name}: ${until}, ${after} (made in ${seconds(beganMs - begunMs)})`)
 })
 
-it('twelve windows at once follow the cluster', async () => {
+it('twelve concurrent windows receive live updates', async () => {
   const context = page.context()
   const windows = await Promise.all(Array.from({ length: WINDOWS }, () => context.newPage()))
   await Promise.all(windows.map((one) => one.goto(url)))
@@ -254,7 +256,7 @@ it('twelve windows at once follow the cluster', async () => {
   await Promise.all(windows.map((one) => one.close()))
 })
 
-it('a link with an old token locks nobody out', async () => {
+it('a link with an outdated token does not log the user out', async () => {
   const old = await page.context().newPage()
   await old.goto(url.replace(/token=.*/u, 'token=one-that-was-changed-since'))
   await old.locator('.host').first().waitFor()
@@ -269,7 +271,7 @@ it.each([
   ['dark', 1_400],
   ['light', 390],
   ['dark', 390],
-] as const)('no page breaks a rule of accessibility: %s, %i pixels', async (colorScheme, width) => {
+] as const)('no page has accessibility violations: %s, %i pixels', async (colorScheme, width) => {
   await page.emulateMedia({ colorScheme })
   await page.setViewportSize({ width, height: 900 })
   for (const hash of [

@@ -1,6 +1,6 @@
 /**
- * The console in a real browser, on a real cluster: what happens there appears on the page without anybody's doing. With
- * CONSOLE_PICTURES=DIRECTORY the pictures of the manual are taken.
+ * Tests the console in a real browser against a real cluster. Cluster changes must appear without a page reload. Set
+ * CONSOLE_PICTURES=DIRECTORY to take the screenshots for the manual.
  */
 import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -66,8 +66,8 @@ async function marked(): Promise<boolean> {
   return page.evaluate(() => 'isMarked' in globalThis)
 }
 
-describe('the console of a cluster', () => {
-  it('asks for the token, and takes it from the address', async () => {
+describe('cluster console', () => {
+  it('asks for the token, and accepts it in the URL', async () => {
     await page.goto(`http://${LISTEN}/`)
     await page.getByLabel('Token').waitFor(WAIT)
     // The refusal is in the browser's own log.
@@ -78,36 +78,36 @@ describe('the console of a cluster', () => {
     await page.evaluate(() => Object.assign(globalThis, { isMarked: true }))
   })
 
-  it('shows load at one host, and where it goes from there', async () => {
+  it('shows the load on a node and where the node redirects it', async () => {
     const [address] = publishedBy(lab.host('h1'))
     const load = { counts: { echo: 120, idle: 30 }, intervalMs: 1_000 }
     const client = new SteadyClient(lab, [address!], load, 1)
     await client.untilOpen(60_000)
-    await page.locator('[title*="sends"][title*="to h2"]').waitFor(WAIT)
+    await page.locator('[title*="redirects"][title*="to h2"]').waitFor(WAIT)
     expect(await page.locator('path.sent').count()).toBeGreaterThanOrEqual(2)
     if (PICTURES !== undefined) await takePictures(PICTURES)
     await client.end()
   })
 
-  it('tells where a connection would go, and why', async () => {
+  it('traces where a connection would go, and why', async () => {
     await page.getByRole('link', { name: 'Trace' }).click()
     await page.getByLabel('Client').fill('10.9.0.9:40000')
-    await page.getByLabel('opens').fill(`${publishedBy(lab.host('h2'))[0]}:80`)
-    await page.getByRole('button', { name: 'Where would it go?' }).click()
-    await page.getByText('a new SYN').waitFor(WAIT)
+    await page.getByLabel('Service', { exact: true }).fill(`${publishedBy(lab.host('h2'))[0]}:80`)
+    await page.getByRole('button', { name: 'Trace' }).click()
+    await page.getByText('new SYN', { exact: true }).waitFor(WAIT)
     await page.getByRole('heading', { name: 'On h2' }).waitFor(WAIT)
   })
 
-  it('shows that a host is dead, and who has its address now', async () => {
+  it('shows a dead node and the new owner of its VIP', async () => {
     await page.getByRole('link', { name: 'Cluster' }).click()
     const [address] = publishedBy(lab.host('h2'))
     await holder(address!, 'h2').waitFor(WAIT)
     const headline = page.locator('.headline')
-    await headline.filter({ hasText: /all \d hosts serve/u }).waitFor(WAIT)
+    await headline.filter({ hasText: /all \d nodes serving/u }).waitFor(WAIT)
     await lab.killHost('h2')
     await holder(address!, 'h1').or(holder(address!, 'h3')).waitFor(WAIT)
     await headline
-      .filter({ hasText: /\d of \d hosts serve/u })
+      .filter({ hasText: /\d of \d nodes serving/u })
       .locator('.bad', { hasText: 'dead: h2' })
       .waitFor(WAIT)
     await lab.restoreHost('h2')
@@ -115,7 +115,7 @@ describe('the console of a cluster', () => {
     expect(await marked()).toBe(true)
   })
 
-  it('goes on when its daemon was restarted, and says meanwhile that it is old', async () => {
+  it('marks its data as stale during a daemon restart, then reconnects', async () => {
     await lab.killDaemon('h1')
     await page.locator('.fresh.old').waitFor(WAIT)
     await lab.startDaemon('h1')
@@ -123,7 +123,7 @@ describe('the console of a cluster', () => {
     expect(await marked()).toBe(true)
   })
 
-  it('drains its host after a question', async () => {
+  it('drains its node after confirmation', async () => {
     await eventually(
       'a host that can take its connections',
       () => lab.peers('h1'),
@@ -131,13 +131,13 @@ describe('the console of a cluster', () => {
     )
     await tile('h1').click()
     page.once('dialog', (dialog) => void dialog.accept())
-    await page.getByRole('button', { name: 'Drain this host' }).click()
-    await page.getByRole('button', { name: 'Take new connections again' }).click(WAIT)
-    await page.getByRole('button', { name: 'Drain this host' }).waitFor(WAIT)
+    await page.getByRole('button', { name: 'Drain this node', exact: true }).click()
+    await page.getByRole('button', { name: 'Undrain this node' }).click(WAIT)
+    await page.getByRole('button', { name: 'Drain this node', exact: true }).waitFor(WAIT)
   })
 })
 
-it('drains a host through nginx, which asks people who they are, with the lines of the manual', async () => {
+it('drains a node through an authenticating nginx proxy configured as in the manual', async () => {
   const file = (path: string): string => join(lab.paths('h3').work, path)
   const [, conf] = /^ {4}(include .+)$/mu.exec((await lab.exec('h3', ['dpr', 'console'])).stdout)!
   const location = /^```nginx\n([^]*?)\}\n^```$/mu.exec(MANUAL)![1]!.replace('/etc/nginx/dpr.users', file('dpr.users'))
@@ -152,14 +152,14 @@ it('drains a host through nginx, which asks people who they are, with the lines 
   const { address } = lab.host('h3')
   await untilPasses(() => proxied.goto(`http://${address}:8080/#/host/h3`))
   proxied.on('dialog', (dialog) => void dialog.accept())
-  await proxied.getByRole('button', { name: 'Drain this host' }).click(WAIT)
-  await proxied.getByRole('button', { name: 'Take new connections again' }).click(WAIT)
-  await proxied.getByRole('button', { name: 'Drain this host' }).waitFor(WAIT)
+  await proxied.getByRole('button', { name: 'Drain this node', exact: true }).click(WAIT)
+  await proxied.getByRole('button', { name: 'Undrain this node' }).click(WAIT)
+  await proxied.getByRole('button', { name: 'Drain this node', exact: true }).waitFor(WAIT)
   await context.close()
   nginx.kill()
 })
 
-it('shows a hundred hosts, and names as text whatever they are', async () => {
+it('shows a hundred nodes, and escapes HTML in node names', async () => {
   const server = lab.spawn('h1', [process.execPath, join(import.meta.dirname, 'many-hosts-main.ts')])
   await once(server.stdout!, 'data')
   await page.goto('http://127.0.0.1:9701/')
@@ -171,7 +171,7 @@ it('shows a hundred hosts, and names as text whatever they are', async () => {
   server.kill()
 })
 
-it('has no errors of its own', () => {
+it('logs no browser errors', () => {
   // While a daemon is away, the browser notes that it cannot be reached.
   expect(wrong.filter((text) => !/Failed to load resource|ERR_/u.test(text))).toEqual([])
 })

@@ -1,10 +1,11 @@
 #!/bin/sh
-# Runs a server in a container of its own behind a published port, on the host of a lab whose namespace this is started in:
+# Runs a server in a container behind a published port. Start this script in a lab host's network namespace:
 #
-#   container.sh COMMAND…      clients of tcp/80 reach it at 172.17.0.2:80 or [fd00:17::2]:80, by the rules that container
-#                              runtimes write; IPv6 only where the host has it
+#   container.sh COMMAND…      DNATs tcp/80 to 172.17.0.2:80 or [fd00:17::2]:80, with the same rules as container
+#                              runtimes; IPv6 only if the host has it
 #
-# It ends with this script. NAT=prerouting leaves out the rule for the host's own connections, as many hand-written rules do.
+# The container ends with this script. NAT=prerouting omits the rule for locally generated connections, as many
+# hand-written rule sets do.
 set -eu
 if_ipv6() { [ "$(cat /proc/sys/net/ipv6/conf/default/disable_ipv6)" != 0 ] || "$@"; }
 unshare -n sh -c '

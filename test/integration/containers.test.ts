@@ -1,6 +1,6 @@
 /**
- * Servers in containers behind published ports: what a host does for connections to its own sockets it does for these.
- * h1 passes everything on to h2 and h3, whose servers are in containers as its own is.
+ * Backend servers in containers behind published ports. A node must treat their connections like connections to its own
+ * sockets. All three nodes run containers, and h1 redirects everything to h2 and h3.
  */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -76,7 +76,7 @@ async function areCounted(count: number): Promise<void> {
 }
 
 describe('servers in containers', () => {
-  it('are checked where clients reach them, whatever rules the host has for itself', async () => {
+  it('are health-checked on the path that clients use, regardless of NAT rules for local traffic', async () => {
     const look = async () => {
       const peers = await lab.peers('h1')
       return peers.flatMap(({ name, services }) => services.map(({ health }) => `${name} ${health}`)).toSorted()
@@ -88,7 +88,7 @@ describe('servers in containers', () => {
 })
 
 describe('connections to containers', () => {
-  it('are counted where they end, and no longer when they are over', async () => {
+  it('are counted on the backend node until they close', async () => {
     const flows = [openFlows(lab, p1), openFlows(lab, p6)]
     await Promise.all(flows.map(goOn))
     await areCounted(2 * CONNECTIONS)
@@ -99,7 +99,7 @@ describe('connections to containers', () => {
   it.each([
     ['SIGTERM', 4],
     ['SIGKILL', 6],
-  ] as const)('outlive a %s of the daemons on their way, over IPv%i', async (signal, family) => {
+  ] as const)('survive a %s of the daemons on their path, over IPv%i', async (signal, family) => {
     const flows = openFlows(lab, family === 4 ? p1 : p6)
     await goOn(flows)
     for (const host of HOSTS) {
@@ -112,7 +112,7 @@ describe('connections to containers', () => {
     await flows.stop()
   })
 
-  it('outlive the removal of a queueing discipline by somebody else', async () => {
+  it('survive the removal of the qdisc by another program', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     for (const host of HOSTS) {
@@ -129,7 +129,7 @@ describe('connections to containers', () => {
     await flows.stop()
   })
 
-  it('outlive the host that passes them on: whoever has its address next asks where they are', async () => {
+  it('survive the loss of the entry node: the new VIP owner looks up the flows', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     await lab.killHost('h1')

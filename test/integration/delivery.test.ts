@@ -133,7 +133,7 @@ async function removeFirewall(): Promise<void> {
   await lab.exec('h2', ['nft', 'delete table inet site'])
 }
 
-it('flows that are open during an upgrade stay at the alias address, and new ones get the own address', async () => {
+it('flows that are open during an upgrade stay at the alias address, and new ones use the node IP', async () => {
   const tcp = await answeredBy(H1, `h2 ${ALIAS_OF_H1}`)
   const udp = await udpFlowAnsweredBy(`h2 ${ALIAS_OF_H1}`)
   await udpAnswer(udp)

@@ -1,6 +1,6 @@
 /**
- * Interfaces that change under running daemons: another MAC, MTU or address, down and up, removed and made anew, of
- * every kind that this kernel offers.
+ * Changes interfaces while daemons are running: MAC, MTU and IP address changes, link flaps, and deletion and
+ * re-creation with every link type that this kernel supports.
  */
 import { randomBytes } from 'node:crypto'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -37,7 +37,7 @@ async function pathBecomes(lab: Lab, host: string, to: string, wanted: Partial<P
 const warned = (lab: Lab, host: string, isRight: (texts: string) => boolean): Promise<string> =>
   eventually(`warnings of ${host}`, async () => (await lab.status(host)).warnings.join('\n'), isRight)
 
-describe('the only interface, under open connections', () => {
+describe('the only interface, with open connections', () => {
   const name = `dev${process.pid}`
   const HOSTS = ['h1', 'h2']
   const CONNECTIONS = 8
@@ -97,7 +97,7 @@ describe('the only interface, under open connections', () => {
     await untilPasses(async () => expect(await atRouter(p1)).toBe(mac), { withinMs: 3_000, everyMs: 50 })
   }
 
-  it('another MAC of the host that serves: the filters follow, peers send there, connections go on', async () => {
+  it('MAC change on the backend node: filters are updated, peers use the new MAC, connections survive', async () => {
     const mac = '02:64:70:72:01:c2'
     await sh(lab, 'h2', `ip link set eth0 address ${mac}`)
     const hex = mac.replaceAll(':', '')
@@ -114,7 +114,7 @@ describe('the only interface, under open connections', () => {
     expect(packets.ipip, 'nothing by ipip once the peer has heard of it').toBe(before.ipip)
   })
 
-  it('another MAC of the host that announces: the router hears of it at once, connections go on', async () => {
+  it('MAC change on the VIP owner: the router is updated immediately, connections survive', async () => {
     const mac = '02:64:70:72:01:c1'
     expect(await atRouter(p1)).toBe(lab.host('h1').mac)
     await sh(lab, 'h1', `ip link set eth0 address ${mac}`)
@@ -124,10 +124,10 @@ describe('the only interface, under open connections', () => {
     await pathBecomes(lab, 'h2', 'h1', { mode: 'mac', open: true })
   })
 
-  it('no carrier for a moment: filters stay, everything is announced at once when it is back, connections go on', async () => {
+  it('brief carrier loss: filters stay, all VIPs are announced when the carrier returns, connections survive', async () => {
     const listed = await filters(lab, 'h1', 'eth0')
     await sh(lab, 'switch', 'ip link set h1 down')
-    await warned(lab, 'h1', (texts) => texts.includes('the interface eth0 is down'))
+    await warned(lab, 'h1', (texts) => texts.includes('interface eth0 is down'))
     await sh(lab, 'router', `ip neigh replace ${p1} lladdr 02:00:00:00:00:99 dev lan-a nud stale`)
     expect(await filters(lab, 'h1', 'eth0')).toBe(listed)
     await sh(lab, 'switch', 'ip link set h1 up')
@@ -136,16 +136,16 @@ describe('the only interface, under open connections', () => {
     await goesOn()
   })
 
-  it('set down and up by hand, routes and all: steered as before', async () => {
+  it('a manual link down and up, which flushes routes: steering still works', async () => {
     const listed = await filters(lab, 'h2', 'eth0')
     await sh(lab, 'h2', 'ip link set eth0 down; sleep 0.5; ip link set eth0 up; ip route add default via 10.1.0.254')
     await goesOn()
     expect(await filters(lab, 'h2', 'eth0')).toBe(listed)
   })
 
-  it('the node address is gone for a moment: said, and waited for', async () => {
+  it('the node IP is removed briefly: the daemon warns and waits for it', async () => {
     await sh(lab, 'h2', 'ip address del 10.1.0.2/24 dev eth0; ip address add 10.1.0.77/24 dev eth0')
-    await warned(lab, 'h2', (texts) => texts.includes('the node address 10.1.0.2 is on no interface'))
+    await warned(lab, 'h2', (texts) => texts.includes('node IP 10.1.0.2 is not assigned to any interface'))
     await eventually(
       'filters of h2',
       () => filters(lab, 'h2', 'eth0'),
@@ -156,18 +156,18 @@ describe('the only interface, under open connections', () => {
       'h2',
       'ip address del 10.1.0.77/24 dev eth0; ip address add 10.1.0.2/24 dev eth0; ip route replace default via 10.1.0.254',
     )
-    await warned(lab, 'h2', (texts) => !texts.includes('node address'))
+    await warned(lab, 'h2', (texts) => !texts.includes('node IP'))
     await agreed(lab, HOSTS)
     await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await goesOn()
     await served('h2')
   })
 
-  it('the interface is removed and made anew: steered again, found by peers, and open connections are there still', async () => {
+  it('the interface is deleted and re-created: steering is restored, peers reconnect, connections survive', async () => {
     const mac = lab.host('h2').mac
     const isThere = `ip link add eth0 address ${mac} type veth peer name h2 netns ${lab.namespace('switch')}`
     await sh(lab, 'h2', 'ip link del eth0')
-    await warned(lab, 'h2', (texts) => texts.includes('the interface eth0 is not there'))
+    await warned(lab, 'h2', (texts) => texts.includes('interface eth0 does not exist'))
     await sh(
       lab,
       'h2',
@@ -186,7 +186,7 @@ describe('the only interface, under open connections', () => {
     await served('h2')
   })
 
-  it('what others remove or change comes back: filters, addresses, settings', async () => {
+  it('filters, addresses and sysctls are restored after external changes', async () => {
     const there = () =>
       sh(lab, 'h1', `tc filter show dev eth0 ingress; ip address show dev lo; sysctl net.ipv4.conf.dpr0.rp_filter`)
     const isWhole = (text: string) =>
@@ -200,20 +200,20 @@ describe('the only interface, under open connections', () => {
     await served('h2')
   })
 
-  it('all that without an end of a daemon', () => {
+  it('no daemon exited during these changes', () => {
     expect(daemons.map((daemon) => daemon.isRunning())).toEqual([true, true])
     expect(
       HOSTS.flatMap((host) => logLines(lab, host)).filter(({ level }) => ['error', 'fatal'].includes(level)),
     ).toEqual([])
   })
 
-  it('the own device: no udev gives it another MAC, and a daemon whose device was changed ends, and steers no more', async () => {
+  it('udev does not change the MAC of the TUN device; if the device is modified, the daemon exits and fails open', async () => {
     const SET_BY_SOMEBODY = '3'
     expect((await sh(lab, 'h1', 'cat /sys/class/net/dpr0/addr_assign_type')).trim()).toBe(SET_BY_SOMEBODY)
     await sh(lab, 'h1', 'ip link set dpr0 down')
     expect(await daemons[0]!.ended).toMatchObject({ signal: null })
     const fatal = logLines(lab, 'h1').find(({ level }) => level === 'fatal')
-    expect(JSON.stringify(fatal)).toContain('the device dpr0 is down')
+    expect(JSON.stringify(fatal)).toContain('TUN device dpr0 is down')
     await eventually(
       'open steering',
       () => filters(lab, 'h1', 'eth0'),
@@ -243,7 +243,7 @@ const KINDS: { kind: string; feature: string; make: string; untagged?: boolean }
   },
 ]
 
-describe('a second interface, and a common segment on it', () => {
+describe('a second interface on a shared L2 segment', () => {
   const name = `devx${process.pid}`
   const HOSTS = ['h1', 'h2']
   const directory = mkdtempSync(join(tmpdir(), 'dpr-devices-'))
@@ -317,21 +317,21 @@ describe('a second interface, and a common segment on it', () => {
     expect(drops['vnet-header']).toBe(0)
   }
 
-  it('goes down: at once nothing is sent there, tunnels are used; and it is used again when it is up', async () => {
+  it('link down: traffic moves to tunnels immediately, and moves back on link up', async () => {
     await carries('mac', 'first')
     await sh(lab, 'h1', 'ip link set x0 down')
     const path = await pathBecomes(lab, 'h1', 'h2', { mode: 'ipip', open: true })
-    expect(path.why).toBe('no common segment')
-    await warned(lab, 'h1', (texts) => texts.includes('the interface x0 is down'))
+    expect(path.why).toBe('no shared L2 segment')
+    await warned(lab, 'h1', (texts) => texts.includes('interface x0 is down'))
     // The other end of the cable has no carrier then.
-    await warned(lab, 'h2', (texts) => texts.includes('the interface x0 is down'))
+    await warned(lab, 'h2', (texts) => texts.includes('interface x0 is down'))
     await carries('ipip', 'down')
     await sh(lab, 'h1', 'ip link set x0 up')
     await carries('mac', 'up')
     await warned(lab, 'h1', (texts) => !texts.includes('x0'))
   })
 
-  it('gets another MTU: record, tunnel, clamp and the own device follow', async () => {
+  it('MTU change: the node record, tunnel, MSS clamp and TUN device are updated', async () => {
     expect((await by('mac')).tunnelMtu).toBe(1_500)
     await sh(lab, 'h2', 'ip link set x0 mtu 1400')
     await pathBecomes(lab, 'h1', 'h2', { tunnelMtu: 1_400 })
@@ -343,7 +343,7 @@ describe('a second interface, and a common segment on it', () => {
     await carries('mac', 'mtu')
   })
 
-  it('gets another address: filters and record follow', async () => {
+  it('IP address change: the filters and the node record are updated', async () => {
     const records = (): number => logLines(lab, 'h1').filter(({ event }) => event === 'member-facts').length
     const before = records()
     await sh(lab, 'h2', 'ip address del 10.77.0.2/24 dev x0; ip address add 10.77.0.22/24 dev x0')
@@ -354,7 +354,7 @@ describe('a second interface, and a common segment on it', () => {
   })
 
   for (const { kind, feature, make, untagged } of KINDS.slice(1)) {
-    it(`is removed, and a ${kind} is made in its place`, async ({ skip }) => {
+    it(`is deleted and replaced by a ${kind} device`, async ({ skip }) => {
       const { code } = await lab.exec('client', [
         'ip',
         'link',
@@ -370,7 +370,7 @@ describe('a second interface, and a common segment on it', () => {
       await lab.exec('client', ['ip', 'link', 'del', 'try0'])
       if (code !== 0) skip(`this kernel has no ${kind} devices (${feature})`)
       await disconnect()
-      await warned(lab, 'h1', (texts) => texts.includes('the interface x0 is not there'))
+      await warned(lab, 'h1', (texts) => texts.includes('interface x0 does not exist'))
       await carries('ipip', `no-${kind}`)
       await connect(make)
       if (untagged) {
@@ -383,7 +383,7 @@ describe('a second interface, and a common segment on it', () => {
     })
   }
 
-  it('announced there as well, whatever it is by now', async () => {
+  it('VIPs are announced on the replacement interface too', async () => {
     await disconnect()
     await connect(KINDS[0]!.make)
     const arp = `arp and arp[14:4] = 0x0a010065`

@@ -1,6 +1,6 @@
 /**
- * Nodes that nobody told about each other: five daemons on one segment, of two clusters with different keys, without a
- * seed. They find their own by multicast DNS, and find them again from memory alone.
+ * Peer discovery without seeds. Five daemons share one segment and form two clusters with different keys. They discover
+ * their peers by mDNS, and later rejoin using only the saved member list.
  */
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -72,8 +72,8 @@ async function restarted(host: string, changes: Readonly<Record<string, unknown>
   return daemon
 }
 
-describe('without a seed', () => {
-  it('the nodes of one key find each other, and two clusters on one segment never mix', async () => {
+describe('without seeds', () => {
+  it('nodes with the same key find each other, and two clusters on one segment never merge', async () => {
     await agreed(lab, ONE)
     await agreed(lab, TWO)
     await sleep(WATCH_MS)
@@ -86,7 +86,7 @@ describe('without a seed', () => {
     }
   })
 
-  it('every event that gossip counts is in the reference', async () => {
+  it('the reference lists every gossip event counter', async () => {
     const reference = readFileSync(join(import.meta.dirname, '../../docs/reference/counters.md'), 'utf8')
     const socket = lab.paths('h1').socket
     const { stdout } = await lab.exec('h1', ['curl', '-s', '--unix-socket', socket, 'http://dpr/metrics'])
@@ -95,7 +95,7 @@ describe('without a seed', () => {
     expect(events.filter((event) => !reference.includes(`\n| \`${event}\` |`))).toEqual([])
   })
 
-  it('a node that left and asks nobody finds its cluster again from memory', async () => {
+  it('a node that left rejoins from its saved member list, without discovery', async () => {
     const kept = () => readFileSync(join(lab.paths('h1').state, 'members.json'), 'utf8')
     await eventually('members.json', kept, (text) => ['10.1.0.2:7600', '10.1.0.3:7600'].every((a) => text.includes(a)))
     await restarted('h1', { gossip: { port: GOSSIP_PORT, seeds: [], mdns: false } })
@@ -103,7 +103,7 @@ describe('without a seed', () => {
     expect(await metric('h1', 'dpr_mdns_events_total{event="hints"}')).toBeNaN()
   })
 
-  it('a memory that makes no sense is said, ignored and replaced', async () => {
+  it('a corrupt member list is logged, ignored and replaced', async () => {
     await stopNode(daemons.get('h1')!)
     const file = join(lab.paths('h1').state, 'members.json')
     writeFileSync(file, '{"version":1,"members":[{"id"')
@@ -113,7 +113,7 @@ describe('without a seed', () => {
     const told = logLines(lab, 'h1')
       .slice(since)
       .filter(({ event }) => event === 'members-file')
-    expect(told).toMatchObject([{ level: 'warn', reason: `${file} is ignored: it is no JSON` }])
+    expect(told).toMatchObject([{ level: 'warn', reason: `ignoring ${file}: invalid JSON` }])
     await eventually(
       file,
       () => readFileSync(file, 'utf8'),

@@ -1,4 +1,7 @@
-/** dnsmasq from Debian beside the lab's web server, whose TXT record says which host answers; and a client that asks. */
+/**
+ * Runs Debian's dnsmasq next to the lab's web server, and provides a DNS client. A TXT record identifies the node that
+ * responds.
+ */
 import type { Lab } from '../../lab/lab.ts'
 import { NGINX_SERVER } from './nginx.ts'
 import { eventually } from '../patience.ts'

@@ -1,4 +1,4 @@
-/** A real DNS server behind real packets: UDP is redirected both ways, and answers come from the published address. */
+/** Balances a real DNS server. UDP is redirected by MAC rewriting and by IPIP, and responses come from the VIP. */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -40,7 +40,7 @@ async function metric(host: string, line: string): Promise<number> {
 }
 
 describe('a DNS server', () => {
-  it('is reached by mac and by ipip, and the published address answers', async () => {
+  it('is reached by mac and by ipip, and responds from the VIP', async () => {
     const ports = Array.from({ length: 30 }, (_, i) => 20_000 + i)
     const answers = await ask(lab, address, WHO, ports)
     expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${address}:53`]))
@@ -49,7 +49,7 @@ describe('a DNS server', () => {
     expect(Math.min(packets.mac, packets.ipip)).toBeGreaterThanOrEqual(10)
   })
 
-  it('keeps a client port at its host, and forgets it after half a minute of silence', async () => {
+  it('keeps a client port on one backend, and expires the session after 30 s idle', async () => {
     const ports = Array.from({ length: 12 }, (_, i) => 21_000 + i)
     const first = (await ask(lab, address, WHO, ports)).map(hostOf)
     expect((await ask(lab, address, WHO, ports)).map(hostOf)).toEqual(first)
@@ -64,13 +64,13 @@ describe('a DNS server', () => {
     expect((await ask(lab, address, WHO, ports)).length, 'and takes it up again').toBe(12)
   })
 
-  it('answers what needs fragments, directly to the client', async () => {
+  it('sends fragmented responses directly to the client', async () => {
     for (const { bytes } of await ask(lab, address, LARGE, [22_000, 22_001, 22_002])) {
       expect(bytes).toBeGreaterThan(3_000)
     }
   })
 
-  it('counts nothing as dropped', async () => {
+  it('counts no dropped packets', async () => {
     for (const { name: host } of lab.hosts) expect(await drops.since(host), host).toEqual([])
   })
 })

@@ -1,6 +1,6 @@
 /**
- * Packets that daemons drop once their cluster is formed. While it forms, a host may meet a probe of a member that it has not
- * heard of yet, and is right to drop it.
+ * Counts the packets that daemons drop after the cluster has formed. During startup, a node correctly drops probes from
+ * peers that it does not know yet.
  */
 import type { Lab } from '../../lab/lab.ts'
 import { settledStatus } from './hosts.ts'

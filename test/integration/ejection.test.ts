@@ -70,7 +70,7 @@ describe.each((process.env['EJECTION_MODES'] ?? 'node-ip,floating-vip').split(',
       PATIENCE,
     )
 
-  it('a node that silently drops its clients is ejected, none is lost, and it is restored', async () => {
+  it('a node that silently drops client traffic is ejected and later restored, and no connection fails', async () => {
     const client = await startClient()
     const repair = await drop('h2', 'input', `ip saddr ${CLIENT_ADDRESS} tcp dport 80 tcp flags syn`)
     const brokenMs = Date.now()
@@ -98,7 +98,7 @@ describe.each((process.env['EJECTION_MODES'] ?? 'node-ip,floating-vip').split(',
     expect(attempts.filter(({ ok }) => !ok)).toEqual([])
   })
 
-  it('10,000 forged SYNs a second and 10 % loss eject nobody', async () => {
+  it('10,000 spoofed SYNs per second and 10 % packet loss eject no node', async () => {
     const startedMs = Date.now()
     const client = await startClient()
     const order = { kind: 'syn', framesPerSecond: 10_000, seconds: 4, flows: 0 } as const

@@ -1,6 +1,7 @@
 /**
- * Redirected packets in WireGuard, in a real cluster of two on two segments: h1 passes everything on to h2. Switched on host
- * by host under connections that verify every byte; then what strangers see, and what they can do.
+ * WireGuard encryption of redirected packets. Two nodes are on separate segments, and h1 redirects everything to h2.
+ * Encryption is enabled node by node while connections verify every byte. Further tests check what an on-path attacker
+ * can read or inject.
  */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -105,12 +106,12 @@ async function seenAtH2(): Promise<Frame[]> {
 }
 
 describe('encryption', () => {
-  it('without it, whoever is on the way reads what is redirected', async () => {
+  it('when disabled, an on-path observer can read redirected packets', async () => {
     const seen = (await seenAtH2()).filter(isMarked)
     expect(seen.map(protocol)).toEqual(Array(5).fill(IPIP))
   })
 
-  it('is switched on host by host, and no connection is lost', async () => {
+  it('can be enabled node by node without losing a connection', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     for (const host of HOSTS) {
@@ -124,13 +125,13 @@ describe('encryption', () => {
     await flows.stop()
   })
 
-  it('with it, nobody reads it, and all arrives', async () => {
+  it('when enabled, an on-path observer sees no plaintext, and all data arrives', async () => {
     const seen = await seenAtH2()
     expect(seen.filter(isMarked)).toEqual([])
     expect(seen.filter((frame) => protocol(frame) === UDP).length).toBeGreaterThan(5)
   })
 
-  it('a tunnel in clear is dropped and counted, though it bears a member’s address', async () => {
+  it("an unencrypted tunnel packet is dropped and counted, even with a peer's source address", async () => {
     // h2 gets a new daemon, which believes no tunnel in clear: the one before has seen that h1 sent in clear until a minute ago.
     await stopNode(daemons['h2']!)
     await start('h2', 'cross-segment')
@@ -142,7 +143,7 @@ describe('encryption', () => {
     expect((await settledStatus(lab, 'h2')).counters.received).toBe(received)
   })
 
-  it('packets of WireGuard that are sent again do nothing', async () => {
+  it('replayed WireGuard packets have no effect', async () => {
     await pathIs((path) => path.open && path.encrypted)
     const caught = (await seenAtH2()).filter((frame) => protocol(frame) === UDP)
     const decapsulated = async (): Promise<number> => (await lab.status('h2')).packets.decapsulated
@@ -153,7 +154,7 @@ describe('encryption', () => {
     expect((await decapsulated()) - start).toBeLessThan(REPLAYS / 4)
   })
 
-  it('goes on when the device is lost, and says so meanwhile; nothing is sent in clear', async () => {
+  it('reports the loss of the WireGuard device and recovers, without sending plaintext', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const { encryption } = await lab.status('h1')
@@ -162,14 +163,14 @@ describe('encryption', () => {
       encryption!.by === 'kernel' ? `ip link delete ${encryption!.device}` : `pkill -9 -f ${encryption!.device}$`
     expect((await lab.exec('h1', ['sh', '-c', lose])).code).toBe(0)
     const told = async () => (await dprJson<{ type: string; why: string }[]>(lab, 'h1', 'events')).map(({ why }) => why)
-    await eventually('the event', told, (whys) => whys.some((why) => why.includes(`${encryption!.device} is gone`)))
+    await eventually('the event', told, (whys) => whys.some((why) => why.includes(`${encryption!.device} is missing`)))
     await pathIs((path) => path.open && path.encrypted)
     await goOn(flows)
     // A device that ends again soon is made anew with more and more patience, and that can be seen.
     const seenAs = async () => {
       await lab.exec('h1', ['sh', '-c', lose])
       const { encryption: now, warnings } = await lab.status('h1')
-      return now!.by === null && warnings.some((warning) => warning.includes(`${encryption!.device} is gone`))
+      return now!.by === null && warnings.some((warning) => warning.includes(`${encryption!.device} is missing`))
     }
     await eventually('the state without it', seenAs, (isSeen) => isSeen)
     await pathIs((path) => path.open && path.encrypted)
@@ -178,7 +179,7 @@ describe('encryption', () => {
     await flows.stop()
   })
 
-  it('another key pair costs no connection', async () => {
+  it('rotating the key pair loses no connection', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const { before: old, publicKey } = await dprJson<RotateKeyJson>(lab, 'h1', 'node', 'rotate-key')
@@ -193,7 +194,7 @@ describe('encryption', () => {
     await flows.stop()
   })
 
-  it('a member that has left can send nothing more, and its host is as it was', async () => {
+  it('a node that has left can no longer send, and its host changes are reverted', async () => {
     const { device } = (await lab.status('h1')).encryption!
     const { code, stderr } = await lab.exec('h2', ['dpr', 'node', 'stop'])
     expect(code, stderr).toBe(0)

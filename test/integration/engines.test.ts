@@ -1,6 +1,7 @@
 /**
- * The engine that runs: by default the one in the kernel, and where the host lacks something for it the other one, with the
- * reason in `dpr status`; and what becomes of connections when it changes. h1 keeps what reaches it, h2 passes all on to h1.
+ * Datapath selection. The default is the eBPF datapath. If the host cannot run it, the daemon falls back to the TUN
+ * datapath and `dpr status` shows the reason. Connections must survive a switch. h1 serves locally, and h2 redirects
+ * everything to h1.
  */
 import { constants } from 'node:os'
 import { join } from 'node:path'
@@ -52,17 +53,17 @@ function without(path: string): string[] {
 
 const refusing = (errno: number) => [process.execPath, join(import.meta.dirname, 'without-bpf-main.ts'), `${errno}`]
 
-describe('the engine that runs by itself', () => {
+describe('automatic datapath selection', () => {
   it.each<[string, readonly string[], object, string | null, string]>([
-    ['in the kernel', [], {}, null, ''],
+    ['eBPF by default', [], {}, null, ''],
     [
-      'with fewer rights',
+      'without the eBPF capabilities',
       ['setpriv', '--bounding-set=-bpf,-perfmon,-sys_admin', '--inh-caps=-all'],
       {},
       'this process lacks CAP_BPF and CAP_PERFMON',
-      'run it with CAP_BPF and CAP_PERFMON',
+      'run the daemon with CAP_BPF and CAP_PERFMON',
     ],
-    ['where a profile forbids BPF', refusing(EPERM), {}, 'a filter of system calls forbids bpf(2)', 'allow bpf(2)'],
+    ['when seccomp blocks BPF', refusing(EPERM), {}, 'a seccomp filter blocks bpf(2)', 'allow bpf(2)'],
     [
       'on a kernel without BPF',
       [...without('/proc/sys/kernel/unprivileged_bpf_disabled'), ...refusing(ENOSYS)],
@@ -89,11 +90,11 @@ describe('the engine that runs by itself', () => {
     const told = logLines(lab, 'h1').findLast(({ event }) => event === 'engine')
     expect(told?.['reason']).toContain(reason)
     const { stdout } = await lab.exec('h1', ['dpr', 'status'])
-    expect(stdout).toMatch(/^bpf engine +off: .*; /mu)
+    expect(stdout).toMatch(/^eBPF datapath +off: .*; /mu)
   })
 })
 
-it('a change of engine loses no connection, neither on the host that serves nor on the one that redirects', async () => {
+it('switching datapaths loses no connection, on either the backend node or the entry node', async () => {
   for (const host of HOSTS) await restarted(host, { engine: 'tun' })
   await agreed(lab, HOSTS)
   const p2 = lab.host('h2').published[0]!

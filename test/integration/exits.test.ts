@@ -1,7 +1,7 @@
 /**
- * A node that leaves and comes back, in a real cluster of two under connections that verify every byte: restarts lose none, a
- * drain lets them finish, a stop leaves nothing, and a configuration changes while they go on. h1 keeps what reaches it, h2
- * passes all on to h1.
+ * Restart, drain, stop and reload in a two-node cluster, while connections verify every byte. Restarts and reloads lose
+ * no connection, a drain lets connections finish, and a stop reverts all host changes. h1 serves locally, and h2
+ * redirects everything to h1.
  */
 import { appendFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -66,7 +66,7 @@ function socketOf(host: string): string {
 }
 
 describe('a restart', () => {
-  it('by SIGTERM keeps addresses, settings and connections; nobody sees the node leave', async () => {
+  it('by SIGTERM keeps VIPs, sysctls and connections, and peers do not see the node leave', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const since = logLines(lab, 'h2').length
@@ -89,7 +89,7 @@ describe('a restart', () => {
     await flows.stop()
   })
 
-  it('a kill -9 and a start, and a rolling restart, keep the connections that end there', async () => {
+  it('local connections survive kill -9 with a new start, and a rolling restart', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     await stopNode(daemons['h1']!, 'SIGKILL')
@@ -105,8 +105,8 @@ describe('a restart', () => {
   })
 })
 
-describe('a restart while the other host is gone', () => {
-  it('goes on with the address that was taken over from it, and with its connections', async () => {
+describe('a restart while the peer is down', () => {
+  it('keeps the VIP taken over from the peer, and the connections to it', async () => {
     const p2 = lab.host('h2').published[0]!
     const announcesIt = () =>
       eventually(
@@ -130,12 +130,12 @@ describe('a restart while the other host is gone', () => {
 })
 
 describe('a drain', () => {
-  it('shows what is left, outlives the daemon, and is taken back', async () => {
+  it('shows the remaining connections, persists across a restart, and can be canceled', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const drain = await startDpr(['node', 'drain', '--timeout', '2s', '--socket', socketOf('h1')])
     expect(drain).toMatchObject({ exitCode: 51 })
-    expect(drain.stdout).toMatch(/^4 connections here, \d+ passed on/mu)
+    expect(drain.stdout).toMatch(/^4 local connections, \d+ redirected/mu)
     expect(drain.stderr[0]).toContain('E_DRAIN_TIMEOUT')
     await eventually(
       'h1 as seen by h2',
@@ -171,7 +171,7 @@ describe('a reload', () => {
     writeFileSync(file, stringify({ ...(parse(text) as object), ...keys }))
   }
 
-  it('publishes an address and a service, and withdraws them when their connections are over', async () => {
+  it('adds a VIP and a service, and removes them after their connections close', async () => {
     const added = p1.replace(/\d+$/u, (last) => String(Number(last) + 7))
     const flows = openFlows(lab, p1)
     await goOn(flows)
@@ -183,7 +183,7 @@ describe('a reload', () => {
       ],
     })
     const reload = await startDpr(['node', 'reload', '--socket', socketOf('h1')])
-    expect(reload).toMatchObject({ exitCode: 0, stdout: 'in force: published, services\n' })
+    expect(reload).toMatchObject({ exitCode: 0, stdout: 'applied: published, services\n' })
     await eventually(
       added,
       () => answerFrom(lab, added),
@@ -211,7 +211,7 @@ describe('a reload', () => {
     await flows.stop()
   })
 
-  it('with anything wrong changes nothing and says where; a pipe in its place blocks nobody', async () => {
+  it('rejects an invalid file with the error location, and does not block on a FIFO', async () => {
     const file = lab.paths('h1').config
     change('h1', {})
     appendFileSync(file, 'capacity: -1\n')
@@ -236,14 +236,14 @@ describe('a reload', () => {
 })
 
 describe('a stop', () => {
-  it('by command ends with 80 under a supervisor, hands over, cuts what has not finished and leaves nothing; then nobody is left', async () => {
+  it('by command exits with 80 under a supervisor, hands over VIPs, resets unfinished connections and cleans up', async () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const stop = await startDpr(['node', 'stop', '--no-drain', '--socket', socketOf('h1')])
     expect(stop.exitCode).toBe(52)
     // The address was never found vacant, although this stop waits for no connection.
     const { addresses } = await lab.status('h2')
-    expect(addresses.find(({ address }) => address === p1)?.why).toBe('got it from h1, which drains')
+    expect(addresses.find(({ address }) => address === p1)?.why).toBe('taken over from h1, which is draining')
     expect(await daemons['h1']!.ended).toEqual({ code: 80, signal: null })
     expect(await hostPicture(lab, 'h1')).toEqual(before)
     await eventually(
@@ -252,18 +252,21 @@ describe('a stop', () => {
       (status) => status === 'left',
     )
     const again = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
-    expect(again).toMatchObject({ exitCode: 0, stdout: 'no daemon runs here\n' })
+    expect(again).toMatchObject({ exitCode: 0, stdout: 'no daemon is running\n' })
 
     expect((await lab.status('h2')).announces).toContain(p1)
     const forgotten = await startDpr(['peers', 'forget', 'h1', '--socket', socketOf('h2')])
-    expect(forgotten).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('h1 is forgotten') as string })
+    expect(forgotten).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('h1 removed;') as string })
     await eventually(
       'nobody publishes the address',
       async () => (await hostPicture(lab, 'h2')).addresses,
       (addresses) => !addresses.includes(`${p1}/32`),
     )
     const undone = await startDpr(['peers', 'forget', 'h1', '--undo', '--socket', socketOf('h2')])
-    expect(undone).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('h1 is known again') as string })
+    expect(undone).toMatchObject({
+      exitCode: 0,
+      stdout: expect.stringContaining('h1 restored to the member list') as string,
+    })
     await eventually(
       'the address is served again',
       async () => (await lab.status('h2')).announces,
@@ -276,11 +279,11 @@ describe('a stop', () => {
     const outside = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(outside.stderr[0]).toContain('E_JOURNAL')
     const cleaned = await lab.exec('h1', [DPR, 'node', 'stop', '--socket', socketOf('h1')])
-    expect(cleaned.stdout).toBe('no daemon ran; what the last one had left is undone\n')
+    expect(cleaned.stdout).toBe('no daemon was running; its leftover changes to the host were reverted\n')
     expect((await hostPicture(lab, 'h1')).addresses).toBe(before.addresses)
   })
 
-  it('by command during the start after a crash stops that daemon, and takes nothing away under it', async () => {
+  it('by command during a restart after a crash stops the new daemon without cleaning up while it runs', async () => {
     await stopNode(await started('h1'), 'SIGKILL')
     const daemon = startNode(lab, 'h1', { wrapper: SUPERVISED })
     const lockAndLookers = async () =>
@@ -292,7 +295,7 @@ describe('a stop', () => {
     await eventually('a look at the lock', lockAndLookers, (count) => count > 2)
     daemon.kill('SIGCONT')
     const stop = await stopping
-    expect(stop.stdout).toContain('the daemon has stopped; the host is as it was found\n')
+    expect(stop.stdout).toContain('daemon stopped; all changes to the host were reverted\n')
     expect(await daemon.ended).toEqual({ code: 80, signal: null })
     expect((await hostPicture(lab, 'h1')).addresses).toBe(before.addresses)
   })

@@ -1,6 +1,6 @@
 /**
- * A host serves whatever its files look like: with owners and modes that no start would leave, after an update too, and with a
- * disk that is full. It says what is wrong, with the command that mends it.
+ * A node must keep serving when its files have unexpected owners or modes, including after an upgrade, and when its
+ * disk is full. It reports each problem with the command that fixes it.
  */
 import { execFileSync, spawn } from 'node:child_process'
 import { chmodSync, chownSync, lchownSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -36,7 +36,7 @@ async function started(options: StartOptions): Promise<TestDaemon> {
 const ownId = async (): Promise<string> => (await lab.peers('h1')).find(({ self }) => self)!.id
 const warnings = async (): Promise<string[]> => (await lab.status('h1')).warnings
 
-it('an updated host serves as the same node though others own its files, and believes nothing that they have planted', async () => {
+it('an upgraded node keeps its identity when other users own its files, and ignores files that they planted', async () => {
   const { config, runtime, state } = lab.paths('h1')
   const key = join(state, '../../cluster.key')
   const older = await started({ wrapper: [...SUPERVISED, ...olderDaemon(join(directory, 'older'))] })
@@ -61,7 +61,9 @@ it('an updated host serves as the same node though others own its files, and bel
   for (const command of commands) expect(said).toContainEqual(expect.stringMatching(new RegExp(`; ${command}$`, 'u')))
   const aside = readdirSync(runtime).filter((name) => name.includes('untrusted'))
   expect(aside).toHaveLength(5)
-  expect(said).toContainEqual(expect.stringContaining(`${runtime} has ${aside.toSorted().join(', ')}: set aside`))
+  expect(said).toContainEqual(
+    expect.stringContaining(`${runtime} contains ${aside.toSorted().join(', ')}: quarantined`),
+  )
   expect(said).toHaveLength(commands.length + 1)
   expect(logLines(lab, 'h1').filter(({ event }) => event === 'owners')).toHaveLength(said.length)
   const { stdout } = await lab.exec('h1', ['dpr', 'doctor', '--config', config])
@@ -80,7 +82,7 @@ it('an updated host serves as the same node though others own its files, and bel
   await stopNode(daemon, 'SIGINT')
 })
 
-it('a policy that a full disk did not take is there after the next start', async () => {
+it('a policy that could not be saved on a full disk is saved later and survives a restart', async () => {
   const { state } = lab.paths('h1')
   const script = 'mount -t tmpfs -o size=64k,mode=700 none "$1" && echo ready && exec sleep 600'
   const holder = spawn('unshare', ['-m', 'sh', '-c', script, 'sh', state], { stdio: ['ignore', 'pipe', 'inherit'] })
@@ -92,7 +94,7 @@ it('a policy that a full disk did not take is there after the next start', async
   expect(() => writeFileSync(filling, Buffer.alloc(1e6))).toThrow('ENOSPC')
 
   const { code, stderr } = await lab.exec('h1', ['dpr', 'policy', 'set', 'ring'])
-  expect([code, stderr]).toEqual([24, expect.stringContaining('the policy is set, but not kept')])
+  expect([code, stderr]).toEqual([24, expect.stringContaining('the policy is set, but could not be saved')])
   expect(await warnings()).toContainEqual(expect.stringContaining('settings.json (ENOSPC)'))
   rmSync(filling)
   await eventually('settings that are not kept', warnings, (left) => !left.join().includes('settings.json'))

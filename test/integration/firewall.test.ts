@@ -1,7 +1,7 @@
 /**
- * Hosts with an input policy of drop, as people have written it for one way in or the other, in a real cluster of three that
- * sends everything on by WireGuard: h1 lets services in from the engine's device alone, h2 from its interface alone, h3 from
- * everywhere. Beside the rules of h1 others keep marks of connections, as for two uplinks.
+ * Host firewalls with a default-drop input policy, in a three-node cluster that redirects everything through WireGuard.
+ * h1 accepts services only from the TUN device, h2 only from its NIC, and h3 from any interface. h1 also has connmark
+ * rules, as used for two uplinks.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -58,7 +58,7 @@ async function answers(): Promise<string[]> {
   return found
 }
 
-it('new connections enter where each firewall is open, whoever was asked', async () => {
+it('new connections are delivered on the interface that each firewall allows, for every entry node', async () => {
   const served = new Set<string>()
   await eventually(
     'all hosts serve',
@@ -68,7 +68,7 @@ it('new connections enter where each firewall is open, whoever was asked', async
   expect(new Set(await answers())).toEqual(new Set(HOSTS))
 })
 
-it('a port where nobody listens is refused, although marks are overwritten', async () => {
+it('a closed port refuses connections even when packet marks are overwritten', async () => {
   const { stderr } = await lab.exec('client', ['curl', '-sS', '-m', '10', `http://${lab.host('h1').published[0]!}:81/`])
   expect(stderr).toMatch(/refused|Couldn't connect/)
   expect(stderr).not.toMatch(/timed out/i)

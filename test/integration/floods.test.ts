@@ -1,6 +1,6 @@
 /**
- * Floods from forged addresses, through real kernels: flows that were there before transfer on and every byte arrives,
- * new connections come in, memory stays. A short run; `dpr bench flood` makes it long.
+ * Floods from spoofed source addresses against real kernels. Existing flows must keep transferring without data loss,
+ * new connections must succeed, and memory use must stay flat. This is a short run; `dpr bench flood` runs longer.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { FLOOD_LAB, type FloodRun, prepareFloods, runFlood } from '../../lab/bench/hosts/flood.ts'
@@ -62,8 +62,8 @@ function unharmed({ load, rssMiB }: FloodRun): void {
   expect(Math.max(...rssMiB) - rssMiB[0]!, `MiB: ${rssMiB.map(Math.round).join(' ')}`).toBeLessThan(GROWN_MIB_MAX)
 }
 
-describe('a flood of', () => {
-  it.each(['syn', 'ack', 'udp', 'pairs'] as const)('%s', async (kind) => {
+describe('a flood', () => {
+  it.each(['syn', 'ack', 'udp', 'pairs'] as const)('of type %s', async (kind) => {
     const spec = { kind, framesPerSecond: FRAMES_PER_SECOND, seconds: SECONDS, flows: FLOWS }
     const run = await runFlood(lab, spec)
     unharmed(run)
@@ -78,7 +78,7 @@ describe('a flood of', () => {
     if (kind === 'ack') expect(counted['orphansLocal']! + counted['overload']!).toBeGreaterThan(0)
   })
 
-  it('leaves nothing behind: soon nobody is refused any more', async () => {
+  it('has no lasting effect: new flows are soon admitted again', async () => {
     const calm = { kind: 'none', framesPerSecond: 0, seconds: 1, flows: 3 } as const
     const refused = async (): Promise<number> => (await runFlood(lab, calm)).counted['overload']!
     await eventually('refused strangers', refused, (count) => count === 0)

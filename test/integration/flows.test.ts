@@ -1,6 +1,6 @@
 /**
- * `dpr flows` and `dpr trace` against what really happens, in a cluster of three: h1 spreads by its ring, h2 keeps up to
- * its local limit, h3 keeps everything. A client opens connections from ports of its choice.
+ * Compares `dpr flows` and `dpr trace` with real traffic in a three-node cluster. h1 balances by its ring, h2 serves up
+ * to its local limit, and h3 serves everything locally. The client chooses its source ports.
  */
 import type { ChildProcess } from 'node:child_process'
 import { createInterface } from 'node:readline'
@@ -92,7 +92,7 @@ function served({ verdict, to }: TraceJson['packet'], here: string): string {
 }
 
 it(
-  'what a trace foretells is what the next connection meets, and both ends list it',
+  'a trace predicts the backend of the next connection, and both nodes list the flow',
   undisturbed(
     () => lab,
     async () => {
@@ -128,7 +128,7 @@ it(
   ),
 )
 
-it('filters, sorting and counts agree with each other', async () => {
+it('filters, sorting and counts are consistent', async () => {
   // Other flows are left out: the lab has tried its servers from the same address before.
   const ours = (await flowsOf('h1', '--client', clientAddress)).filter(isOurs)
   expect(ours).toHaveLength(FLOWS)
@@ -158,7 +158,7 @@ it('filters, sorting and counts agree with each other', async () => {
   expect(counted).toMatchObject({ flows: [], shown: 0 })
   expect(counted.matched).toBeGreaterThanOrEqual(FLOWS)
   const unknown = await lab.exec('h1', ['dpr', 'flows', '--to', 'h9'])
-  expect([unknown.code, unknown.stderr]).toEqual([2, expect.stringMatching(/^dpr: E_USAGE: there is no member "h9"/u)])
+  expect([unknown.code, unknown.stderr]).toEqual([2, expect.stringMatching(/^dpr: E_USAGE: unknown node "h9"/u)])
 })
 
 const isOurs = (flow: FlowJson): boolean => portOf(flow) >= firstPort && portOf(flow) < firstPort + FLOWS
@@ -171,7 +171,7 @@ function looseAges(flow: FlowJson): FlowJson {
 let nextPort = 26_001
 
 it(
-  'below the local limit they stay, above it they go, and the trace knows on which side the next one is',
+  'flows stay local below the local limit and are redirected above it, as the trace predicts',
   undisturbed(
     () => lab,
     async () => {
@@ -199,7 +199,7 @@ it(
   ),
 )
 
-it('says what is no service, no published address, and no flow', async () => {
+it('reports an unknown service, VIP or flow', async () => {
   expect(await traced('h1', 50_000, `${p('h1')}:81`)).toMatchObject({
     isPublished: true,
     isService: false,
@@ -218,7 +218,7 @@ it('says what is no service, no published address, and no flow', async () => {
   expect(stdout).toMatch(/service +not a service: tcp\/81\n/u)
 })
 
-it('follows a flow: its packets, with their verdicts, and nobody else’s', async () => {
+it('follows one flow, and shows only its packets and their verdicts', async () => {
   const port = portOf((await flowsOf('h1', '--to', 'h3')).find(isOurs)!)
   const argv = ['dpr', 'trace', `${clientAddress}:${port}`, `${p('h1')}:80`, '--follow', '--seconds', '60', '--json']
   const follower = lab.spawn('h1', argv)
@@ -238,7 +238,7 @@ it('follows a flow: its packets, with their verdicts, and nobody else’s', asyn
   expect(sightings.some(({ flags }) => flags.includes('P'))).toBe(true)
 })
 
-it('a flow that its client resets is seen to end', async () => {
+it('shows the end of a flow that the client resets', async () => {
   client.stdin!.write(`${firstPort} end\n`)
   await eventually(
     'the end',
@@ -247,7 +247,7 @@ it('a flow that its client resets is seen to end', async () => {
   )
 })
 
-it('packets that came in are the sum of what became of them, on every host', async () => {
+it('on every node, received packets equal the sum of all verdicts', async () => {
   for (const host of HOSTS) {
     const metrics = async () => {
       const { stdout } = await lab.exec(host, [

@@ -1,7 +1,7 @@
 #!/bin/sh
-# FRR as a service would run it, in this network namespace, with the configuration that comes by standard input. All of it ends
-# with this process.
-#   frr.sh [ROOT]     ROOT has the files of another Debian's FRR
+# Runs FRR like a system service in the current network namespace, with the configuration from standard input. All FRR
+# daemons exit with this process.
+#   frr.sh [ROOT]     ROOT contains the FRR files of another Debian release
 set -eu
 
 root=${1:-}

@@ -1,7 +1,7 @@
 /**
- * Connections that h1 or h2 redirects survive its daemon: killed for good, its address goes to the other one, which pulls
- * their flows from the hosts that serve them; killed and restarted, it pulls them itself. Both list the address, so that
- * whichever of them lives announces it.
+ * Redirected connections must survive a crash of the entry node's daemon. If the daemon stays down, the VIP fails over
+ * and the new owner syncs the flows from the backend nodes. If the daemon restarts, it syncs the flows itself. h1 and
+ * h2 both list the VIP, so either can own it.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
@@ -102,8 +102,8 @@ function watchResets(): { seen: () => string[]; stop: () => void } {
   return { seen: () => lines, stop: () => children.forEach((child) => child.kill('SIGTERM')) }
 }
 
-describe('connections of an announcer whose daemon is killed', () => {
-  it('go on through the one that takes its address over, and through itself when it is back', async () => {
+describe("when the VIP owner's daemon is killed, its connections", () => {
+  it('survive failover and failback', async () => {
     const first = await announcer()
     const recorded = await flowsOnAll()
     const before = recorded.flows.at(-1)!
@@ -125,7 +125,7 @@ describe('connections of an announcer whose daemon is killed', () => {
     expect(resets.seen()).toEqual([])
   })
 
-  it('go on through itself, restarted at once', async () => {
+  it('survive an immediate restart', async () => {
     const recorded = await flowsOnAll()
     const resets = watchResets()
     await sleep(500)

@@ -1,6 +1,7 @@
 /**
- * Servers fall ill under living daemons: killed, answering 500, hanging, one port of two closed. Three hosts, real
- * servers, checks over HTTP and HTTPS; what counts is where new connections go and that nobody else notices.
+ * Backend servers fail while their daemons keep running: a server is killed, returns 500, hangs, or closes one of two
+ * ports. Three nodes run real servers with HTTP and HTTPS health checks. The tests check where new connections go and
+ * that other clients are unaffected.
  */
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -101,8 +102,8 @@ function held(count: number, ms: number, everyMs = 0) {
   return new Promise<string[]>((resolve) => child.on('close', () => resolve(text.trim().split('\n'))))
 }
 
-describe('a host whose server', () => {
-  it('is killed gets no new connection; its address is served by the others, and nobody notices', async () => {
+describe('a node whose server', () => {
+  it('is killed gets no new connections, and peers serve its VIP without client errors', async () => {
     await onlyAnswer(80, HOSTS)
     const flowsHere = async () => (await lab.status('h2')).activeFlows
     const lives = held(9, 12_000)
@@ -132,13 +133,13 @@ describe('a host whose server', () => {
     expect(ends.filter((line) => line === 'h1' || line === 'h3').length + broken.length, ends.join('; ')).toBe(9)
   })
 
-  it('is back is used again', async () => {
+  it('recovers gets connections again', async () => {
     await lab.startServer('h2')
     await seenHealthy('h2', { 'tcp/80': 'healthy', 'tcp/8443': 'healthy' })
     await onlyAnswer(80, HOSTS)
   })
 
-  it('is back is ramped up: of what h1 is above the average by, it gets little at first', async () => {
+  it('recovers is ramped up, and at first gets only a small share of the excess load of h1', async () => {
     const policy = (...words: string[]) => lab.exec('h1', ['dpr', 'policy', 'set', ...words])
     const exact = ['--tolerance', '0', '--z', '0', '--min-load', '0']
     await policy('above-average', ...exact, '--slow-start-ms', String(RAMP_MS))
@@ -167,7 +168,7 @@ describe('a host whose server', () => {
     }
   })
 
-  it.each(['500', 'hang'])('answers %s gets no new connection until it is well', async (mood) => {
+  it.each(['500', 'hang'])('fails with %s gets no new connections until it is healthy', async (mood) => {
     moodOf('h3', mood)
     await seenHealthy('h3', { 'tcp/80': 'failing', 'tcp/8443': 'healthy' })
     await onlyAnswer(80, ['h1', 'h2'])
@@ -178,7 +179,7 @@ describe('a host whose server', () => {
     await onlyAnswer(80, HOSTS)
   })
 
-  it('closes one port loses that service alone', async () => {
+  it('closes one port loses only that service', async () => {
     const file = join(lab.paths('h1').work, 'deaf-8443')
     writeFileSync(file, '')
     await seenHealthy('h1', { 'tcp/80': 'healthy', 'tcp/8443': 'refused' })

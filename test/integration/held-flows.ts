@@ -1,4 +1,4 @@
-/** Long-lived connections of a lab's client that verify every byte, for tests that change things under them. */
+/** Long-lived client connections that verify every byte, for tests that change the cluster under load. */
 import { expect, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import type { FlowsReport } from '../../lab/load/report.ts'

@@ -1,6 +1,7 @@
 /**
- * 200 held connections to hosts as one rents them, while daemons restart, are killed and drain: none breaks. With a host that is cut
- * off go those that it serves, whose clients are told, and those that came to its own address, whom nobody can tell.
+ * 200 long-lived connections in node-IP mode must survive daemon restarts, crashes and drains. When a host is
+ * disconnected, only two groups are lost: connections that it served, whose clients get a RST, and connections to its
+ * node IP, which no peer can reset.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -61,13 +62,13 @@ afterAll(async () => {
   await labDown(name)
 })
 
-it('most are served by another host than the one that was asked', () => {
+it('most connections are redirected', () => {
   const elsewhere = [...client.opened.values()].filter(({ address, host }) => lab.host(host).address !== address)
   expect(elsewhere.length).toBeGreaterThan(CONNECTIONS / 2)
 })
 
 it.each(['SIGTERM', 'SIGKILL'] as const)(
-  'none breaks when each daemon gets %s, and another one starts',
+  'no connection breaks when each daemon gets %s and is restarted',
   async (signal) => {
     for (const host of HOSTS) {
       await lab.killDaemon(host, signal)
@@ -78,7 +79,7 @@ it.each(['SIGTERM', 'SIGKILL'] as const)(
   },
 )
 
-it('none breaks by a drain', async () => {
+it('no connection breaks during a drain', async () => {
   const drain = await lab.exec('h2', ['dpr', 'node', 'drain', '--timeout', '0s'])
   expect(drain.stderr, 'it waits for none of them').toContain('E_DRAIN_TIMEOUT')
   await noneIsLost('a drain')
@@ -86,7 +87,7 @@ it('none breaks by a drain', async () => {
   await isWhole()
 })
 
-it('a host that dies takes only those with it that it served, or that came to its address', async () => {
+it('a host failure breaks only connections that the host served or that used its node IP', async () => {
   const dead = lab.host('h3')
   const cutMs = Date.now()
   await lab.killHost(dead.name)

@@ -1,6 +1,6 @@
 /**
- * Daemons of a bare lab, started one by one by the test itself, which thereby sees their exit codes and complaints; and
- * pictures of everything on a host that a daemon may change.
+ * Helpers that start daemons individually in a bare lab, so that a test can see their exit codes and error messages.
+ * Also takes snapshots of all host state that a daemon may change.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'

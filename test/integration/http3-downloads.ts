@@ -1,6 +1,7 @@
 /**
- * Downloads by HTTP/3 that last as long as a test wants, behind a NAT that gives their clients other ports when it says so. Half
- * of a file comes at once, the rest when the hosts are told; meanwhile a byte now and then shows that the connection lives.
+ * HTTP/3 downloads whose duration the test controls, behind a NAT that rebinds client ports on demand. Half of each
+ * file is sent at once and the rest when the test releases it. In between, occasional bytes show that the connection is
+ * alive.
  */
 import { randomBytes } from 'node:crypto'
 import { mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * HTTP/3 as a site has it: nginx on every host, and clients whose NAT gives them another port in the middle of a download. All of
- * them are passed on to peers. Nothing is lost, also while a host drains and while a daemon restarts.
+ * HTTP/3 with nginx on every node, and NAT rebinding in the middle of a download. All connections are redirected to
+ * peers. No download may fail, even during a drain or a daemon restart.
  */
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -59,7 +59,7 @@ async function announcedBy(host: string): Promise<void> {
   })
 }
 
-it('clients that get another port in the middle keep their server', async () => {
+it('clients keep their backend after NAT rebinding', async () => {
   await downloads.begin(address, DOWNLOADS)
   await downloads.changePorts()
   expect(await downloads.end()).toEqual([])
@@ -70,14 +70,14 @@ it('clients that get another port in the middle keep their server', async () => 
   expect(redirected).toBeGreaterThan(DOWNLOADS / 2)
 })
 
-it('nothing is lost while a host drains that serves some of them', async () => {
+it('downloads survive a drain of a backend node', async () => {
   await downloads.begin(address, DOWNLOADS)
   await drain('h3')
   await downloads.changePorts()
   expect(await downloads.end()).toEqual([])
 })
 
-it('nothing is lost while the host drains that passes all of them on, and its neighbour does so instead', async () => {
+it('downloads survive a drain of the entry node, whose VIP moves to a peer', async () => {
   await downloads.begin(address, DOWNLOADS)
   await drain('h1')
   await announcedBy('h2')
@@ -89,7 +89,7 @@ it('nothing is lost while the host drains that passes all of them on, and its ne
 it.each([
   ['a restart', 'SIGTERM'],
   ['a crash', 'SIGKILL'],
-] as const)('nothing is lost by %s of the daemon that passes all of them on', async (_name, signal) => {
+] as const)("downloads survive %s of the entry node's daemon", async (_name, signal) => {
   await downloads.begin(address, DOWNLOADS)
   await lab.killDaemon('h1', signal)
   await downloads.changePorts()
@@ -98,7 +98,7 @@ it.each([
   expect(await downloads.end()).toEqual([])
 })
 
-it('nothing is lost when that daemon stays away until its neighbour has taken the address over', async () => {
+it("downloads survive when the entry node's daemon stays down until the VIP fails over", async () => {
   await downloads.begin(address, DOWNLOADS)
   await lab.killDaemon('h1', 'SIGKILL')
   await untilPasses(async () => expect((await lab.status('h2')).announces).toContain(address))

@@ -1,7 +1,8 @@
 /**
- * Keep-alive connections that say nothing, for tests of who is told when they end. Run in a lab's client namespace:
- * `COUNT ADDRESS…` opens so many to each address. A line of standard input makes every open one ask again, or `end`. Prints the state of
- * all, a JSON array of `IdleConnection`, whenever it has changed.
+ * Opens idle keep-alive connections, to test which clients are notified when a connection ends. Run it in a lab's
+ * client namespace. `COUNT ADDRESS…` opens COUNT connections to each address. A line on standard input sends a new
+ * request on every open connection, and the line `end` closes them. On every change, prints all states as a JSON array
+ * of `IdleConnection`.
  */
 import { connect, type Socket } from 'node:net'
 import { createInterface } from 'node:readline'

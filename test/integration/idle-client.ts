@@ -1,4 +1,4 @@
-/** Keep-alive connections of a lab's client that say nothing until they are asked to (idle-client-main.ts). */
+/** Keep-alive client connections that stay idle until the test triggers a request. See idle-client-main.ts. */
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'

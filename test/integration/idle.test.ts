@@ -1,6 +1,6 @@
 /**
- * Programs that a daemon starts while nothing happens: none at all. It hears of changes from the kernel, and reads itself what
- * the kernel does not tell it. Programs are counted by stand-ins that call them, in front of them in the daemon's PATH.
+ * An idle daemon must not spawn any process. It gets change notifications from the kernel and reads the remaining state
+ * directly. Wrapper scripts at the front of the daemon's PATH count the spawned processes.
  */
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -55,7 +55,7 @@ async function untilQuiet(): Promise<string[]> {
   return started()
 }
 
-it('no program, until somebody touches the host', async () => {
+it('spawns no process until the host configuration changes', async () => {
   const before = await untilQuiet()
   expect(before.join('\n')).toContain('nft -f -')
   const tables = async () => (await lab.exec('h1', ['nft', 'list', 'tables'])).stdout

@@ -1,6 +1,6 @@
 /**
- * Rented hosts without an address of IPv4: they find each other, and pass connections on, by IPv6. Beside hosts that have both
- * families they serve clients of IPv6.
+ * IPv6-only hosts in node-IP mode. They join the cluster and redirect connections over IPv6. In a cluster with
+ * dual-stack nodes, they serve the IPv6 clients.
  */
 import { randomBytes } from 'node:crypto'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -44,7 +44,7 @@ async function answers(lab: Lab, url: string): Promise<string[]> {
 const servedBy = (hosts: readonly string[], client: string): string[] => hosts.map((host) => `${host} ${client}`)
 
 it.each<EngineName>(['bpf', 'tun'])(
-  '%s: all serve clients of one, who keep their address, and files arrive whole; a killed host takes only its own along',
+  '%s: all nodes serve clients of one node IP, client IPs and files are preserved, and a host failure breaks only its own connections',
   async (datapath) => {
     const hosts = ['h1', 'h2', 'h3']
     const lab = await labUp({
@@ -82,7 +82,7 @@ it.each<EngineName>(['bpf', 'tun'])(
   },
 )
 
-it('beside hosts with both families it serves clients of IPv6, and others those of IPv4', async () => {
+it('in a dual-stack cluster, an IPv6-only node serves IPv6 clients and its peers serve IPv4 clients', async () => {
   const alone = { nodeAddress: '2001:db8:0:3::1', nodeAddressIpv6: undefined }
   const lab = await labUp({
     name,

@@ -1,6 +1,6 @@
 /**
- * A site publishes both families on hosts whose own addresses are IPv4: clients of IPv6 are balanced as the others are, by `mac`
- * and in tunnels, uploads pass smaller links, and an address of a dead host answers again.
+ * Dual-stack VIPs on nodes with IPv4 node IPs. IPv6 clients are balanced like IPv4 clients, by `mac` and through
+ * tunnels. Uploads pass links with a smaller MTU, and the VIP of a dead node fails over.
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -32,7 +32,7 @@ afterAll(async () => {
 })
 
 it(
-  'new connections of both families go to all other hosts',
+  'new IPv4 and IPv6 connections are redirected to all peers',
   undisturbed(
     () => lab,
     async () => {
@@ -59,13 +59,13 @@ async function uploadToAll(): Promise<void> {
   expect([...left]).toEqual([])
 }
 
-it('5 MB go up to each host, and nothing is dropped for its size', async () => {
+it('a 5 MB upload reaches each node without MTU drops', async () => {
   const drops = await DropWatch.begin(lab)
   await uploadToAll()
   expect(await drops.since('h1')).toEqual([])
 })
 
-it('over links of 1,400 bytes as well: clients are told what fits', async () => {
+it('uploads also pass links with MTU 1400, and clients learn the path MTU', async () => {
   for (const link of ['lan-a', 'lan-b']) await lab.exec('router', ['ip', 'link', 'set', link, 'mtu', '1400'])
   await lab.exec('client', ['ip', '-6', 'route', 'flush', 'cache'])
   await uploadToAll()
@@ -74,7 +74,7 @@ it('over links of 1,400 bytes as well: clients are told what fits', async () => 
   expect(stdout).toContain('mtu 1380')
 })
 
-it('connections of clients go on, `dpr flows` names them, and `dpr trace` finds their way', async () => {
+it('connections survive, `dpr flows` lists them, and `dpr trace` shows their path', async () => {
   const other = `${name}-b`
   onTestFinished(() => labDown(other))
   const servers = await labUp({ name: other, family: 'both', policy: 'router' })

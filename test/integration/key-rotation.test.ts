@@ -1,6 +1,6 @@
 /**
- * The cluster key is changed while the cluster runs, in the three rounds of docs/guide.md, and nobody is lost on the
- * way; the list of allowed nodes likewise. Three daemons, each with key files of its own.
+ * Rotates the cluster key of a running cluster, in the three steps from the manual, without losing a node. Also changes
+ * the node allowlist. Each of the three daemons has its own key files.
  */
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -97,8 +97,8 @@ async function pathsAreOpen(): Promise<void> {
   }
 }
 
-describe('a new cluster key, without downtime', () => {
-  it('is accepted everywhere, then used everywhere, then alone', async () => {
+describe('cluster key rotation without downtime', () => {
+  it('all nodes accept the new key, then use it, then drop the old key', async () => {
     const since = now()
     for (const host of HOSTS) {
       copyFileSync(join(directory, 'next'), keyFile(host, 'cluster.key.new'))
@@ -147,12 +147,12 @@ describe('a new cluster key, without downtime', () => {
     expect(deaths).toEqual([])
   })
 
-  it('keeps the key of the hashes until a restart', async () => {
+  it('keeps the hash key until a restart', async () => {
     expect((await lab.status('h1')).hashKey).toBe(old)
     expect((await lab.status('h3')).hashKey).toBe(next)
   })
 
-  it('a node that still has the old key is refused', async () => {
+  it('a node that still has the old key is rejected', async () => {
     expect(await stopNode(daemons.get('h3')!)).toEqual({ code: 0, signal: null })
     copyFileSync(join(directory, 'old'), keyFile('h3', 'cluster.key'))
     const refused = startNode(lab, 'h3', { config: configFile('h3') })
@@ -163,20 +163,20 @@ describe('a new cluster key, without downtime', () => {
   })
 })
 
-describe('a reload with something wrong changes nothing', () => {
+describe('an invalid reload changes nothing', () => {
   const rows: { name: string; spoil: () => void; says: string }[] = [
     {
-      name: 'a key that is none',
+      name: 'an invalid key',
       spoil: () => writeFileSync(keyFile('h1', 'cluster.key'), 'open sesame\n', { mode: 0o600 }),
       says: 'E_CLUSTER_KEY_INVALID',
     },
     {
-      name: 'a key file that is not there',
+      name: 'a missing key file',
       spoil: () => configure('h1', { otherClusterKeyFiles: [keyFile('h1', 'nowhere')] }),
       says: 'E_CLUSTER_KEY_MISSING',
     },
     {
-      name: 'a configuration that is wrong',
+      name: 'an invalid configuration',
       spoil: () => configure('h1', { allow: ['h2'] }),
       says: 'E_CONFIG_INVALID',
     },
@@ -198,7 +198,7 @@ describe('a reload with something wrong changes nothing', () => {
     await agreed(lab, HOSTS)
   })
 
-  it('keys that need a restart are named', async () => {
+  it('lists the configuration keys that need a restart', async () => {
     configure('h1', { port: 7_601 })
     expect(await reload('h1')).toMatchObject({ event: 'reloaded', needRestart: ['gossip.port'] })
     configure('h1')
@@ -206,8 +206,8 @@ describe('a reload with something wrong changes nothing', () => {
   })
 })
 
-describe('the list of allowed nodes', () => {
-  it('shuts out a member at once, though it has the key, and lets it in again', async () => {
+describe('the node allowlist', () => {
+  it('excludes a node immediately even though it has the cluster key, and readmits it later', async () => {
     const ids = await Promise.all(['h1', 'h2'].map(async (host) => (await lab.status(host)).id))
     for (const host of ['h1', 'h2']) {
       configure(host, { allow: ids })

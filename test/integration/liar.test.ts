@@ -1,4 +1,7 @@
-/** One of five members asks, answers and says what nobody should: the others go on, and none of them is taken for dead. */
+/**
+ * One of five nodes sends malicious requests, responses and gossip. The other nodes must keep working, and none may be
+ * declared dead.
+ */
 import { afterEach, expect, it } from 'vitest'
 import { LIAR_LAB, liveBesideLiar, startHonest } from '../../lab/bench/members/liar.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -10,7 +13,7 @@ const HEAP_MIB_MAX = 20
 const name = `liar${process.pid}`
 afterEach(() => labDown(name))
 
-it('a member that lies costs the others no member, and no memory', async () => {
+it('a malicious node causes no member loss and no memory growth on its peers', async () => {
   const { signal } = new AbortController()
   const lab = await labUp({ ...LIAR_LAB, name })
   await startHonest(lab, signal)

@@ -1,6 +1,6 @@
 /**
- * The daemon's life in a real cluster of two: whatever ends it, the host serves on, the next start repairs, and an
- * orderly stop leaves nothing. h1 keeps all flows that reach it; h2 passes all on to h1.
+ * Daemon lifecycle in a two-node cluster. The host keeps serving however the daemon exits, the next start repairs
+ * leftover state, and a graceful stop reverts all host changes. h1 serves locally, and h2 redirects everything to h1.
  */
 import { rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -130,12 +130,12 @@ function newLines(host: string, since: number): LogLine[] {
   return logLines(lab, host).slice(since)
 }
 
-describe('an orderly end undoes every change to the host', () => {
+describe('a graceful stop reverts every change to the host', () => {
   const rows: { name: string; end: (daemon: TestDaemon) => void | Promise<void> }[] = [
     { name: 'SIGTERM', end: (daemon) => daemon.kill('SIGTERM') },
     { name: 'SIGINT', end: (daemon) => daemon.kill('SIGINT') },
     {
-      name: 'SIGTERM after a SIGHUP, which only makes it read its keys again',
+      name: 'SIGTERM after a SIGHUP, which only triggers a reload',
       end: async (daemon) => {
         const since = logLines(lab, 'h1').length
         daemon.kill('SIGHUP')
@@ -149,7 +149,7 @@ describe('an orderly end undoes every change to the host', () => {
       },
     },
     {
-      name: 'SIGTERM, and again while it is undoing',
+      name: 'a second SIGTERM during cleanup',
       end: async (daemon) => {
         for (let i = 0; i < 20 && daemon.isRunning(); i++) {
           daemon.kill('SIGTERM')
@@ -158,7 +158,7 @@ describe('an orderly end undoes every change to the host', () => {
       },
     },
     {
-      name: 'Ctrl-C, three times, which reaches the tools that it runs as well',
+      name: 'Ctrl-C three times, which also signals child processes',
       end: async (daemon) => {
         for (let i = 0; i < 3 && daemon.isRunning(); i++) {
           daemon.killGroup('SIGINT')
@@ -183,7 +183,7 @@ describe('an orderly end undoes every change to the host', () => {
     await expectAsFound()
   })
 
-  it('SIGTERM during the start', async () => {
+  it('SIGTERM during startup', async () => {
     for (const ms of [500, 700, 900]) {
       const daemon = startNode(lab, 'h1')
       await sleep(ms)
@@ -199,7 +199,7 @@ describe('an orderly end undoes every change to the host', () => {
     }
   })
 
-  it('leaves alone a published address that the operator had put on lo', async () => {
+  it('keeps a VIP that the operator had already added to lo', async () => {
     await lab.exec('h1', ['ip', 'address', 'add', `${p2}/32`, 'dev', 'lo'])
     onTestFinished(async () => void (await lab.exec('h1', ['ip', 'address', 'del', `${p2}/32`, 'dev', 'lo'])))
     const own = await hostPicture(lab, 'h1')
@@ -210,7 +210,7 @@ describe('an orderly end undoes every change to the host', () => {
 })
 
 describe('kill -9', () => {
-  it("opens the steering: the host's own server answers, connections that end there go on; the next start repairs", async () => {
+  it('fails open: the local server responds, local connections survive, and the next start repairs the host', async () => {
     const daemon = await daemonOnH1()
     const flows = openFlows(p1)
     await flowsGoOn(flows)
@@ -237,7 +237,7 @@ describe('kill -9', () => {
     await expectAsFound()
   })
 
-  it('of the guard alone: another one comes, and the steering stays', async () => {
+  it('of only the guard process: the guard is restarted, and the steering filters stay', async () => {
     const daemon = await daemonOnH1()
     const [guard] = guardsOn(lab, 'h1')
     process.kill(guard!, 'SIGKILL')
@@ -259,7 +259,7 @@ describe('kill -9', () => {
     await startAndStop()
   })
 
-  it('of daemon and guard at once: nobody opens the steering, the next start repairs it', async () => {
+  it('of both daemon and guard: the steering filters stay until the next start repairs them', async () => {
     const daemon = await daemonOnH1()
     const guards = guardsOn(lab, 'h1')
     expect(guards).toHaveLength(1)
@@ -275,12 +275,14 @@ describe('kill -9', () => {
     expect(await steeringFilters(lab, 'h1'), 'without a guard the filters stay').toBe(3)
     const next = await daemonOnH1()
     expect(await warningsOf('h1')).toEqual([])
-    expect(logLines(lab, 'h1').some(({ msg }) => msg.startsWith('repaired the steering'))).toBe(true)
+    expect(
+      logLines(lab, 'h1').some(({ msg }) => msg.startsWith('removed the steering filters of a crashed daemon')),
+    ).toBe(true)
     await stopNode(next)
     await expectAsFound()
   })
 
-  it.each([0, 1, 2])('at any moment of a start, part %i: the next life leaves nothing', async (part) => {
+  it.each([0, 1, 2])('at any point during startup, part %i: the next run cleans up everything', async (part) => {
     for (const ms of KILL_MOMENTS_MS.filter((_, index) => index % 3 === part)) {
       const daemon = startNode(lab, 'h1')
       await sleep(ms)
@@ -294,7 +296,7 @@ describe('kill -9', () => {
 })
 
 describe('in the cluster', () => {
-  it('a second daemon on the host is refused, and the running one goes on', async () => {
+  it('a second daemon on the host is refused, and the first keeps running', async () => {
     const daemon = await daemonOnH1()
     let summary: LoadSummary | undefined
     const load = startLoad(lab, ['closed', '--url', `http://${p1}/`, '--concurrency', '2'], (line) => {
@@ -327,7 +329,7 @@ describe('in the cluster', () => {
     await expectAsFound()
   })
 
-  it('a stopped node has left and is not dead; it comes back as itself, with a higher incarnation, and gets flows', async () => {
+  it('a stopped node is marked left, not dead; it rejoins with the same ID and a higher incarnation, and gets flows', async () => {
     const first = await daemonOnH1()
     const { id } = await lab.status('h1')
     const since = logLines(lab, 'h2').length
@@ -358,7 +360,7 @@ describe('in the cluster', () => {
     await stopNode(second)
   })
 
-  it('SIGTERM of a rewriter or of a destination under load: no exception anywhere', async () => {
+  it('SIGTERM of an entry node or a backend node under load causes no exception', async () => {
     const daemon = await daemonOnH1()
     const since = { h1: logLines(lab, 'h1').length, h2: logLines(lab, 'h2').length }
     const download = `for i in 1 2 3 4; do curl -s -m 30 -o /dev/null 'http://${p2}/bytes?n=4000000000&seed=3' & done; wait`
@@ -397,7 +399,7 @@ describe('in the cluster', () => {
     await expectAsFound()
   })
 
-  it('kill -9 of every daemon at once, then all again: everything converges', async () => {
+  it('the cluster converges after kill -9 and restart of all daemons at once', async () => {
     const one = await daemonOnH1()
     one.kill('SIGKILL')
     other.kill('SIGKILL')

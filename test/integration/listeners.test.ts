@@ -1,6 +1,6 @@
 /**
- * Servers without a health check that are not there: at one published address, or at all. Three hosts whose servers have a socket for
- * each address; clients must not notice.
+ * Services without a health check whose server is not listening, on one VIP or on any. The servers on the three nodes
+ * bind a separate socket to each VIP. Clients must see no errors.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -59,7 +59,8 @@ const fileOf = (protocol: 'tcp' | 'udp'): string => join(lab.paths('h2').work, p
 async function serveAt(protocol: 'tcp' | 'udp', addresses: readonly string[]): Promise<void> {
   writeFileSync(fileOf(protocol), addresses.join('\n'))
   const service = protocol === 'tcp' ? 'tcp/80' : 'udp/7'
-  const isNoticed = (text: string): boolean => new RegExp(`${service}.* gets no new clients here`, 'u').test(text)
+  const isNoticed = (text: string): boolean =>
+    new RegExp(`${service}.* gets no new connections on this node`, 'u').test(text)
   await eventually(`h2 warns of ${service}`, warnings, isNoticed)
 }
 
@@ -86,31 +87,31 @@ async function onlyAnswer(protocol: 'tcp' | 'udp', address: string, hosts: strin
 
 const warnings = async (): Promise<string> => (await lab.status('h2')).warnings.join('\n')
 
-describe('a host whose server', () => {
-  it('lacks one address gets none of its clients, and its share of all others', async () => {
+describe('a node whose server', () => {
+  it('does not listen on one VIP gets no clients for that VIP, and its normal share for the others', async () => {
     for (const address of ADDRESSES) await onlyAnswer('tcp', address, 'h1 h2 h3')
     await serveAt('tcp', [P1, P2])
     await onlyAnswer('tcp', P3, 'h1 h3')
     await onlyAnswer('tcp', P1, 'h1 h2 h3')
     await onlyAnswer('tcp', P2, 'h1 h2 h3')
-    expect(await warnings()).toMatch(/tcp\/80 at 10\.1\.0\.103 gets no new clients here.*0\.0\.0\.0/u)
+    expect(await warnings()).toMatch(/tcp\/80 at 10\.1\.0\.103 gets no new connections on this node.*0\.0\.0\.0/u)
     rmSync(fileOf('tcp'))
     await onlyAnswer('tcp', P3, 'h1 h2 h3')
     expect(await warnings()).not.toContain('tcp/80')
   })
 
-  it.each(['tcp', 'udp'] as const)('has ended gets no new clients of %s until it is back', async (protocol) => {
+  it.each(['tcp', 'udp'] as const)('has exited gets no new %s clients until the server is back', async (protocol) => {
     await onlyAnswer(protocol, P2, 'h1 h2 h3')
     await serveAt(protocol, [])
     // Its own address as well.
     await onlyAnswer(protocol, P2, 'h1 h3')
     await onlyAnswer(protocol, P1, 'h1 h3')
-    expect(await warnings()).toContain('nobody listens at this port')
+    expect(await warnings()).toContain('nothing is listening on this port')
     rmSync(fileOf(protocol))
     await onlyAnswer(protocol, P1, 'h1 h2 h3')
   })
 
-  it('lacks one address gets none of its clients from a host of the released version either', async () => {
+  it('does not listen on one VIP gets no clients for that VIP from a node of an older release either', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'dpr-older-'))
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
     await lab.killDaemon('h3', 'SIGTERM')

@@ -1,6 +1,6 @@
 /**
- * A host whose load is what its server writes, in a real cluster: the server says that the host is far above the average, and new
- * connections go elsewhere; it says nothing any more, and flows count.
+ * Load source `file` in a real cluster. When the backend server writes a load far above the average, new connections
+ * are redirected. When the server stops writing, the node falls back to counting flows.
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -37,15 +37,15 @@ afterAll(() => {
   return labDown(NAME)
 })
 
-describe('a load that the server writes', () => {
-  it('is what the host reports; so are CPU and pressure elsewhere', async () => {
+describe('a load value written by the server', () => {
+  it('is reported by the node, while its peers report CPU and PSI load', async () => {
     const sources = async () =>
       (await Promise.all(['h1', 'h2', 'h3'].map((h) => lab.status(h)))).map((s) => s.loadSource)
     const all = await eventually('sources', sources, (now) => now.join(' ') === 'file cpu psi')
     expect(all).toHaveLength(3)
   })
 
-  it('far above the average lowers the local limit until new connections go elsewhere', async () => {
+  it('far above the average lowers the local limit until new connections are redirected', async () => {
     value = '5000'
     const limit = async () => (await lab.status('h1')).localLimit ?? Infinity
     await eventually('local limit of h1', limit, (flows) => flows <= 1)
@@ -60,7 +60,7 @@ describe('a load that the server writes', () => {
     child.kill()
   })
 
-  it('that is written no more counts for 5 s, then flows do, with a warning that goes when it is back', async () => {
+  it('expires after 5 s: the node counts flows and warns until the file is updated again', async () => {
     clearInterval(writing)
     const seen = async () => {
       const { loadSource, warnings } = await lab.status('h1')

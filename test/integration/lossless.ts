@@ -1,9 +1,9 @@
 /**
- * Connections of a lab's client to every published address, of every kind, and how many segments had to be sent again on
- * them since: by the client, and by the servers. That is how a lost packet shows at its sender.
+ * Opens client connections of every kind to every VIP, and counts TCP retransmissions by the client and the servers. A
+ * retransmission is how packet loss shows at the sender.
  *
- * Only losses are counted. A sender guesses as well, when an answer takes longer than usual, and on a busy machine it often
- * guesses wrong: so the lab's senders wait for long before they do.
+ * Only real losses should count. A sender also retransmits when an ACK is late, which is common on a busy machine, so
+ * the lab's senders use long retransmission timeouts.
  */
 import { expect, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'

@@ -1,4 +1,7 @@
-/** The console of a cluster that is made up: a hundred hosts whose loads change each second, and one with a hostile name. */
+/**
+ * Serves the console for a fake cluster: a hundred nodes whose loads change every second, and one with HTML in its
+ * name.
+ */
 import type { ClusterHostJson, ClusterJson } from '../../node/api/control-api.ts'
 import { createConsoleServer } from '../../node/console/console-server.ts'
 import { hostJson } from '../../node/survey/answers.ts'

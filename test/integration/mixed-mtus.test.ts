@@ -1,6 +1,7 @@
 /**
- * A segment of 9,000 bytes on which one card takes 1,500: that of the announcer, while others serve. What clients send has to
- * fit it, though replies leave by larger cards. The card changes while the cluster runs.
+ * A segment with MTU 9000 on which the VIP owner's NIC has MTU 1500, while other nodes are the backends. Client packets
+ * must fit the smaller MTU, although replies leave through NICs with the larger one. The MTU changes while the cluster
+ * is running.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -38,7 +39,7 @@ async function offered(): Promise<string[]> {
   return [...stdout.matchAll(/maxseg size set (\d+)/gu)].map(([, mss]) => mss!).toSorted()
 }
 
-it('uploads arrive whole through the smaller card, and the status names it', async () => {
+it('uploads pass the NIC with the smaller MTU intact, and status reports the mismatch', async () => {
   const { published, published6 } = lab.host('h1')
   const families = published6.length > 0 ? 2 : 1
   expect(await offered()).toEqual([])

@@ -1,6 +1,6 @@
 /**
- * Promises of examples/monitoring, with a real Prometheus beside a real cluster: the rules find nothing in a healthy one and
- * notice a daemon that ends, and every query of the dashboard has an answer.
+ * Tests examples/monitoring with a real Prometheus and a real cluster. No alert fires while the cluster is healthy, a
+ * stopped daemon is detected, and every dashboard query returns data.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -122,7 +122,7 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
   })
   afterAll(async () => await labDown(name))
 
-  it('nothing alerts while all is well', noAlert)
+  it('no alert fires in a healthy cluster', noAlert)
 
   it.for(queries)('the dashboard has data: $title, $expr', async ({ title, expr, path }) => {
     const host = title.endsWith('on ${host:text}') ? REQUESTS_HOST : 'h1'
@@ -135,7 +135,7 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
     expect(series.length).toBeLessThan(100)
   })
 
-  it('the dashboard offers the hosts by name', async () => {
+  it('the dashboard lists the nodes by name', async () => {
     const [{ metric } = { metric: {} }] = await select(`max by (instance, name) (dpr_build_info{name="h2"})`)
     const text = `{${Object.entries(metric)
       .map(([label, value]) => `${label}="${value}"`)
@@ -144,7 +144,7 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
     expect(new RegExp(regex!.slice(1, -1), 'u').exec(text)?.groups).toEqual({ value: scraped('h2'), text: 'h2' })
   })
 
-  it('nothing alerts while a host is drained', async () => {
+  it('no alert fires while a node is drained', async () => {
     await lab.exec('h2', ['dpr', 'node', 'drain', '--timeout', '0s'])
     const moved = 'dpr_draining == 1 and on (instance) dpr_published_addresses{role="announced"} == 0'
     await eventually(
@@ -161,7 +161,7 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
     )
   })
 
-  it('a daemon that has ended is noticed, and named', async () => {
+  it('a stopped daemon fires an alert that names it', async () => {
     await lab.killDaemon('h2')
     const found = await eventually(
       'alerts',
@@ -172,6 +172,6 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
       },
     )
     const silent = found.find(({ labels }) => labels.alertname === 'DprDaemonSilent')!
-    expect(silent.annotations['description']).toContain(`On ${scraped('h2')}, `)
+    expect(silent.annotations['description']).toContain(` on ${scraped('h2')}. `)
   })
 })

@@ -1,6 +1,7 @@
 /**
- * The lab's server with moods, for health checks: HTTP on port 80 and HTTPS, self-signed, on port 8443. The file `mood`
- * in its directory says how port 80 does: `well`, `500`, or `hang`; `deaf-8443` there closes the other port.
+ * Lab server with switchable failure modes for health check tests: HTTP on port 80 and self-signed HTTPS on port 8443.
+ * The file `mood` in its directory sets the behavior of port 80: `well`, `500` or `hang`. The value `deaf-8443` closes
+ * port 8443.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'

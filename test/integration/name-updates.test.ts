@@ -1,4 +1,4 @@
-/** Signed updates to name servers that are set up as the manual says. */
+/** Sends TSIG-signed DNS updates to name servers that are configured as in the manual. */
 import { execFileSync } from 'node:child_process'
 import { Resolver } from 'node:dns/promises'
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
@@ -40,7 +40,7 @@ async function start(kind: (typeof NAME_SERVERS)[number]): Promise<void> {
 const serial = async (): Promise<number> => (await resolver.resolveSoa('example.org')).serial
 
 describe.each(NAME_SERVERS)('%s', (kind) => {
-  it('has the addresses that it is told, and is left alone while it has them', async () => {
+  it('stores the requested addresses, and gets no update while they match', async () => {
     await start(kind)
     await checkZone(access)
     expect(await serial()).toBe(1)
@@ -67,7 +67,7 @@ describe.each(NAME_SERVERS)('%s', (kind) => {
     await expect(putAddresses(access, [{ ...less, ttlSeconds: 60 }])).resolves.toHaveLength(1)
   })
 
-  it('refuses another secret, another key and another zone, and that is said', async () => {
+  it('rejects a wrong secret, key name or zone, and the error is reported', async () => {
     await start(kind)
     const { key } = access
     const failure = (changes: Partial<ZoneAccess>) =>
@@ -76,10 +76,10 @@ describe.each(NAME_SERVERS)('%s', (kind) => {
         (error: unknown) => String(error),
       )
     expect(await failure({ key: { ...key, secret: Buffer.from('another') } })).toMatch(
-      /another secret|refuses|may change/u,
+      /a different secret|refused|does not allow the key/u,
     )
-    expect(await failure({ key: { ...key, name: 'another' } })).toMatch(/the key another|refuses/u)
-    expect(await failure({ zone: 'example.com' })).toMatch(/no zone example.com of its own|refuses/u)
+    expect(await failure({ key: { ...key, name: 'another' } })).toMatch(/the (?:TSIG )?key another|refused/u)
+    expect(await failure({ zone: 'example.com' })).toMatch(/not authoritative for zone example.com|refused/u)
     await expect(resolver.resolve4(NAME)).rejects.toThrow(/ENODATA/u)
   })
 })

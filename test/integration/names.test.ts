@@ -1,4 +1,7 @@
-/** A name that knows who lives: hosts whose addresses nobody can take over, a name server, and a program that is told the same. */
+/**
+ * DNS failover for nodes whose addresses cannot fail over. The addresses of the live nodes are sent to a name server
+ * and to a hook.
+ */
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -101,7 +104,7 @@ async function teller(): Promise<string> {
   return figures.flat()[0]!
 }
 
-it('loses the address of a host that dies, the one that tells the name server included, and gets it back', async () => {
+it('removes and restores the DNS record of a failed node, even if that node is the DNS updater', async () => {
   await untilNamed(HOSTS)
   const first = await teller()
   const killedMs = Date.now()
@@ -112,17 +115,17 @@ it('loses the address of a host that dies, the one that tells the name server in
   await untilNamed(HOSTS)
 })
 
-it('dpr doctor asks the name server', async () => {
+it('dpr doctor queries the name server', async () => {
   const command = [join(import.meta.dirname, '../../cli/dpr'), 'doctor', '--config', lab.paths('h1').config, '--json']
   const { stdout } = await lab.exec('h1', command)
   expect(JSON.parse(stdout)).toContainEqual({
     check: 'names',
     status: 'ok',
-    found: '10.9.0.9 knows the key dpr and has the zone example.org',
+    found: '10.9.0.9 accepts TSIG key dpr for zone example.org',
   })
 })
 
-it('goes on when the name server was away, which is said meanwhile', async () => {
+it('warns while the name server is down, and resumes updates afterwards', async () => {
   const host = await teller()
   await server!.stop()
   const warnings = async () => (await lab.status(host)).warnings.join('\n')

@@ -1,6 +1,6 @@
 /**
- * Addressing `nat` with real servers: h1 publishes the one address and serves nothing; h2 shares its segment, h3 and h4
- * are behind a router. What is on the wire, what a smaller link does, and what is refused.
+ * NAT mode with real servers. h1 owns the only VIP and serves nothing. h2 is on the same segment, and h3 and h4 are
+ * behind a router. Covers the packets on the wire, links with a smaller MTU, and rejected configurations.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
@@ -106,7 +106,7 @@ function redirected(packet: Uint8Array, to: string): Uint8Array {
 
 describe('on the wire', () => {
   it(
-    'the destination is replaced and all checksums are right; replies go straight from server to client, from P',
+    'the destination is rewritten with valid checksums, and replies go directly from the backend with the VIP as source',
     undisturbed(
       () => lab,
       async () => {
@@ -159,14 +159,14 @@ describe('on the wire', () => {
     ),
   )
 
-  it('a kept-alive connection stays where it is', async () => {
+  it('a keep-alive connection stays on its backend', async () => {
     const urls = Array.from({ length: 40 }, () => `http://${P}/`).join(' ')
     const out = await sh('client', `curl -sS -m 20 -w '%{num_connects} ' ${urls}`)
     expect(out.match(/[01](?= )/g)?.filter((connects) => connects === '1')).toHaveLength(1)
     expect(new Set(out.match(/h\d/g)).size).toBe(1)
   })
 
-  it('50 MB go up to each of them intact, and 10 MB down', async () => {
+  it('a 50 MB upload and a 10 MB download arrive intact for each backend', async () => {
     const path = join(directory, 'up50')
     writeFileSync(path, randomBytes(50 * 1024 * 1024))
     const digest = sha256(readFileSync(path))
@@ -188,7 +188,7 @@ describe('on the wire', () => {
   })
 
   it(
-    'UDP: questions reach a DNS server, and the published address answers',
+    'UDP: queries reach a DNS server, and responses come from the VIP',
     undisturbed(
       () => lab,
       async () => {
@@ -205,7 +205,7 @@ describe('on the wire', () => {
   )
 
   it(
-    'datagrams in fragments arrive whole, however short the last one is',
+    'fragmented datagrams arrive intact, even with a very short last fragment',
     undisturbed(
       () => lab,
       async () => {
@@ -229,7 +229,7 @@ describe('on the wire', () => {
     ),
   )
 
-  it('what is no service at a node address is left to the host: it refuses a port itself, in fragments, too', async () => {
+  it('non-service traffic to a node IP reaches the host, which refuses closed ports, even for fragments', async () => {
     const script = `
       const socket = require('node:dgram').createSocket('udp4')
       socket.on('error', ({ code }) => { console.log(code); socket.close() })
@@ -243,7 +243,7 @@ describe('on the wire', () => {
     }
   })
 
-  it('the status says by which way, and how often', async () => {
+  it('status shows the forwarding mode and its packet count', async () => {
     const text = await sh('h1', 'dpr status')
     expect(text).toMatch(/path to h2 +nat, \d+\.\d\d ms \(addressing: nat\)/u)
     expect(text).toMatch(/path to h3 +nat, \d+\.\d\d ms, MTU 1500 \(addressing: nat\)/u)
@@ -256,8 +256,8 @@ describe('on the wire', () => {
   })
 })
 
-describe('a smaller link', () => {
-  it('between router and destination: found by probes, told to the client, and an upload passes', async () => {
+describe('a link with a smaller MTU', () => {
+  it('between router and backend: probes detect it, the client learns the path MTU, and an upload succeeds', async () => {
     await sh('router', 'ip link set lan-b mtu 1400')
     onTestFinished(async () => void (await sh('router', 'ip link set lan-b mtu 1500')))
     const path = join(directory, 'small')
@@ -277,7 +277,7 @@ describe('a smaller link', () => {
     expect(drops['mtu-exceeded']).toBeGreaterThan(0)
   })
 
-  it('towards the client: what the router says to P finds the server whose packet was too large', async () => {
+  it("toward the client: the router's ICMP error to the VIP reaches the backend that sent the oversized packet", async () => {
     await sh('router', 'ip link set client mtu 1300')
     onTestFinished(async () => void (await sh('router', 'ip link set client mtu 1500')))
     const hosts = new Set<string>()
@@ -296,21 +296,21 @@ describe('a smaller link', () => {
 describe('other configurations', () => {
   it.each([
     [
-      'a block of several addresses',
+      'a range with several addresses',
       { publishedRanges: ['10.1.0.96/28'] },
-      /publishedRanges\[0\] is "10\.1\.0\.96\/28", more than one address, and addressing is nat/u,
+      /publishedRanges\[0\] is "10\.1\.0\.96\/28", more than one address, but addressing nat supports only one VIP/u,
     ],
     [
       'two addresses',
       { publishedRanges: [`${P}/32`, '10.2.0.101/32'] },
-      /publishedRanges\[1\] .* a second block, and addressing is nat/u,
+      /publishedRanges\[1\] .* a second block, but addressing nat supports only one VIP/u,
     ],
     [
-      'another published address',
+      'a VIP outside publishedRanges',
       { published: ['10.2.0.101'] },
       /published\[0\] is "10\.2\.0\.101", outside publishedRanges/u,
     ],
-  ])('%s: refused with the key and its place', async (_name, changes, says) => {
+  ])('%s: rejected with the key and its location', async (_name, changes, says) => {
     const config = writeConfig(lab, 'h4', join(directory, 'bad.yaml'), changes)
     const daemon = startNode(lab, 'h4', { config })
     expect((await daemon.ended).code).toBe(4)
@@ -318,7 +318,7 @@ describe('other configurations', () => {
     expect(daemon.stderr()).toContain('bad.yaml:')
   })
 
-  it('a member with another addressing gets nothing, sends nothing, and both sides say so', async () => {
+  it('a peer with a different addressing mode exchanges no flows, and both sides warn', async () => {
     const config = writeConfig(lab, 'h4', join(directory, 'auto.yaml'), { addressing: 'auto' })
     await lab.killDaemon('h4', 'SIGTERM')
     const daemon = startNode(lab, 'h4', { config })
@@ -328,13 +328,13 @@ describe('other configurations', () => {
     await untilPasses(async () => {
       const [here, there] = [await lab.status('h1'), await lab.status('h4')]
       expect(here.warnings).toContain(
-        'h4 lacks addressing: nat, which this node has; no connections are passed on between it and this node',
+        'h4 lacks addressing: nat, which this node has; no connections are redirected between it and this node',
       )
       expect(there.warnings).toContain(
-        'h1, h2, h3 have addressing: nat, but this node has addressing: auto; no connections are passed on between them and this node',
+        'h1, h2, h3 have addressing: nat, but this node has addressing: auto; no connections are redirected between them and this node',
       )
     })
-    expect(await sh('h1', 'dpr status')).toMatch(/path to h4 +closed \(it does not have addressing: nat\)/u)
+    expect(await sh('h1', 'dpr status')).toMatch(/path to h4 +closed \(the peer does not use addressing: nat\)/u)
     daemon.kill('SIGTERM')
     await daemon.ended
   })

@@ -1,4 +1,4 @@
-/** Requests of a client to nginx as a lab's web server. */
+/** Client requests for labs that use nginx as the web server. */
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'

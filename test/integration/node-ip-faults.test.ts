@@ -1,4 +1,7 @@
-/** Node-IP mode with UDP tunnels on hosts and networks that get in the way: h1 is the entry node, h2 the backend node. */
+/**
+ * Node-IP mode with UDP tunnels, on hosts and networks that interfere with it. h1 is the entry node, and h2 is the
+ * backend node.
+ */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'

@@ -1,6 +1,7 @@
 /**
- * Numbers of connections at an anycast address, whose packets routers send to one host after another: each host counts what it serves,
- * by its own kernel's sockets, and passes on what comes by it now; nobody counts what comes by others, or is over.
+ * Connection counts for an anycast VIP while routers move its traffic between nodes. Each node counts the connections
+ * that it serves, based on its kernel's sockets, and the connections that it currently redirects. Closed connections
+ * and those that now enter through another node are not counted.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { runOk } from '../../lab/command.ts'
@@ -31,7 +32,7 @@ beforeAll(async () => {
   await runOk(['ip', '-n', lab.namespace('router'), 'rule', 'add', 'pref', '10', 'lookup', ROUTES])
 })
 afterAll(async () => {
-  console.log(['numbers of an anycast address are right after the last change', ...took].join('\n  '))
+  console.log(['time until anycast connection counts were correct after each change', ...took].join('\n  '))
   await labDown(NAME)
 })
 
@@ -75,7 +76,7 @@ async function agreeAfter(what: string, at: string): Promise<number> {
   return open
 }
 
-it('while routers send its clients elsewhere, through drains, restarts and resets', async () => {
+it('counts stay correct through route changes, drains, restarts and resets', async () => {
   const way = ['via', lab.host('h1').address]
   await runOk(['ip', '-n', lab.namespace('router'), 'route', 'replace', address, 'table', ROUTES, ...way])
   clients = openIdle(lab, [address], CONNECTIONS)

@@ -1,8 +1,7 @@
 /**
- * Numbers of connections are true wherever one reads them: `dpr status`, `dpr flows`, metrics and what the console and `dpr top`
- * read of the whole cluster, against a client that counts and the sockets of each host. Through a drain, a cut, a crash, a return and
- * resets by servers: after each of them entries are left over that say nothing any more. How long the numbers took to be right is
- * printed at the end; no verdict depends on it.
+ * Compares the connection counts in `dpr status`, `dpr flows`, metrics, the console and `dpr top` with the client's own
+ * count and each host's sockets. Covers a drain, a disconnect, a crash, a rejoin and server resets, each of which
+ * leaves stale flow entries. Convergence times are printed at the end, but not asserted.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -28,7 +27,7 @@ beforeAll(async () => {
   await agreed(lab, [...HOSTS])
 })
 afterAll(async () => {
-  console.log(['numbers are right after the last change', ...took].join('\n  '))
+  console.log(['time until connection counts were correct after each change', ...took].join('\n  '))
   await labDown(NAME)
 })
 
@@ -135,7 +134,7 @@ async function agree(hosts: readonly string[] = HOSTS): Promise<Numbers> {
 
 const open = (numbers: Numbers): number => Object.values(numbers).reduce((sum, { here }) => sum + here, 0)
 
-it('through a drain, a cut, a crash and a return', async () => {
+it('counts stay correct through a drain, a disconnect, a crash and a rejoin', async () => {
   clients = openIdle(lab, published, CONNECTIONS)
   await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(2 * CONNECTIONS))
   const before = await agree()
@@ -175,7 +174,7 @@ it('through a drain, a cut, a crash and a return', async () => {
   expect(open(await agreeAfter('the end of all connections'))).toBe(0)
 })
 
-it('when servers reset a hundred connections that other hosts pass on', async () => {
+it('counts stay correct when servers reset a hundred redirected connections', async () => {
   clients = openIdle(lab, published, 100)
   await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(200))
   const before = await agree()

@@ -1,4 +1,4 @@
-/** Cases that are seldom seen, with real kernels at both ends: half-close, port reuse, resets, fragments in every order. */
+/** Edge cases with real kernels at both ends: half-close, port reuse, resets, and fragments in every order. */
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
 import { existsSync, readFileSync } from 'node:fs'
@@ -73,7 +73,7 @@ const hostsOf = (outcomes: readonly { host: string }[]): string[] =>
 
 describe('TCP', () => {
   it(
-    'half-closed: the client has ended, and gets all that the server has still to say',
+    'half-close: the client receives all remaining data after sending its FIN',
     undisturbed(
       () => lab,
       async () => {
@@ -85,7 +85,7 @@ describe('TCP', () => {
   )
 
   it(
-    'a port is used again at once, twelve times, and each connection is placed anew',
+    'a client port is reused twelve times in a row, and each connection is balanced separately',
     undisturbed(
       () => lab,
       async () => {
@@ -97,7 +97,7 @@ describe('TCP', () => {
   )
 
   it(
-    'the server resets: the client hears it',
+    'a RST from the server reaches the client',
     undisturbed(
       () => lab,
       async () => {
@@ -109,7 +109,7 @@ describe('TCP', () => {
   )
 
   it(
-    'the client resets: the server hears it',
+    'a RST from the client reaches the server',
     undisturbed(
       () => lab,
       async () => {
@@ -153,7 +153,7 @@ describe('fragments', () => {
     })
   }
 
-  it('in all 24 orders arrive as one datagram, by mac and by ipip', async () => {
+  it('are reassembled in all 24 orders, by mac and by ipip', async () => {
     const link = (await lab.exec('client', ['ip', '-o', 'link', 'show', 'eth0'])).stdout
     const neighbour = (await lab.exec('client', ['ip', 'neigh', 'show', CLIENT_GATEWAY])).stdout
     const macs = [/lladdr (\S+)/.exec(neighbour)![1]!, /link\/ether (\S+)/.exec(link)![1]!].map(parseMac)

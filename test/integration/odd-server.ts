@@ -1,6 +1,6 @@
 /**
- * A server with manners that web servers do not have, beside the lab's own: TCP port 7000 does what the first line of a
- * connection asks for, UDP port 7001 says who got what. And the programs that a client runs against it.
+ * A server for edge cases that runs next to the lab's web server, and its client programs. TCP port 7000 runs the
+ * command in the first line of each connection. UDP port 7001 replies with the receiving host and what it received.
  */
 import { NGINX_SERVER } from './nginx.ts'
 

@@ -1,6 +1,6 @@
 /**
- * Packets as virtual interfaces hand them over: partial checksums, super-packets of the sender (TSO, UDP_SEGMENT) and of
- * the receiver (GRO), with ECN and with IPv4 options; and the same without any of it. Every byte is compared.
+ * Offloads on virtual interfaces: partial checksums, TSO and UDP GSO packets from the sender, and GRO packets at the
+ * receiver, also with ECN and IPv4 options, and with all offloads disabled. Every byte is verified.
  */
 import { createHash, randomBytes } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
@@ -114,19 +114,19 @@ async function ethtool(nodes: readonly string[], features: string): Promise<void
 
 const ALL = EVERYWHERE.map(([node]) => node)
 
-it('partial checksums and the sender’s super-packets arrive, by mac and by ipip', async () => {
+it('partial checksums and TSO packets arrive, by mac and by ipip', async () => {
   const sent = await uploads('usual')
   expect(Math.max(sent.mac, sent.ipip), 'super-packets').toBeLessThan(0.5)
 })
 
-it('neither: every packet is whole and of ordinary size', async () => {
+it('all offloads disabled: full checksums and MTU-sized packets', async () => {
   await ethtool(ALL, 'tso off gso off gro off tx off')
   const sent = await uploads('plain')
   expect(Math.min(sent.mac, sent.ipip), 'ordinary packets').toBeGreaterThan(0.9)
   await ethtool(ALL, 'tx on tso on gso on')
 })
 
-it('complete checksums, and super-packets that the receiver’s GRO has put together', async () => {
+it('full checksums, and packets merged by GRO', async () => {
   await ethtool(['client'], 'tso off gso off tx off')
   await ethtool(['router', 'h1', 'h2', 'h3', 'h4'], 'gro on')
   const sent = await uploads('gro')
@@ -136,14 +136,14 @@ it('complete checksums, and super-packets that the receiver’s GRO has put toge
   await ethtool(['router', 'h1', 'h2', 'h3', 'h4'], 'gro off')
 })
 
-it('partial checksums without super-packets', async () => {
+it('partial checksums without TSO', async () => {
   await ethtool(['client'], 'tso off gso off')
   const sent = await uploads('partial')
   expect(Math.min(sent.mac, sent.ipip)).toBeGreaterThan(0.9)
   await ethtool(['client'], 'tso on gso on')
 })
 
-it('super-packets of a sender that answers congestion (ECN)', async () => {
+it('TSO packets from a sender that reacts to ECN congestion marks', async () => {
   await sh('client', 'sysctl -qw net.ipv4.tcp_ecn=1')
   await sh(
     'router',
@@ -171,7 +171,7 @@ const raw = (args: readonly string[]) =>
     timeoutMs: 60_000,
   })
 
-it('super-packets with IPv4 options', async () => {
+it('TSO packets with IPv4 options', async () => {
   const sent = await uploads('options', async (file, to) => {
     const { stdout, stderr } = await raw(['upload', address, `/files/${to}`, file])
     expect(stdout, stderr).toMatch(/^HTTP\/1\.1 201 /)
@@ -180,7 +180,7 @@ it('super-packets with IPv4 options', async () => {
   expect(Math.max(sent.mac, sent.ipip)).toBeLessThan(0.5)
 })
 
-it('all datagrams of a UDP super-packet arrive, cut or whole', async () => {
+it('all datagrams of a UDP GSO packet arrive, whether or not it is segmented on the way', async () => {
   const byMode = new Set<string>()
   let port = 30_000
   const sendOnce = async (): Promise<Set<string>> => {

@@ -1,6 +1,6 @@
 /**
- * An upgrade that reaches one host after the other, while both families are published already: one member still runs the released
- * version, which knows IPv4 only. IPv4 goes on the whole time, and flows of IPv6 go to those who can answer their clients.
+ * Rolling upgrade of a dual-stack cluster in which one node still runs an IPv4-only release. IPv4 must work throughout,
+ * and IPv6 flows must go only to nodes that support IPv6.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -29,7 +29,7 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-it('a member of the released version gets IPv4 and no IPv6, until it is upgraded', async () => {
+it('a node of an older release gets IPv4 flows, and IPv6 flows only after its upgrade', async () => {
   const [published, published6] = [lab.host('h1').published[0]!, `[${lab.host('h1').published6[0]!}]`]
   const whoAnswers = async (address: string): Promise<string[]> =>
     Object.keys(await countNames(lab, address, 40)).toSorted()

@@ -1,6 +1,6 @@
 /**
- * Hosts whose own addresses are what clients are told, as on rented networks: docs/design/own-addresses.md. Every host serves clients
- * of h1's address, with nginx and dnsmasq, and all that a client gets comes from that address.
+ * Node-IP mode (docs/design/own-addresses.md), as used on hosting providers' networks. Every node runs nginx and
+ * dnsmasq and serves clients of h1's node IP. All replies must come from that address.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
@@ -63,7 +63,7 @@ async function noDrops(): Promise<void> {
   for (const host of HOSTS) expect(await dropped.since(host), host).toEqual([])
 }
 
-it('no host sends anything from an address that is not its own', async () => {
+it("no node sends packets with another node's source address", async () => {
   const ends = await Promise.all(
     lab.hosts.map(async ({ name: host, address, mac }) => {
       const stop = await capture(lab, host, join(directory, host), 'ip')
@@ -78,7 +78,7 @@ it('no host sends anything from an address that is not its own', async () => {
   }
 })
 
-it.each([OWN, OWN_IPV6])('files for %s go up to each host intact, and down', async (own) => {
+it.each([OWN, OWN_IPV6])('uploads and downloads through %s arrive intact for each node', async (own) => {
   const path = join(directory, 'up')
   const bytes = randomBytes(5 * 1024 * 1024)
   writeFileSync(path, bytes)
@@ -98,7 +98,7 @@ it.each([OWN, OWN_IPV6])('files for %s go up to each host intact, and down', asy
   await noDrops()
 })
 
-it('answers by UDP come from the address that was asked, also in fragments', async () => {
+it('UDP responses come from the queried address, even when fragmented', async () => {
   const ports = Array.from({ length: 16 }, (_, i) => 20_000 + i)
   const answers = await ask(lab, OWN, WHO, ports)
   expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${OWN}:53`]))
@@ -113,7 +113,7 @@ it('answers by UDP come from the address that was asked, also in fragments', asy
   await noDrops()
 })
 
-it('a smaller link on the client’s side: what a router says to the own address finds the server', async () => {
+it("a smaller MTU toward the client: the router's ICMP error to the node IP reaches the backend", async () => {
   await sh('router', 'ip link set client mtu 1300')
   onTestFinished(async () => void (await sh('router', 'ip link set client mtu 1500')))
   const hosts = new Set<string>()
@@ -126,7 +126,7 @@ it('a smaller link on the client’s side: what a router says to the own address
   expect(await sh('h3', `ip route get ${CLIENT_ADDRESS} from 250.1.0.1`)).toContain('mtu 1300')
 })
 
-it('hosts of the cluster are served where they ask', async () => {
+it('connections from cluster nodes are not redirected', async () => {
   const urls = Array.from({ length: 6 }, () => `http://${OWN}/`)
   for (const host of ['h2', 'h3']) {
     const { stdout, stderr } = await lab.exec(host, [...GETS, '--fail-early', ...urls])
@@ -134,7 +134,7 @@ it('hosts of the cluster are served where they ask', async () => {
   }
 })
 
-it('all else at the own address is the host’s: it refuses a port itself, in fragments, too', async () => {
+it('non-service traffic to the node IP reaches the host, which refuses closed ports, even for fragments', async () => {
   const script = `
     const socket = require('node:dgram').createSocket('udp4')
     socket.on('error', ({ code }) => { console.log(code); socket.close() })
@@ -146,7 +146,7 @@ it('all else at the own address is the host’s: it refuses a port itself, in fr
   }
 })
 
-it('a stop says that it ends connections that are passed on: nobody else can have the address', async () => {
+it('a stop reports that it drops redirected connections, because a node IP cannot fail over', async () => {
   const held = lab.spawn('client', [
     'bash',
     '-c',
@@ -159,6 +159,6 @@ it('a stop says that it ends connections that are passed on: nobody else can hav
     (flows) => flows >= 3,
   )
   const { code, stderr } = await lab.exec('h1', ['dpr', 'node', 'stop', '--timeout', '1s'], { timeoutMs: 120_000 })
-  expect(stderr).toContain('3 passed on')
+  expect(stderr).toContain('3 redirected')
   expect(code).toBe(52)
 })

@@ -66,7 +66,7 @@ async function listenOn(addressesOf: (host: Host) => string[]): Promise<void> {
   }
 }
 
-it('a server on the own address serves redirected clients, with and without a health check', async () => {
+it('a server bound to the node IP serves redirected clients, with and without a health check', async () => {
   await listenOn((host) => [lab.host(host).address])
   // Long enough for `fall` failed checks.
   const uptimeMs = async (): Promise<number> => (await lab.status('h3')).uptimeMs
@@ -82,7 +82,7 @@ it('a server on alias addresses only serves redirected clients, and its own clie
   await eventually(
     'a warning',
     () => warnings('h2'),
-    (text) => text.includes('tcp/80 at 10.2.0.1 gets no new clients'),
+    (text) => text.includes('tcp/80 at 10.2.0.1 gets no new connections'),
   )
   const checks = async (): Promise<string> =>
     (await lab.status('h3')).checks.map(({ address, health }) => `${address} ${health}`).join(', ')
@@ -92,7 +92,7 @@ it('a server on alias addresses only serves redirected clients, and its own clie
   await answers(lab.host('h3').address, 'h1 h2')
 })
 
-it('a service without a server is not said to be served again, whoever finds out what is wrong with it', async () => {
+it('a service without a server is never reported as recovered, whichever check detects the failure', async () => {
   const since = (await events('h3')).at(-1)!.seq
   const news = async (): Promise<string[]> =>
     (await events('h3')).filter(({ seq, type }) => seq > since && type === 'health').map(({ why }) => why)
@@ -114,7 +114,7 @@ it('a service without a server is not said to be served again, whoever finds out
   await eventually('a server that is back', news, (all) => all.join('\n').includes('healthy'))
 })
 
-it('nobody reads an inner address', async () => {
+it('no message shows an alias address', async () => {
   for (const command of [['events'], ['status'], ['trace', '10.9.0.9:5000', '10.2.0.1:80']]) {
     const { stdout } = await lab.exec('h2', ['dpr', ...command])
     expect(stdout, `dpr ${command[0]}`).not.toMatch(INNER)

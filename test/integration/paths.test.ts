@@ -1,6 +1,6 @@
 /**
- * Gossip that lives over a datapath that does not: real daemons, and filters on the switch and on the router that only
- * redirected packets meet.
+ * Forwarding paths fail while gossip still works. Real daemons run behind switch and router filters that match only
+ * redirected packets.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
@@ -88,15 +88,15 @@ describe('on one segment', () => {
   })
   afterAll(() => labDown(name))
 
-  it('mac is used and said to be, with its round trip', async () => {
+  it('mac is used, and status shows it with its round-trip time', async () => {
     const path = await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
-    expect(path).toMatchObject({ why: 'common segment', mac: { state: 'up' }, tunnelMtu: 1_500 })
+    expect(path).toMatchObject({ why: 'same L2 segment', mac: { state: 'up' }, tunnelMtu: 1_500 })
     expect(path.mac!.rttMicros).toBeGreaterThan(10)
     await served(lab, p1, 'h2')
-    expect(await sh(lab, 'h1', 'dpr status')).toMatch(/path to h2 +mac, \d+\.\d\d ms \(common segment\)/u)
+    expect(await sh(lab, 'h1', 'dpr status')).toMatch(/path to h2 +mac, \d+\.\d\d ms \(same L2 segment\)/u)
   })
 
-  it('frames to the MAC vanish: a running upload goes on by ipip after the detection, and goes back', async () => {
+  it('MAC forwarding fails: a running upload switches to ipip, and back after the repair', async () => {
     const file = randomFile('slow', 6_000_000)
     const url = `http://${p1}/files/slow`
     const argv = ['curl', '-sS', '-m', '300', '--limit-rate', '600k', '-w', '%{http_code}', '-T', file, url]
@@ -108,7 +108,7 @@ describe('on one segment', () => {
     )
     const mend = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`)
     const path = await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true })
-    expect(path.why).toMatch(/^no answer by mac for \d+ s$/u)
+    expect(path.why).toMatch(/^no probe reply over mac for \d+ s$/u)
     await eventually(
       'the log',
       () => logLines(lab, 'h1'),
@@ -120,10 +120,10 @@ describe('on one segment', () => {
     expect([stdout, stderr]).toEqual(['201', ''])
     expect(sha256(serverFile(lab, 'h2', 'slow'))).toBe(sha256(readFileSync(file)))
     await mend()
-    await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true, why: 'common segment' })
+    await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true, why: 'same L2 segment' })
   })
 
-  it('all ways from h1 to h2 are cut, in this direction only: h1 keeps its clients, h2 goes on sending', async () => {
+  it('all paths from h1 to h2 fail in one direction: h1 serves locally, and h2 still redirects', async () => {
     const mend = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`, `${toH2} ip protocol 4`)
     const path = await becomes(lab, 'h1', 'h2', { open: false })
     expect(path).toMatchObject({ mac: { state: 'down' }, ipip: { state: 'down' } })
@@ -131,19 +131,21 @@ describe('on one segment', () => {
     await served(lab, p2, 'h1')
     expect(await pathFrom(lab, 'h2', 'h1')).toMatchObject({ mode: 'mac', open: true })
     const { stdout } = await lab.exec('h1', ['dpr', 'status'])
-    expect(stdout).toMatch(/path to h2 +closed \(no answer by mac for \d+ s, no answer by ipip for \d+ s\)/u)
-    expect(stdout).toMatch(/warning +packets do not reach h2 from here/u)
+    expect(stdout).toMatch(
+      /path to h2 +closed \(no probe reply over mac for \d+ s, no probe reply over ipip for \d+ s\)/u,
+    )
+    expect(stdout).toMatch(/warning +packets do not reach h2 from this node/u)
     expect((await lab.peers('h1')).map(({ status, eligible }) => [status, eligible])).toEqual([
       ['alive', true],
       ['alive', false],
     ])
-    expect((await lab.exec('h1', ['dpr', 'peers'])).stdout).toMatch(/^h2 +cut off /mu)
+    expect((await lab.exec('h1', ['dpr', 'peers'])).stdout).toMatch(/^h2 +unreachable /mu)
     await mend()
     await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await served(lab, p1, 'h2')
   })
 
-  it('what probes are about is counted, and nothing of it is a drop', async () => {
+  it('probes are counted separately, and never as drops', async () => {
     const { events } = await lab.status('h2')
     expect(events['pathProbesSent']).toBeGreaterThan(0)
     expect(events['pathAnswersReceived']).toBeGreaterThan(0)
@@ -164,7 +166,7 @@ describe('across a router', () => {
   })
   afterAll(() => labDown(name))
 
-  it('protocol 4 is filtered: the member leaves the ring, and returns when it is not', async () => {
+  it('IP protocol 4 is filtered: the peer leaves the ring, and returns when the filter is removed', async () => {
     await served(lab, p1, 'h2')
     const mend = await dropAtRouter(lab, 'forward', 'ip protocol 4')
     await becomes(lab, 'h1', 'h2', { open: false, mac: null })
@@ -172,14 +174,14 @@ describe('across a router', () => {
     expect((await lab.peers('h1')).map(({ status }) => status)).toEqual(['alive', 'alive'])
     await served(lab, p1, 'h1')
     expect((await lab.exec('h1', ['dpr', 'status'])).stdout).toMatch(
-      /path to h2 +closed \(no answer by ipip for \d+ s\)/u,
+      /path to h2 +closed \(no probe reply over ipip for \d+ s\)/u,
     )
     await mend()
-    await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true, why: 'no common segment' })
+    await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true, why: 'no shared L2 segment' })
     await served(lab, p1, 'h2')
   })
 
-  it('a link of 1,400 bytes in the middle that says so: learned from its ICMP, and an upload passes', async () => {
+  it('an intermediate link with MTU 1400 is detected from ICMP, and an upload succeeds', async () => {
     expect((await pathFrom(lab, 'h1', 'h2')).tunnelMtu).toBe(1_500)
     await sh(lab, 'router', 'ip link set lan-b mtu 1400')
     const file = randomFile('icmp', 1_000_000)
@@ -190,7 +192,7 @@ describe('across a router', () => {
     await sh(lab, 'router', 'ip link set lan-b mtu 1500')
   })
 
-  it('a link of 1,400 bytes in the middle that says nothing: found by probes, and an upload passes', async () => {
+  it('an intermediate link with MTU 1400 that sends no ICMP is detected by probes, and an upload succeeds', async () => {
     expect((await pathFrom(lab, 'h2', 'h1')).tunnelMtu).toBe(1_500)
     const mend = await dropAtRouter(lab, 'output', 'icmp type destination-unreachable')
     await sh(lab, 'router', 'ip link set lan-a mtu 1400')

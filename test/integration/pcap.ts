@@ -1,4 +1,4 @@
-/** Captures with tcpdump inside a lab and reads what it wrote (libpcap's file format, microseconds, Ethernet). */
+/** Runs tcpdump inside a lab and parses the capture (libpcap format, microsecond timestamps, Ethernet). */
 import { readFileSync } from 'node:fs'
 import { once } from 'node:events'
 import type { Lab } from '../../lab/lab.ts'

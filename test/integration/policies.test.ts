@@ -1,4 +1,7 @@
-/** Every policy on a real cluster with nginx: who serves, that bytes arrive whole both ways, that 500 at once do. */
+/**
+ * Runs every policy on a real cluster with nginx. Checks backend selection, data integrity in both directions, and 500
+ * concurrent connections.
+ */
 import { writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
@@ -78,7 +81,7 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
   })
 
   it(
-    'spreads new connections as it says',
+    'distributes new connections as specified',
     undisturbed(
       () => lab,
       async () => {
@@ -100,7 +103,7 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
     ),
   )
 
-  it('sends packets as the way demands: mac in the segment, ipip across or when forced', async () => {
+  it('forwards by mac within a segment, and by ipip across segments or when forced', async () => {
     const modes = Object.fromEntries((await lab.peers('h1')).map((peer) => [peer.name, peer.mode]))
     const { packets } = await settledStatus(lab, 'h1')
     const forced = options.addressing === 'ipip' || lab.spec.encryption === 'all'
@@ -110,7 +113,7 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
     expect(packets.ipip > before.packets.ipip).toBe(serve.includes('h3'))
   })
 
-  it('carries 10 MB both ways, byte for byte, from and to every host that serves', async () => {
+  it('transfers 10 MB intact in both directions for every backend node', async () => {
     // All downloads come first, then all uploads: taking turns with a ring of even length would meet the same hosts again.
     const from = new Set(serve)
     for (let round = 0; round < 40 && from.size > 0; round++) {
@@ -127,7 +130,7 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
     expect([[...from], [...to]], 'hosts that were never reached').toEqual([[], []])
   })
 
-  it('carries 500 connections at once without an error', async () => {
+  it('handles 500 concurrent connections without errors', async () => {
     const url = `http://${address}/`
     const { stdout } = await lab.exec('client', ['wrk', '-t1', '-c500', '-d2', '--timeout', '10s', url])
     expect(stdout).toMatch(/requests in/)
@@ -136,7 +139,7 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
   })
 
   if (policy === 'hash') {
-    it('sends a client port always to the same host', async () => {
+    it('always sends a client port to the same node', async () => {
       for (const port of [20_001, 20_002, 20_003]) {
         const first = await getNameFrom(lab, address, port)
         const other = lab.host('h2').published[0]!

@@ -1,6 +1,6 @@
 /**
- * `dpr policy set` on a real cluster of three: everybody follows within 2 s, connections live on through every change,
- * new ones are placed as it says.
+ * `dpr policy set` on a three-node cluster. All nodes apply the policy within 2 s, existing connections survive every
+ * change, and new connections follow the new policy.
  */
 import type { ChildProcess } from 'node:child_process'
 import { createInterface } from 'node:readline'
@@ -61,7 +61,7 @@ async function allGoOn(): Promise<void> {
   for (const [connection, answers] of said) expect(new Set(answers).size, `${connection}: ${answers.at(-1)}`).toBe(1)
 }
 
-it('connections of every host live on through every change, and everybody follows within 2 s', async () => {
+it('connections on every node survive each change, and all nodes apply it within 2 s', async () => {
   await allGoOn()
   expect(new Set([...said.values()].map(([host]) => host))).toEqual(new Set(HOSTS))
   for (const [by, name] of [
@@ -82,7 +82,7 @@ it('connections of every host live on through every change, and everybody follow
   }
 })
 
-it('new connections are placed by it', async () => {
+it('new connections follow the new policy', async () => {
   await dpr('h1', 'policy', 'set', 'local', '--force')
   const { counters } = await settledStatus(lab, 'h1')
   for (let i = 0; i < 10; i++) await lab.exec('client', ['curl', '-s', `http://${lab.host('h1').published[0]}/`])
@@ -90,13 +90,13 @@ it('new connections are placed by it', async () => {
   expect([after.local - counters.local, after.redirected - counters.redirected]).toEqual([10, 0])
 })
 
-it('what is wrong is said, and changes nothing', async () => {
+it('an invalid setting is reported and changes nothing', async () => {
   const { stderr } = await lab.exec('h1', ['dpr', 'policy', 'set', 'local', '--tolerance', 'much'])
   expect(stderr).toContain('--tolerance is "much"; use a number from 0 to 10')
   expect((await policyAt('h1')).policy.name).toBe('local')
 })
 
-it('the book of events says who set what', async () => {
+it('the event log shows each change and the node that set it', async () => {
   const events = await dpr<EventJson[]>('h3', 'events')
   const whys = events.filter(({ type }) => type === 'policy').map(({ member, why }) => `${member}: ${why}`)
   expect(whys[0]).toBe('h2: ring → local, version 1, set by h2')
@@ -104,7 +104,7 @@ it('the book of events says who set what', async () => {
   expect(events.map(({ type }) => type)).toContain('started')
 })
 
-it('is kept: every daemon is killed as soon as it is set; who set it goes by it alone, and so do the others', async () => {
+it('persists when all daemons are killed right after the change: first on the node that set it, then on its peers', async () => {
   const set = await dpr<PolicyJson>('h3', 'policy', 'set', 'router')
   await Promise.all(HOSTS.map((host) => lab.killDaemon(host, 'SIGKILL')))
   const known = (hosts: string[]) => () =>

@@ -1,13 +1,13 @@
 /**
- * Three rented servers, each at a provider of its own, where they all have the same private address. `dpr init` writes their
+ * Three servers at different hosting providers, all with the same private address. `dpr init` writes their
  * configurations.
  *
  *     client ── internet ─┬─ 203.0.113.1 ↔ 10.0.0.2: h1
  *                         ├─ 203.0.113.2 ↔ 10.0.0.2: h2
  *                         └─ 203.0.113.3 ↔ 10.0.0.2: h3
  *
- * A provider translates the address one to one, and passes nothing with another source, nor any protocol but TCP, UDP and ICMP.
- * Links to the hosts carry 1,450 bytes. Most of the hosts are not told their public address: members say it to each other.
+ * Each provider does 1:1 NAT, drops packets with any other source address, and allows only TCP, UDP and ICMP. The host
+ * links have MTU 1450. Most nodes have no public address configured and learn it from their peers.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { createHash, randomBytes } from 'node:crypto'
@@ -143,7 +143,7 @@ it.each([
   ['bpf', 'none', false],
   ['tun', 'none', true],
 ])(
-  '%s, encryption %s, told where they are %s: all serve clients of one, who keep their address, and files arrive whole',
+  '%s, encryption %s, public address configured %s: all nodes serve clients of one node, and client IPs and files are preserved',
   async (engine, encryption, isSaid) => {
     await build()
     await startHost(1, engine, encryption, isSaid)
@@ -180,7 +180,7 @@ it.each([
     }
     for (const _ of HOSTS) expect((await get(`${URL}large`)).length).toBe(LARGE_BYTES)
     const traced = await first('trace', `${CLIENT}:40000`, '203.0.113.1:80')
-    expect(traced.stdout).toContain('203.0.113.1, the own address of h1')
-    expect(traced.stdout).toContain('other hosts’ go through h1')
+    expect(traced.stdout).toContain('203.0.113.1, the node IP of h1')
+    expect(traced.stdout).toContain('other backend nodes tunnel their replies back through h1')
   },
 )

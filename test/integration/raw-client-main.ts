@@ -1,8 +1,8 @@
 /**
- * A client for what Node's own sockets cannot ask of the kernel, run in a lab's client namespace:
+ * A client for socket options that Node does not expose. Run it in a lab's client namespace:
  *
- *   upload ADDRESS PATH FILE      PUT over a TCP connection whose packets carry IPv4 options; says the answer's head
- *   datagrams ADDRESS PORT LOCAL  one UDP super-packet (UDP_SEGMENT) from a local port; says what is answered, JSON
+ *   upload ADDRESS PATH FILE      HTTP PUT with IPv4 options in every packet; prints the response header
+ *   datagrams ADDRESS PORT LOCAL  one UDP GSO packet (UDP_SEGMENT) from port LOCAL; prints the replies as JSON
  */
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'

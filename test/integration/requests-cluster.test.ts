@@ -51,14 +51,14 @@ async function setLoad(host: string, load: object): Promise<void> {
   expect(await lab.exec(host, ['dpr', 'node', 'reload'])).toMatchObject({ code: 0 })
 }
 
-it('a slow node gets less, even of its own clients, and dpr trace says why', async () => {
+it('a slow node gets fewer connections, even as the entry node, and dpr trace shows why', async () => {
   startClients('h2', 9)
   const capacity = async () => (await lab.peers('h1')).find((peer) => peer.name === 'h2')?.requests?.capacity ?? 1
   await eventually('the capacity of h2', capacity, (learned) => learned < 0.6)
   const [h1, h2, h3] = await shares()
   expect(h2).toBeLessThan(Math.min(h1!, h3!) / 2)
   const { stdout } = await lab.exec('h2', ['dpr', 'trace', '10.9.0.9:999', `${lab.host('h2').address}:80`])
-  expect(stdout).toMatch(/its score is [\d.]+, and new flows stay up to [\d.]+/u)
+  expect(stdout).toMatch(/this node's score is [\d.]+, and new flows stay local up to [\d.]+/u)
   expect(stdout).toMatch(/scores +h2 [\d.]+, h[13] [\d.]+, h[13] [\d.]+/u)
 })
 

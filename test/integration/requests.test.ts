@@ -1,6 +1,6 @@
 /**
- * What load source `requests` measures of real servers, in node-IP mode. Every kind of client has a service of its own on h2. h1
- * redirects everything, so a client reaches h2 directly or through a tunnel.
+ * Checks what load source `requests` measures on real servers in node-IP mode. Each client type has its own service on
+ * h2. h1 redirects everything, so a client reaches h2 either directly or through a tunnel.
  */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -123,7 +123,7 @@ async function figuresOf(row: Row) {
 const until = (row: Row, isRight: (figures: Awaited<ReturnType<typeof figuresOf>>) => boolean) =>
   eventually(row[0], () => figuresOf(row), isRight)
 
-describe('clients wait for the application, not for handshakes, tickets or control frames', () => {
+describe('response time measures the application, not handshakes, session tickets or control frames', () => {
   it.each(WAITING.map((row) => [row[0], row] as const))('%s', async (_title, row) => {
     const { p50Ms } = await until(row, ({ responses, inFlight }) => responses >= 30 && inFlight > CLIENTS / 2)
     // The histogram's bins are 6 % wide.
@@ -132,7 +132,7 @@ describe('clients wait for the application, not for handshakes, tickets or contr
   })
 })
 
-describe('idle connections are no load', () => {
+describe('idle connections do not count as load', () => {
   it.each(IDLE.map((row) => [row[0], row] as const))('%s', async (_title, row) => {
     const sockets = () => lab.exec('h2', ['ss', '-tnH', 'state', 'established', `sport = :${row[2]}`])
     await eventually('sockets', sockets, ({ stdout }) => stdout.trim().split('\n').length === IDLE_CLIENTS)
@@ -141,12 +141,12 @@ describe('idle connections are no load', () => {
   })
 })
 
-it('a download is load for as long as it runs', async () => {
+it('a download counts as load until it ends', async () => {
   const { responses } = await until(DOWNLOAD, ({ inFlight }) => Math.abs(inFlight - CLIENTS) < 0.1)
   expect(responses).toBe(CLIENTS)
 })
 
-it('the time that a slow client takes is no response time', async () => {
+it('a slow client does not increase the response time', async () => {
   const { p50Ms } = await until(UPLOAD, ({ responses }) => responses >= 6)
   expect(p50Ms).toBeLessThan(1_200)
 })

@@ -1,6 +1,6 @@
 /**
- * Upgrades are restarts. With the programs in the kernel at work meanwhile, no packet of a kept connection is lost: whether
- * its host serves it, sends it on or gets it from another one, and also when all hosts of a cluster restart at once.
+ * An upgrade is a restart. The eBPF programs keep forwarding during a restart, so established connections lose no
+ * packets. This holds for local flows, for redirected flows on both nodes, and when all nodes restart at once.
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -61,7 +61,7 @@ const restart = async (host: string): Promise<void> => {
   await start(host)
 }
 
-it('nobody notices a restart', async () => {
+it('a restart loses no packets', async () => {
   // The router forgets a host that does not answer for half a second.
   await routerAsks(1_000, 150)
   const kept = await keepConnections(lab, EACH)
@@ -83,7 +83,7 @@ it('nobody notices a restart', async () => {
   expect(await kept.sentAgain(), 'all daemons at once').toEqual({})
 })
 
-it('nor a crash', async () => {
+it('a crash loses no packets', async () => {
   // The router asks seldom: the kernel answers for as long as a start takes, but not for as long as it may take on this machine.
   await routerAsks(600_000, 1_000)
   const kept = await keepConnections(lab, EACH)
@@ -93,7 +93,7 @@ it('nor a crash', async () => {
   expect(await kept.sentAgain()).toEqual({})
 })
 
-it('with the tun engine connections go on through the next daemon, which begins with their packets', async () => {
+it('with the TUN datapath, connections survive, and the next daemon resumes their flows before it rejoins the cluster', async () => {
   for (const host of HOSTS) writeConfig(lab, host, lab.paths(host).config, { datapath: { engine: 'tun' } })
   await Promise.all(HOSTS.map(restart))
   await isWhole()

@@ -1,4 +1,4 @@
-/** Anycast addresses of a lab, as its router has heard of them. */
+/** Reads the anycast routes that a lab's router has learned. */
 import type { Lab } from '../../lab/lab.ts'
 import { anycastOf } from '../../lab/spec.ts'
 import { eventually } from '../patience.ts'

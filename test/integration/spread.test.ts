@@ -1,6 +1,6 @@
 /**
- * A router that spreads one address over several hosts by the ports of each connection (ECMP), and does so anew when a host
- * joins or leaves: most connections then arrive at a host that has never seen them, and go on all the same.
+ * An ECMP router hashes connections to one VIP across several nodes, and rehashes when a node joins or leaves. Most
+ * connections then arrive at a node that has no flow entry for them, and must survive.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -38,7 +38,7 @@ async function spread(...hosts: string[]): Promise<void> {
   )
 }
 
-describe.each<EngineName>(['bpf', 'tun'])('connections of a router that hashes anew, %s', (datapath) => {
+describe.each<EngineName>(['bpf', 'tun'])('connections during ECMP rehashing, %s', (datapath) => {
   beforeAll(async () => {
     lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 4, policy: 'ring', family: 'both', datapath })
     await sh('router', 'sysctl -qw net.ipv4.fib_multipath_hash_policy=1 net.ipv6.fib_multipath_hash_policy=1')
@@ -46,7 +46,7 @@ describe.each<EngineName>(['bpf', 'tun'])('connections of a router that hashes a
   })
   afterAll(() => labDown(NAME))
 
-  it('go on when a host joins, and when another one leaves', async () => {
+  it('survive when one node joins and another leaves', async () => {
     const load = { counts: { echo: CONNECTIONS }, intervalMs: 100 }
     const client = new SteadyClient(lab, publishedBy(lab.host('h1')), load, 1)
     onTestFinished(() => client.end())

@@ -1,6 +1,6 @@
 /**
- * A host that is stopped on purpose cuts what has not finished, and its clients are told: those too that only listen, whoever
- * passed them on, whether the server's sockets are the host's own or a container's. Whoever is served elsewhere notices nothing.
+ * A deliberate stop resets the node's unfinished connections. Every affected client gets a RST, including idle clients,
+ * redirected clients and clients of containers. Clients of other backend nodes are unaffected.
  */
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -26,7 +26,7 @@ const rows = [
   { datapath: 'bpf', servers: 'in containers' },
 ] as const
 
-describe.each(rows)('a stop, engine $datapath, servers $servers', ({ datapath, servers }) => {
+describe.each(rows)('a stop, $datapath datapath, servers $servers', ({ datapath, servers }) => {
   const name = `stop${process.pid}`
   const areContained = servers === 'in containers'
   let lab: Lab
@@ -70,7 +70,7 @@ describe.each(rows)('a stop, engine $datapath, servers $servers', ({ datapath, s
     expect(others.map(({ host, end }) => [host, end])).toEqual(before.map(({ host }) => [host, '']))
   }
 
-  it('tells the clients that it cuts, and no others; they find another host', async () => {
+  it('resets only the clients of this node, which then reconnect to another node', async () => {
     const clients = await opened(HOSTS)
     const stop = await startDpr(['node', 'stop', '--timeout', '1s', '--socket', lab.paths('h1').socket])
     expect(stop.exitCode).toBe(STOP_CUT)
@@ -79,14 +79,14 @@ describe.each(rows)('a stop, engine $datapath, servers $servers', ({ datapath, s
   })
 
   // Clients of containers could be told by other members only, and nobody is left to tell them.
-  it.skipIf(areContained)('does so, too, when the daemon is gone already', async () => {
+  it.skipIf(areContained)('also resets them when the daemon has already exited', async () => {
     const clients = await opened(['h2', 'h3'])
     await lab.killDaemon('h2', 'SIGKILL')
     const stop = await lab.exec('h2', [DPR, 'node', 'stop', '--timeout', '1s', '--socket', lab.paths('h2').socket])
     expect(stop.code).toBe(STOP_CUT)
     // The command has waited for the connections: the kernel goes on with those of a daemon that is gone.
     expect(stop.stdout).toMatch(
-      /^\d+ connections here, 0 passed on\nno daemon ran; what the last one had left is undone\n$/u,
+      /^\d+ local connections, 0 redirected\nno daemon was running; its leftover changes to the host were reverted\n$/u,
     )
     expect(filesIn(lab.paths('h2').runtime)).toEqual([])
     await endOnly(clients, 'h2')

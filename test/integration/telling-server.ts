@@ -1,6 +1,6 @@
 /**
- * A web server for `node -e`: says its name and who asked; `/large` is a large answer; to what is posted it answers with its SHA-256.
- * `telling(name)` is its command line.
+ * A web server for `node -e`. It responds with its name and the client address. `/large` returns a large response, and
+ * a POST returns the SHA-256 of the body. `telling(name)` returns its command line.
  */
 export const LARGE_BYTES = 2_000_000
 

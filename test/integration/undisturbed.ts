@@ -1,7 +1,8 @@
 /**
- * A host that has stood still is unsure of what it believes. Until it has heard the others again it keeps new flows to
- * itself and refuses packets that have waited for too long. Meanwhile the others suspect it and send it nothing new. All that
- * is right, but not as a test of placing expects. On a machine that freezes now and then it happens to all hosts of a lab.
+ * Retries a test if a node stalled while it ran. After a stall, a node treats its cluster state as stale: until its
+ * peers respond, it serves new flows locally and drops packets that were queued too long. Its peers suspect it and send
+ * it no new flows. That is correct, but breaks tests of backend selection. On a machine that freezes occasionally, it
+ * happens to all nodes of a lab.
  */
 import type { Lab } from '../../lab/lab.ts'
 import type { EventJson } from '../../node/api/control-api.ts'

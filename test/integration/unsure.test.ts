@@ -1,6 +1,6 @@
 /**
- * A daemon that was stopped for a while acts on an old view: it must doubt itself first. Two hosts; the daemon of one is
- * stopped as a debugger or a starved machine would stop it.
+ * After a stall, a daemon must treat its cluster state as stale. One daemon of a two-node cluster is paused, as it
+ * would be by a debugger or by CPU starvation.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -28,8 +28,8 @@ async function stall(host: string): Promise<void> {
   await lab.killDaemon(host, 'SIGCONT')
 }
 
-describe('a daemon that was stopped for three seconds', () => {
-  it('doubts itself while it hears nobody: announces nothing, keeps new flows; announces again with its link', async () => {
+describe('a daemon that was paused for three seconds', () => {
+  it('announces no VIP and serves new flows locally while no peer responds, then announces when its link returns', async () => {
     await lab.killHost('h1')
     await stall('h1')
     const doubting = await eventually(
@@ -54,7 +54,7 @@ describe('a daemon that was stopped for three seconds', () => {
     )
   })
 
-  it('is sure again with the first answer, and has accused nobody', async () => {
+  it('recovers on the first response, without suspecting a peer', async () => {
     const since = logLines(lab, 'h1').length
     const before = await lab.status('h1')
     await stall('h1')

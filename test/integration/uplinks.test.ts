@@ -1,9 +1,9 @@
 /**
- * A host with two uplinks, as their providers want it: what bears an address of one must leave by that one, and the
- * other's router drops it. Rules by source see to it, while the default route is the other uplink's.
+ * A host with two uplinks whose providers filter by source address: each packet must leave through the uplink that its
+ * source address belongs to. Source-based policy routing ensures this, while the default route uses the second uplink.
  *
- *   h1 ─┬─ eth0 10.1.0.1, published 10.1.0.101 ─ router   `ip rule from` these two: the segment's own router
- *       └─ eth1 10.8.0.1 ──────────────── second ┘        everything else; strict reverse path filter
+ *   h1 ─┬─ eth0 10.1.0.1, VIP 10.1.0.101 ─ router   `ip rule from` both addresses: the segment's router
+ *       └─ eth1 10.8.0.1 ────────── second ┘        all other traffic; strict rp_filter
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -24,7 +24,7 @@ const UDP_SERVER = "require('node:dgram').createSocket('udp4').bind(7)"
 const ONES = ['10.1.0.1', '10.1.0.101']
 const [, P = ''] = ONES
 
-describe.each(['tun', 'bpf'] as const)('two uplinks, engine %s', (datapath) => {
+describe.each(['tun', 'bpf'] as const)('two uplinks, %s datapath', (datapath) => {
   const name = `uplinks${process.pid}-${datapath}`
   let lab: Lab
 
@@ -58,7 +58,7 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, engine %s', (datapath) => {
   })
   afterAll(() => labDown(name))
 
-  it('packets for members behind routers leave by the uplink of the node address', async () => {
+  it('packets to peers behind routers leave through the uplink of the node IP', async () => {
     await eventually(
       'paths are open',
       async () => (await lab.peers('h1')).map((peer) => peer.mode),
@@ -74,7 +74,7 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, engine %s', (datapath) => {
     expect((await lab.status('h1')).events['passedDestination']).toBe(0)
   })
 
-  it('a client hears that its packet is too large for a tunnel', async () => {
+  it('a client gets an ICMP error when its packet exceeds the tunnel MTU', async () => {
     const script = `
       const socket = require('node:dgram').createSocket('udp4')
       socket.on('error', () => undefined)
@@ -89,7 +89,7 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, engine %s', (datapath) => {
     )
   })
 
-  it('clients of a host without power get a reset, from the published address', async () => {
+  it('clients of a powered-off host get a RST from the VIP', async () => {
     const client = new SteadyClient(lab, [P], { counts: { echo: 20, idle: 20 }, intervalMs: 200 }, 0)
     try {
       await client.untilOpen()

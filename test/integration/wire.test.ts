@@ -1,4 +1,7 @@
-/** Packets on the wire, captured: replies go direct, mac leaves packets as they were, IPIP is RFC 2003 to the byte. */
+/**
+ * Checks packet captures: replies use direct server return, MAC forwarding leaves the payload unchanged, and IPIP
+ * conforms to RFC 2003.
+ */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -84,7 +87,7 @@ function hopless(packet: Uint8Array): Uint8Array {
 
 describe('on the wire', () => {
   it(
-    'no reply passes the rewriter, though it carries every request',
+    'the entry node forwards every request packet and sees no reply',
     undisturbed(
       () => lab,
       async () => {
@@ -105,7 +108,7 @@ describe('on the wire', () => {
     ),
   )
 
-  it('mac mode changes the Ethernet header, takes a hop, and nothing else', async () => {
+  it('mac mode changes only the Ethernet header and the TTL', async () => {
     const stop = await capture(lab, 'h1', join(directory, 'mac.pcap'), 'tcp port 80')
     await countNames(lab, address, 12)
     const frames = await stop()
@@ -123,7 +126,7 @@ describe('on the wire', () => {
     }
   })
 
-  it('IPIP is byte for byte what RFC 2003 says', async () => {
+  it('IPIP packets match RFC 2003 byte for byte', async () => {
     const stop = await capture(lab, 'h1', join(directory, 'ipip.pcap'), 'ip')
     await countNames(lab, address, 12)
     const frames = await stop()
@@ -149,7 +152,7 @@ describe('on the wire', () => {
     expect(ids.size, 'identifications do not repeat').toBe(tunnelled.length)
   })
 
-  it('50 MB go up both ways, and nothing is dropped for its size', { tags: 'long' }, async () => {
+  it('a 50 MB upload passes in both forwarding modes without MTU drops', { tags: 'long' }, async () => {
     const bytes = Buffer.alloc(50 * 1024 * 1024)
     for (let i = 0; i < bytes.length; i += 4) bytes.writeUInt32LE((Math.imul(i, 2_654_435_761) ^ i) >>> 0, i)
     const path = join(directory, 'up50')

@@ -1,6 +1,6 @@
 /**
- * `without-bpf-main.ts ERRNO COMMAND…`: runs a command whose calls of bpf(2) fail with this error, as the system call filter
- * of a container makes them fail (seccomp(2)).
+ * `without-bpf-main.ts ERRNO COMMAND…`: runs a command under a seccomp(2) filter that makes bpf(2) fail with ERRNO, as
+ * in a container.
  */
 import koffi from 'koffi'
 import { BPF_SYSCALL } from '../../datapath/linux/libc.ts'

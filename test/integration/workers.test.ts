@@ -1,6 +1,6 @@
 /**
- * Daemons whose engines have two workers each: clients are divided among them, and nothing else is to be noticed. Two
- * segments, so that packets travel by both ways.
+ * Daemons with two TUN workers each. Clients are split between the workers, with no other visible effect. The lab has
+ * two segments, so both forwarding modes are used.
  */
 import { randomBytes } from 'node:crypto'
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
@@ -42,7 +42,7 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-it('status says how many, and they are threads of the daemon', async () => {
+it('status shows the number of workers, and each is a thread of the daemon', async () => {
   for (const host of HOSTS) {
     const { workers, pid } = await lab.status(host)
     expect(workers).toEqual({ count: WORKERS })
@@ -53,7 +53,7 @@ it('status says how many, and they are threads of the daemon', async () => {
 })
 
 it(
-  'new connections of all clients go round the ring, and every one is counted once',
+  'new connections from all clients follow the ring, and each is counted once',
   undisturbed(
     () => lab,
     async () => {
@@ -78,7 +78,7 @@ it(
   ),
 )
 
-it('uploads of clients of both workers arrive whole', async () => {
+it('uploads arrive intact through both workers', async () => {
   for (const [i, client] of CLIENTS.slice(0, UPLOADS).entries()) {
     const url = `http://${p1}/files/up${i}`
     const argv = ['curl', '-sS', '-m', '60', '--interface', client, '-w', '%{stderr}%{http_code} %header{x-dpr-host}']
@@ -89,7 +89,7 @@ it('uploads of clients of both workers arrive whole', async () => {
   }
 })
 
-it('paths are probed, and entries follow the kernel’s sockets, with one lead and one list', async () => {
+it('paths are probed and flow entries track kernel sockets, with one lead worker and one flow list', async () => {
   const paths = async () => (await lab.status('h1')).paths.map(({ name, mode, open }) => `${name} ${mode} ${open}`)
   const wanted = ['h2 mac true', 'h3 ipip true', 'h4 ipip true']
   await eventually('paths', paths, (all) => wanted.every((path) => all.includes(path)))

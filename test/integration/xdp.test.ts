@@ -1,6 +1,6 @@
 /**
- * The bpf engine's program in a driver. Virtual interfaces send back what they receive only if their other end polls, which
- * GRO there makes it do, and only packets with complete checksums: so the lab is set up to be like a network of cards.
+ * The eBPF datapath in native XDP mode. On a veth, XDP_TX works only if the peer device polls, which GRO enables, and
+ * only for packets with full checksums. The lab is configured that way to behave like physical NICs.
  */
 import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
@@ -66,7 +66,7 @@ afterAll(async () => {
   await labDown(name)
 })
 
-it('forwards in the driver, and says so', async () => {
+it('forwards with XDP, and reports it in status', async () => {
   await driverHas('dpr_xdp')
   expect(await lab.status('h1')).toMatchObject({ datapath: 'bpf', hook: 'xdp' })
   await eventually(
@@ -86,7 +86,7 @@ it('forwards in the driver, and says so', async () => {
   expect(after.events['packetsBypassed']! - before.events['packetsBypassed']!).toBeGreaterThanOrEqual(sent - 5)
 })
 
-it('goes on with its flows after a crash, with no more rights than the unit gives', async () => {
+it('keeps its flows after a crash, with only the capabilities of the systemd unit', async () => {
   const unit = readFileSync(join(import.meta.dirname, '../../docs/dpr.service'), 'utf8')
   const rights = [...unit.matchAll(/CAP_([A-Z_]+)/gu)].map(([, right]) => `+${right!.toLowerCase()}`)
   expect(rights).toContain('+net_admin')
@@ -100,7 +100,7 @@ it('goes on with its flows after a crash, with no more rights than the unit give
   expect(await lab.status('h1')).toMatchObject({ datapath: 'bpf', hook: 'xdp' })
 })
 
-it('knows its program without CAP_SYS_ADMIN, too: the next daemon takes its place, and a stop takes it off', async () => {
+it('recognizes its XDP program without CAP_SYS_ADMIN: the next daemon replaces it, and a stop detaches it', async () => {
   const number = async () => Number(/prog\/xdp id (\d+)/.exec(await sh('h1', 'ip link show eth0'))?.[1])
   const before = await number()
   await lab.killDaemon('h1')
@@ -123,7 +123,7 @@ it.each([
   { datapath: { engine: 'tun' }, rights: [] },
   { datapath: { engine: 'bpf', hook: 'tc' }, rights: WITHOUT_ADMIN },
   { datapath: { engine: 'tun' }, rights: WITHOUT_ADMIN },
-])('leaves the driver when it is to be $datapath, $rights', async ({ datapath, rights }) => {
+])('detaches from XDP when switched to $datapath, $rights', async ({ datapath, rights }) => {
   const { config } = lab.paths('h1')
   writeConfig(lab, 'h1', config, { datapath: { engine: 'bpf', hook: 'xdp' } })
   await lab.restartDaemon('h1')
@@ -136,7 +136,7 @@ it.each([
   await driverHas('none')
 })
 
-it('leaves the program of somebody else where it is, and does with tc', async () => {
+it('leaves a third-party XDP program attached, and falls back to tc', async () => {
   await eventually(
     'the steering',
     () => lab.status('h3'),
@@ -146,7 +146,7 @@ it('leaves the program of somebody else where it is, and does with tc', async ()
   expect(await lab.status('h3')).toMatchObject({ datapath: 'bpf', hook: 'tc' })
 })
 
-it('takes its program off when it stops', async () => {
+it('detaches its XDP program on stop', async () => {
   await sh('h2', 'dpr node stop --no-drain')
   await eventually(
     'program',

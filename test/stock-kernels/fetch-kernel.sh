@@ -1,6 +1,6 @@
 #!/bin/sh
-# Fetches the kernel that a release of Debian brings today, from the mirror that this machine uses, and keeps what a
-# machine of the test needs of it: vmlinuz, and networks.cpio with the modules for networks. Once it is there, that is all.
+# Downloads the current kernel of a Debian release from this machine's mirror. Keeps only what the test VM needs:
+# vmlinuz, and networks.cpio with the network modules. Does nothing if the files already exist.
 #   fetch-kernel.sh bookworm DIRECTORY
 set -eu
 

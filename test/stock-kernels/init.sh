@@ -1,7 +1,7 @@
 #!/bin/sh
-# The first process of a machine: makes the system that programs expect, runs the command of its arguments, or else the checks,
-# and switches the machine off.
-# The kernel makes a variable, KERNEL, of the parameter that names it. What they find goes to the second serial port, everything else to the first.
+# The init process of the VM. Sets up the system, runs the command in its arguments or else the checks, and powers off.
+# The kernel sets the variable KERNEL from the boot parameter of that name. Results go to the second serial port, and
+# all other output goes to the first.
 /bin/busybox mkdir -p /busybox /dev /etc /proc /root /run /sbin /sys /tmp /var
 /bin/busybox --install -s /busybox
 export PATH=/bin:/busybox HOME=/root TERM=dumb

@@ -1,6 +1,6 @@
 /**
- * Archive that a machine boots with: the project as it would be installed, with its own Node, and the programs that it and a lab
- * call, as they are on this machine. All of it is one archive in memory, so the machine needs no disk and no driver for one.
+ * Builds the initramfs for the VM. It contains the project as installed, with its own Node, and this machine's copies
+ * of the programs that DPR and the lab run. Everything is in memory, so the VM needs no disk or disk driver.
  */
 import { execFileSync } from 'node:child_process'
 import { appendFileSync, copyFileSync, mkdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs'

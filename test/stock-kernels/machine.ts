@@ -1,9 +1,9 @@
 /**
- * An emulated machine that boots the kernel of a release of Debian, runs the checks or a command, and switches itself off.
+ * An emulated VM that boots the kernel of a Debian release, runs the checks or a command, and powers off.
  *
- * Emulation is some thirty times slower than the processor, and the tests share two of those with whoever else is there. So
- * the machine counts instructions instead of time: one takes a nanosecond, however long that is outside. And while it
- * waits for nothing but its clock, that jumps to the next timer.
+ * Emulation is about thirty times slower than native execution, and the tests may share two cores with other work. The
+ * VM's clock therefore counts instructions, at one nanosecond each, instead of real time. When the VM is idle, the
+ * clock jumps to the next timer.
  */
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'

@@ -1,10 +1,10 @@
 /**
- * Runs a command in an emulated machine with the kernel of a release of Debian, and shows what it prints:
+ * Runs a command in an emulated VM with the kernel of a Debian release, and prints its output:
  *
  *     npm run on-debian -- bookworm dpr bench own --encryption all --pairs 6 --seconds 1
  *
- * An instruction takes a nanosecond there, so what is measured is how many instructions things take, however busy this
- * machine is.
+ * Each instruction takes one nanosecond in the VM, so timings measure instruction counts and do not depend on the load
+ * of this machine.
  */
 import { join } from 'node:path'
 import { KERNELS, type Kernel } from './guest/checks.ts'

@@ -1,6 +1,6 @@
 /**
- * The kernels that users run: those of Debian 11, 12 and 13, as they are packaged, each in an emulated machine with a whole
- * cluster inside. The checks are listed in guest/checks.ts.
+ * Tests the stock kernels of Debian 11, 12 and 13. Each boots in an emulated VM that runs a whole cluster. The checks
+ * are listed in guest/checks.ts.
  */
 import { beforeAll, describe, expect, it } from 'vitest'
 import { checksOn, KERNELS, type Kernel } from './guest/checks.ts'
@@ -46,7 +46,7 @@ beforeAll(async () => {
   for (const { kernel, findings } of kernels) void boot(kernel, findings, project)
 })
 
-describe.each(kernels)('Debian’s $kernel', ({ kernel, findings }) => {
+describe.each(kernels)('Debian $kernel', ({ kernel, findings }) => {
   it.each([...findings.keys()])(`Linux ${KERNELS[kernel]}: %s`, { timeout: MACHINE_TIMEOUT_MS }, async (name) => {
     const { failure, log } = await findings.get(name)!.promise
     expect(failure, log).toBeNull()

@@ -1,8 +1,9 @@
 /**
- * New connections, one after another, to URLs drawn at random, and a line for each when it is over. The line says as well
- * since when the oldest one waits that is not: what was asked before that is all known.
+ * Opens new connections to random URLs and prints one line for each completed request. Each line also has the start
+ * time of the oldest pending request, so all earlier requests are known to be complete.
  *
- * In turn would not do: members take turns as well, and each would hear from the same URL again and again.
+ * Round robin would not work: backends are also selected round robin, so each would always be reached through the same
+ * URL.
  *
  *     callers-main.ts EVERY_MS TIMEOUT_MS URL…
  */

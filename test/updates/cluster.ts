@@ -1,4 +1,4 @@
-/** Hosts of one set-up, each with a Debian of its own, and clients that notice any loss that an update costs. */
+/** The hosts of one set-up, each with its own Debian system, and clients that detect any loss during an upgrade. */
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { createInterface, type Interface } from 'node:readline'

@@ -1,10 +1,12 @@
 /**
- * Hosts as people have them. Each file in set-ups/ is one: what is on a host besides DPR. Two hosts of it, one with systemd and
- * one without, serve with the released versions and then with this one, each installed over the one before while nothing else
- * on the host is changed. Connections are held through the hosts meanwhile, and none may be lost.
+ * Real-world host set-ups for upgrade tests. Each file in set-ups/ describes what a host has besides DPR. Two such
+ * hosts, one with systemd and one without, run each older release and then the current version. Each version is
+ * installed over the previous one with no other change to the host. Connections stay open throughout, and none may be
+ * lost.
  *
- * To add one, say after a bug report: write set-ups/NAME.ts that exports a `SetUp`. Its `prepare` makes the host what it was
- * in the report, by the commands that somebody would type there; the tests need no change. To run it alone:
+ * To add a set-up, for example after a bug report, write set-ups/NAME.ts and export a `SetUp`. Its `prepare` script
+ * reproduces the reported host with the commands that an operator would type. The tests need no change. To run only
+ * that set-up:
  *
  *     SET_UPS=NAME npx vitest run --project kernel test/updates
  */

@@ -1,4 +1,4 @@
-/** Updates of hosts as people have them; set-up.ts says how. */
+/** Upgrade tests for real-world host set-ups. See set-up.ts. */
 import { globSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
@@ -55,6 +55,6 @@ describe.each(setUps)('$what', (setUp) => {
   for (const version of versions.slice(1)) {
     const isToday = version === 'today'
     const test = isToday && fails !== undefined ? it.fails : it
-    test(`serves after the update to ${isToday ? 'this version' : version}`, () => update(version), STEP_MS)
+    test(`serves after the upgrade to ${isToday ? 'this version' : version}`, () => update(version), STEP_MS)
   }
 })

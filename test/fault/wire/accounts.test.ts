@@ -33,17 +33,17 @@ const byId = <T extends { id: number }>(all: readonly T[]): Map<number, T> => ne
 
 describe('losses', () => {
   it.each<{ name: string; end: SteadyEnded; absent?: boolean; expected: object }>([
-    { name: 'closed in order: none', end: ended(1, 'h2', 'closed'), expected: { lost: {}, lostWithHost: {} } },
+    { name: 'closed normally: no loss', end: ended(1, 'h2', 'closed'), expected: { lost: {}, lostWithHost: {} } },
     { name: 'reset', end: ended(1, 'h2', 'rst'), expected: { lost: { h2: 1 }, ways: { rst: 1 } } },
     {
-      name: 'reset with its host',
+      name: 'reset because its host failed',
       end: ended(1, 'h2', 'rst'),
       absent: true,
       expected: { lost: {}, lostWithHost: { h2: 1 } },
     },
     { name: 'never finished', end: ended(1, 'h2', 'missing', 64), expected: { lost: { h2: 1 }, missingBytes: 64 } },
     {
-      name: 'a wrong byte, even of a dying host',
+      name: 'corrupted data, even from a failing host',
       end: ended(1, 'h2', 'corrupted'),
       absent: true,
       expected: { corrupted: 1 },
@@ -56,7 +56,7 @@ describe('losses', () => {
   })
 })
 
-it('stalls: the longest of each connection that touches the time, idle ones not counted', () => {
+it("stalls: takes each connection's longest stall in the time window, and ignores idle connections", () => {
   const stall = (id: number, fromMs: number, toMs: number): SteadyStall => ({
     type: 'stall',
     id,

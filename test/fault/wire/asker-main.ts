@@ -1,7 +1,7 @@
 /**
- * Asks on every bridge, several times a second, who has each published address: `node asker-main.ts '{…}'` in the switch's
- * namespace. It writes a line of JSON for each round, and ends when its input does. It uses only a packet socket of its own: it
- * must not depend on what it asks about.
+ * Sends ARP requests for every VIP on every bridge, several times per second. Run `node asker-main.ts '{…}'` in the
+ * switch's namespace. Prints one JSON line per round, and exits when its input closes. It uses its own packet socket so
+ * that it does not depend on the system under test.
  */
 import koffi from 'koffi'
 import { question } from './frames.ts'

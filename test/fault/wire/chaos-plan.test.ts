@@ -6,19 +6,19 @@ function steps(seed: number, count: number): Step[] {
   return Array.from({ length: count }, () => all.next().value)
 }
 
-it('the same seed draws the same faults, another one others', () => {
+it('the same seed gives the same faults, and a different seed gives different ones', () => {
   expect(steps(7, 100)).toEqual(steps(7, 100))
   expect(steps(7, 100)).not.toEqual(steps(8, 100))
   expect(steps(7, 20)).toEqual(steps(7, 100).slice(0, 20))
 })
 
-it('every kind of fault comes, with words of its own', () => {
+it('every fault type occurs and has its own description', () => {
   const many = steps(1, 2_000)
   expect(new Set(many.map(({ kind }) => kind)).size).toBe(21)
   for (const step of many) expect(describeStep(step)).toContain(' ')
 })
 
-it('nothing lasts, loses or pauses beyond its bounds, and the words name who crashes besides', () => {
+it('durations, loss rates and pauses stay within limits, and descriptions name any concurrent crash', () => {
   const many = steps(5, 2_000)
   const of = (look: (step: Step) => number) => [Math.min(...many.map(look)), Math.max(...many.map(look))]
   expect(of(({ durationMs }) => durationMs)[0]).toBe(0)
@@ -30,12 +30,12 @@ it('nothing lasts, loses or pauses beyond its bounds, and the words name who cra
   for (const step of many) {
     const { crashToo } = step
     const said = describeStep(step)
-    if (crashToo === undefined) expect(said).not.toContain('meanwhile')
-    else expect(said).toContain(`daemon of ${crashToo} crashes meanwhile`)
+    if (crashToo === undefined) expect(said).not.toContain('at the same time')
+    else expect(said).toContain(`daemon of ${crashToo} crashes at the same time`)
   }
 })
 
-it('survivors are not killed, but by a fault that kills all', () => {
+it('protected nodes are killed only by a fault that kills all nodes', () => {
   const killers = new Set(['crash', 'dead-daemon', 'restart', 'worker', 'cut', 'power'])
   for (const { kind, host, crashToo } of steps(3, 2_000)) {
     if (killers.has(kind)) expect(SURVIVORS).not.toContain(host)
@@ -44,7 +44,7 @@ it('survivors are not killed, but by a fault that kills all', () => {
   }
 })
 
-it('a slope is that of the line', () => {
+it('computes the slope of a line', () => {
   expect(slope([0, 1, 2, 3].map((x) => ({ x, y: 5 + 2 * x })))).toBeCloseTo(2)
   expect(slope([{ x: 1, y: 1 }])).toBe(0)
   expect(slope([1, 1].map((x) => ({ x, y: x })))).toBe(0)

@@ -23,7 +23,7 @@ function capture(...packets: { etherType: number; body: Buffer }[]): Buffer {
 const asked = question('02:64:70:72:ff:01', 300, '10.1.0.101').subarray(14)
 const reset = Buffer.from('4500002800004000400600000a0100650a0900090050123400000001000000005004000000000000', 'hex')
 
-it('reads ARP and resets from a stream that is cut anywhere', () => {
+it('parses ARP and RST packets from a stream split at any offset', () => {
   const bytes = capture({ etherType: 0x0806, body: asked }, { etherType: 0x0800, body: reset })
   for (let cut = 0; cut <= bytes.length; cut += 7) {
     const reader = new CaptureReader()
@@ -53,14 +53,14 @@ it('reads ARP and resets from a stream that is cut anywhere', () => {
   }
 })
 
-it('takes no notice of what is too short, or no reset', () => {
+it('ignores truncated packets and TCP packets without RST', () => {
   const ack = Buffer.from(reset)
   ack[33] = 0x10
   const bytes = capture({ etherType: 0x0806, body: asked.subarray(0, 20) }, { etherType: 0x0800, body: ack })
   expect(new CaptureReader().take(bytes)).toEqual([])
 })
 
-it('gives every round an address of its own', () => {
+it('gives every round a unique address', () => {
   const all = new Set(Array.from({ length: 18_000 }, (_, round) => roundAddress(round)))
   expect(all.size).toBe(18_000)
 })

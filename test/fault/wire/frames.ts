@@ -1,7 +1,7 @@
 /**
- * Frames that the observer reads: libpcap's file format as a stream, "Linux cooked" link headers of the second kind (SLL2,
- * https://www.tcpdump.org/linktypes/LINKTYPE_LINUX_SLL2.html), which name the interface, and inside them ARP (RFC 826) and pure
- * TCP resets. Written anew on purpose: an observer must not share its parsers with what it observes.
+ * Parses the observer's capture: a libpcap stream with Linux cooked v2 headers (SLL2,
+ * https://www.tcpdump.org/linktypes/LINKTYPE_LINUX_SLL2.html), which identify the interface, containing ARP (RFC 826)
+ * and bare TCP RST packets. The parser is deliberately separate from those of the system under test.
  */
 
 /** An ARP frame that says where an address is: an answer, or unasked. */

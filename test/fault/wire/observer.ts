@@ -1,7 +1,7 @@
 /**
- * An independent witness in the switch: it sees every frame as it leaves a host, with the kernel's timestamps
- * (tcpdump), asks in ARP who has each published address, and remembers answers, announcements and resets. Everything
- * that a daemon says about itself is beside the point here.
+ * An independent observer in the switch. It captures every frame that leaves a host with tcpdump, using kernel
+ * timestamps. It sends ARP requests for each VIP and records ARP replies, gratuitous ARPs and RSTs. It does not rely on
+ * any state that daemons report.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'

@@ -9,21 +9,25 @@ function answer(round: number, mac: string, more: Partial<Answer> = {}): Answer 
   return { round, askedMs, atMs: askedMs + 1, side: 'br-a', address: P, mac, ...more }
 }
 
-describe('two announcers', () => {
+describe('duplicate VIP owners', () => {
   it.each<{ name: string; answers: Answer[]; expected: { fromMs: number; toMs: number; questions: number }[] }>([
-    { name: 'one after the other are none', answers: [answer(1, 'a'), answer(2, 'b'), answer(3, 'a')], expected: [] },
     {
-      name: 'both for one question',
+      name: 'consecutive owners do not overlap',
+      answers: [answer(1, 'a'), answer(2, 'b'), answer(3, 'a')],
+      expected: [],
+    },
+    {
+      name: 'both answer one request',
       answers: [answer(1, 'a'), answer(1, 'b')],
       expected: [{ fromMs: 1_200, toMs: 1_200, questions: 1 }],
     },
     {
-      name: 'for a while: one overlap, with gaps where an answer was lost',
+      name: 'a sustained overlap counts once, despite lost replies',
       answers: [1, 2, 3, 5].flatMap((round) => [answer(round, 'a'), answer(round, 'b')]).concat(answer(4, 'a')),
       expected: [{ fromMs: 1_200, toMs: 2_000, questions: 4 }],
     },
     {
-      name: 'twice, long apart',
+      name: 'two overlaps, far apart',
       answers: [1, 20].flatMap((round) => [answer(round, 'a'), answer(round, 'b')]),
       expected: [
         { fromMs: 1_200, toMs: 1_200, questions: 1 },
@@ -31,14 +35,14 @@ describe('two announcers', () => {
       ],
     },
     {
-      name: 'apart by as much as one overlap may have between two questions',
+      name: 'separated by the maximum gap within one overlap',
       answers: [1_000, 2_500].flatMap((askedMs) =>
         ['a', 'b'].map((mac) => answer(askedMs, mac, { askedMs, atMs: askedMs })),
       ),
       expected: [{ fromMs: 1_000, toMs: 2_500, questions: 2 }],
     },
     {
-      name: 'apart by more',
+      name: 'separated by more than the maximum gap',
       answers: [1_000, 2_501].flatMap((askedMs) =>
         ['a', 'b'].map((mac) => answer(askedMs, mac, { askedMs, atMs: askedMs })),
       ),
@@ -48,18 +52,22 @@ describe('two announcers', () => {
       ],
     },
     {
-      name: 'by an answer that is as late as a busy host may be',
+      name: 'a reply at the maximum delay allowed for a busy host',
       answers: [answer(1, 'a'), answer(1, 'b', { atMs: 1_301 })],
       expected: [{ fromMs: 1_200, toMs: 1_200, questions: 1 }],
     },
     {
-      name: 'on both sides of a partition: one on each',
+      name: 'one owner on each side of a partition',
       answers: [answer(1, 'a'), answer(1, 'b', { side: 'x' })],
       expected: [],
     },
-    { name: 'for two addresses', answers: [answer(1, 'a'), answer(1, 'b', { address: '10.1.0.102' })], expected: [] },
     {
-      name: 'an answer that is long late was true later',
+      name: 'different owners for different VIPs',
+      answers: [answer(1, 'a'), answer(1, 'b', { address: '10.1.0.102' })],
+      expected: [],
+    },
+    {
+      name: 'a very late reply is not an overlap',
       answers: [answer(1, 'a'), answer(1, 'b', { atMs: 1_400 })],
       expected: [],
     },
@@ -69,7 +77,7 @@ describe('two announcers', () => {
   })
 })
 
-describe('a reset to a client', () => {
+describe('a RST to a client', () => {
   const flow: ClientFlow = { address: P, port: 4_000, host: 'h2', openedMs: 1_000, endedMs: undefined, closed: false }
   const reset = { atMs: 2_000, from: P, toPort: 4_000, port: 'h1' }
   it.each<{
@@ -79,14 +87,14 @@ describe('a reset to a client', () => {
     at?: number
     wrong: boolean
   }>([
-    { name: 'is wrong while the host is there', wrong: true },
-    { name: 'is right while it is away', absentMs: [1_500, undefined], wrong: false },
-    { name: 'is right after it was away: its sockets may be gone', absentMs: [1_500, 1_600], wrong: false },
-    { name: 'is wrong if it was away before the connection', absentMs: [100, 200], wrong: true },
-    { name: 'is of no consequence after the client has closed', flow: { endedMs: 1_900, closed: true }, wrong: false },
-    { name: 'is what ended the connection', flow: { endedMs: 2_001 }, wrong: true },
-    { name: 'of another connection', flow: { port: 4_001 }, wrong: false },
-    { name: 'before this use of the port', at: 900, wrong: false },
+    { name: 'is wrong while the host is up', wrong: true },
+    { name: 'is correct while the host is down', absentMs: [1_500, undefined], wrong: false },
+    { name: 'is correct after an outage, because the sockets may be gone', absentMs: [1_500, 1_600], wrong: false },
+    { name: 'is wrong if the outage ended before the connection opened', absentMs: [100, 200], wrong: true },
+    { name: 'is ignored after the client has closed', flow: { endedMs: 1_900, closed: true }, wrong: false },
+    { name: 'is wrong if it ended the connection', flow: { endedMs: 2_001 }, wrong: true },
+    { name: 'is ignored if it belongs to another connection', flow: { port: 4_001 }, wrong: false },
+    { name: 'is ignored if it predates this use of the port', at: 900, wrong: false },
   ])('$name', ({ flow: changes = {}, absentMs, at = 2_000, wrong }) => {
     const absences = absentMs === undefined ? [] : [{ host: 'h2', fromMs: absentMs[0], toMs: absentMs[1] }]
     const found = wrongResets([{ ...reset, atMs: at }], [{ ...flow, ...changes }], absences)
@@ -94,7 +102,7 @@ describe('a reset to a client', () => {
   })
 })
 
-it('only the first reset to a connection counts', () => {
+it('only the first RST of a connection counts', () => {
   const flow = { address: P, port: 4_000, host: 'h2', openedMs: 1_000, endedMs: undefined, closed: false }
   const other = { ...flow, port: 4_001 }
   const resets = [2_000, 2_100].flatMap((atMs) =>
@@ -106,7 +114,7 @@ it('only the first reset to a connection counts', () => {
   ])
 })
 
-it('an absence that is not over lasts', () => {
+it('an outage without an end time is still ongoing', () => {
   const absences = [{ host: 'h2', fromMs: 10, toMs: undefined }]
   expect([
     absentBetween(absences, 'h2', 0, 9),

@@ -1,6 +1,6 @@
 /**
- * Meaning of the observer's records. Pure: who answered which question, when, on which side of a partition; and which resets
- * reached clients whose server's host was there.
+ * Pure functions that evaluate the observer's records: which node answered each ARP request, when, and on which side of
+ * a partition; and which RSTs reached clients whose backend host was up.
  */
 
 export interface Answer {

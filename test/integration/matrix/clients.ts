@@ -1,4 +1,4 @@
-/** The clients of the matrix. Each returns what it got as text, and describes a failure instead of throwing. */
+/** The clients of the matrix. Each returns the response as text, and describes a failure instead of throwing. */
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'

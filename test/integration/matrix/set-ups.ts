@@ -111,7 +111,12 @@ export const SET_UPS: readonly SetUp[] = [
     client: http3Get,
   },
   { ...WILDCARD_UDP, name: 'a UDP server on the wildcard address', port: 5_000, client: udpEcho(100) },
-  { ...WILDCARD_UDP, name: 'the same with fragmented datagrams', port: 5_001, client: udpEcho(FRAGMENTED_BYTES) },
+  {
+    ...WILDCARD_UDP,
+    name: 'a UDP server on the wildcard address, with fragmented datagrams',
+    port: 5_001,
+    client: udpEcho(FRAGMENTED_BYTES),
+  },
   {
     ...WILDCARD_UDP,
     name: 'a UDP server that sends to a peer before it replies',

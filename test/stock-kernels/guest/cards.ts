@@ -1,6 +1,6 @@
 /**
- * Puts the machine's own network cards between a lab's hosts and its switch, in the place of veth. Rented hosts have such cards: they
- * leave most of a frame in pages, where programs have to look for it.
+ * Connects a lab's hosts to its switch through the VM's NICs instead of veth pairs. Like the NICs of cloud servers,
+ * they deliver non-linear skbs, so the eBPF programs must pull headers from paged data.
  */
 import { inNamespace, runOk } from '../../../lab/command.ts'
 import type { Lab } from '../../../lab/lab.ts'

@@ -1,6 +1,6 @@
 /**
- * Runs the checks of a kernel, says on the console which one it is at, and writes a line of JSON for each: `checks-main.ts
- * KERNEL`.
+ * `checks-main.ts KERNEL`: runs the checks for a kernel, logs progress to the console, and writes one JSON line per
+ * check.
  */
 import { inspect } from 'node:util'
 import { checksOn, Machine, type Kernel } from './checks.ts'

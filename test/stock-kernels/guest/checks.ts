@@ -1,6 +1,6 @@
 /**
- * Checks on each kernel, in this order: a check may need what those before it have left. Tests and machines read the same list,
- * the ones for the names, the others to run them.
+ * The checks for each kernel, in execution order. A check may depend on state from earlier checks. The test file reads
+ * this list for the names, and the VM runs it.
  */
 import assert from 'node:assert/strict'
 import { readdirSync } from 'node:fs'
@@ -52,9 +52,9 @@ const EXCHANGED_BYTES = 300_000
 
 export const CHECKS: readonly Check[] = [
   ...programs(),
-  { name: 'a host takes a published address of IPv6, and neighbours find it', run: publishIpv6 },
+  { name: 'a host adds an IPv6 VIP, and neighbors resolve it', run: publishIpv6 },
   {
-    name: 'a cluster starts, with the engine in the kernel',
+    name: 'a cluster starts with the eBPF datapath',
     on: WITH_ENGINE,
     run: async (machine) => {
       const { lab } = await started(machine)
@@ -69,7 +69,7 @@ export const CHECKS: readonly Check[] = [
     },
   },
   {
-    name: 'a cluster starts, with the tun engine, and says why',
+    name: 'a cluster starts with the TUN datapath, and reports why',
     on: ['bullseye'],
     run: async (machine) => {
       const { lab } = await started(machine)
@@ -89,14 +89,14 @@ export const CHECKS: readonly Check[] = [
     name: 'a restart loses no connection',
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGTERM')),
   },
-  { name: 'an IPVS director may stand in front', on: WITH_ENGINE, run: ({ stage }) => directed(stage) },
+  { name: 'works behind an IPVS director', on: WITH_ENGINE, run: ({ stage }) => directed(stage) },
   {
-    name: 'a device of the kernel opens the tunnels of a host whose daemon is killed',
+    name: 'a kernel tunnel device decapsulates packets after the daemon is killed',
     on: WITH_ENGINE,
     run: ({ stage }) => opened(stage),
   },
   {
-    name: 'a kill loses no connection, nor does the other engine, which starts then',
+    name: 'a kill and a restart with the other datapath lose no connection',
     on: WITH_ENGINE,
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGKILL', ENCRYPTED)),
   },
@@ -105,13 +105,13 @@ export const CHECKS: readonly Check[] = [
     on: ['bullseye'],
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGKILL')),
   },
-  { name: 'the kernel encrypts', on: WITH_ENGINE, run: ({ stage }) => encrypted(stage) },
+  { name: 'encrypts with kernel WireGuard', on: WITH_ENGINE, run: ({ stage }) => encrypted(stage) },
   {
-    name: 'what arrives at a host’s own address is shared, through WireGuard and back',
+    name: 'node-IP mode balances TCP through WireGuard in both directions',
     run: ({ stage }) => shared(stage),
   },
-  { name: 'the same in UDP', run: ({ stage }) => sharedInUdp(stage) },
-  { name: 'a stop leaves nothing', run: ({ stage }) => stage.stop() },
+  { name: 'node-IP mode balances UDP', run: ({ stage }) => sharedInUdp(stage) },
+  { name: 'a stop reverts all host changes', run: ({ stage }) => stage.stop() },
 ]
 
 export function checksOn(kernel: Kernel): Check[] {

@@ -1,8 +1,8 @@
 /**
- * A host that publishes an address of IPv6, without a cluster: settings, filters and tables that this kernel must take, and a
- * neighbour who finds the address.
+ * Configures an IPv6 VIP on one host without a cluster. The kernel must accept the sysctls, filters and tables, and a
+ * neighbor must resolve the VIP.
  *
- *     the machine itself: eth6 ──── far6 in a namespace: the neighbour
+ *     VM: eth6 ──── far6 in a namespace: the neighbor
  */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'

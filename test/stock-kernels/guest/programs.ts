@@ -1,4 +1,4 @@
-/** Programs that an object file holds. */
+/** Lists the eBPF programs in an object file. */
 import { join } from 'node:path'
 import koffi from 'koffi'
 

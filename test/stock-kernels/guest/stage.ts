@@ -1,6 +1,6 @@
 /**
- * The lab inside of a machine, with servers and clients, and daemons that the checks start and end. Every host passes all
- * new connections on: h1 and h2 to each other by `mac`, and both to and from h3 by `ipip`. h4 has no daemon.
+ * The lab inside the VM, with servers, clients, and daemons that the checks start and stop. Every node redirects all
+ * new connections: h1 and h2 to each other by `mac`, and both to and from h3 by `ipip`. h4 has no daemon.
  */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'

@@ -1,7 +1,7 @@
 /**
- * Servers and clients of a lab, all in this process: a socket belongs to the namespace in which its maker was at that moment,
- * and each further Node would cost an emulated machine seconds. A server says which host it is on and sends back what it
- * gets, so a client can check every byte that has gone both ways.
+ * Runs all servers and clients of a lab in this process, because each extra Node process takes seconds to start under
+ * emulation. A socket stays in the namespace in which it was created. Each server sends its host name and then echoes
+ * its input, so a client can verify every byte in both directions.
  */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'

@@ -1,8 +1,8 @@
-/** Directories that a group may write to, as with a umask of 002, or so that operators can read what is in there. */
+/** Group-writable directories, as created with umask 002 or to give operators access. */
 import type { SetUp } from '../set-up.ts'
 
 export default {
-  what: 'a group may write to the state and runtime directory',
+  what: 'the state and runtime directories are group-writable',
   // 5e6e38d does not start with such a directory.
   versions: ['501e46e', 'today'],
   prepare: 'install -d -g adm -m 775 /var/lib/dpr /run/dpr',

@@ -1,10 +1,8 @@
-/**
- * Packets that came through WireGuard arrive from dpr0, too, with the tun engine; with the other one they come from dprwg0-in.
- */
+/** WireGuard traffic reaches the firewall on dpr0 with the TUN datapath, and on dprwg0-in with the eBPF datapath. */
 import type { SetUp } from '../set-up.ts'
 
 export default {
-  what: 'iptables lets services in from dpr0 alone, and packets to other segments are encrypted',
+  what: 'iptables accepts services only from dpr0, and traffic to other segments is encrypted',
   // Version 5e6e38d gets no new connections on this host: with its engine they come from dprwg0-in.
   versions: ['501e46e', 'today'],
   isClosedMeanwhile: true,

@@ -1,8 +1,11 @@
-/** The manual copies the key by `scp` as root. Somebody who may not log in as root copies it as himself, and then `sudo mv`. */
+/**
+ * The manual copies the key with `scp` as root. An operator without root login copies it as a normal user and then runs
+ * `sudo mv`.
+ */
 import type { SetUp } from '../set-up.ts'
 
 export default {
-  what: 'cluster.key belongs to whoever copied it',
+  what: 'cluster.key is owned by the user who copied it',
   // 5e6e38d does not start with such a key.
   versions: ['501e46e', 'today'],
   prepare: 'chown 1000:1000 /etc/dpr/cluster.key',

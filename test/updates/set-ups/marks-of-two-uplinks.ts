@@ -1,4 +1,4 @@
-/** Answers leave by the uplink on which a connection came in: each connection has its uplink's mark, and its packets get it. */
+/** Connmark rules make replies leave through the uplink on which the connection arrived. */
 import type { SetUp } from '../set-up.ts'
 
 export default {

@@ -1,8 +1,11 @@
-/** Packets that open a connection arrive from dpr0 with the tun engine, which was the usual one, and the manual said so. */
+/**
+ * With the TUN datapath, new connections arrive on dpr0. Earlier releases usually ran that datapath, and their manual
+ * named that device.
+ */
 import type { SetUp } from '../set-up.ts'
 
 export default {
-  what: 'nftables lets services in from dpr0 alone',
+  what: 'nftables accepts services only from dpr0',
   // Version 5e6e38d gets no new connections on this host: with its engine they arrive from eth0.
   versions: ['501e46e', 'today'],
   isClosedMeanwhile: true,

@@ -1,8 +1,8 @@
-/** Packets that open a connection arrive, with the engine in the kernel, mostly from the interface on which the host got them. */
+/** With the eBPF datapath, most new connections reach the firewall on the NIC that received them. */
 import type { SetUp } from '../set-up.ts'
 
 export default {
-  what: 'nftables lets services in from eth0 alone',
+  what: 'nftables accepts services only from eth0',
   // Version 501e46e, which has the tun engine, does not serve such a host.
   versions: ['5e6e38d', 'today'],
   prepare: `nft -f - <<'RULES'

@@ -1,3 +1,3 @@
 import type { SetUp } from '../set-up.ts'
 
-export default { what: 'a host as the README sets it up' } satisfies SetUp
+export default { what: 'a host set up as in the README' } satisfies SetUp
