@@ -68,7 +68,7 @@ services: ${flow(config.services.map(checked))}
 # the WireGuard kernel module or wireguard-go, and UDP port ${config.wireguard.port} open between the nodes.
 encryption: ${config.encryption}
 
-# ip | udp: encapsulation of unencrypted traffic between nodes. Use udp (port ${gossip.port}) if the network blocks IPIP.
+# ip | udp: encapsulation of unencrypted traffic between nodes. Use udp (port ${gossip.port}) if IPIP is blocked.
 ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
 
 datapath:

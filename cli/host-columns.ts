@@ -9,7 +9,7 @@ const ROOM: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>
   host: { least: 17 },
   member: { least: 17 },
   status: {},
-  states: { least: 10 },
+  states: { least: 8 },
   load: {},
   flows: {},
   requests: { leave: 17 },

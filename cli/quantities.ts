@@ -22,7 +22,7 @@ export function share(flag: string, text: string): number {
 }
 
 export function wholeNumber(flag: string, text: string): number {
-  if (!/^\d+(?:_\d+)*$/u.test(text)) throw wrong(flag, text, 'a whole number')
+  if (!/^\d+(?:_\d+)*$/u.test(text)) throw wrong(flag, text, 'an integer')
   return Number(text.replaceAll('_', ''))
 }
 
@@ -30,7 +30,7 @@ export function wholeNumber(flag: string, text: string): number {
 export function countUpTo(flag: string, text: string, most: number): number {
   const value = wholeNumber(flag, text)
   if (value >= 1 && value <= most) return value
-  throw wrong(flag, text, `a whole number from 1 to ${most}`)
+  throw wrong(flag, text, `an integer from 1 to ${most}`)
 }
 
 /** Parses a comma-separated list of names, or `all`. */

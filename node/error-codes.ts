@@ -209,7 +209,7 @@ export const ERROR_GROUPS = {
     },
     E_HOST_UNFIT: {
       exitCode: 47,
-      meaning: 'dpr doctor found problems that would prevent the daemon from starting or working on this host.',
+      meaning: 'The daemon would not start or work on this host, according to dpr doctor.',
       remedy: 'apply the fixes that dpr doctor lists',
     },
     E_NO_LIBBPF: {
@@ -255,7 +255,8 @@ export const ERROR_GROUPS = {
     E_NAMES_KEY: {
       exitCode: 89,
       meaning:
-        'The TSIG key file (`names.keyFile`) is missing, readable by other users, or does not contain exactly one valid key.',
+        'The TSIG key file (`names.keyFile`) is missing, readable by other users, ' +
+        'or does not contain exactly one valid key.',
       remedy: 'save the output of tsig-keygen or keymgr -t in names.keyFile, with mode 0600',
     },
     E_IDENTITY_INVALID: {
@@ -436,7 +437,8 @@ export const ERROR_GROUPS = {
     E_LAB_COMMAND: {
       exitCode: 65,
       meaning:
-        'A command that the lab needs, such as ip, tc or sysctl, is missing or failed. The message includes its output.',
+        'A command that the lab needs, such as ip, tc or sysctl, is missing or failed. ' +
+        'The message includes its output.',
       remedy: 'install iproute2 and run as root',
     },
     E_LAB_NOT_READY: {

@@ -9,8 +9,11 @@ export type Paint = (tone: Tone, text: string) => string
 /** Flow states that can be used as a filter. */
 export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
 
-/** Reason shown for a node whose older version does not support cluster queries. The node may be healthy. */
-export const TOO_OLD = 'its version does not support this request'
+/**
+ * Reason given for a node whose older version does not support cluster queries. The node may be healthy. Clients compare
+ * this text in the daemon's responses, so it must stay the same across versions.
+ */
+export const TOO_OLD = 'its version cannot be asked for this'
 
 export const SEVERITY_LABELS: Readonly<Record<Tone, string>> = { good: 'ok', doubtful: 'warning', bad: 'critical' }
 

@@ -80,9 +80,8 @@ export default class Init extends Command {
         config.encryption === 'none'
           ? `is sent unencrypted over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
           : 'is encrypted, which requires wg'
-      this.log(
-        `node-IP mode: clients connect to ${config.reachedAt ?? hostAddress(config)}; traffic between nodes ${passedOn}`,
-      )
+      const address = config.reachedAt ?? hostAddress(config)
+      this.log(`node-IP mode: clients connect to ${address}; traffic between nodes ${passedOn}`)
     } else if (remote.length > 0) {
       this.log(`encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this requires wg`)
     }

@@ -63,7 +63,7 @@ function cell(name: HostColumnName | 'balance', host: ToldHost, { cluster }: Top
 }
 
 /**
- * Draws a load relative to the average: `█████│██ `. The middle mark is the average, and the right end is twice that.
+ * Draws a load relative to the average: `█████│██   `. The middle is the average, the right end twice that.
  */
 export function balance(load: number, average: number): string {
   const ratio = average > 0 ? load / average : load > 0 ? 2 : 0

@@ -175,7 +175,7 @@ function versionTroubles(hosts: readonly ToldHost[]): Trouble[] {
   }))
 }
 
-/** Prefix of the drain warning, which duplicates the `draining` state. */
+/** Prefix of the drain warning (daemon/drain.ts), which duplicates the `draining` state. */
 const OF_DRAIN = 'draining since '
 /** Matches the warning about an ejected backend node (ejection/ejection-text.ts). */
 const OF_EJECTION = /^\S+ is ejected for /u

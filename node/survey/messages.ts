@@ -85,7 +85,7 @@ export function readWhole(words: Words, name: string): number | undefined {
   const text = words[name]
   if (text === undefined) return undefined
   if (WHOLE.test(text)) return Number(text)
-  throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'use a whole number' })
+  throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'use an integer' })
 }
 
 const questionSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })

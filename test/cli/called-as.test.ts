@@ -32,7 +32,7 @@ test.each([
 test('the remedy of a lab error contains a working command', () => {
   const options = { cwd: ROOT, encoding: 'utf8' } as const
   const { stderr } = spawnSync('sh', ['-c', "./cli/dpr lab up --name 'NO NAME'"], options)
-  expect(stderr).toContain('`./cli/dpr lab up --help` lists them all')
+  expect(stderr).toContain('see `./cli/dpr lab up --help`')
 })
 
 test('suggested commands after dpr lab up', () => {

@@ -29,7 +29,7 @@ ${more}`
 describe('dpr config check', () => {
   test('accepts a valid file, given as an argument or in DPR_CONFIG', async () => {
     write()
-    const right = { exitCode: 0, stdout: `${file} is right\n`, stderr: [] }
+    const right = { exitCode: 0, stdout: `${file} is valid\n`, stderr: [] }
     expect(await runDpr(['config', 'check', file])).toEqual(right)
     expect(await runDpr(['config', 'check'], { DPR_CONFIG: file })).toEqual(right)
     expect(readdirSync(dir).toSorted()).toEqual(['cluster.key', 'config.yaml'])
@@ -44,7 +44,7 @@ describe('dpr config check', () => {
     [
       'no file',
       () => undefined,
-      () => `no configuration file at ${file}; write one with dpr init, or name it with --config or DPR_CONFIG`,
+      () => `no configuration file at ${file}; create one with dpr init, or set its path with --config or DPR_CONFIG`,
     ],
     [
       'a key readable by other users',
@@ -53,7 +53,7 @@ describe('dpr config check', () => {
         chmodSync(key, 0o644)
       },
       () =>
-        `${key} has mode 0644: others than its owner can use it; chmod 600 ${key}; if strangers may have read it, give the cluster a new key`,
+        `${key} has mode 0644 and is accessible to other users; chmod 600 ${key}; if untrusted users may have read the file, rotate the cluster key`,
     ],
     [
       'an invalid additional key',
@@ -63,7 +63,7 @@ describe('dpr config check', () => {
         write(`gossip: { otherClusterKeyFiles: [${other}] }\n`)
       },
       () =>
-        `${join(dir, 'other.key')}: the cluster key does not begin with the line /key/swarm/psk/1.0.0/; copy it again from another host of the cluster`,
+        `${join(dir, 'other.key')}: the cluster key does not begin with the line /key/swarm/psk/1.0.0/; copy it again from another node`,
     ],
   ]
   test('validates the TSIG key if it is readable', async () => {
@@ -71,14 +71,14 @@ describe('dpr config check', () => {
     write(`names: { server: 10.1.0.53, zone: example.org, records: [www.example.org], keyFile: ${names} }\n`)
     expect(await runDpr(['config', 'check', file])).toMatchObject({
       exitCode: 0,
-      stdout: `${file} is right\nno TSIG key at ${names}, so it was not looked at\n`,
+      stdout: `${file} is valid\nno TSIG key at ${names}, so the file was not checked\n`,
     })
     writeFileSync(names, 'key "dpr" { algorithm hmac-sha256; secret "c2VjcmV0"; };', { mode: 0o600 })
-    expect(await runDpr(['config', 'check', file])).toMatchObject({ exitCode: 0, stdout: `${file} is right\n` })
+    expect(await runDpr(['config', 'check', file])).toMatchObject({ exitCode: 0, stdout: `${file} is valid\n` })
     chmodSync(names, 0o640)
     expect(await runDpr(['config', 'check', file])).toMatchObject({
       exitCode: 4,
-      stderr: [expect.stringContaining(`${names} has mode 0640: others than its owner can use it; chmod 600 ${names}`)],
+      stderr: [expect.stringContaining(`${names} has mode 0640: other users can access it; chmod 600 ${names}`)],
     })
   })
 
@@ -90,15 +90,15 @@ describe('dpr config check', () => {
       `services: [{ protocol: tcp, port: 443, check: { type: https, ca: ${ca} } }]`,
     )
     writeFileSync(file, text)
-    const missing = `${ca}, the ca of a check, cannot be read (ENOENT), so it was not looked at`
+    const missing = `health check CA file ${ca} cannot be read (ENOENT), so the file was not checked`
     expect(await runDpr(['config', 'check', file])).toMatchObject({
       exitCode: 0,
-      stdout: `${file} is right\n${missing}\n`,
+      stdout: `${file} is valid\n${missing}\n`,
     })
     writeFileSync(ca, 'x')
     expect(await runDpr(['config', 'check', file])).toMatchObject({
       exitCode: 4,
-      stderr: [expect.stringContaining(`${ca}, the ca of a check, holds no certificate`)],
+      stderr: [expect.stringContaining(`health check CA file ${ca} contains no PEM certificate`)],
     })
   })
 
@@ -117,15 +117,18 @@ describe('dpr config check', () => {
       file,
       valid: true,
       problems: [],
-      notes: ['name is taken from DPR_NAME, not from the file', `no cluster key at ${key}, so it was not looked at`],
+      notes: [
+        'name is taken from DPR_NAME, not from the file',
+        `no cluster key at ${key}, so the file was not checked`,
+      ],
     })
   })
 
   test('reports a path saved in the wrong encoding', async () => {
     write('hooks: { announce: /opt/b\ufffdro }\n')
     expect((await runDpr(['config', 'check', file])).stdout).toBe(
-      String.raw`${file} is right
-hooks.announce is "/opt/b\ufffdro", with characters that cannot be seen
+      String.raw`${file} is valid
+hooks.announce is "/opt/b\ufffdro", which contains invisible characters
 `,
     )
   })
@@ -138,7 +141,7 @@ hooks.announce is "/opt/b\ufffdro", with characters that cannot be seen
       file,
       valid: false,
       problems: [
-        { message: `${file}:6:1: gossip has nothing below it`, remedy: 'indent its keys below it, or remove the line' },
+        { message: `${file}:6:1: gossip has no nested keys`, remedy: 'indent its keys below it, or remove the line' },
       ],
       notes: [],
     })

@@ -22,7 +22,7 @@ test('prints one line per finding, with details and the fix below it', () => {
     'good(ok     )  tools       ip, tc and nft',
     'bad(problem)  bpf engine  refused',
     '                     | R1 is bad',
-    '                     do: take tun',
+    '                     fix: take tun',
   ])
 })
 

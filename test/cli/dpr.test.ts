@@ -55,7 +55,7 @@ describe('an error produces one stderr line and an exit code', () => {
       'peers --socket /nowhere/s',
       20,
       [
-        'dpr: E_SOCKET_UNREACHABLE: GET /v1/peers on /nowhere/s: there is no such socket; is `dpr node start` running? name its socket with --socket or DPR_SOCKET',
+        'dpr: E_SOCKET_UNREACHABLE: GET /v1/peers on /nowhere/s: the socket does not exist; check that the daemon is running (dpr node start), or set the socket path with --socket or DPR_SOCKET',
       ],
     ],
     ['peers --jsn', 2, ['dpr: E_USAGE: dpr peers: unknown flag --jsn; did you mean --json?']],
@@ -65,19 +65,15 @@ describe('an error produces one stderr line and an exit code', () => {
       [
         'dpr: E_USAGE: dpr peers: unknown flag --jsn; did you mean --json?',
         'dpr: E_USAGE: dpr peers: unknown flag --scket; did you mean --socket?',
-        'dpr: E_USAGE: dpr peers: unknown flag --frobnicate; dpr peers --help lists what it takes',
+        'dpr: E_USAGE: dpr peers: unknown flag --frobnicate; see dpr peers --help',
       ],
     ],
-    ['peers x', 2, ['dpr: E_USAGE: dpr peers: unexpected argument x; dpr peers --help lists what it takes']],
-    [
-      'status --socket',
-      2,
-      ['dpr: E_USAGE: dpr status: Flag --socket expects a value; dpr status --help lists what it takes'],
-    ],
+    ['peers x', 2, ['dpr: E_USAGE: dpr peers: unexpected argument x; see dpr peers --help']],
+    ['status --socket', 2, ['dpr: E_USAGE: dpr status: Flag --socket expects a value; see dpr status --help']],
     [
       'peers —json',
       2,
-      ['dpr: E_USAGE: dpr peers: —json begins with a typographic dash; type its hyphens anew: --json'],
+      ['dpr: E_USAGE: dpr peers: —json begins with a typographic dash; retype it with plain hyphens: --json'],
     ],
     ['node start --nam h1', 2, ['dpr: E_USAGE: dpr node start: unknown flag --nam; did you mean --name?']],
     ['perrs', 2, ['dpr: E_USAGE: unknown command "perrs"; did you mean dpr peers?']],
@@ -93,7 +89,7 @@ describe('an error produces one stderr line and an exit code', () => {
       'node start --config /nowhere/c.yaml',
       3,
       [
-        'dpr: E_CONFIG_MISSING: no configuration file at /nowhere/c.yaml; write one with dpr init, or name it with --config or DPR_CONFIG',
+        'dpr: E_CONFIG_MISSING: no configuration file at /nowhere/c.yaml; create one with dpr init, or set its path with --config or DPR_CONFIG',
       ],
     ],
   ]
@@ -114,8 +110,8 @@ describe('an error produces one stderr line and an exit code', () => {
     expect(exitCode).toBe(4)
     expect(stderr).toEqual([
       'dpr: E_CONFIG_INVALID: from --node-address: nodeAddress is "h1"; use a unicast IPv4 address such as 10.1.0.1',
-      'dpr: E_CONFIG_INVALID: from DPR_GOSSIP_PORT: gossip.port is "x"; use a whole number from 1 to 65535',
-      `dpr: E_CONFIG_INVALID: ${file}:3:35: services[0].port is 0; use a whole number from 1 to 65535`,
+      'dpr: E_CONFIG_INVALID: from DPR_GOSSIP_PORT: gossip.port is "x"; use an integer from 1 to 65535',
+      `dpr: E_CONFIG_INVALID: ${file}:3:35: services[0].port is 0; use an integer from 1 to 65535`,
     ])
   })
 
@@ -181,7 +177,9 @@ test('an installation for another CPU architecture reports the mismatch', async 
   const script = `mkdir '${tools}'; for name in sh readlink dirname uname; do ln -s "$(command -v $name)" '${tools}'; done
     PATH='${tools}' '${dir}/other/cli/dpr' status`
   const { exitCode, stderr } = await runScript(script)
-  expect(stderr).toEqual([expect.stringMatching(/^dpr: E_NODE_MISSING: .+; install DPR for the host's processor/u)])
+  expect(stderr).toEqual([
+    expect.stringMatching(/^dpr: E_NODE_MISSING: .+; install the DPR package for this CPU architecture/u),
+  ])
   expect(exitCode).toBe(ERROR_CODES.E_NODE_MISSING.exitCode)
 })
 

@@ -27,12 +27,12 @@ const CLAIMED: EventJson = {
 test('a table, oldest first', () => {
   const dead = { ...CLAIMED, type: 'member-dead', member: 'h2', address: null, epoch: null, why: 'silent' }
   expect(renderEvents([dead, CLAIMED]).split('\n')).toEqual([
-    'TIME                     EVENT        MEMBER  ADDRESS     EPOCH  WHY',
+    'TIME                     EVENT        MEMBER  ADDRESS     EPOCH  DETAILS',
     '2026-11-23 04:02:24.123  member-dead  h2      -               -  silent',
     '2026-11-23 04:02:24.123  claimed      -       10.1.0.101      4  h2, who announced it, is dead',
   ])
-  expect(renderEvents([])).toBe('nothing happened that is still kept')
-  expect(renderEvents([], 80, '10s')).toBe('nothing in the last 10s')
+  expect(renderEvents([])).toBe('no events')
+  expect(renderEvents([], 80, '10s')).toBe('no events in the last 10s')
   expect(renderEvent(CLAIMED)).toMatch(/^2026-11-23 04:02:24\.123 {2}claimed +- +10\.1\.0\.101 +4 +h2, who/)
 })
 
@@ -65,7 +65,7 @@ describe('the command', () => {
   })
 
   test.each([
-    [['--since', '10'], /--since is "10".*give it a time with its unit/],
+    [['--since', '10'], /--since is "10".*use a duration with a unit/],
     [['--until', '10s'], /--until/],
   ])('%j: reports the expected format', async (flags, message) => {
     const { exitCode, stderr } = await events(...flags)

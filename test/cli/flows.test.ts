@@ -101,31 +101,31 @@ describe('flow table output', () => {
     // Colours count as letters in this test, so widths are off.
     const lines = renderFlows(list(flows, 104), toned).split('\n')
     expect(lines.map((line) => line.replaceAll(/ {2,}/gu, '  '))).toEqual([
-      'PROTOCOL  CLIENT  PUBLISHED  STATE  TO  MODE  SEEN  AGE',
+      'PROTOCOL  CLIENT  SERVICE  STATE  BACKEND  MODE  SEEN  AGE',
       'tcp  10.9.0.9:40000  10.1.0.101:80  established  h3  mac  1.2 s ago  5 min',
       'tcp  10.9.0.9:40000  10.1.0.101:80  half-open  here  self  1.2 s ago  40 ms',
       'tcp  10.9.0.9:40000  10.1.0.101:80  established  <bad>gone  -  1.2 s ago  5 min',
       'udp  10.9.0.9:40000  10.1.0.101:80  confirmed  h3  <doubtful>held  1.2 s ago  5 min',
-      '100 more: narrow the list by a filter, or raise --limit',
+      '100 more: add a filter or raise --limit',
     ])
   })
 
   test.each([
-    ['none', 0, 'no flow matches; the table holds 3 of 1024, 1 of at most 256 unproven'],
-    ['one', 1, '1 flow matches; the table holds 3 of 1024, 1 of at most 256 unproven'],
-    ['many', 7, '7 flows match; the table holds 3 of 1024, 1 of at most 256 unproven'],
+    ['none', 0, 'no flow matches; flow table: 3 of 1024 entries, 1 of 256 unverified'],
+    ['one', 1, '1 flow matches; flow table: 3 of 1024 entries, 1 of 256 unverified'],
+    ['many', 7, '7 flows match; flow table: 3 of 1024 entries, 1 of 256 unverified'],
   ])('a count: %s', (_name, matched, text) => {
     expect(renderCount({ matched, shown: 0, ...LIMITS })).toBe(text)
     const active = { here: 4, elsewhere: matched }
     expect(renderCount({ matched, shown: 0, active, ...LIMITS })).toBe(
-      text.replace(';', `; ${4 + matched} connections go on, 4 of them here;`),
+      text.replace(';', `; ${4 + matched} active connections, 4 local;`),
     )
     if (matched === 0) expect(renderFlows(list([]), plain)).toBe(text)
   })
 
   test.each([
-    [12, '\n12 connections go on'],
-    [1, '\n1 connection goes on'],
+    [12, '\n12 active connections'],
+    [1, '\n1 active connection'],
     [null, ''],
     [undefined, ''],
   ])('cluster-wide flows, %s of them active', (active, text) => {
@@ -137,33 +137,33 @@ describe('flow table output', () => {
 describe('trace output', () => {
   test('shows the flow entry, the verdict and the reason', () => {
     expect(renderTrace(trace({ mssClamp: 1_440 }), plain)).toBe(
-      `flow           tcp 10.9.0.9:40000 to 10.1.0.101:80
-address        10.1.0.101, announced by h1
-service        tcp/80
-entry          established, served by h3, last seen 1.2 s ago, made 5 min ago
-a packet now   goes to h3 by mac: the flow is known
-a new SYN      goes to h3 by mac: the flow is known
-from a member  dropped: this node sends the flow elsewhere, and following it could make a circle
-ring           next h3, h2, h3; 3 slots: h3 2, h2 1
-flow table     3 of 1024 entries
-MSS            the server here offers 1440 at most from this address
-member h3      alive; takes new flows; 9 flows of this node; mac, 0.12 ms (common segment); packets of 1500 bytes fit (MSS 1460)`,
+      `flow         tcp 10.9.0.9:40000 to 10.1.0.101:80
+address      10.1.0.101, announced by h1
+service      tcp/80
+entry        established, served by h3, last seen 1.2 s ago, created 5 min ago
+next packet  forwarded to h3 by mac: matches a flow entry
+new SYN      forwarded to h3 by mac: matches a flow entry
+from a peer  dropped: this node redirects the flow to another node, so forwarding the packet could create a loop
+ring         next h3, h2, h3; 3 slots: h3 2, h2 1
+flow table   3 of 1024 entries
+MSS          clamped to 1440 for connections that this node serves on this address
+node h3      alive; accepts new flows; 9 flows from this node; mac, 0.12 ms (common segment); MTU 1500 (MSS 1460)`,
     )
   })
 
   test('shows IPv6 addresses without brackets', () => {
     const text = renderTrace(trace({ client: '[2001:db8::9]:40000', published: '[2001:db8::101]:80' }), plain)
     expect(text.split('\n').slice(0, 3)).toEqual([
-      'flow           tcp [2001:db8::9]:40000 to [2001:db8::101]:80',
-      'address        2001:db8::101, announced by h1',
-      'service        tcp/80',
+      'flow         tcp [2001:db8::9]:40000 to [2001:db8::101]:80',
+      'address      2001:db8::101, announced by h1',
+      'service      tcp/80',
     ])
   })
 
   test('uses the singular for one flow', () => {
     const [member] = trace().members
     const text = renderTrace(trace({ members: [{ ...member!, flows: 1 }] }), plain)
-    expect(text).toContain('takes new flows; 1 flow of this node; mac')
+    expect(text).toContain('accepts new flows; 1 flow from this node; mac')
   })
 
   test('a port that is not a service', () => {
@@ -181,44 +181,48 @@ member h3      alive; takes new flows; 9 flows of this node; mac, 0.12 ms (commo
       }),
       plain,
     )
-    expect(text).toBe(`flow          tcp 10.9.0.9:40000 to 10.1.0.101:81
-address       10.1.0.101, announced by h1
-service       not a service: tcp/81
-entry         none
-a packet now  stays here: port 81 of tcp is no service; it goes to the local stack`)
+    expect(text).toBe(`flow         tcp 10.9.0.9:40000 to 10.1.0.101:81
+address      10.1.0.101, announced by h1
+service      not a service: tcp/81
+entry        none
+next packet  delivered locally: tcp/81 is not a configured service; the local network stack handles the packet`)
   })
 
   test.each<[name: string, changes: Partial<TraceJson>, text: string | RegExp]>([
-    ['steering is open', { steering: 'open' }, '<bad>open: no packet reaches the engine'],
-    ['nobody announces', { announcer: null }, '<bad>10.1.0.101: nobody announces it'],
-    ['no published address', { isPublished: false, isService: false }, 'is no published address of this cluster'],
-    ['an unresponsive control plane', { leaseFresh: false }, '<bad>silent for more than a second'],
-    ['below the limit', { opening: STAYS }, /a new SYN +stays here: 12 active flows, 10 stay\n/u],
+    ['steering is open', { steering: 'open' }, '<bad>open (fail open): packets bypass the datapath'],
+    ['no VIP owner', { announcer: null }, '<bad>10.1.0.101: no node announces this address'],
+    ['not a VIP', { isPublished: false, isService: false }, 'is not a service address of this cluster'],
+    ['an unresponsive control plane', { leaseFresh: false }, '<bad>unresponsive for more than a second'],
+    ['below the limit', { opening: STAYS }, /new SYN +delivered locally: 12 active flows, local limit 10\n/u],
     [
       'the next slot',
       { opening: { verdict: 'ipip', reason: 'ring', to: 'h2' } },
-      /a new SYN +goes to h2 by ipip: 12 active flows, 10 stay; the ring’s next slot\n/u,
+      /new SYN +forwarded to h2 by ipip: 12 active flows, local limit 10; next slot in the ring\n/u,
     ],
     [
-      'a silent destination',
+      'an unresponsive backend node',
       { packet: { verdict: 'hold', reason: 'entry-held', to: 'h3' } },
-      /a packet now +<doubtful>held: h3 is silent; dropped without an answer until it is back/u,
+      /next packet +<doubtful>held: h3 is unresponsive; packets are silently dropped until it recovers/u,
     ],
     [
-      'an orphan',
+      'a flow miss',
       { packet: { verdict: 'local', reason: 'orphan-local', to: null } },
-      'an orphan; the local stack answers',
+      'flow miss; the local network stack sends a RST',
     ],
-    ['a SYN again', { repeated: { verdict: 'mac', reason: 'entry', to: 'h3' } }, /its SYN again +goes to h3 by mac/u],
+    [
+      'a retransmitted SYN',
+      { repeated: { verdict: 'mac', reason: 'entry', to: 'h3' } },
+      /retransmitted SYN +forwarded to h3 by mac/u,
+    ],
     [
       'the bypass',
       { entry: { state: 'established', to: 'h1', here: true, seenMs: 1, ageMs: 1, bypasses: true } },
-      /entry +established, served here, .*; most of its packets go past the engine/u,
+      /entry +established, served locally, .*; most packets bypass the datapath/u,
     ],
     [
       'a node that accepts no new flows',
       { members: [{ ...trace().members[0]!, eligible: false, why: 'it is suspect', status: 'suspect' }] },
-      '<doubtful>takes none (it is suspect)',
+      '<doubtful>accepts no new flows (it is suspect)',
     ],
     ['an empty ring', { table: { ...trace().table!, ringSlots: 0, nextSlots: [], shares: [] } }, /ring +empty\n/u],
   ])('%s', (_name, changes, text) => {
@@ -237,16 +241,16 @@ a packet now  stays here: port 81 of tcp is no service; it goes to the local sta
     missed: 0,
   }
   test.each<[name: string, changes: Partial<SightingJson>, text: string]>([
-    ['a SYN', {}, '03:04:05.678  S       60 bytes  goes to h3 by mac'],
+    ['a SYN', {}, '03:04:05.678  S       60 bytes  forwarded to h3 by mac'],
     [
       'from a tunnel',
       { verdict: 'local', to: null, flags: 'PA', bytes: 1_400, fromMember: true, tunnelled: true },
-      '03:04:05.678  PA    1400 bytes  stays here (from a member, tunnelled)',
+      '03:04:05.678  PA    1400 bytes  delivered locally (from a peer, tunneled)',
     ],
     [
       'dropped, and more',
       { verdict: 'drop', to: null, reason: 'loop', missed: 3 },
-      '03:04:05.678  S       60 bytes  dropped: loop\n3 packets more, too many to show',
+      '03:04:05.678  S       60 bytes  dropped: loop\n3 more packets not shown',
     ],
   ])('a traced packet: %s', (_name, changes, text) => {
     expect(renderSighting({ ...sighting, ...changes })).toBe(text)
@@ -314,7 +318,7 @@ describe('querying a daemon', () => {
     const line = 'flows --client 10.9.0.0/16:4242 --service 10.1.0.101:80 --to h3 --state fin,rst --protocol tcp'
     const answer = await dpr(`${line} --sort seen --reverse --limit 20`)
     expect(answer).toMatchObject({ exitCode: 0, stderr: [] })
-    expect(answer.stdout.trimEnd().split('\n').at(-1)).toBe('3 more: narrow the list by a filter, or raise --limit')
+    expect(answer.stdout.trimEnd().split('\n').at(-1)).toBe('3 more: add a filter or raise --limit')
     expect(asked.at(-1)).toEqual({
       protocol: 6,
       client: { base: 0x0a09_0000, prefixLength: 16 },
@@ -335,7 +339,9 @@ describe('querying a daemon', () => {
     expect((await dpr('flows --count')).stdout).toMatch(/^5 flows match; /u)
     expect(asked.at(-1)).toEqual({ isReversed: false, limit: 0 })
     expect(JSON.parse((await dpr('flows --json')).stdout)).toEqual(list([flow(), flow({ to: 'h1', here: true })], 5))
-    expect((await dpr('trace 10.9.0.9:40000 10.1.0.101:80')).stdout).toContain('goes to h3 by mac: the flow is known')
+    expect((await dpr('trace 10.9.0.9:40000 10.1.0.101:80')).stdout).toContain(
+      'forwarded to h3 by mac: matches a flow entry',
+    )
     expect(traced.at(-1)).toEqual({
       protocol: 6,
       client: { address: 0x0a09_0009, port: 40_000 },
@@ -346,7 +352,7 @@ describe('querying a daemon', () => {
 
   test('--follow prints the trace and then packets; with --json, only packets', async () => {
     const shown = await dpr('trace 10.9.0.9:40000 10.1.0.101:80 --follow --seconds 1')
-    expect(shown.stdout.trimEnd().split('\n').at(-1)).toBe('00:00:00.000  S       60 bytes  goes to h3 by mac')
+    expect(shown.stdout.trimEnd().split('\n').at(-1)).toBe('00:00:00.000  S       60 bytes  forwarded to h3 by mac')
     const { stdout } = await dpr('trace 10.9.0.9:40000 10.1.0.101:80 --follow --json')
     expect(
       stdout
@@ -360,43 +366,39 @@ describe('querying a daemon', () => {
     [
       'flows --client 10.9',
       2,
-      '--client is "10.9"; give it an address, as 10.9.0.9, 10.9.0.0/16, 10.9.0.9:40000 or [2001:db8::9]:40000',
+      '--client is "10.9"; use an address such as 10.9.0.9, 10.9.0.0/16, 10.9.0.9:40000 or [2001:db8::9]:40000',
     ],
-    ['flows --client 10.9.0.9/33', 2, '--client is "10.9.0.9/33"; give it a prefix length from 0 to 32'],
+    ['flows --client 10.9.0.9/33', 2, '--client is "10.9.0.9/33"; use a prefix length from 0 to 32'],
     ['flows --client 10.9.0.9/16', 2, '--client is "10.9.0.9/16"; did you mean 10.9.0.0/16?'],
-    ['flows --client 10.9.0.9:70000', 2, '--client is "10.9.0.9:70000"; give it a port from 0 to 65535'],
-    ['flows --client 10.9.0.256', 2, '--client is "10.9.0.256"; give it an address'],
-    ['flows --service http', 2, '--service is "http"; give it a service, as tcp/80'],
+    ['flows --client 10.9.0.9:70000', 2, '--client is "10.9.0.9:70000"; use a port from 0 to 65535'],
+    ['flows --client 10.9.0.256', 2, '--client is "10.9.0.256"; use an address'],
+    ['flows --service http', 2, '--service is "http"; use a service such as tcp/80'],
     [
       'flows --service udp/53 --protocol tcp',
       2,
-      '--service is "udp/53"; give it a service of the protocol that --protocol',
+      '--service is "udp/53"; use a service whose protocol matches --protocol',
     ],
     ['flows --state establised', 2, '--state is "establised"; did you mean established?'],
-    ['flows --protocol icmp', 2, '--protocol is "icmp"; give it one of tcp, udp'],
-    ['flows --sort when', 2, '--sort is "when"; give it one of client, service, state, to, seen, age'],
-    ['flows --limit 0', 2, '--limit is "0"; give it a whole number from 1 to 16777216'],
-    ['events --since 1,5min', 2, '"1,5min"; give it a time with its unit, as 500ms, 2s or 1min, without a comma'],
-    ['flows --limit many', 2, '--limit is "many"; give it a whole number'],
-    ['flows --limit 20000', 2, '--limit is "20000"; give it 10000 at most, or add --json'],
-    ['flows --limit 20000 --sort seen --json', 2, '--limit is "20000"; give it 10000 at most together with --sort'],
-    ['flows --count --limit 3', 2, 'dpr flows: --limit=3 does not go with --count; dpr flows --help'],
+    ['flows --protocol icmp', 2, '--protocol is "icmp"; use one of tcp, udp'],
+    ['flows --sort when', 2, '--sort is "when"; use one of client, service, state, to, seen, age'],
+    ['flows --limit 0', 2, '--limit is "0"; use an integer from 1 to 16777216'],
+    ['events --since 1,5min', 2, '"1,5min"; use a duration with a unit, such as 500ms, 2s or 1min, without a comma'],
+    ['flows --limit many', 2, '--limit is "many"; use an integer'],
+    ['flows --limit 20000', 2, '--limit is "20000"; use at most 10000, or add --json'],
+    ['flows --limit 20000 --sort seen --json', 2, '--limit is "20000"; use at most 10000 with --sort'],
+    ['flows --count --limit 3', 2, 'dpr flows: --limit=3 cannot be combined with --count; see dpr flows --help'],
     ['flows --to h33', 2, 'there is no member "h33"; did you mean h3?'],
-    ['flows --to busy', 22, 'with 503: too many lists; try later'],
-    ['flows --to broken', 22, 'broke off'],
+    ['flows --to busy', 22, 'status 503: too many lists; try later'],
+    ['flows --to broken', 22, 'was truncated'],
     ['flows --clent x', 2, 'unknown flag --clent; did you mean --client?'],
     ['trace', 2, 'missing CLIENT PUBLISHED'],
-    ['trace 10.9.0.9 10.1.0.101:80', 2, 'CLIENT is "10.9.0.9"; give it an address and a port, as 10.9.0.9:40000'],
-    ['trace 10.9.0.9:1 10.1.0.101:http', 2, 'PUBLISHED is "10.1.0.101:http"; give it an address and a port'],
-    ['trace 10.9.0.9:1 10.1.0.101:80 --protocol sctp', 2, '--protocol is "sctp"; give it one of tcp, udp'],
-    ['trace 10.9.0.9:1 10.1.0.101:80 --seconds 5', 2, 'dpr trace: --seconds needs --follow; dpr trace --help'],
-    [
-      'trace 10.9.0.9:1 10.1.0.101:80 --follow --seconds 0',
-      2,
-      '--seconds is "0"; give it a whole number from 1 to 3600',
-    ],
-    ['flows --socket /nowhere/s', 20, 'GET /v1/flows on /nowhere/s: there is no such socket'],
-    ['trace 10.9.0.9:1 10.1.0.101:80 --socket /nowhere/s', 20, 'there is no such socket'],
+    ['trace 10.9.0.9 10.1.0.101:80', 2, 'CLIENT is "10.9.0.9"; use an address and a port, such as 10.9.0.9:40000'],
+    ['trace 10.9.0.9:1 10.1.0.101:http', 2, 'PUBLISHED is "10.1.0.101:http"; use an address and a port'],
+    ['trace 10.9.0.9:1 10.1.0.101:80 --protocol sctp', 2, '--protocol is "sctp"; use one of tcp, udp'],
+    ['trace 10.9.0.9:1 10.1.0.101:80 --seconds 5', 2, 'dpr trace: --seconds needs --follow; see dpr trace --help'],
+    ['trace 10.9.0.9:1 10.1.0.101:80 --follow --seconds 0', 2, '--seconds is "0"; use an integer from 1 to 3600'],
+    ['flows --socket /nowhere/s', 20, 'GET /v1/flows on /nowhere/s: the socket does not exist'],
+    ['trace 10.9.0.9:1 10.1.0.101:80 --socket /nowhere/s', 20, 'the socket does not exist'],
   ])('dpr %s', async (line, exitCode, stderr) => {
     const answer = await dpr(line)
     expect(answer.exitCode).toBe(exitCode)
@@ -414,7 +416,7 @@ describe('querying a daemon', () => {
       message: 'sort is given twice',
     })
     await expect(controlGet(socketPath, '/v1/flows?clent=10.9.0.9')).rejects.toMatchObject({
-      message: 'clent is not understood',
+      message: 'unknown parameter clent',
       remedy: 'did you mean client?',
     })
     await expect(controlGet(socketPath, '/v1/trace?client=10.9.0.9:1')).rejects.toMatchObject({

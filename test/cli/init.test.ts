@@ -40,7 +40,7 @@ describe('dpr init', () => {
     const { exitCode, stdout, stderr } = await init(...ADDRESS)
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })
     expect(stdout).toContain(`${config} written`)
-    expect(stdout).toContain('clients are told 10.1.0.1')
+    expect(stdout).toContain('clients connect to 10.1.0.1')
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
     expect(loaded).toMatchObject({ nodeAddress: '10.1.0.1', clusterKeyFile: key, published: [], publishedRanges: [] })
     expect(loaded).toMatchObject({ publishNodeAddress: true, encryption: 'all' })
@@ -50,14 +50,14 @@ describe('dpr init', () => {
   })
 
   test.each([
-    ['--services tcp/22', 'SSH listens'],
-    ['--services tcp/80,tcp/7600', 'gossip listens'],
-    ['--services udp/51820', 'WireGuard listens'],
-    ['--gossip-port 80', 'gossip listens'],
+    ['--services tcp/22', 'used by SSH'],
+    ['--services tcp/80,tcp/7600', 'used by gossip'],
+    ['--services udp/51820', 'used by WireGuard'],
+    ['--gossip-port 80', 'used by gossip'],
   ])('%s rules out node-IP mode: writes a placeholder for VIPs, and warns', async (flags, reason) => {
     const { exitCode, stdout, stderr } = await init(...ADDRESS, ...flags.split(' '))
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [expect.stringContaining(reason)] })
-    expect(stdout).toContain('publishedRanges holds a placeholder')
+    expect(stdout).toContain('publishedRanges is a placeholder')
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
     expect(loaded).toMatchObject({ publishedRanges: ['192.0.2.0/24'], encryption: 'none' })
     expect(loaded.publishNodeAddress).not.toBe(true)
@@ -66,7 +66,7 @@ describe('dpr init', () => {
 
   test('node-IP mode without encryption uses UDP tunnels', async () => {
     const { stdout } = await init(...ADDRESS, '--encryption', 'none')
-    expect(stdout).toContain('what hosts pass on travels in clear, to UDP port 7600')
+    expect(stdout).toContain('traffic between nodes is sent unencrypted over UDP port 7600')
     expect(loadConfig({ file: config, env: {}, flags: {} })).toMatchObject({ encryption: 'none', tunnels: 'udp' })
   })
 
@@ -147,7 +147,7 @@ describe('dpr init', () => {
   test('enables encryption if a seed is on another subnet', async () => {
     const flags = ['--published', '10.1.0.101', '--seeds', '203.0.113.9:7600']
     const { stdout } = await init(...ADDRESS, ...flags)
-    expect(stdout).toContain('encryption is cross-segment, since 203.0.113.9:7600 is on another network')
+    expect(stdout).toContain('encryption is set to cross-segment because 203.0.113.9:7600 is on another subnet')
     expect(loadConfig({ file: config, env: {}, flags: {} }).encryption).toBe('cross-segment')
     const own = { address: '10.1.0.1', cidr: '10.1.0.1/24', family: 'IPv4', internal: false } as NetworkInterfaceInfo
     expect(elsewhere(['10.1.0.2:7600', '10.2.0.2:7600'], { eth0: [own] })).toEqual(['10.2.0.2:7600'])
@@ -160,7 +160,7 @@ describe('dpr init', () => {
 
   test('defaults the range to the smallest prefix that covers the VIPs', async () => {
     const { stdout } = await init(...ADDRESS, '--published', '10.1.0.101,10.1.0.103,2001:DB8::1,2001:db8::6')
-    expect(stdout).toContain('every node needs the same')
+    expect(stdout).toContain('use the same value on every node')
     expect(loadConfig({ file: config, env: {}, flags: {} }).publishedRanges).toEqual([
       '10.1.0.100/30',
       '2001:db8::/125',
@@ -187,7 +187,7 @@ describe('dpr init', () => {
     const { exitCode, stderr } = await init('--node-address', '10.1.0.300', '--services', 'tcp/http')
     expect(exitCode).toBe(4)
     expect(stderr).toEqual([
-      'dpr: E_CONFIG_INVALID: from --services: "tcp/http" is no service; write tcp/80',
+      'dpr: E_CONFIG_INVALID: from --services: "tcp/http" is not a valid service; write tcp/80',
       'dpr: E_CONFIG_INVALID: from --node-address: nodeAddress is "10.1.0.300"; use a unicast IPv4 address such as 10.1.0.1',
     ])
     expect(existsSync(dir)).toBe(false)
@@ -202,7 +202,7 @@ describe('dpr init', () => {
     expect(await init(...answers)).toMatchObject({
       exitCode: 0,
       stdout: expect.stringMatching(
-        new RegExp(`^nothing to do: ${config} is there already, for .+ at 10\\.1\\.0\\.1\n$`, 'u'),
+        new RegExp(`^nothing to do: ${config} already exists, for .+ at 10\\.1\\.0\\.1\n$`, 'u'),
       ),
       stderr: [],
     })
@@ -217,9 +217,7 @@ describe('dpr init', () => {
     writeFileSync(config, 'name: [')
     expect(await init(...ADDRESS)).toMatchObject({
       exitCode: 23,
-      stderr: [
-        expect.stringContaining('is there already, and wrong (dpr config check says where); nothing was written'),
-      ],
+      stderr: [expect.stringContaining('already exists and is invalid (see dpr config check); nothing was written')],
     })
   })
 
@@ -241,7 +239,7 @@ describe('dpr init', () => {
     expect(refused).toMatchObject({
       exitCode: 23,
       stderr: [
-        `dpr: E_FILE_EXISTS: ${config} is there already, and name is "h1" there, not "other"; nothing was written; move it away, or replace it with --force`,
+        `dpr: E_FILE_EXISTS: ${config} already exists, and name is "h1" instead of "other"; nothing was written; move the file away, or overwrite it with --force`,
       ],
     })
     expect([readFileSync(config, 'utf8'), readFileSync(key, 'utf8')]).toEqual(before)

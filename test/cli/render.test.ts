@@ -37,10 +37,10 @@ describe('peers', () => {
     )
     expect(table).toBe(
       [
-        'HOST            STATUS              ADDRESS    LOAD  FROM HERE  MODE  NEW FLOWS  ANNOUNCES             HOMES           REPORT',
-        'h1 (this node)  alive               10.1.0.1   0.25         12  self  yes        10.1.0.101 (epoch 1)  10.1.0.101           -',
-        'h2              draining            10.1.0.12  1.50       1234  mac   yes        -                     -            1.5 s ago',
-        'h3              dead (daemon-only)  10.1.0.1      -          0  -     no         -                     -           120 ms ago',
+        'NODE            STATUS              ADDRESS    LOAD  FLOWS SENT  MODE  ELIGIBLE  ANNOUNCES             PREFERRED VIPS     UPDATED',
+        'h1 (this node)  alive               10.1.0.1   0.25          12  self  yes       10.1.0.101 (epoch 1)  10.1.0.101               -',
+        'h2              draining            10.1.0.12  1.50        1234  mac   yes       -                     -                1.5 s ago',
+        'h3              dead (daemon-only)  10.1.0.1      -           0  -     no        -                     -               120 ms ago',
       ].join('\n'),
     )
   })
@@ -82,13 +82,13 @@ datapath                   tun, snapshot 7
 steering                   <good>on
 bypass                     on
 workers                    2
-membership                 3 alive, 1 dead; last answer 120 ms ago
+membership                 3 alive, 1 dead; last response 120 ms ago
 cluster key                a1b2c3d4 (2 links)
 announces                  10.1.0.101
-homes                      10.1.0.101
+preferred VIPs             10.1.0.101
 10.1.0.101                 h1, epoch 1, for 1 min (its home)
 load                       0.50 by flows (cluster 0.25)
-active flows               42 (kept here below 50)
+active flows               42 (redirecting starts at 50)
 new flows                  10 local, 20 redirected, 30 received
 packets                    1 local, 2 by mac, 3 by ipip, 4 decapsulated, 5 held, 3 dropped
 dropped: bad-checksum      2
@@ -101,7 +101,7 @@ warning                    <doubtful>limit reached`,
 
   test('warns if the daemon was not restarted after an upgrade', () => {
     expect(renderStatus(status({ version: '0.0.9' }), toned)).toContain(
-      `0.0.9, process 4711, up 1 min; <doubtful>this command is ${VERSION}: the daemon was not restarted since\n`,
+      `0.0.9, process 4711, up 1 min; <doubtful>version ${VERSION} is installed: restart the daemon to use it\n`,
     )
   })
 
@@ -120,10 +120,10 @@ warning                    <doubtful>limit reached`,
       toned,
     )
     expect(text).toContain(
-      'membership                 <doubtful>unsure: announces nothing, new flows stay; 1 alive; nobody has answered yet\n',
+      'membership                 <doubtful>stalled: not announcing VIPs or redirecting new flows; 1 alive; no response from any peer yet\n',
     )
     expect(text).toContain(
-      'cluster key                aaaaaaaa (0 links), accepted besides: bbbbbbbb (1 link); 5 nodes are allowed\n',
+      'cluster key                aaaaaaaa (0 links), also accepted: bbbbbbbb (1 link); 5 nodes are allowed\n',
     )
   })
 
@@ -159,12 +159,12 @@ warning                    <doubtful>limit reached`,
   })
 
   test.each([
-    [true, 'members say'],
-    [false, 'the configuration says'],
+    [true, 'learned from peers'],
+    [false, 'configured'],
   ])('shows the public address and its source: learned %s', (learned, who) => {
     const reachedAt = { address: '203.0.113.1', nodeAddress: '10.0.0.2', learned }
-    expect(renderStatus(status({ reachedAt }), plain)).toContain(`203.0.113.1, as ${who} (here it is 10.0.0.2)`)
-    expect(renderStatus(status(), plain)).not.toContain('reached at')
+    expect(renderStatus(status({ reachedAt }), plain)).toContain(`203.0.113.1, ${who} (local address 10.0.0.2)`)
+    expect(renderStatus(status(), plain)).not.toContain('public address')
   })
 
   test('shows the nat packet counter only if it is nonzero', () => {
@@ -179,7 +179,7 @@ warning                    <doubtful>limit reached`,
     const text = renderStatus(status({ paths }), plain)
     expect(text.split('\n').filter((line) => /^(?:path to|other paths) /u.test(line))).toEqual([
       'path to h7                 closed (cut)',
-      'other paths                19 as they should be',
+      'other paths                19 healthy',
     ])
   })
 
@@ -199,9 +199,9 @@ warning                    <doubtful>limit reached`,
     const lines = renderStatus(status({ paths, addresses, warnings }), plain).split('\n')
     expect(lines.length).toBeLessThan(100)
     expect(lines.filter((line) => /^(?:other|more) /u.test(line))).toEqual([
-      'other addresses            74 like these, 10 at home',
-      'other paths                74 like these, 10 as they should be',
-      'more warnings              68; dpr status --json has all',
+      'other VIPs                 74 more like the above, 10 on their preferred owner',
+      'other paths                74 more like the above, 10 healthy',
+      'more warnings              68; see dpr status --json',
     ])
   })
 
@@ -216,15 +216,15 @@ warning                    <doubtful>limit reached`,
       ],
       /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; tcp\/25 <bad>refused for 12\.0 s$/mu,
     ],
-    ['an older daemon reports no services', undefined, /^homes.*\n10\.1\.0\.101 /mu],
+    ['an older daemon reports no services', undefined, /^preferred VIPs.*\n10\.1\.0\.101 /mu],
   ])('services: %s', (_name, services, text) => {
     expect(renderStatus(status(services && { services }), toned)).toMatch(text)
   })
 
   test('explains a fallback to the TUN datapath', () => {
     const datapathReason = 'addressing is nat, which takes the tun engine; nothing needs to be done'
-    expect(renderStatus(status({ datapathReason }), toned)).toMatch(/^bpf engine +off: addressing is nat, which/mu)
-    expect(renderStatus(status(), toned)).not.toContain('bpf engine')
+    expect(renderStatus(status({ datapathReason }), toned)).toMatch(/^eBPF datapath +off: addressing is nat, which/mu)
+    expect(renderStatus(status(), toned)).not.toContain('eBPF datapath')
   })
 
   test('shows a placeholder for missing values', () => {
@@ -236,9 +236,9 @@ warning                    <doubtful>limit reached`,
     )
     expect(text).toMatch(/workers +<doubtful>1: no BPF\n/u)
     expect(text).toMatch(/bypass +off: datapath.bypass is false\n/u)
-    expect(text).toContain('kept here below any number')
+    expect(text).toContain('42 (not redirecting)')
     expect(text).toMatch(/announces +nothing/u)
-    expect(text).toMatch(/homes +none/u)
+    expect(text).toMatch(/preferred VIPs +none/u)
     expect(text).toContain('<bad>open')
   })
 })

@@ -44,7 +44,7 @@ describe('command line resolution', () => {
     // No command is close to what these words mean.
     ['logs', 'unknown command "logs"', 'dpr --help lists the commands'],
     ['frobnicate', 'unknown command "frobnicate"', 'dpr --help lists the commands'],
-    ['--json peers', '--json stands before any command', 'put flags after the command'],
+    ['--json peers', '--json was given before a command', 'put flags after the command'],
   ])('dpr %s: unknown command', (line, message, remedy) => {
     expect(resolveRequest(IDS, line.split(' '))).toEqual({
       kind: 'unknown',

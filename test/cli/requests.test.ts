@@ -30,7 +30,7 @@ active flows | 42
 
 test('peers has request columns, with dashes for nodes without figures', () => {
   const text = squeezed(renderPeers(MIXED, plain))
-  expect(text).toContain('LOAD | IN FLIGHT | MEAN TIME | CAPACITY | FROM HERE')
+  expect(text).toContain('LOAD | IN FLIGHT | MEAN TIME | CAPACITY | FLOWS SENT')
   expect(text).toContain('0.10 | 12 | 40 ms | 0.50 |')
   expect(text).toContain('~0.20 | - | - | - |')
   expect(text).toContain('dead | 10.1.0.3 | - | - | - | - |')
@@ -40,7 +40,7 @@ test('status --cluster shows the highest percentiles per node, then each service
   const text = squeezed(clusterTable(live(MIXED).cluster, plain))
   expect(text).toContain('h1 | alive | 0.10 | 12 | 35 ms | 1.2 s | 0.50 |')
   expect(text).toContain(
-    'SERVICE | HOST | IN FLIGHT | P50 | P99 | RESPONSES\ntcp/80 | h1 | 0.4 | 0.25 ms | 1.2 s | 900\n',
+    'SERVICE | NODE | IN FLIGHT | P50 | P99 | RESPONSES\ntcp/80 | h1 | 0.4 | 0.25 ms | 1.2 s | 900\n',
   )
   expect(text).toContain('load sources | requests on h1; flows on h2.')
 })
@@ -56,7 +56,7 @@ test('top fits the request columns into 80 columns, and shows services on a host
   expect(screen(state)).toContain('average load 0.50; 12 in flight;')
   const page = screen(turned(state, { page: { kind: 'host', id: 'id-h1', name: 'h1' } }))
   expect(page).toContain('requests tcp/443 | 12 in flight; p50 35 ms, p99 90 ms')
-  expect(page).toContain('flows | 10 served there\n')
+  expect(page).toContain('flows | 10 active\n')
 })
 
 test('a cluster without this load source shows none of it', () => {

@@ -71,15 +71,15 @@ describe('in a terminal of 80 and of 60 columns', () => {
 
   test('peers: hides the least important columns and lists them', () => {
     expect(renderPeers(PEERS, plain, 80)).toBe(
-      `HOST               STATUS      ADDRESS   LOAD  FROM  MODE  NEW      ANNOUNCES
-                                               HERE        FLOWS
-web-1 (this node)  alive       10.1.0.1  0.25    12  self  yes      10.1.0.101,
+      `NODE               STATUS    ADDRESS   LOAD  FLOWS  MODE  ELIGIBLE  ANNOUNCES
+                                              SENT
+web-1 (this node)  alive     10.1.0.1  0.25     12  self  yes       10.1.0.101,
                                                                     10.1.0.102,
                                                                     10.1.0.103
-web-2              draining    10.1.0.1  0.25    12  mac   yes      -
+web-2              draining  10.1.0.1  0.25     12  mac   yes       -
                    (for 3
                    min)
-no room for REPORT, HOMES: a wider terminal or a pipe shows all`,
+hidden columns: UPDATED, PREFERRED VIPS (widen the terminal or use a pipe)`,
     )
   })
 

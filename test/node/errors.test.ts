@@ -33,7 +33,7 @@ describe('the error table', () => {
 
 test.each([
   ['EACCES', { remedy: 'run this as root, or as a user who may read the file' }],
-  ['EIO', { remedy: 'look at its path and its file system' }],
+  ['EIO', { remedy: 'check the path and the file system' }],
   ['ENOENT', {}],
 ])('a file that is unreadable with %s', (errno, remedy) => expect(remedyForUnreadable(errno)).toEqual(remedy))
 
@@ -68,18 +68,23 @@ describe('error output', () => {
       9,
       ['dpr: E_NO_TUN: no such device; Load the driver'],
     ],
-    ['a bug', plain, 1, ['dpr: E_INTERNAL: x is not a function; run again with DPR_DEBUG=1 and report what it prints']],
+    [
+      'a bug',
+      plain,
+      1,
+      ['dpr: E_INTERNAL: x is not a function; run the command again with DPR_DEBUG=1 and report the output'],
+    ],
     [
       'an unknown code',
       Object.assign(new Error('open failed'), { code: 'EMFILE' }),
       1,
-      ['dpr: E_INTERNAL: open failed; run again with DPR_DEBUG=1 and report what it prints'],
+      ['dpr: E_INTERNAL: open failed; run the command again with DPR_DEBUG=1 and report the output'],
     ],
     [
       'a thrown value that is not an Error',
       'text',
       1,
-      ['dpr: E_INTERNAL: text; run again with DPR_DEBUG=1 and report what it prints'],
+      ['dpr: E_INTERNAL: text; run the command again with DPR_DEBUG=1 and report the output'],
     ],
     [
       'multi-line command output',

@@ -125,7 +125,7 @@ describe('over the control socket', () => {
   test('limits the number of followers, and frees a slot when one disconnects', async () => {
     const inquiry = new EventInquiry(book)
     const followers = Array.from({ length: 8 }, () => inquiry.answer({ follow: 'true' }) as Readable)
-    expect(() => inquiry.answer({ follow: 'true' })).toThrow('8 others follow')
+    expect(() => inquiry.answer({ follow: 'true' })).toThrow('8 clients are already following')
     const closed = new Promise((resolve) => followers[0]!.once('close', resolve))
     followers[0]!.destroy()
     await closed
@@ -137,7 +137,7 @@ describe('over the control socket', () => {
     [{ within: '-1' }, 'within is "-1"'],
     [{ within: '9999999999999' }, 'within is'],
     [{ follow: 'yes' }, 'follow is "yes"'],
-    [{ type: 'path' }, 'type is not understood'],
+    [{ type: 'path' }, 'unknown parameter type'],
   ])('refuses %j', (words, message) => {
     expect(() => new EventInquiry(book).answer(words)).toThrow(message)
   })
@@ -154,13 +154,13 @@ describe('membership events', () => {
 
   test.each([
     [bookedEvent({ type: 'joined', member: h2 }), 'member-joined h2: at 10.1.0.2, version 1.2.3'],
-    [become('suspect', 'alive'), 'member-suspect h2: it does not answer probes'],
-    [become('alive', 'suspect'), 'member-alive h2: it refuted the suspicion'],
-    [become('alive', 'dead'), 'member-alive h2: it is back, it was dead'],
-    [become('dead', 'suspect'), 'member-dead h2: nothing was heard of it in time, it was suspect'],
+    [become('suspect', 'alive'), 'member-suspect h2: not responding to probes'],
+    [become('alive', 'suspect'), 'member-alive h2: refuted the suspicion'],
+    [become('alive', 'dead'), 'member-alive h2: rejoined (previous status: dead)'],
+    [become('dead', 'suspect'), 'member-dead h2: no response before the timeout (previous status: suspect)'],
     [
       become('dead', 'alive', 'daemon-only'),
-      'member-dead h2: its gossip port refuses: the daemon is gone, its host lives',
+      'member-dead h2: gossip port refuses connections: the host is up but the daemon is not running',
     ],
     [
       bookedEvent({
@@ -168,11 +168,11 @@ describe('membership events', () => {
         member: { ...memberOf('h2', { restartLeaseMs: 10_000 }), status: 'dead', deadReason: 'daemon-only' },
         from: 'alive',
       }),
-      'member-dead h2: it restarts, and its host goes on',
+      'member-dead h2: the daemon is restarting; the host is up',
     ],
-    [become('left', 'alive'), 'member-left h2: it said goodbye'],
-    [leave({ draining: true }), 'member-left h2: it said goodbye after draining'],
-    [leave({ draining: true, restartLeaseMs: 10_000 }), 'member-left h2: it said goodbye'],
+    [become('left', 'alive'), 'member-left h2: left gracefully'],
+    [leave({ draining: true }), 'member-left h2: left gracefully after draining'],
+    [leave({ draining: true, restartLeaseMs: 10_000 }), 'member-left h2: left gracefully'],
     [bookedEvent({ type: 'stranger', address: '10.9.9.9', reason: 'no key' }), 'stranger undefined: 10.9.9.9: no key'],
   ])('%j', (event, text) => {
     expect(`${event!.type} ${event!.member}: ${event!.why}`).toBe(text)

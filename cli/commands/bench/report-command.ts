@@ -39,7 +39,7 @@ export function datapathsOf(flag: 'tun' | 'bpf' | 'all'): readonly ('tun' | 'bpf
 function seedOf(text: string): number {
   const seed = wholeNumber('seed', text)
   if (seed <= SEED_MAX) return seed
-  throw new NodeError('E_USAGE', `--seed is ${text}`, { remedy: `use a whole number up to ${SEED_MAX}` })
+  throw new NodeError('E_USAGE', `--seed is ${text}`, { remedy: `use an integer up to ${SEED_MAX}` })
 }
 
 interface BenchCommand {

@@ -8,8 +8,8 @@ import { jsonText } from '../../output.ts'
 export default class ConfigCheck extends Command {
   static override summary = 'Validate a configuration file.'
   static override description =
-    'Validates the file, and the keys and certificates that it references if the current user can read them. Needs no ' +
-    'daemon and changes nothing. Exits with 0 if the file is valid, otherwise with 4. To check the host, use ' +
+    'Validates the file, and the keys and certificates that it references if the current user can read them. Needs ' +
+    'no daemon and changes nothing. Exits with 0 if the file is valid, otherwise with 4. To check the host, use ' +
     'dpr doctor.'
   static override examples = [
     '<%= config.bin %> config check',

@@ -93,7 +93,8 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
       h(
         'footer',
         { class: 'quiet' },
-        `Times come from the clock of ${cluster.by} and are shown in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`,
+        `Times come from the clock of ${cluster.by} ` +
+          `and are shown in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`,
       ),
   )
 }

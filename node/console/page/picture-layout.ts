@@ -1,6 +1,6 @@
 /**
- * Layout of the topology diagram. Node tiles are grouped by segment. Arrows run in a band above each row of tiles and in
- * the gaps between columns, so they never cross a tile, a segment title or a flow count. Pure.
+ * Layout of the topology diagram. Node tiles are grouped by segment. Arrows run in a band above each row of tiles and
+ * in the gaps between columns, so they never cross a tile, a segment title or a flow count. Pure.
  *
  *     lan-a                          segment title
  *       ┌─────────────┬──────────┐   band, with one track per entry node

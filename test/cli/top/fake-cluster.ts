@@ -113,7 +113,10 @@ export const flows: ClusterFlowsJson = {
   silent: [],
 }
 
-export const trace: ClusterTraceJson = { host: 'h1', facts: [['packet', 'goes to h3 by mac: the flow is known']] }
+export const trace: ClusterTraceJson = {
+  host: 'h1',
+  facts: [['packet', 'forwarded to h3 by mac: matches a flow entry']],
+}
 
 export interface FakeDaemon {
   /** Requests that came, as `POST /v1/drain`. */

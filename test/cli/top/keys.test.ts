@@ -85,7 +85,7 @@ test('opening a flow from the list shows its trace', () => {
   const { state, errands } = after('<enter>', listed)
   const words = { host: 'h1', client: '10.9.0.9:40000', published: '10.2.0.1:80', protocol: 'tcp' }
   expect(errands).toEqual([{ ask: 'trace', words, serial: 2 }])
-  expect(shown(withTold(state, 2, { ok: true, answer: trace, at: AT }))).toContain('goes to h3 by mac')
+  expect(shown(withTold(state, 2, { ok: true, answer: trace, at: AT }))).toContain('forwarded to h3 by mac')
   expect(pageOf(after('<back> <back>', state).state).page.kind).toBe('hosts')
 })
 
@@ -106,7 +106,7 @@ describe('draining', () => {
   })
 
   test('another node: shows the command to run there', () => {
-    expect(footer(after('d').state)).toBe('this daemon is h1’s; on h2 run: dpr node drain')
+    expect(footer(after('d').state)).toBe('connected to h1; run dpr node drain on h2')
   })
 })
 

@@ -52,26 +52,24 @@ test.each([
     80,
     24,
     [
-      '1 of 7 hosts serves; dead: h7; refusing tcp/80: h1, h2, h3, h4',
+      '1 of 7 nodes serving; dead: h7; refusing tcp/80: h1, h2, h3, h4',
       'overloaded: h5 (load 2.27); draining: h6',
-      'average load 0.50; 280 flows; 42 new/s, 2800 packets/s; as h1 sees it   03:12:07',
+      'average load 0.50; 280 flows; 42 new/s, 2800 packets/s; as seen by h1   03:12:07',
     ],
   ],
-  [40, 24, ['1 of 7 hosts serves; dead: h7', 'refusing tcp/80: h1, h2, h3, h4; …']],
-  [40, 8, ['1 of 7 hosts serves; dead: h7; …', 'average load 0.50; 280 flows;…  03:12:07']],
+  [40, 24, ['1 of 7 nodes serving; dead: h7', 'refusing tcp/80: h1, h2, h3, h4; …']],
+  [40, 8, ['1 of 7 nodes serving; dead: h7; …', 'average load 0.50; 280 flows;…  03:12:07']],
 ])('the most important facts come first, in %d columns and %d rows', (columns, rows, lines) => {
   const shown = text(withLive(beginning(columns, rows), live(TROUBLED))).split('\n')
   expect(shown.slice(0, lines.length)).toEqual(lines)
 })
 
 test('stale data is marked at every terminal size', () => {
-  expect(text({ ...withLive(beginning(40, 8), live(TROUBLED)), lost: 'gone' })).toMatch(/…  OLD, 03:12:07$/mu)
+  expect(text({ ...withLive(beginning(40, 8), live(TROUBLED)), lost: 'gone' })).toMatch(/…  STALE, 03:12:07$/mu)
 })
 
 test('a terminal that is too small shows the required size', () => {
-  expect(text(withLive(beginning(39, 24), live(many)))).toBe(
-    'dpr top needs 40 columns and 8 rows;\nhere are 39 and 24. q ends',
-  )
+  expect(text(withLive(beginning(39, 24), live(many)))).toBe('terminal too small (39x24): dpr top\nneeds 40x8. q quits')
 })
 
 test('columns stay aligned with wide characters in a name', () => {
@@ -90,7 +88,7 @@ test('problems are listed below the nodes', () => {
 
 test('a node page shows services, load and events', () => {
   const shown = text(turned(withLive(beginning(100, 40), live(many)), { page: PAGES[1]! }))
-  expect(shown).toContain('load          0.30 by flows; the average is 0.50')
+  expect(shown).toContain('load           0.30 by flows; cluster average 0.50')
   expect(shown).toContain('█')
   expect(
     text(turned(withLive(beginning(100, 40), live(many, [happening({ member: 'h3' })])), { page: PAGES[1]! })),
@@ -100,7 +98,7 @@ test('a node page shows services, load and events', () => {
 test('piped output has every node and no key hints', () => {
   const all = printed(withLive(beginning(Infinity, Infinity), live(many)))
   expect(all.match(/^ *h\d+ /gmu)).toHaveLength(300)
-  expect(all).not.toContain('q: end')
+  expect(all).not.toContain('q: quit')
 })
 
 test('a failed request shows the reason', () => {
@@ -108,7 +106,7 @@ test('a failed request shows the reason', () => {
     serial: 5,
     page: { kind: 'host', id: 'id-h3', name: 'h3' },
   })
-  expect(text(withTold(state, 5, { ok: false, why: 'it cannot be reached' }))).toContain('it cannot be reached')
+  expect(text(withTold(state, 5, { ok: false, why: 'node is unreachable' }))).toContain('node is unreachable')
 })
 
 test.each([

@@ -16,7 +16,7 @@ const WEB = { service: 'tcp/80', health: 'healthy', sinceMs: null } as const
 const REFUSED = { ...WEB, health: 'refused', sinceMs: 12_000 } as const
 const FAILING = { service: 'tcp/443', health: 'failing', sinceMs: 60_000 } as const
 
-describe('a host', () => {
+describe('a node', () => {
   test.each<[name: string, changes: Partial<KnownHost>, tone: string, text: string]>([
     ['that is well', {}, 'good', 'alive'],
     ['whose daemon is dead', { status: 'dead', deadReason: 'daemon-only' }, 'bad', 'dead (daemon-only)'],
@@ -58,26 +58,26 @@ describe('a host', () => {
       'that lacks a service of this node',
       { services: [WEB, { ...REFUSED, service: 'tcp/25', missing: true }] },
       'doubtful',
-      'partly refusing (has no tcp/25)',
+      'partly refusing (tcp/25 not configured)',
     ],
-    ['with no working path', { eligible: false, mode: null }, 'doubtful', 'cut off'],
+    ['with no working path', { eligible: false, mode: null }, 'doubtful', 'unreachable'],
     ['that is this node, alone', { eligible: false, self: true }, 'good', 'alive'],
     ['that is full', { load: 1 }, 'good', 'alive'],
     ['that is overloaded', { load: 2.271 }, 'doubtful', 'overloaded (load 2.27)'],
     [
       'that did not report its status',
-      { own: null, silent: 'it cannot be reached' },
+      { own: null, silent: 'node is unreachable' },
       'doubtful',
-      'no answer (it cannot be reached)',
+      'unresponsive (node is unreachable)',
     ],
     ['that is too old to report its status', { own: null, silent: TOO_OLD }, 'doubtful', 'older version'],
-    ['that balances nothing', own({ steering: 'open' }), 'bad', 'steering open'],
-    ['that stood still', own({ unsure: true }), 'doubtful', 'unsure'],
+    ['that has failed open', own({ steering: 'open' }), 'bad', 'fail-open'],
+    ['that stalled', own({ unsure: true }), 'doubtful', 'stalled'],
     [
       'with several problems, most severe first',
       { ...own({ steering: 'open' }), load: 1.2, services: [WEB, FAILING] },
       'bad',
-      'steering open, overloaded (load 1.20), partly failing (tcp/443 failing for 1 min)',
+      'fail-open, overloaded (load 1.20), partly failing (tcp/443 failing for 1 min)',
     ],
   ])('%s', (_name, changes, tone, text) => {
     const [host] = toldHosts([peer('h1', changes)])

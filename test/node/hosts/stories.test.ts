@@ -38,14 +38,14 @@ const DRAIN = `
   1.5 h3 announcer h2 10.1.0.101: it took it over`
 
 test.each<[name: string, lines: string, said: string[]]>([
-  ['a drain', DRAIN, ['doubtful h1 was drained; h2 has 10.1.0.101 now']],
+  ['a drain', DRAIN, ['doubtful h1 was drained; h2 now owns 10.1.0.101']],
   [
     'an undrain shortly after a drain',
     `${DRAIN}
   6.0 h1 undrained - -: it takes new connections again, as it was told
   6.1 h1 claimed h2 10.1.0.101: its home, got it back from h2
   6.2 h2 released h1 10.1.0.101: its home is back`,
-    ['doubtful h1 was drained; h2 has 10.1.0.101 now', '- h1 takes new connections again; it has 10.1.0.101 now'],
+    ['doubtful h1 was drained; h2 now owns 10.1.0.101', '- h1 accepts new connections again; it now owns 10.1.0.101'],
   ],
   [
     'a node failure and recovery',
@@ -57,7 +57,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   6.0 h2 flows-reset h3 -: its host is gone
   9.0 h1 member-alive h3 -: it answers
   9.4 h1 path h3 -: packets reach it`,
-    ['bad h3 is dead; h2 has 10.1.0.103 now', '- h3 is back'],
+    ['bad h3 is dead; h2 now owns 10.1.0.103', '- h3 is back up'],
   ],
   [
     'a restart, and a briefly unresponsive node',
@@ -66,7 +66,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.5 h1 member-suspect h2 -: no answer
   2.0 h2 started - -: version 1
   9.0 h1 member-suspect h3 -: no answer`,
-    ['doubtful h2 was restarted', 'doubtful h3 did not answer for a moment'],
+    ['doubtful h2 was restarted', 'doubtful h3 was briefly unresponsive'],
   ],
   [
     'two nodes join and report events about other nodes',
@@ -76,7 +76,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.1 h3 announcer h2 10.1.0.102: its home
   1.2 h2 claimed - 10.1.0.102: its home
   1.3 h3 claimed - 10.1.0.103: its home`,
-    ['- h2 has joined; it has 10.1.0.102 now', '- h3 has joined; it has 10.1.0.103 now'],
+    ['- h2 joined; it now owns 10.1.0.102', '- h3 joined; it now owns 10.1.0.103'],
   ],
   [
     'two nodes at once, where h10 must not match h1',
@@ -85,7 +85,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.1 h10 draining - -: it takes nothing new, as it was told
   1.3 h2 claimed h10 10.1.0.110: got it from h10, which drains
   1.4 h3 claimed h1 10.1.0.101: got it from h1, which drains`,
-    ['doubtful h1 was drained; h3 has 10.1.0.101 now', 'doubtful h10 was drained; h2 has 10.1.0.110 now'],
+    ['doubtful h1 was drained; h3 now owns 10.1.0.101', 'doubtful h10 was drained; h2 now owns 10.1.0.110'],
   ],
   [
     'a VIP move, a health change and an unrelated event',
@@ -96,7 +96,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   30.0 h1 health - -: tcp/80 is healthy
   31.0 h1 of-a-later-version - -: nobody knows`,
     [
-      '- h2 has 10.1.0.101 now',
+      '- h2 now owns 10.1.0.101',
       'bad h1: tcp/80 is refused: nobody listens there',
       '- h1: tcp/80 is healthy',
       '- h1: nobody knows',

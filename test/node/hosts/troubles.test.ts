@@ -19,7 +19,7 @@ function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
       self: at === 0,
       own:
         own === null ? null : { ...hostJson(status(), [], { packets: 0, lastEvent: 0 }), services: [SERVICE], ...own },
-      silent: own === null ? 'no answer within 700 ms' : null,
+      silent: own === null ? 'no response within 700 ms' : null,
       ...changes,
     })),
   }
@@ -46,8 +46,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       {},
     ],
     [
-      'bad h2, for 3.0 s: its daemon does not run; its open connections go on; start it there: systemctl start dpr',
-      'bad h3, for 1 min: nothing is heard of it: it is off, or cut off; look whether it runs, and whether others reach 10.1.0.1; if it is gone for good, dpr peers forget h3',
+      'bad h2, for 3.0 s: the daemon is not running, but existing connections continue; run systemctl start dpr on that node',
+      'bad h3, for 1 min: the host is down or unreachable; check that the host is running and that peers can reach 10.1.0.1; if it was removed permanently, run dpr peers forget h3',
     ],
   ],
   [
@@ -69,11 +69,11 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     'a failing server without a warning from its node',
     [{}, { services: ill('failing'), eligible: false }],
     [
-      'bad h2, for 9.0 s: its server fails: tcp/80 failing for 9.0 s; look there at the server; dpr status says what its checks find',
+      'bad h2, for 9.0 s: all services are unhealthy: tcp/80 failing for 9.0 s; check the backend server on that node; dpr status shows the health check results',
     ],
   ],
   [
-    'drained, and forgotten',
+    'drained for a long time',
     [
       {},
       {
@@ -84,7 +84,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       },
     ],
     [
-      'doubtful h2, for 2.0 h: it takes no new connections, since somebody drained it; when it is to serve again, there: dpr node undrain',
+      'doubtful h2, for 2.0 h: the node is drained and accepts no new connections; to return it to service, run dpr node undrain on that node',
     ],
   ],
   [
@@ -94,7 +94,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { load: 1.5, own: { warnings: ['room is short'], warningsForMs: [9_000], overloadedForMs: 30_000 } },
     ],
     [
-      'doubtful h2, for 30.0 s: it has more load than it can carry; add a host, or look there at what takes the processor',
+      'doubtful h2, for 30.0 s: the node is overloaded; add a node, or check what is using the CPU on that node',
       'doubtful h1, h2, for 9.0 s: room is short',
     ],
   ],
@@ -105,7 +105,9 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
       { own: { version: '1.0.0', warnings: ['h1, h2 have version 2.0.0; this node has 1.0.0'] } },
     ],
-    ['doubtful h3: version 1.0.0, where most have 2.0.0; let all have the same, one host after another'],
+    [
+      'doubtful h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
+    ],
   ],
   [
     'a version without status reports, one failed check, and an intentional TUN datapath',
@@ -116,8 +118,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: null, silent: 'its version cannot be asked for this', version: '0.0.1' },
     ],
     [
-      'doubtful h4: version 0.0.1, where most have VERSION; let all have the same, one host after another',
-      'doubtful h2: tcp/80 failed its latest check: connection refused; if that goes on, others get its clients; look there at the server',
+      'doubtful h4: running version 0.0.1, while most nodes run VERSION; bring all nodes to the same version, one node at a time',
+      'doubtful h2: tcp/80 failed its last health check: connection refused; check the backend server on that node; if the failures continue, its traffic goes to other nodes',
     ],
   ],
   [
@@ -127,15 +129,15 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
     ],
     [
-      'doubtful h2, for 1.0 s: it runs the slower engine: this kernel is too old',
-      'doubtful h1: tcp/80 has no health check: if its server hangs, it goes on getting clients; add to the service in the configuration: check: { type: tcp }, or check: { type: web } for a web server',
+      'doubtful h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
+      'doubtful h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp } to the service in the configuration, or check: { type: web } for a web server',
     ],
   ],
   [
     'a node that reaches no peer is reported as isolated',
     [{}, { status: 'dead', statusForMs: 4_000 }, { status: 'dead', statusForMs: 5_000 }],
     [
-      'bad h1, for 4.0 s: it hears none of the 2 others, and is probably cut off itself; look at its network, and at the console of another host',
+      'bad h1, for 4.0 s: the node cannot reach any of its 2 peers and is probably isolated; check its network, and view the cluster from another node',
     ],
   ],
   [
@@ -149,7 +151,9 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
   [
     'no answer',
     [{}, { own: null }],
-    ['doubtful h2: it lives, and does not say how it is: no answer within 700 ms; look there: dpr status'],
+    [
+      'doubtful h2: the node is alive but did not report its status: no response within 700 ms; run dpr status on that node',
+    ],
   ],
   [
     'nodes that left, are starting or were reinstalled',
@@ -165,7 +169,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
 test('a VIP without an owner comes first', () => {
   const found = troubles(clusterOf([{ status: 'suspect' }, {}], [NOBODY]))
   expect(found.map(troubleText)[0]).toBe(
-    '10.1.0.102, for 4.0 s: nobody announces it (h2 is dead); dpr events --cluster says why',
+    '10.1.0.102, for 4.0 s: no node announces this VIP (h2 is dead); run dpr events --cluster to see why',
   )
   expect(found[0]).toMatchObject({ about: 'address', tone: 'bad' })
 })

@@ -120,11 +120,11 @@ describe('status of the whole cluster', () => {
     expect(hosts.map(({ name, silent }) => [name, silent])).toEqual([
       ['h1', null],
       ['h2', null],
-      ['h3', 'no answer within 2000 ms'],
+      ['h3', 'no response within 2000 ms'],
       ['h4', 'its version cannot be asked for this'],
-      ['h5', 'it cannot be reached'],
-      ['h6', 'it is dead'],
-      ['h7', 'its answer is not understood'],
+      ['h5', 'node is unreachable'],
+      ['h6', 'node is dead'],
+      ['h7', 'invalid response'],
     ])
     expect(hosts[0]!.own).toMatchObject({
       activeFlows: 42,
@@ -150,7 +150,7 @@ describe('events of the whole cluster', () => {
       ['h2', 1, -500],
       ['h1', 2, -100],
     ])
-    expect(silent).toEqual([{ name: 'h3', why: 'it has left' }])
+    expect(silent).toEqual([{ name: 'h3', why: 'node has left the cluster' }])
   })
 
   it('a response contains the latest events that fit', async () => {
@@ -254,7 +254,7 @@ describe('a queried node', () => {
     const { ask } = member('h1', { now: () => nowMs })
     const question = Buffer.from('{"about":"host","words":{}}')
     for (let i = 0; i < 40; i++) await ask(question)
-    await expect(ask(question)).rejects.toThrow('too often')
+    await expect(ask(question)).rejects.toThrow('rate limit exceeded')
     nowMs = 1_000
     await expect(ask(question)).resolves.toBeInstanceOf(Uint8Array)
   })
@@ -339,8 +339,8 @@ describe("a peer's response", () => {
   ])('that decompresses to $what is rejected before parsing', async ({ json }) => {
     const asked = survey(json)
     const parse = vi.spyOn(JSON, 'parse')
-    expect((await asked.status()).hosts[0]!.silent).toBe('its answer is not understood')
-    expect((await asked.events({})).silent).toEqual([{ name: 'h2', why: 'its answer is not understood' }])
+    expect((await asked.status()).hosts[0]!.silent).toBe('invalid response')
+    expect((await asked.events({})).silent).toEqual([{ name: 'h2', why: 'invalid response' }])
     await expect(asked.flows({})).resolves.toMatchObject({ matched: 0, silent: [{ name: 'h2' }] })
     await expect(asked.history('h2')).rejects.toMatchObject({ code: 'E_CONTROL_FAILED' })
     expect(parse).not.toHaveBeenCalled()
