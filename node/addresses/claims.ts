@@ -377,7 +377,8 @@ function hasOwnNumber(
     if (other === undefined) known.set(number, address)
     else
       refused.push(
-        `${by} publishes ${address}, whose hash collides with that of ${other}: the address is rejected; use a different one`,
+        `${by} publishes ${address}, whose hash collides with that of ${other}: ` +
+          'the address is rejected; use a different one',
       )
     return other === undefined
   }

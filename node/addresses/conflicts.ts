@@ -63,7 +63,9 @@ export class ConflictWatch {
     if (claim.isTold || (member !== undefined && atMs - claim.firstMs < HANDOVER_MS)) return
     claim.isTold = true
     const who = member === undefined ? `${mac}, a host outside the cluster,` : `${member.record.name} (${mac})`
-    const why = `address conflict: ${who} also uses VIP ${address}, which this node announces; some clients reach that host instead`
+    const why =
+      `address conflict: ${who} also uses VIP ${address}, which this node announces; ` +
+      'some clients reach that host instead'
     this.#warnings.raise(aboutOf(key), why)
     this.#book.record({ type: 'address-conflict', address, ...(member && { member: member.record.name }), why }, 'warn')
   }

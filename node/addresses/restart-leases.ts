@@ -3,7 +3,7 @@
  * (`restartLeaseMs`). Until the lease expires, its VIPs do not fail over and its connections are not reset, even if it
  * appears dead. A lease starts when this node receives it, so clocks need not be synchronized.
  *
- *     no lease ──record has lease > 0──▶ restarting ──lease expires──▶ overdue ──record has lease 0 (serving)──▶ no lease
+ *   no lease ──lease advertised──▶ restarting ──lease expires──▶ overdue ──node serves again──▶ no lease
  *
  * The old daemon advertises the lease when it exits, and the new daemon advertises it until it is serving. Both count
  * as one restart and do not renew the lease; otherwise a crash-looping daemon would block failover forever. If a peer

@@ -434,7 +434,7 @@ export class ControlPlane {
 
   // ---- state outside the cluster state
 
-  /** Records whether this host's server answered one local UDP flow. Other backend nodes are compared with these samples. */
+  /** Records whether the local server answered a UDP flow. Other backend nodes are compared with these samples. */
   observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean): void {
     this.#ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs())
   }

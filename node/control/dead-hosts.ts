@@ -159,7 +159,7 @@ export interface HostQuestion {
  *                       same time. A host with several interfaces also gets the routed probe.
  *   other segment ────▶ ICMP and TCP to the node IP. Witnesses: live peers on the target's segments with a recent load
  *                       report, because an unreachable segment is not a dead host. If there are none, any live peer.
- *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, because equal segment names may be different networks.
+ *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, since equal segment names may be different networks.
  *                       In a two-node cluster a local router is a weak witness: flows cannot continue without the tunnel.
  * @param routers returns the routers on a local interface, given this host's address on that interface
  */

@@ -23,7 +23,7 @@ import { WORKERS_MAX } from '../config/values.ts'
 import { NodeError } from '../errors.ts'
 import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
 
-/** Interval at which IPv6 addresses are polled. Netlink would report every router advertisement that renews a lifetime. */
+/** Poll interval for IPv6 addresses. Netlink would report every router advertisement that renews a lifetime. */
 const IPV6_POLL_MS = 1_000
 
 /** This host's interface on one L2 segment. `address` is the interface's own IP address, never a VIP. */

@@ -73,8 +73,8 @@ export function hostPlan(
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
   // An IPv6-only host cannot reply from an IPv4 address.
   const answerable = isStandIn(config.nodeAddress) ? all.filter(isIpv6Text) : all
-  // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version redirect
-  // only to nodes that accept their alias address.
+  // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version
+  // redirect only to nodes that accept their alias address.
   const ownAliases = arrivingOwn(config).map(({ inner }) => inner)
   const publishedAddresses = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
     ? answerable.filter((address) => !isInnerAddress(address) || ownAliases.includes(address))

@@ -114,18 +114,24 @@ function noAnswer(way: string, { answerAgeMs }: WayJson): string {
 /** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
 const CLOSED_MAX = 4
 
-/** Warns about live peers to which every path has failed its probes. */
+/**
+ * Warns about live peers to which every path has failed its probes. node/hosts/troubles.ts recognizes these warnings
+ * by the prefix "packets do not reach ".
+ */
 export function pathWarnings(paths: readonly PathJson[]): string[] {
   const closed = paths.filter(
     ({ mode, open, mac, ipip, nat }) => mode !== null && !open && ![mac, ipip, nat].some(isUnknown),
   )
   if (closed.length > CLOSED_MAX) {
-    return [`no working path to ${someOf(closed.map(({ name }) => name))}: this node redirects no new flows to them`]
+    return [
+      `packets do not reach ${someOf(closed.map(({ name }) => name))} from this node: ` +
+        'no new flows are redirected to them',
+    ]
   }
   return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {
     const port = encrypted ? 'The WireGuard UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
     const remedy = port === false ? '' : `. ${port} must be open in both directions`
-    return `no working path to ${name} (${reason}): this node redirects no new flows to it${remedy}`
+    return `packets do not reach ${name} from this node (${reason}): no new flows are redirected to it${remedy}`
   })
 }
 

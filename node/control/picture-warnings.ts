@@ -131,6 +131,9 @@ function nameWarnings(members: readonly Member[]): string[] {
     .map(([name, names]) => {
       const written = [...new Set(names)].filter((each) => each !== name)
       if (written.length === 0) return `${names.length} nodes are named ${name}`
-      return `${names.length} nodes have names that look like ${name}: some are spelled ${someOf(written.map((each) => seen(each)))}`
+      return (
+        `${names.length} nodes have names that look like ${name}: ` +
+        `some are spelled ${someOf(written.map((each) => seen(each)))}`
+      )
     })
 }

@@ -1,7 +1,7 @@
 /**
- * Chooses the addresses from which programs on this host may connect to another node's IP. In node-IP mode the entry node must
- * serve such connections itself: redirected to this host, their source would be a local address, and the reply would never
- * leave. Pure.
+ * Lists the source addresses that programs on this host may use to connect to another node's IP. In node-IP mode the
+ * entry node must serve such connections itself. If it redirected them to this host, their source would be a local
+ * address, and the reply would never leave the host. Pure.
  */
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import { SOURCE_ADDRESSES_MAX } from '../../gossip/types.ts'

@@ -107,7 +107,10 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     case 'entry':
       return 'matches a flow entry'
     case 'entry-held':
-      return `${to ?? 'the backend node'} is unresponsive; packets are silently dropped until it recovers, because a RST would end the flow`
+      return (
+        `${to ?? 'the backend node'} is unresponsive; ` +
+        `packets are silently dropped until it recovers, because a RST would end the flow`
+      )
     case 'entry-reset':
       return `${to ?? 'the backend node'} is down or has rebooted, so the connection no longer exists`
     case 'entry-gone':
@@ -151,7 +154,10 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     case 'orphan-previous':
       return "flow miss; the previous VIP owner's daemon is dead, but its kernel may still have the connection"
     case 'orphan-guessed':
-      return 'flow miss shortly after startup; the local kernel may have accepted the connection while no daemon was running'
+      return (
+        'flow miss shortly after startup; ' +
+        'the local kernel may have accepted the connection while no daemon was running'
+      )
     case 'orphan-asked':
       return 'flow miss; peers are asked which node has the connection'
     case 'orphan-absent':
@@ -167,7 +173,10 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
 
 function ownScore(table: TraceJson['table']): string {
   if (table?.localLimit === 0) return 'this node takes no new flows'
-  return `this node's score is ${table?.live?.scores[0]?.score.toFixed(1)}, and new flows stay local up to ${table?.live?.keepUpTo.toFixed(1)}`
+  return (
+    `this node's score is ${table?.live?.scores[0]?.score.toFixed(1)}, ` +
+    `and new flows stay local up to ${table?.live?.keepUpTo.toFixed(1)}`
+  )
 }
 
 function scoresText({ scores }: NonNullable<NonNullable<TraceJson['table']>['live']>): string {

@@ -26,7 +26,10 @@ const THRESHOLDS = { rise: 2, fall: 3 }
 const STABLE_PROBE_MS = 3_000
 /** How long a refusal stays valid if later probes get no reply because of ICMP rate limiting. */
 const REFUSAL_LIFETIME_MS = 15_000
-/** Scans with new handshakes that overrule refused probes. One is not enough: a server's last handshakes are reported late. */
+/**
+ * Number of scans with new client handshakes needed to override refused probes. One is not enough, because a stopped
+ * server's last handshakes are reported late.
+ */
 const OVERRULING_SCANS = 2
 /** Maximum number of probes per scan. Addresses are probed round-robin. */
 export const PROBES_MAX = 32

@@ -27,7 +27,7 @@ export interface ProbePaths {
   translations: () => Promise<Translations>
 }
 
-/** Probes each target's destinations in order until one does not refuse. Targets that share a destination share its probe. */
+/** Probes each target's destinations in order until one does not refuse. Each destination is probed only once. */
 export function probeAll(targets: readonly ProbeTarget[], paths: ProbePaths): Promise<ProbeResult[]> {
   const started = new Map<string, Promise<ProbeResult>>()
   return Promise.all(

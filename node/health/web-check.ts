@@ -26,7 +26,7 @@ const BODY_BYTES_MAX = 65_536
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
 const PATIENCE_MS = 30_000
-/** After a response, the next request waits this multiple of the fastest recent response time, but at most `REST_MS_MAX`. */
+/** The next request is delayed by this multiple of the fastest recent response time, capped at `REST_MS_MAX`. */
 const REST_FACTOR = 20
 const REST_MS_MAX = 10_000
 /**

@@ -1,4 +1,4 @@
-/** Programs that run on announce and release: real processes, in a directory of the test's own. */
+/** Announce and release hooks, run as real processes in a temporary directory. */
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -41,7 +41,7 @@ async function failed(run: Promise<string | undefined>): Promise<string | undefi
 const RUN = { hook: 'announce', address: '10.1.0.101', epoch: 4, reason: 'took-over' } as const
 
 describe('a hook', () => {
-  it('gets address, epoch and reason, as arguments and in its environment', async () => {
+  it('gets the address, epoch and reason as arguments and environment variables', async () => {
     const announce = script('tells', 'echo "$* $DPR_HOOK $DPR_ADDRESS $DPR_EPOCH $DPR_REASON $DPR_NODE" > told')
     expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toBeUndefined()
     expect(readFileSync(join(directory, 'told'), 'utf8')).toBe(
@@ -50,15 +50,15 @@ describe('a hook', () => {
   })
 
   const failures: [name: string, body: string, why: RegExp][] = [
-    ['ends with another code than 0', 'echo no such address >&2; exit 3', /^it ended with 3: no such address$/],
-    ['is killed', 'kill -9 $$', /^it ended by SIGKILL$/],
+    ['exits with a non-zero code', 'echo no such address >&2; exit 3', /^exit code 3: no such address$/],
+    ['is killed', 'kill -9 $$', /^killed by SIGKILL$/],
   ]
-  it.each(failures)('that %s has failed', async (name, body, why) => {
+  it.each(failures)('fails if it %s', async (name, body, why) => {
     const announce = script(name.replaceAll(' ', '-'), body)
     expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toMatch(why)
   })
 
-  it('that takes too long has failed, and ends with all that it has started', async () => {
+  it('fails on timeout and is killed with all its child processes', async () => {
     const announce = script('api-call', 'sleep 600 & echo $! > called; wait')
     const failure = new AddressHooks({ announce }, 'h1').run(RUN)
     const left = await untilPasses(() =>
@@ -67,7 +67,7 @@ describe('a hook', () => {
     vi.advanceTimersByTime(1_999)
     expect(isRunning(left)).toBe(true)
     vi.advanceTimersByTime(1)
-    expect(await failed(failure)).toBe('it took more than 2000 ms')
+    expect(await failed(failure)).toBe('timed out after 2000 ms')
     await eventually(
       'the process that it has started',
       () => isRunning(left),
@@ -75,7 +75,7 @@ describe('a hook', () => {
     )
   })
 
-  it('that leaves something running, which holds its output, has succeeded all the same', async () => {
+  it('succeeds even if a background child keeps its output open', async () => {
     const announce = script('leaves', 'sleep 600 & echo $! > left')
     expect(await failed(new AddressHooks({ announce }, 'h1').run(RUN))).toBeUndefined()
     const left = Number(readFileSync(join(directory, 'left'), 'utf8'))
@@ -83,27 +83,27 @@ describe('a hook', () => {
     process.kill(left, 'SIGKILL')
   })
 
-  it('that is not there has failed; none at all has not', async () => {
+  it('fails if the file is missing, but succeeds if no hook is configured', async () => {
     expect(await new AddressHooks({ announce: '/no/such/file' }, 'h1').run(RUN)).toMatch(/ENOENT/)
     expect(await new AddressHooks({}, 'h1').run(RUN)).toBeUndefined()
   })
 
   it.each([
-    ['windows', '#!/bin/sh\r\nexit 0\r\n', /ENOENT: its lines end as on Windows \(CR LF\)$/],
-    ['elsewhere', '#!/no/such/sh -e\nexit 0\n', /ENOENT: is there \/no\/such\/sh -e\?$/],
-  ])('whose interpreter is not found says why: %s', async (name, text, why) => {
+    ['windows', '#!/bin/sh\r\nexit 0\r\n', /ENOENT: the script has Windows line endings \(CR LF\)$/],
+    ['elsewhere', '#!/no/such/sh -e\nexit 0\n', /ENOENT: check that the interpreter \/no\/such\/sh -e exists$/],
+  ])('explains a missing interpreter: %s', async (name, text, why) => {
     const announce = join(directory, name)
     writeFileSync(announce, text, { mode: 0o755 })
     expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toMatch(why)
   })
 
-  it('that the system does not even start has failed', async () => {
+  it('fails if it cannot be spawned', async () => {
     const announce = script('fine', 'exit 0')
     const reason = 'x'.repeat(1 << 20)
     expect(await new AddressHooks({ announce }, 'h1').run({ ...RUN, reason })).toMatch(/E2BIG/)
   })
 
-  it('has failed where no file descriptor is left, and succeeds once there are some', () => {
+  it('fails without free file descriptors, and succeeds once some are free', () => {
     const program = `
       import { closeSync, openSync } from 'node:fs'
       import { AddressHooks } from '${new URL('../../../node/addresses/address-hooks.ts', import.meta.url).pathname}'
@@ -118,7 +118,7 @@ describe('a hook', () => {
     expect(told).toEqual([expect.stringMatching(/EMFILE/), 'none'])
   })
 
-  it('does not run for hundreds of addresses at once', { tags: 'long' }, async () => {
+  it('has a concurrency limit when hundreds of VIPs move', { tags: 'long' }, async () => {
     const announce = script('counts', 'touch at-$1; ls | grep -c ^at-10 >> at-once; sleep 0.3; rm at-$1')
     const hooks = new AddressHooks({ announce }, 'h1')
     const addresses = Array.from({ length: 3 * HOOKS_AT_ONCE_MAX }, (_, i) => `10.1.0.${i + 1}`)
@@ -129,7 +129,7 @@ describe('a hook', () => {
     expect(Math.max(...counts)).toBeLessThanOrEqual(HOOKS_AT_ONCE_MAX)
   })
 
-  it('on release is tried three times, and waits for the one before it', async () => {
+  it('gets three attempts on release, and waits for the previous hook', async () => {
     const announce = script('slow', 'sleep 0.2; echo announce >> order')
     const release = script('third', 'echo release >> order; [ $(grep -c release order) -eq 3 ]')
     const hooks = new AddressHooks({ announce, release }, 'h1')

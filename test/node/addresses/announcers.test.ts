@@ -1,4 +1,4 @@
-/** Members that announce a published address, since when, and why. */
+/** The owner of a service address, since when it has been the owner, and why. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { Announcers, type AnnouncerSources } from '../../../node/addresses/announcers.ts'
@@ -32,50 +32,54 @@ function watch() {
   }
 }
 
-describe('an address is announced by', () => {
+describe('the owner of a VIP is', () => {
   const home = memberOf('h9', { homes: [P] })
   const rows: [name: string, members: Member[], announcer: string | undefined][] = [
-    ['nobody, if nobody claims it', [home], undefined],
-    ['the only one that claims it', [claims('h1', 1), home], 'h1'],
-    ['the one with the highest epoch', [claims('h1', 1), claims('h2', 2)], 'h2'],
-    ['this node like any other', [claims('h1', 2, 'alive', true), claims('h2', 1)], 'h1'],
-    ['another one, if its claim is better than ours', [claims('h1', 2, 'alive', true), claims('h2', 3)], 'h2'],
+    ['no node, if there is no claim', [home], undefined],
+    ['the only claimant', [claims('h1', 1), home], 'h1'],
+    ['the claimant with the highest epoch', [claims('h1', 1), claims('h2', 2)], 'h2'],
+    ['this node, by the same rules', [claims('h1', 2, 'alive', true), claims('h2', 1)], 'h1'],
+    ['a peer whose claim outranks the local claim', [claims('h1', 2, 'alive', true), claims('h2', 3)], 'h2'],
     [
-      'the one with the highest rendezvous hash, if epochs are equal',
+      'the claimant with the highest rendezvous hash, if epochs are equal',
       [claims('h3', 1), claims('h1', 1, 'alive', true)],
       'h3',
     ],
-    ['a suspect still', [claims('h1', 2, 'suspect'), claims('h2', 1)], 'h1'],
-    ['no dead one', [claims('h1', 9, 'dead'), claims('h2', 1)], 'h2'],
-    ['no one that has left', [claims('h1', 9, 'left'), home], undefined],
+    ['a suspect claimant', [claims('h1', 2, 'suspect'), claims('h2', 1)], 'h1'],
+    ['never a dead node', [claims('h1', 9, 'dead'), claims('h2', 1)], 'h2'],
+    ['never a node that has left', [claims('h1', 9, 'left'), home], undefined],
   ]
   it.each(rows)('%s', (_name, members, announcer) => {
     expect(watch()(members).names).toEqual(announcer === undefined ? [] : [announcer])
     expect(watch()(members.toReversed()).names, 'in any order').toEqual(announcer === undefined ? [] : [announcer])
   })
 
-  it('the next one, if nobody answers for the best claim', () => {
+  it('the next claimant, if the best claim failed verification', () => {
     const doubts = new Map([[P, new Set(['id-h2'])]])
     expect(watch()([claims('h1', 1), claims('h2', 2)], 0, { doubts }).names).toEqual(['h1'])
   })
 })
 
-describe('since when and why', () => {
-  it('nobody, as far as a host knows that may be cut off: it goes on claiming, and announces nothing', () => {
+describe('time and reason of an owner change', () => {
+  it('no node while this node may be isolated: it keeps its claim but does not announce', () => {
     const look = watch()
     const members = [claims('h1', 1, 'alive', true), memberOf('h2')]
-    const reasons = new Map([[P, 'its home']])
-    expect(look(members, 1_000, { reasons })).toMatchObject({ names: ['h1'], row: { why: 'its home' } })
+    const reasons = new Map([[P, 'preferred owner']])
+    expect(look(members, 1_000, { reasons })).toMatchObject({ names: ['h1'], row: { why: 'preferred owner' } })
     expect(look(members, 2_000, { reasons, announced: new Set() })).toMatchObject({
       names: [],
-      row: { epoch: 0, sinceMs: 2_000, why: 'this host claims it, and announces nothing while it may be cut off' },
+      row: {
+        epoch: 0,
+        sinceMs: 2_000,
+        why: 'this node claims the VIP but may be isolated, so it does not announce it',
+      },
     })
   })
 
-  it('follows from what was seen before; what this node did is told elsewhere', () => {
+  it('is inferred from the previous state; changes of local claims are not reported here', () => {
     const look = watch()
     const idle = memberOf('h3', {}, { self: true })
-    expect(look([claims('h1', 1), idle], 1_000).row).toMatchObject({ sinceMs: 1_000, why: 'its home' })
+    expect(look([claims('h1', 1), idle], 1_000).row).toMatchObject({ sinceMs: 1_000, why: 'preferred owner' })
     expect(look([claims('h1', 1), idle], 2_000)).toMatchObject({ row: { sinceMs: 1_000 }, changes: [] })
     const dead = claims('h1', 1, 'dead')
     expect(look([dead, idle], 3_000)).toMatchObject({
@@ -83,49 +87,47 @@ describe('since when and why', () => {
       changes: [{ address: P, why: 'h1 is dead' }],
     })
     const heir = memberOf('h2', { announces: [{ address: P, epoch: 2 }] })
-    expect(look([dead, heir, idle], 4_000).changes).toEqual([
-      { address: P, member: 'h2', epoch: 2, why: 'it took it over' },
-    ])
+    expect(look([dead, heir, idle], 4_000).changes).toEqual([{ address: P, member: 'h2', epoch: 2, why: 'failover' }])
     const ours = memberOf('h3', { announces: [{ address: P, epoch: 3 }] }, { self: true })
-    const reasons = new Map([[P, 'got it from h2, which drains']])
+    const reasons = new Map([[P, 'taken over from h2, which is draining']])
     expect(look([dead, heir, ours], 5_000, { reasons })).toMatchObject({
-      row: { epoch: 3, why: 'got it from h2, which drains' },
+      row: { epoch: 3, why: 'taken over from h2, which is draining' },
       changes: [],
     })
   })
 })
 
-it('a host’s own address is told as clients know it', () => {
+it('an alias address is reported as its node IP', () => {
   const inner = '250.1.0.1'
   const host = (accepts: string[], rest: Partial<Member> = {}) =>
     memberOf('h1', { homes: [inner], own: [{ address: '10.1.0.1', inner }], accepts }, rest)
   const look = watch()
   look([host([])], 1_000)
   expect(look([host([inner])], 2_000).changes).toEqual([
-    { address: '10.1.0.1', member: 'h1', epoch: 0, why: 'its own address' },
+    { address: '10.1.0.1', member: 'h1', epoch: 0, why: 'node IP' },
   ])
   expect(look([host([inner], { status: 'dead' })], 3_000).changes).toEqual([
-    { address: '10.1.0.1', why: 'h1 is dead, and nobody else can have it' },
+    { address: '10.1.0.1', why: 'h1 is dead, and a node IP cannot fail over' },
   ])
 })
 
 describe('an anycast address', () => {
   const routes = (announced: boolean): Partial<MemberRecord> => ({ homes: [P], anycast: [{ address: P, announced }] })
 
-  it('is announced by all whose routes are out, since that has changed', () => {
+  it('is announced by all nodes with a route, and the time of the last change is recorded', () => {
     const look = watch()
     const first = [memberOf('h1', routes(true), { self: true }), memberOf('h2', routes(false))]
     expect(look(first, 1_000)).toMatchObject({
       names: ['h1'],
-      row: { why: 'the routes of h1 are out', sinceMs: 1_000 },
+      row: { why: 'route announced by h1', sinceMs: 1_000 },
     })
     const both = [memberOf('h1', routes(true), { self: true }), memberOf('h2', routes(true))]
     expect(look(both, 2_000)).toMatchObject({
       names: ['h1', 'h2'],
       row: { sinceMs: 2_000 },
-      changes: [{ address: P, why: 'the routes of h1, h2 are out' }],
+      changes: [{ address: P, why: 'route announced by h1, h2' }],
     })
     const none = [memberOf('h1', routes(false), { self: true }), memberOf('h2', routes(true), { status: 'dead' })]
-    expect(look(none, 3_000)).toMatchObject({ names: [], row: { why: 'no member’s routes are out' } })
+    expect(look(none, 3_000)).toMatchObject({ names: [], row: { why: 'no node announces a route' } })
   })
 })

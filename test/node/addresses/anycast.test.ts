@@ -1,4 +1,4 @@
-/** Hosts that announce an anycast address, and when they cease to. */
+/** Which nodes announce an anycast address, and when they withdraw the route. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord, MemberStatus } from '../../../gossip/types.ts'
 import { announcedByRoutes, type AnnouncingHost } from '../../../node/addresses/anycast.ts'
@@ -14,7 +14,7 @@ const self = memberOf('h1', routes(true), { self: true })
 const view = (...members: Member[]) => publishedView(members, RANGES, new Set())
 
 describe('an anycast address', () => {
-  it('is nobody’s to claim, and others have it when this host stops', () => {
+  it('is never claimed, and stays with the peers when this node stops', () => {
     const members = [self, memberOf('h2', routes(true))]
     const { addresses } = view(...members)
     expect(addresses).toMatchObject([{ address: A, isAnycast: true }])
@@ -23,7 +23,7 @@ describe('an anycast address', () => {
     expect(sharedAddresses(view(self).addresses, [self])).toEqual([])
   })
 
-  it('is an ordinary one as long as one of its homes answers ARP for it', () => {
+  it('is a floating VIP as long as one of its nodes answers ARP for it', () => {
     const { addresses } = view(self, memberOf('h2', { homes: [A] }))
     expect(announcedByOne(addresses)).toMatchObject([{ address: A }])
   })
@@ -39,15 +39,21 @@ describe('an anycast address', () => {
     status: MemberStatus,
     there: boolean,
   ][] = [
-    ['of a host that serves', serving, routes(true), 'alive', true],
-    ['of one that drains', leaving, routes(true), 'alive', false],
-    ['of one that can neither serve nor pass on', broken, routes(true), 'alive', false],
-    ['of one that drains, the other one being dead', leaving, routes(true), 'dead', true],
-    ['of one that drains, as the other one does', leaving, { ...routes(true), draining: true }, 'alive', true],
-    ['of one that drains, the other one being about to announce it', leaving, routes(false), 'alive', true],
-    ['of one whose server is dead, as the other one’s is', broken, { ...routes(true), services: ill }, 'alive', true],
+    ['on a serving node', serving, routes(true), 'alive', true],
+    ['on a draining node', leaving, routes(true), 'alive', false],
+    ['on a node that can neither serve nor redirect', broken, routes(true), 'alive', false],
+    ['on a draining node whose peer is dead', leaving, routes(true), 'dead', true],
+    ['on a draining node whose peer is draining too', leaving, { ...routes(true), draining: true }, 'alive', true],
+    ['on a draining node whose peer does not announce it yet', leaving, routes(false), 'alive', true],
+    [
+      'on a node whose server is down, like that of its peer',
+      broken,
+      { ...routes(true), services: ill },
+      'alive',
+      true,
+    ],
   ]
-  it.each(rows)('has its route %s', (_what, host, record, status, isThere) => {
+  it.each(rows)('route decision %s', (_what, host, record, status, isThere) => {
     const members = [self, memberOf('h2', record, { status })]
     const { addresses } = pictureOf({ members, ranges: RANGES })
     expect(announcedByRoutes(addresses, [A], host)).toEqual(isThere ? [A] : [])

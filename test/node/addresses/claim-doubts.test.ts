@@ -1,4 +1,6 @@
-/** Claims that nobody answers for: by a member that lies, or whose ARP answers are lost. Honest members keep their addresses. */
+/**
+ * Claims that fail ARP verification because the node lies or its ARP replies are lost. Correct nodes keep their VIPs.
+ */
 import { describe, expect, it } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import { addressOf, TakeoverNetwork } from './takeover-network.ts'
@@ -36,14 +38,14 @@ const told = (net: TakeoverNetwork, index: number) =>
     .events.filter(({ event }) => event.type === 'doubted')
     .map(({ event }) => event)
 
-describe('a claim that nobody answers for', () => {
+describe('a claim without ARP replies', () => {
   it.each([
     { epoch: 7, refusal: 'no' as const },
     { epoch: 7, refusal: 'yes' as const },
     { epoch: VERSION_MAX, refusal: 'no' as const },
     { epoch: VERSION_MAX, refusal: 'yes' as const },
   ])(
-    'with epoch $epoch, given up in words ($refusal): the home has it back, and keeps it',
+    'with epoch $epoch and a release that is only pretended ($refusal): the preferred owner regains and keeps the VIP',
     { tags: 'long' },
     async ({ epoch, refusal }) => {
       const net = await settled(1)
@@ -54,15 +56,15 @@ describe('a claim that nobody answers for', () => {
       expect(longestMs).toBeLessThan(OUTAGE_MS_MAX)
       expect(seen).toEqual(new Set(['0', '']))
       expect(told(net, 0)).toEqual([
-        { type: 'doubted', address: P0, member: 'h004', why: `h004 claims it and does not answer for it` },
+        { type: 'doubted', address: P0, member: 'h004', why: `h004 claims the VIP but does not answer ARP for it` },
       ])
       expect(net.host(0).takeover.warnings).toEqual([
-        `h004 claims ${P0} but does not answer ARP for it: this host ignores the claim`,
+        `h004 claims ${P0} but does not answer ARP for it: this node ignores the claim`,
       ])
     },
   )
 
-  it('raised again and again does not take the address twice', async () => {
+  it('does not take the VIP a second time by raising its epoch repeatedly', async () => {
     const net = await settled(2)
     for (let epoch = 5; epoch < 200; epoch += 10) {
       net.lie(4, [{ address: P0, epoch }])
@@ -72,7 +74,7 @@ describe('a claim that nobody answers for', () => {
   })
 
   it.each([3, VERSION_MAX])(
-    'of a dead host’s address, with epoch %i: the next in line takes it',
+    'to the VIP of a dead node, with epoch %i: the next candidate takes over',
     { tags: 'long' },
     async (epoch) => {
       for (const seed of [3, 4, 5, 6]) {
@@ -88,7 +90,7 @@ describe('a claim that nobody answers for', () => {
     },
   )
 
-  it('to all addresses at once: each is back, whatever their number', async () => {
+  it('to all VIPs at once: every VIP is recovered, however many there are', async () => {
     const net = await settled(7)
     const many = Array.from({ length: 80 }, (_, i) => `10.1.9.${i + 11}`)
     net.publish(0, [P0, ...many])
@@ -108,8 +110,8 @@ describe('a claim that nobody answers for', () => {
   })
 })
 
-describe('a host whose ARP answers are lost', () => {
-  it('loses its address to somebody who is heard, and has it back when it is heard again', async () => {
+describe('a node whose ARP replies are lost', () => {
+  it('loses its VIP to a reachable peer, and regains it when its replies arrive again', async () => {
     const net = await settled(8)
     net.arpDropped.add(0)
     // Every ten seconds others ask for the address.
@@ -123,10 +125,10 @@ describe('a host whose ARP answers are lost', () => {
   })
 })
 
-describe('an announcer that is honest keeps its address', () => {
+describe('a correct owner keeps its VIP', () => {
   const none = (net: TakeoverNetwork) => net.hosts.flatMap(({ index }) => told(net, index))
 
-  it('while it stands still for moments, as often as it may', { tags: 'long' }, async () => {
+  it('during any number of short stalls', { tags: 'long' }, async () => {
     const net = await settled(10)
     for (let i = 0; i < 30; i++) {
       net.pause(i % 5, 400 + i * 30)
@@ -135,14 +137,14 @@ describe('an announcer that is honest keeps its address', () => {
     expect(none(net)).toEqual([])
   })
 
-  it('while a fifth of all ARP frames is lost', { tags: 'long' }, async () => {
+  it('with 20 % ARP loss', { tags: 'long' }, async () => {
     const net = await settled(11)
     net.arpLoss = 0.2
     expect(outage(net, P0, 600_000).seen).toEqual(new Set(['0']))
     expect(none(net)).toEqual([])
   })
 
-  it('while it does not hear one of the others, nor that one it', { tags: 'long' }, async () => {
+  it('while it is partitioned from one peer', { tags: 'long' }, async () => {
     for (const other of [1, 2, 3, 4]) {
       const net = await settled(12)
       net.part(0, other)
@@ -151,7 +153,7 @@ describe('an announcer that is honest keeps its address', () => {
     }
   })
 
-  it('where programs move addresses, and ARP says nothing', async () => {
+  it('when hooks move VIPs and ARP gets no replies', async () => {
     const net = await settled(13)
     net.isHooked = true
     for (const { index } of net.hosts) net.arpDropped.add(index)

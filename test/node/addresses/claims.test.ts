@@ -20,8 +20,8 @@ function claims(name: string, epoch: number, status: 'alive' | 'suspect' | 'dead
   return memberOf(name, { announces: [{ address: P, epoch }] }, { status })
 }
 
-describe('published addresses', () => {
-  it('are the homes of all members, also of those that are dead or have left, and what the living announce', () => {
+describe('service addresses', () => {
+  it('include the configured addresses of all nodes, even dead or departed ones, and the VIPs that live nodes announce', () => {
     const view = publishedView(
       [
         memberOf('h1', { homes: ['10.1.0.102', P] }),
@@ -38,24 +38,26 @@ describe('published addresses', () => {
     expect(view.refused).toEqual([])
   })
 
-  it('are of both families, IPv4 first', () => {
+  it('cover both families, IPv4 first', () => {
     const ranges = [...RANGES, parseIpBlock('2001:db8::/64')!]
     const homes = ['2001:db8::10', '2001:db8::9', P, '2001:db8:1::1']
     const view = publishedView([memberOf('h1', { homes })], ranges, new Set())
     expect(view.addresses.map(({ address }) => address)).toEqual([P, '2001:db8::9', '2001:db8::10'])
-    expect(view.refused).toEqual(['h1 publishes 2001:db8:1::1, which lies outside publishedRanges: refused'])
+    expect(view.refused).toEqual([
+      'h1 publishes 2001:db8:1::1, which is outside publishedRanges: the address is rejected',
+    ])
   })
 
-  it('leave one out whose number another has', () => {
+  it('exclude an address with a hash collision', () => {
     const homes = ['2001:db8::266:0:0:d', '2001:db8::3:0:0:15']
     const view = publishedView([memberOf('h1', { homes })], [parseIpBlock('2001:db8::/64')!], new Set())
     expect(view.addresses.map(({ address }) => address)).toEqual(['2001:db8::3:0:0:15'])
     expect(view.refused).toEqual([
-      'h1 publishes 2001:db8::266:0:0:d, which has the same hash as 2001:db8::3:0:0:15: refused (use another one)',
+      'h1 publishes 2001:db8::266:0:0:d, whose hash collides with that of 2001:db8::3:0:0:15: the address is rejected; use a different one',
     ])
   })
 
-  it('leave the one in force where another has its number', () => {
+  it('keep the active address in a hash collision', () => {
     const [inForce, other] = ['2001:db8::266:0:0:d', '2001:db8::3:0:0:15']
     const members = [
       memberOf('h1', { homes: [inForce], accepts: [inForce] }, { self: true }),
@@ -65,18 +67,18 @@ describe('published addresses', () => {
     expect(view.addresses.map(({ address }) => address)).toEqual([inForce])
   })
 
-  it('names both homes of one address', () => {
+  it('list both preferred owners of a VIP', () => {
     const view = publishedView([memberOf('h1', { homes: [P] }), memberOf('h2', { homes: [P] })], RANGES, new Set())
     expect(view.addresses[0]!.homes.map(({ record }) => record.name)).toEqual(['h1', 'h2'])
   })
 
-  describe('are at most 1,024', () => {
+  describe('are limited to 1,024', () => {
     const ranges = [parseBlock('10.0.0.0/8')!]
     const homes = (third: number, count: number): string[] =>
       Array.from({ length: count }, (_, i) => `10.${third}.${i >> 8}.${i & 255}`)
     const members = Array.from({ length: 5 }, (_, i) => memberOf(`h${i + 1}`, { homes: homes(i + 10, 256) }))
 
-    it('shared evenly, whatever their numbers and the order of members', () => {
+    it('shared fairly, regardless of address values and node order', () => {
       const modest = memberOf('h6', { homes: homes(200, 30) })
       const view = publishedView([...members, modest], ranges, new Set())
       const of = (name: string) => view.addresses.filter(({ homes: [home] }) => home!.record.name === name).length
@@ -86,12 +88,12 @@ describe('published addresses', () => {
       expect(reversed.addresses).toEqual(view.addresses)
       expect(view.refused).toHaveLength(5)
       expect(view.refused).toContain(
-        'h1 publishes 10.10.0.199, 10.10.0.200, 10.10.0.201, 10.10.0.202, 10.10.0.203 and 52 more, for which there is ' +
-          "no room: refused (a cluster can have 1024, and every member's first come before anybody's next)",
+        'h1 publishes 10.10.0.199, 10.10.0.200, 10.10.0.201, 10.10.0.202, 10.10.0.203 and 52 more above the ' +
+          "cluster's limit: rejected (a cluster can have at most 1024 addresses, shared fairly among its nodes)",
       )
     })
 
-    it('and what a member only announces stands behind its own', () => {
+    it('with the configured addresses of a node ahead of those that it only announces', () => {
       const announces = homes(0, 256).map((address) => ({ address, epoch: 1 }))
       const liar = memberOf('h7', { homes: homes(100, 200), announces })
       const view = publishedView([...members.slice(0, 4), liar], ranges, new Set())
@@ -101,12 +103,12 @@ describe('published addresses', () => {
   })
 
   const refusals: [name: string, address: string, why: RegExp][] = [
-    ['outside the ranges', '10.1.0.5', /h1 publishes 10\.1\.0\.5, which lies outside publishedRanges/],
-    ["a member's own address", '10.1.0.98', /which is the node address of h2/],
-    ['a router of this host', '10.1.0.99', /which is a router of this host/],
-    ['no address', 'x', /which is no address/],
+    ['an address outside the ranges', '10.1.0.5', /h1 publishes 10\.1\.0\.5, which is outside publishedRanges/],
+    ['a node IP', '10.1.0.98', /which is the node IP of h2/],
+    ['a gateway of this node', '10.1.0.99', /which is a gateway of this node/],
+    ['an invalid address', 'x', /which is not a valid IP address/],
   ]
-  it.each(refusals)('refuse %s', (_name, address, why) => {
+  it.each(refusals)('reject %s', (_name, address, why) => {
     const view = publishedView(
       [memberOf('h1', { homes: [address] }), memberOf('h2', { gossipAddress: '10.1.0.98' })],
       RANGES,
@@ -118,16 +120,20 @@ describe('published addresses', () => {
   })
 })
 
-describe('a member that names a published address as its own', () => {
+describe('a node that advertises a VIP as its own address', () => {
   const home = memberOf('h1', { homes: [P], announces: [{ address: P, epoch: 1 }] })
   const attachments = [{ segment: 'lan-a', address: P, mac: '02:00:00:00:00:09', mtu: 1_500 }]
   const rows: [name: string, claimant: Member, isRefused: boolean][] = [
-    ['as that of an interface', memberOf('h2', { attachments }), false],
-    ['and was met elsewhere', memberOf('h2', { gossipAddress: P }, { metAt: '10.1.0.2' }), false],
-    ['and is dead, and was never met', memberOf('h2', { gossipAddress: P }, { status: 'dead' }), false],
+    ['as an interface address', memberOf('h2', { attachments }), false],
+    ['and was reached at another address', memberOf('h2', { gossipAddress: P }, { metAt: '10.1.0.2' }), false],
+    ['and is dead and was never reached', memberOf('h2', { gossipAddress: P }, { status: 'dead' }), false],
     ['and has left', memberOf('h2', { gossipAddress: P }, { status: 'left' }), false],
-    ['and was met there', memberOf('h2', { gossipAddress: P }, { metAt: P }), true],
-    ['and was met there before it died', memberOf('h2', { gossipAddress: P }, { metAt: P, status: 'dead' }), true],
+    ['and was reached at that address', memberOf('h2', { gossipAddress: P }, { metAt: P }), true],
+    [
+      'and was reached at that address before it died',
+      memberOf('h2', { gossipAddress: P }, { metAt: P, status: 'dead' }),
+      true,
+    ],
     ['and is this node, which knows its interfaces', memberOf('h2', { attachments }, { self: true }), true],
   ]
   it.each(rows)('%s', (_name, claimant, isRefused) => {
@@ -136,38 +142,38 @@ describe('a member that names a published address as its own', () => {
   })
 })
 
-describe('a member that was never met and names a published address as its own', () => {
+describe('an unverified peer that advertises a VIP as its node IP', () => {
   const home = memberOf('h1', { homes: [P] })
   const stranger = memberOf('h2', { gossipAddress: P })
   const view = (accepts: string[], absent: string[] = []) =>
     publishedView([home, stranger, memberOf('h3', { accepts }, { self: true })], RANGES, new Set(), new Set(absent))
 
-  it('is believed about one that is new here, and is to be met', () => {
+  it('is trusted if the VIP is new, and is scheduled for verification', () => {
     expect(view([])).toMatchObject({ addresses: [], unmet: [stranger] })
-    expect(view([]).refused).toEqual([expect.stringContaining('the node address of h2')])
+    expect(view([]).refused).toEqual([expect.stringContaining('the node IP of h2')])
   })
-  it('is not believed about one that is in force here', () => {
+  it('is not trusted if the VIP is already active', () => {
     expect(view([P])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
   })
-  it('is not believed any more when it was not met there', () => {
+  it('is no longer trusted after verification fails', () => {
     expect(view([], [memberPlace(stranger)])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
     const moved = { ...stranger, record: { ...stranger.record, gossipPort: 1 } }
     expect(view([], [memberPlace(moved)]).unmet, 'another place').toEqual([stranger])
   })
 })
 
-describe('common segment', () => {
+describe('the shared L2 segment', () => {
   const on = (segment: string) => ({ segment, address: '10.0.0.1', mac: '02:00:00:00:00:01', mtu: 1_500 })
-  it('is the first of ours that the other has too', () => {
+  it('is the first local segment that the peer also has', () => {
     expect(commonSegment([on('a'), on('b')], [on('b'), on('a')])?.ours.segment).toBe('a')
     expect(commonSegment([on('a')], [on('b')])).toBeUndefined()
     expect(commonSegment([on('a')], [])).toBeUndefined()
   })
 })
 
-describe('the segment of an address', () => {
+describe('the segment of a VIP', () => {
   const on = (segment: string, address: string) => ({ segment, address })
-  it('is that of the attachment which is most like it, the first of equals', () => {
+  it('is that of the interface with the longest common prefix; ties go to the first', () => {
     const two = [on('office', '10.2.0.1'), on('lan-a', '10.1.0.1')]
     expect(segmentOf(P, two)).toBe('lan-a')
     expect(segmentOf('10.2.3.4', two)).toBe('office')
@@ -177,7 +183,7 @@ describe('the segment of an address', () => {
   })
 })
 
-describe('the line of successors', () => {
+describe('the failover candidates', () => {
   const home = memberOf('h1', { homes: [P], accepts: [P] })
   const published = { address: P, homes: [home] }
   const line = (...members: Member[]): string =>
@@ -187,32 +193,32 @@ describe('the line of successors', () => {
   const other = (name: string, record: Partial<MemberRecord> = {}, status: Member['status'] = 'alive') =>
     memberOf(name, { accepts: [P], ...record }, { status })
 
-  it('is the homes, then the others by rendezvous hash', () => {
+  it('are the preferred owners, then the other nodes by rendezvous hash', () => {
     expect(line(other('h2'), home, other('h4'), other('h3'))).toBe('h1 h4 h3 h2')
   })
   it.each<[string, Partial<MemberRecord>, Member['status']]>([
-    ['who drains', { draining: true }, 'alive'],
-    ['who does not accept the address yet', { accepts: [] }, 'alive'],
-    ['who is on another segment', { attachments: [] }, 'alive'],
-    ['suspects', {}, 'suspect'],
-    ['the dead', {}, 'dead'],
-    ['who left', {}, 'left'],
-  ])('leaves out %s', (_name, record, status) => {
+    ['a draining node', { draining: true }, 'alive'],
+    ['a node that does not accept the VIP yet', { accepts: [] }, 'alive'],
+    ['a node on another segment', { attachments: [] }, 'alive'],
+    ['a suspect node', {}, 'suspect'],
+    ['a dead node', {}, 'dead'],
+    ['a node that has left', {}, 'left'],
+  ])('exclude %s', (_name, record, status) => {
     expect(line(home, other('h3', record, status), other('h2'))).toBe('h1 h2')
   })
-  it('has those who drain behind all others if nobody has the address', () => {
+  it('include draining nodes last if the VIP has no owner', () => {
     const draining = memberOf('h1', { homes: [P], accepts: [P], draining: true })
     const members = [draining, other('h2'), other('h4', { draining: true }), other('h3')]
     const names = successors({ address: P, homes: [draining] }, new Set(['lan-a']), members, byId, true)
     expect(names.map(({ record }) => record.name)).toEqual(['h3', 'h2', 'h1', 'h4'])
   })
-  it('has members whose server fails: they announce, and send everything on', () => {
+  it('include unhealthy nodes, which announce the VIP and redirect all flows', () => {
     expect(line(other('h2', { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] }))).toBe('h2')
   })
 })
 
-describe('the board of claims', () => {
-  it('is what the others say, the living and the gone apart', () => {
+describe('the claim index', () => {
+  it('separates the claims of live peers from those of dead or departed peers', () => {
     const board = new ClaimBoard(
       [
         { ...claims('h9', 9), self: true },

@@ -1,4 +1,4 @@
-/** Words about a conflict: somebody else claims an address that this host announces. */
+/** Warnings about address conflicts: another host uses a VIP that this node announces. */
 import { beforeEach, expect, it } from 'vitest'
 import { ConflictWatch } from '../../../node/addresses/conflicts.ts'
 import type { RecordedEvent } from '../../../node/event-book.ts'
@@ -23,14 +23,14 @@ function claim(mac: string, atMs: number): void {
   watch.check({ conflict: { address: 1, mac, atMs }, members, addressOf: () => P }, atMs + 100)
 }
 
-it('a stranger is named at once, by address and MAC, and once', () => {
+it('a host outside the cluster is reported immediately and once, with address and MAC', () => {
   for (const atMs of [1_000, 2_000, 60_000]) claim(STRANGER, atMs)
-  const why = `${STRANGER}, which is no member's, claims ${P} as well, which this host announces: some clients reach that machine`
+  const why = `address conflict: ${STRANGER}, a host outside the cluster, also uses VIP ${P}, which this node announces; some clients reach that host instead`
   expect(events).toEqual([{ type: 'address-conflict', address: P, why }])
   expect(warnings.texts).toEqual([why])
 })
 
-it('a member may claim it while the address moves, and no longer', () => {
+it('a conflict with a peer is tolerated only during a failover', () => {
   claim(MEMBER, 1_000)
   claim(MEMBER, 9_000)
   expect(events).toEqual([])
@@ -38,7 +38,7 @@ it('a member may claim it while the address moves, and no longer', () => {
   expect(events).toMatchObject([{ type: 'address-conflict', address: P, member: 'h2' }])
 })
 
-it('it is over when nobody else has claimed it for five minutes', () => {
+it('a conflict is cleared after five minutes without conflicting packets', () => {
   claim(STRANGER, 1_000)
   const quiet = { conflict: { address: 1, mac: STRANGER, atMs: 1_000 }, members, addressOf: () => P }
   watch.check(quiet, 300_000)

@@ -24,15 +24,15 @@ async function meet(code: GossipErrorCode, looks: number) {
   return { asked, absent: [...meetings.absent] }
 }
 
-describe('a meeting', () => {
-  it('is tried twice with each, one a second', async () => {
+describe('endpoint verification', () => {
+  it('is attempted twice per peer, at most once a second', async () => {
     expect(await meet('E_ASK_UNREACHABLE', 100)).toEqual({
       asked: ['0 id-h2', '1000 id-h2', '2000 id-h3', '3000 id-h3'],
       absent: [memberPlace(one), memberPlace(other)],
     })
   })
 
-  it('has taken place if there is any answer, also that of a version that knows no meetings', async () => {
+  it('succeeds on any response, including that of a version without this request type', async () => {
     expect((await meet('E_ASK_NO_HANDLER', 30)).absent).toEqual([])
   })
 })

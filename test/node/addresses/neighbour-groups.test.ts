@@ -2,7 +2,7 @@ import { expect, it } from 'vitest'
 import { GroupWatch } from '../../../node/addresses/neighbour-groups.ts'
 import { Warnings } from '../../../node/warnings.ts'
 
-it('groups that cannot be joined are a warning until they are, and an event each time', () => {
+it('a failed multicast join raises a warning until it succeeds, with an event for each change', () => {
   const warnings = new Warnings()
   const events: string[] = []
   const watch = new GroupWatch(warnings, { record: ({ why }) => void events.push(why) })

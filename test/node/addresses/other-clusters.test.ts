@@ -26,23 +26,23 @@ function watch() {
   return { state, tick, logged }
 }
 
-it('greets anycast addresses of IPv4', () => {
+it('sends hellos to IPv4 anycast addresses', () => {
   const { state, tick } = watch()
   tick()
   expect(state.greeted).toEqual([0xcb00710a])
 })
 
-it('warns while another cluster is heard, also if a greeting gets lost', () => {
+it('warns while hellos from another cluster arrive, even if one is lost', () => {
   const { state, tick, logged } = watch()
   expect(tick()).toEqual([])
   state.came.push({ address: '203.0.113.10', from: '10.8.0.7' })
-  expect(tick()).toEqual([expect.stringMatching(/another cluster announces 203.0.113.10, too.*10.8.0.7/u)])
+  expect(tick()).toEqual([expect.stringMatching(/another cluster also announces 203.0.113.10, .*10.8.0.7/u)])
   for (let i = 0; i < 3; i++) expect(tick()).toHaveLength(1)
   expect(tick()).toEqual([])
   expect(logged).toEqual(['warn', 'info'])
 })
 
-it('names one host of the other cluster, until that one is not heard any more', () => {
+it('reports the same host of the other cluster until its hellos stop', () => {
   const { state, tick } = watch()
   const heard = (...hosts: string[]): string => {
     state.came.push(...hosts.map((from) => ({ address: '203.0.113.10', from })))
@@ -53,7 +53,7 @@ it('names one host of the other cluster, until that one is not heard any more', 
   expect(heard('10.8.0.8')).toContain('10.8.0.8')
 })
 
-it('says nothing of addresses that are not, or no longer, announced here', () => {
+it('ignores addresses that this node does not announce, or no longer announces', () => {
   const { state, tick } = watch()
   state.came.push({ address: '203.0.113.77', from: '10.8.0.7' })
   expect(tick()).toEqual([])

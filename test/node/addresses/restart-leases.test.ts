@@ -9,10 +9,10 @@ const serving = (status: Member['status'] = 'alive') => memberOf('h2', {}, { sta
 
 describe('a restart lease', () => {
   const rows: { name: string; heard: [atMs: number, member: Member][]; atMs: number; isRestarting: boolean }[] = [
-    { name: 'holds while the member restarts', heard: [[0, restarting()]], atMs: 9_999, isRestarting: true },
+    { name: 'is active while the node restarts', heard: [[0, restarting()]], atMs: 9_999, isRestarting: true },
     { name: 'ends by time', heard: [[0, restarting()]], atMs: 10_000, isRestarting: false },
     {
-      name: 'holds although the daemon is dead by now',
+      name: 'stays active after the daemon is declared dead',
       heard: [
         [0, restarting()],
         [500, restarting('dead')],
@@ -21,7 +21,7 @@ describe('a restart lease', () => {
       isRestarting: true,
     },
     {
-      name: 'is not renewed by the next start, or a daemon that crashes at each would have it for ever',
+      name: 'is not renewed by the next start, so a crash-looping daemon cannot keep it forever',
       heard: [
         [0, restarting()],
         [500, restarting('dead')],
@@ -31,7 +31,7 @@ describe('a restart lease', () => {
       isRestarting: false,
     },
     {
-      name: 'ends when the member serves again',
+      name: 'ends when the node serves again',
       heard: [
         [0, restarting()],
         [2_000, serving()],
@@ -40,7 +40,7 @@ describe('a restart lease', () => {
       isRestarting: false,
     },
     {
-      name: 'is given again for the next restart',
+      name: 'is granted again for the next restart',
       heard: [
         [0, restarting()],
         [2_000, serving()],
@@ -49,15 +49,15 @@ describe('a restart lease', () => {
       atMs: 69_999,
       isRestarting: true,
     },
-    { name: 'is none of a member that left', heard: [[0, restarting('left')]], atMs: 1, isRestarting: false },
+    { name: 'does not apply to a node that has left', heard: [[0, restarting('left')]], atMs: 1, isRestarting: false },
     {
-      name: 'counts from its death if it was dead already when it was first heard of',
+      name: 'starts at the time of death if the node was dead when first seen',
       heard: [[60_000, { ...restarting('dead'), statusSinceMs: 0 }]],
       atMs: 60_001,
       isRestarting: false,
     },
     {
-      name: 'is none of one that crashed while it served',
+      name: 'does not apply to a node that crashed while serving',
       heard: [[0, serving('dead')]],
       atMs: 1,
       isRestarting: false,
@@ -70,7 +70,7 @@ describe('a restart lease', () => {
     expect(leases.leftMs('id-h2', atMs) > 0).toBe(isRestarting)
   })
 
-  it('is forgotten with the member, and this node gives itself none', () => {
+  it('is forgotten with the node, and never applies to this node', () => {
     const leases = new RestartLeases()
     leases.note([memberOf('h1', { restartLeaseMs: LEASE_MS }, { self: true }), restarting()], 0)
     expect([leases.leftMs('id-h1', 1_000), leases.leftMs('id-h2', 1_000)]).toEqual([0, 9_000])
@@ -79,13 +79,25 @@ describe('a restart lease', () => {
   })
 })
 
-describe('a member that will serve in a moment', () => {
+describe('a node that is about to serve again', () => {
   const rows: { name: string; last: Member; heardMs: number; atMs: number; isReturning: boolean }[] = [
     { name: 'restarts', last: restarting('dead'), heardMs: 500, atMs: 9_000, isReturning: true },
-    { name: 'is too late, and gone', last: restarting('dead'), heardMs: 500, atMs: 10_000, isReturning: false },
-    { name: 'is too late, and seen to start', last: restarting(), heardMs: 9_000, atMs: 12_000, isReturning: true },
-    { name: 'has just begun to serve', last: serving(), heardMs: 9_000, atMs: 11_999, isReturning: true },
-    { name: 'has served for a while', last: serving(), heardMs: 9_000, atMs: 12_000, isReturning: false },
+    {
+      name: 'has an expired lease and is dead',
+      last: restarting('dead'),
+      heardMs: 500,
+      atMs: 10_000,
+      isReturning: false,
+    },
+    {
+      name: 'has an expired lease but is starting',
+      last: restarting(),
+      heardMs: 9_000,
+      atMs: 12_000,
+      isReturning: true,
+    },
+    { name: 'has just started serving', last: serving(), heardMs: 9_000, atMs: 11_999, isReturning: true },
+    { name: 'has been serving for a while', last: serving(), heardMs: 9_000, atMs: 12_000, isReturning: false },
     { name: 'has left', last: serving('left'), heardMs: 9_000, atMs: 9_001, isReturning: false },
   ]
   it.each(rows)('$name: $isReturning', ({ last, heardMs, atMs, isReturning }) => {

@@ -1,4 +1,4 @@
-/** Claims in random lives of a cluster: what must hold in every moment, and what must be mended in the end. */
+/** VIP claims under random failures: invariants that must always hold, and recovery at the end. */
 import { expect, it } from 'vitest'
 import { astray, live, mend } from './takeover-chaos.ts'
 
@@ -6,7 +6,7 @@ import { astray, live, mend } from './takeover-chaos.ts'
 const SEEDS = Number(process.env['CLAIM_SEEDS'] ?? 6)
 
 it.each(Array.from({ length: SEEDS }, (_, i) => i + 1))(
-  'seed %i: never two announcers with one view or on one wire, nothing taken while cut off, all home in the end',
+  'seed %i: never two owners with the same view or on one segment, no claims while isolated, full failback at the end',
   { tags: 'long' },
   async (seed) => {
     const life = await live(seed, 3 + (seed % 3), 12)

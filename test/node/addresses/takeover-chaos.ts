@@ -1,4 +1,4 @@
-/** A random life of a takeover network, and what must hold in every moment of it. */
+/** Runs random failures on a simulated failover network and checks its invariants at every step. */
 import { addressOf, TakeoverNetwork } from './takeover-network.ts'
 import { seededRandom } from '../../gossip/members/fixtures.ts'
 

@@ -1,9 +1,10 @@
 /**
- * A member that claims what others publish keeps no address out of service: takeover-liar.ts. Again:
+ * A malicious node that claims the VIPs of other nodes cannot keep any VIP out of service (takeover-liar.ts). To
+ * reproduce a run:
  *
  *     LIAR_SEED=123 npx vitest run test/node/addresses/takeover-liar.test.ts
  *
- * LIAR_COUNT=200 runs more histories, from LIAR_SEED on.
+ * LIAR_COUNT=200 runs more scenarios, starting at LIAR_SEED.
  */
 import { expect, it } from 'vitest'
 import { liveWithLiar } from './takeover-liar.ts'
@@ -19,7 +20,7 @@ it.each([
   { size: 5, count: COUNT, ms: 30_000, crash: true },
   { size: 50, count: Math.ceil(COUNT / 10), ms: 8_000, crash: false },
 ])(
-  'one of $size members lies (a daemon crashes: $crash): what the others publish is answered for',
+  'one of $size nodes is malicious (daemon crash: $crash): the VIPs of the other nodes stay reachable',
   { tags: 'long', timeout: 600_000 + COUNT * 30_000 },
   async ({ size, count, ms, crash }) => {
     const outages: number[] = []

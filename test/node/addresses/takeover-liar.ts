@@ -1,8 +1,8 @@
 /**
- * A takeover network with a member that lies about who has which address: it claims those of others and answers for none of
- * them, with any epoch, raised whenever somebody goes above it; it says that it is their home, that it drains or restarts,
- * that it is on no segment or has the MAC of another; it gives an address up in words only, and stands still now and then.
- * What must hold: every address that an honest member publishes is answered for.
+ * A simulated failover network with one malicious node. That node claims the VIPs of other nodes without answering ARP
+ * for them, with any epoch, and raises the epoch whenever it is outranked. It may also pose as the preferred owner,
+ * pretend to drain or restart, advertise no segment or another node's MAC, pretend to release a VIP, and stall.
+ * Invariant: every VIP of a correct node gets ARP replies.
  */
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import type { Claim, OwnRecord } from '../../../gossip/types.ts'

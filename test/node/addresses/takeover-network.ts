@@ -1,9 +1,9 @@
 /**
- * Takeover on one simulated network: real membership cores (test/gossip/members/virtual-cluster.ts), a wire on which ARP
- * travels, virtual time. What a shell would do (node/addresses/takeover-runner.ts) is done here in a few lines.
+ * Simulates VIP failover with real membership cores (test/gossip/members/virtual-cluster.ts), one L2 segment that
+ * carries ARP, and virtual time. A few lines here replace the I/O shell (node/addresses/takeover-runner.ts).
  *
- * A host has three parts that fail apart: its link, its daemon, its kernel. A kernel answers ARP for the node address
- * as long as the link is there; a daemon answers for what it announces.
+ * A host's link, daemon and kernel can fail independently. The kernel answers ARP for the node IP while the link is up;
+ * the daemon answers for the VIPs that it announces.
  */
 import type { Claim, Member, OwnRecord } from '../../../gossip/types.ts'
 import { RestartLeases } from '../../../node/addresses/restart-leases.ts'

@@ -1,4 +1,4 @@
-/** Questions that other members ask a node that announces addresses. */
+/** Release requests and ARP probes on a node that owns VIPs. */
 import { onTestFinished, expect, it } from 'vitest'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -52,7 +52,7 @@ function run(
   onTestFinished(() => runner.stop(false))
 }
 
-it('whoever asks all the time whether addresses are given up costs no look at the cluster each time', async () => {
+it('a flood of release requests does not trigger an evaluation per request', async () => {
   const self = memberOf('h1', {}, { self: true })
   const membership = new FakeMembership([self, memberOf('h2')])
   let looks = 0
@@ -79,7 +79,7 @@ it('whoever asks all the time whether addresses are given up costs no look at th
   expect(looks - before.looks).toBeLessThanOrEqual(1 + (boottimeMs() - before.atMs) / 100)
 })
 
-it('a neighbour vouches for this host by hearing it; who has an address says so in any way', () => {
+it('a connectivity test needs a real ARP reply, while any ARP packet shows that a VIP is in use', () => {
   const address = '10.1.0.101'
   const self = memberOf('h1', { accepts: [address] }, { self: true })
   const home = memberOf('h2', { homes: [address] }, { status: 'dead' })

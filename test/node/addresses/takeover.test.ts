@@ -1,4 +1,7 @@
-/** Takeover of addresses while hosts, daemons and links fail: real decisions, real gossip, one wire, virtual time. */
+/**
+ * VIP failover while hosts, daemons and links fail, with the real state machine and gossip on one simulated segment in
+ * virtual time.
+ */
 import { describe, expect, it } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import { addressOf, compared, ipv6Of, TakeoverNetwork } from './takeover-network.ts'
@@ -42,7 +45,7 @@ const events = (net: TakeoverNetwork, index: number, type: string) =>
 function takeover(homeOf: typeof addressOf): void {
   const home = homeOf(0)
 
-  it('a killed daemon’s address is taken within 0.5 s by one member, which says why', async () => {
+  it('the VIP of a killed daemon moves to one node within 0.5 s, with a reason', async () => {
     const net = await settled(1, 5, homeOf)
     net.killDaemon(0)
     expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
@@ -53,10 +56,10 @@ function takeover(homeOf: typeof addressOf): void {
       reason: 'took-over',
       previous: { why: 'dead' },
     })
-    expect(events(net, heir!, 'claimed').at(-1)!.event.why).toBe('took over from h000, which is dead')
+    expect(events(net, heir!, 'claimed').at(-1)!.event.why).toBe('failover from h000, which is dead')
   })
 
-  it('a host that falls silent loses it within 2.3 s', async () => {
+  it('the VIP of an unresponsive host moves within 2.3 s', async () => {
     const times: number[] = []
     for (const seed of [2, 3, 4, 5, 6]) {
       const net = await settled(seed, 5, homeOf)
@@ -66,7 +69,7 @@ function takeover(homeOf: typeof addressOf): void {
     expect(Math.max(...times), times.join(', ')).toBeLessThan(2_300)
   })
 
-  it('is put off while the host restarts on purpose, and happens when it does not come back', async () => {
+  it('is delayed during a planned restart, and happens if the node does not return', async () => {
     const net = await settled(7, 5, homeOf)
     net.cluster.setRecord(0, {
       ...net.cluster.view(0, 0)!.record,
@@ -78,7 +81,7 @@ function takeover(homeOf: typeof addressOf): void {
     expect(takenAfter(net, 2_000, home)).toBeGreaterThan(0)
   })
 
-  it('is not put off by another member that names itself its home, and says that it restarts', async () => {
+  it('is not delayed by a peer that poses as the preferred owner and advertises a restart', async () => {
     const net = await settled(8, 5, homeOf)
     const { record } = net.cluster.view(1, 1)!
     net.cluster.setRecord(1, { ...record, homes: [...record.homes, home], accepts: [], restartLeaseMs: 600_000 })
@@ -87,7 +90,7 @@ function takeover(homeOf: typeof addressOf): void {
     expect(takenAfter(net, 3_000, home)).toBeLessThan(2_000)
   })
 
-  it('waits while the kernel of a killed daemon answers ARP, and goes to one that has the flows by then', async () => {
+  it('waits while the kernel of a killed daemon answers ARP, and the new owner has synced the flows by then', async () => {
     const net = await settled(11, 5, homeOf)
     const [{ mac }] = net.cluster.view(0, 0)!.record.attachments as unknown as [{ mac: string }]
     net.killDaemon(0)
@@ -103,7 +106,7 @@ function takeover(homeOf: typeof addressOf): void {
   })
 
   it(
-    'goes to the first in line, whenever the kernel of a killed daemon ceases to answer',
+    'goes to the first candidate, whenever the kernel of a killed daemon stops answering',
     { tags: 'long' },
     async () => {
       const heirs = new Set<string>()
@@ -121,7 +124,7 @@ function takeover(homeOf: typeof addressOf): void {
     },
   )
 
-  it('of two addresses at once goes to whoever is next in line, though the next died as well', async () => {
+  it('of two VIPs at once goes to the next live candidate, even if the first candidate died too', async () => {
     const net = await settled(8, 5, homeOf)
     net.unplug(0)
     net.unplug(1)
@@ -131,17 +134,17 @@ function takeover(homeOf: typeof addressOf): void {
     for (const index of [0, 1, 2]) expect(net.announcers(homeOf(index)), homeOf(index)).toHaveLength(1)
   })
 
-  it('does not happen while its announcer answers ARP: only gossip is cut', { tags: 'long' }, async () => {
+  it('does not happen in a gossip partition while the owner answers ARP', { tags: 'long' }, async () => {
     const net = await settled(9, 5, homeOf)
     for (const other of [1, 2, 3, 4]) net.blockGossip(0, other)
     expect(seen(net, home, 20_000)).toEqual(new Set(['0']))
     const told = [1, 2, 3, 4].flatMap((index) => events(net, index, 'not-claimed').map(({ event }) => event))
     expect(told.filter(({ address }) => address === home)).not.toEqual([])
-    expect(told[0]).toMatchObject({ member: 'h000', why: 'h000 answers ARP for it' })
+    expect(told[0]).toMatchObject({ member: 'h000', why: 'h000 answers ARP for the VIP' })
     for (const index of [1, 2, 3, 4]) expect(net.announcers(homeOf(index)), 'nor by host 0').toEqual([index])
   })
 
-  it('does not happen where no neighbour answers; the next in line does it', async () => {
+  it('is left to the next candidate by a node whose neighbors do not reply', async () => {
     const net = await settled(10, 5, homeOf)
     net.killDaemon(0)
     const first = takenAfter(net, 2_000, home)
@@ -155,13 +158,13 @@ function takeover(homeOf: typeof addressOf): void {
   })
 }
 
-describe('takeover of IPv4', () => takeover(addressOf))
-describe('takeover of IPv6', { tags: 'long' }, () => takeover(ipv6Of))
+describe('IPv4 failover', () => takeover(addressOf))
+describe('IPv6 failover', { tags: 'long' }, () => takeover(ipv6Of))
 
-describe('a node that has as many claims as a record can hold', () => {
+describe('a node at its claim limit', () => {
   const many = (third: number): string[] => Array.from({ length: 200 }, (_, i) => `10.1.${third}.${i + 1}`)
 
-  it('leaves what is beyond to the next in line, and keeps room for its own', { tags: 'long' }, async () => {
+  it('leaves further VIPs to the next candidate, and reserves slots for its own', { tags: 'long' }, async () => {
     const net = await settled(31, 3)
     net.accepted = [addressOf(2), ...many(10), ...many(11)]
     net.restart(2)
@@ -183,7 +186,7 @@ describe('a node that has as many claims as a record can hold', () => {
     net.run(5_000)
     expect(net.host(1).takeover.claims).toHaveLength(CLAIMS_MAX)
     expect(net.host(1).takeover.warnings).toEqual([
-      `${all.length - CLAIMS_MAX} addresses are left to other members: one announces ${CLAIMS_MAX} at most`,
+      `${all.length - CLAIMS_MAX} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
     ])
 
     const one = addressOf(1)
@@ -195,8 +198,8 @@ describe('a node that has as many claims as a record can hold', () => {
   })
 })
 
-describe('the home', () => {
-  it('gets its address back when it returns, without a moment of two announcers', async () => {
+describe('the preferred owner', () => {
+  it('regains its VIP on return, and there are never two owners', async () => {
     const net = await settled(11)
     net.killDaemon(0)
     takenAfter(net, 2_000)
@@ -212,8 +215,8 @@ describe('the home', () => {
   it.each<[how: string, away: (net: TakeoverNetwork) => void, back: (net: TakeoverNetwork) => void]>([
     ['its daemon was dead', (net) => net.killDaemon(0), (net) => net.restart(0)],
     ['its link was down', (net) => net.unplug(0), (net) => net.plug(0)],
-    ['its port was dead, which it did not see', (net) => net.unplug(0, true), (net) => net.plug(0)],
-  ])('asks each member once for the flows when it returns: %s', { tags: 'long' }, async (_how, away, back) => {
+    ['its switch port was dead without loss of carrier', (net) => net.unplug(0, true), (net) => net.plug(0)],
+  ])('pulls the flows from each peer once on return: %s', { tags: 'long' }, async (_how, away, back) => {
     for (const seed of [1, 2, 3]) {
       const net = await settled(seed)
       away(net)
@@ -230,7 +233,7 @@ describe('the home', () => {
     }
   })
 
-  it('takes it from a successor that does not answer', async () => {
+  it('takes the VIP back from an owner that does not respond', async () => {
     const net = await settled(12)
     net.killDaemon(0)
     takenAfter(net, 2_000)
@@ -240,7 +243,7 @@ describe('the home', () => {
     expect(seen(net, P0, 6_000), 'a refusal is no silence').toEqual(new Set([String(heir)]))
   })
 
-  it('does not claim what a stranger answers for, says so, and claims it once that has gone', async () => {
+  it('does not claim a VIP that an outside host uses, warns, and claims it once that host is gone', async () => {
     const net = await settled(13)
     net.killDaemon(0)
     takenAfter(net, 2_000)
@@ -251,7 +254,7 @@ describe('the home', () => {
     expect(net.announcers(P0)).toEqual([0])
     expect(net.announcers(printer)).toEqual([])
     expect(net.host(0).takeover.warnings).toEqual([
-      `${printer} is not published: another machine, 02:00:00:00:99:99, has it already, as its answers to ARP show`,
+      `VIP ${printer} is not announced: another host (02:00:00:00:99:99) already answers ARP for it`,
     ])
     net.run(5_000)
     const listed = () => net.cluster.view(1, 0)!.record.homes
@@ -263,7 +266,7 @@ describe('the home', () => {
     expect(net.host(0).takeover.warnings).toEqual([])
   })
 
-  it('drains: its address goes to one member without a gap of claims, and comes back', async () => {
+  it('on drain, hands its VIP to one peer without a gap, and regains it afterwards', async () => {
     const net = await settled(14)
     net.drain(0, true)
     takenAfter(net, 3_000)
@@ -275,7 +278,7 @@ describe('the home', () => {
     expect(net.run(5_000, () => net.announcers(P0).join() === '0')).toBe(true)
   })
 
-  it('that drains takes it back rather than that nobody has it, and gives it away again', async () => {
+  it('while draining, takes back a VIP that would have no owner, and hands it over again later', async () => {
     const net = await settled(15, 3)
     net.drain(0, true)
     takenAfter(net, 3_000)
@@ -289,7 +292,7 @@ describe('the home', () => {
     expect(net.run(10_000, () => all.every((address) => net.announcers(address).join() === '1'))).toBe(true)
   })
 
-  it('does not ask for it again and again while its hook fails there', { tags: 'long' }, async () => {
+  it('does not keep requesting the VIP while its announce hook fails', { tags: 'long' }, async () => {
     const net = await settled(16)
     net.brokenHooks.add(0)
     net.killDaemon(0)
@@ -309,7 +312,7 @@ describe('the home', () => {
     expect(heir).toBeGreaterThan(0)
   })
 
-  it('of an address that has two: whoever announces it first keeps it', async () => {
+  it('of a VIP configured on two nodes keeps it if it announced first', async () => {
     const net = await settled(15)
     net.killDaemon(1)
     net.run(2_000)
@@ -324,8 +327,8 @@ describe('the home', () => {
   })
 })
 
-describe('a host that is cut off', () => {
-  it.each([true, false])('takes nothing when its port comes back (it sees the carrier go: %s)', async (sees) => {
+describe('an isolated host', () => {
+  it.each([true, false])('takes over nothing when its port comes back (carrier loss visible: %s)', async (sees) => {
     const net = await settled(16)
     net.unplug(0, !sees)
     net.run(10_000)
@@ -346,21 +349,21 @@ describe('a host that is cut off', () => {
     expect(net.host(0).takeover.counts.claims['took-over']).toBe(0)
   })
 
-  it('says so as long as it announces nothing', async () => {
+  it('warns while its announcements are suspended', async () => {
     const net = await settled(16)
     expect(net.host(0).takeover.warnings).toEqual([])
     net.unplug(0)
     net.run(1_000)
     expect(net.host(0).takeover.warnings).toEqual([
-      'this host may be cut off from the network: it announces no addresses until another member answers it, ' +
-        'or until it has had a working link for 3 s',
+      'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
+        'or a link has been up for 3 s',
     ])
     net.plug(0)
     net.run(10_000)
     expect(net.host(0).takeover.warnings).toEqual([])
   })
 
-  it('a flap that nobody noticed changes nothing', async () => {
+  it('is not affected by a link flap that no peer noticed', async () => {
     const net = await settled(17)
     net.unplug(0)
     net.run(300)
@@ -369,7 +372,7 @@ describe('a host that is cut off', () => {
     expect(net.host(0).takeover.ownClaim(P0)).toMatchObject({ epoch: 1 })
   })
 
-  it('serves alone when everybody else is gone', async () => {
+  it('serves alone when all peers are gone', async () => {
     const net = await settled(18)
     for (const other of [1, 2, 3, 4]) net.unplug(other)
     net.run(8_000)
@@ -377,7 +380,7 @@ describe('a host that is cut off', () => {
     expect(net.host(0).takeover.counts.lapses, 'its router answered').toBe(0)
   })
 
-  it('without a router it is silent for a while, then announces its own, and nothing that it cannot be sure of', async () => {
+  it('without a router, waits for the hold-down and then announces only its own VIPs', async () => {
     const net = await settled(19)
     net.router = false
     for (const other of [1, 2, 3, 4]) net.unplug(other)
@@ -387,7 +390,7 @@ describe('a host that is cut off', () => {
   })
 })
 
-describe('two hosts of a segment without a router', () => {
+describe('two hosts on a segment without a router', () => {
   const CLIENT = '10.1.0.200'
   async function two(clients: string[]): Promise<TakeoverNetwork> {
     const net = await settled(22, 2)
@@ -395,13 +398,13 @@ describe('two hosts of a segment without a router', () => {
     return net
   }
 
-  it('a killed daemon’s address is taken: its host answers', async () => {
+  it('the VIP of a killed daemon fails over, because its host answers ARP', async () => {
     const net = await two([])
     net.killDaemon(0)
     expect(takenAfter(net, 2_000)).toBeLessThan(500)
   })
 
-  it('that of a host which falls silent is taken if any client answers', async () => {
+  it('the VIP of an unresponsive host fails over if any client answers ARP', async () => {
     const net = await two([CLIENT])
     net.unplug(0)
     expect(takenAfter(net, 5_000)).toBeLessThan(2_300)
@@ -411,7 +414,7 @@ describe('two hosts of a segment without a router', () => {
     expect(isHome(net)).toBe(true)
   })
 
-  it('and is left alone if no client is known: either of them may be the one that is cut off', async () => {
+  it('the VIP does not fail over if no client is known, because either host may be isolated', async () => {
     const net = await two([])
     net.unplug(0)
     net.run(8_000)
@@ -422,7 +425,7 @@ describe('two hosts of a segment without a router', () => {
 })
 
 describe('epochs', () => {
-  it('begin anew when all daemons but one do; that one, cut off meanwhile, costs a move and no doubt', async () => {
+  it('restart when all daemons but one restart; that node was isolated, which causes one move and no ignored claim', async () => {
     const net = await settled(23)
     // Host 4 takes host 0's address over and over, until its epoch is high.
     for (const other of [1, 2, 3]) net.drain(other, true)
@@ -451,7 +454,7 @@ describe('epochs', () => {
     expect(net.host(0).takeover.ownClaim(P0)!.epoch).toBe(high + 1)
   })
 
-  it('begin anew, too, when nobody claims the highest that there is any more', async () => {
+  it('also restart when no node claims the maximum epoch any more', async () => {
     const net = await settled(24)
     net.lie(4, [{ address: P0, epoch: VERSION_MAX }])
     expect(net.run(5_000, () => net.host(0).takeover.ownClaim(P0)?.epoch === VERSION_MAX)).toBe(true)
@@ -462,8 +465,8 @@ describe('epochs', () => {
   })
 })
 
-describe('a host that was stopped', () => {
-  it('does not answer for what was taken meanwhile', async () => {
+describe('a stalled host', () => {
+  it('does not answer ARP for VIPs that failed over in the meantime', async () => {
     const net = await settled(20)
     net.pause(0, 6_000)
     takenAfter(net, 5_000)
@@ -476,7 +479,7 @@ describe('a host that was stopped', () => {
 })
 
 describe('a partition', () => {
-  it('has one announcer on each side, and one again within 3 s of healing', async () => {
+  it('has one owner on each side, and a single owner within 3 s of healing', async () => {
     const net = await settled(21)
     for (const a of [0, 1]) for (const b of [2, 3, 4]) net.part(a, b)
     net.run(10_000)
@@ -500,7 +503,7 @@ describe('a partition', () => {
   })
 })
 
-it('while nothing happens nobody works out anew who would be next, and claims are checked all the same', async () => {
+it('an idle cluster does not recompute failover candidates, but still verifies claims', async () => {
   const net = await settled(60, 8)
   net.run(10_000)
   const before = { compared: compared.times, asked: asked(net) }

@@ -1,4 +1,4 @@
-/** Attachments of a host, from its present and earlier interfaces; and when anybody looks. */
+/** The interfaces that DPR uses after each kind of change, and when the interface table is read. */
 import { describe, expect, test } from 'vitest'
 import { attachedNow, AttachmentFollower } from '../../../node/control/attachment-follower.ts'
 import { resolveAttachments } from '../../../node/control/host-facts.ts'
@@ -37,57 +37,57 @@ const [A, B] = BEFORE
 const rows: [name: string, interfaces: KernelLink[], attachments: unknown[], troubles: string[]][] = [
   ['as before', [ETH0, ETH1], [A, B], []],
   [
-    'a link that is down stays one',
+    'a link that is down stays in the list',
     [ETH0, link('eth1', 3, ['10.2.0.1/24'], { up: false })],
     [A, { ...B, up: false }],
-    ['the interface eth1 is down'],
+    ['interface eth1 is down'],
   ],
   [
-    'another MAC and MTU',
+    'a changed MAC and MTU',
     [link('eth0', 2, ['10.1.0.1/24'], { mac: '02:00:00:00:00:aa', mtu: 1_400 }), ETH1],
     [{ ...A, mac: '02:00:00:00:00:aa', mtu: 1_400 }, B],
     [],
   ],
-  ['an interface that is gone', [ETH0], [A], ['the interface eth1 is not there']],
-  ['made anew, without an address yet', [ETH0, link('eth1', 9, [])], [A], ['the interface eth1 has no IPv4 address']],
+  ['a deleted interface', [ETH0], [A], ['interface eth1 does not exist']],
+  ['re-created, without an address yet', [ETH0, link('eth1', 9, [])], [A], ['interface eth1 has no IPv4 address']],
   [
-    'made anew, with its address',
+    're-created, with its address',
     [ETH0, link('eth1', 9, ['10.2.0.1/24'])],
     [A, { ...B, ifindex: 9, mac: '02:00:00:00:00:09' }],
     [],
   ],
   [
-    'the same one without address keeps its last',
+    'an interface that loses its address keeps the last one',
     [ETH0, link('eth1', 3, [])],
     [A, B],
-    ['the interface eth1 has lost its address 10.2.0.1'],
+    ['interface eth1 has lost its address 10.2.0.1'],
   ],
   ['another address', [ETH0, link('eth1', 3, ['10.2.0.77/24'])], [A, { ...B, address: '10.2.0.77' }], []],
-  ['one more address, in front', [ETH0, link('eth1', 3, ['10.2.0.7/24', '10.2.0.1/24'])], [A, B], []],
+  ['an additional address, listed first', [ETH0, link('eth1', 3, ['10.2.0.7/24', '10.2.0.1/24'])], [A, B], []],
   [
-    'another address in place of the node address',
+    'another address replaces the node IP',
     [link('eth0', 2, ['10.1.0.9/24']), ETH1],
     [{ ...A, address: '10.1.0.9' }, B],
-    ['the node address 10.1.0.1 is on no interface: peers cannot reach this node there'],
+    ['node IP 10.1.0.1 is not assigned to any interface: peers cannot reach this node at that address'],
   ],
   [
     'nothing left',
     [link('lo', 1, ['10.1.0.101/32'])],
     [],
     [
-      'the interface eth0 is not there',
-      'the interface eth1 is not there',
-      'the node address 10.1.0.1 is on no interface: peers cannot reach this node there',
+      'interface eth0 does not exist',
+      'interface eth1 does not exist',
+      'node IP 10.1.0.1 is not assigned to any interface: peers cannot reach this node at that address',
     ],
   ],
 ]
 
-describe('attachments, after a change', () => {
+describe('interfaces after a change', () => {
   test.each(rows)('%s', (_name, interfaces, attachments, troubles) => {
     expect(attachedNow(CONFIG, interfaces, BEFORE)).toEqual({ attachments, troubles })
   })
 
-  test('without any in the configuration: where the node address is, or was last', () => {
+  test('default to the interface that has the node IP, or had it last', () => {
     const config = { ...CONFIG, attachments: [] }
     const before = resolveAttachments(config, [ETH0, ETH1])
     expect(attachedNow(config, [link('eth0', 2, []), ETH1], before).attachments).toEqual(before)
@@ -98,7 +98,7 @@ describe('attachments, after a change', () => {
   })
 })
 
-describe('the follower', () => {
+describe('the interface tracker', () => {
   function follower() {
     const table = { news: false, reads: 0, links: [ETH0, ETH1], failure: undefined as Error | undefined }
     const warnings = new Warnings()
@@ -119,7 +119,7 @@ describe('the follower', () => {
     return { table, warnings, following }
   }
 
-  test('reads at first, then at news, and every ten seconds without', () => {
+  test('reads the table at startup, on every notification, and otherwise every ten seconds', () => {
     const { table, following } = follower()
     for (let ms = 0; ms < 9_999; ms += 100) following.look(ms)
     expect(table.reads).toBe(1)
@@ -132,13 +132,13 @@ describe('the follower', () => {
     expect(table.reads).toBe(3)
   })
 
-  test('an interface that comes back under another index is an attachment again, and the warning goes', () => {
+  test('uses an interface again that returns with a new index, and clears the warning', () => {
     const { table, warnings, following } = follower()
     following.look(0)
     table.links = [ETH0]
     table.news = true
     expect(following.look(100)).toEqual([A])
-    expect(warnings.texts).toEqual(['the interface eth1 is not there'])
+    expect(warnings.texts).toEqual(['interface eth1 does not exist'])
     table.links = [ETH0, link('eth1', 9, ['10.2.0.1/24'])]
     table.news = true
     const again = following.look(200)
@@ -147,7 +147,7 @@ describe('the follower', () => {
     expect(warnings.texts).toEqual([])
   })
 
-  test('a table that cannot be read changes nothing, is said, and tried again after a second', () => {
+  test('keeps its state if the table cannot be read, warns, and retries after a second', () => {
     const { table, warnings, following } = follower()
     table.failure = new Error('no buffer space')
     expect(following.look(0)).toBe(BEFORE)

@@ -1,4 +1,4 @@
-/** The control loop: what reaches the engine, and when; with a membership and an engine that only remember. */
+/** What the control loop publishes to the datapath, and when. Membership and datapath are recording fakes. */
 import { assert, expect, describe, it } from 'vitest'
 import { readEngineState, sharedCounters, sharedCountersBuffer, COUNTER } from '../../../datapath/counters.ts'
 import type { Engine } from '../../../datapath/engine.ts'
@@ -146,7 +146,7 @@ const figuresOf = ({ picture, published }: ControlPlane) =>
 const statusOf = ({ picture, published }: ControlPlane) => statusJson(picture, published, HOST, 0)
 
 describe('rounds', () => {
-  it('have one picture each, which stays as it is', () => {
+  it('each produce one immutable cluster state', () => {
     const { control, membership, engine } = node()
     const { picture } = control
     engine.shared.values[COUNTER.activeFlows] = 7
@@ -164,7 +164,7 @@ describe('rounds', () => {
     expect(() => Object.assign(picture, { number: 0 })).toThrow(TypeError)
   })
 
-  it('are not waited for by questions: a daemon that starts answers, and gives the engine nothing', () => {
+  it('are not needed for API requests: a starting daemon responds without publishing a snapshot', () => {
     const { control, membership, engine } = node('above-average', true, { isStarting: true })
     expect(statusOf(control)).toMatchObject({ name: 'h1', members: { alive: 3 } })
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'dead' } : m)))
@@ -172,14 +172,14 @@ describe('rounds', () => {
     expect(engine.snapshots).toEqual([])
   })
 
-  it('begin for a question, which is answered with all that was before it', () => {
+  it('run on demand for an API request, so that the response is current', () => {
     const { control, engine } = node()
     engine.shared.values[COUNTER.packetsMac] = 7
     stall(10)
     expect(control.now().engine.counters.packetsMac).toBe(7)
   })
 
-  it('are few while no client is here and nothing happens; the engine hears all the same that somebody lives', () => {
+  it('are rare on an idle node, but the datapath lease is still renewed', () => {
     const { control, engine, membership } = node()
     /** Counts the pictures and leases that some calls of `tick` make. */
     const call = (times: number) => {
@@ -197,7 +197,7 @@ describe('rounds', () => {
     expect(call(20).pictures, 'somebody may be dead').toBe(20)
   })
 
-  it('follow at once when members have changed and somebody has to know', () => {
+  it('run immediately when a caller needs a changed membership', () => {
     const { control, membership } = node()
     const { picture } = control
     expect(control.latest()).toBe(picture)
@@ -206,7 +206,7 @@ describe('rounds', () => {
     expect(control.picture).toBe(control.latest())
   })
 
-  it('never begin within one another: what is wished for meanwhile comes next', () => {
+  it('never nest: a change during a round triggers the next round', () => {
     const { control, engine } = node()
     const before = control.picture.number
     let told = 0
@@ -215,7 +215,7 @@ describe('rounds', () => {
       isWaiting: false,
       orphansOf() {
         if (told++ === 0) control.setPolicy({ ...control.published.policy, name: 'local' })
-        expect(() => control.turn()).toThrow('within another')
+        expect(() => control.turn()).toThrow('must not nest')
         return { do: 'local' }
       },
     })
@@ -225,8 +225,8 @@ describe('rounds', () => {
   })
 })
 
-describe('a route to clients of IPv6', () => {
-  it('is in the record while there is one', () => {
+describe('a route to IPv6 clients', () => {
+  it('is advertised while it exists', () => {
     let isThere = true
     const asked: (readonly number[])[] = []
     const routesIpv6 = (interfaces: readonly number[]) => (asked.push(interfaces), isThere)
@@ -238,21 +238,21 @@ describe('a route to clients of IPv6', () => {
     expect(membership.record.at(-1)?.routesIpv6).toBeUndefined()
   })
 
-  it('is nobody’s business where none is published', () => {
+  it('is not advertised without IPv6 service addresses', () => {
     const { control } = node('ring', true, { routesIpv6: () => assert.fail('nobody asks') })
     control.followRoutes()
   })
 })
 
-describe('members that have left', () => {
+describe('nodes that have left', () => {
   const rows: { name: string; record: Partial<MemberRecord>; isGone: boolean }[] = [
-    { name: 'after a stop: nothing is left of their flows', record: { draining: true, accepts: [] }, isGone: true },
+    { name: 'after a clean stop: their flows are gone', record: { draining: true, accepts: [] }, isGone: true },
     {
-      name: 'during a start that failed: their kernel may serve what it did before',
+      name: 'during a failed start: their kernel may still serve earlier flows',
       record: { draining: true, accepts: [], restartLeaseMs: 10_000 },
       isGone: false,
     },
-    { name: 'in the middle of their service: nothing was undone there', record: { accepts: [P] }, isGone: false },
+    { name: 'while serving: their host was not cleaned up', record: { accepts: [P] }, isGone: false },
   ]
   it.each(rows)('$name', ({ record, isGone }) => {
     const { control, engine, membership } = node()
@@ -266,8 +266,8 @@ describe('members that have left', () => {
   })
 })
 
-describe('what a stop has to know', () => {
-  it('is which addresses another member could announce, whatever it does now, the ports of services, and the patience', () => {
+describe('the state needed for a stop', () => {
+  it('lists the addresses that a peer could announce, the service ports and the drain timeout', () => {
     const { control, membership } = node()
     const [self, h2] = membership.list
     const served = (): unknown => servedOf(control.latest())
@@ -281,7 +281,7 @@ describe('what a stop has to know', () => {
     expect(served()).toEqual({ ports: [80], shared: [], drainMs: 30_000 })
   })
 
-  it('is who restarts, and could take addresses over in a moment', () => {
+  it('lists the restarting peers that can take over VIPs shortly', () => {
     const { control, membership } = node()
     const [self, h2] = membership.list
     expect([untakenOf(control.picture), returningOf(control.picture)]).toEqual([[P], []])
@@ -294,7 +294,7 @@ describe('what a stop has to know', () => {
   })
 })
 
-describe('a round in which nothing has changed', () => {
+describe('a round without changes', () => {
   it.each(['above-average', 'ring', 'hash', 'router', 'local'])(
     'renews the lease and publishes nothing: %s',
     (policy) => {
@@ -307,7 +307,7 @@ describe('a round in which nothing has changed', () => {
     },
   )
 
-  it('tells the host the very same plan', () => {
+  it('returns the same host plan object', () => {
     const { control, membership } = node()
     const { plan } = control.picture
     ticks(control, 3)
@@ -318,7 +318,7 @@ describe('a round in which nothing has changed', () => {
     expect(control.picture.plan).toEqual(plan)
   })
 
-  it.each(['above-average', 'ring', 'router'])('sends nothing new to a suspect: %s', (policy) => {
+  it.each(['above-average', 'ring', 'router'])('sends no new flows to a suspect node: %s', (policy) => {
     const { control, engine, membership } = node(policy)
     const members = membership.list
     const places = (): number[] => engine.latest.tables.flatMap(({ ring }) => [...ring])
@@ -333,7 +333,7 @@ describe('a round in which nothing has changed', () => {
     expect(engine.latest.members[1]).toMatchObject({ eligible: true, existing: 'forward' })
   })
 
-  it('leaves a suspect in the tables by which flows are found again, until it is dead', () => {
+  it('keeps a suspect node in the Maglev tables until it is dead', () => {
     const { control, engine, membership } = node('hash')
     const members = membership.list
     const become = (status: 'suspect' | 'dead'): void => {
@@ -348,7 +348,7 @@ describe('a round in which nothing has changed', () => {
     expect(engine.latest.tables[0]!.ring.includes(1)).toBe(false)
   })
 
-  it('reports the load all the same', () => {
+  it('still reports the load', () => {
     const { control, membership, engine } = node()
     engine.shared.values[COUNTER.activeFlows] = 50
     control.turn()
@@ -356,19 +356,19 @@ describe('a round in which nothing has changed', () => {
   })
 })
 
-describe('what is published anew', () => {
+describe('changes that publish a new snapshot', () => {
   const rows: { name: string; change: (node: ReturnType<typeof setUp>) => void }[] = [
     {
-      name: 'a member that became suspect',
+      name: 'a node becomes suspect',
       change: ({ membership }) =>
         membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'suspect' } : m))),
     },
     {
-      name: 'a load that makes another member the better choice',
+      name: 'a load change makes another node the better choice',
       change: ({ membership }) => (membership.list[1]!.report.load = 0.9),
     },
     {
-      name: 'a report that is too old to be believed',
+      name: 'a load report becomes stale',
       change: ({ membership }) => (membership.list[1]!.report.ageMs = 4_000),
     },
   ]
@@ -390,8 +390,8 @@ describe('what is published anew', () => {
   })
 })
 
-describe('the sockets of this host', () => {
-  it('are listed for the addresses that it accepts, and only while it accepts any', async () => {
+describe('the local sockets', () => {
+  it('are listed only for accepted addresses, and only while there are any', async () => {
     const { control, engine, sockets, asked } = node('above-average', false)
     await sockets.correct()
     expect(asked).toEqual([])
@@ -409,8 +409,8 @@ describe('the sockets of this host', () => {
   })
 })
 
-describe('what members may only guess to be here', () => {
-  it('may come until a while after this node began to steer, and after it was unsure', () => {
+describe('speculatively forwarded flow misses', () => {
+  it('are expected for a while after steering starts and after a stall', () => {
     const { control, engine, membership } = node('ring', false)
     control.turn()
     expect(engine.latest.guessesUntilMs).toBe(Infinity)
@@ -429,7 +429,7 @@ describe('what members may only guess to be here', () => {
   })
 })
 
-it('a node that starts takes nothing new, but drains only if it was told to', () => {
+it('a starting node accepts no new flows, but shows as draining only if it was drained', () => {
   const { control, membership } = node('above-average', false, { isStarting: true })
   const starting = { draining: true, restartLeaseMs: 10_000, accepts: [] }
   membership.change(membership.list.map((m) => (m.self ? { ...m, record: { ...m.record, ...starting } } : m)))
@@ -440,8 +440,8 @@ it('a node that starts takes nothing new, but drains only if it was told to', ()
   expect(figuresOf(control).draining).toBe(true)
 })
 
-describe('an unsure node', () => {
-  it('announces nothing and keeps new flows, until it is sure again', () => {
+describe('a stalled node', () => {
+  it('announces nothing and keeps new flows local until its cluster state is fresh', () => {
     const { control, engine, membership } = node('router')
     expect(engine.latest.addresses).toMatchObject([{ role: 'announcer' }])
     expect(engine.latest.tables[0]).toMatchObject({ localLimit: 0 })
@@ -470,7 +470,7 @@ describe('an unsure node', () => {
     })
   })
 
-  it('leaves a table that knows no flows as it is: every old flow would move', () => {
+  it('keeps a stateless table unchanged, because existing flows would move', () => {
     const { control, engine, membership } = node('hash')
     const before = engine.latest.tables
     membership.unsure = true
@@ -479,7 +479,7 @@ describe('an unsure node', () => {
     expect(engine.latest.addresses).toMatchObject([{ role: 'other' }])
   })
 
-  it('is unsure in the first round after a stall, before gossip has noticed', () => {
+  it('detects the stall in the first round after it, before gossip does', () => {
     const { control, engine } = node('router')
     stall(800)
     control.turn()

@@ -23,11 +23,11 @@ function story() {
   return { state, look }
 }
 
-const HELD = 'flows-held h2 its host does not answer: 7 flows there are held until it does, or is proven to be gone'
-const GONE = 'flows-reset h2 its host is proven to be gone: 7 flows there are reset'
+const HELD = 'flows-held h2 the host is not responding: 7 flows to it are held until it responds or is confirmed down'
+const GONE = 'flows-reset h2 the host is confirmed down: 7 flows to it are reset'
 
-describe('of flows at a member that is gone it is told', () => {
-  it('once that they are held, once that they are reset', () => {
+describe('events about flows to a dead node', () => {
+  it('are recorded once when the flows are held and once when they are reset', () => {
     const { look } = story()
     expect(look('suspect', 'forward')).toEqual([])
     expect(look('dead', 'hold')).toEqual([HELD])
@@ -38,7 +38,7 @@ describe('of flows at a member that is gone it is told', () => {
     expect([look('dead', 'forward'), look('dead', 'hold'), look('dead', 'reset')]).toEqual([[], [], []])
   })
 
-  it('again with the next death', () => {
+  it('are recorded again for the next failure', () => {
     const { look } = story()
     look('dead', 'hold')
     look('dead', 'reset')
@@ -46,18 +46,18 @@ describe('of flows at a member that is gone it is told', () => {
     expect([look('dead', 'hold'), look('dead', 'reset')]).toEqual([[HELD], [GONE]])
   })
 
-  it('that its host has restarted, unless they were reset before', () => {
+  it('report a host reboot, unless the flows were already reset', () => {
     const { look, state } = story()
     look('dead', 'hold')
     Object.assign(state, { bootId: 'boot-2', flows: 1 })
-    expect(look('alive', 'forward')).toEqual(['flows-reset h2 its host has restarted: 1 flow there is reset'])
+    expect(look('alive', 'forward')).toEqual(['flows-reset h2 the host has rebooted: 1 flow to it is reset'])
     look('dead', 'hold')
     look('dead', 'reset')
     state.bootId = 'boot-3'
     expect(look('alive', 'forward')).toEqual([])
   })
 
-  it('nothing where there are none, nor of a daemon that is dead alone', () => {
+  it('are not recorded without flows, or if only the daemon is dead', () => {
     const { look, state } = story()
     expect(look('dead', 'forward')).toEqual([])
     state.flows = 0

@@ -23,21 +23,21 @@ const SELF = memberOf('h1', { configured: SAME, software: '0.1.0+aaaaaaa' }, { s
 const alike = (name: string, changes: Partial<MemberRecord> = {}): Member =>
   memberOf(name, { configured: SAME, ...changes })
 
-describe('what this node says of others', () => {
+describe('configuration drift warnings', () => {
   const rows: [name: string, others: Member[], says: string[]][] = [
-    ['all is the same', [alike('h2'), alike('h3')], []],
+    ['no differences', [alike('h2'), alike('h3')], []],
     [
       'another service',
       [alike('h2', { services: services(443, 80) })],
       ['h2 has services tcp/80, tcp/443; this node has tcp/80'],
     ],
     [
-      'another health is no difference',
+      'service health is not a difference',
       [alike('h2', { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] })],
       [],
     ],
     [
-      'another commit of the same version; a release does not name its own, a package has a date before it',
+      'another commit of the same version; a release has no commit, and a package has a date before it',
       ['0.1.0+bbbbbbb', '0.1.0', '0.1.0+20261220.aaaaaaa1'].map((software, i) => alike(`h${i + 2}`, { software })),
       ['h2 has commit bbbbbbb; this node has aaaaaaa'],
     ],
@@ -51,19 +51,19 @@ describe('what this node says of others', () => {
         'h2 has policy.tolerance 0.2; this node has 0.05',
       ],
     ],
-    ['an older version that does not repeat its configuration', [memberOf('h2')], []],
+    ['an older version that does not advertise its configuration', [memberOf('h2')], []],
     [
-      'a later version that repeats more, or less',
+      'a newer version that advertises more or fewer keys',
       [alike('h2', { configured: { 'gossip.preset': 'wan', later: 'x' } })],
       ['h2 has gossip.preset wan; this node has lan'],
     ],
     [
-      'the dead and departed do not count, suspects do',
+      'dead and departed nodes are ignored, suspect nodes are not',
       (['dead', 'left', 'suspect'] as const).map((status) => ({ ...alike(status, { software: '9' }), status })),
       ['suspect has version 9; this node has 0.1.0'],
     ],
     [
-      'those that say the same share a line, the largest group first',
+      'nodes with the same value share a line, largest group first',
       [alike('h2', { software: '0.3.0' }), alike('h3', { software: '0.2.0' }), alike('h4', { software: '0.2.0' })],
       ['h3, h4 have version 0.2.0; this node has 0.1.0', 'h2 has version 0.3.0; this node has 0.1.0'],
     ],
@@ -72,24 +72,24 @@ describe('what this node says of others', () => {
     expect(differences([SELF, ...others], false)).toEqual(says)
   })
 
-  it('with a policy for the whole cluster the configurations’ do not count', () => {
+  it('policy keys are ignored while a cluster-wide policy is set', () => {
     const others = [alike('h2', { configured: configured('policy: { name: ring }') })]
     expect(differences([SELF, ...others], false)).toEqual(['h2 has policy.name ring; this node has above-average'])
     expect(differences([SELF, ...others], true)).toEqual([])
   })
 
-  it('of hundreds of members some are named, of many values those of most members', () => {
+  it('a large cluster shows only some nodes and the most common values', () => {
     const others = Array.from({ length: 300 }, (_, i) => alike(`n${i}`, { software: i < 200 ? '2' : `3.${i}` }))
     expect(differences([SELF, ...others], false)).toEqual([
       'n0, n1, n2, n3, n4 and 195 more have version 2; this node has 0.1.0',
       'n200 has version 3.200; this node has 0.1.0',
       'n201 has version 3.201; this node has 0.1.0',
       'n202 has version 3.202; this node has 0.1.0',
-      'version: n203, n204, n205, n206, n207 and 92 more differ as well',
+      'version also differs on n203, n204, n205, n206, n207 and 92 more',
     ])
   })
 
-  it('of many services those that the other side lacks', () => {
+  it('a long service list shows only the services that the other side lacks', () => {
     const ports = Array.from({ length: 40 }, (_, i) => 8_000 + i)
     const self = { ...SELF, record: { ...SELF.record, services: services(443, ...ports) } }
     expect(differences([self, alike('h2', { services: services(...ports) })], false)).toEqual([
@@ -98,7 +98,7 @@ describe('what this node says of others', () => {
   })
 })
 
-it('the order of blocks does not matter; of many there is less, and any other block still shows', () => {
+it('the order of blocks is ignored; a long list is shortened, but any change still shows', () => {
   const ranges = (from: number) => `[${Array.from({ length: 200 }, (_, i) => `10.1.${from + i}.1/32`).join(', ')}]`
   expect(configured('', '[10.2.0.0/24, 10.1.0.0/24]')).toEqual(configured('', '[10.1.0.0/24, 10.2.0.0/24]'))
   const [one, other] = [configured('', ranges(0)), configured('', ranges(1))].map((said) => said['publishedRanges']!)

@@ -31,7 +31,7 @@ const ANYCAST = host('dpranycast0', 5, '10.1.0.110/32')
 
 const config = { nodeAddress: '10.1.0.1', published: ['10.1.0.101', '10.2.0.101'], attachments: [] }
 
-test('published addresses of both families that a daemon has left', () => {
+test('finds the IPv4 and IPv6 service addresses left by the previous daemon', () => {
   const ipv6 = (...addresses: string[]) =>
     addresses.map((address) => ({ address, cidr: `${address}/64`, family: 'IPv6' }) as NetworkInterfaceInfo)
   const others = { lo: ipv6('::1', '2001:db8::101'), eth0: ipv6('2001:db8::102', 'fe80::1'), eth1: undefined }
@@ -45,7 +45,7 @@ test('published addresses of both families that a daemon has left', () => {
 })
 
 describe('attachments', () => {
-  test('without any in the configuration: the interface of the node address, named by its block', () => {
+  test('default to the interface with the node IP, with its subnet as the segment name', () => {
     expect(resolveAttachments(config, HOST)).toEqual([
       {
         interface: 'eth0',
@@ -60,7 +60,7 @@ describe('attachments', () => {
     ])
   })
 
-  test('as listed: with the segment’s name or the block, and never a published address as their own', () => {
+  test('use the configured segment name or the subnet, and never a VIP as the interface address', () => {
     const attachments = [{ interface: 'eth1' }, { interface: 'eth0', segment: 'lan-a' }]
     expect(resolveAttachments({ ...config, attachments }, HOST)).toMatchObject([
       // The attachment with the node address comes first: tunnels start there.
@@ -71,60 +71,60 @@ describe('attachments', () => {
 
   const refusals: [name: string, changed: object, interfaces: KernelLink[], code: string, message: string][] = [
     [
-      'a node address that the host lacks',
+      'a node IP that is not on the host',
       { nodeAddress: '10.1.0.9' },
       [LO, ETH0],
       'E_ADDRESS_NOT_LOCAL',
-      'nodeAddress 10.1.0.9 is on no interface of this host; it has: lo 127.0.0.1/8, lo 10.1.0.101/32, eth0 10.1.0.7/24, eth0 10.1.0.1/24',
+      'nodeAddress 10.1.0.9 is not assigned to any interface of this host; assigned addresses: lo 127.0.0.1/8, lo 10.1.0.101/32, eth0 10.1.0.7/24, eth0 10.1.0.1/24',
     ],
     [
-      'a node address on lo, though interfaces are listed',
+      'a node IP on lo, although interfaces are listed',
       { nodeAddress: '10.9.0.1', attachments: [{ interface: 'eth0' }] },
       [host('lo', 1, '10.9.0.1/32'), ETH0],
       'E_INTERFACE_UNKNOWN',
-      'nodeAddress 10.9.0.1 is on lo, which is not under attachments',
+      'nodeAddress 10.9.0.1 is on lo, which is not listed under attachments',
     ],
     [
-      'a node address on an interface that is not listed',
+      'a node IP on an interface that is not listed',
       { attachments: [{ interface: 'eth1' }] },
       HOST,
       'E_INTERFACE_UNKNOWN',
-      'nodeAddress 10.1.0.1 is on eth0, which is not under attachments',
+      'nodeAddress 10.1.0.1 is on eth0, which is not listed under attachments',
     ],
     [
       'a host without addresses',
       {},
       [],
       'E_ADDRESS_NOT_LOCAL',
-      'nodeAddress 10.1.0.1 is on no interface of this host; it has: no IPv4 address at all',
+      'nodeAddress 10.1.0.1 is not assigned to any interface of this host; assigned addresses: none for IPv4',
     ],
     [
-      'a node address on lo without attachments',
+      'a node IP on lo without attachments',
       { nodeAddress: '127.0.0.1' },
       [LO],
       'E_INTERFACE_UNKNOWN',
-      'nodeAddress 127.0.0.1 is on lo, which is no segment',
+      'nodeAddress 127.0.0.1 is on lo, which is not on any L2 segment',
     ],
     [
-      'an interface that is not there',
+      'a missing interface',
       { attachments: [{ interface: 'eth0' }, { interface: 'eth9' }] },
       [ETH0],
       'E_INTERFACE_UNKNOWN',
-      'attachments[1].interface eth9 is an interface that this host does not have; it has: eth0 10.1.0.7/24, eth0 10.1.0.1/24',
+      'attachments[1].interface eth9 does not exist on this host; assigned addresses: eth0 10.1.0.7/24, eth0 10.1.0.1/24',
     ],
     [
-      'an interface without address',
+      'an interface without an address',
       { attachments: [{ interface: 'eth2' }] },
       [ETH0, host('eth2', 4)],
       'E_INTERFACE_UNKNOWN',
-      'attachments[0].interface eth2 is without an IPv4 address; it has: eth0 10.1.0.7/24, eth0 10.1.0.1/24',
+      'attachments[0].interface eth2 has no IPv4 address; assigned addresses: eth0 10.1.0.7/24, eth0 10.1.0.1/24',
     ],
     [
-      'an interface with published addresses only',
+      'an interface with only VIPs',
       { attachments: [{ interface: 'eth1' }] },
       [ETH0, host('eth1', 3, '10.2.0.101/24')],
       'E_INTERFACE_UNKNOWN',
-      'eth1 has no address but published ones',
+      'eth1 has only VIPs and no address of its own',
     ],
   ]
   test.each(refusals)('refused: %s', (_name, changed, interfaces, code, message) => {
@@ -139,27 +139,27 @@ describe('attachments', () => {
   test.each([
     ['is not there', [LO, ETH0]],
     ['has no address', [LO, ETH0, host('eth1', 3)]],
-    ['has published addresses only', [LO, ETH0, host('eth1', 3, '10.1.0.101/32')]],
+    ['has only VIPs', [LO, ETH0, host('eth1', 3, '10.1.0.101/32')]],
   ])('a daemon starts without an interface that %s', (_name, interfaces) => {
     expect(() => resolveAttachments(both, interfaces)).toThrow('eth1')
     expect(attachmentsAtStart(both, interfaces)).toMatchObject([{ interface: 'eth0', segment: 'lan-a' }])
   })
 
-  test('a daemon does not start without the interface of a published address, which others may serve meanwhile', () => {
+  test('a daemon does not start without the interface of a VIP, which peers may serve in the meantime', () => {
     const elsewhere = { ...both, published: ['10.1.0.101', '10.2.0.101'] }
     expect(() => attachmentsAtStart(elsewhere, [LO, ETH0])).toThrow('eth1')
   })
 
-  test('a daemon starts with every interface that is there, and not without that of the node address', () => {
+  test('a daemon starts with all existing interfaces, but not without that of the node IP', () => {
     expect(attachmentsAtStart(both, HOST)).toEqual(resolveAttachments(both, HOST))
     expect(attachmentsAtStart(config, HOST)).toEqual(resolveAttachments(config, HOST))
     const typo = { ...config, attachments: [{ interface: 'eth1' }, { interface: 'eth9' }] }
-    expect(() => attachmentsAtStart(typo, HOST)).toThrow('attachments[1].interface eth9 is an interface that')
+    expect(() => attachmentsAtStart(typo, HOST)).toThrow('attachments[1].interface eth9 does not exist')
   })
 })
 
 describe('this host', () => {
-  test('has its loopback, with index, MTU and no MAC', () => {
+  test('has a loopback interface with an index, an MTU and no MAC', () => {
     const lo = new LinkTable().read().find(({ name }) => name === 'lo')
     expect(lo).toMatchObject({ mac: '00:00:00:00:00:00' })
     expect(lo?.addresses).toContainEqual({ address: '127.0.0.1', prefixLength: 8 })

@@ -1,4 +1,4 @@
-/** A host that follows the cluster: what it is told, when, and what becomes of one that cannot follow. */
+/** Host reconciliation: which changes are applied, in which order, and what happens when an update fails. */
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import type { HostAttachment } from '../../../node/control/host-facts.ts'
@@ -100,14 +100,14 @@ async function follow(): Promise<string[]> {
 const STAND_IN = ['members: 10.1.0.2', 'published: 10.1.0.101']
 const ATTACHED = ['tunnels in UDP: 10.1.0.1', 'stand-in: eth0 eth1']
 
-test('the stand-in knows all others that have not left, and hears of nothing twice', async () => {
+test('the fallback decapsulator gets all peers that have not left, and no redundant updates', async () => {
   expect(await follow()).toEqual(STAND_IN)
   expect(await follow()).toEqual([])
   version = 2
   expect(await follow()).toEqual(STAND_IN)
 })
 
-test('what tunnels pass is made anew when members know this host by another address', async () => {
+test('tunnel programs are re-attached when the gossip address changes', async () => {
   await follow()
   ;[version, knownAs] = [2, '203.0.113.1']
   expect(await follow()).toEqual([...STAND_IN, 'tunnels in UDP: 203.0.113.1', 'stand-in: eth0 eth1'])
@@ -115,7 +115,7 @@ test('what tunnels pass is made anew when members know this host by another addr
   expect(await follow()).toEqual(STAND_IN)
 })
 
-test('a new plan reaches the host before anything is accepted; one that says the same does not', async () => {
+test('a new plan is applied before its addresses are advertised; an identical plan is not applied', async () => {
   await follow()
   plan = planOf('10.1.0.101')
   expect(await follow()).toEqual(STAND_IN)
@@ -123,7 +123,7 @@ test('a new plan reaches the host before anything is accepted; one that says the
   expect((await follow()).slice(2)).toEqual(['host: 10.1.0.102', 'accepts: 10.1.0.102'])
 })
 
-test('a host that cannot follow is warned of, and tried again after a second', async () => {
+test('a failed host update raises a warning and is retried after a second', async () => {
   await follow()
   plan = planOf('10.1.0.102')
   failure = new Error('no such device')
@@ -136,7 +136,7 @@ test('a host that cannot follow is warned of, and tried again after a second', a
   expect(warnings.texts).toEqual([])
 })
 
-test('what others remove is put back: when the kernel tells of it, a few times a minute at most, and when a look finds it', async () => {
+test('removed configuration is restored after a rate-limited netlink notification or a periodic check', async () => {
   await follow()
   const everything = ['host: 10.1.0.101', ...STAND_IN, ...ATTACHED]
   news++
@@ -158,7 +158,7 @@ test('what others remove is put back: when the kernel tells of it, a few times a
   isTouched = false
 })
 
-test('a host that nobody touches is compared with the plan every ten minutes, whatever it says', async () => {
+test('an untouched host is still compared with the plan every ten minutes', async () => {
   await follow()
   const compared: number[] = []
   for (let second = 1; second <= 1_300; second++) {
@@ -168,7 +168,7 @@ test('a host that nobody touches is compared with the plan every ten minutes, wh
   expect(compared).toEqual([600, 1_200])
 })
 
-test('another MAC: first the host, then the engine, then the record', async () => {
+test('a MAC change updates the host, then the datapath, then the member record', async () => {
   await follow()
   attachments = [attachmentOf('eth0', { mac: '02:00:00:00:00:2a' }), attachmentOf('eth1')]
   expect(await follow()).toEqual([
@@ -182,7 +182,7 @@ test('another MAC: first the host, then the engine, then the record', async () =
   expect(await follow()).toEqual([])
 })
 
-test('a link that goes down keeps its filters: only the engine hears of it', async () => {
+test('a link that goes down keeps its filters, and only the datapath is updated', async () => {
   await follow()
   attachments = [attachmentOf('eth0', { up: false }), attachmentOf('eth1')]
   expect(await follow()).toEqual(['links: eth1 1', 'accepts: 10.1.0.101'])
@@ -190,14 +190,14 @@ test('a link that goes down keeps its filters: only the engine hears of it', asy
   expect(await follow()).toEqual(['links: eth0 1 eth1 1', 'accepts: 10.1.0.101'])
 })
 
-test('once stopped, it changes nothing more', async () => {
+test('nothing is changed after a stop', async () => {
   await follow()
   await follower.stop()
   plan = planOf('10.1.0.102')
   expect((await follow()).filter((line) => line.startsWith('host'))).toEqual([])
 })
 
-test('a warning is news once, and again when its text is another one', () => {
+test('a warning is reported once, and again when its text changes', () => {
   const some = new Warnings()
   expect([some.raise('host', 'a'), some.raise('host', 'a'), some.raise('host', 'b')]).toEqual([true, false, true])
   some.clear('host')

@@ -100,8 +100,8 @@ class Scene {
   }
 }
 
-describe('orphans that a dead member may have', () => {
-  it('wait until its host is proven to be gone, which they make us ask for', () => {
+describe('flow misses that may belong to a dead node', () => {
+  it('trigger host probes and are held until the host is confirmed down', () => {
     const scene = new Scene(5)
     scene.flows.clear()
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
@@ -114,7 +114,7 @@ describe('orphans that a dead member may have', () => {
     expect(new Set(scene.asked.map(({ id }) => id))).toEqual(new Set(['id-h3']))
   })
 
-  it('wait for one whose host lives on without its daemon, but not for ever', () => {
+  it('are held for a limited time if the host is up without its daemon', () => {
     const scene = new Scene(5)
     scene.set('h3', { status: 'dead', deadReason: 'daemon-only' })
     scene.run(HOLD_AFTER_REFUSAL_MS - 1_000)
@@ -123,7 +123,7 @@ describe('orphans that a dead member may have', () => {
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
   })
 
-  it('do not wait for one that is back', () => {
+  it('are not held for a node that has returned', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.set('h3', { status: 'alive' })
@@ -132,8 +132,8 @@ describe('orphans that a dead member may have', () => {
   })
 })
 
-describe('a host that is cut off', () => {
-  it('has its flows forwarded while it is suspect, then held, and reset after its time and not before', () => {
+describe('an unreachable host', () => {
+  it('has its flows forwarded while suspect, then held, and reset no earlier than the timeout', () => {
     const scene = new Scene(5)
     const cutMs = scene.nowMs
     scene.findings.set('id-h3', 'silent')
@@ -151,7 +151,7 @@ describe('a host that is cut off', () => {
     expect(['h2', 'h4', 'h5'].map((name) => scene.existing(name))).toEqual(['forward', 'forward', 'forward'])
   })
 
-  it('in a cluster of two, with a router alone as witness, is given the time in which a network may come back', () => {
+  it('gets a longer timeout in a two-node cluster where a router is the only witness', () => {
     const scene = new Scene(2)
     const cutMs = scene.nowMs
     scene.cut('h2')
@@ -164,7 +164,7 @@ describe('a host that is cut off', () => {
     expect(scene.nowMs - cutMs).toBeLessThanOrEqual(HOLD_UNVOUCHED_MS + 1_000)
   })
 
-  it('stays reset until it is back; with the same boot id its flows are forwarded at once', () => {
+  it('has its flows reset until it returns, and forwarded immediately if the boot id is unchanged', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     expect(scene.untilReset('h3', 6_000)).toBeDefined()
@@ -177,7 +177,7 @@ describe('a host that is cut off', () => {
     expect(scene.existing('h3')).toBe('forward')
   })
 
-  it('is dead all the same when a report of it comes late', () => {
+  it('stays dead when a delayed load report arrives', () => {
     const scene = new Scene(5)
     const cutMs = scene.nowMs
     scene.cut('h3')
@@ -187,7 +187,7 @@ describe('a host that is cut off', () => {
     expect(scene.nowMs - cutMs).toBeLessThanOrEqual(LATEST_MS)
   })
 
-  it('is given up in time where silence takes 900 ms to show, as across routers', () => {
+  it('is confirmed down in time even with the 900 ms timeout of routed probes', () => {
     const scene = new Scene(5, 2_000)
     scene.silenceMs = 900
     const cutMs = scene.nowMs
@@ -196,7 +196,7 @@ describe('a host that is cut off', () => {
     expect(scene.nowMs - cutMs).toBeLessThanOrEqual(3_000)
   })
 
-  it('has not been silent if a later question was answered meanwhile', () => {
+  it('does not count as unresponsive if a later probe got a reply', () => {
     const scene = new Scene(5)
     scene.silenceMs = 900
     scene.cut('h3')
@@ -211,7 +211,7 @@ describe('a host that is cut off', () => {
     }
   })
 
-  it('and answers after all, has its flows forwarded, those that are left', () => {
+  it('has its remaining flows forwarded if it replies after all', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     expect(scene.untilReset('h3', 6_000)).toBeDefined()
@@ -220,7 +220,7 @@ describe('a host that is cut off', () => {
     expect(scene.existing('h3')).toBe('forward')
   })
 
-  it('is asked twice a second from suspicion on, if flows are there, and not after', () => {
+  it('is probed twice a second once suspect, but only while it has flows', () => {
     const scene = new Scene(5)
     scene.flows.set('id-h4', 0)
     scene.cut('h3')
@@ -240,15 +240,15 @@ describe('a host that is cut off', () => {
 
 const NEVER_MS = 300_000
 
-describe('is no proof', () => {
+describe('flows are not reset for', () => {
   it.each<[name: string, arrange: (scene: Scene) => void]>([
-    ['a host that answers', (s) => s.findings.set('id-h3', 'answers')],
-    ['a port that refuses', (s) => s.findings.set('id-h3', 'refuses')],
-    ['that no witness answers either: it is us who are cut off', (s) => s.findings.set('id-h3', 'unknown')],
-    ['that this node is not sure of itself', (s) => (s.unsure = true)],
-    ['that its daemon restarts on purpose', (s) => s.restarting.add('id-h3')],
-    ['a question that is still out', (s) => s.findings.set('id-h3', undefined)],
-    ['that nobody has asked', (s) => s.flows.set('id-h3', 0)],
+    ['a host that replies', (s) => s.findings.set('id-h3', 'answers')],
+    ['a refused connection', (s) => s.findings.set('id-h3', 'refuses')],
+    ['a timeout without a witness, because this node may be isolated', (s) => s.findings.set('id-h3', 'unknown')],
+    ['a timeout while the local cluster state is stale', (s) => (s.unsure = true)],
+    ['a planned restart', (s) => s.restarting.add('id-h3')],
+    ['an outstanding probe', (s) => s.findings.set('id-h3', undefined)],
+    ['a host that was never probed', (s) => s.flows.set('id-h3', 0)],
   ])('%s', (_, arrange) => {
     const scene = new Scene(5)
     scene.findings.set('id-h3', 'silent')
@@ -260,7 +260,7 @@ describe('is no proof', () => {
     expect(scene.untilReset('h3', NEVER_MS)).toBeUndefined()
   })
 
-  it('that nobody could be heard for a while: its silence is counted from then on', () => {
+  it('time in which no witness replied: the timer restarts afterwards', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.run(2_000)
@@ -270,7 +270,7 @@ describe('is no proof', () => {
     expect(scene.untilReset('h3', 60_000)).toBeGreaterThanOrEqual(RESET_AFTER_MS - 600)
   })
 
-  it('its silence while we were not sure of ourselves, however long', () => {
+  it('a timeout of any length during a local stall', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.unsure = true
@@ -279,7 +279,7 @@ describe('is no proof', () => {
     expect(scene.untilReset('h3', 60_000)).toBeGreaterThanOrEqual(RESET_AFTER_MS - 100)
   })
 
-  it('what was found a while ago, when nobody could be asked since', () => {
+  it('an old probe result when no probe could be sent since', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.run(1_000)
@@ -287,7 +287,7 @@ describe('is no proof', () => {
     expect(scene.untilReset('h3', NEVER_MS)).toBeUndefined()
   })
 
-  it('one lost answer among others', () => {
+  it('a single lost reply', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.findings.set('id-h3', 'answers')
@@ -302,8 +302,8 @@ describe('is no proof', () => {
   })
 })
 
-describe('a daemon that died alone', () => {
-  it('leaves its flows where they are, for ever', () => {
+describe('a dead daemon on a live host', () => {
+  it('keeps its flows indefinitely', () => {
     const scene = new Scene(5)
     scene.findings.set('id-h3', 'answers')
     scene.set('h3', { status: 'dead', deadReason: 'daemon-only', reportVersion: 1 })
@@ -314,7 +314,7 @@ describe('a daemon that died alone', () => {
     expect(scene.asked.length).toBeLessThanOrEqual(NEVER_MS / 5_000 + 2)
   })
 
-  it('and looked silent before: 30 s from when its port refused us', () => {
+  it('that first seemed unresponsive gets 30 s from the refused connection', () => {
     const scene = new Scene(5)
     scene.cut('h3')
     scene.run(1_500)
@@ -328,7 +328,7 @@ describe('a daemon that died alone', () => {
     expect(tookMs).toBeLessThanOrEqual(HOLD_AFTER_REFUSAL_MS + 1_000)
   })
 
-  it('and whose host dies after it, is given the time in which it could be restarted', () => {
+  it('gets the time for a daemon restart if the host dies later', () => {
     const scene = new Scene(5)
     scene.set('h3', { status: 'dead', deadReason: 'daemon-only', reportVersion: 1 })
     scene.findings.set('id-h3', 'silent')
@@ -339,7 +339,7 @@ describe('a daemon that died alone', () => {
   })
 })
 
-describe('members that fall silent together', () => {
+describe('nodes that fail together', () => {
   it.each<[size: number, cut: number, later: boolean]>([
     [2, 1, false],
     [3, 1, false],
@@ -350,7 +350,7 @@ describe('members that fall silent together', () => {
     [6, 2, false],
     [12, 4, false],
     [12, 5, true],
-  ])('of %i hosts %i: a partition is likelier: %s', (size, cut, later) => {
+  ])('of %i hosts, %i fail; partition assumed: %s', (size, cut, later) => {
     const scene = new Scene(size)
     const startMs = scene.nowMs
     scene.cut(...scene.names.slice(-cut))
@@ -361,7 +361,7 @@ describe('members that fall silent together', () => {
     expect(tookMs).toBeLessThanOrEqual(fromMs + 1_000)
   })
 
-  it('and come back before that keep their flows', () => {
+  it('keep their flows if they return in time', () => {
     const scene = new Scene(5)
     scene.cut('h4', 'h5')
     scene.run(25_000)
@@ -372,7 +372,7 @@ describe('members that fall silent together', () => {
     expect(scene.untilReset('h4', 60_000)).toBeUndefined()
   })
 
-  it('after one has been dead for long are judged apart from it', () => {
+  it('are counted separately from a node that died long before', () => {
     const scene = new Scene(5)
     scene.cut('h4')
     scene.run(60_000)
@@ -382,7 +382,7 @@ describe('members that fall silent together', () => {
     expect(scene.nowMs - startMs).toBeLessThanOrEqual(LATEST_MS)
   })
 
-  it('are asked some at a time', () => {
+  it('are probed with limited concurrency', () => {
     const scene = new Scene(200)
     for (const name of scene.names.slice(1)) {
       scene.findings.set(`id-${name}`, undefined)
@@ -392,7 +392,7 @@ describe('members that fall silent together', () => {
     expect(scene.asked.length).toBe(ASKED_MAX)
   })
 
-  it('are all asked in turn, however many they are and however long it takes', () => {
+  it('are all probed in turn, regardless of their number and the probe duration', () => {
     const scene = new Scene(100)
     scene.silenceMs = 900
     for (const name of scene.names.slice(1)) {
@@ -406,7 +406,7 @@ describe('members that fall silent together', () => {
   })
 })
 
-it('the version grows when something has changed, and only then', () => {
+it('the version increases only on a change', () => {
   const scene = new Scene(3)
   const { version } = scene.watch
   scene.run(5_000)
@@ -430,12 +430,12 @@ const LAN_B = (number: number) => ({
   mtu: 1_500,
 })
 
-describe('a question', () => {
+describe('a host probe', () => {
   const self = memberOf('h1', {}, { self: true })
   const ask = (target: Member, others: Member[], publishNodeAddress = false) =>
     questionTo(target, [self, target, ...others], [HOST_ATTACHMENT], () => ['10.1.0.254'], { publishNodeAddress })
 
-  it('on a common segment goes to its address there, beside routers and members that live', () => {
+  it('on a shared segment targets the address on that segment, with routers and live peers as witnesses', () => {
     const others = ['h3', 'h4', 'h5', 'h6', 'h7'].map((name) => memberOf(name))
     others[0] = memberOf('h3', {}, { status: 'dead' })
     others[1] = memberOf('h4', {}, { status: 'suspect' })
@@ -448,7 +448,7 @@ describe('a question', () => {
     expect(question.across).toBeUndefined()
   })
 
-  it('to a host with more interfaces goes across as well', () => {
+  it('of a host with several interfaces includes a routed probe', () => {
     const question = ask(memberOf('h2', { attachments: [LAN_A(2), LAN_B(2)] }), [])
     expect([question.link?.target, question.across]).toEqual(['10.1.0.2', { address: '10.1.0.2', port: 7_600 }])
   })
@@ -456,7 +456,7 @@ describe('a question', () => {
   it.each<[name: string, own: MemberRecord['own'], publishNodeAddress: boolean]>([
     ['this host', undefined, true],
     ['the other one', [{ address: '198.51.100.2', inner: '240.0.0.2' }], false],
-  ])('where clients are told the own address of %s goes across: a segment’s name proves no link', (_, own, told) => {
+  ])('is routed if %s uses node-IP mode, because equal segment names do not prove a shared link', (_, own, told) => {
     const gone = memberOf('h2', { gossipAddress: '198.51.100.2', ...(own && { own }) })
     const dead = memberOf('h3', {}, { status: 'dead' })
     const across = { address: '198.51.100.2', port: 7_600 }
@@ -469,24 +469,24 @@ describe('a question', () => {
     [false, 'silent', 'unknown'],
     [true, 'refuses', 'refuses'],
     [true, 'failed', 'unknown'],
-  ])('in a cluster of two: a router of ours answers %s, across %s: %s', (witnessed, across, finding) => {
+  ])('in a two-node cluster: local router replies %s, routed probe %s: %s', (witnessed, across, finding) => {
     const question = ask(memberOf('h2'), [memberOf('h3', {}, { status: 'left' })], true)
     expect(question.link).toMatchObject({ target: undefined, witnesses: ['10.1.0.254'] })
     expect(findingOf(question, undefined, witnessed, across)).toBe(finding)
   })
 
-  it('where all others are silent at once, a router of ours proves nothing: it may be our own way out that is cut', () => {
+  it('does not use a local router as witness if all peers are unresponsive, because the uplink may be down', () => {
     expect(ask(memberOf('h2'), [memberOf('h3', {}, { status: 'dead' })], true).link).toBeUndefined()
   })
 
   const far = memberOf('h2', { attachments: [LAN_B(2)], gossipAddress: '10.2.0.2' })
   it.each<[name: string, others: Member[], vouched: boolean]>([
-    ['nobody else is there: whoever we hear', [memberOf('h3')], true],
-    ['nobody is heard at all', [], false],
-    ['who is heard spoke long ago', [memberOf('h3', {}, { report: { ageMs: 3_000 } })], false],
-    ['its neighbour is heard', [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] })], true],
-    ['its neighbours are dead too: their segment is cut off', [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'dead' })], false],
-    ['its neighbour has left', [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'left' })], true],
+    ["no other node is on its segment: any live peer is a witness", [memberOf('h3')], true],
+    ["no peer reports", [], false],
+    ["the only report is old", [memberOf('h3', {}, { report: { ageMs: 3_000 } })], false],
+    ["a peer on its segment reports", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] })], true],
+    ["the peers on its segment are dead too: the segment is unreachable", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'dead' })], false],
+    ["the peer on its segment has left", [memberOf('h3'), memberOf('h4', { attachments: [LAN_B(4)] }, { status: 'left' })], true],
   ])('across: %s', (_, others, vouched) => {
     const question = ask(far, others)
     expect(question).toMatchObject({ link: undefined, across: { address: '10.2.0.2', port: 7_600 }, isVouched: vouched })
@@ -503,7 +503,7 @@ describe('a question', () => {
     ['silent', true, 'refuses', 'refuses'],
     ['silent', true, 'silent', 'silent'],
     ['failed', false, 'silent', 'unknown'],
-  ])('by ARP %s, witnessed %s, across %s: %s', (link, witnessed, across, finding) => {
+  ])("ARP %s, witnessed %s, routed %s: %s", (link, witnessed, across, finding) => {
     expect(findingOf(ask(memberOf('h2'), []), link, witnessed, across)).toBe(finding)
   }) // prettier-ignore
 
@@ -513,7 +513,7 @@ describe('a question', () => {
     ['silent', true, 'silent'],
     ['silent', false, 'unknown'],
     ['failed', true, 'unknown'],
-  ])('across %s, vouched %s: %s', (across, isVouched, finding) => {
+  ])('routed %s, witnessed by reports %s: %s', (across, isVouched, finding) => {
     expect(findingOf({ ...ask(far, []), isVouched }, undefined, false, across)).toBe(finding)
   })
 })

@@ -1,4 +1,4 @@
-/** A host without an IPv4 address: what it has in place of one, and who passes connections on to whom. */
+/** IPv6-only hosts: the placeholder IPv4 address, and which nodes can redirect connections to each other. */
 import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, it } from 'vitest'
 import type { MemberRecord } from '../../../gossip/types.ts'
@@ -28,24 +28,24 @@ const ETH0 = { name: 'eth0', ifindex: 2, mac: '02:00:00:00:00:01', mtu: 1_500, u
 const LO = { ...ETH0, name: 'lo', ifindex: 1, addresses: [{ address: '127.0.0.1', prefixLength: 8 }] }
 const encryption = { scope: 'all' as const, publicKey: 'k', port: 51_820 }
 
-describe('the host itself', () => {
+describe('an IPv6-only host', () => {
   const known = { eth0: [{ family: 'IPv6', address: '2001:db8::7' } as NetworkInterfaceInfo], lo: [] }
 
-  it('has a stand-in for its node address, and people see its own', () => {
+  it('has a placeholder IPv4 address, but displays its IPv6 address', () => {
     expect(config).toMatchObject({ nodeAddress: STAND_IN, nodeAddressIpv6: '2001:db8::7' })
     expect(hostAddress(config)).toBe('2001:db8::7')
     expect(withoutStandIn(config)).toMatchObject({ nodeAddress: '2001:db8::7' })
     expect(withoutStandIn(config)).not.toHaveProperty('nodeAddressIpv6')
   })
 
-  it('is attached by the interface that has its address', () => {
+  it('uses the interface with its IPv6 address', () => {
     const [attachment] = resolveAttachments(config, addStandIn([LO, ETH0], config, known))
     expect(attachment).toMatchObject({ interface: 'eth0', address: STAND_IN, segment: `${STAND_IN}/32` })
     const elsewhere = (): unknown => resolveAttachments(config, addStandIn([LO], config, known))
-    expect(elsewhere).toThrow('nodeAddress 2001:db8::7 is on no interface of this host')
+    expect(elsewhere).toThrow('nodeAddress 2001:db8::7 is not assigned to any interface of this host')
   })
 
-  it('says where it is, and publishes IPv6 alone', () => {
+  it('advertises its IPv6 address and publishes only IPv6', () => {
     const record = ownRecord(config, [], 'boot', STARTING)
     expect(record).toMatchObject({ gossipAddress: STAND_IN, gossipIpv6: '2001:db8::7', homes: ['a001:db8::7'] })
     expect(record.own).toEqual([{ address: '2001:db8::7', inner: 'a001:db8::7' }])
@@ -53,7 +53,7 @@ describe('the host itself', () => {
   })
 })
 
-describe('between two hosts', () => {
+describe('paths between two hosts', () => {
   const both: Partial<MemberRecord> = { gossipAddress: '10.1.0.2', gossipIpv6: '2001:db8::2', encryption }
   const alone: Partial<MemberRecord> = { gossipAddress: '0.1.2.3', gossipIpv6: '2001:db8::3', encryption }
   const ipv4: Partial<MemberRecord> = { gossipAddress: '10.1.0.4', encryption }
@@ -65,23 +65,23 @@ describe('between two hosts', () => {
   })
 
   it.each<[string, here: Partial<MemberRecord>, there: Partial<MemberRecord>, modes: string[]]>([
-    ['one has IPv6 alone, the other both', both, alone, ['ipip']],
-    ['the other way round', alone, both, ['ipip']],
-    ['one has IPv6 alone, the other IPv4', ipv4, alone, []],
-    ['one has IPv6 alone, and the other encrypts nothing', alone, { ...both, encryption: undefined! }, []],
+    ['IPv6-only and dual-stack', both, alone, ['ipip']],
+    ['the reverse direction', alone, both, ['ipip']],
+    ['IPv6-only and IPv4-only', ipv4, alone, []],
+    ['IPv6-only and a peer without encryption', alone, { ...both, encryption: undefined! }, []],
     ['both have IPv4', ipv4, both, ['ipip']],
   ])('%s: %s', (_, here, there, modes) => {
     expect(waysTo(undefined, termsOf(here), there).modes).toEqual(modes)
     expect(isApart(termsOf(here), there)).toBe(modes.length === 0)
   })
 
-  it('`dpr status` says why there is no way', () => {
+  it('`dpr status` explains why there is no path', () => {
     const known = { member: memberOf('h2', alone), ways: waysTo(undefined, termsOf(ipv4), alone) } as KnownMember
     const [path] = pathsJson({ known: [known], nowMs: 0 })
-    expect(path!.why).toBe('a host without IPv4 is reached by WireGuard over IPv6 alone, and not both have that')
+    expect(path!.why).toBe('an IPv6-only host needs WireGuard over IPv6 on both nodes')
   })
 
-  it('WireGuard goes by IPv6 where there is no common IPv4, and nowhere without a common family', () => {
+  it('WireGuard uses IPv6 without common IPv4, and has no endpoint without a common family', () => {
     const endpoints = (own: Partial<MemberRecord>): string[] =>
       [memberOf('h2', both), memberOf('h3', { ...alone, encryption: { ...encryption, publicKey: 'l' } })].flatMap(
         (one) =>
@@ -100,12 +100,12 @@ describe('between two hosts', () => {
     expect(endpoints(ipv4)).toEqual(['10.1.0.2 at 10.1.0.2:51820'])
   })
 
-  it('`status` says who cannot reach whom', () => {
+  it('`dpr status` names the unreachable peers', () => {
     const members = [memberOf('h1', ipv4, { self: true }), memberOf('h2', both), memberOf('h3', alone)]
     const warnings = memberWarnings({ members, addresses: [], config: termsOf(ipv4), narrow: new Set(), isIpv6: false })
     expect(warnings).toEqual([
-      'no connections are passed on between h3 and this node: one side has IPv6 alone, and the other needs nodeAddressIpv6, and ' +
-        'encryption: all',
+      'no connections are redirected between h3 and this node: one side is IPv6-only; set nodeAddressIpv6 and ' +
+        'encryption: all on the other side',
     ])
   })
 })

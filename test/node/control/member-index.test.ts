@@ -16,20 +16,20 @@ function before(): MemberIndex {
   return indices
 }
 
-describe('indices of a daemon before this one', () => {
-  it('are the same for members that are still there, whoever is seen first', () => {
+describe('node indices from the previous daemon', () => {
+  it('are kept for the remaining nodes, in any discovery order', () => {
     const next = new MemberIndex(8, before().kept())
     expect(next.take('e', 'boot', 1)).toMatchObject({ index: 3, generation: 1 })
     expect(next.take('d', 'boot', 1)).toMatchObject({ index: 1, generation: 2, firstGeneration: 2 })
     expect(next.take('a', 'boot', 1)).toMatchObject({ index: 0, generation: 1 })
   })
 
-  it('have another generation if the member’s host was booted anew', () => {
+  it('get a new generation if the host has rebooted', () => {
     const next = new MemberIndex(8, before().kept())
     expect(next.take('c', 'another', 1)).toMatchObject({ index: 2, generation: 2, firstGeneration: 1 })
   })
 
-  it('keep their generation if somebody still tells of an earlier boot', () => {
+  it('keep their generation if an outdated record has an earlier boot id', () => {
     const earlier = new MemberIndex(8)
     earlier.take('a', 'first', 5)
     const known = earlier.take('a', 'second', 7)
@@ -43,7 +43,7 @@ describe('indices of a daemon before this one', () => {
     expect(next.take('a', 'third', 9)).toMatchObject({ generation: 3 })
   })
 
-  it('stay with members that are not seen yet, until they are given up', () => {
+  it('stay reserved for unseen nodes until they are released', () => {
     const next = new MemberIndex(8, before().kept())
     next.take('a', 'boot', 1)
     next.keepOnly(new Set(['a']))
@@ -54,7 +54,7 @@ describe('indices of a daemon before this one', () => {
     expect(next.take('f', 'boot', 1)!.generation, 'no flow of an earlier holder follows it').toBeGreaterThan(1)
   })
 
-  it('may have holes', () => {
+  it('may have gaps', () => {
     const kept = before()
       .kept()
       .filter(({ id }) => id !== 'a')
@@ -62,14 +62,14 @@ describe('indices of a daemon before this one', () => {
   })
 })
 
-describe('the file', () => {
-  it('has them, for the same boot only', async () => {
+describe('the index file', () => {
+  it('restores the indices only within the same boot', async () => {
     await new MemberIndexFile(directory, 'boot').follow(before())
     expect(new MemberIndexFile(directory, 'boot').read()).toEqual(before().kept())
     expect(new MemberIndexFile(directory, 'another').read()).toEqual([])
   })
 
-  it('is written when something has changed, and not after a stop', async () => {
+  it('is written on a change, but not after a stop', async () => {
     const file = new MemberIndexFile(directory, 'boot')
     const indices = before()
     await file.follow(indices)
@@ -92,8 +92,8 @@ describe('the file', () => {
   it.each([
     ['nothing', ''],
     ['no JSON', '{'],
-    ['two members with one index', JSON.stringify({ version: 1, bootId: 'boot', members: twice() })],
-  ])('is ignored with %s in it', (_name, text) => {
+    ['two nodes with the same index', JSON.stringify({ version: 1, bootId: 'boot', members: twice() })],
+  ])('is ignored if it contains %s', (_name, text) => {
     writeFileSync(path, text)
     expect(new MemberIndexFile(directory, 'boot').read()).toEqual([])
   })

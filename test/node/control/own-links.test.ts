@@ -3,7 +3,7 @@ import { RouterWatch } from '../../../node/control/own-links.ts'
 
 const LINKS: never[] = []
 
-it('routers are looked up again though no interface has changed, and are the same object as long as they are', () => {
+it('routers are re-read without an interface change, and the object is reused while they are unchanged', () => {
   let gateways: string[] = []
   const watch = new RouterWatch(() => ({ addresses: new Set(gateways), macs: new Set() }))
   const none = watch.look(LINKS, 0)

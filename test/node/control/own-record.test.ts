@@ -18,7 +18,7 @@ exits: { restartLeaseMs: 7000 }
 
 const CLAIMS = [{ address: P, epoch: 3 }]
 
-describe('what a node says about itself', () => {
+describe('the member record', () => {
   const rows: {
     own: OwnState
     says: { draining: boolean; restartLeaseMs: number; announces: number }
@@ -27,12 +27,12 @@ describe('what a node says about itself', () => {
     {
       own: { stage: 'starting', drained: false, accepts: [], claims: CLAIMS },
       says: { draining: true, restartLeaseMs: 7_000, announces: 0 },
-      because: 'nobody may send it anything yet, and nobody need take its addresses over',
+      because: 'peers must not redirect to it yet, and need not take over its VIPs',
     },
     {
       own: { stage: 'serving', drained: false, accepts: [P], claims: CLAIMS },
       says: { draining: false, restartLeaseMs: 0, announces: 1 },
-      because: 'all is well',
+      because: 'normal operation',
     },
     {
       own: { stage: 'serving', drained: true, accepts: [P], claims: CLAIMS },
@@ -42,12 +42,12 @@ describe('what a node says about itself', () => {
     {
       own: { stage: 'restarting', drained: false, accepts: [P], claims: CLAIMS },
       says: { draining: false, restartLeaseMs: 7_000, announces: 1 },
-      because: 'its addresses stay its own',
+      because: 'it keeps its VIPs',
     },
     {
       own: { stage: 'leaving', drained: false, accepts: [], claims: CLAIMS },
       says: { draining: true, restartLeaseMs: 0, announces: 0 },
-      because: 'nothing is to wait for',
+      because: 'peers need not wait',
     },
   ]
   it.each(rows)('$own.stage, drained: $own.drained: $because', ({ own, says }) => {
@@ -62,7 +62,7 @@ describe('what a node says about itself', () => {
   })
 })
 
-it('the health of a service is said once, unless clients of IPv6 find another one', () => {
+it('lists IPv6 service health only if it differs from IPv4', () => {
   const own = { stage: 'serving', drained: false, accepts: [P] } as const
   const [well, ill] = [new Map([['tcp/80', 'healthy'] as const]), new Map([['tcp/80', 'refused'] as const])]
   const said = (health: typeof well, ipv6Health: typeof well | typeof ill) =>
@@ -71,7 +71,7 @@ it('the health of a service is said once, unless clients of IPv6 find another on
   expect(said(well, ill)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'refused' }])
 })
 
-it('what cannot be said is not remembered: the next change does not fail by it', () => {
+it('a rejected change is discarded and does not break the next change', () => {
   const said: OwnRecord[] = []
   const membership = {
     setRecord(record: OwnRecord) {

@@ -1,4 +1,4 @@
-/** Paths: from what probes have found to the mode, the ring and the words of `dpr status`. */
+/** Path selection: from probe results to the forwarding mode, the ring and the `dpr status` text. */
 import { describe, expect, it } from 'vitest'
 import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { EnginePaths, PathState } from '../../../datapath/paths/path-states.ts'
@@ -19,7 +19,7 @@ const HOLDER = { index: 1, generation: 1 }
 const ways = (addressing: Addressing = 'auto', encryption: Config['encryption'] = 'none', theirs?: Encryption) =>
   waysTo(LINK, { addressing, encryption }, theirs === undefined ? {} : { encryption: theirs })
 
-describe('tunnels in UDP', () => {
+describe('UDP tunnels', () => {
   it.each<
     [own: Config['tunnels'], theirs: number | undefined, encryption: Config['encryption'], port: number | undefined]
   >([
@@ -27,7 +27,7 @@ describe('tunnels in UDP', () => {
     ['udp', undefined, 'none', undefined],
     ['ip', 7_700, 'none', undefined],
     ['udp', 7_700, 'all', undefined],
-  ])('%s here, port %s there, encryption %s: %s', (tunnels, tunnelPort, encryption, port) => {
+  ])('local %s, peer port %s, encryption %s: %s', (tunnels, tunnelPort, encryption, port) => {
     const record = {
       ...(tunnelPort !== undefined && { tunnelPort }),
       ...(encryption !== 'none' && { encryption: { scope: encryption, publicKey: 'x', port: 1 } }),
@@ -36,7 +36,7 @@ describe('tunnels in UDP', () => {
   })
 })
 
-describe('the way to a peer on a common segment', () => {
+describe('the path to a peer on the same L2 segment', () => {
   it.each<[mac: PathState, ipip: PathState, last: 'mac' | 'ipip' | undefined, chosen: string]>([
     ['up', 'up', undefined, 'mac open'],
     ['up', 'down', 'ipip', 'mac open'],
@@ -62,11 +62,11 @@ describe('the way to a peer on a common segment', () => {
     expect(`${mode} ${open ? 'open' : 'closed'}`).toBe(chosen)
   })
 
-  it('what was found about an earlier holder of the index is nothing about this one', () => {
+  it('ignores probe results for a previous node with the same index', () => {
     expect(choosePath(ways(), found('up', 'up', 2), true, HOLDER, undefined).open).toBe(false)
   })
 
-  it('is the configured one, and open, where nothing is probed', () => {
+  it('is the configured mode, and open, if nothing is probed', () => {
     for (const [paths, isProbed] of [
       [undefined, true],
       [found('down', 'down'), false],
@@ -80,7 +80,7 @@ describe('the way to a peer on a common segment', () => {
   })
 })
 
-describe('what is encrypted', () => {
+describe('the encryption scope', () => {
   const theirs = (scope: Encryption['scope']): Encryption => ({ scope, publicKey: 'x', port: 51_820 })
   it.each<[own: Config['encryption'], theirs: Encryption | undefined, between: string, modes: string[]]>([
     ['none', undefined, 'none', ['mac', 'ipip']],
@@ -90,7 +90,7 @@ describe('what is encrypted', () => {
     ['cross-segment', theirs('all'), 'all', ['ipip']],
     ['all', theirs('cross-segment'), 'all', ['ipip']],
     ['all', theirs('all'), 'all', ['ipip']],
-  ])('here %s, there %o: %s', (own, encryption, between, modes) => {
+  ])('local %s, peer %o: %s', (own, encryption, between, modes) => {
     expect(ways('auto', own, encryption)).toMatchObject({ encryption: between, modes })
   })
 })
@@ -131,7 +131,7 @@ class Cluster {
 }
 
 describe('the snapshot', () => {
-  it('asks for both ways at an address that is announced here, and names MAC and interface whatever the mode', () => {
+  it('probes both modes at a locally announced VIP, and always includes the MAC and interface', () => {
     const cluster = new Cluster()
     cluster.paths = found('down', 'up')
     expect(cluster.member()).toMatchObject({
@@ -145,7 +145,7 @@ describe('the snapshot', () => {
     expect(cluster.member({ addressing: 'ipip' }).probe).toMatchObject({ mac: false, ipip: true })
   })
 
-  it('keeps a member out of the ring while no way is open; its flows go on by the last one that was', () => {
+  it('excludes a node without a working path from the ring; existing flows use the last working mode', () => {
     const cluster = new Cluster()
     cluster.paths = found('down', 'up')
     cluster.look()
@@ -156,7 +156,7 @@ describe('the snapshot', () => {
     expect(cluster.member(), 'nobody answers there any more').toMatchObject({ mode: 'ipip', existing: 'forward' })
   })
 
-  it('probes the member that was met at a node address, not one that names it, too', () => {
+  it('probes the node verified at a node IP, not another node that advertises the same IP', () => {
     const cluster = new Cluster()
     const { gossipAddress } = cluster.members[1]!.record
     const liar = memberOf('h3', { accepts: [P], gossipAddress, protocol: NEW }, { metAt: '10.1.0.9' })
@@ -171,17 +171,17 @@ describe('the snapshot', () => {
   it.each<[string, Partial<Member>, Partial<Member['record']>, probed: boolean]>([
     ['alive', {}, {}, true],
     ['suspect', { status: 'suspect' }, {}, true],
-    ['draining: its flows still need a way', {}, { draining: true }, true],
+    ['draining, because its flows still need a path', {}, { draining: true }, true],
     ['dead', { status: 'dead', deadReason: 'silent' }, {}, false],
-    ['of a protocol that knows no probes', {}, { protocol: { min: 1, max: 1 } }, false],
-    ['without any address that we steer', {}, { accepts: ['10.1.0.110'] }, false],
-  ])('probes a member that is %s', (_name, changes, record, probed) => {
+    ['on a protocol version without probes', {}, { protocol: { min: 1, max: 1 } }, false],
+    ['without any locally steered address', {}, { accepts: ['10.1.0.110'] }, false],
+  ])('probe decision for a node that is %s', (_name, changes, record, probed) => {
     const cluster = new Cluster()
     cluster.become(changes, record)
     expect(cluster.member().probe !== undefined).toBe(probed)
   })
 
-  it('a member of an older protocol is sent flows, though it answers nothing', () => {
+  it('a node with an older protocol gets flows although it answers no probes', () => {
     const cluster = new Cluster()
     cluster.paths = found('unknown', 'unknown')
     expect(cluster.member().eligible).toBe(false)
@@ -189,7 +189,7 @@ describe('the snapshot', () => {
     expect(cluster.member()).toMatchObject({ eligible: true, mode: 'mac' })
   })
 
-  it('a member that packets reach again is ramped up like one that recovered', () => {
+  it('a node whose path recovers goes through slow start', () => {
     const cluster = new Cluster()
     cluster.paths = found('down', 'down')
     cluster.look()
@@ -201,14 +201,14 @@ describe('the snapshot', () => {
   })
 })
 
-describe('addressing nat', () => {
+describe('NAT mode', () => {
   it.each<[nat: PathState, restores: boolean | undefined, chosen: string, why: string]>([
     ['up', true, 'nat open', 'addressing: nat'],
-    ['down', true, 'nat closed', 'no answer by nat for 5 s'],
-    ['unknown', true, 'nat closed', 'no answer by nat yet'],
-    ['up', undefined, 'undefined closed', 'it does not have addressing: nat'],
-    ['up', false, 'undefined closed', 'it does not have addressing: nat'],
-  ])('nat %s, restores %s: %s, whatever mac and ipip are', (nat, restores, chosen, why) => {
+    ['down', true, 'nat closed', 'no probe reply over nat for 5 s'],
+    ['unknown', true, 'nat closed', 'no probe reply over nat yet'],
+    ['up', undefined, 'undefined closed', 'the peer does not use addressing: nat'],
+    ['up', false, 'undefined closed', 'the peer does not use addressing: nat'],
+  ])('nat %s, restores %s: %s, regardless of mac and ipip', (nat, restores, chosen, why) => {
     const cluster = new Cluster()
     cluster.become({}, restores === undefined ? {} : { restores })
     cluster.paths = found('up', 'up', 1, nat)
@@ -220,11 +220,11 @@ describe('addressing nat', () => {
     expect(view.warnings).toEqual(
       restores === true
         ? []
-        : ['h2 lacks addressing: nat, which this node has; no connections are passed on between it and this node'],
+        : ['h2 lacks addressing: nat, which this node has; no connections are redirected between it and this node'],
     )
   })
 
-  it('on a common segment frames go to the MAC, behind a router packets to the address, whose size is found out', () => {
+  it('sends frames to the MAC on a shared segment, and routed packets to the node IP with MTU discovery', () => {
     const cluster = new Cluster()
     cluster.become({}, { restores: true })
     cluster.paths = found('unknown', 'unknown', 1, 'up')
@@ -244,26 +244,26 @@ describe('addressing nat', () => {
     expect(countPaths(cluster.look(view)).peers).toEqual({ mac: 0, ipip: 0, nat: 1, closed: 0 })
   })
 
-  it('a member that has it says so, and is not sent to by one that has another; who drains is not warned about', () => {
+  it('is advertised, and nodes in another mode do not redirect to it; draining nodes cause no warning', () => {
     const cluster = new Cluster()
     cluster.become({}, { restores: true })
     expect(cluster.look().warnings).toEqual([
       'h2 has addressing: nat, but this node has addressing: auto; ' +
-        'no connections are passed on between it and this node',
+        'no connections are redirected between it and this node',
     ])
     cluster.become({}, { restores: true, draining: true })
     expect(cluster.look().warnings).toEqual([])
   })
 })
 
-describe('what is said about it', () => {
+describe('path status text', () => {
   it.each<[PathState, PathState, 'auto' | 'mac' | 'ipip', why: string, warned: boolean]>([
-    ['up', 'up', 'auto', 'common segment', false],
-    ['down', 'up', 'auto', 'no answer by mac for 5 s', false],
-    ['unknown', 'up', 'auto', 'no answer by mac yet', false],
-    ['down', 'down', 'auto', 'no answer by mac for 5 s, no answer by ipip for 5 s', true],
-    ['down', 'unknown', 'auto', 'no answer by mac for 5 s, no answer by ipip yet', false],
-    ['down', 'up', 'mac', 'no answer by mac for 5 s', true],
+    ['up', 'up', 'auto', 'same L2 segment', false],
+    ['down', 'up', 'auto', 'no probe reply over mac for 5 s', false],
+    ['unknown', 'up', 'auto', 'no probe reply over mac yet', false],
+    ['down', 'down', 'auto', 'no probe reply over mac for 5 s, no probe reply over ipip for 5 s', true],
+    ['down', 'unknown', 'auto', 'no probe reply over mac for 5 s, no probe reply over ipip yet', false],
+    ['down', 'up', 'mac', 'no probe reply over mac for 5 s', true],
     ['up', 'up', 'ipip', 'addressing: ipip', false],
   ])('mac %s, ipip %s, addressing %s: %s', (mac, ipip, addressing, why, warned) => {
     const cluster = new Cluster()
@@ -271,11 +271,11 @@ describe('what is said about it', () => {
     const paths = pathsJson(cluster.look({ addressing }))
     expect(paths.map((path) => path.why)).toEqual([why])
     expect(pathWarnings(paths)).toEqual(
-      warned ? [`packets do not reach h2 from here (${why}): it gets nothing new`] : [],
+      warned ? [`packets do not reach h2 from this node (${why}): no new flows are redirected to it`] : [],
     )
   })
 
-  it('names the port that a closed tunnel in UDP needs', () => {
+  it('names the UDP port that a failed UDP tunnel needs', () => {
     const closed = path('h2', {
       mode: 'ipip',
       open: false,
@@ -285,14 +285,14 @@ describe('what is said about it', () => {
       tunnelPort: 7_600,
     })
     expect(pathWarnings([closed])).toEqual([
-      'packets do not reach h2 from here (silence): it gets nothing new. UDP port 7600 must be open both ways',
+      'packets do not reach h2 from this node (silence): no new flows are redirected to it. UDP port 7600 must be open in both directions',
     ])
   })
 
-  it('of many peers that cannot be reached some are named, in one line', () => {
+  it('combines many unreachable peers into one line', () => {
     const paths = Array.from({ length: 100 }, (_, i) => path(`h${i}`, { open: false, mac: way('down') }))
     expect(pathWarnings(paths)).toEqual([
-      'packets do not reach h0, h1, h2, h3, h4 and 95 more from here: they get nothing new',
+      'packets do not reach h0, h1, h2, h3, h4 and 95 more from this node: no new flows are redirected to them',
     ])
   })
 
@@ -302,18 +302,18 @@ describe('what is said about it', () => {
     ['cross-segment', 'mac', false, false],
     ['cross-segment', 'ipip', false, true],
     [undefined, 'ipip', false, false],
-  ])('encryption %s here, %s there, set there: %s', (wanted, mode, isSet, isInClear) => {
+  ])('local encryption %s, peer %s, enabled on the peer: %s', (wanted, mode, isSet, isInClear) => {
     const cluster = new Cluster()
     cluster.become({}, isSet ? { encryption: { scope: 'all', publicKey: 'k', port: 51_820 } } : {})
     cluster.paths = found(mode === 'mac' ? 'up' : 'down', 'up')
     const paths = pathsJson(cluster.look({ encryption: wanted ?? 'none' }))
     expect(paths.map((path) => path.mode)).toEqual([mode])
     expect(clearWarnings(paths, wanted)).toEqual(
-      isInClear ? ['packets to h2 travel in clear: encryption is not set there'] : [],
+      isInClear ? ['traffic to h2 is unencrypted: encryption is not enabled on the peer'] : [],
     )
   })
 
-  it('ages, round trips and sizes are absent where there are none', () => {
+  it('omits ages, round-trip times and MTUs that are unknown', () => {
     const cluster = new Cluster()
     cluster.paths = found('down', 'unknown')
     expect(pathsJson(cluster.look({ nowMs: 10_400 }))).toEqual([
@@ -322,7 +322,7 @@ describe('what is said about it', () => {
         mode: 'mac',
         encrypted: false,
         open: false,
-        why: 'no answer by mac for 5 s, no answer by ipip yet',
+        why: 'no probe reply over mac for 5 s, no probe reply over ipip yet',
         mac: { state: 'down', answerAgeMs: 5_400, rttMicros: null },
         ipip: { state: 'unknown', answerAgeMs: null, rttMicros: null },
         nat: null,
@@ -345,7 +345,7 @@ describe('what is said about it', () => {
     ])
   })
 
-  it('counts living peers by the way they are reached', () => {
+  it('counts live peers by forwarding mode', () => {
     const cluster = new Cluster()
     cluster.paths = found('down', 'up')
     expect(countPaths(cluster.look())).toEqual({
@@ -362,7 +362,7 @@ describe('what is said about it', () => {
   })
 })
 
-describe('a tunnel that carries less than 1,280 bytes', () => {
+describe('a tunnel with an MTU below 1,280 bytes', () => {
   const IPV6 = '2001:db8::101'
   function look(paths: EnginePaths): ReturnType<Cluster['look']> {
     const cluster = new Cluster()
@@ -375,13 +375,13 @@ describe('a tunnel that carries less than 1,280 bytes', () => {
     return cluster.look()
   }
   const NARROW =
-    'tunnels to h2 are too small for the packets of 1,280 bytes that IPv6 needs: it gets no IPv6 connections from here'
+    'the tunnel MTU to h2 is below the IPv6 minimum of 1,280 bytes: this node redirects no IPv6 connections to it'
 
   it.each([
-    ['is closed to IPv6 alone', found('down', 'up', 1, 'unknown', 1_299), true],
-    ['with the outer header counts for what is inside', found('down', 'up', 1, 'unknown', 1_300), false],
-    ['matters only where it is used', found('up', 'up', 1, 'unknown', 1_299), false],
-    ['is none as long as nobody has measured it', found('down', 'up', 1, 'unknown', 0), false],
+    ['is closed only to IPv6', found('down', 'up', 1, 'unknown', 1_299), true],
+    ['is measured without the outer header', found('down', 'up', 1, 'unknown', 1_300), false],
+    ['matters only if it is in use', found('up', 'up', 1, 'unknown', 1_299), false],
+    ['is assumed large enough until it is measured', found('down', 'up', 1, 'unknown', 0), false],
   ])('%s', (_name, paths, isClosed) => {
     const { known, warnings } = look(paths)
     expect(known[1]).toMatchObject({ policy: { reachable: true }, health: ['healthy'] })

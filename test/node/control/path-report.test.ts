@@ -21,8 +21,8 @@ function logged(looks: readonly (readonly PathJson[])[]): string[][] {
   })
 }
 
-describe('what the log says about ways', () => {
-  it('names a way that is found, changes, closes and opens', () => {
+describe('the path log', () => {
+  it('reports a path that comes up, changes mode, goes down and recovers', () => {
     expect(
       logged([
         [path('b', 'mac', false)],
@@ -40,12 +40,12 @@ describe('what the log says about ways', () => {
     ])
   })
 
-  it('says when packets begin to travel in clear', () => {
+  it('reports when traffic becomes unencrypted', () => {
     const looks = [true, false].map((encrypted) => [path('b', 'ipip', true, encrypted)])
     expect(logged(looks)).toEqual([['info path b - ipip in WireGuard'], ['info path b ipip in WireGuard ipip']])
   })
 
-  it('says nothing about what has not changed, and about members that went', () => {
+  it('ignores unchanged paths and departed nodes', () => {
     expect(logged([[path('b', 'mac', true)], [path('b', 'mac', true), path('c', 'ipip', true)], []])).toEqual([
       ['info path b - mac'],
       ['info path c - ipip'],

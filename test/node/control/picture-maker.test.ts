@@ -1,4 +1,4 @@
-/** The time at which a host that joins tells routers of its anycast addresses. */
+/** When a joining node starts announcing its anycast routes. */
 import { expect, it } from 'vitest'
 import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
@@ -32,7 +32,7 @@ function joining(left: string[] = []) {
 }
 
 it.each<[state: PathState]>([['up'], ['down']])(
-  'once it knows whether packets reach the others, and that for good: %s',
+  'routes are announced, and stay announced, once the paths to the peers are probed: %s',
   (state) => {
     const routes = joining()
     expect(routes('unknown', 0)).toBeUndefined()
@@ -42,7 +42,7 @@ it.each<[state: PathState]>([['up'], ['down']])(
   },
 )
 
-it('after ten seconds, whatever probes say', () => {
+it('routes are announced after ten seconds regardless of probe results', () => {
   const routes = joining()
   expect(routes('unknown', 100)).toBeUndefined()
   expect(routes('unknown', 10_100)).toEqual([SPREAD])

@@ -56,13 +56,13 @@ class Cluster {
   }
 }
 
-describe('the picture', () => {
-  it('chooses mac on a common segment and ipip across', () => {
+describe('the cluster state', () => {
+  it('chooses mac on a shared segment and ipip between segments', () => {
     const { known } = new Cluster().look()
     expect(known.map(({ mode }) => mode)).toEqual(['self', 'mac', 'ipip'])
   })
 
-  it('obeys a forced addressing mode; who cannot be reached by mac is unreachable', () => {
+  it('obeys a forced addressing mode; with mac, nodes on other segments are unreachable', () => {
     const forced = new Cluster()
     expect(forced.look({ addressing: 'ipip' }).known.map(({ mode }) => mode)).toEqual(['self', 'ipip', 'ipip'])
     const mac = forced.look({ addressing: 'mac' })
@@ -70,14 +70,14 @@ describe('the picture', () => {
     expect(mac.known.map(({ policy }) => policy.reachable)).toEqual([true, true, false])
   })
 
-  it('sends nothing to a member that does not yet accept the addresses announced here', () => {
+  it('sends no flows to a node that does not accept the locally announced VIPs yet', () => {
     const cluster = new Cluster()
     cluster.replace(1, { record: { ...cluster.members[1]!.record, accepts: [] } })
     expect(cluster.look().known.map(({ policy }) => policy.reachable)).toEqual([true, false, true])
     expect(cluster.snapshot().members.map((m) => m?.eligible)).toEqual([true, false, true])
   })
 
-  describe('a member without a server at one address gets none of its clients', () => {
+  describe('a node without a listener on a VIP gets no clients of that VIP', () => {
     const P2 = '10.1.0.102'
     const web = { protocol: 'tcp', port: 80 } as const
     const all = { accepts: [P, P2], unserved: [] }
@@ -89,21 +89,21 @@ describe('the picture', () => {
     const older = { accepts: [P, P2] }
     const rows: [name: string, announced: string[], records: Partial<MemberRecord>[], ring: number[]][] = [
       ['of this host', [P2], [all, lacks(P2), all], [0, 2]],
-      ['and those of others', [P], [all, lacks(P2), all], [0, 1, 2]],
-      ['nor does this host keep them', [P2], [lacks(P2), all, all], [1, 2]],
+      ['but gets the clients of other VIPs', [P], [all, lacks(P2), all], [0, 1, 2]],
+      ['this node does not keep such clients either', [P2], [lacks(P2), all, all], [1, 2]],
       [
-        'unless nobody has one there, as where web and mail have an address each',
+        'unless no node listens on that VIP, as when web and mail have separate VIPs',
         [P, P2],
         [lacks(P2), lacks(P2), lacks(P2)],
         [0, 1, 2],
       ],
       [
-        'a server for each host’s own address: everybody serves what arrives',
+        'each server listens only on its own VIP: every node serves its own clients',
         [P],
         [lacks(P2), lacks(P), lacks(P)],
         [0],
       ],
-      ['older versions do not know where their servers are', [P, P2], [lacks(P2), lacks(P2), older], [0, 1, 2]],
+      ['older versions do not advertise per-address listeners', [P, P2], [lacks(P2), lacks(P2), older], [0, 1, 2]],
     ]
     it.each(rows)('%s', (_name, announced, records, ring) => {
       const cluster = new Cluster()
@@ -116,7 +116,7 @@ describe('the picture', () => {
     })
   })
 
-  it('takes no frame from a router for a member’s, whoever says so', () => {
+  it('never treats a router MAC as a node MAC, even if a peer advertises it', () => {
     const cluster = new Cluster()
     const { mac } = cluster.members[1]!.record.attachments[0]!
     const routers = { addresses: new Set(['10.1.0.254']), macs: new Set([mac]) }
@@ -126,7 +126,7 @@ describe('the picture', () => {
     expect(cluster.snapshot({ routers }).members[1]?.macs, 'it is the router').toHaveLength(1)
   })
 
-  it('says of which members it knows that they are elsewhere than they say', () => {
+  it('marks peers that were reached at another address than they advertise', () => {
     const cluster = new Cluster()
     const { gossipAddress } = cluster.members[1]!.record
     cluster.replace(1, { metAt: gossipAddress })
@@ -134,21 +134,21 @@ describe('the picture', () => {
     expect(cluster.snapshot().members.map((m) => m?.isElsewhere)).toEqual([undefined, undefined, true])
   })
 
-  describe('flows of IPv6 go to members that accept what is announced here, and can answer', () => {
+  describe('IPv6 flows go to nodes that accept the locally announced VIPs and can reply', () => {
     const P6 = '2001:db8::1'
     const both = { accepts: [P, P6], routesIpv6: true }
     const rows: [name: string, h1: Partial<MemberRecord>, h3: Partial<MemberRecord>, ipv6: number[] | undefined][] = [
-      ['all of them: one table', both, both, undefined],
-      ['one does not accept it yet', both, { accepts: [P], routesIpv6: true }, [0, 1]],
-      ['one has no route to clients', both, { accepts: [P, P6] }, [0, 1]],
+      ['all nodes qualify: one table', both, both, undefined],
+      ['one node does not accept the VIP yet', both, { accepts: [P], routesIpv6: true }, [0, 1]],
+      ['one node has no route to clients', both, { accepts: [P, P6] }, [0, 1]],
       ['an older version', both, {}, [0, 1]],
       [
-        'one has a server for IPv4 alone',
+        'one node listens only on IPv4',
         both,
         { ...both, services: [{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'refused' }] },
         [0, 1],
       ],
-      ['this host has no route itself', { accepts: [P, P6] }, both, [1, 2]],
+      ['this node has no route', { accepts: [P, P6] }, both, [1, 2]],
     ]
     it.each(rows)('%s', (_name, h1, h3, ipv6) => {
       const cluster = new Cluster()
@@ -168,7 +168,7 @@ describe('the picture', () => {
       expect(ipv6Table === undefined ? undefined : ringOf(ipv6Table)).toEqual(ipv6)
     })
 
-    it.each(['left', 'dead'] as const)('and one that is %s and could not serve them needs no table', (status) => {
+    it.each(['left', 'dead'] as const)('a node that is %s and cannot serve IPv6 needs no extra table', (status) => {
       const cluster = new Cluster()
       for (const i of [0, 1]) cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes: [P, P6] } })
       expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
@@ -176,48 +176,50 @@ describe('the picture', () => {
       expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0 }])
     })
 
-    it('and status says who does not get any', () => {
+    it('status names the nodes that get no IPv6 flows', () => {
       const cluster = new Cluster()
       const homes = [P, P6]
       cluster.replace(0, { record: { ...cluster.members[0]!.record, homes } })
       expect(cluster.look().warnings).toEqual([
-        'h1, h2, h3 have no route to IPv6 clients, or run an older version: others serve those clients',
+        'h1, h2, h3 have no route to IPv6 clients, or run an older version: other nodes serve IPv6 clients',
       ])
       for (const i of [0, 1]) cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes } })
       expect(cluster.look().warnings.at(-1)).toBe(
-        'h3 has no route to IPv6 clients, or runs an older version: others serve those clients',
+        'h3 has no route to IPv6 clients, or runs an older version: other nodes serve IPv6 clients',
       )
     })
 
-    it('and none is a member’s alone while none is published', () => {
+    it('there is no separate IPv6 table without IPv6 service addresses', () => {
       expect(new Cluster().snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0 }])
     })
   })
 
-  it('names a host that may not know the address by which its clients reach it', () => {
+  it('warns about a node that may be behind 1:1 NAT', () => {
     const cluster = new Cluster()
     const own = [{ address: '10.1.0.2', inner: '250.1.0.2' }]
     const { record } = cluster.members[1]!
     cluster.replace(1, { record: { ...record, own }, metAt: '203.0.113.2' })
     expect(cluster.look().warnings.at(-1)).toBe(
-      'h2 tells clients its own address 10.1.0.2, and members meet it at 203.0.113.2: if its provider translates the address, ' +
-        'it needs reachedAt: 203.0.113.2',
+      'h2 advertises node IP 10.1.0.2, but peers reach it at 203.0.113.2: if it is behind 1:1 NAT, ' +
+        'set reachedAt: 203.0.113.2 on h2',
     )
     cluster.replace(1, { record: { ...record, own }, metAt: '10.1.0.2' })
     expect(cluster.look().warnings).toEqual([])
   })
 
-  it('announces what it claims, unless somebody claims it with a better right', () => {
+  it('announces a claimed VIP unless another claim outranks it', () => {
     const cluster = new Cluster()
     expect(cluster.look().announced).toEqual([P])
     const rival = { ...cluster.members[1]!.record, homes: [P], announces: [{ address: P, epoch: 2 }] }
     cluster.replace(1, { record: rival })
     const view = cluster.look()
     expect(view.announced).toEqual([])
-    expect(view.warnings).toEqual([`${P} is published by h1 and h2, but belongs to one host; h2 announces it now`])
+    expect(view.warnings).toEqual([
+      `${P} is configured on h1 and h2, but must be configured on only one node; h2 currently announces it`,
+    ])
   })
 
-  it('says how to end it when a host was installed anew, and its old self still lists its address', () => {
+  it('suggests a fix if the old id of a reinstalled host still lists its VIP', () => {
     const cluster = new Cluster()
     const { record } = cluster.members[1]!
     const old = memberOf('h2', { ...record, id: 'id-old', homes: ['10.1.0.102'] }, { status: 'dead' })
@@ -226,26 +228,26 @@ describe('the picture', () => {
     })
     cluster.members.push(old)
     expect(cluster.look().warnings).toContain(
-      '10.1.0.102 is published by h2, and by an earlier h2 that is dead; h2 announces it now; ' +
-        'if h2 was installed anew, dpr peers forget h2 removes the earlier one',
+      '10.1.0.102 is configured on h2 and on a previous node named h2 that is dead; h2 currently announces it; ' +
+        'if h2 was reinstalled, run dpr peers forget h2 to remove the old entry',
     )
   })
 
-  it('warns of two members with one name', () => {
+  it('warns about two nodes with the same name', () => {
     const cluster = new Cluster()
     cluster.replace(1, { record: { ...cluster.members[1]!.record, name: 'h3' } })
-    expect(cluster.look().warnings).toEqual(['2 members are named h3'])
+    expect(cluster.look().warnings).toEqual(['2 nodes are named h3'])
   })
 
-  it('warns of names that only look the same', () => {
+  it('warns about names that only look the same', () => {
     const cluster = new Cluster()
     cluster.replace(1, { record: { ...cluster.members[1]!.record, name: 'h\u200b3' } })
     expect(cluster.look().warnings).toEqual([
-      String.raw`2 members have names that look like h3: some are written h\u200b3`,
+      String.raw`2 nodes have names that look like h3: some are spelled h\u200b3`,
     ])
   })
 
-  it('remembers how many flows a member had when its latest report was taken', () => {
+  it('remembers the flow count of a node at the time of its latest load report', () => {
     const cluster = new Cluster()
     const flowsTo = (): [number, number] => {
       const { policy } = cluster.look().known[1]!
@@ -273,7 +275,7 @@ describe('the picture', () => {
     expect(flowsTo()).toEqual([15, -10])
   })
 
-  it('ramps up a member that joins or recovers, not those that are there when it starts', () => {
+  it('applies slow start to joining and recovering nodes, but not to those present at startup', () => {
     const cluster = new Cluster()
     cluster.look()
     cluster.replace(1, { status: 'dead' })
@@ -289,7 +291,7 @@ describe('the picture', () => {
     expect(fresh.look({ nowMs: 100 }, history).known[1]!.policy.eligibleForMs).toBe(Infinity)
   })
 
-  describe('whose UDP flows of an anycast address are looked for after a change', () => {
+  describe('nodes that may have the UDP flows of an anycast address after a change', () => {
     const START_MS = 1_000
     const anycast = {
       homes: ['10.1.0.102'],
@@ -307,11 +309,11 @@ describe('the picture', () => {
       return cluster.look({ announced: new Set() }).known.map(({ policy }) => policy.served)
     }
 
-    it('nobody’s where there is none', () => {
+    it('none without an anycast address', () => {
       expect(new Cluster().look().known.map(({ policy }) => policy.served)).toEqual([undefined, undefined, undefined])
     })
 
-    it('those of members that were there when this daemon started; not its own, if it has just joined', () => {
+    it('nodes present at startup, but not this node if it has just joined', () => {
       expect(served(begin(), 0)).toEqual([true, true, true])
       const joining = begin(true)
       expect(served(joining, 0), 'the cluster starts').toEqual([true, true, true])
@@ -321,7 +323,7 @@ describe('the picture', () => {
       expect(served(joining, 31_000)).toEqual([true, true, true])
     })
 
-    it('those of a member that restarts; of one that joins after half a minute', () => {
+    it('a restarting node, and a joining node after half a minute', () => {
       const cluster = begin()
       cluster.replace(2, { status: 'dead' })
       served(cluster, 0)
@@ -334,7 +336,7 @@ describe('the picture', () => {
       expect(served(cluster, 83_000)).toEqual([true, true, true])
     })
 
-    it('those of one that drains for five seconds', () => {
+    it('a draining node, for five seconds', () => {
       const cluster = begin()
       served(cluster, 0)
       cluster.replace(1, memberOf('h2', { ...anycast, draining: true }))
@@ -344,7 +346,7 @@ describe('the picture', () => {
     })
   })
 
-  it('knows since when a member drains, unless it did so at first sight', () => {
+  it('records when a node started draining, unless it was draining when first seen', () => {
     const cluster = new Cluster()
     const since = () => {
       cluster.look()
@@ -367,7 +369,7 @@ describe('the picture', () => {
 })
 
 describe('snapshot', () => {
-  it('holds MAC and interface for mac, the node address for both', () => {
+  it('has the MAC and interface for mac, and the node IP for both modes', () => {
     const [self, b, c] = new Cluster().snapshot().members
     expect([self?.mode, b?.mode, c?.mode]).toEqual(['self', 'mac', 'ipip'])
     expect([b?.ifindex, [...b!.mac]]).toEqual([7, [2, 0, 0, 0, 0, 2]])
@@ -380,7 +382,7 @@ describe('snapshot', () => {
     ['dead', 'daemon-only', false, 'forward'],
     ['dead', 'silent', false, 'hold'],
     ['dead', 'silent', false, 'reset'],
-  ] as const)('a member that is %s (%s): eligible %s, existing flows %s', (status, deadReason, eligible, existing) => {
+  ] as const)('a node that is %s (%s): eligible %s, existing flows %s', (status, deadReason, eligible, existing) => {
     const cluster = new Cluster()
     cluster.replace(1, { status, ...(deadReason === undefined ? {} : { deadReason }) })
     const [self, member, other] = cluster.snapshot({
@@ -390,7 +392,7 @@ describe('snapshot', () => {
     expect([self!.existing, other!.existing]).toEqual(['forward', 'forward'])
   })
 
-  it('has a new generation for a host that has restarted, and says which ones are of the time before', () => {
+  it('has a new generation after a host reboot, and identifies the earlier generations', () => {
     const cluster = new Cluster()
     const generations = () => {
       const { generation, firstGeneration } = cluster.snapshot().members[1]!
@@ -418,7 +420,7 @@ describe('snapshot', () => {
     expect(moved.generation).toBeGreaterThan(before.generation)
   })
 
-  it('knows when nothing has changed but version and lease', () => {
+  it('compares equal if only version and lease differ', () => {
     const cluster = new Cluster()
     const first = cluster.snapshot({}, 1)
     expect(sameRouting(first, { ...cluster.snapshot({}, 2), leaseUntilMs: 5 })).toBe(true)
@@ -440,7 +442,7 @@ describe('host plan', () => {
     datapath: configSchema.shape.datapath.parse({}),
   })
 
-  it('with nat: no clamp, since packets do not grow; the services at the node addresses are steered', () => {
+  it('in NAT mode, has no MSS clamp and steers the service ports of the node IPs', () => {
     const cluster = new Cluster()
     const p3 = { ...cluster.members[2]!.record, homes: ['10.1.0.103'] }
     cluster.replace(2, { record: p3 })
@@ -452,7 +454,7 @@ describe('host plan', () => {
     expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto', services)).nodePorts).toBeUndefined()
   })
 
-  it('accepts every published address and clamps those whose home is across', () => {
+  it('accepts every service address, and clamps the MSS for VIPs on other segments', () => {
     const cluster = new Cluster()
     const homes = ['10.1.0.103', '2001:db8::103']
     cluster.replace(2, { record: { ...cluster.members[2]!.record, homes } })
@@ -465,7 +467,7 @@ describe('host plan', () => {
     expect(plan.interfaces).toEqual([{ name: 'eth0', ifindex: 7, mac: '02:00:00:00:00:01', address: '10.1.0.1' }])
   })
 
-  it('keeps apart what routers spread, whoever lists it, and what they spread before', () => {
+  it('lists anycast addresses separately, from any node and from the previous daemon', () => {
     const [spread, ordinary, ours, before] = ['10.1.0.102', '10.1.0.103', '10.1.0.104', '10.1.0.105'] as const
     const cluster = new Cluster()
     const { record } = cluster.members[2]!
@@ -477,7 +479,7 @@ describe('host plan', () => {
     expect(plan.anycast).toEqual([spread, ours, before])
   })
 
-  it('leaves out what was served before, where the cluster is full meanwhile', () => {
+  it('omits leftover addresses if the cluster has reached its address limit', () => {
     const cluster = new Cluster()
     const homes = Array.from({ length: 1_024 }, (_, i) => `2001:db8::${(i + 1).toString(16)}`)
     cluster.members = Array.from({ length: 4 }, (_, i) =>
@@ -489,12 +491,12 @@ describe('host plan', () => {
     ).toHaveLength(1_024)
   })
 
-  it('clamps an address of IPv6 by 20 bytes more, whose header is that much longer', () => {
+  it('clamps an IPv6 address by 20 more bytes for the longer header', () => {
     const plan = hostPlan(new Cluster().look(), [HOST_ATTACHMENT], planned('auto'), undefined, ['2001:db8::65'])
     expect(plan.clamps).toEqual([{ address: '2001:db8::65', mss: 1_420 }])
   })
 
-  it('with encryption: room for what WireGuard adds, on the segment as well, and the inlet is steered', () => {
+  it('with encryption, allows for the WireGuard overhead on all segments and steers the ingress device', () => {
     const cluster = new Cluster()
     const encryption = { scope: 'all', publicKey: 'x', port: 51_820 } as const
     cluster.replace(1, { record: { ...cluster.members[1]!.record, homes: ['10.1.0.102'], encryption } })
@@ -509,7 +511,7 @@ describe('host plan', () => {
 })
 
 describe('peers', () => {
-  it('lists self included, with mode, flows and eligibility', () => {
+  it('include this node, with mode, flows and eligibility', () => {
     const cluster = new Cluster()
     cluster.shared.flowsByMember[1] = 4
     cluster.replace(2, { status: 'dead', deadReason: 'silent' })
@@ -522,7 +524,7 @@ describe('peers', () => {
     expect(peers[2]!.deadReason).toBe('silent')
   })
 
-  it('names anycast addresses whose routes a member announces, and no others', () => {
+  it('list only the anycast addresses that a node announces', () => {
     const cluster = new Cluster()
     const [out, kept] = ['203.0.113.10', '203.0.113.11']
     const anycast = [
@@ -535,18 +537,18 @@ describe('peers', () => {
 
   it.each([
     ['drains', { draining: true }, true],
-    ['drains, and restarts meanwhile', { draining: true, restartLeaseMs: 10_000 }, true],
-    ['stops, and has given all away', { draining: true, accepts: [] }, true],
+    ['restarts while draining', { draining: true, restartLeaseMs: 10_000 }, true],
+    ['is stopping and has released all addresses', { draining: true, accepts: [] }, true],
     ['starts', { draining: true, restartLeaseMs: 10_000, accepts: [] }, false],
     ['restarts', { restartLeaseMs: 10_000 }, false],
     ['serves', {}, false],
-  ])('of one that %s', (_name, record, isDraining) => {
+  ])('show a node that %s', (_name, record, isDraining) => {
     const cluster = new Cluster()
     cluster.replace(1, memberOf('h2', { accepts: [P], ...record }))
     expect(peersJson(cluster.look())[1]!.draining).toBe(isDraining)
   })
 
-  it('says which services a member does not have at all', () => {
+  it('show which services a node does not have', () => {
     const cluster = new Cluster()
     const services = [80, 443].map((port) => ({ protocol: 'tcp' as const, port }))
     const both = services.map((service) => ({ ...service, health: 'refused' as const }))
@@ -570,8 +572,8 @@ describe('peers', () => {
   })
 })
 
-describe('a member that left', () => {
-  it('is still listed, and gets nothing', () => {
+describe('a node that has left', () => {
+  it('is still listed, but gets no flows', () => {
     const cluster = new Cluster()
     cluster.replace(1, { status: 'left' })
     const view = cluster.look()
@@ -585,8 +587,8 @@ describe('a member that left', () => {
   })
 })
 
-describe('member index', () => {
-  it('keeps an index while the member is there and refuses more than it has', () => {
+describe('the node index', () => {
+  it('is kept while the node is a member, and allocation fails at the limit', () => {
     const index = new MemberIndex(2)
     expect([index.take('a', 'boot', 1)?.index, index.take('b', 'boot', 1)?.index, index.take('c', 'boot', 1)]).toEqual([
       0,

@@ -1,7 +1,10 @@
 import { describe, expect, test } from 'vitest'
 import { QuietTable } from '../../../node/control/quiet-table.ts'
 
-/** Numbers of the calls in which the table is looked at; `changes`: the calls before which the number of sockets changes. */
+/**
+ * Returns the numbers of the calls that scan the table. `changes` lists the calls before which the socket count
+ * changes.
+ */
 async function looks(
   calls: number,
   options: { quiet?: boolean; established?: number; changes?: number[]; tookMs?: number } = {},
@@ -24,12 +27,12 @@ async function looks(
 }
 
 describe('the socket table', () => {
-  test('is looked at in every call while there are flows, by either count', async () => {
+  test('is scanned on every call while the datapath or the last scan shows flows', async () => {
     expect((await looks(5, { quiet: false })).looked).toEqual([0, 1, 2, 3, 4])
     expect((await looks(5, { established: 2 })).looked).toEqual([0, 1, 2, 3, 4])
   })
 
-  test('is looked at less often the longer that takes, but every eleventh call at least', async () => {
+  test('is scanned less often if scans are slow, but at least every eleventh call', async () => {
     const busy = { quiet: false, established: 100_000 }
     expect((await looks(7, { ...busy, tookMs: 199 })).looked).toEqual([0, 1, 2, 3, 4, 5, 6])
     expect((await looks(7, { ...busy, tookMs: 450 })).looked).toEqual([0, 3, 6])
@@ -38,9 +41,9 @@ describe('the socket table', () => {
 
   test.each<[who: string, isQuiet: boolean, established: number]>([
     ['the kernel showed', true, 2],
-    ['only the engine knew of, since they were over so soon', false, 0],
+    ['were so short that only the datapath saw them', false, 0],
   ])(
-    'is looked at three times more after flows that %s: an entry goes when two lists have missed it',
+    'is scanned three more times after flows that %s, because an entry is removed after two misses',
     async (_who, isQuiet, established) => {
       const table = new QuietTable(async () => 'the same')
       const looked: number[] = []
@@ -53,17 +56,17 @@ describe('the socket table', () => {
     },
   )
 
-  test('of a quiet host is looked at first, once more when the sockets are known, and then once a minute', async () => {
+  test('of an idle host is scanned at startup, again once the socket count is known, and then once a minute', async () => {
     const { looked, asked } = await looks(200)
     expect(looked).toEqual([0, 10, 70, 130, 190])
     expect(asked).toBeLessThan(25)
   })
 
-  test('is looked at within ten calls when the number of sockets has changed', async () => {
+  test('is scanned within ten calls after the socket count changes', async () => {
     expect((await looks(60, { changes: [23, 41] })).looked).toEqual([0, 10, 30, 50])
   })
 
-  test('counts sockets from the system where nobody says otherwise', async () => {
+  test('uses the system socket count by default', async () => {
     const table = new QuietTable()
     expect(await table.shouldLook(true)).toBe(true)
     table.looked(0, 5)
@@ -75,7 +78,7 @@ describe('the socket table', () => {
 test.each([
   [true, 1],
   [false, 26],
-])('100,000 sockets, flows are the load: %s; they are listed every %i s', async (areFlowsLoad, seconds) => {
+])('with 100,000 sockets, load measured in flows: %s; is scanned every %i s', async (areFlowsLoad, seconds) => {
   const table = new QuietTable()
   table.looked(100_000, 60, areFlowsLoad)
   let calls = 1

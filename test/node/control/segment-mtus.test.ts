@@ -37,39 +37,43 @@ function offered(
   return [P, P6].map((address) => clamps.find((clamp) => clamp.address === address)?.mss)
 }
 
-describe('the MSS that this host offers, with a card for 9,000 bytes', () => {
+describe('the MSS of a host with an MTU of 9,000 bytes', () => {
   const h2 = (mtu: number, segment = LAN) => memberOf('h2', { attachments: on(segment, mtu) })
   const h3 = (mtu: number, segment = LAN, more: Partial<Member> = {}) =>
     memberOf('h3', { attachments: on(segment, mtu) }, more)
   const none = [undefined, undefined]
 
   it.each([
-    ['all cards are alike: the kernel’s', [h2(JUMBO), h3(JUMBO)], none],
-    ['the home has a smaller one', [h2(1_500)], [1_460, 1_440]],
-    ['somebody who may take it over has', [h2(JUMBO), h3(4_000)], [3_960, 3_940]],
-    ['the same, and is away', [h2(JUMBO), h3(1_500, LAN, { status: 'dead' })], [1_460, 1_440]],
-    ['a host on another segment has: the kernel’s', [h2(JUMBO), h3(1_500, 'lan-b')], none],
-    ['home and tunnel are on another segment', [h2(1_500, 'lan-b')], [1_440, 1_420]],
-    ['a member says what no link has', [h2(68)], [536, 1_220]],
+    ['all MTUs are equal: no clamp', [h2(JUMBO), h3(JUMBO)], none],
+    ['the preferred owner has a smaller MTU', [h2(1_500)], [1_460, 1_440]],
+    ['a failover candidate has a smaller MTU', [h2(JUMBO), h3(4_000)], [3_960, 3_940]],
+    [
+      'a failover candidate that is down has a smaller MTU',
+      [h2(JUMBO), h3(1_500, LAN, { status: 'dead' })],
+      [1_460, 1_440],
+    ],
+    ['a host on another segment has a smaller MTU: no clamp', [h2(JUMBO), h3(1_500, 'lan-b')], none],
+    ['the preferred owner is on another segment, behind a tunnel', [h2(1_500, 'lan-b')], [1_440, 1_420]],
+    ['a node advertises an impossibly small MTU', [h2(68)], [536, 1_220]],
   ] as const)('%s', (_what, others, mss) => expect(offered([...others])).toEqual(mss))
 
-  it('with a smaller card of its own, that counts for what comes by it', () => {
+  it('a second local interface with a smaller MTU limits the traffic on it', () => {
     expect(offered([h2(JUMBO)], { mtus: [JUMBO, 1_500] })).toEqual([1_460, 1_440])
   })
 
-  it('an anycast address has its homes alone, on whatever segment', () => {
+  it('an anycast address depends only on the nodes that configure it, on any segment', () => {
     expect(offered([h2(JUMBO), h3(1_500)], { isAnycast: true })).toEqual(none)
     expect(offered([h2(1_500), h3(JUMBO)], { isAnycast: true })).toEqual([1_460, 1_440])
   })
 
-  it('with nat, too', () => {
+  it('NAT mode is clamped too', () => {
     expect(offered([h2(1_500, 'lan-b')], { addressing: 'nat' })).toEqual([1_460, 1_440])
   })
 
   it.each([
     ['all', [1_360, 1_340]],
     ['none', [1_440, 1_420]],
-  ] as const)('from own addresses fits the internet, whatever the cards take: encryption %s', (encryption, mss) => {
+  ] as const)('in node-IP mode fits the internet MTU regardless of the NICs: encryption %s', (encryption, mss) => {
     const homes = [memberOf('h2', { attachments: on(LAN, 9_001) })]
     const [inner, inner6] = ['240.0.0.2', innerAddressOf('2001:db8::2')]
     const view = {
@@ -86,12 +90,12 @@ describe('the MSS that this host offers, with a card for 9,000 bytes', () => {
     expect(clampsOf([], [inner, inner6])).toEqual(expected)
   })
 
-  it('with a card of 1,500, the larger ones of others change nothing', () => {
+  it('larger MTUs on peers do not affect a host with an MTU of 1,500', () => {
     expect(offered([h2(JUMBO), h3(JUMBO)], { mtus: [1_500] })).toEqual(none)
   })
 })
 
-it('warns of a segment on which the cards of living members differ', () => {
+it('warns about a segment on which live nodes have different MTUs', () => {
   const members = [
     memberOf('h1', { attachments: on(LAN, JUMBO) }, { self: true }),
     memberOf('h2', { attachments: on(LAN, 1_500) }),

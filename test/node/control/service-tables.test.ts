@@ -49,37 +49,37 @@ function again(first: Partial<PolicyMember>, second: Partial<PolicyMember>, answ
 const TABLE: RoutingTable = { localLimit: 5, ring: [1, 2], stateless: false, fallback: [1] }
 const OTHER: RoutingTable = { ...TABLE, ring: [2, 1] }
 
-describe('the policy is not asked again', () => {
+describe('the cached table is used', () => {
   const rows: [name: string, first: Partial<PolicyMember>, second: Partial<PolicyMember>][] = [
     ['when nothing has changed', {}, {}],
-    ['for a report that is older and still fresh', { reportAgeMs: 0 }, { reportAgeMs: 2_000 }],
-    ['for a report that was stale and is staler', { reportAgeMs: 5_000 }, { reportAgeMs: 60_000 }],
-    ['for a member that is older than its ramp', { eligibleForMs: 10_000 }, { eligibleForMs: 10_100 }],
-    ['for a load that is no number, and still none', { load: NaN }, { load: NaN }],
+    ['for a report that has aged but is still fresh', { reportAgeMs: 0 }, { reportAgeMs: 2_000 }],
+    ['for a stale report that has aged further', { reportAgeMs: 5_000 }, { reportAgeMs: 60_000 }],
+    ['for a node that has finished slow start', { eligibleForMs: 10_000 }, { eligibleForMs: 10_100 }],
+    ['for a load that stays NaN', { load: NaN }, { load: NaN }],
   ]
   test.each(rows)('%s', (_name, first, second) => {
     expect(again(first, second, [TABLE, OTHER])).toMatchObject({ computedAgain: false, same: true })
   })
 })
 
-describe('the policy is asked again', () => {
+describe('the table is recomputed', () => {
   const rows: [name: string, second: Partial<PolicyMember>][] = [
     ['for another load', { load: 0.6 }],
-    ['for a report that fades', { reportAgeMs: 2_001 }],
-    ['for a member on its ramp', { eligibleForMs: 9_999 }],
-    ['for a flow more', { myFlows: 4 }],
-    ['for another count at the report', { myFlowsAtReport: 3 }],
+    ['for a report that is fading out', { reportAgeMs: 2_001 }],
+    ['for a node in slow start', { eligibleForMs: 9_999 }],
+    ['for an additional flow', { myFlows: 4 }],
+    ['for a changed flow count at report time', { myFlowsAtReport: 3 }],
   ]
   test.each(rows)('%s', (_name, second) => {
     expect(again({}, second, [TABLE, OTHER])).toMatchObject({ computedAgain: true, same: false, table: OTHER })
     expect(again({}, second, [TABLE, TABLE])).toMatchObject({ computedAgain: true, same: true })
   })
 
-  test('for other members, whatever their numbers', () => {
+  test('for a changed membership, even with equal inputs', () => {
     expect(again({}, {}, [TABLE, OTHER], {})).toMatchObject({ computedAgain: true, table: OTHER })
   })
 
-  test('and what differs in one respect only is another table', () => {
+  test('and a result that differs in one field is a new table', () => {
     const changes: Partial<RoutingTable>[] = [
       { localLimit: 6 },
       { ring: [1, 2, 2] },

@@ -42,7 +42,7 @@ it('lists the other global addresses, the likeliest sources first, in node-IP mo
   expect(host(TEXT).sources).toBeUndefined()
 })
 
-it('includes the node address if clients are told a translated one', () => {
+it('includes the node IP if clients use a NAT address', () => {
   expect(host(`${NODE_IP}reachedAt: 203.0.113.1\ntunnels: udp\n`).sources).toContain('10.1.0.1')
 })
 
@@ -55,7 +55,7 @@ it('keeps the temporary address if there are too many', () => {
   expect(sources[0]).toBe('2001:db8::aa')
 })
 
-it('leaves them out of a record that has no room for them', () => {
+it('omits the source addresses if the member record would be too large', () => {
   const said: OwnRecord[] = []
   const setRecord = (record: OwnRecord): void => {
     if (record.sourceAddresses !== undefined) throw new Error('too large')

@@ -1,4 +1,7 @@
-/** Members that are told of connections that ended here, in which portions, and what becomes of members that do not take it. */
+/**
+ * Notifications about ended connections: which peers get them, how they are batched, and how slow or older peers are
+ * handled.
+ */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { type EndedFlows, ENDED_WORDS } from '../../../datapath/rules/ended-flows.ts'
 import { decodeEnded, EndHearer, EndTeller, MESSAGE_FLOWS_MAX } from '../../../node/handoff/end-teller.ts'
@@ -33,8 +36,8 @@ class Scene {
   }
 }
 
-describe('connections that ended here', () => {
-  it('are told at once to those that pass on packets of their address', async () => {
+describe('ended local connections', () => {
+  it('are reported immediately to the entry nodes for their address', async () => {
     const scene = new Scene()
     scene.teller.tell(Uint32Array.from([...flowsTo(P, 2), ...flowsTo(ANYCAST, 3, 5), ...flowsTo(OWN, 4)]))
     await scene.pass(0)
@@ -44,7 +47,7 @@ describe('connections that ended here', () => {
     expect([scene.teller.told, scene.teller.missed]).toEqual([8, 0])
   })
 
-  it('are told in messages with a pause between them, while others wait for none', async () => {
+  it('are reported in paced messages, without delaying other peers', async () => {
     const scene = new Scene()
     scene.teller.tell(flowsTo(P, 1_000))
     scene.teller.tell(flowsTo(P, 4_000, 1_000))
@@ -60,7 +63,7 @@ describe('connections that ended here', () => {
     ])
   })
 
-  it('are left out when too many wait for a member that is slow', async () => {
+  it('are dropped when the queue for a slow peer is full', async () => {
     const scene = new Scene()
     scene.answers.set('a', () => new Promise(() => undefined))
     for (let i = 0; i < 8; i++) scene.teller.tell(flowsTo(P, 10_000))
@@ -69,7 +72,7 @@ describe('connections that ended here', () => {
     expect(scene.teller.missed).toBe(20_000)
   })
 
-  it('are not told for a minute to a member whose version does not know such messages', async () => {
+  it('are not reported for a minute to a peer that does not support the message', async () => {
     const scene = new Scene()
     scene.answers.set('a', () => Promise.reject(Object.assign(new Error('no'), { code: 'E_ASK_NO_HANDLER' })))
     for (const [passedMs, messages] of [
@@ -86,7 +89,7 @@ describe('connections that ended here', () => {
   })
 })
 
-describe('the word of others', () => {
+describe('notifications from peers', () => {
   const hearer = (): { hearer: EndHearer; ended: unknown[] } => {
     const ended: unknown[] = []
     const end = async (flows: EndedFlows, member: unknown, sinceMs: number): Promise<number> => {
@@ -97,17 +100,17 @@ describe('the word of others', () => {
     return { hearer: new EndHearer({ handoff: { end }, indexOf, now: () => 0 }), ended }
   }
 
-  it('is about what was sent to whoever says it', async () => {
+  it('apply only to flows that were redirected to the sender', async () => {
     const one = hearer()
     await one.hearer.hear('a', flowsTo(P, 3))
     expect(one.ended).toEqual([[3, { index: 4, generation: 2 }, Infinity]])
-    await expect(one.hearer.hear('stranger', flowsTo(P, 3))).rejects.toThrow('nothing was sent there')
+    await expect(one.hearer.hear('stranger', flowsTo(P, 3))).rejects.toThrow('no flows were redirected to the sender')
     expect(one.hearer.heard).toBe(1)
   })
 
-  it('is heard so many times a second', async () => {
+  it('are rate-limited', async () => {
     const one = hearer()
     for (let i = 0; i < 19; i++) await one.hearer.hear('a', flowsTo(P, MESSAGE_FLOWS_MAX))
-    await expect(one.hearer.hear('a', flowsTo(P, MESSAGE_FLOWS_MAX))).rejects.toThrow('too many flows')
+    await expect(one.hearer.hear('a', flowsTo(P, MESSAGE_FLOWS_MAX))).rejects.toThrow('flow rate limit exceeded')
   })
 })

@@ -1,6 +1,6 @@
 /**
- * Two nodes hand flows over to each other: the real thing on both sides, over questions that are answered at once, with
- * the real table behind the engine's seam. a takes an address over, b serves its flows.
+ * Flow handoff between two nodes, with the real code and flow table on both sides and instant request delivery. Node a
+ * takes over a VIP, and node b serves its flows.
  */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { flowsOf, pagesOf } from '../../../datapath/rules/flow-query.ts'
@@ -183,24 +183,24 @@ function synAt(side: Side, port: number): void {
   side.engine.tellNews()
 }
 
-describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family) => {
+describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) => {
   beforeEach(() => {
     useFamily(family)
     return build([1], [2, 3])
   })
   afterEach(() => useFamily(4))
 
-  it('flows that end here and there are known then, and the operator hears of it', async () => {
+  it('local and redirected flows are known, and events are recorded', async () => {
     a.handoff.begin(textOf(P), 2, { id: 'id-b', name: 'b', why: 'drained' })
     await pulled(a)
     expect(await a.flows()).toEqual([1, 2, 3].map((port) => `${CLIENT} ${port} ${port === 1 ? 'a' : 'b'} established`))
     expect(a.events.map(({ type, why }) => `${type}: ${why.replace(/\d+ ms/, 'N ms')}`)).toEqual([
-      'handoff-begun: its flows are pulled, after b: drained',
-      'handoff-ended: 3 flows of 2 members in N ms',
+      'handoff-begun: flow sync started; previous owner: b (draining)',
+      'handoff-ended: synced 3 flows from 2 nodes in N ms',
     ])
   })
 
-  it('entries of before are forgotten where their destination does not confirm them', async () => {
+  it('old flow entries are removed unless their backend node confirms them', async () => {
     const stale = handedFlows(1, 'destination', 0)
     stale.protocol[0] = PROTOCOL_TCP
     stale.client[0] = numberOf(CLIENT)
@@ -218,7 +218,7 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     expect(await a.flows()).not.toContain(`${CLIENT} 9 b established`)
   })
 
-  it('flows that begin at the other one meanwhile are told as they appear, for ten seconds', async () => {
+  it('new flows on the peer are reported as they appear, for ten seconds', async () => {
     a.handoff.begin(textOf(P), 2)
     await pulled(a)
     synAt(b, 7)
@@ -232,7 +232,7 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     expect(await a.flows()).not.toContain(`${CLIENT} 8 b half-open`)
   })
 
-  it('conversations that began at the other one meanwhile are asked for, one second later and four', async () => {
+  it('UDP sessions are pulled again after one and four seconds', async () => {
     a.handoff.begin(textOf(P), 2)
     await pulled(a)
     a.handoff.tick()
@@ -251,7 +251,7 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     }
   })
 
-  it('nobody goes through a flow table for conversations where no service is of UDP', async () => {
+  it('no flow table is scanned for UDP sessions without a UDP service', async () => {
     a.speaksUdp = false
     const exported = vi.spyOn(b.engine, 'exportFlows')
     a.handoff.begin(textOf(P), 2)
@@ -263,7 +263,7 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     expect(exported).not.toHaveBeenCalled()
   })
 
-  it('flows that the other one tells of unasked are not believed if they did not begin just now', async () => {
+  it('flows that the peer pushes are rejected unless they are new', async () => {
     a.handoff.begin(textOf(P), 2)
     await pulled(a)
     const flows = ['half-open', 'established'].map((state, i) => ({
@@ -278,7 +278,7 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     expect(a.handoff.figures()).toMatchObject({ lateHeard: 1, flowsRefused: 1 })
   })
 
-  it('flows that the other one tells of after that are not believed', async () => {
+  it('flows that the peer pushes after ten seconds are rejected', async () => {
     a.handoff.begin(textOf(P), 2)
     await pulled(a)
     a.nowMs += 10_500
@@ -292,22 +292,22 @@ describe.each([4, 6] as const)('an address of IPv%i that is taken over', (family
     expect(await a.flows()).not.toContain(`${CLIENT} 8 b half-open`)
   })
 
-  it('packets of connections at an address that another one announces are asked about, and never refused', async () => {
+  it('flow misses on a VIP that a peer owns are looked up and never reset', async () => {
     expect(a.handoff.orphansOf('10.1.0.109')).toEqual({ do: 'wait' })
   })
 
-  it('those at an anycast address are asked about for as long as it takes', async () => {
+  it('flow misses on an anycast address are looked up without a time limit', async () => {
     a.isAnycast = true
     expect(a.handoff.orphansOf('10.1.0.109')).toEqual({ do: 'wait' })
   })
 
-  it('nobody is told of flows that he did not ask for', async () => {
+  it('a peer is not notified of flows that it did not request', async () => {
     synAt(b, 7)
     expect(wire.asked).toEqual([])
   })
 })
 
-it('more flows than one page holds, and than the table: the rest is refused, and the pull ends', async () => {
+it('with more flows than a page and the flow table hold, the rest is rejected and the pull ends', async () => {
   await build([], many(15_000))
   a.handoff.begin(textOf(P), 2)
   await pulled(a)

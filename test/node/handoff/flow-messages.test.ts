@@ -1,4 +1,4 @@
-/** Pages of flows: what is written is read; what is damaged is refused, never thrown. */
+/** Flow sync pages survive a round trip, and damaged pages are rejected without an exception. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -54,7 +54,7 @@ const page: fc.Arbitrary<PulledFlows> = fc.oneof(
 )
 
 describe('pages', () => {
-  it('are read as they were written', () => {
+  it('survive a round trip', () => {
     fc.assert(
       fc.property(page, (written) => {
         expect(decodePage(encodePage(written))).toEqual(written)
@@ -62,7 +62,7 @@ describe('pages', () => {
     )
   })
 
-  it('that are damaged or cut are refused, or are other pages', () => {
+  it('that are damaged or truncated are rejected or decode to a different page', () => {
     fc.assert(
       fc.property(page, fc.nat(), fc.nat(255), fc.nat(10), (written, at, value, cut) => {
         const bytes = encodePage(written)
@@ -75,11 +75,11 @@ describe('pages', () => {
     )
   })
 
-  it('of any bytes are refused', () => {
+  it('of random bytes are rejected', () => {
     fc.assert(fc.property(fc.uint8Array({ maxLength: 100 }), (bytes) => void decodePage(bytes)))
   })
 
-  it('that are full fit into a message, at eight bytes a flow', () => {
+  it('that are full fit in one message, at eight bytes per flow', () => {
     const flows = Array.from({ length: PAGE_FLOWS_MAX }, (_, i): HandedFlow => ({
       client: i,
       clientPort: i,
@@ -94,7 +94,7 @@ describe('pages', () => {
     expect(Math.max(...sizes)).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
   })
 
-  it.each(['ends', 'rewritten'] as const)('%s: any flows are divided into pages that fit', (word) => {
+  it.each(['ends', 'rewritten'] as const)('%s: any flows can be split into pages that fit', (word) => {
     const any = fc.record({ ports: fc.nat(600), ids: fc.nat(1_024), idBytes: fc.nat(250), count: fc.nat(8_000) })
     fc.assert(
       fc.property(any, ({ ports, ids, idBytes, count }) => {
@@ -119,7 +119,7 @@ describe('pages', () => {
     )
   })
 
-  it('are asked for', () => {
+  it('have a request that survives a round trip', () => {
     for (const [rewritten, conversations] of [
       [true, 'none'],
       [false, 'too'],
@@ -133,7 +133,7 @@ describe('pages', () => {
   })
 })
 
-describe('what is believed', () => {
+describe('flow validation', () => {
   const belief: Belief = {
     address: P,
     from: 'h3',
@@ -153,31 +153,37 @@ describe('what is believed', () => {
     believes: Partial<Belief>,
     taken: number,
   ][] = [
-    ['a flow that ends on the member', {}, {}, {}, 1],
-    ['another address than was asked for', {}, { address: P + 1 }, {}, 0],
-    ['no service', { publishedPort: 81 }, {}, {}, 0],
-    ['no client’s address', { client: parseIpv4('224.0.0.1') }, {}, {}, 0],
-    ['one of the cluster’s own addresses as client', { client: P }, {}, {}, 0],
+    ['a local flow of the peer', {}, {}, {}, 1],
+    ['a different address than requested', {}, { address: P + 1 }, {}, 0],
+    ['a port that is not a service', { publishedPort: 81 }, {}, {}, 0],
+    ['an invalid client address', { client: parseIpv4('224.0.0.1') }, {}, {}, 0],
+    ['a cluster address as the client', { client: P }, {}, {}, 0],
     ['port 0', { clientPort: 0 }, {}, {}, 0],
-    ['a conversation of UDP that ends on the member', { state: udp, publishedPort: 53 }, {}, {}, 1],
-    ['a rewritten flow of one that did not announce', { destination: 'h3' }, { word: 'rewritten' }, {}, 0],
-    ['a rewritten flow', { destination: 'h3' }, { word: 'rewritten' }, { mayHaveRewritten: true }, 1],
-    ['a rewritten flow to a stranger', { destination: 'h9' }, { word: 'rewritten' }, { mayHaveRewritten: true }, 0],
+    ['a local UDP session of the peer', { state: udp, publishedPort: 53 }, {}, {}, 1],
+    ['a redirected flow from a peer that did not own the VIP', { destination: 'h3' }, { word: 'rewritten' }, {}, 0],
+    ['a redirected flow', { destination: 'h3' }, { word: 'rewritten' }, { mayHaveRewritten: true }, 1],
     [
-      'a rewritten TCP flow to us: our kernel knows',
+      'a flow redirected to an unknown node',
+      { destination: 'h9' },
+      { word: 'rewritten' },
+      { mayHaveRewritten: true },
+      0,
+    ],
+    [
+      'a TCP flow redirected to this node, for which only the local kernel is trusted',
       { destination: 'h2' },
       { word: 'rewritten' },
       { mayHaveRewritten: true },
       0,
     ],
     [
-      'a UDP flow to us',
+      'a UDP flow redirected to this node',
       { destination: 'h2', state: udp, publishedPort: 53 },
       { word: 'rewritten' },
       { mayHaveRewritten: true },
       1,
     ],
-    ['from a member without a number', {}, {}, { from: 'h9' }, 0],
+    ['a flow from a peer without an index', {}, {}, { from: 'h9' }, 0],
   ]
   it.each(rows)('%s', (_name, flowChanges, pageChanges, changes, taken) => {
     const flows = [{ ...good, ...flowChanges }]
@@ -186,7 +192,7 @@ describe('what is believed', () => {
     expect([accepted.client.length, refused]).toEqual([taken, 1 - taken])
   })
 
-  it('carries the number that the member has now', () => {
+  it('uses the current index of the peer', () => {
     const whole: PulledFlows = { word: 'ends', address: P, list: 1, next: LAST_PAGE, flows: [good] }
     const { flows } = acceptedFlows(whole, belief)
     expect(flows).toMatchObject({ word: 'destination', sinceMs: 5 })

@@ -1,4 +1,4 @@
-/** The answering side of a pull: pages that fit whatever is on them, and members that want too much. */
+/** The server side of a flow pull: page size limits, and peers that request too much. */
 import { describe, expect, it } from 'vitest'
 import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
 import { SOCKETS_MAX, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
@@ -71,8 +71,8 @@ class Answering {
 describe('pages', () => {
   it.each([
     ['many destinations', 1],
-    ['many destinations and services', 600],
-  ])('of a former announcer that has %s hold all of its flows', async (_name, ports) => {
+    ['many backend nodes and services', 600],
+  ])('of a previous VIP owner with %s contain all its flows', async (_name, ports) => {
     const one = new Answering()
     one.entries = 20_000
     one.ports = ports
@@ -88,7 +88,7 @@ describe('pages', () => {
     expect(flows.filter(({ client, destination }) => destination !== idOf(1 + (client % (MEMBERS - 1))))).toEqual([])
   })
 
-  it('hold conversations that end here, with their QUIC ids, for whoever asks for them', async () => {
+  it('contain local UDP sessions and their QUIC ids on request', async () => {
     const one = new Answering()
     one.entries = 2
     one.conversations = true
@@ -116,8 +116,8 @@ function full(): LocalSockets {
   }
 }
 
-describe('a member that asks for too much', () => {
-  it('loses its own lists, and nobody else', async () => {
+describe('a peer that requests too much', () => {
+  it('evicts only its own lists', async () => {
     const one = new Answering()
     const shared = full()
     one.sockets = () => shared
@@ -129,7 +129,7 @@ describe('a member that asks for too much', () => {
     expect((await one.ask('honest', P, { list: honest.list, page: 1 })).next).toBe(2)
   })
 
-  it('does not make this host keep more sockets than the bound', async () => {
+  it('cannot exceed the memory limit for socket data', async () => {
     const one = new Answering()
     one.sockets = full
     const honest = await one.ask('honest', P)
@@ -144,16 +144,16 @@ describe('a member that asks for too much', () => {
     expect((await one.ask('honest', P, { list: honest.list, page: 1 })).next).toBe(2)
   })
 
-  it('has one list of an address: what it had begun before is over', async () => {
+  it('has one list per address, and a new list replaces the old one', async () => {
     const one = new Answering()
     one.sockets = full
     const [first, second] = [await one.ask('a', P), await one.ask('a', P)]
-    await expect(one.ask('a', P, { list: first.list, page: 1 })).rejects.toThrow('no such list')
+    await expect(one.ask('a', P, { list: first.list, page: 1 })).rejects.toThrow('list is unknown')
     expect((await one.ask('a', P, { list: second.list, page: 1 })).next).toBe(2)
   })
 })
 
-it('addresses that are taken over together are pulled together: they share their sockets', async () => {
+it('VIPs that fail over together share one socket list', async () => {
   const one = new Answering()
   const shared = full()
   one.sockets = () => shared

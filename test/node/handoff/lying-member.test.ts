@@ -1,6 +1,6 @@
 /**
- * A member that says of every connection that it ends there, in pulls and when it is asked, over real links. Another member has
- * the socket: the flows and packets of an address that has moved are to find that one.
+ * A malicious node claims every connection, in flow pulls and in flow lookups, over real links. Another node has the
+ * socket, and must get the flows and packets after the VIP has moved.
  */
 import { afterEach, expect, it } from 'vitest'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
@@ -114,13 +114,13 @@ type Lie = (membership: Membership, server: string, question: Uint8Array) => Pro
 const IS_HERE = [1, 0, 0, 0, 1]
 
 it.each<[string, Lie]>([
-  ['says nothing of its client', async () => Uint8Array.from(IS_HERE)],
-  ['guesses how far its client is', async () => Uint8Array.from([...IS_HERE, 200, 0, 0, 0])],
+  ['reports no sequence number', async () => Uint8Array.from(IS_HERE)],
+  ['guesses the sequence number', async () => Uint8Array.from([...IS_HERE, 200, 0, 0, 0])],
   [
-    'repeats what the one says who knows',
+    'repeats the sequence number of the real backend node',
     (membership, server, question) => membership.ask(server, TOPIC_WHO, question, 1_000),
   ],
-])('a connection does not go to a member that claims it and %s', async (_how, lie) => {
+])('a connection does not go to a node that claims it and %s', async (_how, lie) => {
   const nodes = await cleanups.startCluster(3)
   const memberships = nodes.map(({ membership }) => membership)
   const ids = memberships.map(({ id }) => id)
@@ -151,6 +151,6 @@ it.each<[string, Lie]>([
   const names = memberships[ASKER]!.members().map(({ record }) => record)
   const nameOf = (i: number) => names.find(({ id }) => id === ids[i])!.name
   expect(dispute).toMatchObject({ member: nameOf(LIAR), address: P })
-  expect(dispute!.why).toContain(`${nameOf(SERVER)} and ${nameOf(LIAR)} both say that they have a connection`)
+  expect(dispute!.why).toContain(`${nameOf(SERVER)} and ${nameOf(LIAR)} both claim a connection`)
   expect(await asker!.destination()).toBe(SERVER)
 })

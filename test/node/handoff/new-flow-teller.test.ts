@@ -1,4 +1,6 @@
-/** Members that are to hear of new flows may list sockets only once the engine notes such flows. */
+/**
+ * A subscription to new flows resolves only once the datapath reports them, so that the socket scan can follow safely.
+ */
 import { expect, it } from 'vitest'
 import { TELLING_MS, NewFlowTeller } from '../../../node/handoff/new-flow-teller.ts'
 
@@ -31,7 +33,7 @@ class Watching {
   }
 }
 
-it('a second listener of the same address waits for the engine as well', async () => {
+it('a second subscriber to the same address also waits for the datapath', async () => {
   const one = new Watching()
   one.begin('a', one.teller.listen('a', 1))
   one.begin('b', one.teller.listen('b', 1))
@@ -42,7 +44,7 @@ it('a second listener of the same address waits for the engine as well', async (
   expect([one.asked.length, one.ended]).toEqual([1, ['a', 'b']])
 })
 
-it('an engine that did not take it is told again, by the next listener', async () => {
+it('the next subscriber retries a failed datapath update', async () => {
   const one = new Watching()
   one.begin('a', one.teller.listen('a', 1))
   await one.settle()
@@ -55,7 +57,7 @@ it('an engine that did not take it is told again, by the next listener', async (
   expect(one.ended).toEqual(['a: busy', 'b'])
 })
 
-it('an engine that may have taken half of it is told again, also what it noted before', async () => {
+it('after a partial failure, the full address set is sent to the datapath again', async () => {
   const one = new Watching()
   one.begin('a', one.teller.listen('a', 1))
   await one.settle()

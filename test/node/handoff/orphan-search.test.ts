@@ -116,8 +116,8 @@ beforeEach(() => {
   scene = new Scene()
 })
 
-describe('flows that nobody here knows', () => {
-  it('are taken from whoever has them', async () => {
+describe('flows without an entry', () => {
+  it('are assigned to the peer that has them', async () => {
     scene.members.set('b', 'has all')
     await scene.ask(flowsOf(2))
     expect([scene.taken.length, scene.denied.length]).toEqual([1, 0])
@@ -128,7 +128,7 @@ describe('flows that nobody here knows', () => {
     ])
   })
 
-  it('are taken as of the moment at which they were wanted, however long they waited for their question', async () => {
+  it('are timestamped with the time of the flow miss, however long they were queued', async () => {
     scene.members.set('b', 'has all')
     // Three searches have a question each; the others share one.
     for (let i = 0; i < 5; i++, scene.nowMs += 10) void scene.ask(flowsOf(1))
@@ -141,20 +141,20 @@ describe('flows that nobody here knows', () => {
     ])
   })
 
-  it('are denied when all have said no', async () => {
+  it('are denied when all peers deny them', async () => {
     await scene.ask(flowsOf(2))
     expect(scene.denied).toEqual([flowsOf(2)])
     expect(scene.questions.openMs).toBe(-Infinity)
   })
 
-  it.each<Answer>(['is silent', 'talks nonsense'])('are left open when one %s', async (answer) => {
+  it.each<Answer>(['is silent', 'talks nonsense'])('stay unresolved when a peer %s', async (answer) => {
     scene.members.set('a', answer)
     await scene.ask(flowsOf(2))
     expect([scene.denied, scene.taken]).toEqual([[], []])
     expect([scene.questions.openMs, scene.questions.counters.unanswered]).toEqual([scene.nowMs, 2])
   })
 
-  it('wait for a living member that is late, but not for ever, and not once it has answered', async () => {
+  it('wait for a slow live peer until it responds or the time limit expires', async () => {
     expect(scene.questions.isAnyLate).toBe(false)
     scene.members.set('a', 'is silent')
     await scene.ask(flowsOf(1))
@@ -178,7 +178,7 @@ describe('flows that nobody here knows', () => {
     expect(scene.questions.isAnyLate).toBe(true)
   })
 
-  it('are left open while a member that cannot be asked may have them, and found all the same', async () => {
+  it('stay unresolved while an unreachable node may have them, but can still be found', async () => {
     scene.isAnyAbsent = true
     await scene.ask(flowsOf(2))
     expect([scene.denied, scene.questions.openMs]).toEqual([[], scene.nowMs])
@@ -190,7 +190,7 @@ describe('flows that nobody here knows', () => {
   it.each([
     ['dies', () => (scene.isAnyAbsent = true)],
     ['comes back', () => scene.members.set('c', 'has none')],
-  ])('are left open when somebody %s while the others answer', async (_what, happens) => {
+  ])('stay unresolved when a peer %s during the lookup', async (_what, happens) => {
     scene.meanwhile = happens
     await scene.ask(flowsOf(2))
     expect([scene.denied, scene.questions.counters.unanswered]).toEqual([[], 2])
@@ -200,7 +200,7 @@ describe('flows that nobody here knows', () => {
     expect([scene.denied, scene.questions.counters.unanswered], 'was absent before').toEqual([[], 4])
   })
 
-  it('are taken to be at the only member whose version knows no questions, if all others have said no', async () => {
+  it('are assigned to the only peer without lookup support if all other peers deny them', async () => {
     scene.members.set('a', 'knows no questions')
     await scene.ask(flowsOf(2))
     expect([[...scene.taken[0]!.destination], scene.denied]).toEqual([[1, 1], []])
@@ -215,7 +215,7 @@ describe('flows that nobody here knows', () => {
     expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([1, 0, 6])
   })
 
-  it('are at who had them before only if nobody has them now', async () => {
+  it('are assigned to a peer with a closing socket only if no peer has an established one', async () => {
     scene.members.set('a', 'had all')
     scene.members.set('b', 'has all')
     await scene.ask(flowsOf(1))
@@ -229,7 +229,7 @@ describe('flows that nobody here knows', () => {
     expect([scene.taken.length, scene.questions.counters.unanswered]).toEqual([2, 1])
   })
 
-  it('are all asked about, however many come one by one while a member is silent', async () => {
+  it('are all looked up, even if many arrive one by one while a peer is unresponsive', async () => {
     vi.useFakeTimers()
     try {
       scene.members.set('b', 'is stuck')
@@ -247,9 +247,9 @@ describe('flows that nobody here knows', () => {
   })
 
   it.each<[string, Answer, number[]]>([
-    ['found at one that could not tell at first', 'has all', [1, 0, 0]],
-    ['denied when it has none then', 'has none', [0, 1, 0]],
-    ['left open when it never can', 'cannot tell yet', [0, 0, 1]],
+    ['found on a peer that was not ready at first', 'has all', [1, 0, 0]],
+    ['denied if that peer then has none', 'has none', [0, 1, 0]],
+    ['unresolved if that peer never becomes ready', 'cannot tell yet', [0, 0, 1]],
   ])('are %s', async (_name, then, [taken, denied, open]) => {
     vi.useFakeTimers()
     try {
@@ -270,7 +270,7 @@ describe('flows that nobody here knows', () => {
     }
   })
 
-  it('are asked about in questions that members take', async () => {
+  it('are looked up in requests within the size limit', async () => {
     await scene.ask(flowsOf(QUESTION_FLOWS_MAX + 1))
     expect(scene.asked).toBe(4)
   })
@@ -279,7 +279,7 @@ describe('flows that nobody here knows', () => {
 /** Members that got the first flow, one after another. */
 const givenTo = (): string[] => scene.taken.map(({ destination }) => (destination[0] === 1 ? 'a' : 'b'))
 
-describe('flows that one member says to have, while another one is silent,', () => {
+describe('flows that one peer claims while another is unresponsive', () => {
   beforeEach(() => {
     vi.useFakeTimers()
     scene.members.set('a', 'is stuck').set('b', 'has all')
@@ -289,10 +289,10 @@ describe('flows that one member says to have, while another one is silent,', () 
   })
 
   it.each<[string, number | undefined, number]>([
-    ['go to it at once if it knows how far their clients are', 5_000 + 65_536, 0],
-    ['wait for the others if it may have guessed', 5_000 + 65_537, 100],
-    ['wait for the others if it does not know', 0, 100],
-    ['wait for the others if it is of an earlier version', undefined, 100],
+    ['are assigned immediately if the sequence numbers match', 5_000 + 65_536, 0],
+    ['wait for the other peers if the match may be a guess', 5_000 + 65_537, 100],
+    ['wait for the other peers if the claimant has no sequence number', 0, 100],
+    ['wait for the other peers if the claimant runs an older version', undefined, 100],
   ])('%s', async (_name, next, afterMs) => {
     if (next !== undefined) scene.next.set('b', next)
     const asked = scene.ask(flowsOf(1))
@@ -306,19 +306,24 @@ describe('flows that one member says to have, while another one is silent,', () 
   })
 })
 
-describe('flows that two members say to have', () => {
+describe('flows that two peers claim', () => {
   beforeEach(() => {
     for (const id of ['a', 'b']) scene.members.set(id, 'has all')
   })
 
   it.each<[string, Record<string, number>, string, boolean]>([
-    ['who knows how far their clients are', { a: 900_000_000, b: 5_010 }, 'b', true],
-    ['who knows it, though another version cannot tell', { b: 5_010 }, 'b', true],
-    ['who is nearer, after a lucky guess', { a: 4_000_000, b: 4_900 }, 'b', true],
-    ['who knows it past the end of all numbers', { a: 1_000_000_000, b: 2 ** 32 - 1_000 }, 'b', true],
-    ['who says nothing rather than something wrong', { a: 900_000_000 }, 'b', false],
-    ['one of them by chance, if nobody knows', {}, 'a', false],
-    ['one of them by chance, if both know', { a: 5_010, b: 5_010 }, 'a', false],
+    ['the peer that knows the sequence numbers', { a: 900_000_000, b: 5_010 }, 'b', true],
+    ['the peer that knows them, if the other version cannot report them', { b: 5_010 }, 'b', true],
+    ['the closer peer, after a lucky guess', { a: 4_000_000, b: 4_900 }, 'b', true],
+    [
+      'the peer that knows them across a sequence number wraparound',
+      { a: 1_000_000_000, b: 2 ** 32 - 1_000 },
+      'b',
+      true,
+    ],
+    ['the peer that reports no number instead of a wrong one', { a: 900_000_000 }, 'b', false],
+    ['a random peer if neither knows them', {}, 'a', false],
+    ['a random peer if both know them', { a: 5_010, b: 5_010 }, 'a', false],
   ])('go to %s', async (_name, next, winner, isProven) => {
     for (const [id, sequence] of Object.entries(next)) scene.next.set(id, sequence)
     await scene.ask(flowsOf(2))
@@ -330,7 +335,7 @@ describe('flows that two members say to have', () => {
     expect([disputed, unproven, scene.questions.counters.found]).toEqual([2, isProven ? 0 : 2, 2])
   })
 
-  it('go from the first to a later one that proves to have them, and not the other way', async () => {
+  it('move to a later claimant with proof, but never away from a proven claimant', async () => {
     vi.useFakeTimers()
     try {
       scene.next.set('b', 5_000)
@@ -356,7 +361,7 @@ describe('flows that two members say to have', () => {
     }
   })
 
-  it('go no longer by chance to who has lost three times, for ten minutes', async () => {
+  it('are not randomly assigned for ten minutes to a peer that has lost three times', async () => {
     const settle = async (): Promise<string> => {
       await sleep(SLOTS_MS)
       await scene.ask(flowsOf(1))
@@ -374,7 +379,7 @@ describe('flows that two members say to have', () => {
     expect(await settle(), 'ten minutes later').toBe('a')
   })
 
-  it('are told of once a minute for each two members, with all that there were, and eight times at most', async () => {
+  it('are reported once a minute per pair of nodes, with the total count, for at most eight pairs', async () => {
     const settle = async (): Promise<void> => {
       await sleep(SLOTS_MS)
       await scene.ask(flowsOf(1))
@@ -389,7 +394,7 @@ describe('flows that two members say to have', () => {
   })
 })
 
-it('how far clients are is told to whoever asks for it and announces their address, and to nobody else', async () => {
+it('sequence numbers are disclosed only on request, and only to entry nodes for the address', async () => {
   const answer = async (asked: AskedFlows): Promise<number[]> => [...(await scene.questions.answer('a', asked))]
   const question = { ...asking(2), areSequencesWanted: true }
   expect(await answer(question)).toEqual([1, 0, 0, 0, 1, 1, 0, 0, 0x13, 0x88, 0, 0, 0x13, 0x88])
@@ -398,17 +403,17 @@ it('how far clients are is told to whoever asks for it and announces their addre
   expect(await answer(question)).toEqual([1, 0, 0, 0, 1, 1, ...Array<number>(8).fill(0)])
 })
 
-it('nobody is told of an address that is not known yet', async () => {
+it('lookups for an address that is not loaded yet are rejected', async () => {
   const question = asking(2)
   question.flows[4] = 0x0a00_0009
   for (let i = 0; i < 3_000; i++) {
-    await expect(scene.questions.answer('a', question)).rejects.toThrow('does not know that address')
+    await expect(scene.questions.answer('a', question)).rejects.toThrow('has not loaded the flows for that address')
   }
   // Such refusals cost the asker nothing.
   await scene.questions.answer('a', asking(2))
 })
 
-it('others are told, as often as the rate allows', async () => {
+it('lookups from peers are answered up to the rate limit', async () => {
   const question = asking(QUESTION_FLOWS_MAX)
   // The limit is twice what a host may ask in a cluster of three.
   const most = Math.floor((2 * asksPerSecond(3)) / QUESTION_FLOWS_MAX)
@@ -416,7 +421,7 @@ it('others are told, as often as the rate allows', async () => {
     const answer = await scene.questions.answer('a', question)
     expect([answer.length, answer[4]]).toEqual([4 + QUESTION_FLOWS_MAX, 1])
   }
-  await expect(scene.questions.answer('a', question)).rejects.toThrow('too many questions')
+  await expect(scene.questions.answer('a', question)).rejects.toThrow('lookup rate limit exceeded')
   await scene.questions.answer('b', question)
   scene.nowMs += 1_000
   await scene.questions.answer('a', question)

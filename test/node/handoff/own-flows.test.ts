@@ -1,6 +1,6 @@
 /**
- * The time from which a node can tell whether a flow of an address ends here: once its kernel's sockets of that address are
- * known. And for whom, and of which addresses, sockets are listed.
+ * A node can answer flow lookups for an address once it has loaded the kernel's sockets for that address. Also covers
+ * how socket scans are shared and which addresses they include.
  */
 import { expect, it } from 'vitest'
 import { socketArrays, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
@@ -44,7 +44,7 @@ function setUp() {
   return { own, scope, publish, listed, counted }
 }
 
-it('it can tell of nothing before the steering is on, and of no address that came later until it has been listed', async () => {
+it('no lookups are answered before steering is on, or for a new address before its sockets are loaded', async () => {
   const { own, scope, publish, listed, counted } = setUp()
   await own.recover(scope(), false)
   expect(counted, 'the engine counts them at once').toHaveLength(1)
@@ -58,7 +58,7 @@ it('it can tell of nothing before the steering is on, and of no address that cam
   expect(listed.length).toBe(3)
 })
 
-it('an address that was withdrawn is listed anew when it is published again', async () => {
+it('the sockets of a removed address are loaded again when it is re-added', async () => {
   const { own, scope, publish } = setUp()
   publish(P, Q)
   await own.recover(scope(), true)
@@ -93,7 +93,7 @@ class Scene {
   )
 }
 
-it('one list serves all who ask at about the same time; the first one pays', async () => {
+it('concurrent requests share one scan, and the first caller is charged', async () => {
   const scene = new Scene()
   const billed: number[][] = [[], []]
   const [first, second] = billed.map((ms) => ({ ...NO_BILL, add: (one: number) => void ms.push(one) }))
@@ -104,7 +104,7 @@ it('one list serves all who ask at about the same time; the first one pays', asy
   expect(scene.made).toEqual([KNOWN, KNOWN])
 })
 
-it('an address that is not known yet is listed all the same, and others that were asked about', async () => {
+it('a scan includes an unknown address, and unknown addresses from earlier requests', async () => {
   const scene = new Scene()
   await scene.lists.list(1)
   await scene.lists.list(7)
@@ -118,7 +118,7 @@ it('an address that is not known yet is listed all the same, and others that wer
   expect(scene.made.at(-1)).toEqual([1, 2, 7, 8])
 })
 
-it('of addresses that nobody has ever heard of, the latest sixteen are kept', async () => {
+it('only the latest sixteen unknown addresses are kept', async () => {
   const scene = new Scene()
   for (let address = 10; address < 40; address++) {
     scene.nowMs += 100
@@ -127,7 +127,7 @@ it('of addresses that nobody has ever heard of, the latest sixteen are kept', as
   expect(scene.made.at(-1)!.length).toBe(KNOWN.length + 16)
 })
 
-it('nothing is listed while nothing is served', async () => {
+it('nothing is scanned while the node is not serving', async () => {
   const scene = new Scene()
   scene.known = undefined
   expect([await scene.lists.list(1), scene.made]).toEqual([undefined, []])

@@ -1,4 +1,4 @@
-/** Pulls: which begin when, and how long orphans wait for them. */
+/** Which flow pulls start when, and how long flow misses are held for them. */
 import { describe, expect, it } from 'vitest'
 import type { Member } from '../../../gossip/types.ts'
 import { memberOf } from '../members.ts'
@@ -15,8 +15,8 @@ function book(known: string[] = []): PullTracker {
   return new PullTracker(SELF.record.id, known.map(ID), 0)
 }
 
-describe('an address that was begun', () => {
-  it('is pulled from every living member and from this host, once', () => {
+describe('the flow sync for an address', () => {
+  it('pulls once from every live peer and from this host', () => {
     const one = book()
     expect(one.begin(P, 1, undefined, 0)).toBe(true)
     expect(one.begin(P, 2, undefined, 0)).toBe(false)
@@ -29,7 +29,7 @@ describe('an address that was begun', () => {
     expect(one.due(members, 10)).toEqual([])
   })
 
-  it('is pulled when all have answered or were given up', () => {
+  it('is complete when all pulls have succeeded or failed', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const pulls = one.due(view(memberOf('h2'), memberOf('h3')), 0)
@@ -41,7 +41,7 @@ describe('an address that was begun', () => {
     expect([one.isPulled(P, 3), one.isHolding(P, 3)]).toEqual([true, false])
   })
 
-  it('a member is asked while its pull is open, and for as long afterwards as its word counts', () => {
+  it('accepts pushed flows while the pull is running and for a limited time afterwards', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const [, pull] = one.due(view(memberOf('h2')), 0)
@@ -58,14 +58,14 @@ describe('an address that was begun', () => {
     expect(asked('h2', 60_000), 'in its next life').toBe(true)
   })
 
-  it('is pulled after three seconds, whoever is silent', () => {
+  it('is complete after three seconds, even with unresponsive peers', () => {
     const one = book()
     one.begin(P, 1, undefined, 100)
     one.due(view(memberOf('h2')), 100)
     expect([one.isPulled(P, 99 + HOLD_MS), one.isPulled(P, 100 + HOLD_MS)]).toEqual([false, true])
   })
 
-  it('does not wait for a member that has gone', () => {
+  it('does not wait for a peer that is gone', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const pulls = one.due(view(memberOf('h2')), 0)
@@ -75,7 +75,7 @@ describe('an address that was begun', () => {
     expect(one.isWanted(pulls[1]!)).toBe(false)
   })
 
-  it('is pulled again from a member that is back, and nobody waits for that', () => {
+  it('pulls again from a returning peer, without holding flow misses', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const first = one.due(view(memberOf('h2')), 0)
@@ -89,7 +89,7 @@ describe('an address that was begun', () => {
     expect(one.isWanted(again[0]!)).toBe(true)
   })
 
-  it('is pulled from whoever joins, and from one that was forgotten and returns', () => {
+  it('pulls from a joining peer, and from a forgotten peer that returns', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     one.due(view(), 0)
@@ -99,14 +99,14 @@ describe('an address that was begun', () => {
     expect(names(one.due(view(memberOf('h2')), 507))).toEqual([ID('h2')])
   })
 
-  it('is pulled at once from those who were back before it was begun', () => {
+  it('pulls immediately from peers that returned before the sync started', () => {
     const one = book()
     for (const status of ['alive', 'dead', 'alive'] as const) one.due(view(memberOf('h2', {}, { status })), 10)
     one.begin(P, 1, undefined, 10)
     expect(names(one.due(view(memberOf('h2')), 10))).toEqual([SELF.record.id, ID('h2')])
   })
 
-  it('does not begin again when a suspicion is refuted', () => {
+  it('does not restart when a suspicion is refuted', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     one.due(view(memberOf('h2')), 0)
@@ -114,7 +114,7 @@ describe('an address that was begun', () => {
     expect(one.due(view(memberOf('h2')), 2)).toEqual([])
   })
 
-  it('asks its former announcer for what it rewrote', () => {
+  it('requests redirected flows from the previous VIP owner', () => {
     const one = book()
     one.begin(P, 2, { id: ID('h3'), name: 'h3', why: 'drained' }, 0)
     const claimant = memberOf('h4', { announces: [{ address: P, epoch: 1 }] })
@@ -122,7 +122,7 @@ describe('an address that was begun', () => {
     expect(pulls.map(({ rewritten }) => rewritten)).toEqual([false, false, true, true])
   })
 
-  it('asks nobody else for that who claims it: anybody can, below the epoch that counts', () => {
+  it('does not request redirected flows from a claimant with a lower epoch', () => {
     const one = book()
     one.begin(P, 9, undefined, 0)
     const claimants = [4, 3].map((epoch) => memberOf(`h${epoch}`, { announces: [{ address: P, epoch }] }))
@@ -141,7 +141,7 @@ describe('an address that was begun', () => {
     expect(one.due(view(), 9)).toHaveLength(1)
   })
 
-  it('waits for its own pulls when it begins again, even in the same millisecond', () => {
+  it('waits for new pulls after a restart, even within the same millisecond', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const former = one.due(view(memberOf('h2')), 0)
@@ -155,7 +155,7 @@ describe('an address that was begun', () => {
     expect(one.isHolding(P, 6)).toBe(false)
   })
 
-  it('waits for what a former announcer rewrote, though it was asked before without that', () => {
+  it('waits for the redirected flows of a previous owner, even if an earlier pull omitted them', () => {
     const one = book()
     one.begin(P, 1, undefined, 0)
     const [own, plain] = one.due(view(memberOf('h2')), 0)
@@ -167,7 +167,7 @@ describe('an address that was begun', () => {
   })
 })
 
-it('a member that lives and has not been asked is awaited, one that died since is not', () => {
+it('waits for a live peer that has not been pulled yet, but not for a dead peer', () => {
   const one = book()
   one.begin(P, 1, undefined, 0)
   for (const pull of one.due(view(memberOf('h2')), 0)) one.done(pull, 'answered', 1)
@@ -180,8 +180,8 @@ it('a member that lives and has not been asked is awaited, one that died since i
   expect(one.isAwaited(P)).toBe(false)
 })
 
-describe('after its own start', () => {
-  it('members of before may have flows for half a minute, until they are heard', () => {
+describe('after startup', () => {
+  it('previously known peers may have flows for half a minute, or until they are seen', () => {
     const one = book(['h2', 'h3'])
     one.begin(P, 1, undefined, 0)
     expect([one.isAnyUnheard(29_999), one.isAnyUnheard(30_000)]).toEqual([true, false])
@@ -189,11 +189,11 @@ describe('after its own start', () => {
     expect([one.isStarting(2), one.isAnyUnheard(3)]).toEqual([false, false])
   })
 
-  it('a node that knew nobody waits for nobody', () => {
+  it('a node without known peers does not wait', () => {
     expect(book().isStarting(0)).toBe(false)
   })
 
-  it('waits for every member it knew, at most ten seconds', () => {
+  it('a node waits at most ten seconds for all previously known peers', () => {
     const one = book(['h2', 'h3'])
     one.due(view(memberOf('h2'), memberOf('h3', {}, { status: 'dead' })), 10)
     expect([one.isStarting(11), one.isHolding(P, 11)]).toEqual([true, true])
@@ -203,7 +203,7 @@ describe('after its own start', () => {
     expect([other.isStarting(STARTUP_HOLD_MS - 1), other.isStarting(STARTUP_HOLD_MS)]).toEqual([true, false])
   })
 
-  it('waits for the flows of an address that it announces', () => {
+  it('a node waits for the flows of an address that it announces', () => {
     const one = book(['h2'])
     one.begin(P, 1, undefined, 0)
     const pulls = one.due(view(memberOf('h2')), 0)

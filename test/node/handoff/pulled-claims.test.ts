@@ -23,7 +23,7 @@ function flowsOf(destination: number, clientPorts: readonly number[], named: Nam
   return flows
 }
 
-describe('flows that members name while an address is pulled', () => {
+describe('flows that peers report during a flow sync', () => {
   /** Pages that the engine takes: the member that they name, and the clients' ports. */
   let taken: string[]
   let claims: PulledClaims
@@ -43,10 +43,22 @@ describe('flows that members name while an address is pulled', () => {
   })
 
   it.each<[string, Named, string[]]>([
-    ['go to who names them, and to neither of two', {}, ['a: 1', 'b: 3']],
-    ['go to who has an open connection rather than half of one', { state: 'half-open' }, ['a: 1 2', 'b: 3']],
-    ['go to who has them rather than where another one sent them', { word: 'rewriter' }, ['a: 1 2', 'b: 3']],
-    ['are of UDP or of TCP', { protocol: 17, state: 'confirmed', word: 'rewriter' }, ['a: 1 2', 'b: 2 3']],
+    ['go to the only claimant, and to neither of two claimants', {}, ['a: 1', 'b: 3']],
+    [
+      'go to the peer with an established connection instead of a half-open one',
+      { state: 'half-open' },
+      ['a: 1 2', 'b: 3'],
+    ],
+    [
+      'go to the peer that has the socket instead of the redirect target that another peer reports',
+      { word: 'rewriter' },
+      ['a: 1 2', 'b: 3'],
+    ],
+    [
+      'are tracked separately for UDP and TCP',
+      { protocol: 17, state: 'confirmed', word: 'rewriter' },
+      ['a: 1 2', 'b: 2 3'],
+    ],
   ])('%s', async (_name, named, then) => {
     const heard = [claims.expect(), claims.expect()]
     void name(flowsOf(A, [1, 2]))
@@ -59,7 +71,7 @@ describe('flows that members name while an address is pulled', () => {
     expect(taken).toEqual(then)
   })
 
-  it('are not waited for when a member is silent; what it names later is taken away from the first one, once', async () => {
+  it('do not wait for an unresponsive peer; its late claim removes the flow from the first claimant, once', async () => {
     const heard = [claims.expect(), claims.expect()]
     void name(flowsOf(A, [1, 2]))
     heard[0]!()

@@ -1,4 +1,4 @@
-/** Flows that are passed on and silent: who is asked about them, and what becomes of those that nobody has. */
+/** Idle redirected flows: which peers are polled, and what happens to flows that no longer exist. */
 import { beforeEach, describe, expect, it } from 'vitest'
 import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -80,10 +80,10 @@ beforeEach(async () => {
   await scene.begin()
 })
 
-describe('flows without a packet for a minute', () => {
+describe('flows that are idle for a minute', () => {
   beforeEach(() => scene.passOn())
 
-  it('count no longer if their hosts do not have them', async () => {
+  it('are closed if their backend node does not have them', async () => {
     scene.sockets.set('b', [2])
     scene.passedMs = MINUTE_MS - 1_000
     await scene.flows.tick()
@@ -98,7 +98,7 @@ describe('flows without a packet for a minute', () => {
     expect(scene.asked.slice(2)).toEqual(['b who: 2'])
   })
 
-  it('count as before if their host cannot tell, or is dead', async () => {
+  it('stay active if their backend node cannot answer or is dead', async () => {
     scene.sockets.delete('b')
     scene.living = ['b']
     scene.passedMs = MINUTE_MS + 1_000
@@ -108,7 +108,7 @@ describe('flows without a packet for a minute', () => {
   })
 })
 
-it('where nothing is passed on nobody is asked, and the table is left alone', async () => {
+it('without redirected flows, no peer is polled and the flow table is not scanned', async () => {
   scene.engine.exportFlows = () => Promise.reject(new Error('nobody needs that'))
   scene.passedMs = MINUTE_MS + 1_000
   await scene.flows.tick()

@@ -1,4 +1,4 @@
-/** Clients that are asked whether they still have their connections here, and when. */
+/** Which clients are probed after a network partition, and when. */
 import { expect, it } from 'vitest'
 import { B, Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
@@ -84,7 +84,7 @@ function pageOf(clients: readonly Uint8Array[]): FlowPage {
   }
 }
 
-it('asks those whose connections are open here, twice, once a member is back that had fallen silent', async () => {
+it('probes the clients of local connections twice after an unresponsive peer returns', async () => {
   const { see, at, vanished } = scene()
   see({ status: 'dead', deadReason: 'silent' })
   expect(await at(10_000)).toEqual([])
@@ -99,7 +99,7 @@ it('asks those whose connections are open here, twice, once a member is back tha
   expect(vanished.asked).toBe(2)
 })
 
-it('asks them too when it has only suspected a member, but long enough for that one to have declared this host dead', async () => {
+it('also probes after a suspicion long enough for the peer to have declared this node dead', async () => {
   const { see, at } = scene()
   see({ status: 'suspect' })
   await at(600)
@@ -107,7 +107,7 @@ it('asks them too when it has only suspected a member, but long enough for that 
   expect(await at(1_600)).toEqual([1])
 })
 
-it('asks again after the next return, when that is due', async () => {
+it('probes again after the next return, when due', async () => {
   const { see, at } = scene()
   for (const [backMs, expected] of [
     [10_000, [1]],
@@ -122,7 +122,7 @@ it('asks again after the next return, when that is due', async () => {
   }
 })
 
-it('asks nobody for the sake of a member that was forgotten meanwhile', async () => {
+it('does not probe for a peer that was forgotten in the meantime', async () => {
   const { see, at, vanished } = scene()
   see({ status: 'dead', deadReason: 'silent' })
   vanished.see([memberOf('h1', {}, { self: true })])
@@ -130,7 +130,7 @@ it('asks nobody for the sake of a member that was forgotten meanwhile', async ()
   expect(await at(5_000)).toEqual([])
 })
 
-it('asks by the addresses of IPv6, a few clients at a time, and not twice at once', async () => {
+it('probes IPv6 clients by their full addresses, in small batches and never concurrently', async () => {
   const clients = ['2001:db8:1::1', '2001:db8:1::2', '2001:db8:1::3'].map((text) => parseIpv6(text)!)
   const { clock, lists, asked, vanished } = crowd([pageOf(clients.slice(0, 2)), pageOf(clients.slice(2))])
   clock.nowMs = 1_000
@@ -145,7 +145,7 @@ it('asks by the addresses of IPv6, a few clients at a time, and not twice at onc
   expect(asked).toHaveLength(6)
 })
 
-it('asks nobody when a member that had fallen silent says goodbye', async () => {
+it('does not probe when an unresponsive peer leaves', async () => {
   const { see, at } = scene()
   see({ status: 'dead', deadReason: 'silent' })
   see({ status: 'left' })
@@ -153,10 +153,10 @@ it('asks nobody when a member that had fallen silent says goodbye', async () => 
 })
 
 it.each<[string, Partial<Member>, Partial<Member['record']>]>([
-  ['of which only the daemon was gone', { status: 'dead', deadReason: 'daemon-only' }, {}],
-  ['that was suspected for a moment', { status: 'suspect' }, {}],
-  ['whose host has started anew', { status: 'dead', deadReason: 'silent' }, { bootId: 'another' }],
-])('asks nobody after the return of a member %s', async (_what, before, after) => {
+  ['whose daemon alone was down', { status: 'dead', deadReason: 'daemon-only' }, {}],
+  ['that was only briefly suspect', { status: 'suspect' }, {}],
+  ['whose host has rebooted', { status: 'dead', deadReason: 'silent' }, { bootId: 'another' }],
+])('does not probe after the return of a peer %s', async (_what, before, after) => {
   const { see, at } = scene()
   see(before)
   see({ status: 'alive' }, after)

@@ -1,4 +1,4 @@
-/** The health of a host's services, from checks and reported faults together. */
+/** Service health of a node, combined from health checks and reported faults. */
 import { describe, expect, it } from 'vitest'
 import {
   changeWords,
@@ -16,11 +16,11 @@ const SERVICES = [
   { protocol: 'udp', port: 53 },
 ] as const
 
-function fault(service: string, address?: string, why = 'nobody listens there'): Fault {
+function fault(service: string, address?: string, why = 'nothing is listening'): Fault {
   return { service, ...(address !== undefined && { address }), why, remedy: 'Start a server.' }
 }
 
-describe('a host serves', () => {
+describe('advertised service health', () => {
   const check = (address: string, health: Health) => ({ service: 'tcp/80', address, health })
   const web = { protocol: 'tcp', port: 80 }
   const rows: {
@@ -31,42 +31,42 @@ describe('a host serves', () => {
     ipv6Health?: Record<string, Health>
     unserved?: object[]
   }[] = [
-    { name: 'what nobody has looked at, without a word' },
+    { name: 'omits services without checks or faults' },
     {
-      name: 'what is checked as it is at its worst address',
+      name: 'is that of the worst checked address',
       checks: [check(P1, 'healthy'), check(P2, 'failing'), check(P6, 'healthy')],
       health: { 'tcp/80': 'failing' },
       ipv6Health: { 'tcp/80': 'healthy' },
     },
     {
-      name: 'a service at all addresses but those that refuse: members of older versions take it for refused',
+      name: 'lists the refusing addresses; older versions treat the whole service as refused',
       checks: [check(P1, 'failing'), check(P2, 'refused'), check(P6, 'healthy')],
       health: { 'tcp/80': 'refused' },
       ipv6Health: { 'tcp/80': 'healthy' },
       unserved: [{ ...web, health: 'failing', ipv6: 'healthy', addresses: [P2] }],
     },
     {
-      name: 'nobody where all that are checked refuse, whatever there is besides',
+      name: 'is refused everywhere if all checked addresses refuse',
       checks: [check(P1, 'refused'), check(P6, 'healthy')],
       health: { 'tcp/80': 'refused' },
       ipv6Health: { 'tcp/80': 'healthy' },
     },
     {
-      name: 'nothing at all of a service with a fault at all addresses, whatever its checks say',
+      name: 'is refused with a fault on all addresses, regardless of the checks',
       checks: [check(P1, 'healthy')],
       faults: [fault('tcp/80')],
       health: { 'tcp/80': 'refused' },
       ipv6Health: { 'tcp/80': 'refused' },
     },
     {
-      name: 'clients of IPv6 where only an address of IPv4 has a fault',
+      name: 'stays healthy for IPv6 if only an IPv4 address has a fault',
       faults: [fault('tcp/80', P2)],
       health: { 'tcp/80': 'refused' },
       ipv6Health: { 'tcp/80': 'healthy' },
       unserved: [{ ...web, health: 'healthy', ipv6: 'healthy', addresses: [P2] }],
     },
     {
-      name: 'clients of IPv4 where no address of IPv6 has a server: nothing more is to be said',
+      name: 'stays healthy for IPv4 if no IPv6 address has a listener, without per-address details',
       faults: [fault('tcp/80', P6)],
       health: { 'tcp/80': 'healthy' },
       ipv6Health: { 'tcp/80': 'refused' },
@@ -80,16 +80,16 @@ describe('a host serves', () => {
   })
 })
 
-describe('faults are said', () => {
-  it('in one warning for all addresses that have the same one, and with what to do', () => {
+describe('faults are reported', () => {
+  it('in one warning for all addresses with the same fault, with a remedy', () => {
     const many = Array.from({ length: 5 }, (_, i) => fault('tcp/80', `10.1.0.10${i}`))
     expect(faultWarnings([...many, fault('udp/53', undefined, 'the firewall drops it')])).toEqual([
-      'tcp/80 at 10.1.0.100, 10.1.0.101, 10.1.0.102 and 2 more gets no new clients here, because nobody listens there. Start a server.',
-      'udp/53 gets no new clients here, because the firewall drops it. Start a server.',
+      'tcp/80 at 10.1.0.100, 10.1.0.101, 10.1.0.102 and 2 more gets no new connections on this node because nothing is listening. Start a server.',
+      'udp/53 gets no new connections on this node because the firewall drops it. Start a server.',
     ])
   })
 
-  it('when they begin and when they are over, not when a reason is replaced by another one', () => {
+  it('when they begin and end, but a changed reason is not reported as a recovery', () => {
     const before = [fault('tcp/80', P1), fault('tcp/80', P2), fault('udp/53')]
     const now = [fault('tcp/80', P2), fault('udp/53', undefined, 'the firewall drops it')]
     expect(changeWords(faultChanges(before, now))).toEqual({
@@ -100,7 +100,7 @@ describe('faults are said', () => {
   })
 })
 
-describe('a service is served', () => {
+describe('whether a service is served', () => {
   const of = (checks: readonly [string, Health][], faults: Fault[] = []) =>
     servingOf(
       SERVICES,
@@ -113,13 +113,13 @@ describe('a service is served', () => {
     [P6, 'refused'],
   ])
   it.each<[string, ReturnType<typeof of>, string | undefined, boolean]>([
-    ['where nobody says otherwise', of([]), undefined, true],
-    ['nowhere if its checks are refused', refusing, undefined, false],
-    ['nor at an address without a check then', refusing, P2, false],
-    ['nor where a check fails', of([[P1, 'failing']]), P1, false],
-    ['to clients of IPv6 all the same', of([[P1, 'failing']]), P6, true],
-    ['at an address beside one that has a fault', of([], [fault('tcp/80', P2)]), P1, true],
-    ['and not at that one', of([], [fault('tcp/80', P2)]), P2, false],
+    ['by default', of([]), undefined, true],
+    ['not if its checks are refused', refusing, undefined, false],
+    ['nor on an unchecked address in that case', refusing, P2, false],
+    ['nor if a check fails', of([[P1, 'failing']]), P1, false],
+    ['but still for IPv6 clients', of([[P1, 'failing']]), P6, true],
+    ['on an address when only another address has a fault', of([], [fault('tcp/80', P2)]), P1, true],
+    ['but not on the address with the fault', of([], [fault('tcp/80', P2)]), P2, false],
   ])('%s', (_name, serving, address, expected) => {
     expect(isServed(serving, 'tcp/80', address)).toBe(expected)
   })

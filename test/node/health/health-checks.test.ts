@@ -1,4 +1,4 @@
-/** Checks that there are, and when they run, in virtual time, with servers that only answer what a test tells them to. */
+/** Which health checks exist and when they run, in virtual time with scripted results. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import {
@@ -86,7 +86,7 @@ class Host {
 }
 
 describe('checks', () => {
-  it('run at once, then every interval and a little, never in step with those of another node', async () => {
+  it('run immediately and then at a jittered interval that differs between nodes', async () => {
     const [one, other] = [new Host([WEB]), new Host([WEB], 'h2')]
     await one.pass(100_000)
     await other.pass(100_000)
@@ -100,14 +100,14 @@ describe('checks', () => {
     expect(one.runs.map(({ atMs }) => atMs)).not.toEqual(other.runs.map(({ atMs }) => atMs))
   })
 
-  it('are the same for the same seed', async () => {
+  it('have the same timing for the same seed', async () => {
     const [one, other] = [new Host([WEB, TLS]), new Host([WEB, TLS])]
     await one.pass(20_000)
     await other.pass(20_000)
     expect(one.runs).toEqual(other.runs)
   })
 
-  it('find a dead server within fall × interval, and its return within rise × interval', async () => {
+  it('detect a dead server within fall × interval, and its recovery within rise × interval', async () => {
     const host = new Host([WEB, TLS, DNS])
     await host.pass(5_000)
     expect([...host.checks.health()]).toEqual([
@@ -130,7 +130,7 @@ describe('checks', () => {
     expect([...host.checks.health().values()]).toEqual(['healthy', 'healthy'])
   })
 
-  it('never have two outstanding, however long one takes', async () => {
+  it('never overlap, however long one takes', async () => {
     const host = new Host([WEB])
     await host.pass(3_000)
     host.answers.delete(80)
@@ -141,7 +141,7 @@ describe('checks', () => {
     expect(host.hanging).toBe(1)
   })
 
-  it('go on as they are when they are read again, and begin anew when they have changed', async () => {
+  it('keep their state on a reload, and restart if their settings changed', async () => {
     const host = new Host([WEB, TLS])
     host.answers.set(80, { outcome: 'refused', why: 'connection refused' })
     await host.pass(3_000)
@@ -157,7 +157,7 @@ describe('checks', () => {
     expect(host.runs).toHaveLength(runs)
   })
 
-  it('of a server that is known to be ill do not make it well before they have an answer', async () => {
+  it('do not mark an unhealthy server healthy before their first result', async () => {
     const host = new Host([WEB])
     host.answers.set(80, { outcome: 'refused', why: 'gone' })
     await host.pass(5_000)
@@ -173,7 +173,7 @@ describe('checks', () => {
     expect(host.checks.health().get('tcp/80')).toBe('healthy')
   })
 
-  it('are broken off when their service or address goes, and count for nothing', async () => {
+  it('are aborted and ignored when their service or address is removed', async () => {
     const host = new Host([WEB])
     host.answers.delete(80)
     await host.pass(100)
@@ -191,7 +191,7 @@ describe('checks', () => {
     expect(host.checks.states()).toEqual([])
   })
 
-  it('an address that nobody serves makes the service ill, whatever the others say', async () => {
+  it('one unserved address makes the whole service unhealthy', async () => {
     const host = new Host([WEB])
     host.accepted = [P1, P2]
     await host.pass(2_000)
@@ -200,7 +200,7 @@ describe('checks', () => {
   })
 })
 
-it('a server that listens for one family alone is well to its clients', async () => {
+it('a server that listens on only one family is healthy for that family', async () => {
   const host = new Host([WEB])
   host.accepted = host.announced = [P1, P6]
   host.unserved = [P6]
@@ -212,22 +212,27 @@ it('a server that listens for one family alone is well to its clients', async ()
   expect(health()).toEqual(['refused', 'healthy'])
 })
 
-describe('addresses that are checked', () => {
+describe('checked addresses', () => {
   const many = Array.from({ length: 9 }, (_, i) => `10.1.0.${101 + i}`)
   const rows: { name: string; announced: string[]; accepted: string[]; checked: string[] }[] = [
     { name: 'the only one', announced: [P1], accepted: [P1], checked: [P1] },
     { name: 'none before the host accepts any', announced: [P1], accepted: [], checked: [] },
-    { name: 'its own and one of the others', announced: [P2], accepted: [P1, P2, '10.1.0.103'], checked: [P2, P1] },
-    { name: 'one, of a host that announces none', announced: [], accepted: [P2, P1], checked: [P1] },
-    { name: 'no more than four of its own', announced: many, accepted: many, checked: many.slice(0, 4) },
     {
-      name: 'each family by itself',
+      name: 'the announced address and one other',
+      announced: [P2],
+      accepted: [P1, P2, '10.1.0.103'],
+      checked: [P2, P1],
+    },
+    { name: 'one address if the node announces none', announced: [], accepted: [P2, P1], checked: [P1] },
+    { name: 'at most four announced addresses', announced: many, accepted: many, checked: many.slice(0, 4) },
+    {
+      name: 'each family separately',
       announced: many,
       accepted: [P6, ...many],
       checked: [...many.slice(0, 4), P6],
     },
     {
-      name: 'by number, not by text',
+      name: 'in numeric order, not text order',
       announced: [],
       accepted: ['10.1.0.101', '10.1.0.99'],
       checked: ['10.1.0.99'],
@@ -257,31 +262,46 @@ function after(letters: string, thresholds = TWO): CheckState {
 
 describe('a server', () => {
   const rows: { results: string; health: CheckState['health']; sinceMs: number; because: string }[] = [
-    { results: '', health: 'healthy', sinceMs: 0, because: 'nothing is known against it' },
+    { results: '', health: 'healthy', sinceMs: 0, because: 'healthy by default' },
     { results: 'r', health: 'refused', sinceMs: 0, because: 'the first result counts at once' },
     { results: 'f', health: 'failing', sinceMs: 0, because: 'the first result counts at once' },
-    { results: 'ppr', health: 'healthy', sinceMs: 0, because: 'one bad result is no verdict' },
-    { results: 'pprp', health: 'healthy', sinceMs: 0, because: 'nor is one every now and then' },
-    { results: 'pprprpr', health: 'healthy', sinceMs: 0, because: 'only bad results in a row count' },
+    { results: 'ppr', health: 'healthy', sinceMs: 0, because: 'one failure changes nothing' },
+    { results: 'pprp', health: 'healthy', sinceMs: 0, because: 'nor do occasional failures' },
+    { results: 'pprprpr', health: 'healthy', sinceMs: 0, because: 'only consecutive failures count' },
     { results: 'prr', health: 'refused', sinceMs: 2_000, because: 'two in a row' },
-    { results: 'pfr', health: 'refused', sinceMs: 2_000, because: 'bad is bad; the last one says how' },
-    { results: 'prf', health: 'failing', sinceMs: 2_000, because: 'bad is bad; the last one says how' },
-    { results: 'prrp', health: 'refused', sinceMs: 2_000, because: 'one good result is no recovery' },
+    {
+      results: 'pfr',
+      health: 'refused',
+      sinceMs: 2_000,
+      because: 'both kinds of failure count, and the last one decides',
+    },
+    {
+      results: 'prf',
+      health: 'failing',
+      sinceMs: 2_000,
+      because: 'both kinds of failure count, and the last one decides',
+    },
+    { results: 'prrp', health: 'refused', sinceMs: 2_000, because: 'one success is not a recovery' },
     { results: 'prrpp', health: 'healthy', sinceMs: 4_000, because: 'two in a row' },
-    { results: 'prrprp', health: 'refused', sinceMs: 2_000, because: 'good ones in a row count' },
-    { results: 'prrf', health: 'refused', sinceMs: 2_000, because: 'what ails it changes no quicker' },
-    { results: 'prrff', health: 'failing', sinceMs: 4_000, because: 'somebody listens again, and hangs' },
-    { results: 'pffrr', health: 'refused', sinceMs: 4_000, because: 'now nobody does' },
-    { results: 'prrpfpf', health: 'refused', sinceMs: 2_000, because: 'leaning to two things by turns' },
-    { results: 'pppuuuu', health: 'healthy', sinceMs: 0, because: 'what was not found out is no verdict' },
-    { results: 'pruuur', health: 'refused', sinceMs: 5_000, because: 'nor does it end a row' },
-    { results: 'u', health: 'healthy', sinceMs: 0, because: 'not even the first' },
+    { results: 'prrprp', health: 'refused', sinceMs: 2_000, because: 'only consecutive successes count' },
+    {
+      results: 'prrf',
+      health: 'refused',
+      sinceMs: 2_000,
+      because: 'the kind of failure also needs a streak to change',
+    },
+    { results: 'prrff', health: 'failing', sinceMs: 4_000, because: 'the server listens again but hangs' },
+    { results: 'pffrr', health: 'refused', sinceMs: 4_000, because: 'the server has stopped listening' },
+    { results: 'prrpfpf', health: 'refused', sinceMs: 2_000, because: 'alternating results form no streak' },
+    { results: 'pppuuuu', health: 'healthy', sinceMs: 0, because: 'inconclusive results change nothing' },
+    { results: 'pruuur', health: 'refused', sinceMs: 5_000, because: 'inconclusive results do not end a streak' },
+    { results: 'u', health: 'healthy', sinceMs: 0, because: 'an inconclusive first result is ignored' },
   ]
   it.each(rows)('$results: $health, $because', ({ results, health, sinceMs }) => {
     expect(after(results)).toMatchObject({ health, sinceMs })
   })
 
-  it('says why while there is something to say', () => {
+  it('keeps the reason while there is a problem', () => {
     expect(after('prr').why).toBe('connection refused')
     expect(after('prrp').why).toBe('connection refused')
     expect(after('prrpp').why).toBeUndefined()
@@ -289,7 +309,7 @@ describe('a server', () => {
     expect(after('pup').why).toBeUndefined()
   })
 
-  it('falls after exactly `fall` and rises after exactly `rise`, whatever they are', () => {
+  it('changes state after exactly `fall` failures and `rise` successes, for any thresholds', () => {
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 9 }), fc.integer({ min: 1, max: 9 }), (rise, fall) => {
         const health = (letters: string) => after(letters, { rise, fall }).health
@@ -302,7 +322,7 @@ describe('a server', () => {
     )
   })
 
-  it('once tested, only a whole row of equal kind changes it', () => {
+  it('after the first result, only a full streak changes the state', () => {
     fc.assert(
       fc.property(fc.array(fc.constantFrom('p', 'f', 'r', 'u'), { maxLength: 40 }), (letters) => {
         const told = letters.filter((letter) => letter !== 'u').join('')

@@ -69,14 +69,14 @@ class Host {
   }
 }
 
-describe('a host', () => {
-  it('with a server everywhere is not knocked at', async () => {
+describe('a service', () => {
+  it('with a listener on every address is not probed', async () => {
     const host = new Host()
     expect(await host.look(10)).toEqual([])
     expect(host.knocks).toBe(0)
   })
 
-  it('whose server lacks an address is found out at the first look, and forgiven at the second after that', async () => {
+  it('with an unserved address gets a fault at the first scan, which clears two scans after the fix', async () => {
     const host = new Host()
     host.sockets = [P1]
     expect(await host.look()).toEqual([`tcp/80 ${P2}`])
@@ -85,17 +85,17 @@ describe('a host', () => {
     expect(await host.look()).toEqual([])
   })
 
-  it('whose server has the own address alone lacks what other hosts pass on, and is told so', async () => {
+  it('that listens only on its node IP gets a fault for redirected connections', async () => {
     const host = new Host()
     host.accepted = ['10.1.0.1', '250.2.0.1', 'a001:db8::2']
     host.sockets = ['10.1.0.1']
     expect(await host.look(4)).toEqual(['tcp/80 250.2.0.1', 'tcp/80 a001:db8::2'])
     expect(new Set(host.states.faults().map(({ why }) => why))).toEqual(
-      new Set(['its server refuses connections that other nodes redirect']),
+      new Set(['the server refuses connections that other nodes redirect to it']),
     )
   })
 
-  it('that publishes another address is asked at once whether it is served', async () => {
+  it('probes a newly added address immediately', async () => {
     const host = new Host()
     host.accepted = [P1]
     host.sockets = [P1]
@@ -106,7 +106,7 @@ describe('a host', () => {
     expect(await host.look()).toEqual([])
   })
 
-  it('whose server restarts within two seconds stays in service; one that is gone does not', async () => {
+  it('stays in service if its server restarts within two seconds, but not if the server stays down', async () => {
     const host = new Host()
     host.services = [DNS]
     await host.look(5)
@@ -122,7 +122,7 @@ describe('a host', () => {
     expect(await host.look(2)).toEqual([])
   })
 
-  it('is not judged where a health check looks, and at once where it does so no longer', async () => {
+  it('gets no fault where a health check applies, and gets one as soon as the check is removed', async () => {
     const host = new Host()
     host.sockets = []
     host.checked = [P1, P2]
@@ -132,7 +132,7 @@ describe('a host', () => {
   })
 })
 
-describe('where no socket is seen', () => {
+describe('without a listening socket', () => {
   it.each<[string, string, ProbeResult, ProbeResult, Translations, boolean]>([
     ['a container answers', P1, 'open', 'closed', 'by-interface', true],
     ['the probe is refused', P1, 'closed', 'closed', 'any', false],
@@ -149,7 +149,7 @@ describe('where no socket is seen', () => {
     expect(await host.look(5)).toEqual(isServed ? [] : ['tcp/80'])
   })
 
-  it('silence ends a TCP fault', async () => {
+  it('a probe timeout ends a TCP fault', async () => {
     const host = new Host()
     host.sockets = []
     expect(await host.look(5)).toEqual(['tcp/80'])
@@ -189,7 +189,7 @@ describe('where no socket is seen', () => {
     expect(await host.look(10)).toEqual([`tcp/80 ${P2}`])
   })
 
-  it('rules do not matter once the server has been seen', async () => {
+  it('DNAT rules do not matter once the server has been seen', async () => {
     const host = new Host()
     host.translations = 'by-interface'
     await host.look()
@@ -197,7 +197,7 @@ describe('where no socket is seen', () => {
     expect(await host.look(3)).toEqual(['tcp/80'])
   })
 
-  it('a container that ends, and another one that starts, are noticed within seconds', async () => {
+  it('a container that stops or starts is detected within seconds', async () => {
     const host = new Host()
     Object.assign(host, { sockets: [], found: () => 'open' })
     expect(await host.look(5)).toEqual([])
@@ -207,7 +207,7 @@ describe('where no socket is seen', () => {
     expect(await host.look(5)).toEqual([])
   })
 
-  it('a thousand addresses are knocked at in turns', async () => {
+  it('a thousand addresses are probed round-robin', async () => {
     const host = new Host()
     const accepted = Array.from({ length: 1_000 }, (_, i) => `10.2.${i >> 8}.${i & 255}`)
     Object.assign(host, { accepted, sockets: [accepted[0]!] })
@@ -220,11 +220,11 @@ describe('where no socket is seen', () => {
 describe('with transparent delivery', () => {
   const [OWN, ...ALIASES] = ['10.1.0.1', '250.2.0.1', '250.3.0.1'] as const
   it.each<[string, string[], string[], string[], number]>([
-    ['a socket on the own address serves the alias addresses', [OWN], [], [], 0],
-    ['a container on the own address does, with one probe', [], [OWN], [], 1],
-    ['sockets on the alias addresses serve these only', ALIASES, [], [`tcp/80 ${OWN}`], 1],
-    ['a container on the alias addresses does', [], ALIASES, [`tcp/80 ${OWN}`], 3],
-    ['no server is a fault', [], [], ['tcp/80'], 3],
+    ['a socket on the node IP serves the alias addresses', [OWN], [], [], 0],
+    ['a container on the node IP serves them too, with one probe', [], [OWN], [], 1],
+    ['sockets on the alias addresses serve only those addresses', ALIASES, [], [`tcp/80 ${OWN}`], 1],
+    ['a container on the alias addresses serves them', [], ALIASES, [`tcp/80 ${OWN}`], 3],
+    ['a missing server is a fault', [], [], ['tcp/80'], 3],
   ])('%s', async (_name, sockets, containers, faults, probes) => {
     const host = new Host()
     Object.assign(host, { own: OWN, accepted: [OWN, ...ALIASES], sockets })

@@ -1,6 +1,6 @@
 /**
- * Real load sources: the kernel's files, a file and an endpoint that a server writes, right and wrong; and how their text is
- * read.
+ * Load sources against real kernel files, and against a file and an HTTP endpoint with valid and invalid content. Also
+ * covers parsing.
  */
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -42,7 +42,7 @@ function look(changes: Partial<Config['load']>): () => Promise<LoadReading | und
 }
 
 describe('reading', () => {
-  it('an endpoint: a number, or JSON; anything else is a problem', async () => {
+  it('an HTTP endpoint may return a number or JSON; anything else is an error', async () => {
     const read = look({ source: 'http', url })
     expect(await read()).toEqual({ value: 3 })
     page = { status: 200, body: '{"queue": {"length": 7}}' }
@@ -57,7 +57,7 @@ describe('reading', () => {
     expect(await look({ source: 'http', url: 'http://127.0.0.1:1/' })()).toEqual({ problem: 'ECONNREFUSED' })
   })
 
-  it('a file: news only when it has changed', async () => {
+  it('a file yields a value only when it has changed', async () => {
     const path = join(directory, 'load')
     const read = look({ source: 'file', path })
     expect(await read()).toEqual({ problem: 'ENOENT' })
@@ -67,24 +67,24 @@ describe('reading', () => {
     writeFileSync(path, '12.5\n')
     expect(await read()).toEqual({ value: 12.5 })
     writeFileSync(path, '0,5\n')
-    expect(await read()).toEqual({ problem: '"0,5" is no number, for its comma: decimals have a point' })
+    expect(await read()).toEqual({ problem: '"0,5" is not a number: use a decimal point instead of a comma' })
     writeFileSync(path, Buffer.from('\ufeff13\r\n', 'utf16le'))
     expect(await read()).toEqual({ value: 13 })
     writeFileSync(path, 'x'.repeat(100_000))
     expect(await read()).toEqual({ problem: 'more than 4096 bytes' })
   })
 
-  it('what is no file, without waiting for it', async () => {
+  it('a path that is not a regular file fails without blocking', async () => {
     const pipe = join(directory, 'pipe')
     execFileSync('mkfifo', [pipe])
-    expect(await look({ source: 'file', path: pipe })()).toEqual({ problem: 'no plain file' })
-    expect(await look({ source: 'file', path: directory })()).toEqual({ problem: 'no plain file' })
+    expect(await look({ source: 'file', path: pipe })()).toEqual({ problem: 'not a regular file' })
+    expect(await look({ source: 'file', path: directory })()).toEqual({ problem: 'not a regular file' })
     const endless = join(directory, 'zero')
     symlinkSync('/dev/zero', endless)
-    expect(await look({ source: 'file', path: endless })()).toEqual({ problem: 'no plain file' })
+    expect(await look({ source: 'file', path: endless })()).toEqual({ problem: 'not a regular file' })
   })
 
-  it('the kernel: a share of its cores', async () => {
+  it('the kernel sources return a share of the cores', async () => {
     const read = sourceReader(load({ source: 'cpu' }))!
     const signal = new AbortController().signal
     await read(0, signal)
@@ -108,7 +108,7 @@ it('JSON with a byte-order mark, in a file and over HTTP', async () => {
 describe('/proc/stat', () => {
   const stat = (ticks: number[]) => `cpu  ${ticks.join(' ')}\ncpu0 1 2 3 4\nintr 5\n`
 
-  it('gives the share that was not idle, of all cores, from the second look on', () => {
+  it('returns the non-idle share of all cores, starting with the second sample', () => {
     const meter = new CpuMeter()
     expect(meter.read(stat([100, 0, 100, 800, 0, 0, 0, 0, 0, 0]))).toBeUndefined()
     // The next reading is 100 ticks later: 20 user, 10 system, 5 stolen, 60 idle, 5 waiting for a disk.
@@ -117,25 +117,25 @@ describe('/proc/stat', () => {
     expect(meter.read(stat([130, 0, 110, 860, 5, 0, 0, 5, 9, 9]))).toEqual({ value: 1 })
   })
 
-  it('that goes backwards, as idle time may when a core is unplugged, is begun anew', () => {
+  it('restarts when a counter goes backwards, as idle time can after a CPU is unplugged', () => {
     const meter = new CpuMeter()
     meter.read(stat([100, 0, 0, 900]))
     expect(meter.read(stat([90, 0, 0, 900]))).toBeUndefined()
     expect(meter.read(stat([95, 0, 0, 905]))).toEqual({ value: 0.5 })
   })
 
-  it('of cores that did nothing is 0, and not begun anew', () => {
+  it('returns 0 for idle cores without restarting', () => {
     const meter = new CpuMeter()
     meter.read(stat([100, 0, 0, 900]))
     expect(meter.read(stat([100, 0, 0, 1_000]))).toEqual({ value: 0 })
   })
 
-  it('that is none is a problem', () => {
-    expect(new CpuMeter().read('')).toEqual({ problem: 'no line of all cores in /proc/stat' })
+  it('fails on invalid content', () => {
+    expect(new CpuMeter().read('')).toEqual({ problem: '/proc/stat has no aggregate cpu line' })
   })
 })
 
-it('a quota: used of granted', () => {
+it('a CPU quota yields usage divided by the quota', () => {
   expect(quotaCores('200000 100000\n')).toBe(2)
   expect(quotaCores('max 100000\n')).toBeUndefined()
   const meter = new QuotaMeter()
@@ -144,7 +144,7 @@ it('a quota: used of granted', () => {
   expect(meter.read('nothing', 2, 2_000)).toHaveProperty('problem')
 })
 
-it('pressure: the share of time in which somebody waited', () => {
+it('PSI yields the share of time in which a task waited', () => {
   const text = (total: number) => `some avg10=1.00 avg60=2.00 avg300=3.00 total=${total}\nfull avg10=0.00 total=9\n`
   const meter = new PressureMeter()
   expect(meter.read(text(1_000_000), 0)).toBeUndefined()
@@ -155,12 +155,12 @@ it('pressure: the share of time in which somebody waited', () => {
 })
 
 it.each([
-  ['', 'load', 'there is nothing in it'],
-  ['{"load": "0.75"}', 'load', '"0.75" at load, no number'],
-  ['{}', 'load', 'nothing at load'],
-])('what is wrong with %j is said', (text, key, problem) => expect(readNumber(text, key)).toEqual({ problem }))
+  ['', 'load', 'the content is empty'],
+  ['{"load": "0.75"}', 'load', 'key load is "0.75", not a number'],
+  ['{}', 'load', 'key load not found'],
+])('explains what is wrong with %j', (text, key, problem) => expect(readNumber(text, key)).toEqual({ problem }))
 
-describe('what a server wrote', () => {
+describe('parsing a load value', () => {
   const rows: { text: string; key?: string; value: number | undefined }[] = [
     { text: '12', value: 12 },
     { text: ' 0.75\n', value: 0.75 },

@@ -1,4 +1,4 @@
-/** The load that is reported, and the local limit, from readings, good and absurd, in virtual time. */
+/** The reported load and the local limit for valid and invalid readings, in virtual time. */
 import { describe, expect, it } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
 import type { LoadReading } from '../../../node/health/load-sources.ts'
@@ -8,7 +8,7 @@ function load(changes: Partial<Config['load']>): Config['load'] {
   return { source: 'flows', intervalMs: 500, timeoutMs: 20_000, ...changes }
 }
 
-describe('a source', () => {
+describe('a load source', () => {
   /** A source whose readings a test decides, and when they come. */
   function scripted(source: Config['load']['source'] = 'cpu') {
     const asked: ((reading: LoadReading | undefined) => void)[] = []
@@ -18,7 +18,7 @@ describe('a source', () => {
   }
   const target = () => ({ load: 0.5, flows: 40 })
 
-  it('is asked every interval, and not while an answer is outstanding', async () => {
+  it('is read once per interval, but not while a read is outstanding', async () => {
     const { asked, source } = scripted()
     for (let nowMs = 0; nowMs < 5_000; nowMs += 100) source.tick(nowMs)
     expect(asked).toHaveLength(1)
@@ -29,7 +29,7 @@ describe('a source', () => {
     expect(source.report(50, 100)).toMatchObject({ load: 0.25, source: 'cpu' })
   })
 
-  it('moves the limit once for each fresh sample, from where flows would put it; not while flows count', async () => {
+  it('adjusts the limit once per new sample, starting from the flow-based limit, but not during the fallback', async () => {
     const { asked, source } = scripted()
     expect(source.limit(40, 0, target)).toBeUndefined()
     source.tick(0)
@@ -47,7 +47,7 @@ describe('a source', () => {
     expect(source.report(50, 5_501)).toEqual({ load: 0.5, source: 'flows', ageMs: 0 })
   })
 
-  it('can be replaced while it is being asked', async () => {
+  it('can be replaced during a read', async () => {
     const { asked, source, config } = scripted()
     source.tick(0)
     source.update({ load: { ...config.load, fullAt: 2 } }, 100)
@@ -66,7 +66,7 @@ describe('a gauge', () => {
   const FLOWS = 0.125
   const absurd = [NaN, Infinity, -Infinity, -1, 1e9]
 
-  it('smooths with a time constant of 2 s and says how old its value is', () => {
+  it('smooths with a time constant of 2 s and reports the age of its value', () => {
     const gauge = new LoadGauge('cpu', 2, 0)
     gauge.heard({ value: 1 }, 0)
     expect(gauge.report(FLOWS, 100)).toEqual({ load: 0.5, source: 'cpu', ageMs: 100 })
@@ -74,33 +74,36 @@ describe('a gauge', () => {
     expect(gauge.report(FLOWS, 2_000).load).toBeCloseTo(0.5 + 0.5 * (1 - Math.exp(-1)), 12)
   })
 
-  it.each(absurd)('keeps its last value for 5 s while it hears %s, then counts flows, with a warning', (value) => {
-    const gauge = new LoadGauge('http', 1, 0)
-    gauge.heard({ value: 0.5 }, 1_000)
-    for (let nowMs = 1_500; nowMs <= 1_000 + KEEP_MS; nowMs += 500) {
-      gauge.heard({ value }, nowMs)
-      expect(gauge.report(FLOWS, nowMs)).toEqual({ load: 0.5, source: 'http', ageMs: nowMs - 1_000 })
-      expect(gauge.warning(nowMs)).toBeUndefined()
-    }
-    expect(gauge.report(FLOWS, 6_001)).toEqual({ load: FLOWS, source: 'flows', ageMs: 0 })
-    expect(gauge.warning(6_001)).toContain('flows count in its place')
-    gauge.heard({ value: 0.25 }, 7_000)
-    expect(gauge.report(FLOWS, 7_000)).toEqual({ load: 0.25, source: 'http', ageMs: 0 })
-    expect(gauge.warning(7_000)).toBeUndefined()
-    expect(gauge.count).toBe(2)
-  })
+  it.each(absurd)(
+    'keeps its last value for 5 s while it reads %s, then falls back to the flow count with a warning',
+    (value) => {
+      const gauge = new LoadGauge('http', 1, 0)
+      gauge.heard({ value: 0.5 }, 1_000)
+      for (let nowMs = 1_500; nowMs <= 1_000 + KEEP_MS; nowMs += 500) {
+        gauge.heard({ value }, nowMs)
+        expect(gauge.report(FLOWS, nowMs)).toEqual({ load: 0.5, source: 'http', ageMs: nowMs - 1_000 })
+        expect(gauge.warning(nowMs)).toBeUndefined()
+      }
+      expect(gauge.report(FLOWS, 6_001)).toEqual({ load: FLOWS, source: 'flows', ageMs: 0 })
+      expect(gauge.warning(6_001)).toContain('falling back to the flow count')
+      gauge.heard({ value: 0.25 }, 7_000)
+      expect(gauge.report(FLOWS, 7_000)).toEqual({ load: 0.25, source: 'http', ageMs: 0 })
+      expect(gauge.warning(7_000)).toBeUndefined()
+      expect(gauge.count).toBe(2)
+    },
+  )
 
-  it('counts flows until the first value is there, and warns after 5 s', () => {
+  it('uses the flow count until the first value arrives, and warns after 5 s', () => {
     const gauge = new LoadGauge('file', 1, 0)
     gauge.heard({ problem: 'ENOENT' }, 100)
     expect(gauge.report(FLOWS, 100)).toEqual({ load: FLOWS, source: 'flows', ageMs: 0 })
     expect(gauge.warning(5_000)).toBeUndefined()
-    expect(gauge.warning(5_001)).toBe('load source file: ENOENT; flows count in its place')
+    expect(gauge.warning(5_001)).toBe('load source file: ENOENT; falling back to the flow count')
   })
 
-  it('says that nothing new came where nothing else is wrong', () => {
+  it('reports a missing update if there is no other error', () => {
     const gauge = new LoadGauge('file', 1, 0)
     gauge.heard({ value: 1 }, 0)
-    expect(gauge.warning(5_001)).toContain('it says nothing new')
+    expect(gauge.warning(5_001)).toContain('no new value')
   })
 })

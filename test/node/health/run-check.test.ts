@@ -1,4 +1,4 @@
-/** Checks of real servers on loopback: good, bad, silent, endless, and none. */
+/** Health checks against real servers on loopback: healthy, failing, unresponsive, endless and missing. */
 import { createServer as createHttp } from 'node:http'
 import { createServer as createHttps } from 'node:https'
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net'
@@ -82,24 +82,24 @@ async function freePort(): Promise<number> {
   return port
 }
 
-const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:it accepts|status 200)$/u) as string }
+const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:connection accepted|status 200)$/u) as string }
 
 describe('a check', () => {
-  it('of a port on which nobody listens is refused', async () => {
+  it('is refused if nothing is listening on the port', async () => {
     const port = await freePort()
     for (const type of ['tcp', 'web', 'http', 'https'] as const) {
       expect(await check(port, { type })).toEqual({ outcome: 'refused', why: 'connection refused' })
     }
   })
 
-  it('by TCP passes where somebody accepts', async () => {
+  it('of type tcp passes if the connection is accepted', async () => {
     expect(await check(await raw(() => undefined), { type: 'tcp' })).toEqual(passed)
   })
 
-  it('never leaves the host: from an address that it does not have, it fails', async () => {
+  it('never leaves the host, and fails for an address that is not local', async () => {
     const port = await web(200)
     for (const type of ['tcp', 'http'] as const) {
-      const why = 'the address is not on this host'
+      const why = 'the address is not configured on this host'
       expect(await check(port, { type }, '192.0.2.1')).toEqual({ outcome: 'failed', why })
     }
   })
@@ -114,13 +114,13 @@ describe('a check', () => {
     { status: 404, statuses: [404], outcome: 'passed' },
     { status: 200, statuses: [204], outcome: 'failed' },
   ]
-  it.each(statuses)('of a server that answers $status, right are $statuses: $outcome', async (row) => {
+  it.each(statuses)('with status $status and expected statuses $statuses: $outcome', async (row) => {
     const result = await check(await web(row.status), { statuses: row.statuses })
     expect(result.outcome).toBe(row.outcome)
     if (result.outcome !== 'passed') expect(result).toMatchObject({ why: `status ${row.status}` })
   })
 
-  it('asks for the path, by the name of the host', async () => {
+  it('requests the configured path with the Host header', async () => {
     const asked: unknown[] = []
     const server = createHttp((request, response) => {
       asked.push(request.method, request.url, request.headers.host)
@@ -133,12 +133,12 @@ describe('a check', () => {
   })
 
   const silent: { name: string; speak: (socket: Socket) => void; why: RegExp }[] = [
-    { name: 'says nothing', speak: () => undefined, why: /no answer in 300 ms/ },
-    { name: 'stops in the middle of its head', speak: (s) => s.write('HTTP/1.1 200 OK\r\nx: '), why: /no answer/ },
+    { name: 'says nothing', speak: () => undefined, why: /timed out after 300 ms/ },
+    { name: 'stalls in the headers', speak: (s) => s.write('HTTP/1.1 200 OK\r\nx: '), why: /timed out/ },
     {
-      name: 'stops in the middle of its body',
+      name: 'stalls in the body',
       speak: (s) => s.write('HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf'),
-      why: /no answer/,
+      why: /timed out/,
     },
   ]
   const bad: typeof silent = [
@@ -146,7 +146,7 @@ describe('a check', () => {
     { name: 'resets', speak: (s) => s.resetAndDestroy(), why: /ECONNRESET/ },
     { name: 'speaks something else', speak: (s) => s.end('220 mail ESMTP\r\n'), why: /HPE_/ },
     {
-      name: 'has a head without end',
+      name: 'sends endless headers',
       speak: (s) => s.write(`HTTP/1.1 200 OK\r\n${'x: y\r\n'.repeat(9_000)}`),
       why: /HPE_HEADER_OVERFLOW/,
     },
@@ -155,12 +155,12 @@ describe('a check', () => {
     ...silent.map((row) => ({ ...row, timeoutMs: TIMEOUT_MS })),
     ...bad.map((row) => ({ ...row, timeoutMs: PATIENT_MS })),
   ]
-  it.each(all)('of a server that $name fails', async ({ speak, why, timeoutMs }) => {
+  it.each(all)('fails if the server $name', async ({ speak, why, timeoutMs }) => {
     const result = await check(await raw(speak), { timeoutMs })
     expect(result).toMatchObject({ outcome: 'failed', why: expect.stringMatching(why) as string })
   })
 
-  it('of an answer without end passes, after a bounded part of it', async () => {
+  it('passes for an endless body after reading up to the limit', async () => {
     let sent = 0
     const port = await raw((socket) => {
       socket.write('HTTP/1.1 200 OK\r\n\r\n')
@@ -177,7 +177,7 @@ describe('a check', () => {
     expect(sent).toBeLessThan(20_000_000)
   })
 
-  it('of a self-signed certificate passes if that is said, or its authority is given, and else fails', async () => {
+  it('accepts a self-signed certificate only with `insecure` or a matching CA', async () => {
     const key = readFileSync(join(directory, 'key.pem'))
     const port = await listening(createHttps({ key, cert: certificate }, (_, response) => response.end('well\n')))
     const https = { type: 'https' } as const
@@ -188,7 +188,7 @@ describe('a check', () => {
     expect(await check(port, otherName)).toMatchObject({ outcome: 'failed', why: 'ERR_TLS_CERT_ALTNAME_INVALID' })
   })
 
-  it('that is broken off ends', async () => {
+  it('ends when it is aborted', async () => {
     const port = await raw(() => undefined)
     const stop = new AbortController()
     const spec = { path: '/', intervalMs: 1_000, timeoutMs: PATIENT_MS, rise: 2, fall: 2, insecure: false }
@@ -198,14 +198,14 @@ describe('a check', () => {
   })
 })
 
-describe('where nobody listens on the host, a check is done again as clients do it', () => {
+describe('without a listener on the host, the check is repeated as if from outside', () => {
   afterEach(() => {
     outside = undefined
   })
   const rows: { name: string; status: number; result: object }[] = [
-    { name: 'a container that is well', status: 200, result: passed },
-    { name: 'a container that is ill', status: 500, result: { outcome: 'failed', why: 'status 500' } },
-    { name: 'a container that is silent', status: 0, result: { outcome: 'refused', why: 'connection refused' } },
+    { name: 'a healthy container', status: 200, result: passed },
+    { name: 'an unhealthy container', status: 500, result: { outcome: 'failed', why: 'status 500' } },
+    { name: 'an unresponsive container', status: 0, result: { outcome: 'refused', why: 'connection refused' } },
   ]
   it.each(rows)('$name', async ({ status, result }) => {
     outside = { address: OUTSIDE, localAddress: HERE }
@@ -220,7 +220,7 @@ describe('where nobody listens on the host, a check is done again as clients do 
     if (status > 0) expect(hosts).toEqual([`${HERE}:${port}`])
   })
 
-  it('and nobody there either', async () => {
+  it('no container', async () => {
     outside = { address: OUTSIDE, localAddress: HERE }
     expect(await check(await freePort(), { type: 'tcp' })).toMatchObject({ outcome: 'refused' })
   })

@@ -1,4 +1,4 @@
-/** Services that share a routing table: all of them, until a server is ill somewhere. */
+/** Service groups: all services share one routing table until a server becomes unhealthy on some node. */
 import { describe, expect, it } from 'vitest'
 import { memberOf } from '../members.ts'
 import { MemberHistory } from '../../../node/control/member-history.ts'
@@ -22,21 +22,21 @@ function history(): MemberHistory {
 const cluster = (...health: Health[][]) =>
   health.map((list, m) => ({ id: `m${m}`, status: 'alive' as const, health: list }))
 
-describe('groups of services', () => {
+describe('service groups', () => {
   const rows: { name: string; members: Health[][]; groupOf: number[] }[] = [
-    { name: 'everybody is well: one group', members: [WELL, WELL], groupOf: [0, 0, 0] },
+    { name: 'all nodes are healthy: one group', members: [WELL, WELL], groupOf: [0, 0, 0] },
     {
-      name: 'a whole host is ill: one group still',
+      name: 'a whole node is unhealthy: still one group',
       members: [WELL, ['refused', 'refused', 'refused']],
       groupOf: [0, 0, 0],
     },
     {
-      name: 'one port is dead on one host: a group of its own',
+      name: 'one port is down on one node: a separate group',
       members: [WELL, ['healthy', 'healthy', 'refused']],
       groupOf: [0, 0, 1],
     },
     {
-      name: 'different ports on different hosts',
+      name: 'different ports are down on different nodes',
       members: [
         ['failing', 'healthy', 'healthy'],
         ['healthy', 'refused', 'healthy'],
@@ -48,7 +48,7 @@ describe('groups of services', () => {
     expect(groupServices(SERVICES, cluster(...members), history(), 0).groupOf).toEqual(groupOf)
   })
 
-  it('a host with IPv6 alone serves no clients of IPv4, and parts no groups where there are none', () => {
+  it('an IPv6-only host serves no IPv4 clients, and does not split groups without IPv4 addresses', () => {
     const [first, second] = cluster(WELL, WELL)
     const members = [first!, { ...second!, hasIpv4: false, ipv6Health: WELL }].map((one) => ({
       ipv6Health: WELL,
@@ -63,7 +63,7 @@ describe('groups of services', () => {
     expect(groups(false)).toMatchObject({ groupOf: [0, 0, 0], ipv6GroupOf: [0, 0, 0] })
   })
 
-  it('a service that recovered stays apart until it is ramped up', () => {
+  it('a recovered service stays in its own group until slow start ends', () => {
     const memory = history()
     groupServices(SERVICES, cluster(WELL, ['healthy', 'healthy', 'refused']), memory, 1_000)
     const recovered = groupServices(SERVICES, cluster(WELL, WELL), memory, 5_000)
@@ -75,17 +75,17 @@ describe('groups of services', () => {
     expect(later.staleMs).toBe(Infinity)
   })
 
-  it('what a record does not list is not served there', () => {
+  it('a service that a member record does not list counts as refused', () => {
     const { record } = memberOf('h2')
     expect(SERVICES.map((service) => healthOf(record, service))).toEqual(['healthy', 'refused', 'refused'])
   })
 })
 
-describe('their tables', () => {
+describe('service group tables', () => {
   const settings = { slowStartMs: SLOW_START_MS, reportFreshMs: 2_000, reportStaleMs: 5_000 } as PolicySettings
   const table = (localLimit: number): RoutingTable => ({ localLimit, ring: [], stateless: false, fallback: [0] })
 
-  it('are the very same array while nothing changes, and are kept by group when groups come and go', () => {
+  it('are the same array while nothing changes, and stay cached per group when groups change', () => {
     const memory = history()
     const tables = new ServiceTables()
     const one = groupServices(SERVICES, cluster(WELL, WELL), memory, 0)

@@ -1,4 +1,4 @@
-/** The web check against real servers on loopback. Its clock is the test's, so response times do not depend on the machine. */
+/** The web check against real servers on loopback. A fake clock makes response times independent of the machine. */
 import { execFileSync } from 'node:child_process'
 import { getEventListeners, once } from 'node:events'
 import { readFileSync } from 'node:fs'
@@ -82,7 +82,7 @@ it.each<[string, (socket: Socket) => void]>([
   ['closes without a response', (socket) => socket.once('data', () => socket.end())],
   ['resets', (socket) => socket.once('data', () => socket.resetAndDestroy())],
   ['switches protocols', (socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n')],
-  ['sends a head and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n')],
+  ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n')],
 ])('a server that %s passes', async (_, speak) => {
   expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed' })
 })
@@ -136,7 +136,8 @@ it('a server that hangs fails, and only one request stays open', async () => {
   const open = new Set<Socket>()
   const hang = (socket: Socket) => open.add(socket.resume().on('close', () => open.delete(socket)))
   const port = await listening(createServer(hang))
-  for (let i = 0; i < 4; i++) expect(await check(port, SHORT)).toEqual({ outcome: 'failed', why: 'no answer in 50 ms' })
+  for (let i = 0; i < 4; i++)
+    expect(await check(port, SHORT)).toEqual({ outcome: 'failed', why: 'timed out after 50 ms' })
   await vi.waitFor(() => expect(open.size).toBeLessThanOrEqual(1), PATIENT)
   stopped.abort()
   await vi.waitFor(() => expect(open.size).toBe(0), PATIENT)

@@ -1,4 +1,4 @@
-/** Messages to a name server, as bytes; real servers read them in test/integration/name-updates.test.ts. */
+/** The DNS wire format. test/integration/name-updates.test.ts tests it against real name servers. */
 import { decode } from 'dns-packet'
 import { describe, expect, it } from 'vitest'
 import { addressesIn, queryFor, readReply, sign, updateOf } from '../../../node/names/dns-messages.ts'
@@ -8,7 +8,7 @@ const NAME = 'www.example.org'
 const query = sign(queryFor(7, NAME, 'A'), KEY, 1_800_000_000)
 const WWW = '03777777076578616d706c65036f726700'
 
-it('an update deletes what the name has of the type, and adds the rest', () => {
+it('an update deletes the RRset and adds the new records', () => {
   const set = { name: NAME, type: 'A' as const, ttlSeconds: 30, addresses: ['10.1.0.101'] }
   expect(updateOf(7, 'example.org', [set]).toString('hex')).toBe(
     [
@@ -21,7 +21,7 @@ it('an update deletes what the name has of the type, and adds the rest', () => {
   )
 })
 
-it('a signature is one more record, and changes with all that it covers', () => {
+it('a TSIG signature is one additional record, and depends on all signed data', () => {
   const { additionals = [] } = decode(query.bytes)
   expect(additionals).toMatchObject([{ name: 'dpr', type: 'TSIG', class: 'ANY', ttl: 0 }])
   const others = [
@@ -33,7 +33,7 @@ it('a signature is one more record, and changes with all that it covers', () => 
   expect(new Set([query, ...others].map(({ mac }) => mac.toString('hex')))).toHaveLength(5)
 })
 
-describe('an answer', () => {
+describe('a response', () => {
   const records = ['10.1.0.101', '10.1.0.102'].map((data) => ({
     name: 'WWW.example.org',
     type: 'A' as const,
@@ -42,7 +42,7 @@ describe('an answer', () => {
   }))
   const reply = plainReply(query, records)
 
-  it('has the addresses of the name, whatever its letters', () => {
+  it('yields the addresses of the name, ignoring case', () => {
     const found = readReply(signedReply(query, reply), query, KEY)!
     expect(found).toMatchObject({ code: 'NOERROR', isAuthoritative: true, signature: 'right' })
     expect(addressesIn(found, NAME, 'A')).toEqual({ ttlSeconds: 30, addresses: ['10.1.0.101', '10.1.0.102'] })
@@ -56,17 +56,17 @@ describe('an answer', () => {
   const other = sign(queryFor(7, 'example.org', 'A'), KEY, 1_800_000_000)
   it.each<[string, Buffer, string]>([
     ['unsigned', reply, 'none'],
-    ['signed with another secret', signedReply(query, reply, { secret: Buffer.from('another') }), 'wrong'],
-    ['changed on its way', changed, 'wrong'],
-    ['the answer to another question', signedReply(other, reply), 'wrong'],
-    ['a complaint about the signature', signedReply(query, reply, { error: 16 }), 'bad-signature'],
-    ['a complaint about the key', signedReply(query, reply, { error: 17 }), 'bad-key'],
-    ['a complaint about the clock', signedReply(query, reply, { error: 18 }), 'bad-time'],
-  ])('that is %s is known for it', (_name, bytes, signature) => {
+    ['signed with a different secret', signedReply(query, reply, { secret: Buffer.from('another') }), 'wrong'],
+    ['modified in transit', changed, 'wrong'],
+    ['the response to a different request', signedReply(other, reply), 'wrong'],
+    ['a BADSIG error', signedReply(query, reply, { error: 16 }), 'bad-signature'],
+    ['a BADKEY error', signedReply(query, reply, { error: 17 }), 'bad-key'],
+    ['a BADTIME error', signedReply(query, reply, { error: 18 }), 'bad-time'],
+  ])('that is %s is recognized', (_name, bytes, signature) => {
     expect(readReply(bytes, query, KEY)?.signature).toBe(signature)
   })
 
-  it('with another id, or that is a question, is none', () => {
+  it('with a different id, or that is a query, is rejected', () => {
     const foreign = Buffer.from(reply)
     foreign[1]!++
     expect(readReply(foreign, query, KEY)).toBeUndefined()

@@ -1,4 +1,4 @@
-/** Times at which a name server is told something, in virtual time. */
+/** The timing of DNS updates, in virtual time. */
 import { describe, expect, it } from 'vitest'
 import { RunningTask, type NameRound } from '../../../node/names/name-task.ts'
 
@@ -33,8 +33,8 @@ function taskOf(
 
 const DOWN = new Error('down')
 
-describe('a task', () => {
-  it('is carried out when the list changes, and once in a while without a change', async () => {
+describe('a DNS update task', () => {
+  it('runs when the address list changes, and periodically without a change', async () => {
     const { told, pass } = taskOf()
     await pass(1_000, ['a', 'b'])
     await pass(1_000, ['a'])
@@ -46,7 +46,7 @@ describe('a task', () => {
     expect(told.map(({ atMs }) => atMs).slice(2)).toEqual([61_000, 121_000])
   })
 
-  it('is left to others while it is their turn, and begins anew after that', async () => {
+  it('does not run while a peer is the updater, and restarts afterwards', async () => {
     const { told, pass } = taskOf()
     await pass(1_000, ['a'])
     await pass(100_000, ['b'], false)
@@ -55,7 +55,7 @@ describe('a task', () => {
     expect(told.at(-1)).toEqual({ atMs: 101_000, list: 'a' })
   })
 
-  it('that fails is repeated with growing pauses, says so once, and gives way', async () => {
+  it('is retried with exponential back-off, reports the failure once, and yields to a peer', async () => {
     let isDown = true
     const { task, told, said, pass } = taskOf(() => (isDown ? DOWN : { changes: [], againMs: 60_000 }))
     await pass(1_000, ['a'])
@@ -71,7 +71,7 @@ describe('a task', () => {
     expect(task.state.works).toBe(true)
   })
 
-  it('that fails is repeated at once with another list', async () => {
+  it('is retried promptly after a failure if the address list changes', async () => {
     const { told, pass } = taskOf(() => DOWN)
     await pass(100_000, ['a'])
     const before = told.length
@@ -79,7 +79,7 @@ describe('a task', () => {
     expect(told.slice(before)).toEqual([{ atMs: 100_000, list: 'b' }])
   })
 
-  it('that has failed is tried seldom while others do it, and at once when it is its turn again', async () => {
+  it('is retried rarely while a peer is the updater, and immediately when this node is elected again', async () => {
     const { told, pass } = taskOf(() => DOWN)
     await pass(10_000, ['a'])
     const before = told.length
@@ -89,7 +89,7 @@ describe('a task', () => {
     expect(told.at(-1)).toEqual({ atMs: 710_000, list: 'a' })
   })
 
-  it('has one attempt at a time, and the latest list is told next', async () => {
+  it('runs one attempt at a time, and then publishes the latest list', async () => {
     const lists: string[] = []
     let end: (told: NameRound) => void = () => undefined
     const task = new RunningTask({

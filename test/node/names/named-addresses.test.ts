@@ -1,4 +1,4 @@
-/** Addresses that clients are told: members in, a list out. */
+/** Selection of the addresses to publish in DNS, based on node state. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { namedAddresses, type NameableAddress } from '../../../node/names/named-addresses.ts'
@@ -28,29 +28,29 @@ function named(
   return namedAddresses(pictureOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
 }
 
-describe('an address that can move', () => {
+describe('a floating VIP', () => {
   it.each<[string, Member, string[]]>([
     ['alive', host('h3', P3), [P1, P2, P3]],
     ['suspect', host('h3', P3, { status: 'suspect' }), [P1, P2, P3]],
     ['dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), [P1, P2]],
     ['gone', host('h3', P3, { status: 'left' }), [P1, P2]],
-    ['there, and does not announce it', host('h3', P3, {}, { announces: [] }), [P1, P2]],
+    ['alive but does not announce it', host('h3', P3, {}, { announces: [] }), [P1, P2]],
     [
-      'ill, and announces it all the same',
+      'unhealthy but still announces it',
       host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] }),
       [P1, P2, P3],
     ],
-  ])('whose announcer is %s', (_name, h3, expected) => {
+  ])('whose owner is %s', (_name, h3, expected) => {
     expect(named([h1, h2, h3])).toEqual(expected)
   })
 
-  it('is named again once another member announces it', () => {
+  it('is published again once a peer announces it', () => {
     const dead = host('h3', P3, { status: 'dead', deadReason: 'silent' })
     const heir = host('h2', P2, {}, { announces: [P2, P3].map((address) => ({ address, epoch: 2 })) })
     expect(named([h1, heir, dead])).toEqual([P1, P2, P3])
   })
 
-  it('stays named for the moment in which it moves, if somebody can take it over', () => {
+  it('stays published during a failover if there is a candidate', () => {
     const before = [P1, P2, P3]
     const elsewhere = [{ segment: 'lan-b', address: '10.2.0.3', mac: '02:00:00:00:00:03', mtu: 1_500 }]
     const namedAt = (nowMs: number, memory: Memory, status: Partial<Member>, record: Partial<MemberRecord> = {}) =>
@@ -66,26 +66,26 @@ describe('an address that can move', () => {
     expect(namedAt(NOW_MS, far, SILENT, { attachments: elsewhere })).toEqual([P1, P2])
   })
 
-  it('stays named while its host restarts, and is not named before a host serves for the first time', () => {
+  it('stays published during a restart, but is not published before its node first serves', () => {
     const starting = host('h3', P3, {}, { announces: [], draining: true, restartLeaseMs: 10_000 })
     expect(named([h1, h2, starting], { before: [P1, P2, P3], returning: ['h3'] })).toEqual([P1, P2, P3])
     expect(named([h1, h2, starting], { before: [P1, P2], returning: ['h3'] })).toEqual([P1, P2])
   })
 
-  it('is named with all others if nobody announces any', () => {
+  it('is published with all others if no VIP is announced', () => {
     const lost = host('h2', P2, { status: 'dead', deadReason: 'silent' })
     expect(named([h1, lost], { announced: [] })).toEqual([P1, P2])
     expect(named([h1, lost])).toEqual([P1])
   })
 
-  it('is compared with those of its family', () => {
+  it('is compared only with addresses of the same family', () => {
     const v6 = '2001:db8::102'
     const lost = host('h2', P2, { status: 'dead', deadReason: 'silent' }, { homes: [P2, v6], accepts: [P1, P2, v6] })
     expect(named([h1, lost])).toEqual([P1, v6])
   })
 })
 
-describe('an address that cannot move', () => {
+describe('a node IP', () => {
   const row = (home: Member): NameableAddress => ({
     address: home.record.homes[0]!.replace('10.1', '100.64'),
     own: home.record.homes[0]!,
@@ -102,27 +102,35 @@ describe('an address that cannot move', () => {
   it.each<[string, Member, boolean]>([
     ['serves', host('h3', P3), true],
     ['is suspect', host('h3', P3, { ...SILENT, statusSinceMs: NOW_MS - 700 }), true],
-    ['has not answered several members for a while', host('h3', P3, SILENT), false],
-    ['has not answered one member for a while', host('h3', P3, { ...SILENT, accusers: 1 }), true],
+    ['has been suspected by several peers for a while', host('h3', P3, SILENT), false],
+    ['has been suspected by one peer for a while', host('h3', P3, { ...SILENT, accusers: 1 }), true],
     ['is dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), false],
     ['drains', host('h3', P3, {}, { draining: true }), false],
-    ['has an ill server', host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }), false],
-  ])('whose host %s', (_name, h3, isNamed) => {
+    [
+      'has an unhealthy server',
+      host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }),
+      false,
+    ],
+  ])('whose node %s', (_name, h3, isNamed) => {
     expect(fixed(h3)).toEqual(isNamed ? [P1, P2, P3] : [P1, P2])
   })
 })
 
-describe('who tells', () => {
+describe('the DNS updater', () => {
   const able = (name: string, works: boolean, rest: Partial<Member> = {}) =>
     memberOf(name, { names: [{ task: 'zone', works }] }, rest)
 
   it.each<[string, Member[], string | undefined]>([
     ['the lowest id', [able('h3', true), able('h2', true), memberOf('h1')], 'h2'],
-    ['another one when it dies', [able('h3', true), able('h2', true, { status: 'dead' })], 'h3'],
-    ['another one when several have not heard it for a while', [able('h3', true), able('h2', true, SILENT)], 'h3'],
-    ['whoever has not failed', [able('h3', true), able('h2', false)], 'h3'],
-    ['the lowest id if all have', [able('h3', false), able('h2', false)], 'h2'],
-    ['nobody without the same task', [memberOf('h1', { names: [{ task: 'hook', works: true }] })], undefined],
+    ['another node when the updater dies', [able('h3', true), able('h2', true, { status: 'dead' })], 'h3'],
+    [
+      'another node when several peers have suspected the updater for a while',
+      [able('h3', true), able('h2', true, SILENT)],
+      'h3',
+    ],
+    ['a node that has not failed', [able('h3', true), able('h2', false)], 'h3'],
+    ['the lowest id if all nodes have failed', [able('h3', false), able('h2', false)], 'h2'],
+    ['no node without the same task', [memberOf('h1', { names: [{ task: 'hook', works: true }] })], undefined],
   ])('%s', (_name, members, expected) => {
     const { config } = pictureOf({ members: [h1] })
     for (const one of [members, members.toReversed()])

@@ -1,6 +1,4 @@
-/**
- * Changes of the list of addresses, and when they are told: pictures in virtual time, and a program that notes what it is told.
- */
+/** When changes of the address list are published, in virtual time, with a hook that records its arguments. */
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
@@ -13,7 +11,7 @@ import { pictureOf } from '../pictures.ts'
 
 const directory = temporaryDirectory('names')
 
-it('an address that goes is told at once, one that comes a little later', async () => {
+it('a removed address is published immediately, and a new address after a short delay', async () => {
   const [hook, told] = [join(directory, 'hook'), join(directory, 'told')]
   writeFileSync(told, '')
   writeFileSync(hook, `#!/bin/sh\necho "$*" >> ${told}\n`)

@@ -1,4 +1,4 @@
-/** Replies as a name server signs them (RFC 8945, section 5.3), written down byte by byte. */
+/** Builds TSIG-signed responses (RFC 8945, section 5.3) byte by byte. */
 import { createHmac } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, encode, type Answer } from 'dns-packet'
 import type { Signed, TsigKey } from '../../../node/names/dns-messages.ts'

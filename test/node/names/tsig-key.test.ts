@@ -1,4 +1,4 @@
-/** Key files as name servers print them, and as people copy them. */
+/** TSIG key files as name server tools generate them, and with typical copy-and-paste changes. */
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -26,12 +26,12 @@ describe('a key', () => {
     ['on one line', BIND.replaceAll(/\s+/gu, ' '), 'dpr', 'hmac-sha256'],
     ['with comments', `// for dpr\n# and no other\n/* key "old" { } */\n${BIND}`, 'dpr', 'hmac-sha256'],
     [
-      'without quotes, in capitals, with dots',
+      'without quotes, in upper case, with trailing dots',
       `key DPR.Example.org. { algorithm HMAC-SHA512; secret ${SECRET}; };`,
       'dpr.example.org',
       'hmac-sha512',
     ],
-    ['with the lines of Windows', BIND.replaceAll('\n', '\r\n'), 'dpr', 'hmac-sha256'],
+    ['with Windows line endings', BIND.replaceAll('\n', '\r\n'), 'dpr', 'hmac-sha256'],
   ])('%s', (_name, text, name, algorithm) => {
     const key = read(text)
     expect(key).toMatchObject({ name, algorithm })
@@ -39,15 +39,15 @@ describe('a key', () => {
   })
 
   it.each([
-    ['nothing', '', /holds no TSIG key/u],
-    ['something else', '/key/swarm/psk/1.0.0/\n/base16/\n00', /holds no TSIG key/u],
-    ['two of them', BIND + BIND.replace('dpr', 'other'), /holds 2 TSIG keys/u],
-    ['an algorithm that is broken', BIND.replace('hmac-sha256', 'hmac-md5'), /the algorithm hmac-md5/u],
+    ['nothing', '', /contains no TSIG key/u],
+    ['something else', '/key/swarm/psk/1.0.0/\n/base16/\n00', /contains no TSIG key/u],
+    ['two of them', BIND + BIND.replace('dpr', 'other'), /contains 2 TSIG keys/u],
+    ['an insecure algorithm', BIND.replace('hmac-sha256', 'hmac-md5'), /the unsupported algorithm hmac-md5/u],
     ['no algorithm', BIND.replace('algorithm hmac-sha256;', ''), /no algorithm/u],
-    ['half a secret', BIND.replace('==', '='), /no Base64/u],
-    ['no secret', BIND.replace(SECRET, ''), /no Base64/u],
-    ['no name', BIND.replace('dpr', ''), /the key’s name is missing/u],
-  ])('that is %s is refused, and its secret is not shown', (_name, text, why) => {
+    ['half a secret', BIND.replace('==', '='), /not valid Base64/u],
+    ['no secret', BIND.replace(SECRET, ''), /not valid Base64/u],
+    ['no name', BIND.replace('dpr', ''), /the key name is missing/u],
+  ])('is rejected without showing the secret: %s', (_name, text, why) => {
     let error: unknown
     try {
       read(text)
@@ -59,10 +59,10 @@ describe('a key', () => {
     expect(JSON.stringify(error)).not.toContain(SECRET.slice(0, 12))
   })
 
-  it('that others may read is refused, and so is none', () => {
-    expect(() => read(BIND, 0o640)).toThrow(/mode 0640: others than its owner can use it/u)
+  it('is rejected if other users can read it or it is missing', () => {
+    expect(() => read(BIND, 0o640)).toThrow(/mode 0640: other users can access it/u)
     rmSync(path)
     expect(() => readTsigKeyFile(path)).toThrow(/no TSIG key at/u)
-    expect(() => readTsigKeyFile(directory)).toThrow(/is no file/u)
+    expect(() => readTsigKeyFile(directory)).toThrow(/is not a regular file/u)
   })
 })

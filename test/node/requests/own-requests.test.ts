@@ -29,9 +29,9 @@ it('the meter runs only with load source requests', () => {
 it.each([
   ['eBPF', new RequestBalancer()],
   ['egress hook', nodeWith(false).balancer],
-])('without %s it counts flows, and says so', (missing, balancer) => {
+])('without %s it falls back to the flow count and warns', (missing, balancer) => {
   expect(balancer.measure(REQUESTS)).toBeUndefined()
-  expect(balancer.warning).toMatch(new RegExp(`${missing}.*flows are counted instead`, 'u'))
+  expect(balancer.warning).toMatch(new RegExp(`${missing}.*falling back to the flow count`, 'u'))
 })
 
 it('counts flows while requests time out and no response has ever been seen', () => {
