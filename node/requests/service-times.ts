@@ -24,7 +24,10 @@ export interface ServiceFigures {
 }
 
 const WINDOW_MS = 10_000
-/** A request counts as a long poll once it is overtaken by this multiple of the 90th percentile response time. */
+/**
+ * Long-poll threshold as a multiple of the 90th percentile response time. A waiting request counts as a long poll once
+ * the server has answered a request that arrived this much later.
+ */
 const PATIENCE_FACTOR = 3
 const PATIENCE_MS_MIN = 500
 const PATIENCE_EVERY_MS = 500

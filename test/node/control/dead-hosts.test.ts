@@ -6,7 +6,7 @@ import { DeadFlowNews } from '../../../node/control/dead-hosts.ts'
 
 type Existing = SnapshotMember['existing']
 
-/** Host h2 as h1 sees it: the news at each look. */
+/** Simulates h1's view of host h2 and returns the events of each update. */
 function story() {
   const news = new DeadFlowNews()
   const self = memberOf('h1', {}, { self: true })
