@@ -155,8 +155,8 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
       return "flow miss; the previous VIP owner's daemon is dead, but its kernel may still have the connection"
     case 'orphan-guessed':
       return (
-        'flow miss shortly after startup; ' +
-        'the local kernel may have accepted the connection while no daemon was running'
+        'flow miss forwarded by a peer shortly after this daemon started or stalled; ' +
+        'held, because a RST could kill a connection on another node'
       )
     case 'orphan-asked':
       return 'flow miss; peers are asked which node has the connection'
