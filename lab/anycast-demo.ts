@@ -58,7 +58,8 @@ export async function runAnycastDemo(
 ): Promise<{ events: SpreadEvent[]; claims: DemoClaim[] }> {
   const say = (line: string) => options.write(`${line}\n`)
   say(
-    'DPR in anycast mode: a router spreads one VIP over four nodes with BGP and ECMP. Connections survive as nodes join and leave.',
+    'DPR in anycast mode: a router spreads one VIP over four nodes with BGP and ECMP. Connections survive as ' +
+      'nodes join and leave.',
   )
   const lab = await labUp({
     name: options.name,

@@ -25,7 +25,7 @@ export interface SlowHostFacts {
 /** Everything the demo saw. Points in time are milliseconds since the epoch. */
 export interface DemoFacts {
   readonly slowHost: SlowHostFacts
-  /** The host whose published address gets all the load, and the host that dies. */
+  /** The entry node, whose address gets all requests, and the node that fails. */
   readonly entrance: string
   readonly victim: string
   readonly hosts: readonly string[]
@@ -49,7 +49,7 @@ export interface DemoFacts {
   readonly failures: readonly LoadFailure[]
   /** The long-lived connections, at the end. */
   readonly flows: FlowsReport
-  /** Time at which the victim's own published address answered again; undefined if it did not. Shown, not claimed. */
+  /** Time at which the failed node's VIP responded again; undefined if it did not. Shown, not claimed. */
   readonly takeoverMs: number | undefined
 }
 
@@ -137,7 +137,9 @@ export function demoClaims(facts: DemoFacts): DemoClaim[] {
   return [
     slowHostClaim(facts.slowHost),
     {
-      claim: `every node served a share of ${entrance}'s load${idle.length === 0 ? '' : ` (except ${idle.join(', ')})`}`,
+      claim:
+        `every node served a share of ${entrance}'s ` +
+        `load${idle.length === 0 ? '' : ` (except ${idle.join(', ')})`}`,
       held: idle.length === 0 && facts.redirected > 0,
     },
     facts.isRented

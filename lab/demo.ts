@@ -205,7 +205,8 @@ class Story {
     }
     this.#say('')
     this.#say(
-      `${SLOW_HOST} is ${SLOWDOWN} times slower than the others. ${plan.rate} requests/s arrive evenly at all four nodes.`,
+      `${SLOW_HOST} is ${SLOWDOWN} times slower than the others. ${plan.rate} requests/s arrive evenly ` +
+        'at all four nodes.',
     )
     const without = await measurePoisson(this.#lab, plan, this.#options.signal)
     this.#say(slowHostLine('without DPR (policy local)', SLOW_HOST, without))
@@ -310,7 +311,7 @@ class Story {
     return detectedMs
   }
 
-  /** Returns when the victim's own published address answered again; undefined if it did not. */
+  /** Returns when the failed node's VIP responded again; undefined if it did not. */
   async #takeover(): Promise<number | undefined> {
     const missing = await this.#lab.waitAnswers(
       this.#lab.host(VICTIM).published,

@@ -251,7 +251,7 @@ export class Lab {
   }
 
   /**
-   * Waits until every daemon sees every member alive, and every published address answers the client.
+   * Waits until every daemon sees every member alive, and every service address responds to the client.
    * @param timeoutMs without progress, and then for the answers
    * @returns undefined when ready, else what is missing
    */

@@ -35,7 +35,7 @@ export const FAMILY_NAMES = ['4', '6', 'both'] as const
 /** Kinds of network: the hosts' own, or a provider's, which lets them do little. */
 export const NETWORK_NAMES = ['own', 'provider'] as const
 
-/** Ways in which published addresses are announced: by ARP alone, or by routes as well. */
+/** How VIPs are announced: by ARP only, or also by BGP. */
 export const ARRIVALS_NAMES = ['arp', 'anycast'] as const
 
 export const CLIENT_ADDRESS = '10.9.0.9'
@@ -47,7 +47,7 @@ const ANYCAST_ADDRESS = '10.99.0.1'
 const ANYCAST_ADDRESS_IPV6 = '2001:db8:0:99::1'
 /** The router's address on each of its links, the client's among them. */
 export const ROUTER_LINK_ADDRESS = 'fe80::254'
-/** Port of the service on every published address. */
+/** Port of the service on every service address. */
 export const SERVICE_PORT = 80
 export const GOSSIP_PORT = 7600
 /** Largest number of seeds in a host's config: enough to survive the loss of several, few enough to read. */
@@ -271,7 +271,7 @@ export function labHosts(spec: LabSpec): LabHostPlan[] {
         // A locally administered address that says who it is: 02, "dpr" in ASCII, segment, host.
         mac: ['02', '64', '70', '72', octet(segmentNumber), octet(k)].join(':'),
         gateway: `10.${segmentNumber}.0.254`,
-        // Addressing `nat` is for one published address in the whole cluster: the first host's.
+        // Addressing `nat` supports one VIP per cluster. The lab uses the first host's VIP.
         published:
           spec.family === '6' || (spec.addressing === 'nat' && hosts.length > 0)
             ? []
@@ -283,7 +283,7 @@ export function labHosts(spec: LabSpec): LabHostPlan[] {
   return hosts
 }
 
-/** The published addresses of a host, of both families. */
+/** A host's IPv4 and IPv6 service addresses. */
 export function publishedBy({ published, published6 }: LabHostPlan): string[] {
   return [...published, ...published6]
 }
@@ -299,7 +299,7 @@ export function blockOfOne(address: string): string {
   return `${address}/${address.includes(':') ? 128 : 32}`
 }
 
-/** URL of the service at a published address; its port is that of HTTP. */
+/** URL of the service at an address, on the default HTTP port. */
 export function urlOf(address: string): string {
   return `http://${address.includes(':') ? `[${address}]` : address}/`
 }
@@ -308,7 +308,7 @@ function octet(value: number): string {
   return value.toString(16).padStart(2, '0')
 }
 
-/** The cluster-wide bound of published addresses: one range per segment. */
+/** The allowed VIP ranges of the cluster, one per segment. */
 export function publishedRanges(spec: LabSpec): string[] {
   if (spec.network === 'provider') return []
   if (spec.addressing === 'nat') return labHosts(spec).flatMap(({ published }) => published.map((one) => `${one}/32`))

@@ -145,7 +145,7 @@ export class Churn {
     const fragment = { source: FRAGMENTING_CLIENT, destination, dontFragment: false }
     const head = ipPacket({ ...fragment, moreFragments: true }, datagram.subarray(0, FRAGMENT_BYTES))
     const tail = ipPacket({ ...fragment, fragmentOffset: FRAGMENT_BYTES }, datagram.subarray(FRAGMENT_BYTES))
-    // Packet that the server is said to have sent, from the published address to the client.
+    // Packet that the server is said to have sent, from the VIP to the client.
     const sent = tcpPacket({ source: destination, sourcePort: port, flags: 'A' }).subarray(0, IP_BYTES + ICMP_BYTES)
     const packets: Record<ChurnKind, Uint8Array> = {
       syn: tcp('syn'),

@@ -38,7 +38,7 @@ const NAMES: Readonly<Record<number, string>> = {
   [core.VERDICT_REPLY]: 'reply',
 }
 
-/** A published address as a snapshot names it. */
+/** A VIP as it appears in a snapshot. */
 export function publishedAddress(address: string): Pick<SnapshotAddress, 'address' | 'ipv6'> {
   const value = parseIpv4(address)
   return familyInUse() === 4 ? { address: value } : { address: ipv6Number(ipv6Of(address), 0), ipv6: ipv6Of(address) }

@@ -13,7 +13,7 @@ import { below, pick } from './mutations.ts'
 /** Member that lies: whom it knows, and in whose name it can sign. */
 export interface Liar {
   own: Signer
-  /** Identities that it invented: strangers to all, but with genuine signatures. */
+  /** Fake identities. No peer knows them, but their signatures are valid. */
   invented: readonly Signer[]
   /** Ids of everybody whom a lie may be about: members, itself, the invented, the departed. */
   ids: readonly string[]
@@ -167,7 +167,7 @@ const PUBLISHED = ['10.1.0.101', '2001:db8::101']
 
 // -- signatures ------------------------------------------------------------------------------------------------------
 
-/** Signs some record or accusation anew after changing it: in the liar's own name or an invented one, if it can. */
+/** Modifies a record or accusation and, if possible, re-signs it as the malicious node or as a fake identity. */
 function signAnew(root: Record<string, unknown>, liar: Liar, random: Random): void {
   const signed = slotsOf(root['message'], root, 'message').filter((slot) => isSigned(get(slot)))
   if (signed.length === 0) return

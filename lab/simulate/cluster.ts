@@ -33,7 +33,7 @@ export interface ClusterSpec {
   record?: (member: number) => Partial<OwnRecord>
   /** Members whose addresses everybody is given; default: the first three. */
   seeds?: readonly number[]
-  /** Cluster key of each member; those with different keys are strangers to each other. Default: all have the same. */
+  /** Cluster key of each member. Members with different keys reject each other. Default: one shared key. */
   clusterKey?: (member: number) => string
   /** Whether to keep every event; default: up to 100 members. */
   recordEvents?: boolean

@@ -49,7 +49,7 @@ export interface SimulatedParts {
   signers: readonly Signer[]
   config: Readonly<GossipConfig>
   record: (member: number) => Partial<OwnRecord>
-  /** Cluster key of each member; those with different keys are strangers to each other. */
+  /** Cluster key of each member. Members with different keys reject each other. */
   clusterKey: (member: number) => string
   clock: VirtualClock
   conditions: Conditions

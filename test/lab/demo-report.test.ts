@@ -94,7 +94,7 @@ describe('claims', () => {
       { failures: [failure(-900, -100, 'h3')] },
       /failed before h2 went down \(1\)/,
     ],
-    ['a node that never detected the failure', { detectedMs: { h1: DETECTED, h3: DETECTED } }, /noticed/],
+    ['a node that never detected the failure', { detectedMs: { h1: DETECTED, h3: DETECTED } }, /detected the failure/],
     [
       'a request lost on a surviving node',
       { failures: [failure(-100, 300, 'h4')] },

@@ -98,7 +98,9 @@ export async function benchCore(context: RunContext): Promise<BenchResult> {
   const loop = median(raw.map(({ loopNs }) => loopNs))
   const section = {
     title: 'Forwarding decision alone',
-    how: `CPU time, median of ${ROUNDS} rounds of ${count(PACKETS)} packets (SYNs: ${count(SYNS)}, TCP checksum verified). With multiple flows, each packet belongs to a uniformly random flow.`,
+    how:
+      `CPU time, median of ${ROUNDS} rounds of ${count(PACKETS)} packets (SYNs: ${count(SYNS)}, TCP ` +
+      'checksum verified). With multiple flows, each packet belongs to a uniformly random flow.',
     columns: ['median', 'min', 'max'],
     rows: raw.map(rowOf),
     remarks: [`every result includes ${loop.toFixed(1)} ns for choosing a flow and writing its port`],

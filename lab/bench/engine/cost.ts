@@ -121,7 +121,8 @@ export async function benchCost(context: RunContext): Promise<BenchResult> {
       columns: ['target', 'median', '95 % interval', 'verdict', 'total', 'subtracted'],
       rows: raw.map(report),
       remarks: [
-        `the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ${ackNs.toFixed(0)} ns on average`,
+        'the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ' +
+          `${ackNs.toFixed(0)} ns on average`,
       ],
     }
     const ratio = (name: string, target: Target, ours: number[], reference: number[]): Row => ({

@@ -224,7 +224,7 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
   return { ifindex: listed[0]!.ifindex, mac: listed[0]!.address }
 }
 
-/** Sends packets for the published address to the device, which must exist. */
+/** Steers packets for the VIP to the device, which must exist. */
 function steer(mac: string): void {
   const filters = wantedFilters({ mac }, [ENGINE_ADDRESS], [PUBLISHED_ADDRESS])
   const lines = ['qdisc add dev eth0 clsact', ...filters.map((filter) => addLine('eth0', filter, ENGINE_DEVICE))]

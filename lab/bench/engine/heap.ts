@@ -107,8 +107,9 @@ export function heapSection(raw: HeapRaw): ResultTable {
   return {
     title: 'Heap usage after forced garbage collection, at full packet rate',
     how:
-      `The TUN datapath runs for ${minutes} minutes. Of five evenly spaced readings, the last is compared with the first.\n` +
-      'Half of the frames are ACKs of known flows. The rest are SYNs, FINs, RSTs, flow misses, fragments and ICMP errors.',
+      `The TUN datapath runs for ${minutes} minutes. Of five evenly spaced readings, the last is compared ` +
+      'with the first.\nHalf of the frames are ACKs of known flows. The rest are SYNs, FINs, RSTs, flow misses, ' +
+      'fragments and ICMP errors.',
     columns: ['target', 'growth', 'verdict', 'each reading'],
     rows: [
       row('both isolates', ({ main, worker }) => main.usedBytes + worker.usedBytes, GROWN_BYTES_MAX),

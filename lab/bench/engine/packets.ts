@@ -178,8 +178,9 @@ export function pairsSection(raw: PairsRaw, refusal: string): ResultTable {
   return {
     title: 'TUN datapath ÷ a C program that only calls read() and write()',
     how:
-      `${count(PAIR_FLOWS)} flows, minimum-size Ethernet frames, interleaved runs under overload. The C program writes every\n` +
-      'frame back to the same device without parsing it. The datapath uses the same path in `local`.',
+      `${count(PAIR_FLOWS)} flows, minimum-size Ethernet frames, interleaved runs under overload. The C ` +
+      'program writes every\nframe back to the same device without parsing it. The datapath uses the same path ' +
+      'in `local`.',
     columns: RATIO_COLUMNS,
     rows: [row('local', false, TARGET), row('mac', false), row('local', true), row('mac', true)],
     remarks: (['local', 'mac', 'C'] as const).flatMap((side) => waitRemark(side, raw[side])),

@@ -183,7 +183,7 @@ export class ProgramRuns {
 
   /**
    * Runs the program for packets that leave, or one that does nothing, on a packet that goes as it is, as all do that do not
-   * come from an inner address.
+   * come from an alias address.
    */
   runLeaving(program: 'dpr_reply' | 'nothing', packets: number): number {
     const isOurs = program === 'dpr_reply'

@@ -45,8 +45,9 @@ export function costSection(raw: Measured): ResultTable {
   return {
     title: `Cost of one listing of ${count(SOCKETS)} sockets`,
     how:
-      'User and system CPU time of the whole process. A turn is one event loop iteration, in thread CPU time.\n' +
-      `The flow table is then reconciled with the list in ${raw.reconcile.slices} slices, with packets forwarded in between.`,
+      'User and system CPU time of the whole process. A turn is one event loop iteration, in thread CPU ' +
+      `time.\nThe flow table is then reconciled with the list in ${raw.reconcile.slices} slices, with packets ` +
+      'forwarded in between.',
     columns: ['target', 'median', '95 % interval', 'verdict'],
     rows: [
       row('netlink, CPU', netlink.cpuMs, CPU_MS_MAX),

@@ -17,7 +17,7 @@ import type { Lab } from '../../lab.ts'
 const PREFERENCE = '48000'
 
 export interface BareHop {
-  /** Does something while TCP to the published address of h1 takes the bare hop. */
+  /** Runs a task while the bare hop forwards TCP traffic to h1's VIP. */
   during<T>(act: () => Promise<T>): Promise<T>
 }
 

@@ -234,8 +234,8 @@ function sectionsOf(measured: readonly Measured[], linkMbit: number | undefined,
     {
       title: `Bulk throughput through DPR ÷ ${other}, ${over}`,
       how:
-        `curl transfers ${count(BULK_BYTES)} bytes over one connection; nginx discards uploads and serves a sparse file.\n` +
-        `Interleaved pairs: ${measured[0]!.runs.ours.length}.`,
+        `curl transfers ${count(BULK_BYTES)} bytes over one connection; nginx discards uploads and serves a ` +
+        `sparse file.\nInterleaved pairs: ${measured[0]!.runs.ours.length}.`,
       columns: RATIO_COLUMNS,
       rows: measured.map(ratioRow),
       remarks: measured.flatMap((one) => (problemsOf(one).length > 0 ? [] : remarksOf(one))),
@@ -243,8 +243,8 @@ function sectionsOf(measured: readonly Measured[], linkMbit: number | undefined,
     {
       title: `CPU seconds per GB, ${over}`,
       how:
-        "Medians. Daemon: scheduler time of all threads of h1's daemon. Machine: all processes, including client and server.\n" +
-        'The daemon is idle during the reference transfers.',
+        "Medians. Daemon: scheduler time of all threads of h1's daemon. Machine: all processes, including " +
+        'client and server.\nThe daemon is idle during the reference transfers.',
       columns: ['daemon, DPR', `daemon, ${other}`, 'machine, DPR', `machine, ${other}`],
       rows: measured.map(cpuRow),
       remarks: [],
@@ -266,7 +266,8 @@ function remarksOf({ row, runs, linkMbit, reference }: Measured): string[] {
   const rate = median(runs.reference.map(({ bytesPerSecond }) => bytesPerSecond))
   if (linkMbit !== undefined && rate * 8 < linkMbit * 1e6 * FILLED_SHARE) {
     remarks.push(
-      `${name}: reference transfers (${REFERENCE_NAMES[reference]}) reached only ${gigabits(rate)}, so the link was not the bottleneck`,
+      `${name}: reference transfers (${REFERENCE_NAMES[reference]}) reached only ${gigabits(rate)}, so ` +
+        'the link was not the bottleneck',
     )
   }
   return remarks

@@ -117,11 +117,14 @@ function sectionOf(runs: readonly Run[]): BenchResult['sections'][number] {
   })
   return {
     title: `Health checks of ${SERVICES} services on one node and one address`,
-    how: `Scheduler CPU time of the daemon over ${Math.round(runs[0]!.seconds)} s, minus that of the preceding run without checks.`,
+    how:
+      `Scheduler CPU time of the daemon over ${Math.round(runs[0]!.seconds)} s, minus that of the preceding ` +
+      'run without checks.',
     columns: ['checks per second', 'added CPU, % of a core', 'per check', 'each pair'],
     rows,
     remarks: [
-      'The results include kernel time in the system calls of the daemon. They exclude the user and kernel time of nginx.',
+      'The results include kernel time in the system calls of the daemon. They exclude the user and kernel ' +
+        'time of nginx.',
     ],
   }
 }

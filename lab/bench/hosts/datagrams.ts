@@ -61,7 +61,9 @@ export async function benchDatagrams(context: RunContext, service: DatagramServi
       const { pairs, seconds } = context.options
       const section = {
         title: `${service.answers} per second, all redirected`,
-        how: `Forwarded via mac to one server; ${service.how}; ${seconds} s per run; interleaved pairs: ${pairs}, after a warm-up.`,
+        how:
+          `Forwarded via mac to one server; ${service.how}; ${seconds} s per run; interleaved pairs: ` +
+          `${pairs}, after a warm-up.`,
         columns: RATIO_COLUMNS,
         rows: [
           row('DPR ÷ direct', OF_DIRECT, raw.through, raw.direct),

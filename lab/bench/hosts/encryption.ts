@@ -95,8 +95,9 @@ export async function benchEncryption(context: RunContext): Promise<BenchResult>
   const section = {
     title: `Redirected through WireGuard, using ${by}`,
     how:
-      `nginx with one worker. GET/s: wrk -t1 -c${CONNECTIONS} -d${seconds}, keep-alive. Uploads: ${count(UPLOAD_BYTES)} bytes with ` +
-      `curl, one connection.\nInterleaved pairs: ${pairs}, after a warm-up.`,
+      `nginx with one worker. GET/s: wrk -t1 -c${CONNECTIONS} -d${seconds}, keep-alive. Uploads: ` +
+      `${count(UPLOAD_BYTES)} bytes with curl, one connection.\nInterleaved pairs: ${pairs}, after a ` +
+      'warm-up.',
     columns: RATIO_COLUMNS,
     rows,
     remarks: [],

@@ -47,7 +47,9 @@ export async function benchFlood(context: RunContext): Promise<BenchResult> {
   })
   const section = {
     title: 'Floods with spoofed source addresses',
-    how: `${context.options.seconds} s per flood, while ${FLOWS} flows to three nodes transfer data and a new connection opens every 100 ms.`,
+    how:
+      `${context.options.seconds} s per flood, while ${FLOWS} flows to three nodes transfer data and a new ` +
+      'connection opens every 100 ms.',
     columns: [
       'frames/s',
       'read',

@@ -11,8 +11,8 @@ import { CONNECTIONS, runWrk, type WrkResult } from '../../load/tools.ts'
 export type GetWay = 'mac' | 'ipip' | 'local' | 'direct' | 'hop'
 
 /**
- * Smallest share of the flows that must be counted. h2 tells a new announcer for some seconds which flows end there, those of
- * the bare hop among them: a client's port that h1 knows in this way is no new flow when it is used again.
+ * Minimum share of flows that must be counted. For a few seconds, h2 reports its local flows to a new VIP owner,
+ * including bare hop flows. If the client reuses such a port, h1 does not count a new flow.
  */
 const COUNTED_SHARE_MIN = 0.99
 /** Largest number of connections of a proxy that ran before whose ends h2 may still see. */

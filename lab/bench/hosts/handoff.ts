@@ -140,7 +140,9 @@ function difference(from: Threads, to: Threads): Threads {
 function handoffSection(rounds: readonly Round[]): ResultTable {
   return {
     title: 'Flow handoff to the new VIP owner, 3 nodes',
-    how: 'Time from the first sync request until the last flow is in the table, according to the log of the new VIP owner. Every connection must then pass an echo test.',
+    how:
+      'Time from the first sync request until the last flow is in the table, according to the log of the new VIP ' +
+      'owner. Every connection must then pass an echo test.',
     columns: [
       'target',
       'median',
@@ -156,7 +158,8 @@ function handoffSection(rounds: readonly Round[]): ResultTable {
       (['daemon killed', 'home returns'] as const).map((kind) => rowOf(size, kind, rounds)),
     ),
     remarks: [
-      'sample: time until 1,000 connections that send right after the daemon is killed all have a response, including failure detection',
+      'sample: time until 1,000 connections that send right after the daemon is killed all have a response, ' +
+        'including failure detection',
       'CPU wait: time that the main thread spent in the run queue; more than a few ms means that the machine was busy',
     ],
   }
@@ -260,7 +263,7 @@ function sliceSection(all: readonly Slices[]): ResultTable {
   }
 }
 
-/** Capacity of the home, which is next to none: its address's flows end on the others. */
+/** Near-zero capacity for the preferred owner, so that its peers serve the flows of its VIP. */
 const HOME_CAPACITY = 0.001
 const POLICY = { name: 'ring', slowStartMs: 0 }
 

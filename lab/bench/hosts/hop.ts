@@ -20,8 +20,8 @@ type Mode = keyof typeof TARGETS
 /** Number of discarded pairs: a new flow costs the daemon half as much once its code has been compiled for the purpose. */
 const WARM_UP_PAIRS = 3
 /**
- * Time for which h2 tells a new announcer which flows end there. Those of the bare hop would be among them, whose end h1 never
- * sees: a client's port that h1 knows in this way is no new flow when it is used again.
+ * How long h2 reports its local flows to a new VIP owner. The reports would include bare hop flows, which h1 never sees
+ * close. If the client reused such a port, h1 would not count a new flow.
  */
 const ANNOUNCER_NEW_MS = 15_000
 
@@ -47,8 +47,9 @@ export async function benchHop(context: RunContext): Promise<BenchResult> {
   const section = {
     title: 'GET/s through DPR ÷ through a bare hop',
     how:
-      'The bare hop is a tc program on the same host that forwards with constant MAC addresses and, for ipip, a constant outer header.\n' +
-      `nginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
+      'The bare hop is a tc program on the same host that forwards with constant MAC addresses and, for ipip, ' +
+      `a constant outer header.\nnginx with one worker, wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved ` +
+      `pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows: raw.map(({ name, target, ours, reference }) => getsRow(name, target, ours, reference)),
     remarks: [],

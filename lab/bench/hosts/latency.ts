@@ -49,7 +49,9 @@ export async function benchLatency(context: RunContext): Promise<BenchResult> {
     const { pairs, seconds } = context.options
     const section = {
       title: 'Latency that redirecting adds to one GET',
-      how: `Through DPR − direct; ab -k -c 1 -t ${seconds}, nginx with one worker; interleaved pairs: ${pairs}, after a warm-up.`,
+      how:
+        `Through DPR − direct; ab -k -c 1 -t ${seconds}, nginx with one worker; interleaved pairs: ${pairs}, ` +
+        'after a warm-up.',
       columns: ['target', 'median', '95 % interval', 'verdict', 'each pair', 'through', 'direct'],
       rows: raw.flatMap(latencyRows),
       remarks: [],

@@ -51,7 +51,9 @@ export async function benchMoved(context: RunContext): Promise<BenchResult> {
   }
   const section = {
     title: 'Anycast connections after an ECMP rehash moves them all to other nodes',
-    how: `${count(CONNECTIONS)} connections on four nodes. Each sends one message within ${WITHIN_MS / 1_000} s after the rehash. Response time is measured from the scheduled send time.`,
+    how:
+      `${count(CONNECTIONS)} connections on four nodes. Each sends one message within ${WITHIN_MS / 1_000} s ` +
+      'after the rehash. Response time is measured from the scheduled send time.',
     columns: ['median response', 'p99', 'slowest', 'target', 'baseline', 'daemon memory'],
     rows: runs.map(rowOf),
     remarks: ['baseline: median and slowest response time before the rehash'],

@@ -52,7 +52,9 @@ export async function benchOwn(context: RunContext): Promise<BenchResult> {
   const { pairs, seconds } = context.options
   const section = {
     title: 'GET/s in node-IP mode, all redirected, with replies through the entry node',
-    how: `Tunnel: ${tunnels}; nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved pairs: ${pairs}, after a warm-up.`,
+    how:
+      `Tunnel: ${tunnels}; nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved ` +
+      `pairs: ${pairs}, after a warm-up.`,
     columns: RATIO_COLUMNS,
     rows: raw.flatMap(({ name, back, straight, proxied, encrypted }) => [
       getsRow(`${name} ÷ direct server return`, OF_STRAIGHT, back, straight),

@@ -94,7 +94,10 @@ export async function benchProxies(context: RunContext): Promise<BenchResult> {
   const { pairs, seconds } = context.options
   const section = {
     title: 'GET/s through DPR ÷ through a proxy on the same host',
-    how: `All connections are redirected via mac, or forwarded by one proxy thread, to nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}, keep-alive unless noted; interleaved pairs: ${pairs}, after a warm-up.`,
+    how:
+      'All connections are redirected via mac, or forwarded by one proxy thread, to nginx with one worker; wrk ' +
+      `-t1 -c${CONNECTIONS} -d${seconds}, keep-alive unless noted; interleaved pairs: ${pairs}, after a ` +
+      'warm-up.',
     columns: RATIO_COLUMNS,
     rows,
     remarks: [],

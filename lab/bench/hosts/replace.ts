@@ -30,8 +30,9 @@ export async function benchReplace(context: RunContext): Promise<BenchResult> {
   const section = {
     title: 'Packet loss while the daemon of an entry node restarts',
     how:
-      'Packets sent by the client − packets received by the backend node, on keep-alive connections, from a few seconds before SIGTERM\n' +
-      `until a few seconds after the new daemon forwards. Restarts: ${context.options.pairs}, each paired with an equally long control run.`,
+      'Packets sent by the client − packets received by the backend node, on keep-alive connections, from a ' +
+      'few seconds before SIGTERM\nuntil a few seconds after the new daemon forwards. Restarts: ' +
+      `${context.options.pairs}, each paired with an equally long control run.`,
     columns: REPLACE_COLUMNS,
     rows: raw.map(replacementRow),
     remarks: [],
@@ -163,7 +164,8 @@ function notSteady({ wrk, sent, passed }: ReplaceRun): string[] {
 function disturbed({ sent, arrived, wrk }: ReplaceRun): string[] {
   if (sent === arrived && wrk.socketErrors === 0) return []
   return [
-    `${count(sent - arrived)} packets were lost, with ${wrk.socketErrors} socket errors, in the control run without a restart`,
+    `${count(sent - arrived)} packets were lost, with ${wrk.socketErrors} socket errors, in the control ` +
+      'run without a restart',
   ]
 }
 

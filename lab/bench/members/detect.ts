@@ -169,7 +169,9 @@ export function seenByAllMs({ seen }: Round): number | undefined {
 export function detectSection(rounds: readonly Round[], loss: readonly LossCount[]): ResultTable {
   return {
     title: 'Time until all nodes detect a failure, 5 nodes on 2 segments (Serf, for comparison: 5.7 s, max 7.9 s)',
-    how: `Every surviving node is polled every ${POLL_MS} ms. A round ends when all of them report the failed node as dead.`,
+    how:
+      `Every surviving node is polled every ${POLL_MS} ms. A round ends when all of them report the failed ` +
+      'node as dead.',
     columns: ['target', 'median', '95 % interval', 'verdict', 'max', 'each round', 'with the expected reason'],
     rows: [false, true].flatMap((lossy) => {
       const problems = lossy ? lossProblems(loss) : []

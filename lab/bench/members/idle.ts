@@ -185,7 +185,9 @@ export function idleSection(cluster: Cluster, costs: readonly IdleCost[]): Resul
   }
   return {
     title: `One idle daemon in a cluster of ${cluster.members} nodes`,
-    how: `Measured for ${costs[0]!.seconds.toFixed(0)} s, two minutes after startup, with IPv4 and IPv6 VIPs. Covers the whole process and all traffic on the interface, including VIP announcements and headers.`,
+    how:
+      `Measured for ${costs[0]!.seconds.toFixed(0)} s, two minutes after startup, with IPv4 and IPv6 VIPs. ` +
+      'Covers the whole process and all traffic on the interface, including VIP announcements and headers.',
     columns: ['target', 'median', 'verdict', 'max', 'serf'],
     rows: [
       row('CPU, % of a core', '0.3 %', cpuShare, share, cluster.cpuShareMax),

@@ -27,9 +27,9 @@ const INVENTED = 8
 const HISTORY_MS_MAX = 300
 const PAUSE_MS_MAX = 10
 const LINK_POLL_MS = 50
-/** Longest time that a liar which is cut off everywhere waits to be let in again. */
+/** Maximum wait for readmission after all peers have disconnected the malicious node. */
 const LINK_MS_MAX = 15_000
-/** Share that is told of the lies that cut the liar off for ten seconds. */
+/** Sampling rate for false messages that get the malicious node disconnected for ten seconds. */
 const EXPOSED_SHARE = 0.01
 /** Share of answers that are changed, while a history does that. */
 const CHANGED_SHARE = 0.5
@@ -166,7 +166,7 @@ class LyingMember {
   readonly #askNonsense: Act = (link, random) => {
     const { topic, questions } = pick(random, this.#topics)
     const question = this.#changed(pick(random, questions))
-    // Longer questions would cut the liar off each time.
+    // Longer requests would get the malicious node disconnected every time.
     this.#ask(link, topic.name, random() < 0.01 ? question : question.subarray(0, topic.questionBytes))
   }
 

@@ -26,7 +26,7 @@ const HONEST = ['h1', 'h2', 'h3', 'h4'] as const
 const LIAR = 'h5'
 const READY_MS = 120_000
 const ANSWER_MS = 3_600_000
-/** Time for which daemons are watched without the liar, and before that until the connections and starts are forgotten. */
+/** Duration of the baseline without the malicious node, and of the settling time before the baseline. */
 const QUIET_MS = 20_000
 const LOOK_MS = 1_000
 /** Number of looks from one move of an address, whose flows are then pulled, to the next. */
@@ -47,7 +47,7 @@ export const LIAR_LAB = {
 
 export interface HonestCost {
   host: string
-  /** Share of a core that the whole process takes: without the liar, and beside it. */
+  /** CPU usage of the whole process as a share of a core, without and with the malicious node. */
   cpu: [without: number, beside: number]
   /** Processor time for questions as a share of a core, and that for the dearest question, ms. */
   questions: number
@@ -94,7 +94,7 @@ export async function startHonest(lab: Lab, signal: AbortSignal): Promise<void> 
 
 interface Conduct {
   histories: number
-  /** Time for which daemons are watched without the liar. */
+  /** Duration of the baseline without the malicious node. */
   quietMs: number
   signal: AbortSignal
   say: (line: string) => void
@@ -192,7 +192,7 @@ function sharesBetween(before: readonly Reading[], after: readonly Reading[]): {
   })
 }
 
-/** Looks at the whole cluster from h2, and drains h3 now and then, so that members ask each other, the liar included. */
+/** Runs cluster queries on h2 and occasionally drains h3, so that nodes send requests, also to the malicious node. */
 class Operator {
   readonly #lab: Lab
 
@@ -208,7 +208,7 @@ class Operator {
     const looking = (async () => {
       for (let look = 0; !end.signal.aborted; look++) {
         const pages = ['status', 'events', 'flows?limit=100&sort=seen'].map((page) => `/v1/cluster/${page}`)
-        // A question that the liar answers may be refused: that is what is tried.
+        // A query may fail if the malicious node responds to it. That is part of the test.
         for (const page of pages) await controlGet(socket, page, 10_000).catch(() => undefined)
         if (look % MOVE_LOOKS === 1) await this.#drain(look % (2 * MOVE_LOOKS) === 1)
         await new Promise((resolve) => setTimeout(resolve, LOOK_MS))
@@ -255,7 +255,10 @@ function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['s
   const more = most(({ cpu: [without, beside] }) => beside - without)
   return {
     title: 'One malicious node in a cluster of five',
-    how: `${count(HISTORIES)} attack sequences with ${count(said)} messages in ${seconds.toFixed(0)} s, covering every RPC topic, with ${count(CONNECTIONS)} open connections. Results are for the most affected honest node.`,
+    how:
+      `${count(HISTORIES)} attack sequences with ${count(said)} messages in ${seconds.toFixed(0)} s, ` +
+      `covering every RPC topic, with ${count(CONNECTIONS)} open connections. Results are for the most ` +
+      'affected honest node.',
     columns: ['target', 'measured', 'verdict'],
     rows: [
       row(
@@ -283,7 +286,7 @@ function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['s
   }
 }
 
-/** Messages to the liar, and from it. */
+/** IPC messages to and from the malicious node. */
 export type ToLiar =
   | {
       type: 'start'

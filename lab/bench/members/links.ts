@@ -130,7 +130,9 @@ function sectionOf(cost: PeersCost): BenchResult['sections'][0] {
   const remarks = after.notAlive > 0 ? [`the measured node saw ${after.notAlive} peers as not alive at the end`] : []
   return {
     title: `One node with ${PEERS} peers`,
-    how: `Real libp2p on 127.0.0.1, full mesh, measured for ${seconds.toFixed(0)} s. The process runs only the membership protocol.`,
+    how:
+      `Real libp2p on 127.0.0.1, full mesh, measured for ${seconds.toFixed(0)} s. The process runs only the ` +
+      'membership protocol.',
     columns: ['target', 'measured', 'verdict'],
     rows,
     remarks,

@@ -93,11 +93,14 @@ export function simulationSection(jobs: readonly Job[], effort: { seeds: number;
   )
   return {
     title: 'Simulated clusters, in virtual time',
-    how: 'The real membership code runs over a simulated network, with either TCP-like streams or datagrams with independent loss.',
+    how:
+      'The real membership code runs over a simulated network, with either TCP-like streams or datagrams with ' +
+      'independent loss.',
     columns: ['target', 'measured', 'verdict', 'runs', 'details'],
     rows,
     remarks: [
-      `verdicts need 100 seeds for stalls and 10 minutes for false positives per node-hour; this run used ${effort.seeds} and ${effort.minutes}`,
+      'verdicts need 100 seeds for stalls and 10 minutes for false positives per node-hour; this run used ' +
+        `${effort.seeds} and ${effort.minutes}`,
     ],
   }
 }
@@ -237,7 +240,9 @@ export const QUESTIONS: readonly Question[] = [
       return {
         shown: `${(deaths / hours).toFixed(3)} (${deaths} in ${hours.toFixed(1)} h)`,
         isMet: deaths / hours <= AWAKE_DEATHS_MAX,
-        more: `${count(stalled)} stalled nodes declared dead in ${count(sum(reports, ({ falseAlarms }) => falseAlarms.stalls))} stalls`,
+        more:
+          `${count(stalled)} stalled nodes declared dead in ` +
+          `${count(sum(reports, ({ falseAlarms }) => falseAlarms.stalls))} stalls`,
       }
     },
   },

@@ -92,7 +92,10 @@ function overhead(points: readonly Point[], engines: readonly EngineName[]): Sec
   return {
     title: 'Overhead (section 4.1)',
     text: [
-      `Two clients send requests at a constant rate, as in SPECweb96. A server has ${HOST_CAPACITY.workers} workers, and a GET occupies a worker for ${HOST_CAPACITY.workMs} ms on average. A server therefore saturates at ${HOST_CAPACITY.getsPerSecond} GET/s, like the servers in the paper. Imbalanced: all requests arrive at one host. Balanced: each host gets half.`,
+      `Two clients send requests at a constant rate, as in SPECweb96. A server has ${HOST_CAPACITY.workers} ` +
+        `workers, and a GET occupies a worker for ${HOST_CAPACITY.workMs} ms on average. A server therefore ` +
+        `saturates at ${HOST_CAPACITY.getsPerSecond} GET/s, like the servers in the paper. Imbalanced: all ` +
+        'requests arrive at one host. Balanced: each host gets half.',
       'The table also includes a policy that the paper only proposes: redirect only the load above the average.',
     ],
     table: {
@@ -131,7 +134,10 @@ function scalability(points: readonly Point[], engines: readonly EngineName[]): 
   return {
     title: 'Scalability (section 4.2)',
     text: [
-      `A fixed user population follows the Surge model: heavy-tailed file sizes, Zipf popularity, pages with embedded objects and heavy-tailed think times. Peak is the mean throughput at ${SATURATED_USERS} or more user equivalents per server. Ideal is the peak of one host without DPR times the number of servers. The centralized router is an additional host.`,
+      'A fixed user population follows the Surge model: heavy-tailed file sizes, Zipf popularity, pages with ' +
+        `embedded objects and heavy-tailed think times. Peak is the mean throughput at ${SATURATED_USERS} or ` +
+        'more user equivalents per server. Ideal is the peak of one host without DPR times the number of ' +
+        'servers. The centralized router is an additional host.',
     ],
     table: {
       columns: ['peak ÷ ideal', ...SIZES.map((size) => `${size} servers`)],
@@ -153,9 +159,17 @@ function limits(): Section {
   return {
     title: 'Limitations',
     text: [
-      'The hosts are network namespaces on one machine. Packets, datapaths, daemons and connections are real, but server work is emulated: a worker sleeps for the service time of a GET. Servers therefore saturate at the configured rate, not at the limit of the machine. The ratios show whether DPR wastes server capacity by sending requests to the wrong host, delaying them or dropping them.',
-      'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that the daemon uses on a saturated host, including gossip and all other work. At 100 connections per second, most of this is fixed overhead. The column excludes packet processing in the kernel, including the eBPF program. See docs/performance.md for both.',
-      'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a few hundred connections per second, so no bottleneck is expected. The result says nothing about larger clusters.',
+      'The hosts are network namespaces on one machine. Packets, datapaths, daemons and connections are real, ' +
+        'but server work is emulated: a worker sleeps for the service time of a GET. Servers therefore saturate ' +
+        'at the configured rate, not at the limit of the machine. The ratios show whether DPR wastes server ' +
+        'capacity by sending requests to the wrong host, delaying them or dropping them.',
+      'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that ' +
+        'the daemon uses on a saturated host, including gossip and all other work. At 100 connections per ' +
+        'second, most of this is fixed overhead. The column excludes packet processing in the kernel, including ' +
+        'the eBPF program. See docs/performance.md for both.',
+      'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a ' +
+        'few hundred connections per second, so no bottleneck is expected. The result says nothing about larger ' +
+        'clusters.',
     ],
   }
 }
@@ -205,7 +219,9 @@ function picturesOf(points: readonly Point[], engines: readonly EngineName[]): F
     },
     {
       file: 'figure-3',
-      caption: `Request delay of DPR variants (figure 3): mean response time at loads below saturation. A GET occupies a worker for ${HOST_CAPACITY.workMs} ms on average.`,
+      caption:
+        'Request delay of DPR variants (figure 3): mean response time at loads below saturation. A GET occupies ' +
+        `a worker for ${HOST_CAPACITY.workMs} ms on average.`,
       panels: each((engine) => delay(points, engine)),
     },
     {
@@ -216,7 +232,8 @@ function picturesOf(points: readonly Point[], engines: readonly EngineName[]): F
     {
       file: 'figure-5',
       caption:
-        'Peak throughput against the number of servers (figure 5), compared with the ideal and with the results in the paper.',
+        'Peak throughput against the number of servers (figure 5), compared with the ideal and with the ' +
+        'results in the paper.',
       panels: each((engine) => peakThroughput(points, engine)),
     },
   ]

@@ -16,10 +16,12 @@ const LAST_PACKETS_MS = 300
 
 const SETTINGS: Readonly<Partial<Record<PolicyName, readonly string[]>>> = {
   ring: [
-    'round robin over all servers regardless of load, like the other balancers; a TCP health check of each server every second, down after 2 failures',
+    'round robin over all servers regardless of load, like the other balancers; a TCP health check of each ' +
+      'server every second, down after 2 failures',
   ],
   'above-average': [
-    'the default policy: a node serves new connections locally unless its load is above the average; otherwise as above',
+    'the default policy: a node serves new connections locally unless its load is above the average; otherwise ' +
+      'as above',
   ],
 }
 

@@ -87,7 +87,8 @@ ${to.map(({ address }) => `    server ${address};\n`).join('')}  }
   argv: (file) => ['nginx', '-c', file, '-g', 'daemon off; user root;'],
   settings: [
     'round robin, one worker per core, and a shared memory zone so that all workers share the server state',
-    'default passive health checks: after one failure, a server is skipped for 10 s and the connection is retried on another server',
+    'default passive health checks: after one failure, a server is skipped for 10 s and the connection is ' +
+      'retried on another server',
     '“proxy_connect_timeout 5s” as in HAProxy: by default, clients of an unresponsive server would wait for 60 s',
   ],
 }

@@ -28,9 +28,13 @@ function setupSection({ setups, absences }: SpeedResults): Section {
   return {
     title: 'Setups',
     text: [
-      'Three servers share one L2 segment, and the client is behind a router. HAProxy, nginx, nftables and IPVS run on a fourth host in that segment, with one VIP. DPR runs on the three servers, with three VIPs as in round-robin DNS. “Direct” means that the client connects to the servers without a load balancer.',
-      'Only the proxies can terminate TLS, parse HTTP, retry a request on another server and queue requests. This benchmark uses none of these features.',
-      'A result counts only if every server received its share of the traffic. The request counters of the servers verify this before the first run and in every run.',
+      'Three servers share one L2 segment, and the client is behind a router. HAProxy, nginx, nftables and ' +
+        'IPVS run on a fourth host in that segment, with one VIP. DPR runs on the three servers, with three VIPs ' +
+        'as in round-robin DNS. “Direct” means that the client connects to the servers without a load balancer.',
+      'Only the proxies can terminate TLS, parse HTTP, retry a request on another server and queue requests. ' +
+        'This benchmark uses none of these features.',
+      'A result counts only if every server received its share of the traffic. The request counters of the ' +
+        'servers verify this before the first run and in every run.',
     ],
     table: {
       columns: ['', 'configuration'],
@@ -126,13 +130,17 @@ const one = (value: number): string => value.toFixed(1)
 function speedSections(results: SpeedResults, rounds: number): Section[] {
   const present = results.setups.filter(({ name }) => results.visits.some(({ setup }) => setup === name))
   const names = present.map(({ name }) => name)
-  const middles = `Medians of ${rounds} ${rounds === 1 ? 'round' : 'rounds'}, each with one run per setup${rounds < 6 ? '' : '; 95 % confidence interval in parentheses'}.`
+  const middles =
+    `Medians of ${rounds} ${rounds === 1 ? 'round' : 'rounds'}, each with one run per ` +
+    `setup${rounds < 6 ? '' : '; 95 % confidence interval in parentheses'}.`
   return [
     {
       title: 'Maximum throughput',
       text: [
         `wrk with ${KEPT_CONNECTIONS} connections, spread evenly over the addresses of each setup. ${middles}`,
-        'All hosts share the cores of one machine, and CPU is the bottleneck. The results therefore measure the total work per GET: CPU time used by a load balancer is not available to the servers. A load balancer on a dedicated machine would not slow the servers down until it saturates.',
+        'All hosts share the cores of one machine, and CPU is the bottleneck. The results therefore measure ' +
+          'the total work per GET: CPU time used by a load balancer is not available to the servers. A load ' +
+          'balancer on a dedicated machine would not slow the servers down until it saturates.',
         ...refusals(results, names, 'a connection per GET', perGet),
         ...refusals(results, names, 'keep-alive', kept),
       ],
@@ -152,7 +160,9 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
     {
       title: `Latency at ${whole(results.rate)} GET/s`,
       text: [
-        `This rate is below a third of the maximum of the slowest setup, so no setup is saturated. Each GET uses a new connection. Latency is measured from the scheduled send time to the end of the response. ${middles}`,
+        'This rate is below a third of the maximum of the slowest setup, so no setup is saturated. Each GET ' +
+          'uses a new connection. Latency is measured from the scheduled send time to the end of the response. ' +
+          `${middles}`,
         ...refusals(results, names, 'at a constant rate', machine),
       ],
       table: {
@@ -168,8 +178,12 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
       title: 'CPU time',
       text: [
         `CPU seconds per 1,000 GETs at ${whole(results.rate)} GET/s. ${middles}`,
-        '“Whole machine” is all non-idle CPU time, minus that of the direct setup in the same round. It is the total cost of the load balancer, including softirqs and the extra work that an additional hop or connection causes on the client, router and servers.',
-        '“Balancer processes” is the scheduler time of the proxy or the three DPR daemons, minus their idle usage during the direct run. nftables, IPVS and the eBPF datapath of DPR run in softirqs. No process is charged for that time, so it appears only in the first column.',
+        '“Whole machine” is all non-idle CPU time, minus that of the direct setup in the same round. It is the ' +
+          'total cost of the load balancer, including softirqs and the extra work that an additional hop or ' +
+          'connection causes on the client, router and servers.',
+        '“Balancer processes” is the scheduler time of the proxy or the three DPR daemons, minus their idle ' +
+          'usage during the direct run. nftables, IPVS and the eBPF datapath of DPR run in softirqs. No process ' +
+          'is charged for that time, so it appears only in the first column.',
       ],
       table: {
         columns: ['', 'whole machine, above direct', 'balancer processes'],
@@ -258,18 +272,34 @@ function latencyFigure(results: SpeedResults, names: readonly string[]): Figure 
 /** Answers to what an expert would ask about each death. */
 const WORDS: Readonly<Record<DeathKind, readonly string[]>> = {
   'forwarder-killed': [
-    'kill -9 simulates a crash. A supervisor restarts a proxy after 100 ms, which is the systemd default. The Debian unit for HAProxy uses that default. The unit for nginx has no Restart=, so the benchmark adds it. DPR restarts after 200 ms, as in its unit. If only an nginx worker dies, the master replaces it immediately, and connections on other workers survive.',
-    'For DPR, the daemon on the first server is killed, and all new connections use the VIP of that server. nftables and IPVS have no process to kill: their rules and connection state are in the kernel.',
+    'kill -9 simulates a crash. A supervisor restarts a proxy after 100 ms, which is the systemd default. The ' +
+      'Debian unit for HAProxy uses that default. The unit for nginx has no Restart=, so the benchmark adds it. ' +
+      'DPR restarts after 200 ms, as in its unit. If only an nginx worker dies, the master replaces it ' +
+      'immediately, and connections on other workers survive.',
+    'For DPR, the daemon on the first server is killed, and all new connections use the VIP of that server. ' +
+      'nftables and IPVS have no process to kill: their rules and connection state are in the kernel.',
   ],
   'server-killed': [
-    'The web server on the second host is killed with kill -9 and not restarted. Its connections are lost with every load balancer. A proxy retries a refused connection on the next server. A packet forwarder cannot, so new connections fail until a health check detects the failure. nftables has no health checks, and IPVS relies on keepalived or ldirectord, so a third of all connections fail until the rules are changed.',
+    'The web server on the second host is killed with kill -9 and not restarted. Its connections are lost with ' +
+      'every load balancer. A proxy retries a refused connection on the next server. A packet forwarder cannot, ' +
+      'so new connections fail until a health check detects the failure. nftables has no health checks, and IPVS ' +
+      'relies on keepalived or ldirectord, so a third of all connections fail until the rules are changed.',
   ],
   'server-cut': [
-    'The switch port of the second host goes down silently. With DPR, this host is also an entry node. New connections use the VIP of another node. The last section covers the VIP of the failed node.',
-    'With default settings, HAProxy needs up to 10 s to mark an unresponsive server as down (the options fastinter and inter shorten this). nginx detects the failure when the first client has waited for 5 s, and retries with one client every 10 s. Clients connected to the failed host are notified only when the proxy times out: after 50 s here, or 10 min with the nginx default. DPR resets these connections after 5 s, including idle ones.',
+    'The switch port of the second host goes down silently. With DPR, this host is also an entry node. New ' +
+      'connections use the VIP of another node. The last section covers the VIP of the failed node.',
+    'With default settings, HAProxy needs up to 10 s to mark an unresponsive server as down (the options ' +
+      'fastinter and inter shorten this). nginx detects the failure when the first client has waited for 5 s, ' +
+      'and retries with one client every 10 s. Clients connected to the failed host are notified only when the ' +
+      'proxy times out: after 50 s here, or 10 min with the nginx default. DPR resets these connections after 5 ' +
+      's, including idle ones.',
   ],
   'forwarder-cut': [
-    'The switch port of the load balancer goes down silently. For DPR, this is the port of the first server, whose VIP all new connections use (the other two VIPs stay reachable). A single load balancer has no standby. With a second one, keepalived would move the VIP after about 3.5 s by default. Proxied connections would still be lost. So would nftables and IPVS connections, unless conntrackd or the IPVS sync daemon had replicated their state. Setups with a standby were not measured.',
+    'The switch port of the load balancer goes down silently. For DPR, this is the port of the first server, ' +
+      'whose VIP all new connections use (the other two VIPs stay reachable). A single load balancer has no ' +
+      'standby. With a second one, keepalived would move the VIP after about 3.5 s by default. Proxied ' +
+      'connections would still be lost. So would nftables and IPVS connections, unless conntrackd or the IPVS ' +
+      'sync daemon had replicated their state. Setups with a standby were not measured.',
   ],
 }
 
@@ -289,7 +319,10 @@ function deathSections({ runs, failures }: DeathResults, plan: Plan): Section[] 
   })
   const [first, ...others] = sections
   if (first === undefined) return []
-  const intro = `${OPEN_CONNECTIONS} open connections exchange messages and verify every byte. A new connection is attempted every 25 ms, and succeeds if it gets a response within ${PROBE_TIMEOUT_MS / 1_000} s. Each failure is injected once and observed for ${plan.watchSeconds} s.`
+  const intro =
+    `${OPEN_CONNECTIONS} open connections exchange messages and verify every byte. A new connection is ` +
+    `attempted every 25 ms, and succeeds if it gets a response within ${PROBE_TIMEOUT_MS / 1_000} s. Each ` +
+    `failure is injected once and observed for ${plan.watchSeconds} s.`
   const figure = {
     file: 'deaths',
     caption: 'Success rate of new connections, by start time.',

@@ -51,7 +51,7 @@ describe('known values', () => {
     ['Γ(5) = 4!', gamma(5), 24],
     ['Γ(1/2) = √π', gamma(0.5), Math.sqrt(Math.PI)],
     ['95 % lie within 1.96 standard deviations', normalCdf(1.959964), 0.975],
-    ['half of the normal distribution lies below the mean', normalQuantile(0.025), -1.959964],
+    ['the 2.5 % quantile of the normal distribution', normalQuantile(0.025), -1.959964],
     ['the far tail of the normal distribution is zero', normalCdf(-40), 0],
   ])('%s', (_, found, expected) => {
     expect(found).toBeCloseTo(expected, 6)

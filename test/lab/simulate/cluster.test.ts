@@ -48,7 +48,7 @@ describe('the ledger', () => {
     expect(cluster.wrongDeaths()[0]).toMatchObject({ subject: 2, stalled: true, first: true })
   })
 
-  test('does not count an unavoidable verdict as a false positive', async () => {
+  test('does not count verdicts across a partition as false positives', async () => {
     const cluster = await formed()
     cluster.partition([0, 1, 2], [3, 4])
     expect(cluster.run(15_000, () => cluster.seen(0, 3) === 'dead' && cluster.seen(3, 0) === 'dead')).toBe(true)

@@ -98,7 +98,7 @@ describe('detection', () => {
 
   it.each([
     { name: 'daemon killed', verdict: 'met', max: '0.10 s' },
-    { name: 'host silently cut', verdict: 'met', max: '2.70 s (≤ 2.60 s: missed)' },
+    { name: 'host disconnected', verdict: 'met', max: '2.70 s (≤ 2.60 s: missed)' },
     { name: 'daemon killed, 15 % loss', verdict: 'missed', max: '3.50 s' },
   ])('$name', ({ name, verdict, max }) => {
     expect(cellsOf(row(name))[3]).toBe(verdict)

@@ -52,6 +52,6 @@ it('a skipped scenario has no verdict, and a failed scenario has no result', () 
 })
 
 it('chart files are named after their scenario', () => {
-  expect(fileName('1,000 nodes, 2 % loss, 1 % of nodes')).toBe('1000-members-2-loss-1-of-them')
+  expect(fileName('1,000 nodes, 2 % loss, 1 % of nodes')).toBe('1000-nodes-2-loss-1-of-nodes')
   expect(new Set(QUESTIONS.map(({ name }) => fileName(name))).size).toBe(QUESTIONS.length)
 })
