@@ -114,7 +114,7 @@ export interface SnapshotAddress {
    * number for IPv4, or the `ipv6Number` and the bytes for IPv6.
    *
    * An alias address represents one node's IP, which no other host can configure. It appears on the wire only inside
-   * tunnels (docs/design/own-addresses.md). It is `isRouted` on that node, and its role is `other` on all nodes.
+   * tunnels (docs/design/node-ip.md). It is `isRouted` on that node, and its role is `other` on all nodes.
    */
   own?: { address: number; ipv6?: Uint8Array }
   /**

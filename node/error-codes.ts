@@ -320,7 +320,7 @@ export const ERROR_GROUPS = {
     E_NAMES_SERVER: {
       exitCode: 90,
       meaning: 'The DNS server (`names.server`) is unreachable or refused the update.',
-      remedy: "check the DNS server's response in the message; see docs/names.md",
+      remedy: "check the DNS server's response in the message; see docs/dns-failover.md",
     },
     E_CONSOLE_LISTEN: {
       exitCode: 87,

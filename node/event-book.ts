@@ -10,7 +10,7 @@ import { TokenBucket } from '../gossip/rate-limit.ts'
 import type { EventJson } from './api/control-api.ts'
 import type { Logger } from './log.ts'
 
-/** Event types. Add one for anything that helps with a later diagnosis, and document it in docs/troubleshooting.md. */
+/** Event types. Add one for anything that helps with a later diagnosis, and document it in docs/reference/events.md. */
 export const EVENT_TYPES = [
   // Gossip membership.
   'member-joined',

@@ -18,7 +18,7 @@
  * redirected packets and passes all others to `dpr_tc`, which is safe because the rules are idempotent. The exception
  * is the first packet of a UDP flow, which has no sequence number to detect a repeat and is left to `dpr_tc`.
  *
- * In node-IP mode (docs/design/own-addresses.md), tunneled packets carry the entry node's alias address as their
+ * In node-IP mode (docs/design/node-ip.md), tunneled packets carry the entry node's alias address as their
  * destination. On the backend node, `dpr_reply` tunnels replies back to the entry node. There `dpr_tc` relays them to
  * the client with the node IP as the source.
  *

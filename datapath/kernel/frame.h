@@ -129,7 +129,7 @@ inline_always __u32 mixed_half(const __be32 *words)
 
 /*
  * Alias addresses are in 240/4, which never appears on the wire. An alias is the node IP with these bits set
- * (docs/design/own-addresses.md).
+ * (docs/design/node-ip.md).
  */
 #define RESERVED 0xf0000000
 

@@ -4,7 +4,7 @@
  * fragments have no ports, ICMP errors have a router's address and tunneled packets have a peer's address.
  *
  *   IPIP                         use the inner header (one level only)
- *   IPIP from an alias address   a reply (docs/design/own-addresses.md): client = inner destination
+ *   IPIP from an alias address   a reply (docs/design/node-ip.md): client = inner destination
  *   path probe (protocol 253)    queue 0, whose worker runs the prober
  *   unfragmented ICMP error      client = destination of the quoted packet
  *   other IPv4                   client = source

@@ -1,5 +1,5 @@
 /*
- * Node-IP mode on the entry node: relays the replies of backend nodes to their clients (docs/design/own-addresses.md).
+ * Node-IP mode on the entry node: relays the replies of backend nodes to their clients (docs/design/node-ip.md).
  */
 #ifndef DPR_RELAY_H
 #define DPR_RELAY_H

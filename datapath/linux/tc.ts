@@ -19,7 +19,7 @@
  *                      before the ports                                                 → TUN device
  *     priority 48112   destination is a client-facing node IP; service ports or ICMP errors
  *
- * On egress, in node-IP mode (docs/design/own-addresses.md):
+ * On egress, in node-IP mode (docs/design/node-ip.md):
  *
  *     priority 48104   source is an IPv4 alias address                                  → TUN device
  *     priority 48114   source is an IPv6 alias address                                  → TUN device

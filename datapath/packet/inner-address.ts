@@ -1,5 +1,5 @@
 /**
- * Alias addresses (docs/design/own-addresses.md). In node-IP mode, an alias address represents a node's IP inside the
+ * Alias addresses (docs/design/node-ip.md). In node-IP mode, an alias address represents a node's IP inside the
  * cluster. It is derived from the node IP, so no allocation or coordination is needed. Both ranges are reserved and
  * appear only inside tunnels:
  *

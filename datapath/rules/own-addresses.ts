@@ -1,5 +1,5 @@
 /**
- * Forwarding rules for node-IP mode. See docs/design/own-addresses.md. Within the cluster, and in all other rules in
+ * Forwarding rules for node-IP mode. See docs/design/node-ip.md. Within the cluster, and in all other rules in
  * this folder, a node IP is represented by its alias address.
  *
  *   entry node, from the network   to the node IP ─────▶ treat as to the alias; local packets stay unmodified

@@ -146,6 +146,6 @@ function understood<T extends z.ZodType>(schema: T, body: unknown): z.output<T> 
   if (parsed.success) return parsed.data
   const issue = parsed.error.issues[0]
   throw new NodeError('E_USAGE', `${issue?.path.join('.') || 'request body'}: ${issue?.message ?? 'invalid'}`, {
-    remedy: 'see docs/reference/cli.md; the client and the daemon must have the same version',
+    remedy: 'see docs/reference/api.md; the client and the daemon must have the same version',
   })
 }

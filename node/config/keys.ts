@@ -164,7 +164,7 @@ export const configSchema = a.section({
     is:
       'node IP: the address that this node uses for gossip and as its tunnel endpoint. Must be configured on a local ' +
       'interface and be outside `publishedRanges`. Use an IPv6 address only on ' +
-      '[IPv6-only hosts](../guide.md#hosts-with-ipv6-alone)',
+      '[IPv6-only hosts](../node-ip.md)',
     flag: {
       name: 'node-address',
       env: 'DPR_NODE_ADDRESS',
@@ -278,7 +278,7 @@ export const configSchema = a.section({
   publishNodeAddress: key(a.flag.optional(), {
     otherwise: 'off',
     is:
-      'enables [node-IP mode](../guide.md#one-address-each): clients connect to the service ports on the node IP. ' +
+      'enables [node-IP mode](../node-ip.md): clients connect to the service ports on the node IP. ' +
       'Use it on networks where an IP address cannot move between hosts. Replies from backend nodes return through ' +
       'the entry node',
   }),
@@ -527,7 +527,7 @@ export const configSchema = a.section({
       names: key(a.path.optional(), {
         otherwise: 'none',
         is:
-          'program to run when the set of healthy service addresses changes, to [update DNS](../names.md). It ' +
+          'program to run when the set of healthy service addresses changes, to [update DNS](../dns-failover.md). It ' +
           'runs on only one of the nodes that set this key',
         reload: true,
       }),

@@ -1,6 +1,6 @@
 /**
  * The `web` health check. It needs no site-specific configuration, so it fails only on a refused connection, a timeout
- * or a 5xx status. Any other response passes, even if it is not HTTP. docs/design/placing.md gives the reasons.
+ * or a 5xx status. Any other response passes, even if it is not HTTP. docs/design/placement.md gives the reasons.
  */
 import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'

@@ -1,5 +1,5 @@
 /**
- * Short description and severity of each event type. docs/troubleshooting.md has details. Pure; also runs in the
+ * Short description and severity of each event type. docs/reference/events.md has details. Pure; also runs in the
  * browser.
  */
 import type { HappeningJson } from '../api/control-api.ts'

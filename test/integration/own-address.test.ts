@@ -1,5 +1,5 @@
 /**
- * Node-IP mode (docs/design/own-addresses.md), as used on hosting providers' networks. Every node runs nginx and
+ * Node-IP mode (docs/design/node-ip.md), as used on hosting providers' networks. Every node runs nginx and
  * dnsmasq and serves clients of h1's node IP. All replies must come from that address.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
  * Tests how much of the flow table an attacker can occupy with floods of SYNs, SYN and ACK pairs, short connections,
- * and flow misses forwarded by peers. See docs/design/packets.md.
+ * and flow misses forwarded by peers. See docs/design/flow-table.md.
  */
 import { describe, expect, it } from 'vitest'
 import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'

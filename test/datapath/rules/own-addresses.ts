@@ -1,4 +1,4 @@
-/** Tests node-IP mode against each rule in docs/design/own-addresses.md. */
+/** Tests node-IP mode against each rule in docs/design/node-ip.md. */
 import { beforeEach, describe, expect, it } from 'vitest'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
