@@ -39,7 +39,7 @@ export async function removeAliasGuard(context: HostContext): Promise<void> {
   if (!(exists.get(context) ?? (await aliasesOf(context)).length > 0)) return
   const tables = (await context.commands.run('nft', ['list', 'tables'])).split('\n')
   const lines = tables.filter((line) => line.endsWith(` ${TABLE}`)).map((line) => `delete ${line};\n`)
-  if (lines.length > 0) await context.tables.write(TABLE, lines.join(''), { anew: true })
+  if (lines.length > 0) await context.tables.write(TABLE, lines.join(''), { recreate: true })
   exists.set(context, false)
 }
 

@@ -88,7 +88,7 @@ export async function giveWay(
   const empty = isNews ? deletion : (table: YieldTable) => `add table ${table}\nflush table ${table}\n`
   const text = wanted.map((family) => yieldTable(family, addresses.filter(family.has), macs))
   const before = wanted.map(({ table }) => empty(table))
-  await context.tables.write(TABLE, text.join(''), { before: before.join(''), anew: isNews })
+  await context.tables.write(TABLE, text.join(''), { before: before.join(''), recreate: isNews })
 }
 
 function yieldTable(family: Family, addresses: readonly string[], macs: readonly string[]): string {

@@ -302,7 +302,7 @@ export async function setTables(
   const text = clampTables(clamps) + resetTables({ addresses, interfaces, own })
   const isStale = stale.length > 0
   if (text !== '' || isStale) {
-    await context.tables.write('plan', text, { before: deleteTables(stale), anew: isStale })
+    await context.tables.write('plan', text, { before: deleteTables(stale), recreate: isStale })
   }
   if (isStale) await forgetTables(context, stale)
 }

@@ -12,7 +12,7 @@ export interface TableWrite {
   /** Commands to run before the script. They are not compared with the previous write. */
   before?: string
   /** Write even if the same script is already applied. */
-  anew?: boolean
+  recreate?: boolean
 }
 
 export class TableWriter {
@@ -33,10 +33,10 @@ export class TableWriter {
    * @param text idempotent script for `nft -f -`
    * @throws DatapathError E_HOST_COMMAND
    */
-  async write(purpose: string, text: string, { before = '', anew = false }: TableWrite = {}): Promise<void> {
+  async write(purpose: string, text: string, { before = '', recreate = false }: TableWrite = {}): Promise<void> {
     const generation = this.#readGeneration()
     if (generation !== this.#generation) this.#written.clear()
-    if (this.#written.get(purpose) === text && !anew) return
+    if (this.#written.get(purpose) === text && !recreate) return
     this.#written.delete(purpose)
     await this.#commands.run('nft', ['-f', '-'], before + text)
     this.#generation = this.#readGeneration()

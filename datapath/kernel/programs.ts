@@ -76,7 +76,7 @@ export class Programs extends Classifier {
   /** True if the flows of the previous daemon were inherited. */
   isContinued = false
   /** True if the inherited flows were migrated to new maps because the old maps have a different layout or size. */
-  isAnew = false
+  isRecreated = false
 
   constructor(options: ProgramsOptions) {
     super(PROGRAMS_NAME, options.log, 'not loaded')
@@ -107,7 +107,7 @@ export class Programs extends Classifier {
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1 }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
     this.isContinued = kept !== undefined || predecessor !== undefined
-    this.isAnew = predecessor !== undefined
+    this.isRecreated = predecessor !== undefined
     try {
       const { '.bss': _, ...sized } = entries
       const load = (programs: readonly ProgramName[]): KernelObject<ProgramName, LoadedMap> =>

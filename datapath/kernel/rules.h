@@ -165,7 +165,7 @@ inline_always int is_stray(const struct address *published, const struct packet 
 }
 
 /* True if a SYN that matches a flow opens a new connection, false if it is a retransmission. See tcp-flows.ts. */
-inline_always int starts_anew(const struct image *image, const struct address *published, const struct flow *flow,
+inline_always int opens_new_connection(const struct image *image, const struct address *published, const struct flow *flow,
 			      const struct packet *packet)
 {
 	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
@@ -247,7 +247,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 
 	if (moved < 0)
 		return pass(lane, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
-	if (!moved && flow->what && !starts_anew(image, published, flow, packet)) {
+	if (!moved && flow->what && !opens_new_connection(image, published, flow, packet)) {
 		if (flow->opening) {
 			flow->opening->created = packet->now;
 		} else {

@@ -216,7 +216,7 @@ export class TcpFlows {
       return this.#bySlot(table, entry, opens, nowMs)
     const disagrees = this.#disagrees(entry, sentByMember)
     if (opens) {
-      if (entry >= 0 && !disagrees && !this.#startsAnew(entry, nowMs)) {
+      if (entry >= 0 && !disagrees && !this.#opensNewConnection(entry, nowMs)) {
         return choice.towards(flows.destination[entry]!, REASON.entry)
       }
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
@@ -310,7 +310,8 @@ export class TcpFlows {
     const packet = this.#packet
     if (entry >= 0) {
       if (!opens) return this.#known(entry)
-      if (!this.#startsAnew(entry, nowMs)) return this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
+      if (!this.#opensNewConnection(entry, nowMs))
+        return this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
     }
     // Route by hash even if the control plane is stalled. Without entries, falling back to local delivery would also
     // capture existing flows.
@@ -325,7 +326,7 @@ export class TcpFlows {
   }
 
   /** True if a SYN that matches an existing entry opens a new connection, false if it is a retransmission. */
-  #startsAnew(entry: number, nowMs: number): boolean {
+  #opensNewConnection(entry: number, nowMs: number): boolean {
     const state = this.#flows.state[entry]!
     if (state === flow.FIN || state === flow.ENDED || state === flow.RST || this.#isStray(entry, false)) return true
     const destination = this.#flows.destination[entry]!

@@ -146,8 +146,8 @@ export class AnnouncerLinks {
    * @param anew restart the announcement schedule, after an interruption
    * @returns whether `fds` has changed
    */
-  announce(addresses: ReadonlySet<number>, anew: boolean, nowMs: number): boolean {
-    if (addresses === this.#announced && !anew && nowMs < this.#idleUntilMs) return false
+  announce(addresses: ReadonlySet<number>, recreate: boolean, nowMs: number): boolean {
+    if (addresses === this.#announced && !recreate && nowMs < this.#idleUntilMs) return false
     if (addresses !== this.#announced) this.#divide(addresses)
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
@@ -155,14 +155,14 @@ export class AnnouncerLinks {
       // Update the socket filters before announcing, so that no request for a new VIP is missed.
       this.#hearOwn(open)
       arp.announcer.update(this.#ipv4, nowMs)
-      this.#send(arp, anew, nowMs)
+      this.#send(arp, recreate, nowMs)
       if (nd === undefined) continue
       nd.announcer.update(this.#ipv6, nowMs)
       // Join the multicast group first, because a solicitation may follow the announcement immediately.
-      if (anew || nd.announcer.nextMs() <= nowMs) {
+      if (recreate || nd.announcer.nextMs() <= nowMs) {
         this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
       }
-      this.#send(nd, anew, nowMs)
+      this.#send(nd, recreate, nowMs)
     }
     const isNdMissing = this.#ipv6.size > 0 && this.#open.some(({ nd }) => nd === undefined)
     this.#idleUntilMs = Math.min(this.nextMs(), isNdMissing ? this.#ndRetryMs : Infinity)
@@ -206,8 +206,8 @@ export class AnnouncerLinks {
     open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
   }
 
-  #send({ socket, announcer }: Speaker, anew: boolean, nowMs: number): void {
-    if (anew) announcer.restart(nowMs)
+  #send({ socket, announcer }: Speaker, recreate: boolean, nowMs: number): void {
+    if (recreate) announcer.restart(nowMs)
     for (const frame of announcer.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 

@@ -65,7 +65,7 @@ export function lieOf(message: Message, other: Message, liar: Liar, random: Rand
   for (let n = 1 + below(random, 4); n > 0; n--) {
     const act = random()
     if (act < 0.1) (message as Record<string, unknown>)['type'] = pick(random, TYPES)
-    else if (act < 0.45) signAnew(root, liar, random)
+    else if (act < 0.45) signAgain(root, liar, random)
     else changeOne(slotsOf(root['message'], root, 'message'), slotsOf(other, root, 'other'), liar, random)
   }
   try {
@@ -168,7 +168,7 @@ const PUBLISHED = ['10.1.0.101', '2001:db8::101']
 // -- signatures ------------------------------------------------------------------------------------------------------
 
 /** Modifies a record or accusation and, if possible, re-signs it as the malicious node or as a fake identity. */
-function signAnew(root: Record<string, unknown>, liar: Liar, random: Random): void {
+function signAgain(root: Record<string, unknown>, liar: Liar, random: Random): void {
   const signed = slotsOf(root['message'], root, 'message').filter((slot) => isSigned(get(slot)))
   if (signed.length === 0) return
   const slot = pick(random, signed)

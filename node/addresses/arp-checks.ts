@@ -282,7 +282,7 @@ export class AddressProbes {
   answered(mac: string, nowMs: number): void {
     this.#answeredBy = mac
     this.answeredMs = nowMs
-    this.#anew(nowMs + ANSWERED_RETRY_MS)
+    this.#restart(nowMs + ANSWERED_RETRY_MS)
   }
 
   /** Probes again sooner, because the responding host is expected to stop replying shortly. */
@@ -292,7 +292,7 @@ export class AddressProbes {
 
   /** Records an error while sending a probe or receiving its reply. */
   failed(nowMs: number): void {
-    this.#anew(nowMs + FAILED_RETRY_MS)
+    this.#restart(nowMs + FAILED_RETRY_MS)
   }
 
   /** Send time of the latest unanswered probe. */
@@ -302,7 +302,7 @@ export class AddressProbes {
 
   /** Restarts the count, because the probes sent so far may not have left this host. */
   reset(nowMs: number): void {
-    if (this.#sent > 0) this.#anew(nowMs)
+    if (this.#sent > 0) this.#restart(nowMs)
   }
 
   /** Whether the probes show that the VIP is unused. */
@@ -310,7 +310,7 @@ export class AddressProbes {
     return this.#silent >= PROBES && nowMs - this.#silentMs <= SILENCE_FRESH_MS
   }
 
-  #anew(nextMs: number): void {
+  #restart(nextMs: number): void {
     this.#sent = 0
     this.#silent = 0
     this.#waiting = []

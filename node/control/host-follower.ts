@@ -230,10 +230,10 @@ export class HostFollower {
     if (this.#stopping) return
     try {
       if (!isHostSame) await this.#host.update(plan)
-      const isAttachedAnew = attachments !== this.#engineHas
-      if (isAttachedAnew) this.#engine.setLinks(linksOf(attachments))
+      const isAttachedAgain = attachments !== this.#engineHas
+      if (isAttachedAgain) this.#engine.setLinks(linksOf(attachments))
       const fallbackAt = indicesOf(plan.interfaces)
-      if (!isHostSame && (isAttachedAnew || fallbackAt !== this.#fallbackAt)) {
+      if (!isHostSame && (isAttachedAgain || fallbackAt !== this.#fallbackAt)) {
         this.#fallbackAt = fallbackAt
         this.#isUnattached = true
         this.#fallback(plan, this.#peers())

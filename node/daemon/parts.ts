@@ -158,9 +158,9 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   undo.add('health checks', () => health.stop())
   if (classifier instanceof Programs) {
-    const { isContinued, isAnew } = classifier
+    const { isContinued, isRecreated } = classifier
     const what = isContinued ? 'resumed with the flows of the previous daemon' : 'started with an empty flow table'
-    log.info({ event: 'programs', continued: isContinued, anew: isAnew }, `eBPF datapath ${what}`)
+    log.info({ event: 'programs', continued: isContinued, anew: isRecreated }, `eBPF datapath ${what}`)
   }
   const resumed = classifier instanceof Programs && classifier.isContinued ? config.published : []
   const handoff = makeHandoff(

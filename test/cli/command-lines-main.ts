@@ -20,7 +20,7 @@ export interface Ended {
 
 const ENTRY = join(import.meta.dirname, '../../cli/main.ts')
 /** Modules that read the command line while they are loaded. */
-const LOADED_ANEW = /\/cli\/(?:main|selected-commands)\.ts$/u
+const RELOADED = /\/cli\/(?:main|selected-commands)\.ts$/u
 
 /** An exit, thrown where a process would have ended. */
 class Exit extends Error {}
@@ -29,7 +29,7 @@ let turn = 0
 registerHooks({
   resolve(specifier, context, next) {
     const resolved = next(specifier, context)
-    return LOADED_ANEW.test(resolved.url) ? { ...resolved, url: `${resolved.url}?turn=${turn}` } : resolved
+    return RELOADED.test(resolved.url) ? { ...resolved, url: `${resolved.url}?turn=${turn}` } : resolved
   },
 })
 

@@ -241,8 +241,8 @@ describe('update', () => {
     expect(sysctl('all/arp_ignore'), 'or its return would answer ARP for published addresses').toBe('1')
     host.run('ip link add eth0 type veth peer name far0; ip address add 10.77.0.1/24 dev eth0; ip link set eth0 up')
     const [link] = JSON.parse(host.run('ip -j link show eth0')) as { ifindex: number; address: string }[]
-    const anew = { ...host.eth0, ifindex: link!.ifindex, mac: link!.address }
-    await program.must({ do: 'update', plan: { ...plan, interfaces: [anew] } })
+    const recreate = { ...host.eth0, ifindex: link!.ifindex, mac: link!.address }
+    await program.must({ do: 'update', plan: { ...plan, interfaces: [recreate] } })
     expect(steered()).toEqual([101, 102, 1])
     expect(sysctl('eth0/arp_ignore')).toBe('1')
     expect(guarding()).toMatch(/iifname "eth0" ip daddr @published /)

@@ -60,7 +60,7 @@ it('rewrites after a failed write', async () => {
 
 it('a forced write includes its preceding commands', async () => {
   await tables.write('plan', 'A')
-  await tables.write('plan', 'A', { before: 'delete; ', anew: true })
+  await tables.write('plan', 'A', { before: 'delete; ', recreate: true })
   await tables.write('plan', 'A', { before: 'flush; ' })
   expect(written).toEqual(['A', 'delete; A'])
 })

@@ -94,12 +94,12 @@ describe('peers', () => {
   test('of two members with one address, the live one wins, and otherwise the earlier one', () => {
     const at = { gossipAddress: '10.1.0.9' }
     const old = memberOf('old', withKey('a', at), { status: 'dead', statusSinceMs: 5 })
-    const anew = memberOf('new', withKey('b', at), { statusSinceMs: 9 })
+    const recreate = memberOf('new', withKey('b', at), { statusSinceMs: 9 })
     const thief = memberOf('thief', withKey('c', at), { statusSinceMs: 12 })
-    expect(namesOf(old, anew)).toEqual(['new'])
-    expect(namesOf(thief, old, anew)).toEqual(['new'])
+    expect(namesOf(old, recreate)).toEqual(['new'])
+    expect(namesOf(thief, old, recreate)).toEqual(['new'])
     const copy = memberOf('copy', withKey('b'), { statusSinceMs: 20 })
-    expect(namesOf(copy, anew), 'one key at two addresses').toEqual(['new'])
+    expect(namesOf(copy, recreate), 'one key at two addresses').toEqual(['new'])
   })
 })
 
