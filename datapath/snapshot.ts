@@ -123,7 +123,7 @@ export interface SnapshotAddress {
    */
   home?: number
   /** Member index of the new VIP owner if `role` is `former`. New flows that are not served locally are sent to it. */
-  newAnnouncer?: number
+  newVipOwner?: number
   /**
    * Action on a flow miss (a mid-stream TCP packet without a flow entry). `wait` is `ask` without a timeout, because an
    * unreachable peer may have the socket. `elsewhere` means that another node owns the VIP and this node is not taking

@@ -180,9 +180,9 @@ describe('files', () => {
 })
 
 /** Parts of working out who announces an address; only what makes claims may use them, and the one module. */
-const ANNOUNCER_PARTS = /^import \{[^}]*\b(outranks|ClaimBoard|Announcers)\b/m
-const WORKS_OUT_ANNOUNCERS = [
-  'node/addresses/announcers.ts',
+const VIP_OWNER_PARTS = /^import \{[^}]*\b(outranks|ClaimBoard|Announcers)\b/m
+const WORKS_OUT_VIP_OWNERS = [
+  'node/addresses/vip-owners.ts',
   'node/addresses/claims.ts',
   'node/addresses/own-claims.ts',
   'node/addresses/takeover.ts',
@@ -191,7 +191,7 @@ const WORKS_OUT_ANNOUNCERS = [
 /** Claims and routes as records have them; anybody else reads the rows of the picture. */
 const RECORDED_CLAIMS = /\brecord\.(announces|anycast)\b/
 const READS_RECORDED_CLAIMS = [
-  ...WORKS_OUT_ANNOUNCERS,
+  ...WORKS_OUT_VIP_OWNERS,
   // Status shows what each member says of itself, as it is.
   'node/control/status.ts',
   // Pulls begin with the flows of whoever ever had the address.
@@ -203,14 +203,14 @@ describe('VIP ownership', () => {
     filesOf('node').filter((file) => parts.test(readFileSync(join(ROOT, file), 'utf8')))
 
   it('is computed by one module, and no other module imports its internals', () => {
-    const found = using(ANNOUNCER_PARTS)
-    expect(found).toContain(WORKS_OUT_ANNOUNCERS[0])
-    expect(found.filter((file) => !WORKS_OUT_ANNOUNCERS.includes(file))).toEqual([])
+    const found = using(VIP_OWNER_PARTS)
+    expect(found).toContain(WORKS_OUT_VIP_OWNERS[0])
+    expect(found.filter((file) => !WORKS_OUT_VIP_OWNERS.includes(file))).toEqual([])
   })
 
   it('is read from the cluster state, not from member records', () => {
     const found = using(RECORDED_CLAIMS)
-    expect(found).toContain(WORKS_OUT_ANNOUNCERS[0])
+    expect(found).toContain(WORKS_OUT_VIP_OWNERS[0])
     expect(found.filter((file) => !READS_RECORDED_CLAIMS.includes(file))).toEqual([])
   })
 })

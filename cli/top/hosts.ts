@@ -13,7 +13,7 @@ import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { TopPicture, Sort, TopState } from './state.ts'
-import { announcerSpan, timeText } from './words.ts'
+import { vipOwnerSpan, timeText } from './words.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
   ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] => (name === 'load' ? [name, 'balance'] : [name])),
@@ -129,7 +129,7 @@ function panel(name: string, lines: readonly ScreenLine[], most: number, key: st
 /** Lists VIPs with their owners: `10.1.0.102 h3, preferred owner h2 10.1.0.101 h1`. Abnormal ones come first. */
 function addressLines({ cluster }: TopPicture, width: number): ScreenLine[] {
   const each = cluster.addresses
-    .map((one) => ({ address: one.address, by: announcerSpan(one) }))
+    .map((one) => ({ address: one.address, by: vipOwnerSpan(one) }))
     .toSorted((a, b) => Number(b.by.style !== undefined) - Number(a.by.style !== undefined))
   return flowing(
     each.map(({ address, by }) => [{ text: `${address} ` }, { style: 'strong', ...by }]),

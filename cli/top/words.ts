@@ -3,7 +3,7 @@ import type { AddressJson, HappeningJson } from '../../node/api/control-api.ts'
 import { announcing } from '../../node/hosts/announcing.ts'
 import type { Span } from './lines.ts'
 
-export function announcerSpan(address: AddressJson): Span {
+export function vipOwnerSpan(address: AddressJson): Span {
   const { text, wrong } = announcing(address)
   return { text, ...(wrong && { style: wrong.tone }) }
 }

@@ -39,7 +39,7 @@ const FILTER = 0xffff_ffff
 const CLOSED = -1
 
 /** A host that uses the same anycast VIP but does not have this cluster's key. */
-export interface ForeignAnnouncer {
+export interface ForeignAnycastHost {
   /** The anycast VIP. */
   address: string
   /** Source address of the beacon. */
@@ -70,7 +70,7 @@ export function greeting(source: number, address: number, key: SipKey): Uint8Arr
  * @param keys this cluster's keys
  * @returns undefined if the packet is not a beacon or comes from this cluster
  */
-export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]): ForeignAnnouncer | undefined {
+export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]): ForeignAnycastHost | undefined {
   const view = new IpView()
   if (view.parse(bytes, 0, bytes.length) !== 0 || view.protocol !== PROTOCOL_ICMP) return undefined
   const at = view.headerBytes
@@ -107,8 +107,8 @@ export class Greetings {
   }
 
   /** Returns the senders of the beacons received from other clusters since the last call. */
-  hear(keys: readonly SipKey[]): ForeignAnnouncer[] {
-    const found: ForeignAnnouncer[] = []
+  hear(keys: readonly SipKey[]): ForeignAnycastHost[] {
+    const found: ForeignAnycastHost[] = []
     for (let i = 0; i < PACKETS_PER_LOOK_MAX && this.#hearing !== CLOSED; i++) {
       const length = libc.recvfrom(this.#hearing, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) break

@@ -241,9 +241,9 @@ export class Routing {
     )
     this.hasInner = own.length > 0 || this.#homes.size > 0
     this.#successors = new Map(
-      snapshot.addresses.flatMap(({ address, role, newAnnouncer }) =>
-        role === 'former' && newAnnouncer !== undefined && newAnnouncer < MEMBERS_MAX
-          ? [[address, newAnnouncer] as const]
+      snapshot.addresses.flatMap(({ address, role, newVipOwner }) =>
+        role === 'former' && newVipOwner !== undefined && newVipOwner < MEMBERS_MAX
+          ? [[address, newVipOwner] as const]
           : [],
       ),
     )

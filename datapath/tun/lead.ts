@@ -14,7 +14,7 @@ import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths } from '../paths/path-stat
 import { sipKey, type SipKey } from '../packet/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { AnswerSocket, IcmpSocket, type WireguardSocket } from '../linux/raw-sockets.ts'
-import { AnnouncerLinks } from './announcer-links.ts'
+import { ResponderLinks } from './responder-links.ts'
 import * as libc from '../linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../linux/vnet-header.ts'
 import { put16, put32 } from '../packet/bytes.ts'
@@ -64,7 +64,7 @@ export class Lead {
   readonly #prober: PathProber
   readonly #probes: ProbeSender
   readonly #ownAddresses: ReadonlySet<number>
-  readonly #links: AnnouncerLinks
+  readonly #links: ResponderLinks
   readonly #icmp: IcmpSocket
   readonly #answers: AnswerSocket
   readonly #inletDrops = new InletDrops()
@@ -96,7 +96,7 @@ export class Lead {
     keep(this.#icmp.fd)
     this.#answers = new AnswerSocket()
     keep(this.#answers.fd)
-    this.#links = new AnnouncerLinks(setup.announce, this.#values, core.addresses)
+    this.#links = new ResponderLinks(setup.announce, this.#values, core.addresses)
     try {
       this.#links.set(setup.links, boottimeMs())
     } catch (error) {

@@ -4,7 +4,7 @@
  * class splits requests by worker and merges the results.
  */
 import { randomBytes } from 'node:crypto'
-import type { AnnounceSchedule } from '../paths/announcer.ts'
+import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import { COUNTER, sharedCounters, sharedCountersBuffer } from '../counters.ts'
 import {
   LINKS_MAX,

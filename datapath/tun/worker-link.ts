@@ -5,7 +5,7 @@
 import { Worker } from 'node:worker_threads'
 import { DatapathError, type DatapathErrorCode } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
-import type { AnnounceSchedule } from '../paths/announcer.ts'
+import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import type { EngineLink, FlowEntry, HandshakeCounts } from '../engine.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'

@@ -127,7 +127,7 @@ export class Flows {
   /** Lets a flow arrive. The draws are the same for every policy, whatever it decides. */
   #arrive(): void {
     const { clock } = this.#cluster
-    const rewriter = this.#announcer(firstAbove(this.#reach, this.#random()))
+    const rewriter = this.#vipOwner(firstAbove(this.#reach, this.#random()))
     const lastsMs = boundedPareto(this.#random, DURATION.shape, DURATION.shortestMs, DURATION.longestMs)
     const client = this.#hashRandom()
     const destination = this.#place(rewriter, client)
@@ -150,10 +150,10 @@ export class Flows {
   }
 
   /** Host that announces the address of this one. A host without power announces nothing: the next one does. */
-  #announcer(host: number): number {
-    let announcer = host
-    while (this.#off[announcer] === 1) announcer = (announcer + 1) % this.#cluster.size
-    return announcer
+  #vipOwner(host: number): number {
+    let vipOwner = host
+    while (this.#off[vipOwner] === 1) vipOwner = (vipOwner + 1) % this.#cluster.size
+    return vipOwner
   }
 
   /**

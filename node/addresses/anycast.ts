@@ -7,7 +7,7 @@
  * The last route is never withdrawn: a faulty health check that fails on all nodes must not take the site offline.
  */
 import { servesAny } from '../../gossip/served.ts'
-import type { AnnouncedAddress } from './announcers.ts'
+import type { AnnouncedAddress } from './vip-owners.ts'
 
 export interface AnnouncingHost {
   /** Whether this node is draining. */
@@ -32,8 +32,8 @@ export function announcedByRoutes(
 }
 
 /** Whether a healthy peer that is not draining announces the address. */
-function isAnnouncedWell({ address, announcers }: AnnouncedAddress): boolean {
-  return announcers.some(
+function isAnnouncedWell({ address, vipOwners }: AnnouncedAddress): boolean {
+  return vipOwners.some(
     ({ self, status, record }) => !self && status === 'alive' && !record.draining && servesAny(record, address),
   )
 }

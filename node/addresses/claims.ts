@@ -3,7 +3,7 @@
  *
  * Among the alive and suspect nodes, the claim with the highest epoch wins. Ties go to the highest rendezvous hash of
  * (address, node id), so nodes with the same membership view agree without coordination (Thaler and Ravishankar 1998).
- * announcers.ts derives the VIP owner from the winning claim, and is the only source for it.
+ * vip-owners.ts derives the VIP owner from the winning claim, and is the only source for it.
  */
 import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -43,7 +43,7 @@ export type DoubtedClaims = ReadonlyMap<string, ReadonlySet<string>>
 const NO_DOUBTS: DoubtedClaims = new Map()
 
 /** The previous owner of a VIP, and why it lost or is giving up the VIP. */
-export interface PreviousAnnouncer {
+export interface PreviousVipOwner {
   id: string
   name: string
   why: 'dead' | 'left' | 'returned' | 'drained'
@@ -293,7 +293,7 @@ export function isClaimed({ isAnycast: isSpread, own }: Pick<PublishedAddress, '
 }
 
 /** Returns only the floating VIPs. */
-export function announcedByOne(published: readonly PublishedAddress[]): readonly PublishedAddress[] {
+export function floatingVips(published: readonly PublishedAddress[]): readonly PublishedAddress[] {
   return published.every(isClaimed) ? published : published.filter(isClaimed)
 }
 

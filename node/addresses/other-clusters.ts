@@ -4,7 +4,7 @@
  * Detection uses hello packets sent to the anycast addresses. The clusters share no key, so a foreign hello is
  * unauthenticated and only a hint.
  */
-import type { ForeignAnnouncer, Greetings } from '../../datapath/paths/greetings.ts'
+import type { ForeignAnycastHost, Greetings } from '../../datapath/paths/greetings.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Logger } from '../log.ts'
@@ -31,7 +31,7 @@ export interface OtherClustersOptions {
 export class OtherClusters {
   readonly #options: OtherClustersOptions
   /** Nodes of other clusters from which a hello was received, by anycast address. */
-  readonly #seen = new Map<string, ForeignAnnouncer & { ms: number }>()
+  readonly #seen = new Map<string, ForeignAnycastHost & { ms: number }>()
 
   constructor(options: OtherClustersOptions) {
     this.#options = options

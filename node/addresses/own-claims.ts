@@ -13,7 +13,7 @@ import {
   present,
   type ClaimBoard,
   type Claimants,
-  type PreviousAnnouncer,
+  type PreviousVipOwner,
   type PublishedAddress,
   type Rendezvous,
 } from './claims.ts'
@@ -26,7 +26,7 @@ export interface OwnClaim {
   epoch: number
   sinceMs: number
   reason: ClaimReason
-  previous: PreviousAnnouncer | undefined
+  previous: PreviousVipOwner | undefined
 }
 
 /** How long a claim is kept while its link is down, so that a link flap causes no failover. */
@@ -164,7 +164,7 @@ export class OwnClaims {
     segment: string,
     epoch: number,
     reason: ClaimReason,
-    previous: PreviousAnnouncer | undefined,
+    previous: PreviousVipOwner | undefined,
     nowMs: number,
   ): void {
     this.#formers.delete(address)
@@ -382,7 +382,7 @@ export class OwnClaims {
 }
 
 /** Describes why this node owns a VIP: "failover from h1, which is dead". */
-export function reasonText(reason: ClaimReason, previous: PreviousAnnouncer | undefined): string {
+export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | undefined): string {
   if (previous === undefined) return reason === 'home' ? 'preferred owner' : 'no other host answered ARP for the VIP'
   const { name, why } = previous
   const texts: Record<ClaimReason, string> = {

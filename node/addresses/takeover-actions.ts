@@ -1,7 +1,7 @@
 /** Inputs and output actions of the VIP failover state machine in takeover.ts. */
 import type { Member } from '../../gossip/types.ts'
 import type { ClaimQuestion } from './claim-doubts.ts'
-import type { PreviousAnnouncer, PublishedAddress } from './claims.ts'
+import type { PreviousVipOwner, PublishedAddress } from './claims.ts'
 
 export interface TakeoverInput {
   members: readonly Member[]
@@ -36,7 +36,7 @@ export type TakeoverAction =
   | ({ do: 'question'; segment: string; waitMs: number } & ClaimQuestion)
   /** Sends an ARP request to a neighbor to test connectivity. */
   | { do: 'ask'; target: string; segment: string }
-  | { do: 'pull'; address: string; epoch: number; previous: PreviousAnnouncer | undefined }
+  | { do: 'pull'; address: string; epoch: number; previous: PreviousVipOwner | undefined }
   | { do: 'end-pull'; address: string }
   | { do: 'release'; address: string; epoch: number; from: string }
   | { do: 'hook'; hook: 'announce' | 'release'; address: string; epoch: number; reason: string }

@@ -22,7 +22,7 @@ import type { Logger } from '../log.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
-import { announcedByOne, withWithheld, type DoubtedClaims, type Rendezvous } from './claims.ts'
+import { floatingVips, withWithheld, type DoubtedClaims, type Rendezvous } from './claims.ts'
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
 import type { SegmentLink, TakeoverAction, TakeoverEvent } from './takeover-actions.ts'
@@ -208,7 +208,7 @@ export class TakeoverRunner {
     this.#links = links.claimLinks
     const input = {
       members,
-      published: withWithheld(announcedByOne(addresses), own.withheld, members),
+      published: withWithheld(floatingVips(addresses), own.withheld, members),
       links: links.claimLinks,
       serving: own.serves,
       drained: own.isHeldBack,

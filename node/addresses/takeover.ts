@@ -33,7 +33,7 @@ import {
   successors,
   type Claimants,
   type DoubtedClaims,
-  type PreviousAnnouncer,
+  type PreviousVipOwner,
   type PublishedAddress,
   type Rendezvous,
 } from './claims.ts'
@@ -130,7 +130,7 @@ interface Situation {
 /** The reason for claiming a VIP now. */
 interface Ground {
   reason: ClaimReason
-  previous: PreviousAnnouncer | undefined
+  previous: PreviousVipOwner | undefined
 }
 
 export class Takeover {
@@ -734,6 +734,6 @@ function newTransfer(from: Member, kind: Transfer['kind'], epoch: number, nowMs:
   }
 }
 
-function previousOf({ record: { id, name } }: Member, why: Member['status'] | Transfer['kind']): PreviousAnnouncer {
+function previousOf({ record: { id, name } }: Member, why: Member['status'] | Transfer['kind']): PreviousVipOwner {
   return { id, name, why: why === 'left' || why === 'returned' || why === 'drained' ? why : 'dead' }
 }

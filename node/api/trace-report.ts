@@ -27,7 +27,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
   const { book, steering, picture, paths } = context
   const address = request.published.ipv6 ?? formatAddress(request.published.address)
   const row = book.rowOf(address)
-  const announcers = row?.announcers.map(({ record }) => record.name) ?? []
+  const vipOwners = row?.vipOwners.map(({ record }) => record.name) ?? []
   const { entry, table, atMs } = trace
   const nameAt = (index: number): string | null => book.holder(index)?.name ?? null
   const verdict = ({ verdict: word, reason, member }: TracedVerdict): VerdictJson => ({
@@ -43,8 +43,8 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     steering,
     isPublished: trace.isPublished,
     picture: picture.number,
-    announcer: row?.isAnycast === true ? null : (announcers[0] ?? null),
-    ...(row?.isAnycast && { anycast: announcers }),
+    announcer: row?.isAnycast === true ? null : (vipOwners[0] ?? null),
+    ...(row?.isAnycast && { anycast: vipOwners }),
     ...(row?.own !== undefined && { inner: row.address }),
     isService: trace.isService,
     leaseFresh: trace.leaseFresh,

@@ -6,7 +6,7 @@ import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { sipHashBytes, sipHashHigh, sipKey } from '../../datapath/packet/siphash.ts'
 import { servesAny } from '../../gossip/served.ts'
-import { Announcers, type AnnouncerChange } from '../addresses/announcers.ts'
+import { VipOwners, type VipOwnerChange } from '../addresses/vip-owners.ts'
 import { announcedByRoutes } from '../addresses/anycast.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { Left } from './host-facts.ts'
@@ -54,7 +54,7 @@ export interface PictureMakerOptions {
   /** Service addresses that the previous daemon left configured on this host. */
   left: Pick<Left, 'served' | 'anycast'>
   /** Called when the owner of a service address changes. */
-  tell: (change: AnnouncerChange) => void
+  tell: (change: VipOwnerChange) => void
 }
 
 export class PictureMaker {
@@ -77,7 +77,7 @@ export class PictureMaker {
     this.#memory = {
       index: new MemberIndex(MEMBERS_MAX, kept),
       history: new MemberHistory(startedMs, slowStartMs, kept?.length === 0),
-      announcers: new Announcers(rendezvous),
+      vipOwners: new VipOwners(rendezvous),
       leases,
       hashes: hashesOf,
       rendezvous,

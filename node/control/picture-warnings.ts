@@ -1,6 +1,6 @@
 /** Builds the `dpr status` warnings about inconsistent member records. Pure. */
 import type { Member } from '../../gossip/types.ts'
-import type { AnnouncedAddress } from '../addresses/announcers.ts'
+import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { seen, visible } from '../text.ts'
@@ -36,10 +36,10 @@ export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: W
  * new id, and its old id stays in the membership until it is forgotten.
  */
 function homesWarning(row: AnnouncedAddress): string[] {
-  const { homes, announcers, isAnycast } = row
+  const { homes, vipOwners, isAnycast } = row
   const address = shownAddress(row)
   if (isAnycast === true || homes.length <= 1) return []
-  const announced = `${announcers[0]?.record.name ?? 'no node'} currently announces it`
+  const announced = `${vipOwners[0]?.record.name ?? 'no node'} currently announces it`
   const living = homes.filter(({ status }) => status === 'alive' || status === 'suspect')
   const former = homes.find(
     ({ status, record }) =>

@@ -18,7 +18,7 @@ import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../da
 import { healthOf, ipv6HealthOf, servedAddresses } from '../../gossip/served.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember, PolicyView } from '../../policy/types.ts'
-import type { AnnouncedAddress, AnnouncerChange, Announcers } from '../addresses/announcers.ts'
+import type { AnnouncedAddress, VipOwnerChange, VipOwners } from '../addresses/vip-owners.ts'
 import { commonSegment, isClaimed, publishedView, sharedAddresses, type Rendezvous } from '../addresses/claims.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { ClaimState } from '../addresses/takeover-runner.ts'
@@ -80,7 +80,7 @@ export interface RoundFacts {
 export interface Memory {
   readonly index: MemberIndex
   readonly history: MemberHistory
-  readonly announcers: Announcers
+  readonly vipOwners: VipOwners
   /** Restart leases of peers. */
   readonly leases: Pick<RestartLeases, 'isReturning'>
   /** Returns two keyed hashes of a node id. */
@@ -194,10 +194,7 @@ const NOTHING: ReadonlySet<string> = new Set()
 /** Empty path set, used for this node and for nodes that have left. */
 const NO_WAYS: Ways = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
 
-export function makeLasting(
-  facts: RoundFacts,
-  memory: Memory,
-): { lasting: LastingPicture; changes: AnnouncerChange[] } {
+export function makeLasting(facts: RoundFacts, memory: Memory): { lasting: LastingPicture; changes: VipOwnerChange[] } {
   const { members, config, claims, nowMs } = facts
   const { index, history } = memory
   const ids = new Set(members.map(({ record }) => record.id))
@@ -208,10 +205,10 @@ export function makeLasting(
   const { reasons, doubts } = claims
   const own = facts.own.announces ? claims.announced : NOTHING
   const announcing = { published: published.addresses, members, reasons, announced: own, doubts, nowMs }
-  const { rows: addresses, changes } = memory.announcers.workOut(announcing)
+  const { rows: addresses, changes } = memory.vipOwners.compute(announcing)
   // Stop announcing a VIP as soon as a higher-ranking claim arrives.
   const announced = addresses
-    .filter((one) => isClaimed(one) && one.announcers.some(({ self }) => self))
+    .filter((one) => isClaimed(one) && one.vipOwners.some(({ self }) => self))
     .map(({ address }) => address)
   const ours = addresses.filter((one) => !isClaimed(one) && one.homes.some(({ self }) => self))
   const spread = ours.filter(({ isAnycast }) => isAnycast)

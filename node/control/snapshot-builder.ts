@@ -50,7 +50,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...numberOf(published),
       ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
       ...(published.isAnycast && { isAnycast: true as const }),
-      ...(!isClaimed(published) && published.announcers.some(({ self }) => self) && { isRouted: true as const }),
+      ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
       ...innerOf(published, picture, indices),
       orphans: orphansOf(published.address),
     })),
@@ -103,9 +103,9 @@ function numberOf(published: PublishedAddress): Pick<SnapshotAddress, 'address' 
   return made
 }
 
-function roleOf(announced: boolean, newAnnouncer: number | undefined): Pick<SnapshotAddress, 'role' | 'newAnnouncer'> {
+function roleOf(announced: boolean, newVipOwner: number | undefined): Pick<SnapshotAddress, 'role' | 'newVipOwner'> {
   if (announced) return { role: 'announcer' }
-  return newAnnouncer === undefined ? { role: 'other' } : { role: 'former', newAnnouncer }
+  return newVipOwner === undefined ? { role: 'other' } : { role: 'former', newVipOwner }
 }
 
 /**

@@ -6,7 +6,7 @@ import type { EngineState } from '../../datapath/engine.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
-import type { AnnouncedAddress } from '../addresses/announcers.ts'
+import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import type { AddressJson, EjectionJson, EncryptionJson, PathJson, PeerJson, StatusJson } from '../api/control-api.ts'
 import { memberAddress } from '../config/stand-in.ts'
@@ -292,7 +292,7 @@ export function controlFigures(
     published: addresses.length,
     announced: unsure ? 0 : announced.length,
     anycast: addresses.filter(({ isAnycast }) => isAnycast).length,
-    unannounced: addresses.filter(({ announcers }) => announcers.length === 0).length,
+    unannounced: addresses.filter(({ vipOwners }) => vipOwners.length === 0).length,
     warnings: clusterWarnings(picture, pathsJson(picture), encryption?.scope, isPolicySet),
     sockets,
     uptimeMs: nowMs - startedMs,
@@ -327,20 +327,18 @@ export function sample(picture: ClusterPicture): HistorySample {
 
 /** Returns this node's IPs that clients connect to in node-IP mode. */
 function ownAnnounced({ addresses }: ClusterPicture): string[] {
-  return addresses.flatMap(({ own, announcers }) =>
-    own !== undefined && announcers.some(({ self }) => self) ? own : [],
-  )
+  return addresses.flatMap(({ own, vipOwners }) => (own !== undefined && vipOwners.some(({ self }) => self) ? own : []))
 }
 
 function addressJson(row: AnnouncedAddress, nowMs: number): AddressJson {
-  const { address, own, homes, announcers, isAnycast, epoch, sinceMs, why } = row
+  const { address, own, homes, vipOwners, isAnycast, epoch, sinceMs, why } = row
   return {
     address: shownAddress(row),
     ...(own !== undefined && { inner: address }),
     homes: homes.map(({ record }) => record.name),
-    announcer: isAnycast === true ? null : (announcers[0]?.record.name ?? null),
-    ...(isAnycast && { anycast: announcers.map(({ record }) => record.name) }),
-    here: announcers.some(({ self }) => self),
+    announcer: isAnycast === true ? null : (vipOwners[0]?.record.name ?? null),
+    ...(isAnycast && { anycast: vipOwners.map(({ record }) => record.name) }),
+    here: vipOwners.some(({ self }) => self),
     epoch,
     forMs: Math.max(0, Math.round(nowMs - sinceMs)),
     why,

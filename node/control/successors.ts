@@ -3,7 +3,7 @@
  * Pure.
  */
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
-import { announcedByOne, segmentsFor, sharedAddresses, successors, type PublishedAddress } from '../addresses/claims.ts'
+import { floatingVips, segmentsFor, sharedAddresses, successors, type PublishedAddress } from '../addresses/claims.ts'
 import type { DrainParts } from '../daemon/drain.ts'
 import type { Served } from '../daemon/leave.ts'
 import type { ControlPlane } from './control-plane.ts'
@@ -31,7 +31,7 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterPi
   const returning = new Set(sharedAddresses(addresses, [self.member, ...back]))
   const hasHeir = (one: PublishedAddress): boolean =>
     successors(one, segmentsFor(one, self.member), members, rendezvous).some((member) => !member.self)
-  return announcedByOne(addresses)
+  return floatingVips(addresses)
     .filter((one) => ours.has(one.address) && (returning.has(one.address) || hasHeir(one)))
     .map(({ address }) => address)
 }
@@ -70,7 +70,7 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
 /** Whether a peer owns this address, in which case this node does not track its connections. */
 export function isAnnouncedElsewhere({ addresses }: Pick<ClusterPicture, 'addresses'>, address: string): boolean {
   const row = addresses.find((one) => one.address === address)
-  return row?.isAnycast !== true && row?.announcers[0]?.self === false
+  return row?.isAnycast !== true && row?.vipOwners[0]?.self === false
 }
 
 /** Whether a live peer also has this address configured. */

@@ -39,19 +39,19 @@ export function traceFacts(trace: TraceJson, paint: Paint = plain): [name: strin
   return facts
 }
 
-function addressText({ published, isPublished, announcer, anycast, inner }: TraceJson, paint: Paint): string {
+function addressText({ published, isPublished, announcer: vipOwner, anycast, inner }: TraceJson, paint: Paint): string {
   const address = addressOf(published)
-  if (inner !== undefined && announcer !== null) return `${address}, the node IP of ${announcer}`
+  if (inner !== undefined && vipOwner !== null) return `${address}, the node IP of ${vipOwner}`
   if (!isPublished) return `${address} is not a service address of this cluster`
   if (anycast !== undefined && anycast.length > 0) return `${address}, anycast, announced by ${someOf(anycast)}`
-  return announcer === null
+  return vipOwner === null
     ? paint('bad', `${address}: no node announces this address`)
-    : `${address}, announced by ${announcer}`
+    : `${address}, announced by ${vipOwner}`
 }
 
 /** Describes the reply path in node-IP mode, where only the node that owns the IP may send from it. */
-function repliesText({ announcer }: TraceJson): string {
-  const home = announcer ?? 'the entry node'
+function repliesText({ announcer: vipOwner }: TraceJson): string {
+  const home = vipOwner ?? 'the entry node'
   return `sent by ${home}; other backend nodes tunnel their replies back through ${home}`
 }
 

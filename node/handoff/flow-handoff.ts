@@ -28,7 +28,7 @@ import type { Bill } from '../../gossip/topic.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-book.ts'
 import type { Logger } from '../log.ts'
-import type { PreviousAnnouncer } from '../addresses/claims.ts'
+import type { PreviousVipOwner } from '../addresses/claims.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 import {
   acceptedFlows,
@@ -47,7 +47,7 @@ import type { HandoffView } from './handoff-view.ts'
 import { TELLING_MS, NewFlowTeller } from './new-flow-teller.ts'
 import { type AskedFlows, OrphanSearch, TOPIC_WHO } from './orphan-search.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
-import { orphanTreatment, PreviousAnnouncers, type Neighbourly } from './orphan-treatment.ts'
+import { orphanTreatment, PreviousVipOwners, type Neighbourly } from './orphan-treatment.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { SilentFlows } from './silent-flows.ts'
@@ -118,7 +118,7 @@ export class FlowHandoff {
   readonly #heardEnds: EndHearer
   readonly #silent: SilentFlows
   readonly #search: OrphanSearch
-  readonly #previous: PreviousAnnouncers
+  readonly #previous: PreviousVipOwners
   readonly #vanished: VanishedClients
   readonly #endings: (() => void)[]
   readonly #resumed: Set<string>
@@ -184,7 +184,7 @@ export class FlowHandoff {
       random: Math.random,
       complain: (error) => this.#complain(error, 'orphans'),
     })
-    this.#previous = new PreviousAnnouncers(options.neighbours)
+    this.#previous = new PreviousVipOwners(options.neighbours)
     this.#vanished = new VanishedClients({
       engine,
       self: () => options.view().self.index,
@@ -211,10 +211,10 @@ export class FlowHandoff {
    * a planned transfer, call it and wait for `isPulled` before claiming the VIP. After a crash, call it and claim
    * immediately; flow misses are held in the meantime.
    */
-  begin(address: string, epoch: number, previous?: PreviousAnnouncer): void {
+  begin(address: string, epoch: number, previous?: PreviousVipOwner): void {
     const nowMs = this.#options.now()
     this.#seeMembers()
-    const before = previous ?? this.#options.view().deadAnnouncerOf(address)
+    const before = previous ?? this.#options.view().deadVipOwnerOf(address)
     if (this.#pulls.begin(address, epoch, before, nowMs)) {
       // Flow entries kept across a daemon restart are still valid, unless another node owned the address in between.
       const isResumed = this.#resumed.delete(address) && before === undefined

@@ -1,7 +1,7 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
-import type { PreviousAnnouncer } from '../addresses/claims.ts'
+import type { PreviousVipOwner } from '../addresses/claims.ts'
 import type { ClusterPicture } from '../control/picture.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 
@@ -21,7 +21,7 @@ export interface HandoffView {
   /** Whether an address is the alias of this node's IP, which cannot fail over. */
   isOwn: (address: string) => boolean
   /** Returns the previous owner of a VIP, if that node is dead. */
-  deadAnnouncerOf: (address: string) => PreviousAnnouncer | undefined
+  deadVipOwnerOf: (address: string) => PreviousVipOwner | undefined
   /** Whether an address is a service address or a node's own address, and therefore not a valid client address. */
   isOurs: (address: number) => boolean
   /** Returns the 16-byte IPv6 service address for an address number. */
@@ -50,10 +50,10 @@ function handoffView({ known, addresses, self, links }: ClusterPicture): Handoff
   }
   const rows = new Map(addresses.map((row) => [row.address, row]))
   const others = new Map(
-    addresses.map(({ address, announcers, isAnycast }) => [
+    addresses.map(({ address, vipOwners, isAnycast }) => [
       ipNumber(address),
       // Any node may have been the entry node for an anycast flow, even if it has withdrawn its route since.
-      (isAnycast === true ? known.map(({ member }) => member) : announcers)
+      (isAnycast === true ? known.map(({ member }) => member) : vipOwners)
         .filter(({ self: isSelf, status }) => !isSelf && (status === 'alive' || status === 'suspect'))
         .map(({ record }) => record.id),
     ]),
@@ -71,7 +71,7 @@ function handoffView({ known, addresses, self, links }: ClusterPicture): Handoff
       const row = rows.get(address)
       return row?.own !== undefined && row.homes.some((home) => home.self)
     },
-    deadAnnouncerOf(address) {
+    deadVipOwnerOf(address) {
       const gone = rows.get(address)?.gone
       return gone?.status === 'dead' ? { id: gone.record.id, name: gone.record.name, why: 'dead' } : undefined
     },

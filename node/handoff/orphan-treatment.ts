@@ -17,7 +17,7 @@ export interface TreatmentFacts {
   nowMs: number
   view: Pick<HandoffView, 'isAnycast' | 'isOwn' | 'indexOf'>
   pulls: PullTracker
-  previous: PreviousAnnouncers
+  previous: PreviousVipOwners
   /** Whether any peer is alive. `isAlone` is true if there are no peers or all have left. */
   isAnyLiving: boolean
   isAlone: boolean
@@ -80,7 +80,7 @@ interface Watched {
  * sockets, and flow misses may belong to them. A host is probed by ARP every half second while its node is dead and
  * this node owns its VIP.
  */
-export class PreviousAnnouncers {
+export class PreviousVipOwners {
   readonly #neighbours: Neighbourly
   readonly #byMember = new Map<string, Watched>()
 

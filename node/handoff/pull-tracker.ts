@@ -12,7 +12,7 @@
  * the VIP, and the failback starts a full sync anyway.
  */
 import type { Member } from '../../gossip/types.ts'
-import type { PreviousAnnouncer } from '../addresses/claims.ts'
+import type { PreviousVipOwner } from '../addresses/claims.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 
 /** Maximum time that flow misses are held during the flow sync of their address, ms. */
@@ -39,7 +39,7 @@ export interface Pull {
 interface Begun {
   epoch: number
   sinceMs: number
-  previous: PreviousAnnouncer | undefined
+  previous: PreviousVipOwner | undefined
   /** Latest pull by peer, with its outcome and end time. */
   asked: Map<string, { pull: Pull; outcome: 'open' | 'answered' | 'given up'; endedMs: number }>
   isPulled: boolean
@@ -74,7 +74,7 @@ export class PullTracker {
    * Starts the flow sync for an address.
    * @returns false if the sync had already been started
    */
-  begin(address: string, epoch: number, previous: PreviousAnnouncer | undefined, nowMs: number): boolean {
+  begin(address: string, epoch: number, previous: PreviousVipOwner | undefined, nowMs: number): boolean {
     const begun = this.#begun.get(address)
     if (begun === undefined) {
       this.#begun.set(address, { epoch, sinceMs: nowMs, previous, asked: new Map(), isPulled: false })
@@ -101,7 +101,7 @@ export class PullTracker {
     return this.#begun.has(address)
   }
 
-  previousOf(address: string): PreviousAnnouncer | undefined {
+  previousOf(address: string): PreviousVipOwner | undefined {
     return this.#begun.get(address)?.previous
   }
 

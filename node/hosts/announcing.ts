@@ -17,8 +17,8 @@ export interface Announcing {
   wrong?: { text: string; tone: Tone }
 }
 
-export function announcing({ announcer, anycast, homes, inner }: AddressJson): Announcing {
-  const by = anycast ?? (announcer === null ? [] : [announcer])
+export function announcing({ announcer: vipOwner, anycast, homes, inner }: AddressJson): Announcing {
+  const by = anycast ?? (vipOwner === null ? [] : [vipOwner])
   // In node-IP mode, clients still reach the host while its daemon is down.
   if (by.length === 0 && inner !== undefined) {
     const text = `${someOf(homes)} only, daemon down`
@@ -36,7 +36,7 @@ export function announcing({ announcer, anycast, homes, inner }: AddressJson): A
 
 /** Formats a VIP's status line: `h2, preferred owner h1, epoch 4, for 12.0 s (reason)` */
 export function announcingText(address: AddressJson): string {
-  const { anycast, announcer, epoch, forMs, why } = address
-  const claim = anycast === undefined && announcer !== null ? `, epoch ${epoch}` : ''
+  const { anycast, announcer: vipOwner, epoch, forMs, why } = address
+  const claim = anycast === undefined && vipOwner !== null ? `, epoch ${epoch}` : ''
   return `${announcing(address).text}${claim}, for ${duration(forMs)}${why === '' ? '' : ` (${why})`}`
 }

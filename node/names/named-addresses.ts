@@ -13,7 +13,7 @@
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { wanConfig } from '../../gossip/config.ts'
 import type { Member } from '../../gossip/types.ts'
-import type { AnnouncedAddress } from '../addresses/announcers.ts'
+import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { isClaimed, segmentsFor, shownAddress, successors } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
@@ -26,7 +26,7 @@ const ACCUSERS_MIN = 2
 /** Grace period for a VIP without an owner during a failover. */
 const MOVING_MS = 500
 
-export type NameableAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'announcers' | 'gone' | 'sinceMs'>
+export type NameableAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'vipOwners' | 'gone' | 'sinceMs'>
 
 /** The derived state of a node that DNS selection needs. */
 export interface NameableHost {
@@ -68,8 +68,8 @@ export function namedAddresses(picture: Nameable, before: ReadonlySet<string>): 
     isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true
   const answers = (row: NameableAddress): boolean => {
     if (row.own !== undefined) return row.homes.some(serves)
-    if (row.announcers.some(isThere)) return true
-    const isMoving = row.announcers.length > 0 || nowMs - row.sinceMs < MOVING_MS
+    if (row.vipOwners.some(isThere)) return true
+    const isMoving = row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS
     return isMoving && before.has(row.address) && canMove(row, members)
   }
   const stays = (row: NameableAddress): boolean =>
@@ -83,7 +83,7 @@ export function namedAddresses(picture: Nameable, before: ReadonlySet<string>): 
 
 /** Whether the address can fail over to another node. */
 function canMove(row: NameableAddress, members: readonly Member[]): boolean {
-  const segments = segmentsFor(row, row.announcers[0] ?? row.gone)
+  const segments = segmentsFor(row, row.vipOwners[0] ?? row.gone)
   // The order of the successors does not matter.
   return isClaimed(row) && successors(row, segments, members, () => 0).length > 0
 }

@@ -148,9 +148,9 @@ export class Survey {
     const { published } = traceRequest(flow)
     const address = published.ipv6 ?? formatAddress(published.address)
     const { addresses, name } = this.#of.status()
-    const { announcer = null, anycast = [] } = addresses.find((one) => one.address === address) ?? {}
+    const { announcer: vipOwner = null, anycast = [] } = addresses.find((one) => one.address === address) ?? {}
     // With anycast, routers may send the flow to any node that announces the VIP.
-    const peer = this.#peerOf(host ?? announcer ?? (anycast.includes(name) ? name : anycast[0]))
+    const peer = this.#peerOf(host ?? vipOwner ?? (anycast.includes(name) ? name : anycast[0]))
     return { host: peer.name, facts: await this.#only(peer, 'trace', flow) }
   }
 

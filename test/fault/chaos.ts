@@ -9,7 +9,7 @@ import { chaosSteps, describeStep, SURVIVORS, type Step } from './chaos-plan.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
 import { pause, type FaultCluster } from './cluster.ts'
 import { MemoryWatch, type MemoryGrowth } from './memory-watch.ts'
-import { announcers } from './runner.ts'
+import { vipOwners } from './runner.ts'
 import { wrongResets, type WrongReset } from './wire/verdicts.ts'
 import type { SteadyEnded } from '../../lab/load/steady.ts'
 
@@ -89,7 +89,7 @@ export async function chaos(
         bad.push(wordsOf(error))
       }
       await pause(step.pauseMs)
-      const seen = announcers(cluster, sinceMs)
+      const seen = vipOwners(cluster, sinceMs)
       overlapAfterHealMs = Math.max(overlapAfterHealMs, seen.afterHealMs)
       bad.push(...seen.words)
       const losses = lossesOf(client, cluster.absences)

@@ -81,7 +81,7 @@ function judge(
     const way = flow.closed ? 'by its client' : 'not by its client'
     problems.push(`a RST by ${port} for ${from} to client port ${toPort} served by ${host}, ${end}, ${way}`)
   }
-  const { outside, afterHealMs, words } = announcers(cluster, startedMs)
+  const { outside, afterHealMs, words } = vipOwners(cluster, startedMs)
   problems.push(...words)
   const present = (host: string) => !absentBetween(absences, host, startedMs, Infinity)
   return {
@@ -102,7 +102,7 @@ function judge(
 }
 
 /** Overlaps of announcers: how often, and for how long after a healing, more than one host answered ARP for an address. */
-export function announcers(
+export function vipOwners(
   cluster: FaultCluster,
   sinceMs: number,
 ): { outside: number; afterHealMs: number; words: string[] } {

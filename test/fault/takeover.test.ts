@@ -66,7 +66,7 @@ async function untilHome(): Promise<void> {
     async () => {
       const states = await Promise.all(lab.hosts.map(({ name: host }) => lab.status(host)))
       return states.every(({ addresses }) =>
-        addresses.every(({ announcer, homes }) => homes.length === 1 && homes[0] === announcer),
+        addresses.every(({ announcer: vipOwner, homes }) => homes.length === 1 && homes[0] === vipOwner),
       )
     },
     Boolean,

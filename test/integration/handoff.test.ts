@@ -38,7 +38,7 @@ afterEach(async () => {
 })
 
 /** Host whose daemon announces the address. */
-async function announcer(): Promise<string> {
+async function vipOwner(): Promise<string> {
   const announces = async (host: string): Promise<boolean> => {
     const status = await lab.status(host).catch(() => undefined)
     return status?.announces.includes(address) ?? false
@@ -104,21 +104,21 @@ function watchResets(): { seen: () => string[]; stop: () => void } {
 
 describe("when the VIP owner's daemon is killed, its connections", () => {
   it('survive failover and failback', async () => {
-    const first = await announcer()
+    const first = await vipOwner()
     const recorded = await flowsOnAll()
     const before = recorded.flows.at(-1)!
     const resets = watchResets()
     await sleep(500)
     await lab.killDaemon(first, 'SIGKILL')
     const second = first === 'h1' ? 'h2' : 'h1'
-    expect(await announcer()).toBe(second)
+    expect(await vipOwner()).toBe(second)
     await allGoOn(recorded, resets)
     expect(recorded.flows.at(-1)!.byHost, 'where they were').toEqual(before.byHost)
     expect(logLines(lab, second).filter(({ event }) => event === 'pulled').length).toBeGreaterThan(0)
 
     await lab.startDaemon(first)
     await agreed(lab, ['h1', 'h2', 'h3', 'h4'])
-    await announcer()
+    await vipOwner()
     await allGoOn(recorded, resets)
     resets.stop()
     await recorded.end()
@@ -129,7 +129,7 @@ describe("when the VIP owner's daemon is killed, its connections", () => {
     const recorded = await flowsOnAll()
     const resets = watchResets()
     await sleep(500)
-    const host = await announcer()
+    const host = await vipOwner()
     await lab.killDaemon(host, 'SIGKILL')
     await lab.startDaemon(host)
     await agreed(lab, ['h1', 'h2', 'h3', 'h4'])

@@ -38,7 +38,7 @@ type Numbers = Readonly<Record<string, { here: number; sentOn: number }>>
 /** Numbers by the client: where its open connections are served, and which host their packets meet first. */
 async function counted(hosts: readonly string[]): Promise<Numbers> {
   const { addresses } = await lab.status(hosts[0]!)
-  const announcer = new Map(addresses.map((row) => [row.address, row.announcer]))
+  const vipOwner = new Map(addresses.map((row) => [row.address, row.announcer]))
   const open = clients.now().filter(({ end }) => end === '')
   expect(open.every(({ host }) => host !== '')).toBe(true)
   return Object.fromEntries(
@@ -46,7 +46,7 @@ async function counted(hosts: readonly string[]): Promise<Numbers> {
       name,
       {
         here: open.filter(({ host }) => host === name).length,
-        sentOn: open.filter(({ host, address }) => host !== name && announcer.get(address) === name).length,
+        sentOn: open.filter(({ host, address }) => host !== name && vipOwner.get(address) === name).length,
       },
     ]),
   )

@@ -2,7 +2,7 @@
 import { MEMBERS_MAX, readEngineState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
 import type { EnginePaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
-import { Announcers } from '../../node/addresses/announcers.ts'
+import { VipOwners } from '../../node/addresses/vip-owners.ts'
 import type { DoubtedClaims } from '../../node/addresses/claims.ts'
 import { parseConfig } from '../../node/config/config.ts'
 import { parseIpBlock } from '../../node/config/ip.ts'
@@ -32,7 +32,7 @@ export function memoryOf(changes: Partial<Memory> = {}): Memory {
   return {
     index: new MemberIndex(MEMBERS_MAX),
     history: new MemberHistory(-1_000_000, 10_000),
-    announcers: new Announcers(byName),
+    vipOwners: new VipOwners(byName),
     leases: { isReturning: () => false },
     hashes: (id) => [id.length, id.charCodeAt(id.length - 1)],
     rendezvous: byName,

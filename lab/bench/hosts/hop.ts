@@ -23,7 +23,7 @@ const WARM_UP_PAIRS = 3
  * How long h2 reports its local flows to a new VIP owner. The reports would include bare hop flows, which h1 never sees
  * close. If the client reused such a port, h1 would not count a new flow.
  */
-const ANNOUNCER_NEW_MS = 15_000
+const VIP_OWNER_NEW_MS = 15_000
 
 interface HopRaw {
   name: string
@@ -38,7 +38,7 @@ export async function benchHop(context: RunContext): Promise<BenchResult> {
     const spec = { segments: 1, hostsPerSegment: 2, policy: 'router', addressing: mode, server: NGINX_SERVER } as const
     await inLab(context, spec, (lab) =>
       withBareHop(lab, mode, async (hop) => {
-        await pauseRun(context, ANNOUNCER_NEW_MS)
+        await pauseRun(context, VIP_OWNER_NEW_MS)
         for (const perGet of [false, true]) raw.push(await measure(context, lab, hop, mode, perGet))
       }),
     )

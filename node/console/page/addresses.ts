@@ -32,14 +32,14 @@ export function Addresses({ cluster }: { cluster: ClusterJson }): View {
     empty: 'No service addresses are configured.',
     columns: [
       { title: 'Address', key: ({ address }) => address, cell: ({ address }) => h(AddressLink, { address }) },
-      { title: 'Owner', key: ({ announcer }) => announcer ?? '', cell: (one) => h(Announcer, { one }) },
+      { title: 'Owner', key: ({ announcer: vipOwner }) => vipOwner ?? '', cell: (one) => h(VipOwner, { one }) },
       { title: 'Duration', isNumber: true, key: ({ forMs }) => forMs, cell: ({ forMs }) => duration(forMs) },
       { title: 'Reason', cell: ({ why }) => why },
     ],
   })
 }
 
-function Announcer({ one }: { one: AddressJson }): View {
+function VipOwner({ one }: { one: AddressJson }): View {
   const { by, wrong } = announcing(one)
   return h(
     'span',
@@ -70,7 +70,7 @@ export function AddressPage({ address, cluster, events, connection }: AddressPag
       h(Facts, {
         facts: [
           ['address', h(Copied, { text: address })],
-          ['owner', h(Announcer, { one })],
+          ['owner', h(VipOwner, { one })],
           ['duration', `${duration(one.forMs)}: ${one.why}`],
           ['preferred owners', withCommas(one.homes.map((name) => h(HostLink, { key: name, name })))],
           ...(one.anycast === undefined ? [['epoch', String(one.epoch)] as const] : []),

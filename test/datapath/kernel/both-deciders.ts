@@ -251,7 +251,7 @@ export class BothDeciders {
         { ...publishedAddress(P1), role: 'announcer', orphans, ...anycast },
         random.chance(0.7)
           ? { ...publishedAddress(P2), role: 'other', orphans }
-          : { ...publishedAddress(P2), role: 'former', newAnnouncer: random.one([B, C]), orphans },
+          : { ...publishedAddress(P2), role: 'former', newVipOwner: random.one([B, C]), orphans },
         ...inner,
       ]
     } finally {

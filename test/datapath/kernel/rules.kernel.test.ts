@@ -94,7 +94,7 @@ it('a flow of a moved VIP keeps generating events while its packets arrive, so t
   h.nowMs += 3_000
   expect(say()).toBe('mac b')
   const [announced, ...others] = h.snapshot.addresses
-  h.change({ addresses: [{ ...announced!, role: 'former', newAnnouncer: C }, ...others] })
+  h.change({ addresses: [{ ...announced!, role: 'former', newVipOwner: C }, ...others] })
   for (let i = 0; i < 10; i++) {
     h.nowMs += 500
     expect(say()).toBe('mac b')

@@ -29,7 +29,7 @@ describe('redirected flows', () => {
   const SECOND_MS = 1_000
 
   /** A cluster in which this host has sent connections to B, and then lost their address to C. */
-  function moved(changes: Partial<SnapshotAddress> = { role: 'former', newAnnouncer: C }) {
+  function moved(changes: Partial<SnapshotAddress> = { role: 'former', newVipOwner: C }) {
     const h = new Harness({ ring: Uint16Array.of(B) })
     for (let port = 1; port <= FLOWS; port++) {
       h.send(tcpPacket({ sourcePort: port }))

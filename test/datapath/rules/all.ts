@@ -1,7 +1,7 @@
 /** Lists all forwarding rule test suites by name. */
 import { coreRules } from './core.ts'
 import { deadFlowRules } from './dead-flows.ts'
-import { formerAnnouncerRules } from './former-announcer.ts'
+import { formerVipOwnerRules } from './former-vip-owner.ts'
 import { fragmentRules } from './fragments.ts'
 import { handshakeRules } from './handshakes.ts'
 import { limitRules } from './limits.ts'
@@ -17,7 +17,7 @@ export const RULES = {
   'dead-flows': deadFlowRules,
   limits: limitRules,
   tunnel: tunnelRules,
-  'former-announcer': formerAnnouncerRules,
+  'former-announcer': formerVipOwnerRules,
   fragments: fragmentRules,
   udp: udpRules,
   quic: quicRules,

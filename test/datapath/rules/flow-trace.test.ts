@@ -61,7 +61,7 @@ type Step =
   | { do: 'replace' }
   | { do: 'table'; change: Partial<SnapshotTable> }
   | { do: 'lease'; fresh: boolean }
-  | { do: 'role'; newAnnouncer: number | undefined }
+  | { do: 'role'; newVipOwner: number | undefined }
   | { do: 'import'; clientPort: number; destination: number }
   | { do: 'orphans'; orphans: SnapshotAddress['orphans'] }
   | { do: 'deny'; clientPort: number }
@@ -101,7 +101,7 @@ const other: fc.Arbitrary<Step> = fc.oneof(
     ),
   }),
   fc.record({ do: fc.constant('lease' as const), fresh: fc.boolean() }),
-  fc.record({ do: fc.constant('role' as const), newAnnouncer: fc.constantFrom(undefined, B, C, SELF, 9) }),
+  fc.record({ do: fc.constant('role' as const), newVipOwner: fc.constantFrom(undefined, B, C, SELF, 9) }),
   fc.record({
     do: fc.constant('import' as const),
     clientPort: fc.integer({ min: 40_000, max: 40_005 }),
@@ -187,9 +187,9 @@ function run(h: Harness, step: Step): void {
       break
     case 'role': {
       const [first, ...others] = h.snapshot.addresses
-      const { newAnnouncer } = step
+      const { newVipOwner } = step
       const role =
-        newAnnouncer === undefined ? ({ role: 'announcer' } as const) : { role: 'former' as const, newAnnouncer }
+        newVipOwner === undefined ? ({ role: 'announcer' } as const) : { role: 'former' as const, newVipOwner }
       h.change({ addresses: [{ address: first!.address, orphans: first!.orphans, ...role }, ...others] })
       break
     }

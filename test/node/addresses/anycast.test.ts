@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord, MemberStatus } from '../../../gossip/types.ts'
 import { announcedByRoutes, type AnnouncingHost } from '../../../node/addresses/anycast.ts'
-import { announcedByOne, publishedView, sharedAddresses } from '../../../node/addresses/claims.ts'
+import { floatingVips, publishedView, sharedAddresses } from '../../../node/addresses/claims.ts'
 import { parseIpBlock } from '../../../node/config/ip.ts'
 import { memberOf } from '../members.ts'
 import { pictureOf } from '../pictures.ts'
@@ -18,14 +18,14 @@ describe('an anycast address', () => {
     const members = [self, memberOf('h2', routes(true))]
     const { addresses } = view(...members)
     expect(addresses).toMatchObject([{ address: A, isAnycast: true }])
-    expect(announcedByOne(addresses)).toEqual([])
+    expect(floatingVips(addresses)).toEqual([])
     expect(sharedAddresses(addresses, members)).toEqual([A])
     expect(sharedAddresses(view(self).addresses, [self])).toEqual([])
   })
 
   it('is a floating VIP as long as one of its nodes answers ARP for it', () => {
     const { addresses } = view(self, memberOf('h2', { homes: [A] }))
-    expect(announcedByOne(addresses)).toMatchObject([{ address: A }])
+    expect(floatingVips(addresses)).toMatchObject([{ address: A }])
   })
 
   const serving: AnnouncingHost = { isLeaving: false, canTake: true }

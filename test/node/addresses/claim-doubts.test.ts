@@ -11,7 +11,7 @@ const OUTAGE_MS_MAX = 3_000
 
 async function settled(seed: number, size = 5): Promise<TakeoverNetwork> {
   const net = await TakeoverNetwork.create(seed, size)
-  const isHome = () => net.hosts.every(({ index }) => net.announcers(addressOf(index)).join() === String(index))
+  const isHome = () => net.hosts.every(({ index }) => net.vipOwners(addressOf(index)).join() === String(index))
   expect(net.run(5_000, isHome)).toBe(true)
   net.run(1_000)
   return net
@@ -85,7 +85,7 @@ describe('a claim without ARP replies', () => {
         expect(longestMs, `seed ${seed}`).toBeLessThan(OUTAGE_MS_MAX + 1_000)
         net.restart(0)
         expect(outage(net, P0, 20_000).longestMs).toBeLessThan(OUTAGE_MS_MAX)
-        expect(net.announcers(P0), 'its home is back').toEqual([0])
+        expect(net.vipOwners(P0), 'its home is back').toEqual([0])
       }
     },
   )
@@ -94,7 +94,7 @@ describe('a claim without ARP replies', () => {
     const net = await settled(7)
     const many = Array.from({ length: 80 }, (_, i) => `10.1.9.${i + 11}`)
     net.publish(0, [P0, ...many])
-    expect(net.run(5_000, () => many.every((address) => net.announcers(address).join() === '0'))).toBe(true)
+    expect(net.run(5_000, () => many.every((address) => net.vipOwners(address).join() === '0'))).toBe(true)
     net.run(1_000)
     const sent = net.host(0).takeover.counts.probesSent
     net.host(4).refusal = 'no'
@@ -120,7 +120,7 @@ describe('a node whose ARP replies are lost', () => {
     expect(heir).toBeGreaterThan(0)
     expect(outage(net, P0, 10_000).seen).toEqual(new Set([String(heir)]))
     net.arpDropped.clear()
-    expect(net.run(60_000, () => net.announcers(P0).join() === '0')).toBe(true)
+    expect(net.run(60_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
     expect(outage(net, P0, 120_000).seen).toEqual(new Set(['0']))
   })
 })
@@ -158,7 +158,7 @@ describe('a correct owner keeps its VIP', () => {
     net.isHooked = true
     for (const { index } of net.hosts) net.arpDropped.add(index)
     net.run(60_000)
-    expect(net.announcers(P0)).toEqual([0])
+    expect(net.vipOwners(P0)).toEqual([0])
     expect(none(net)).toEqual([])
   })
 })

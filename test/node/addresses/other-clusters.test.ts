@@ -1,11 +1,11 @@
 import { expect, it } from 'vitest'
-import type { ForeignAnnouncer } from '../../../datapath/paths/greetings.ts'
+import type { ForeignAnycastHost } from '../../../datapath/paths/greetings.ts'
 import { GREET_MS, OtherClusters } from '../../../node/addresses/other-clusters.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 
 function watch() {
-  const state = { anycast: ['203.0.113.10', '2001:db8::10'], came: [] as ForeignAnnouncer[], greeted: [] as number[] }
+  const state = { anycast: ['203.0.113.10', '2001:db8::10'], came: [] as ForeignAnycastHost[], greeted: [] as number[] }
   const warnings = new Warnings()
   const logged: string[] = []
   const others = new OtherClusters({

@@ -45,7 +45,7 @@ export function mend({ net, story }: Life): void {
 /** Addresses that are not announced by exactly their home. */
 export function astray({ net }: Life): string[] {
   return net.hosts.flatMap(({ index }) => {
-    const owners = net.announcers(addressOf(index))
+    const owners = net.vipOwners(addressOf(index))
     return owners.length === 1 && owners[0] === index
       ? []
       : [`${addressOf(index)}: ${owners.join(' and ') || 'nobody'}`]
@@ -133,7 +133,7 @@ class Watch {
     const { net, violations } = this.#life
     for (const { index } of net.hosts) {
       const address = addressOf(index)
-      const owners = net.announcers(address)
+      const owners = net.vipOwners(address)
       if (owners.length > 1) this.#several(address, owners)
     }
     const claims = net.hosts.flatMap(({ index, events }) =>

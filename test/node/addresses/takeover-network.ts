@@ -117,13 +117,13 @@ export class TakeoverNetwork {
   }
 
   /** Hosts whose engines answer ARP for an address. */
-  announcers(address: string): number[] {
+  vipOwners(address: string): number[] {
     return this.hosts.filter((host) => this.#answers(host) && host.announced.has(address)).map(({ index }) => index)
   }
 
   /** Hosts whose engines answer ARP for an address, and can be heard. */
   answering(address: string): number[] {
-    return this.announcers(address).filter((index) => !this.arpDropped.has(index))
+    return this.vipOwners(address).filter((index) => !this.arpDropped.has(index))
   }
 
   /** Runs the network; a host looks within a millisecond at every change in its view, as at events. */

@@ -87,7 +87,7 @@ it('a connectivity test needs a real ARP reply, while any ARP packet shows that 
   const picture: ClaimPicture = {
     version: 1,
     members: membership.list,
-    addresses: [{ address, homes: [home], announcers: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
+    addresses: [{ address, homes: [home], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
     unsure: false,
     lastExchangeAgeMs: 1,
     links: { claimLinks: [LINK] },

@@ -19,13 +19,13 @@ async function settled(seed: number, size = 5, homeOf = addressOf): Promise<Take
 
 /** Whether each host announces its own address, and nobody else does. */
 function isHome(net: TakeoverNetwork, homeOf = addressOf): boolean {
-  return net.hosts.every(({ index }) => net.announcers(homeOf(index)).join() === String(index))
+  return net.hosts.every(({ index }) => net.vipOwners(homeOf(index)).join() === String(index))
 }
 
 /** Runs until exactly one host other than 0 announces host 0's address. @returns how long that took, ms */
 function takenAfter(net: TakeoverNetwork, withinMs: number, address = P0): number {
   const fromMs = net.nowMs
-  expect(net.run(withinMs, () => net.announcers(address).length === 1 && net.announcers(address)[0] !== 0)).toBe(true)
+  expect(net.run(withinMs, () => net.vipOwners(address).length === 1 && net.vipOwners(address)[0] !== 0)).toBe(true)
   return net.nowMs - fromMs
 }
 
@@ -33,7 +33,7 @@ function takenAfter(net: TakeoverNetwork, withinMs: number, address = P0): numbe
 function seen(net: TakeoverNetwork, address: string, ms: number): Set<string> {
   const sets = new Set<string>()
   net.run(ms, () => {
-    sets.add(net.announcers(address).join(' and '))
+    sets.add(net.vipOwners(address).join(' and '))
     return false
   })
   return sets
@@ -49,7 +49,7 @@ function takeover(homeOf: typeof addressOf): void {
     const net = await settled(1, 5, homeOf)
     net.killDaemon(0)
     expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
-    const [heir] = net.announcers(home)
+    const [heir] = net.vipOwners(home)
     expect(seen(net, home, 10_000), 'and nobody else ever').toEqual(new Set([String(heir)]))
     expect(net.host(heir!).takeover.ownClaim(home)).toMatchObject({
       epoch: 2,
@@ -99,7 +99,7 @@ function takeover(homeOf: typeof addressOf): void {
     const pulled = net.hosts.filter(({ tracker }) => tracker.isPulled(home, net.nowMs))
     net.strangers.delete(home)
     expect(takenAfter(net, 2_000, home)).toBeGreaterThan(0)
-    const [heir] = net.announcers(home)
+    const [heir] = net.vipOwners(home)
     expect(pulled.map(({ index }) => index)).toContain(heir)
     expect(seen(net, home, 5_000), 'and nobody else ever').toEqual(new Set([String(heir)]))
     expect(net.hosts.flatMap(({ index }) => events(net, index, 'not-claimed'))).toEqual([])
@@ -118,7 +118,7 @@ function takeover(homeOf: typeof addressOf): void {
         net.strangers.delete(home)
         // One member's turn is over before the next one's begins, or two would claim at once.
         expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
-        heirs.add(net.announcers(home).join(' and '))
+        heirs.add(net.vipOwners(home).join(' and '))
       }
       expect(heirs.size, [...heirs].join(', ')).toBe(1)
     },
@@ -131,7 +131,7 @@ function takeover(homeOf: typeof addressOf): void {
     net.unplug(2)
     takenAfter(net, 6_000, home)
     net.run(2_000)
-    for (const index of [0, 1, 2]) expect(net.announcers(homeOf(index)), homeOf(index)).toHaveLength(1)
+    for (const index of [0, 1, 2]) expect(net.vipOwners(homeOf(index)), homeOf(index)).toHaveLength(1)
   })
 
   it('does not happen in a gossip partition while the owner answers ARP', { tags: 'long' }, async () => {
@@ -141,20 +141,20 @@ function takeover(homeOf: typeof addressOf): void {
     const told = [1, 2, 3, 4].flatMap((index) => events(net, index, 'not-claimed').map(({ event }) => event))
     expect(told.filter(({ address }) => address === home)).not.toEqual([])
     expect(told[0]).toMatchObject({ member: 'h000', why: 'h000 answers ARP for the VIP' })
-    for (const index of [1, 2, 3, 4]) expect(net.announcers(homeOf(index)), 'nor by host 0').toEqual([index])
+    for (const index of [1, 2, 3, 4]) expect(net.vipOwners(homeOf(index)), 'nor by host 0').toEqual([index])
   })
 
   it('is left to the next candidate by a node whose neighbors do not reply', async () => {
     const net = await settled(10, 5, homeOf)
     net.killDaemon(0)
     const first = takenAfter(net, 2_000, home)
-    const [heir] = net.announcers(home)
+    const [heir] = net.vipOwners(home)
     const again = await settled(10, 5, homeOf)
     // The heir's port fails in a way that only the heir does not notice: it is suspect when host 0 dies.
     again.unplug(heir!)
     again.killDaemon(0)
     expect(takenAfter(again, 6_000, home)).toBeGreaterThanOrEqual(first)
-    expect(again.announcers(home)).not.toEqual([heir])
+    expect(again.vipOwners(home)).not.toEqual([heir])
   })
 }
 
@@ -171,7 +171,7 @@ describe('a node at its claim limit', () => {
     net.restart(0, many(10))
     net.restart(1, many(11))
     const all = net.accepted
-    const isAnnounced = () => all.every((address) => net.announcers(address).length === 1)
+    const isAnnounced = () => all.every((address) => net.vipOwners(address).length === 1)
     expect(net.run(10_000, isAnnounced)).toBe(true)
     net.run(2_000)
     net.killDaemon(0)
@@ -180,7 +180,7 @@ describe('a node at its claim limit', () => {
     expect(isAnnounced()).toBe(true)
     const held = [1, 2].map((index) => net.host(index).takeover.claims.length)
     expect(held.map((count) => count <= CLAIMS_MAX)).toEqual([true, true])
-    expect(many(11).every((address) => net.announcers(address)[0] === 1)).toBe(true)
+    expect(many(11).every((address) => net.vipOwners(address)[0] === 1)).toBe(true)
 
     net.killDaemon(2)
     net.run(5_000)
@@ -193,7 +193,7 @@ describe('a node at its claim limit', () => {
     net.accepted = [...all, one]
     net.publish(1, [...many(11), one])
     net.run(5_000)
-    expect(net.announcers(one), 'another one of its own').toEqual([1])
+    expect(net.vipOwners(one), 'another one of its own').toEqual([1])
     expect(net.host(1).takeover.claims).toHaveLength(CLAIMS_MAX)
   })
 })
@@ -203,10 +203,10 @@ describe('the preferred owner', () => {
     const net = await settled(11)
     net.killDaemon(0)
     takenAfter(net, 2_000)
-    const [heir] = net.announcers(P0)
+    const [heir] = net.vipOwners(P0)
     net.restart(0)
     const sets = seen(net, P0, 6_000)
-    expect(net.announcers(P0)).toEqual([0])
+    expect(net.vipOwners(P0)).toEqual([0])
     expect([...sets].toSorted()).toEqual(['', '0', String(heir)])
     expect(net.host(0).takeover.ownClaim(P0)).toMatchObject({ epoch: 3, reason: 'returned' })
     expect(net.host(heir!).takeover.formers.get(P0)).toBe(net.cluster.host(0).id)
@@ -237,7 +237,7 @@ describe('the preferred owner', () => {
     const net = await settled(12)
     net.killDaemon(0)
     takenAfter(net, 2_000)
-    const [heir] = net.announcers(P0)
+    const [heir] = net.vipOwners(P0)
     net.host(heir!).takeover.release = () => 'no'
     net.restart(0)
     expect(seen(net, P0, 6_000), 'a refusal is no silence').toEqual(new Set([String(heir)]))
@@ -251,8 +251,8 @@ describe('the preferred owner', () => {
     net.strangers.set(printer, '02:00:00:00:99:99')
     net.restart(0, [P0, printer])
     net.run(5_000)
-    expect(net.announcers(P0)).toEqual([0])
-    expect(net.announcers(printer)).toEqual([])
+    expect(net.vipOwners(P0)).toEqual([0])
+    expect(net.vipOwners(printer)).toEqual([])
     expect(net.host(0).takeover.warnings).toEqual([
       `VIP ${printer} is not announced: another host (02:00:00:00:99:99) already answers ARP for it`,
     ])
@@ -262,7 +262,7 @@ describe('the preferred owner', () => {
     net.strangers.clear()
     net.run(5_000)
     expect(listed()).toEqual([P0, printer])
-    expect(net.announcers(printer)).toEqual([0])
+    expect(net.vipOwners(printer)).toEqual([0])
     expect(net.host(0).takeover.warnings).toEqual([])
   })
 
@@ -270,12 +270,12 @@ describe('the preferred owner', () => {
     const net = await settled(14)
     net.drain(0, true)
     takenAfter(net, 3_000)
-    const [heir] = net.announcers(P0)
+    const [heir] = net.vipOwners(P0)
     expect(net.host(heir!).takeover.ownClaim(P0)).toMatchObject({ epoch: 2, reason: 'drained' })
     expect(net.host(0).takeover.claims).toEqual([])
     expect(seen(net, P0, 10_000)).toEqual(new Set([String(heir)]))
     net.drain(0, false)
-    expect(net.run(5_000, () => net.announcers(P0).join() === '0')).toBe(true)
+    expect(net.run(5_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
   })
 
   it('while draining, takes back a VIP that would have no owner, and hands it over again later', async () => {
@@ -285,11 +285,11 @@ describe('the preferred owner', () => {
     const all = [0, 1, 2].map(addressOf)
     net.killDaemon(1)
     net.run(5_000)
-    expect(all.map((address) => net.announcers(address).join())).toEqual(['2', '2', '2'])
+    expect(all.map((address) => net.vipOwners(address).join())).toEqual(['2', '2', '2'])
     net.killDaemon(2)
-    expect(net.run(5_000, () => all.every((address) => net.announcers(address).join() === '0'))).toBe(true)
+    expect(net.run(5_000, () => all.every((address) => net.vipOwners(address).join() === '0'))).toBe(true)
     net.restart(1)
-    expect(net.run(10_000, () => all.every((address) => net.announcers(address).join() === '1'))).toBe(true)
+    expect(net.run(10_000, () => all.every((address) => net.vipOwners(address).join() === '1'))).toBe(true)
   })
 
   it('does not keep requesting the VIP while its announce hook fails', { tags: 'long' }, async () => {
@@ -297,7 +297,7 @@ describe('the preferred owner', () => {
     net.brokenHooks.add(0)
     net.killDaemon(0)
     takenAfter(net, 2_000)
-    const [heir] = net.announcers(P0)
+    const [heir] = net.vipOwners(P0)
     net.restart(0)
     net.run(20_000)
     const { claims } = net.host(0).takeover.counts
@@ -305,10 +305,10 @@ describe('the preferred owner', () => {
     const { length } = events(net, 0, 'given-up')
     expect(seen(net, P0, 600_000).size, 'then somebody else has it for good').toBe(1)
     expect(events(net, 0, 'given-up')).toHaveLength(length)
-    expect(net.announcers(P0)).not.toContain(0)
+    expect(net.vipOwners(P0)).not.toContain(0)
     net.brokenHooks.clear()
     net.host(0).takeover.forgetFailures()
-    expect(net.run(10_000, () => net.announcers(P0).join() === '0')).toBe(true)
+    expect(net.run(10_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
     expect(heir).toBeGreaterThan(0)
   })
 
@@ -320,10 +320,10 @@ describe('the preferred owner', () => {
     expect(seen(net, P0, 10_000)).toEqual(new Set(['0']))
     net.unplug(0)
     takenAfter(net, 4_000)
-    expect(net.announcers(P0), 'the other home comes before all others').toEqual([1])
+    expect(net.vipOwners(P0), 'the other home comes before all others').toEqual([1])
     net.plug(0)
     net.run(10_000)
-    expect(net.announcers(P0), 'and keeps it in its turn').toEqual([1])
+    expect(net.vipOwners(P0), 'and keeps it in its turn').toEqual([1])
   })
 })
 
@@ -332,15 +332,15 @@ describe('an isolated host', () => {
     const net = await settled(16)
     net.unplug(0, !sees)
     net.run(10_000)
-    const [heir] = net.announcers(P0).filter((index) => index !== 0)
+    const [heir] = net.vipOwners(P0).filter((index) => index !== 0)
     expect(heir).toBeDefined()
     net.plug(0)
     for (const other of [1, 2, 3, 4]) {
-      expect(net.announcers(addressOf(other))).toEqual([other])
+      expect(net.vipOwners(addressOf(other))).toEqual([other])
     }
     const started = net.nowMs
     expect(
-      net.run(3_000, () => net.announcers(P0).join() === '0'),
+      net.run(3_000, () => net.vipOwners(P0).join() === '0'),
       'one announcer again, the home',
     ).toBe(true)
     expect(net.nowMs - started).toBeLessThan(3_000)
@@ -376,7 +376,7 @@ describe('an isolated host', () => {
     const net = await settled(18)
     for (const other of [1, 2, 3, 4]) net.unplug(other)
     net.run(8_000)
-    for (const { index } of net.hosts) expect(net.announcers(addressOf(index)).includes(0), addressOf(index)).toBe(true)
+    for (const { index } of net.hosts) expect(net.vipOwners(addressOf(index)).includes(0), addressOf(index)).toBe(true)
     expect(net.host(0).takeover.counts.lapses, 'its router answered').toBe(0)
   })
 
@@ -385,8 +385,8 @@ describe('an isolated host', () => {
     net.router = false
     for (const other of [1, 2, 3, 4]) net.unplug(other)
     expect(seen(net, P0, 8_000)).toEqual(new Set(['0', '']))
-    expect(net.announcers(P0)).toEqual([0])
-    expect(net.announcers(addressOf(1))).not.toContain(0)
+    expect(net.vipOwners(P0)).toEqual([0])
+    expect(net.vipOwners(addressOf(1))).not.toContain(0)
   })
 })
 
@@ -420,7 +420,7 @@ describe('two hosts on a segment without a router', () => {
     net.run(8_000)
     for (const index of [0, 1]) expect(net.host(index).takeover.ownClaim(addressOf(1 - index))).toBeUndefined()
     expect(events(net, 1, 'not-claimed').at(-1)!.event).toMatchObject({ address: P0 })
-    expect(net.announcers(addressOf(1)), 'its own it goes on to serve').toEqual([1])
+    expect(net.vipOwners(addressOf(1)), 'its own it goes on to serve').toEqual([1])
   })
 })
 
@@ -434,7 +434,7 @@ describe('epochs', () => {
       takenAfter(net, 3_000)
       if (i === 2) break
       net.restart(0)
-      expect(net.run(8_000, () => net.announcers(P0).join() === '0')).toBe(true)
+      expect(net.run(8_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
       net.run(500)
     }
     const high = net.host(4).takeover.ownClaim(P0)!.epoch
@@ -442,7 +442,7 @@ describe('epochs', () => {
     net.unplug(4, true)
     for (const other of [1, 2, 3]) net.killDaemon(other)
     for (const other of [0, 1, 2, 3]) net.restart(other)
-    expect(net.run(10_000, () => net.announcers(P0).join() === '0')).toBe(true)
+    expect(net.run(10_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
     expect(net.host(0).takeover.ownClaim(P0)!.epoch, 'nobody remembers').toBe(1)
     net.plug(4)
     expect(
@@ -470,11 +470,11 @@ describe('a stalled host', () => {
     const net = await settled(20)
     net.pause(0, 6_000)
     takenAfter(net, 5_000)
-    const [heir] = net.announcers(P0)
+    const [heir] = net.vipOwners(P0)
     net.run(6_000 - 2_500)
     const sets = seen(net, P0, 8_000)
     expect([...sets], 'never both').not.toContain(`0 and ${heir}`)
-    expect(net.announcers(P0)).toEqual([0])
+    expect(net.vipOwners(P0)).toEqual([0])
   })
 })
 
@@ -484,7 +484,7 @@ describe('a partition', () => {
     for (const a of [0, 1]) for (const b of [2, 3, 4]) net.part(a, b)
     net.run(10_000)
     for (const { index } of net.hosts) {
-      const owners = net.announcers(addressOf(index))
+      const owners = net.vipOwners(addressOf(index))
       expect(
         owners.filter((owner) => owner < 2),
         addressOf(index),
@@ -495,7 +495,7 @@ describe('a partition', () => {
       ).toHaveLength(1)
     }
     net.heal()
-    expect(net.run(3_000, () => net.hosts.every(({ index }) => net.announcers(addressOf(index)).length === 1))).toBe(
+    expect(net.run(3_000, () => net.hosts.every(({ index }) => net.vipOwners(addressOf(index)).length === 1))).toBe(
       true,
     )
     net.run(5_000)

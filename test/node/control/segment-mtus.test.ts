@@ -22,7 +22,7 @@ const PLAIN = {
   services: [],
   datapath: configSchema.shape.datapath.parse({}),
 } as const
-const NOBODY = { announcers: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }
+const NOBODY = { vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }
 
 /** MSS that this host, h1, offers from addresses of h2, or nothing where its kernel's own is right. */
 function offered(

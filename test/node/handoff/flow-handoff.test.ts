@@ -105,7 +105,7 @@ class Side {
         isOwn: () => false,
         isOurs: () => false,
         wayTo: () => undefined,
-        deadAnnouncerOf: () => undefined,
+        deadVipOwnerOf: () => undefined,
         publishedIpv6: () => undefined,
       }),
       isAnyUndecided: () => false,

@@ -65,7 +65,7 @@ class Host {
         isOwn: () => false,
         isOurs: () => false,
         wayTo: () => undefined,
-        deadAnnouncerOf: () => undefined,
+        deadVipOwnerOf: () => undefined,
         publishedIpv6: () => undefined,
       }),
       isAnyUndecided: () => false,

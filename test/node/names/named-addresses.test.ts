@@ -90,7 +90,7 @@ describe('a node IP', () => {
     address: home.record.homes[0]!.replace('10.1', '100.64'),
     own: home.record.homes[0]!,
     homes: [home],
-    announcers: [home],
+    vipOwners: [home],
     gone: undefined,
     sinceMs: 0,
   })

@@ -12,7 +12,7 @@ import { createHostSetup } from '../../../datapath/host/host-setup.ts'
 import { boottimeMs, close, interfaceIndex } from '../../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
-import { AnnouncerLinks } from '../../../datapath/tun/announcer-links.ts'
+import { ResponderLinks } from '../../../datapath/tun/responder-links.ts'
 import { openTap } from '../../../datapath/tun/tap.ts'
 import { untilPasses } from '../../patience.ts'
 
@@ -33,7 +33,7 @@ export async function publishIpv6(): Promise<void> {
   const tap = openTap(DEVICE, { seed: 0, workers: 1 })
   const log = { info: () => undefined, warn: () => undefined }
   const setup = createHostSetup({ runtimeDirectory: mkdtempSync('/tmp/ipv6-'), device: DEVICE, log })
-  const links = new AnnouncerLinks(
+  const links = new ResponderLinks(
     { scheduleMs: [0], everyMs: 60_000 },
     sharedCounters(sharedCountersBuffer()).values,
     {

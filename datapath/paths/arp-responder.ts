@@ -25,7 +25,7 @@ import {
 const DEFEND_INTERVAL_MS = 10_000
 
 /** An interface on which VIPs are announced. */
-export interface AnnouncerLink {
+export interface ArpResponderLink {
   mac: Uint8Array
   /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
@@ -129,11 +129,11 @@ export class AnnouncedAddresses {
   }
 }
 
-export class Announcer {
-  readonly #link: AnnouncerLink
+export class ArpResponder {
+  readonly #link: ArpResponderLink
   readonly #addresses: AnnouncedAddresses
 
-  constructor(link: AnnouncerLink, schedule: AnnounceSchedule) {
+  constructor(link: ArpResponderLink, schedule: AnnounceSchedule) {
     this.#link = link
     this.#addresses = new AnnouncedAddresses(schedule)
   }

@@ -10,8 +10,8 @@ import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
 import { gatewaysOf, ipv6GatewaysOf } from '../linux/routes.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
-import { Announcer, type AnnounceSchedule, type ArpOutcome } from '../paths/announcer.ts'
-import { groupsOf, NdAnnouncer } from '../paths/nd-announcer.ts'
+import { ArpResponder, type AnnounceSchedule, type ArpOutcome } from '../paths/arp-responder.ts'
+import { groupsOf, NdpResponder } from '../paths/ndp-responder.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
 
 /** Retry interval after a socket could not be opened. */
@@ -21,7 +21,7 @@ const FRAMES_MAX = 64
 
 interface Speaker {
   socket: NeighbourSocket
-  announcer: {
+  arpResponder: {
     receive(frame: Uint8Array, nowMs: number): ArpOutcome
     restart(nowMs: number): void
     due(nowMs: number): Uint8Array[]
@@ -33,11 +33,11 @@ interface OpenLink {
   link: EngineLink
   /** Addresses that the interface's socket filters currently accept. */
   heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
-  arp: { socket: ArpSocket; announcer: Announcer }
-  nd?: { socket: NdSocket; announcer: NdAnnouncer }
+  arp: { socket: ArpSocket; arpResponder: ArpResponder }
+  nd?: { socket: NdSocket; arpResponder: NdpResponder }
 }
 
-export class AnnouncerLinks {
+export class ResponderLinks {
   readonly #schedule: AnnounceSchedule
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
@@ -85,7 +85,7 @@ export class AnnouncerLinks {
       const socket = new ArpSocket(link.ifindex)
       const { name, mac } = link
       const otherMacs = (): Uint8Array[] => this.#otherMacs(link)
-      const announcer = new Announcer(
+      const arpResponder = new ArpResponder(
         {
           mac,
           // Evaluated on each use, because interfaces come and go.
@@ -99,7 +99,7 @@ export class AnnouncerLinks {
         },
         this.#schedule,
       )
-      this.#list([...this.#open, { link, arp: { socket, announcer } }])
+      this.#list([...this.#open, { link, arp: { socket, arpResponder } }])
     }
     this.#retryMs = Infinity
     this.#ndRetryMs = -Infinity
@@ -121,12 +121,12 @@ export class AnnouncerLinks {
 
   /** Handles up to `FRAMES_MAX` frames from one socket, so that an ARP storm does not starve client packets. */
   answer(index: number, mayAnnounce: boolean, nowMs: number): void {
-    const { socket, announcer } = this.#speakers[index]!
+    const { socket, arpResponder } = this.#speakers[index]!
     for (let i = 0; i < FRAMES_MAX; i++) {
       const frame = socket.receive()
       if (frame === undefined) return
       if (!mayAnnounce) continue
-      const { answer, conflict } = announcer.receive(frame, nowMs)
+      const { answer, conflict } = arpResponder.receive(frame, nowMs)
       if (conflict !== undefined) this.#noteConflict(conflict, nowMs)
       if (answer !== undefined && socket.send(answer)) this.#values[COUNTER.arpAnswers]!++
     }
@@ -154,12 +154,12 @@ export class AnnouncerLinks {
       const { arp, nd } = open
       // Update the socket filters before announcing, so that no request for a new VIP is missed.
       this.#hearOwn(open)
-      arp.announcer.update(this.#ipv4, nowMs)
+      arp.arpResponder.update(this.#ipv4, nowMs)
       this.#send(arp, recreate, nowMs)
       if (nd === undefined) continue
-      nd.announcer.update(this.#ipv6, nowMs)
+      nd.arpResponder.update(this.#ipv6, nowMs)
       // Join the multicast group first, because a solicitation may follow the announcement immediately.
-      if (recreate || nd.announcer.nextMs() <= nowMs) {
+      if (recreate || nd.arpResponder.nextMs() <= nowMs) {
         this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
       }
       this.#send(nd, recreate, nowMs)
@@ -171,7 +171,7 @@ export class AnnouncerLinks {
 
   /** Time of the next announcement or retry; Infinity if there is none. */
   nextMs(): number {
-    return this.#speakers.reduce((next, { announcer }) => Math.min(next, announcer.nextMs()), this.#retryMs)
+    return this.#speakers.reduce((next, { arpResponder }) => Math.min(next, arpResponder.nextMs()), this.#retryMs)
   }
 
   close(): void {
@@ -206,9 +206,9 @@ export class AnnouncerLinks {
     open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
   }
 
-  #send({ socket, announcer }: Speaker, recreate: boolean, nowMs: number): void {
-    if (recreate) announcer.restart(nowMs)
-    for (const frame of announcer.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
+  #send({ socket, arpResponder }: Speaker, recreate: boolean, nowMs: number): void {
+    if (recreate) arpResponder.restart(nowMs)
+    for (const frame of arpResponder.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 
   /** Keeps the NDP sockets open only while there are IPv6 VIPs. @returns whether a socket was opened or closed */
@@ -238,7 +238,7 @@ export class AnnouncerLinks {
       },
     }
     try {
-      open.nd = { socket: new NdSocket(ifindex), announcer: new NdAnnouncer(link, this.#schedule) }
+      open.nd = { socket: new NdSocket(ifindex), arpResponder: new NdpResponder(link, this.#schedule) }
       open.nd.socket.hearOnly(this.#ipv6.values())
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error

@@ -12,7 +12,7 @@ import { NdSocket } from '../../../datapath/linux/nd-socket.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
-import { AnnouncerLinks } from '../../../datapath/tun/announcer-links.ts'
+import { ResponderLinks } from '../../../datapath/tun/responder-links.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { eventually } from '../../patience.ts'
 
@@ -23,11 +23,11 @@ const MACS = ['02:00:00:00:77:01', '02:00:00:00:77:02'] as const
 const NUMBER = ipv6Number(parseIpv6(P)!, 0)
 
 let client: ChildProcess
-let hosts: TestAnnouncer[]
+let hosts: TestArpResponder[]
 
-class TestAnnouncer {
+class TestArpResponder {
   readonly values = sharedCounters(sharedCountersBuffer()).values
-  readonly links: AnnouncerLinks
+  readonly links: ResponderLinks
   announced: ReadonlySet<number> = new Set()
 
   constructor(name: string, mac: string) {
@@ -38,7 +38,7 @@ class TestAnnouncer {
       },
     }
     // The address is announced only once: a second announcement would answer whoever has asked in vain.
-    this.links = new AnnouncerLinks({ scheduleMs: [0], everyMs: 60_000 }, this.values, known)
+    this.links = new ResponderLinks({ scheduleMs: [0], everyMs: 60_000 }, this.values, known)
     const link = { name, ifindex: interfaceIndex(name), mac: parseMac(mac), address: parseIpv4('10.77.0.1') }
     this.links.set([link], boottimeMs())
   }
@@ -88,7 +88,7 @@ beforeEach(async () => {
   }
   // The addresses are on `lo`, as on every host of a cluster.
   here(`for a in ${P} ${UNANNOUNCED}; do ip address add $a/128 dev lo; done`)
-  hosts = MACS.map((mac, i) => new TestAnnouncer(`host${i + 1}`, mac))
+  hosts = MACS.map((mac, i) => new TestArpResponder(`host${i + 1}`, mac))
   const isReady = (text: string) => text.includes('fe80') && !text.includes('tentative')
   await eventually('the links have addresses', () => here('ip -6 address show scope link'), isReady)
   // The switch relies on the answers to its question about groups a tenth of a second after the first one.

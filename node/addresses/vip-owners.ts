@@ -26,7 +26,7 @@ import {
 /** A service address and the nodes that announce it. */
 export interface AnnouncedAddress extends PublishedAddress {
   /** At most one node, except for an anycast address, which lists every node that announces a route. */
-  readonly announcers: readonly Member[]
+  readonly vipOwners: readonly Member[]
   /** The most recent owner among the nodes that are dead or have left. */
   readonly gone: Member | undefined
   /** Epoch of the winning claim; 0 if there is no claim. */
@@ -36,14 +36,14 @@ export interface AnnouncedAddress extends PublishedAddress {
   readonly why: string
 }
 
-export interface AnnouncerChange {
+export interface VipOwnerChange {
   address: string
   member?: string
   epoch?: number
   why: string
 }
 
-export interface AnnouncerSources {
+export interface VipOwnerSources {
   published: readonly PublishedAddress[]
   members: readonly Member[]
   /** Reason for each of this node's claims, by VIP. */
@@ -54,7 +54,7 @@ export interface AnnouncerSources {
   nowMs: number
 }
 
-export class Announcers {
+export class VipOwners {
   readonly #rendezvous: Rendezvous
   #rows = new Map<string, AnnouncedAddress>()
   #isFirst = true
@@ -67,12 +67,12 @@ export class Announcers {
    * Computes the owners for this round, in the order of `published`.
    * @returns one row per address, and the owner changes except those that involve this node's own claims
    */
-  workOut(sources: AnnouncerSources): { rows: AnnouncedAddress[]; changes: AnnouncerChange[] } {
+  compute(sources: VipOwnerSources): { rows: AnnouncedAddress[]; changes: VipOwnerChange[] } {
     const { published, members, doubts, announced } = sources
     const board = new ClaimBoard(members, this.#rendezvous, doubts)
     const own = members.find(({ self }) => self)?.record.announces.filter(({ address }) => announced.has(address))
     const claims = new Map(own?.map(({ address, epoch }) => [address, epoch]))
-    const changes: AnnouncerChange[] = []
+    const changes: VipOwnerChange[] = []
     const rows = published.map((one) => {
       const found = isClaimed(one)
         ? this.#byClaim(one, board, claims, members)
@@ -114,17 +114,17 @@ export class Announcers {
           { epoch: first.epoch, id: first.member.record.id },
           this.#rendezvous,
         ))
-    if (isOurs) return { announcers: [self], gone: gone?.member, epoch }
-    return { announcers: first === undefined ? [] : [first.member], gone: gone?.member, epoch: first?.epoch ?? 0 }
+    if (isOurs) return { vipOwners: [self], gone: gone?.member, epoch }
+    return { vipOwners: first === undefined ? [] : [first.member], gone: gone?.member, epoch: first?.epoch ?? 0 }
   }
 }
 
-type Found = Pick<AnnouncedAddress, 'announcers' | 'gone' | 'epoch'>
+type Found = Pick<AnnouncedAddress, 'vipOwners' | 'gone' | 'epoch'>
 
 function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Found {
   const isOut = ({ record }: Member): boolean =>
     record.anycast?.some((route) => route.address === address && route.announced) === true
-  return { announcers: members.filter((member) => present(member) && isOut(member)), gone: undefined, epoch: 0 }
+  return { vipOwners: members.filter((member) => present(member) && isOut(member)), gone: undefined, epoch: 0 }
 }
 
 /**
@@ -134,57 +134,57 @@ function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Fo
 function byHome({ homes }: PublishedAddress): Found {
   const [home] = homes
   const isThere = home !== undefined && present(home) && home.record.accepts.length > 0
-  return { announcers: isThere ? [home] : [], gone: isThere ? undefined : home, epoch: 0 }
+  return { vipOwners: isThere ? [home] : [], gone: isThere ? undefined : home, epoch: 0 }
 }
 
 function sameMembers(before: Found, now: Found): boolean {
   return (
-    before.announcers.length === now.announcers.length &&
-    before.announcers.every(({ record }, i) => record.id === now.announcers[i]!.record.id)
+    before.vipOwners.length === now.vipOwners.length &&
+    before.vipOwners.every(({ record }, i) => record.id === now.vipOwners[i]!.record.id)
   )
 }
 
 /** Whether an owner change involves this node's own claim. takeover.ts reports those changes. */
 function isOwnDoing(row: AnnouncedAddress, before: AnnouncedAddress | undefined): boolean {
-  const isOurs = (one: AnnouncedAddress | undefined): boolean => one?.announcers.some(({ self }) => self) === true
+  const isOurs = (one: AnnouncedAddress | undefined): boolean => one?.vipOwners.some(({ self }) => self) === true
   return isClaimed(row) && (isOurs(row) || isOurs(before))
 }
 
-function changeOf(row: AnnouncedAddress): AnnouncerChange {
-  const { isAnycast, announcers, epoch, why } = row
+function changeOf(row: AnnouncedAddress): VipOwnerChange {
+  const { isAnycast, vipOwners, epoch, why } = row
   const address = shownAddress(row)
-  const [announcer] = announcers
-  if (isAnycast === true || announcer === undefined) return { address, why }
-  return { address, member: announcer.record.name, epoch, why }
+  const [vipOwner] = vipOwners
+  if (isAnycast === true || vipOwner === undefined) return { address, why }
+  return { address, member: vipOwner.record.name, epoch, why }
 }
 
 function whyNow(
   { address, homes, isAnycast, own: ownAddress }: PublishedAddress,
-  { announcers }: Found,
+  { vipOwners }: Found,
   before: AnnouncedAddress | undefined,
-  { members, reasons }: AnnouncerSources,
+  { members, reasons }: VipOwnerSources,
 ): string {
   if (isAnycast === true) {
-    const names = announcers.map(({ record }) => record.name)
+    const names = vipOwners.map(({ record }) => record.name)
     return names.length === 0 ? 'no node announces a route' : `route announced by ${someOf(names)}`
   }
-  const [announcer] = announcers
+  const [vipOwner] = vipOwners
   if (ownAddress !== undefined) {
-    if (announcer !== undefined) return 'node IP'
+    if (vipOwner !== undefined) return 'node IP'
     const [home] = homes
     const what =
       home === undefined || present(home) ? 'its node is not serving it' : `${home.record.name} ${ending(home)}`
     return `${what}, and a node IP cannot fail over`
   }
-  if (announcer === undefined && reasons.has(address))
+  if (vipOwner === undefined && reasons.has(address))
     return 'this node claims the VIP but may be isolated, so it does not announce it'
-  const last = before?.announcers[0]?.record
+  const last = before?.vipOwners[0]?.record
   const lastNow = members.find(({ record }) => record.id === last?.id)
-  if (announcer === undefined) return last === undefined ? 'not claimed yet' : `${last.name} ${ending(lastNow)}`
-  const own = announcer.self ? reasons.get(address) : undefined
+  if (vipOwner === undefined) return last === undefined ? 'not claimed yet' : `${last.name} ${ending(lastNow)}`
+  const own = vipOwner.self ? reasons.get(address) : undefined
   if (own !== undefined) return own
-  const isHome = homes.some(({ record }) => record.id === announcer.record.id)
-  if (last === undefined || last.id === announcer.record.id) return isHome ? 'preferred owner' : 'failover'
+  const isHome = homes.some(({ record }) => record.id === vipOwner.record.id)
+  if (last === undefined || last.id === vipOwner.record.id) return isHome ? 'preferred owner' : 'failover'
   return isHome
     ? `failback from ${last.name} to the preferred owner`
     : `failover from ${last.name}, which ${ending(lastNow)}`

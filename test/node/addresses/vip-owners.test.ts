@@ -1,7 +1,7 @@
 /** The owner of a service address, since when it has been the owner, and why. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { Announcers, type AnnouncerSources } from '../../../node/addresses/announcers.ts'
+import { VipOwners, type VipOwnerSources } from '../../../node/addresses/vip-owners.ts'
 import { publishedView } from '../../../node/addresses/claims.ts'
 import { memberOf } from '../members.ts'
 import { RANGES } from '../pictures.ts'
@@ -15,8 +15,8 @@ function claims(name: string, epoch: number, status: 'alive' | 'suspect' | 'dead
 
 /** Returns a function that looks at members again and again, as the rounds do. */
 function watch() {
-  const announcers = new Announcers(byId)
-  return (members: Member[], nowMs = 0, rest: Partial<AnnouncerSources> = {}) => {
+  const vipOwners = new VipOwners(byId)
+  return (members: Member[], nowMs = 0, rest: Partial<VipOwnerSources> = {}) => {
     const { addresses: published } = publishedView(members, RANGES, new Set())
     const sources = {
       published,
@@ -26,9 +26,9 @@ function watch() {
       announced: new Set([P]),
       nowMs,
     }
-    const { rows, changes } = announcers.workOut({ ...sources, ...rest })
+    const { rows, changes } = vipOwners.compute({ ...sources, ...rest })
     const [row] = rows
-    return { row: row!, names: row!.announcers.map(({ record }) => record.name), changes }
+    return { row: row!, names: row!.vipOwners.map(({ record }) => record.name), changes }
   }
 }
 
@@ -49,9 +49,9 @@ describe('the owner of a VIP is', () => {
     ['never a dead node', [claims('h1', 9, 'dead'), claims('h2', 1)], 'h2'],
     ['never a node that has left', [claims('h1', 9, 'left'), home], undefined],
   ]
-  it.each(rows)('%s', (_name, members, announcer) => {
-    expect(watch()(members).names).toEqual(announcer === undefined ? [] : [announcer])
-    expect(watch()(members.toReversed()).names, 'in any order').toEqual(announcer === undefined ? [] : [announcer])
+  it.each(rows)('%s', (_name, members, vipOwner) => {
+    expect(watch()(members).names).toEqual(vipOwner === undefined ? [] : [vipOwner])
+    expect(watch()(members.toReversed()).names, 'in any order').toEqual(vipOwner === undefined ? [] : [vipOwner])
   })
 
   it('the next claimant, if the best claim failed verification', () => {

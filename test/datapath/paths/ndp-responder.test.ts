@@ -10,7 +10,7 @@ import {
   solicitation,
   unsolicitedAdvertisement,
 } from '../../../datapath/packet/nd.ts'
-import { groupsOf, NdAnnouncer } from '../../../datapath/paths/nd-announcer.ts'
+import { groupsOf, NdpResponder } from '../../../datapath/paths/ndp-responder.ts'
 
 const MAC = parseMac('02:00:00:00:00:01')
 const OTHER = parseMac('02:00:00:00:00:02')
@@ -22,10 +22,10 @@ const OF_CLIENT = bytes('2001:db8::9')
 const GATEWAY = bytes('fe80::1')
 const SCHEDULE = { scheduleMs: [0, 200, 1_000, 3_000], everyMs: 5_000 }
 
-function announcing(...addresses: Uint8Array[]): NdAnnouncer {
-  const announcer = new NdAnnouncer({ mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }, SCHEDULE)
-  announcer.update(new Map(addresses.map((address) => [ipv6Number(address, 0), address])), 0)
-  return announcer
+function announcing(...addresses: Uint8Array[]): NdpResponder {
+  const arpResponder = new NdpResponder({ mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }, SCHEDULE)
+  arpResponder.update(new Map(addresses.map((address) => [ipv6Number(address, 0), address])), 0)
+  return arpResponder
 }
 
 /** Frame as "type target from source at MAC". */
@@ -36,12 +36,12 @@ function told(frame: Uint8Array): string {
 
 describe('NDP announcements of IPv6 VIPs', () => {
   it('advertises at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also solicit the gateways', () => {
-    const announcer = announcing(P)
+    const arpResponder = announcing(P)
     const times: number[] = []
     const asked: number[] = []
     for (let now = 0; now <= 20_000; now += 50) {
-      const dueMs = announcer.nextMs()
-      const frames = announcer.due(now).map(told)
+      const dueMs = arpResponder.nextMs()
+      const frames = arpResponder.due(now).map(told)
       expect(dueMs <= now, 'the engine sleeps until then').toBe(frames.length > 0)
       if (frames.length === 0) continue
       times.push(now)
@@ -81,10 +81,10 @@ describe('NDP announcements of IPv6 VIPs', () => {
   })
 
   it('defends against a conflicting host once per ten seconds, and reports every conflict', () => {
-    const announcer = announcing(P)
+    const arpResponder = announcing(P)
     const defended: number[] = []
     for (let now = 0; now <= 25_000; now += 500) {
-      const { answer, conflict } = announcer.receive(claims(P), now)
+      const { answer, conflict } = arpResponder.receive(claims(P), now)
       expect(conflict?.mac).toEqual(CLIENT)
       if (answer !== undefined) defended.push(now)
     }
@@ -92,20 +92,20 @@ describe('NDP announcements of IPv6 VIPs', () => {
   })
 
   it('compares full addresses, not only their numbers', () => {
-    const announcer = announcing()
-    announcer.update(new Map([[ipv6Number(Q, 0), P]]), 0)
-    expect(announcer.receive(asks(Q), 0).answer).toBeUndefined()
+    const arpResponder = announcing()
+    arpResponder.update(new Map([[ipv6Number(Q, 0), P]]), 0)
+    expect(arpResponder.receive(asks(Q), 0).answer).toBeUndefined()
   })
 
   it('restarts the schedule after an interruption, except for removed VIPs', () => {
-    const announcer = announcing(P, Q)
-    expect(announcer.due(0)).toHaveLength(4)
-    expect(announcer.due(100)).toEqual([])
-    announcer.restart(100)
-    expect(announcer.due(100)).toHaveLength(4)
-    announcer.update(new Map(), 200)
-    expect([announcer.due(9_000), announcer.nextMs()]).toEqual([[], Infinity])
-    expect(announcer.receive(asks(P), 9_000)).toEqual({})
+    const arpResponder = announcing(P, Q)
+    expect(arpResponder.due(0)).toHaveLength(4)
+    expect(arpResponder.due(100)).toEqual([])
+    arpResponder.restart(100)
+    expect(arpResponder.due(100)).toHaveLength(4)
+    arpResponder.update(new Map(), 200)
+    expect([arpResponder.due(9_000), arpResponder.nextMs()]).toEqual([[], Infinity])
+    expect(arpResponder.receive(asks(P), 9_000)).toEqual({})
   })
 
   it('addresses with the same suffix share a multicast group', () => {

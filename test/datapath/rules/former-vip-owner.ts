@@ -5,19 +5,19 @@ import { type Harness, B, C, P1, P2, publishedAddress, SELF } from '../../../lab
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
-export function formerAnnouncerRules(Kind: typeof Harness): void {
-  function former(newAnnouncer: number | undefined, table: Partial<SnapshotTable> = {}): Harness {
+export function formerVipOwnerRules(Kind: typeof Harness): void {
+  function former(newVipOwner: number | undefined, table: Partial<SnapshotTable> = {}): Harness {
     const h = new Kind({ ring: Uint16Array.of(C), ...table })
-    h.change({ addresses: addressesWith(h, newAnnouncer) })
+    h.change({ addresses: addressesWith(h, newVipOwner) })
     return h
   }
 
-  function addressesWith(h: Harness, newAnnouncer: number | undefined): SnapshotAddress[] {
+  function addressesWith(h: Harness, newVipOwner: number | undefined): SnapshotAddress[] {
     return [
       {
         ...publishedAddress(P1),
         role: 'former',
-        ...(newAnnouncer === undefined ? {} : { newAnnouncer }),
+        ...(newVipOwner === undefined ? {} : { newVipOwner }),
         orphans: { do: 'local' },
       },
       h.snapshot.addresses[1]!,

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { Announcer } from '../../../datapath/paths/announcer.ts'
+import { ArpResponder } from '../../../datapath/paths/arp-responder.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
 import { parseIpv4, parseMac, put16, put32 } from '../../../datapath/packet/bytes.ts'
 
@@ -29,25 +29,25 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
 
 describe('ARP announcements', () => {
   it('sends a unicast ARP reply for announced VIPs only', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
-    const { answer } = announcer.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0)
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
+    const { answer } = arpResponder.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0)
     const message = parseArp(answer!)!
     expect(message.operation).toBe(ARP_REPLY)
     expect([...message.frameDestination]).toEqual([...CLIENT])
     expect([message.sender, [...message.senderMac]]).toEqual([P, [...MAC]])
-    expect(announcer.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.102'), 0)).toEqual({})
-    expect(announcer.receive(arp(ARP_REPLY, '10.1.0.9', CLIENT, '10.1.0.101'), 0)).toEqual({})
+    expect(arpResponder.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.102'), 0)).toEqual({})
+    expect(arpResponder.receive(arp(ARP_REPLY, '10.1.0.9', CLIENT, '10.1.0.101'), 0)).toEqual({})
   })
 
   it('announces at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also query the gateways', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 1_000)
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 1_000)
     const times: number[] = []
     const asked: number[] = []
     for (let now = 1_000; now <= 20_000; now += 50) {
-      const dueMs = announcer.nextMs()
-      const frames = announcer.due(now).map((frame) => parseArp(frame)!)
+      const dueMs = arpResponder.nextMs()
+      const frames = arpResponder.due(now).map((frame) => parseArp(frame)!)
       expect(dueMs <= now, 'the engine sleeps until then').toBe(frames.length > 0)
       if (frames.length === 0) continue
       times.push(now - 1_000)
@@ -59,28 +59,28 @@ describe('ARP announcements', () => {
   })
 
   it('uses its own MAC as the target of a gratuitous reply, because Linux ignores others for a second', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
-    const reply = announcer.due(0).find((frame) => parseArp(frame)!.operation === ARP_REPLY)!
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
+    const reply = arpResponder.due(0).find((frame) => parseArp(frame)!.operation === ARP_REPLY)!
     expect(reply.slice(32, 38)).toEqual(MAC)
   })
 
   it('does not answer for a VIP that it no longer announces', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
-    announcer.update(new Set(), 10)
-    expect(announcer.due(10_000)).toEqual([])
-    expect(announcer.nextMs()).toBe(Infinity)
-    expect(announcer.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0).answer).toBeUndefined()
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
+    arpResponder.update(new Set(), 10)
+    expect(arpResponder.due(10_000)).toEqual([])
+    expect(arpResponder.nextMs()).toBe(Infinity)
+    expect(arpResponder.receive(arp(ARP_REQUEST, '10.1.0.9', CLIENT, '10.1.0.101'), 0).answer).toBeUndefined()
   })
 
   it('defends a VIP at most once per ten seconds (RFC 5227, 2.4), and reports every conflict', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
     const stranger = arp(ARP_REPLY, '10.1.0.101', CLIENT, '10.1.0.9')
     const defended: number[] = []
     for (let now = 0; now <= 35_000; now += 500) {
-      const { answer, conflict } = announcer.receive(stranger, now)
+      const { answer, conflict } = arpResponder.receive(stranger, now)
       expect(conflict).toEqual({ address: P, mac: CLIENT })
       if (answer === undefined) continue
       defended.push(now)
@@ -90,27 +90,27 @@ describe('ARP announcements', () => {
   })
 
   it('the defend interval does not delay failover announcements after a late frame from the previous owner', () => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
     const former = arp(ARP_REQUEST, '10.1.0.101', CLIENT, '10.1.0.101')
     const sent: number[] = []
     for (let now = 0; now <= 3_000; now += 100) {
-      announcer.receive(former, now)
-      if (announcer.due(now).length > 0) sent.push(now)
+      arpResponder.receive(former, now)
+      if (arpResponder.due(now).length > 0) sent.push(now)
     }
     expect(sent).toEqual([0, 200, 1_000, 3_000])
   })
 
   it.each([MAC, OTHER])("does not treat this host's own frames as a conflict: %s", (mac) => {
-    const announcer = new Announcer(LINK, SCHEDULE)
-    announcer.update(new Set([P]), 0)
-    expect(announcer.receive(arp(ARP_REPLY, '10.1.0.101', mac, '10.1.0.9'), 0)).toEqual({})
+    const arpResponder = new ArpResponder(LINK, SCHEDULE)
+    arpResponder.update(new Set([P]), 0)
+    expect(arpResponder.receive(arp(ARP_REPLY, '10.1.0.101', mac, '10.1.0.9'), 0)).toEqual({})
   })
 
   it.each([
     ['too short', new Uint8Array(41)],
     ['no ARP', new Uint8Array(60)],
   ])('ignores a frame that is %s', (_name, frame) => {
-    expect(new Announcer(LINK, SCHEDULE).receive(frame, 0)).toEqual({})
+    expect(new ArpResponder(LINK, SCHEDULE).receive(frame, 0)).toEqual({})
   })
 })

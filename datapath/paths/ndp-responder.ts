@@ -1,6 +1,6 @@
 /**
  * Announces IPv6 VIPs with unsolicited neighbor advertisements and answers solicitations for them (RFC 4861, 7.2.4 to
- * 7.2.6). It is the NDP counterpart of announcer.ts and uses the same schedule. No I/O: it takes frames and the current
+ * 7.2.6). It is the NDP counterpart of arp-responder.ts and uses the same schedule. No I/O: it takes frames and the current
  * time, and returns frames to send.
  *
  * An unsolicited advertisement updates existing neighbor cache entries but creates none. The gateways are therefore
@@ -17,10 +17,10 @@ import {
   unsolicitedAdvertisement,
 } from '../packet/nd.ts'
 import { ipv6Number } from '../packet/ipv6-number.ts'
-import { AnnouncedAddresses, isOneOf, type AnnounceSchedule, type ArpOutcome } from './announcer.ts'
+import { AnnouncedAddresses, isOneOf, type AnnounceSchedule, type ArpOutcome } from './arp-responder.ts'
 
 /** An interface on which VIPs are announced. */
-export interface NdAnnouncerLink {
+export interface NdpResponderLink {
   mac: Uint8Array
   /** MACs of this host's other interfaces, which may be on the same L2 segment. */
   otherMacs: readonly Uint8Array[]
@@ -28,12 +28,12 @@ export interface NdAnnouncerLink {
   gateways: readonly Uint8Array[]
 }
 
-export class NdAnnouncer {
-  readonly #link: NdAnnouncerLink
+export class NdpResponder {
+  readonly #link: NdpResponderLink
   readonly #schedule: AnnouncedAddresses
   #addresses: ReadonlyMap<number, Uint8Array> = new Map()
 
-  constructor(link: NdAnnouncerLink, schedule: AnnounceSchedule) {
+  constructor(link: NdpResponderLink, schedule: AnnounceSchedule) {
     this.#link = link
     this.#schedule = new AnnouncedAddresses(schedule)
   }
