@@ -9,15 +9,15 @@ export function jsonText(value: unknown): string {
 }
 
 /** Formats a control API response as JSON, or as human-readable text using `render`. */
-export function answerText<Answer>(answer: Answer, json: boolean, render: (answer: Answer) => string): string {
-  return json ? jsonText(answer) : render(readAnswer(JSON.stringify(answer)) as Answer)
+export function responseText<Answer>(answer: Answer, json: boolean, render: (answer: Answer) => string): string {
+  return json ? jsonText(answer) : render(parseResponse(JSON.stringify(answer)) as Answer)
 }
 
 /** Matches the escape sequences that can encode a control character in JSON. */
 const ESCAPED = /\\[bfnrtu]/u
 
 /** Parses JSON and escapes invisible characters in its strings, so that they are safe to print. */
-export function readAnswer(json: string): unknown {
+export function parseResponse(json: string): unknown {
   // Fast path, five times faster than a reviver. It matters when `dpr top` parses a hundred nodes every second.
   if (!ESCAPED.test(json) && seen(json) === json) return JSON.parse(json)
   return JSON.parse(json, (_key, value: unknown) => (typeof value === 'string' ? seen(value) : value))

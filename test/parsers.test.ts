@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import type { Socket } from 'node:dgram'
 import makeMdns from 'multicast-dns'
 import { describe, expect, test } from 'vitest'
-import { arpAnswer, parseArp } from '../datapath/packet/arp.ts'
+import { arpReply, parseArp } from '../datapath/packet/arp.ts'
 import { parseIpv4, put16, u16 } from '../datapath/packet/bytes.ts'
 import { addWords, fold, pseudoHeaderSum } from '../datapath/packet/checksum.ts'
 import { readIcmpSign, readTooBig } from '../datapath/packet/icmp.ts'
@@ -46,7 +46,7 @@ import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../nod
 
 import { addressesIn, queryFor, readReply, sign } from '../node/names/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/names/replies.ts'
-import { hostJson } from '../node/survey/answers.ts'
+import { hostJson } from '../node/survey/responder.ts'
 import * as survey from '../node/survey/messages.ts'
 import { status } from './node/api/control-fixtures.ts'
 
@@ -170,7 +170,7 @@ function answersAboutAHost(): Record<string, Parser> {
       {
         valid: [Buffer.from(JSON.stringify(TOLD[subject]))],
         parse: (bytes) => {
-          const answer = survey.readSurveyAnswer(subject, bytes)
+          const answer = survey.readClusterQueryResponse(subject, bytes)
           // Numbers must be small enough for sums, rates and dates of them to make sense.
           for (const number of numbersIn(answer)) expect(Math.abs(number)).toBeLessThanOrEqual(2 ** 53)
           return answer !== undefined
@@ -199,7 +199,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'multicast DNS': mdns(),
   'an ARP frame': {
     valid: [
-      arpAnswer(new Uint8Array(6).fill(2), PUBLISHED, {
+      arpReply(new Uint8Array(6).fill(2), PUBLISHED, {
         operation: 1,
         senderMac: new Uint8Array(6).fill(4),
         sender: SELF,

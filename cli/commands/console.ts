@@ -2,7 +2,7 @@
 import { Command } from '@oclif/core'
 import type { ConsoleAddressJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
-import { answerText } from '../output.ts'
+import { responseText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 
 export default class Console extends Command {
@@ -13,7 +13,7 @@ export default class Console extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(Console)
     const address = await controlGet<ConsoleAddressJson>(flags.socket, '/v1/console')
-    this.log(answerText(address, flags.json, renderAddress))
+    this.log(responseText(address, flags.json, renderAddress))
   }
 }
 

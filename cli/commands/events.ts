@@ -3,7 +3,7 @@ import { Command, Flags } from '@oclif/core'
 import type { ClusterEventJson, ClusterEventsJson, EventJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
-import { answerText, paint, printLines, readAnswer } from '../output.ts'
+import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { happenings } from '../../node/survey/happenings.ts'
 import { seen } from '../../node/text.ts'
 import { milliseconds } from '../quantities.ts'
@@ -40,11 +40,11 @@ export default class Events extends Command {
       const answer = await controlGet<ClusterEventsJson>(socket, path, CLUSTER_MS)
       const render = ({ events, silent }: ClusterEventsJson): string =>
         `${renderEvents(told(events), terminalWidth(), since)}${silentText(silent, paint)}`
-      this.log(answerText(answer, json, render))
+      this.log(responseText(answer, json, render))
       return
     }
     const events = await controlGet<EventJson[]>(socket, path)
-    this.log(answerText(events, json, (answer) => renderEvents(answer, terminalWidth(), since)))
+    this.log(responseText(events, json, (answer) => renderEvents(answer, terminalWidth(), since)))
   }
 }
 
@@ -54,7 +54,7 @@ const CLUSTER_MS = 10_000
 /** Renders streamed events and skips the blank keepalive lines. */
 async function* lines(answered: AsyncIterable<string>, json: boolean): AsyncGenerator<string, void> {
   for await (const line of answered) {
-    if (line !== '') yield json ? seen(line) : renderEvent(readAnswer(line) as EventJson, terminalWidth())
+    if (line !== '') yield json ? seen(line) : renderEvent(parseResponse(line) as EventJson, terminalWidth())
   }
 }
 

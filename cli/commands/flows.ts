@@ -6,7 +6,7 @@ import { FLOWS_DEFAULT, flowsRequest, queryOf, SORT_KEYS, SORTED_MAX } from '../
 import { NodeError } from '../../node/errors.ts'
 import { seen } from '../../node/text.ts'
 import { duration, FLOW_STATES, goingOn, type Paint } from '../../node/words.ts'
-import { answerText, paint, printLines, readAnswer } from '../output.ts'
+import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { silentText } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { terminalWidth, textTable, type TextColumn } from '../tables.ts'
@@ -47,7 +47,7 @@ export default class Flows extends Command {
     if (cluster) {
       const path = query === '' ? '/v1/cluster/flows' : `/v1/cluster/flows?${query}`
       const answer = await controlGet<ClusterFlowsJson>(socket, path, CLUSTER_MS)
-      this.log(answerText(answer, json, (flows) => renderClusterFlows(flows, paint, terminalWidth())))
+      this.log(responseText(answer, json, (flows) => renderClusterFlows(flows, paint, terminalWidth())))
       return
     }
     const lines = controlLines(socket, query === '' ? '/v1/flows' : `/v1/flows?${query}`)
@@ -68,7 +68,7 @@ async function read(lines: AsyncIterable<string>, socket: string): Promise<Flows
   const flows: FlowJson[] = []
   let tail: Omit<FlowsJson, 'flows'> | undefined
   for await (const line of lines) {
-    if (line.startsWith('{"protocol"')) flows.push(readAnswer(line.replace(/\]?,?$/u, '')) as FlowJson)
+    if (line.startsWith('{"protocol"')) flows.push(parseResponse(line.replace(/\]?,?$/u, '')) as FlowJson)
     else if (line.startsWith('"matched"')) tail = JSON.parse(`{${line}`) as Omit<FlowsJson, 'flows'>
   }
   if (tail === undefined) throw new NodeError('E_CONTROL_FAILED', `the flow list from ${socket} was truncated`)

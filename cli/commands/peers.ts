@@ -5,7 +5,7 @@ import { controlGet } from '../../node/api/control-client.ts'
 import type { HostColumnName } from '../../node/hosts/columns.ts'
 import type { Paint } from '../../node/words.ts'
 import { hostTable } from '../host-columns.ts'
-import { answerText, paint } from '../output.ts'
+import { responseText, paint } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 import { terminalWidth } from '../tables.ts'
 
@@ -24,7 +24,7 @@ export default class Peers extends Command {
     const { flags } = await this.parse(Peers)
     const peers = await controlGet<PeerJson[]>(flags.socket, '/v1/peers')
     if (flags['allow-list']) return this.log(renderAllowList(peers))
-    this.log(answerText(peers, flags.json, (answer) => renderPeers(answer, paint, terminalWidth())))
+    this.log(responseText(peers, flags.json, (answer) => renderPeers(answer, paint, terminalWidth())))
   }
 }
 

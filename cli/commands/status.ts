@@ -17,7 +17,7 @@ import { requestFacts } from '../../node/hosts/requests.ts'
 import { serviceState } from '../../node/hosts/states.ts'
 import { VERSION } from '../../node/version.ts'
 import { duration, volume, type Paint } from '../../node/words.ts'
-import { answerText, paint } from '../output.ts'
+import { responseText, paint } from '../output.ts'
 import { clusterTable } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
@@ -35,11 +35,11 @@ export default class Status extends Command {
     const { flags } = await this.parse(Status)
     if (flags.cluster) {
       const cluster = await controlGet<ClusterJson>(flags.socket, '/v1/cluster/status')
-      this.log(answerText(cluster, flags.json, (answer) => clusterTable(answer, paint, terminalWidth())))
+      this.log(responseText(cluster, flags.json, (answer) => clusterTable(answer, paint, terminalWidth())))
       return
     }
     const status = await controlGet<StatusJson>(flags.socket, '/v1/status')
-    this.log(answerText(status, flags.json, (answer) => renderStatus(answer, paint, terminalWidth())))
+    this.log(responseText(status, flags.json, (answer) => renderStatus(answer, paint, terminalWidth())))
   }
 }
 

@@ -6,7 +6,7 @@ import { FOLLOW_SECONDS_DEFAULT, followSeconds, queryOf, traceRequest } from '..
 import { fate, traceFacts } from '../../node/control/trace-words.ts'
 import { seen } from '../../node/text.ts'
 import type { Paint } from '../../node/words.ts'
-import { answerText, paint, printLines, readAnswer } from '../output.ts'
+import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 
@@ -39,7 +39,7 @@ export default class Trace extends Command {
     const seconds = followSeconds(flags.seconds ?? String(FOLLOW_SECONDS_DEFAULT), () => '--seconds')
     if (!flags.follow || !flags.json) {
       const trace = await controlGet<TraceJson>(flags.socket, `/v1/trace?${queryOf(words)}`)
-      this.log(answerText(trace, flags.json, (answer) => renderTrace(answer, paint, terminalWidth())))
+      this.log(responseText(trace, flags.json, (answer) => renderTrace(answer, paint, terminalWidth())))
     }
     if (!flags.follow) return
     const query = queryOf({ ...words, follow: String(seconds) })
@@ -54,7 +54,7 @@ async function* filled(lines: AsyncIterable<string>): AsyncGenerator<string, voi
 }
 
 async function* rendered(lines: AsyncIterable<string>): AsyncGenerator<string, void> {
-  for await (const line of filled(lines)) yield renderSighting(readAnswer(line) as SightingJson)
+  for await (const line of filled(lines)) yield renderSighting(parseResponse(line) as SightingJson)
 }
 
 export function renderTrace(trace: TraceJson, paint: Paint, width = Infinity): string {

@@ -5,7 +5,7 @@ import { controlGet, controlLines, controlPost } from '../../node/api/control-cl
 import { queryOf } from '../../node/api/flow-request.ts'
 import { NodeError, sentenceOf } from '../../node/errors.ts'
 import { drainText } from '../commands/node/drain.ts'
-import { readAnswer } from '../output.ts'
+import { parseResponse } from '../output.ts'
 import { seen } from '../../node/text.ts'
 import { pressed, type Errand } from './keys.ts'
 import { viewOf } from './screen.ts'
@@ -19,7 +19,7 @@ const RETRY_MS = 1_000
 
 export async function* live(socket: string): AsyncGenerator<LiveJson, void> {
   for await (const line of controlLines(socket, '/v1/cluster/live', LINE_BYTES_MAX)) {
-    if (line !== '') yield readAnswer(line) as LiveJson
+    if (line !== '') yield parseResponse(line) as LiveJson
   }
 }
 
@@ -101,7 +101,7 @@ async function ask(
 ): Promise<(state: TopState) => TopState> {
   try {
     const answer = await controlGet<unknown>(socket, `/v1/cluster/${what}?${queryOf(words)}`, ANSWER_MS)
-    const told = { ok: true as const, answer: readAnswer(JSON.stringify(answer)), at: Date.now() }
+    const told = { ok: true as const, answer: parseResponse(JSON.stringify(answer)), at: Date.now() }
     return (state) => withTold(state, serial, told)
   } catch (error) {
     const why = seen(sentenceOf(error))

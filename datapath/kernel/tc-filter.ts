@@ -56,7 +56,7 @@ export interface FilterPlace {
 }
 
 /** The kernel's response: an errno (0 on success) and its extended ACK message or the errno description. */
-export interface KernelAnswer {
+export interface NetlinkAck {
   errno: number
   reason: string
 }
@@ -78,11 +78,11 @@ const recv = libc.func('recv', 'long', ['int', 'void *', 'size_t', 'int']) as Tr
  * Attaches a direct-action program for untagged frames of one address family. An existing DPR filter is replaced
  * atomically.
  */
-export function putFilter(place: FilterPlace, programFd: number, name: string): KernelAnswer {
+export function putFilter(place: FilterPlace, programFd: number, name: string): NetlinkAck {
   return request(encodePut(place, programFd, name))
 }
 
-export function removeFilter(place: FilterPlace): KernelAnswer {
+export function removeFilter(place: FilterPlace): NetlinkAck {
   return request(encodeRemove(place))
 }
 
@@ -131,7 +131,7 @@ export function encodeRemove(place: FilterPlace): Buffer {
 }
 
 /** Parses an NLMSG_ERROR: the negative errno, the request's header, then optional NETLINK_EXT_ACK attributes. */
-export function decodeKernelAnswer(reply: Buffer): KernelAnswer {
+export function decodeNetlinkAck(reply: Buffer): NetlinkAck {
   if (reply.length < 36 || reply.readUInt16LE(4) !== NLMSG_ERROR)
     throw new Error('rtnetlink reply is not an acknowledgment')
   const errno = Math.abs(reply.readInt32LE(16))
@@ -151,13 +151,13 @@ export function decodeKernelAnswer(reply: Buffer): KernelAnswer {
 /**
  * Sends a request and returns its acknowledgment. rtnetlink is synchronous, so the reply is ready when send() returns.
  */
-function request(message: Buffer): KernelAnswer {
+function request(message: Buffer): NetlinkAck {
   const reply = exchange(message)
-  return Buffer.isBuffer(reply) ? decodeKernelAnswer(reply) : reply
+  return Buffer.isBuffer(reply) ? decodeNetlinkAck(reply) : reply
 }
 
 /** Sends a message and returns the first reply, or the socket error. */
-function exchange(message: Buffer): Buffer | KernelAnswer {
+function exchange(message: Buffer): Buffer | NetlinkAck {
   const fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_ROUTE)
   if (fd < 0) return lastError()
   try {
@@ -174,7 +174,7 @@ function exchange(message: Buffer): Buffer | KernelAnswer {
   }
 }
 
-function lastError(): KernelAnswer {
+function lastError(): NetlinkAck {
   const errno = koffi.errno()
   return { errno, reason: describe(errno) }
 }

@@ -60,7 +60,7 @@ export function dumpProgress(sequence: number): DumpProgress {
 export type TakeMessage = (type: number, bytes: Uint8Array, at: number, end: number) => boolean
 
 /** Parses one response datagram. Malformed data is counted in `ignored` and never throws. */
-export function readAnswers(
+export function readResponses(
   bytes: Uint8Array,
   start: number,
   length: number,
@@ -108,7 +108,7 @@ export function readMessages(
   see: (type: number, body: number, end: number) => void,
 ): void {
   const bytes = new Uint8Array(datagram.buffer, datagram.byteOffset, datagram.byteLength)
-  readAnswers(bytes, 0, length, dump, (type, _, body, end) => {
+  readResponses(bytes, 0, length, dump, (type, _, body, end) => {
     see(type, body, end)
     return true
   })
@@ -149,7 +149,7 @@ const IOVEC_BYTES = 16
 /** struct sockaddr_nl: family, padding, port id, groups. */
 const ADDRESS_BYTES = 12
 /** Response timeout. The kernel normally responds immediately. */
-const ANSWER_MS = 1_000
+const RESPONSE_TIMEOUT_MS = 1_000
 /**
  * Maximum number of attempts, so that a constantly changing table is not dumped forever. The last result is used even
  * if it was interrupted.
@@ -257,7 +257,7 @@ export class NetlinkDump {
       const sender = view.getUint32((MMSGHDR_BYTES + IOVEC_BYTES) * BUFFERS + i * ADDRESS_BYTES + 4, true)
       if (sender !== 0)
         dump.ignored++ // not sent by the kernel
-      else readAnswers(this.#buffers.bytes, i * DATAGRAM_BYTES_MAX, view.getUint32(header + 56, true), dump, take)
+      else readResponses(this.#buffers.bytes, i * DATAGRAM_BYTES_MAX, view.getUint32(header + 56, true), dump, take)
       if (truncated) dump.interrupted = true
       view.setUint32(header + 8, ADDRESS_BYTES, true)
     }
@@ -273,8 +273,8 @@ export class NetlinkDump {
       throw this.#failure(`cannot open a netlink socket: ${libc.describeErrno(code)}`)
     }
     this.#fd = fd
-    this.#request.view.setBigInt64(0, BigInt(Math.trunc(ANSWER_MS / 1_000)), true)
-    this.#request.view.setBigInt64(8, BigInt((ANSWER_MS % 1_000) * 1_000), true)
+    this.#request.view.setBigInt64(0, BigInt(Math.trunc(RESPONSE_TIMEOUT_MS / 1_000)), true)
+    this.#request.view.setBigInt64(8, BigInt((RESPONSE_TIMEOUT_MS % 1_000) * 1_000), true)
     libc.setsockopt(fd, libc.SOL_SOCKET, libc.SO_RCVTIMEO, this.#request.address, 16)
     this.#writeHeaders()
     return true

@@ -111,7 +111,7 @@ export class IcmpSocket {
 }
 
 /** Socket for path probe replies, which are sent between node IPs. */
-export class AnswerSocket {
+export class ProbeReplySocket {
   readonly #socket = new RawSocket(PROTOCOL_PROBE, 'a socket for path probe replies')
   readonly #view = new IpView()
 

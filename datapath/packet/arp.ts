@@ -59,7 +59,7 @@ function frame(
 }
 
 /** Builds a unicast ARP reply: "`address` is at `mac`". */
-export function arpAnswer(mac: Uint8Array, address: number, asker: ArpMessage): Uint8Array {
+export function arpReply(mac: Uint8Array, address: number, asker: ArpMessage): Uint8Array {
   return frame(ARP_REPLY, mac, address, asker.senderMac, asker.sender, asker.senderMac)
 }
 

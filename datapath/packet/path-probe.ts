@@ -12,7 +12,7 @@
  *  36  tag: SipHash of the previous 16 bytes and of the sender's and receiver's node IPs, with a cluster key
  *  44  padding (MTU probes only)
  *
- * A reply repeats the probe with `PROBE_ANSWER` set. The tag authenticates both ends: probes and replies cannot be
+ * A reply repeats the probe with `PROBE_REPLY` set. The tag authenticates both ends: probes and replies cannot be
  * forged without the key, and a probe that is replayed to a third node is rejected.
  */
 import { sipHash4, sipHashHigh, type SipKey } from './siphash.ts'
@@ -22,7 +22,7 @@ import { OUTER_HEADER_BYTES } from './ipip.ts'
 import { PROTOCOL_PROBE, type IpView } from './ip-view.ts'
 
 export const PROBE_BYTES = 44
-export const PROBE_ANSWER = 1
+export const PROBE_REPLY = 1
 /** Flag: the probe was tunneled. Its reply has the flag too. */
 export const PROBE_IPIP = 2
 /**
@@ -34,7 +34,7 @@ export const PROBE_EVERY_WAY = 4
 export const PROBE_SIZE = 8
 /** Flag: this is a NAT mode probe, addressed to the peer's node IP. */
 export const PROBE_NAT = 16
-const FLAGS = PROBE_ANSWER | PROBE_IPIP | PROBE_EVERY_WAY | PROBE_SIZE | PROBE_NAT
+const FLAGS = PROBE_REPLY | PROBE_IPIP | PROBE_EVERY_WAY | PROBE_SIZE | PROBE_NAT
 
 const HEADER_BYTES = 20
 const MAGIC = 0x6450
@@ -63,7 +63,7 @@ export function writePathProbe(
   receiver: number,
   published: number,
 ): Uint8Array {
-  const isPadded = (flags & (PROBE_SIZE | PROBE_ANSWER)) === PROBE_SIZE
+  const isPadded = (flags & (PROBE_SIZE | PROBE_REPLY)) === PROBE_SIZE
   const outerBytes = (flags & PROBE_IPIP) === 0 ? 0 : OUTER_HEADER_BYTES
   const bytes = new Uint8Array(isPadded ? Math.max(PROBE_BYTES, wireBytes - outerBytes) : PROBE_BYTES)
   bytes[0] = 0x45

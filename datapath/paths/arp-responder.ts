@@ -11,7 +11,7 @@
 import {
   ARP_REPLY,
   ARP_REQUEST,
-  arpAnswer,
+  arpReply,
   askGateway,
   gratuitousReply,
   gratuitousRequest,
@@ -183,7 +183,7 @@ export class ArpResponder {
       }
     }
     if (operation === ARP_REQUEST && this.#addresses.has(target)) {
-      return { answer: arpAnswer(mac, target, message) }
+      return { answer: arpReply(mac, target, message) }
     }
     return {}
   }

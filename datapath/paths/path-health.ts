@@ -15,7 +15,7 @@
 import { PATH_DOWN, PATH_UNKNOWN, PATH_UP } from './path-states.ts'
 
 /** Probe timeout. Networks that are suitable for a cluster have shorter round-trip times. */
-export const PROBE_ANSWER_MS = 500
+export const PROBE_TIMEOUT_MS = 500
 export const MISSES_MAX = 3
 const ANSWERS_TO_RISE = 2
 const ANSWERS_TO_RISE_MAX = 16
@@ -60,12 +60,12 @@ export class PathHealth {
 
   /** Time of the next event: the next probe, or the timeout of the last probe. */
   get dueMs(): number {
-    return this.#isWaiting ? Math.min(this.#lastSentMs + PROBE_ANSWER_MS, this.nextMs) : this.nextMs
+    return this.#isWaiting ? Math.min(this.#lastSentMs + PROBE_TIMEOUT_MS, this.nextMs) : this.nextMs
   }
 
   /** Counts the last probe as lost if it has timed out. */
   giveUp(nowMs: number): void {
-    if (!this.#isWaiting || nowMs - this.#lastSentMs < PROBE_ANSWER_MS) return
+    if (!this.#isWaiting || nowMs - this.#lastSentMs < PROBE_TIMEOUT_MS) return
     this.#isWaiting = false
     this.#answersInRow = 0
     this.#misses++

@@ -17,7 +17,7 @@ import { COUNTER, MEMBERS_MAX } from '../counters.ts'
 import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import {
-  PROBE_ANSWER,
+  PROBE_REPLY,
   PROBE_BYTES,
   PROBE_EVERY_WAY,
   PROBE_IPIP,
@@ -205,7 +205,7 @@ export class PathProber {
     const { routing, nonce } = this.#options
     const isGenuine = this.#keys.some((key) => readPathProbe(key, bytes, view, routing.ownAddress, read))
     if (peer === undefined || !isGenuine) return this.#refuse()
-    if ((read.flags & PROBE_ANSWER) === 0) {
+    if ((read.flags & PROBE_REPLY) === 0) {
       const asked = wayOf(read.flags)
       const wireBytes = view.totalBytes + (came === BY_IPIP ? OUTER_HEADER_BYTES : 0)
       if (came !== asked || read.wireBytes !== wireBytes) return this.#refuse()
@@ -380,7 +380,7 @@ export class PathProber {
     const { flags, nonce, sequence, wireBytes } = this.#read
     const { routing } = this.#options
     const key = this.#keys[0]!
-    const said = { flags: flags | PROBE_ANSWER, nonce, sequence, wireBytes }
+    const said = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
     const direct = writePathProbe(key, said, routing.ownAddress, peer.address, peer.address)
     const byWay = (way: Way): Departure => ({
       member: peer.index,

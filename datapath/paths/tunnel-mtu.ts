@@ -7,7 +7,7 @@
  * Instead of a search, a few common sizes are tried: those of tunnels, mobile links, the IPv6 minimum and RFC 791's
  * 576. Larger sizes are retried after ten minutes (RFC 8899, PMTU_RAISE_TIMER).
  */
-import { PROBE_ANSWER_MS } from './path-health.ts'
+import { PROBE_TIMEOUT_MS } from './path-health.ts'
 
 /** Minimum MTU. Every host accepts 576 bytes (RFC 791), so an ICMP error that reports less is a bug or an attack. */
 export const TUNNEL_MTU_MIN = 576
@@ -50,7 +50,7 @@ export class TunnelMtu {
   /** Returns the wire sizes to probe now. Call it only while the tunnel is up. */
   due(nowMs: number, inUse: boolean): readonly number[] {
     if (this.#askedMs > -Infinity) {
-      if (nowMs - this.#askedMs < PROBE_ANSWER_MS) return NONE
+      if (nowMs - this.#askedMs < PROBE_TIMEOUT_MS) return NONE
       return this.#missed(nowMs)
     }
     if (nowMs >= this.#raiseMs) {

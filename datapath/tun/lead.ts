@@ -13,7 +13,7 @@ import { PathProber, type Departure } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths } from '../paths/path-states.ts'
 import { sipKey, type SipKey } from '../packet/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
-import { AnswerSocket, IcmpSocket, type WireguardSocket } from '../linux/raw-sockets.ts'
+import { ProbeReplySocket, IcmpSocket, type WireguardSocket } from '../linux/raw-sockets.ts'
 import { ResponderLinks } from './responder-links.ts'
 import * as libc from '../linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../linux/vnet-header.ts'
@@ -66,7 +66,7 @@ export class Lead {
   readonly #ownAddresses: ReadonlySet<number>
   readonly #links: ResponderLinks
   readonly #icmp: IcmpSocket
-  readonly #answers: AnswerSocket
+  readonly #answers: ProbeReplySocket
   readonly #inletDrops = new InletDrops()
   #wasFresh = false
 
@@ -94,7 +94,7 @@ export class Lead {
     this.#probes = new ProbeSender({ ...sending, routing: core.routing, values: this.#values })
     this.#icmp = new IcmpSocket(nodeAddress)
     keep(this.#icmp.fd)
-    this.#answers = new AnswerSocket()
+    this.#answers = new ProbeReplySocket()
     keep(this.#answers.fd)
     this.#links = new ResponderLinks(setup.announce, this.#values, core.addresses)
     try {

@@ -15,7 +15,7 @@ import { controlFigures, peersJson, sample, statusJson } from '../control/status
 import { NodeError } from '../errors.ts'
 import type { EventBook } from '../event-book.ts'
 import type { Cluster } from '../members/cluster.ts'
-import { SurveyAnswers } from '../survey/answers.ts'
+import { ClusterQueryResponder } from '../survey/responder.ts'
 import { HostHistory, SAMPLE_MS } from '../survey/history.ts'
 import { surveyRoutes } from '../survey/routes.ts'
 import { Survey } from '../survey/survey.ts'
@@ -143,7 +143,7 @@ function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
   }, SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
   const told = { membership, status: () => statusOf(sources), peers: () => peersJson(control.now()), now: boottimeMs }
-  const answering = new SurveyAnswers({
+  const answering = new ClusterQueryResponder({
     ...told,
     packets: () => sample(control.picture).totals.packets,
     events: book,

@@ -18,7 +18,7 @@ import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
-import { OtherAnswers } from './other-answers.ts'
+import { ResponseBarrier } from './response-barrier.ts'
 import {
   FLOW_IS_HERE,
   FLOW_OPENS_HERE,
@@ -272,7 +272,7 @@ export class OrphanSearch {
       const given = [...claims.decide(await seen, isOver)]
       await Promise.all(given.map(([id, theirs]) => this.#take(id, tuplesAt(flows, theirs), sinceMs, ESTABLISHED)))
     }
-    const others = new OtherAnswers()
+    const others = new ResponseBarrier()
     /** Tentative backend node by flow index. A peer with a half-open flow takes precedence. */
     const perhaps = new Map<number, string>()
     const opens = new Set<number>()

@@ -10,7 +10,7 @@
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 import { type HandedFlows, handedAt } from '../../datapath/rules/handed-flows.ts'
-import { OtherAnswers } from './other-answers.ts'
+import { ResponseBarrier } from './response-barrier.ts'
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 /**
@@ -21,7 +21,7 @@ const CLAIMS_MAX = 2 ** 19
 const DISPUTED = -1
 
 export class PulledClaims {
-  readonly #others = new OtherAnswers()
+  readonly #others = new ResponseBarrier()
   /** Node index of the claimant of each established connection, or `DISPUTED`. Keyed by client address and port. */
   readonly #claimants = new Map<number, number>()
 

@@ -29,7 +29,7 @@ export interface Get {
   onHead?: (head: IncomingMessage) => void
 }
 
-export interface HttpAnswer {
+export interface HttpResponse {
   status: number
   /** Body, truncated to `bytesMax`. */
   body: Buffer
@@ -41,7 +41,7 @@ export interface HttpAnswer {
  * @returns the response; undefined if it was not complete within the timeout
  * @throws socket, TLS and HTTP parser errors
  */
-export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
+export function boundedGet(get: Get): Promise<HttpResponse | undefined> {
   const { scheme, address, port, path, host, timeoutMs, bytesMax, signal } = get
   const options: RequestOptions = {
     host: address,
@@ -62,7 +62,7 @@ export function boundedGet(get: Get): Promise<HttpAnswer | undefined> {
   return new Promise((resolve, reject) => {
     const request = scheme === 'https' ? httpsRequest({ ...options, ...tls }) : httpRequest(options)
     const timer = setTimeout(() => end(undefined), timeoutMs)
-    const end = (answer: HttpAnswer | undefined): void => {
+    const end = (answer: HttpResponse | undefined): void => {
       clearTimeout(timer)
       resolve(answer)
       request.destroy()

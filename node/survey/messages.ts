@@ -152,24 +152,27 @@ const inflated = promisify<Uint8Array, { maxOutputLength: number; chunkSize: num
 const INFLATED_AT_ONCE = 65_536
 
 /** Compresses a JSON response and charges the CPU time to `bill`. */
-export async function encodeAnswer(json: string, bill = NO_BILL): Promise<Uint8Array> {
+export async function encodeResponse(json: string, bill = NO_BILL): Promise<Uint8Array> {
   bill.add(json.length * CHARACTER_MS)
   return deflated(Buffer.from(json), { level: LEVEL })
 }
 
 /** Decodes a response. Returns undefined if it is malformed, too large or does not match the subject. */
-export async function decodeAnswer<About extends Subject>(
+export async function decodeResponse<About extends Subject>(
   about: About,
   bytes: Uint8Array,
-): Promise<Answers[About] | undefined> {
+): Promise<Responses[About] | undefined> {
   const options = { maxOutputLength: BOUNDS[about].bytes, chunkSize: INFLATED_AT_ONCE }
   const unpacked = await inflated(bytes, options).catch(() => undefined)
-  return unpacked === undefined ? undefined : readSurveyAnswer(about, unpacked)
+  return unpacked === undefined ? undefined : readClusterQueryResponse(about, unpacked)
 }
 
 /** @param json the decompressed response */
-export function readSurveyAnswer<About extends Subject>(about: About, json: Uint8Array): Answers[About] | undefined {
-  return ANSWERS[about].safeParse(parseJson(json, BOUNDS[about])).data as Answers[About] | undefined
+export function readClusterQueryResponse<About extends Subject>(
+  about: About,
+  json: Uint8Array,
+): Responses[About] | undefined {
+  return RESPONSE_SCHEMAS[about].safeParse(parseJson(json, BOUNDS[about])).data as Responses[About] | undefined
 }
 
 /** Maximum length of a string in a response. */
@@ -286,7 +289,7 @@ const flow = z.object({
 
 const series = list(z.number().min(-NUMBER_MAX).max(NUMBER_MAX).nullable(), 10_000)
 
-const ANSWERS = {
+const RESPONSE_SCHEMAS = {
   host,
   events: list(event, EVENTS_EACH_MAX),
   flows: z.object({
@@ -310,4 +313,4 @@ const ANSWERS = {
   trace: list(z.tuple([name, longText]), 2_048),
 } as const satisfies Record<Subject, z.ZodType>
 
-export type Answers = { [About in Subject]: z.output<(typeof ANSWERS)[About]> }
+export type Responses = { [About in Subject]: z.output<(typeof RESPONSE_SCHEMAS)[About]> }

@@ -23,16 +23,16 @@ import { NodeError, errnoOf } from '../errors.ts'
 import { TOO_OLD } from '../words.ts'
 import { HistorySum } from './history.ts'
 import {
-  decodeAnswer,
+  decodeResponse,
   encodeSurveyQuestion,
   FLOWS_EACH_MAX,
   TOPIC_SURVEY,
-  type Answers,
+  type Responses,
   type Subject,
 } from './messages.ts'
 
 /** Response timeout per node. It is short because a user is waiting for the merged result. */
-export const SURVEY_ANSWER_MS = 2_000
+export const CLUSTER_QUERY_TIMEOUT_MS = 2_000
 /** Maximum number of concurrent requests with long responses, each of which may take a few megabytes. */
 const LONG_ANSWERS_MAX = 16
 export const CLUSTER_EVENTS_MAX = 4_096
@@ -48,7 +48,7 @@ export interface SurveySources {
   wall: () => number
 }
 
-type Answer<About extends Subject> = { ok: true; value: Answers[About] } | { ok: false; why: string }
+type Answer<About extends Subject> = { ok: true; value: Responses[About] } | { ok: false; why: string }
 
 export class Survey {
   readonly #of: SurveySources
@@ -58,7 +58,7 @@ export class Survey {
     this.#of = sources
   }
 
-  async status(timeoutMs = SURVEY_ANSWER_MS): Promise<ClusterJson> {
+  async status(timeoutMs = CLUSTER_QUERY_TIMEOUT_MS): Promise<ClusterJson> {
     const { name, policy, clusterLoad, addresses } = this.#of.status()
     const hosts = await Promise.all(
       this.#of.peers().map(async (peer) => {
@@ -83,14 +83,14 @@ export class Survey {
     peer: PeerJson,
     after: number,
     latest: number,
-    timeoutMs = SURVEY_ANSWER_MS,
+    timeoutMs = CLUSTER_QUERY_TIMEOUT_MS,
   ): Promise<ClusterEventJson[]> {
     const answer = await this.#ask(peer, 'events', { after: String(after), latest: String(latest) }, timeoutMs)
     return answer.ok ? this.dated(peer.name, answer.value.slice(-latest)) : []
   }
 
   /** Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong. */
-  dated(host: string, events: Answers['events']): ClusterEventJson[] {
+  dated(host: string, events: Responses['events']): ClusterEventJson[] {
     const nowMs = this.#of.wall()
     return events.map((event) => ({ ...event, at: Math.round(nowMs - event.ageMs), host }))
   }
@@ -168,8 +168,8 @@ export class Survey {
     throw new NodeError('E_USAGE', `unknown node ${JSON.stringify(name)}`, { remedy })
   }
 
-  async #only<About extends Subject>(peer: PeerJson, about: About, words: Words): Promise<Answers[About]> {
-    const answer = await this.#ask(peer, about, words, SURVEY_ANSWER_MS)
+  async #only<About extends Subject>(peer: PeerJson, about: About, words: Words): Promise<Responses[About]> {
+    const answer = await this.#ask(peer, about, words, CLUSTER_QUERY_TIMEOUT_MS)
     if (answer.ok) return answer.value
     throw new NodeError('E_CONTROL_FAILED', `${peer.name}: ${answer.why}`, {
       remedy: 'try another node, or try again later',
@@ -181,18 +181,18 @@ export class Survey {
     peers: readonly PeerJson[],
     about: About,
     words: Words,
-    take: (host: string, value: Answers[About]) => void,
+    take: (host: string, value: Responses[About]) => void,
   ): Promise<SilentJson[]> {
     const waiting = [...peers]
     const silent: SilentJson[] = []
-    const endMs = this.#of.now() + 2 * SURVEY_ANSWER_MS
+    const endMs = this.#of.now() + 2 * CLUSTER_QUERY_TIMEOUT_MS
     const worker = async (): Promise<void> => {
       for (let peer = waiting.shift(); peer !== undefined; peer = waiting.shift()) {
         const leftMs = endMs - this.#of.now()
         const answer =
           leftMs <= 0
             ? { ok: false as const, why: 'the cluster query timed out before reaching this node' }
-            : await this.#ask(peer, about, words, Math.min(SURVEY_ANSWER_MS, leftMs))
+            : await this.#ask(peer, about, words, Math.min(CLUSTER_QUERY_TIMEOUT_MS, leftMs))
         if (answer.ok) take(peer.name, answer.value)
         else silent.push({ name: peer.name, why: answer.why })
       }
@@ -211,7 +211,7 @@ export class Survey {
     if (status === 'left') return { ok: false, why: 'node has left the cluster' }
     try {
       const bytes = await this.#of.membership.ask(id, TOPIC_SURVEY, encodeSurveyQuestion(about, words), timeoutMs)
-      const value = await decodeAnswer(about, bytes)
+      const value = await decodeResponse(about, bytes)
       return value === undefined ? { ok: false, why: 'invalid response' } : { ok: true, value }
     } catch (error) {
       return { ok: false, why: reason(error, timeoutMs) }

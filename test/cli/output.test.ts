@@ -1,6 +1,6 @@
 /** Text from peers must be safe to print in a terminal. */
 import { describe, expect, test } from 'vitest'
-import { answerText } from '../../cli/output.ts'
+import { responseText } from '../../cli/output.ts'
 import { seen } from '../../node/text.ts'
 
 const NAMES: [name: string, text: string, seen: string][] = [
@@ -15,11 +15,11 @@ const NAMES: [name: string, text: string, seen: string][] = [
 describe('text from a peer', () => {
   test.each(NAMES)('human-readable output: %s', (_name, text, shown) => {
     expect(seen(text)).toBe(shown)
-    expect(answerText([{ name: text }], false, ([one]) => one!.name)).toBe(shown)
+    expect(responseText([{ name: text }], false, ([one]) => one!.name)).toBe(shown)
   })
 
   test.each(NAMES)('JSON output: %s is escaped but parses to the same value', (_name, text) => {
-    const json = answerText({ name: text }, true, () => '')
+    const json = responseText({ name: text }, true, () => '')
     expect(JSON.parse(json)).toEqual({ name: text })
     expect(json.replaceAll('\n', '')).not.toMatch(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u)
   })

@@ -4,7 +4,7 @@
  */
 import type { ClusterHostJson, ClusterJson } from '../../node/api/control-api.ts'
 import { createConsoleServer } from '../../node/console/console-server.ts'
-import { hostJson } from '../../node/survey/answers.ts'
+import { hostJson } from '../../node/survey/responder.ts'
 import { ClusterWatch } from '../../node/survey/watch.ts'
 import { peer, status } from '../node/api/control-fixtures.ts'
 

@@ -7,7 +7,7 @@ import { POLICY_NAMES } from '../../../node/config/keys.ts'
 import type { PolicyJson } from '../../../node/api/control-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { numberOrText } from '../../../node/members/policy-setting.ts'
-import { answerText } from '../../output.ts'
+import { responseText } from '../../output.ts'
 import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { isEverywhere, renderPolicy } from './show.ts'
@@ -57,6 +57,6 @@ export default class PolicySet extends Command {
       await sleep(POLL_MS)
       policy = await controlGet<PolicyJson>(socket, '/v1/policy')
     }
-    this.log(answerText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
+    this.log(responseText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
   }
 }

@@ -4,7 +4,7 @@ import type { PolicyJson } from '../../../node/api/control-api.ts'
 import { controlGet } from '../../../node/api/control-client.ts'
 import { POLICY_ASKED_MAX } from '../../../node/members/policy-setting.ts'
 import { duration } from '../../../node/words.ts'
-import { answerText } from '../../output.ts'
+import { responseText } from '../../output.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { factTable, terminalWidth } from '../../tables.ts'
 
@@ -15,7 +15,7 @@ export default class PolicyShow extends Command {
   override async run(): Promise<void> {
     const { json, socket } = (await this.parse(PolicyShow)).flags
     const policy = await controlGet<PolicyJson>(socket, '/v1/policy')
-    this.log(answerText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
+    this.log(responseText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
   }
 }
 

@@ -5,7 +5,7 @@ import type { ClusterFlowsJson, ClusterJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
 import { FLOW_STATES, goingOn } from '../../words.ts'
 import { formWords, ago, HostLink, place, Table, type View } from './parts.ts'
-import { useAnswer } from './use-answer.ts'
+import { useQuery } from './use-query.ts'
 
 const FLOWS_FIRST = 20
 const FLOWS_MORE = 200
@@ -19,7 +19,7 @@ interface FlowsOfProps {
 
 export function FlowsOf({ words, connection }: FlowsOfProps): View {
   const [limit, setLimit] = useState(FLOWS_FIRST)
-  const answer = useAnswer<ClusterFlowsJson>(connection, {
+  const answer = useQuery<ClusterFlowsJson>(connection, {
     path: '/v1/cluster/flows',
     words: { ...words, sort: 'seen', limit: String(limit) },
     everyMs: REFRESH_MS,

@@ -27,7 +27,7 @@ import {
   type ColumnOf,
   type View,
 } from './parts.ts'
-import { useAnswer, errorWords } from './use-answer.ts'
+import { useQuery, errorWords } from './use-query.ts'
 
 /** Refresh interval of the history, which has one point per minute. */
 const HISTORY_MS = 60_000
@@ -180,7 +180,7 @@ function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View 
 
 /** History charts of one node, or of the whole cluster if `name` is omitted. */
 export function History({ name, connection }: { name?: string; connection: Connection }): View {
-  const history = useAnswer<Omit<HistoryJson, 'host'>>(connection, {
+  const history = useQuery<Omit<HistoryJson, 'host'>>(connection, {
     path: '/v1/cluster/history',
     words: name === undefined ? { of: 'all' } : { host: name },
     everyMs: HISTORY_MS,

@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks'
 import type { ClusterJson, ClusterTraceJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
 import { formWords, Facts, HostLink, type View } from './parts.ts'
-import { useAnswer, type Question } from './use-answer.ts'
+import { useQuery, type Question } from './use-query.ts'
 
 const TRACE = '/v1/cluster/trace'
 
@@ -21,7 +21,7 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
   const [question, setQuestion] = useState<Question | undefined>(
     isAsked ? { path: TRACE, words: { client, published, protocol } } : undefined,
   )
-  const answer = useAnswer<ClusterTraceJson>(connection, question)
+  const answer = useQuery<ClusterTraceJson>(connection, question)
   const submit = (event: SubmitEvent): void => {
     event.preventDefault()
     setQuestion({ path: TRACE, words: formWords(event), turn: (question?.turn ?? 0) + 1 })

@@ -1,6 +1,6 @@
 /** Tests the rtnetlink messages for tc filters byte by byte, and the parsing of the kernel's replies. */
 import { describe, expect, test } from 'vitest'
-import { decodeKernelAnswer, encodePut, encodeRemove } from '../../../datapath/kernel/tc-filter.ts'
+import { decodeNetlinkAck, encodePut, encodeRemove } from '../../../datapath/kernel/tc-filter.ts'
 
 const compact = (text: string) => text.replaceAll(/\s|\|/g, '')
 
@@ -50,10 +50,10 @@ describe('answers', () => {
       { errno: 22, reason: 'invalid argument' },
     ],
   ])('%s', (_name, bytes, answer) => {
-    expect(decodeKernelAnswer(Buffer.from(compact(bytes), 'hex'))).toEqual(answer)
+    expect(decodeNetlinkAck(Buffer.from(compact(bytes), 'hex'))).toEqual(answer)
   })
 
   test('any other reply throws', () => {
-    expect(() => decodeKernelAnswer(Buffer.alloc(20))).toThrow('not an acknowledgment')
+    expect(() => decodeNetlinkAck(Buffer.alloc(20))).toThrow('not an acknowledgment')
   })
 })

@@ -8,7 +8,7 @@ import {
   NLMSG_ERROR,
   NLMSG_NOOP,
   NLMSG_OVERRUN,
-  readAnswers,
+  readResponses,
   type DumpProgress,
 } from '../../../datapath/linux/netlink.ts'
 import {
@@ -70,7 +70,7 @@ function read(bytes: number[] | Uint8Array, length = bytes.length): { dump: Dump
   // The answers lie behind other bytes in a larger buffer, as in the shell.
   const buffer = new Uint8Array(bytes.length + 200).fill(0xee)
   buffer.set(bytes, 100)
-  readAnswers(buffer, 100, length, dump, takeSockets(list))
+  readResponses(buffer, 100, length, dump, takeSockets(list))
   return { dump, sockets: list.finish() }
 }
 

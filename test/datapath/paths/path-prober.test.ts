@@ -3,14 +3,14 @@ import { describe, expect, it } from 'vitest'
 import { put16, put32, u32 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
-import { PROBE_ANSWER, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
+import { PROBE_REPLY, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT } from '../../../datapath/paths/path-states.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
 import { addressOf, cut, Host, Net, net, type Flight } from './prober-pair.ts'
 
 const A = 0
 const B = 1
-const isAnswer = ({ packet }: Flight): boolean => (packet[23]! & PROBE_ANSWER) !== 0
+const isAnswer = ({ packet }: Flight): boolean => (packet[23]! & PROBE_REPLY) !== 0
 const isSize = ({ packet }: Flight): boolean => (packet[23]! & PROBE_SIZE) !== 0
 
 /** Time until `isSo` holds, ms of virtual time. */
@@ -261,7 +261,7 @@ describe('unauthenticated and forged probes', () => {
   const rows: [string, (packet: Uint8Array) => void][] = [
     ['another sequence', (p) => put32(p, 28, 77)],
     ['another nonce', (p) => put32(p, 24, 77)],
-    ['the reply flag added', (p) => void (p[23]! ^= PROBE_ANSWER)],
+    ['the reply flag added', (p) => void (p[23]! ^= PROBE_REPLY)],
     ['another path', (p) => void (p[23]! ^= 2)],
     ['another size', (p) => put16(p, 32, 1_501)],
     ['an unknown flag', (p) => void (p[23]! |= 128)],

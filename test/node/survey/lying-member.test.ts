@@ -1,7 +1,7 @@
 /** A malicious peer sends bad responses over real links while a client watches the cluster. */
 import { afterEach, expect, it } from 'vitest'
-import { hostJson } from '../../../node/survey/answers.ts'
-import { encodeAnswer, TOPIC_SURVEY } from '../../../node/survey/messages.ts'
+import { hostJson } from '../../../node/survey/responder.ts'
+import { encodeResponse, TOPIC_SURVEY } from '../../../node/survey/messages.ts'
 import { Survey } from '../../../node/survey/survey.ts'
 import { ClusterWatch } from '../../../node/survey/watch.ts'
 import { Cleanups } from '../../gossip/links/loopback-cluster.ts'
@@ -42,7 +42,7 @@ it.each([
   { what: 'the largest allowed response', answers: LONGEST, isBelieved: true },
 ])("that responds with $what does not delay the requester's probes", async ({ answers, isBelieved }) => {
   const [asker, liar] = await cleanups.startCluster(2)
-  const packed = { host: await encodeAnswer(answers.host), events: await encodeAnswer(answers.events) }
+  const packed = { host: await encodeResponse(answers.host), events: await encodeResponse(answers.events) }
   liar!.membership.onAsk(TOPIC_SURVEY, (_from, { about }) => (about === 'events' ? packed.events : packed.host))
   const now = () => performance.now()
   const survey = new Survey({

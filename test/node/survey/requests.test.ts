@@ -1,12 +1,12 @@
 /** Request figures in a member's response to a cluster query. */
 import { expect, test } from 'vitest'
-import { hostJson } from '../../../node/survey/answers.ts'
-import { readSurveyAnswer } from '../../../node/survey/messages.ts'
+import { hostJson } from '../../../node/survey/responder.ts'
+import { readClusterQueryResponse } from '../../../node/survey/messages.ts'
 import { requests, status } from '../api/control-fixtures.ts'
 
 const HOST = hostJson(status({ loadSource: 'requests', requests: requests() }), [], { packets: 0, lastEvent: 0 })
 const SERVICE = requests().services[0]!
-const read = (changes: object) => readSurveyAnswer('host', Buffer.from(JSON.stringify({ ...HOST, ...changes })))
+const read = (changes: object) => readClusterQueryResponse('host', Buffer.from(JSON.stringify({ ...HOST, ...changes })))
 
 test('the figures arrive unchanged', () => {
   expect(read({})?.requests).toEqual(requests())

@@ -3,10 +3,10 @@ import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { GossipError, type AskErrorCode } from '../../../gossip/errors.ts'
 import type { EventJson, FlowJson, FlowsJson, PeerJson } from '../../../node/api/control-api.ts'
-import { SurveyAnswers } from '../../../node/survey/answers.ts'
+import { ClusterQueryResponder } from '../../../node/survey/responder.ts'
 import {
-  decodeAnswer,
-  encodeAnswer,
+  decodeResponse,
+  encodeResponse,
   encodeSurveyQuestion,
   SUBJECTS,
   type Subject,
@@ -63,7 +63,7 @@ function member(
   { events = [], flows = [], active, now = () => 0, warnings = [], signal }: Told = {},
 ): Asked {
   let answer: BytesHandler | undefined
-  void new SurveyAnswers({
+  void new ClusterQueryResponder({
     membership: {
       onAsk: (topic, handler) => ((answer = reading(topic, handler, signal)), () => undefined),
     },
@@ -111,7 +111,7 @@ describe('status of the whole cluster', () => {
         'id-h3': fault('E_ASK_TOO_LATE'),
         'id-h4': fault('E_ASK_NO_HANDLER'),
         'id-h5': fault('E_ASK_UNREACHABLE'),
-        'id-h7': { ask: () => encodeAnswer('{"version":1}') },
+        'id-h7': { ask: () => encodeResponse('{"version":1}') },
       },
       names.map((name) => peer(name, name === 'h6' ? { status: 'dead' } : {})),
     )
@@ -227,7 +227,7 @@ describe('cluster trace', () => {
     membership: {
       ask(id) {
         asked.push(id)
-        return encodeAnswer('[["flow","text"]]')
+        return encodeResponse('[["flow","text"]]')
       },
     },
     peers: () => [peer('h1', { self: true }), peer('h2', { id: 'id-before', status: 'dead' }), peer('h2'), peer('h3')],
@@ -311,7 +311,7 @@ describe('a queried node', () => {
     const ask = (words: object) => asked.ask(encodeSurveyQuestion(about, words as Record<string, string>))
     const later = ask({ ...right, colour: 'red', shades: [1, { of: 'grey' }] })
     if (about === 'trace') await expect(later).rejects.toThrow('not here')
-    else expect(await decodeAnswer(about, await later)).toBeDefined()
+    else expect(await decodeResponse(about, await later)).toBeDefined()
     for (const [name, word] of wrong) await expect(ask({ ...right, [name]: word })).rejects.toThrow(name)
   })
 })
@@ -330,7 +330,7 @@ it.each([
 describe("a peer's response", () => {
   afterEach(() => void vi.restoreAllMocks())
 
-  const survey = (json: string) => surveyOf({ 'id-h2': { ask: () => encodeAnswer(json) } }, [peer('h2')])
+  const survey = (json: string) => surveyOf({ 'id-h2': { ask: () => encodeResponse(json) } }, [peer('h2')])
 
   it.each([
     { what: 'four megabytes of brackets', json: '['.repeat(4 * 1_048_576) },
@@ -357,7 +357,7 @@ describe("a peer's response", () => {
     { what: 'out-of-range numbers', changes: { seq: 1e300 } },
     { what: 'texts without end', changes: { why: 'x'.repeat(2_000) } },
   ])('with $what is rejected', async ({ changes }) => {
-    expect(await decodeAnswer('events', await encodeAnswer(JSON.stringify([event(1, 1, changes)])))).toBeUndefined()
+    expect(await decodeResponse('events', await encodeResponse(JSON.stringify([event(1, 1, changes)])))).toBeUndefined()
   })
 
   it('with flows is sorted in natural order, whatever the names contain', async () => {
@@ -419,8 +419,8 @@ describe('the largest cluster', () => {
   }
 
   it.each(SUBJECTS)('fits in responses for %s', async (about) => {
-    const bytes = await encodeAnswer(JSON.stringify(told[about]))
+    const bytes = await encodeResponse(JSON.stringify(told[about]))
     expect(bytes.length).toBeLessThanOrEqual(65_536)
-    expect(await decodeAnswer(about, bytes)).toBeDefined()
+    expect(await decodeResponse(about, bytes)).toBeDefined()
   })
 })

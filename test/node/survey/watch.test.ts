@@ -1,7 +1,7 @@
 /** The live cluster view, polled once per second in virtual time. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { ClusterEventJson, LiveJson, PeerJson } from '../../../node/api/control-api.ts'
-import { hostJson } from '../../../node/survey/answers.ts'
+import { hostJson } from '../../../node/survey/responder.ts'
 import { happenings } from '../../../node/survey/happenings.ts'
 import { ClusterWatch } from '../../../node/survey/watch.ts'
 import { peer, status } from '../api/control-fixtures.ts'

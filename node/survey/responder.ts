@@ -11,7 +11,13 @@ import type { CheckJson, EventJson, HistoryJson, HostJson, PeerJson, StatusJson 
 import type { FlowInquiry } from '../api/flow-inquiry.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../control/trace-words.ts'
-import { encodeAnswer, TEXT_CHARACTERS_MAX, TOPIC_SURVEY, type EventsRequest, type SurveyQuestion } from './messages.ts'
+import {
+  encodeResponse,
+  TEXT_CHARACTERS_MAX,
+  TOPIC_SURVEY,
+  type EventsRequest,
+  type SurveyQuestion,
+} from './messages.ts'
 
 /**
  * Rate limit per peer. An open live view sends one request per second, plus a few for each page that the user opens.
@@ -25,7 +31,7 @@ const ACCOUNT_MS = 400
 const SENT_MAX = 256
 const WARNINGS_MAX = 16
 
-export interface AnswerSources {
+export interface ResponderSources {
   membership: Pick<Membership, 'onAsk'>
   status: () => StatusJson
   /** Number of packets that the datapath has processed. */
@@ -40,13 +46,13 @@ export interface AnswerSources {
   now: () => number
 }
 
-export class SurveyAnswers {
-  readonly #of: AnswerSources
+export class ClusterQueryResponder {
+  readonly #of: ResponderSources
   readonly #rates = new Map<string, TokenBucket>()
   readonly close: () => void
   #account: { json: string; atMs: number } | undefined
 
-  constructor(sources: AnswerSources) {
+  constructor(sources: ResponderSources) {
     this.#of = sources
     this.close = sources.membership.onAsk(TOPIC_SURVEY, (from, question, signal, bill) =>
       this.#answer(from, question, signal, bill),
@@ -71,16 +77,16 @@ export class SurveyAnswers {
   async #tell({ about, asked }: SurveyQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
     switch (about) {
       case 'host':
-        return encodeAnswer(this.#hostText(), bill)
+        return encodeResponse(this.#hostText(), bill)
       case 'events':
         return this.#events(asked, signal, bill)
       case 'flows':
-        return encodeAnswer(await this.#flows(asked, signal, bill), bill)
+        return encodeResponse(await this.#flows(asked, signal, bill), bill)
       case 'history':
-        return encodeAnswer(JSON.stringify(this.#of.history()), bill)
+        return encodeResponse(JSON.stringify(this.#of.history()), bill)
       case 'trace':
     }
-    return encodeAnswer(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), bill)
+    return encodeResponse(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), bill)
   }
 
   #hostText(): string {
@@ -100,7 +106,7 @@ export class SurveyAnswers {
     const all = this.#of.events.list(after, within)
     for (let count = Math.min(all.length, latest); ; count = Math.floor(count / 2)) {
       signal.throwIfAborted()
-      const answer = await encodeAnswer(
+      const answer = await encodeResponse(
         bill.work(() => JSON.stringify(all.slice(all.length - count))),
         bill,
       )

@@ -17,7 +17,7 @@ export interface Question {
 /** The response, an error message, or undefined while loading or without a request. */
 export type Fetched<Answer> = Answer | string | undefined
 
-export function useAnswer<Answer extends object>(
+export function useQuery<Answer extends object>(
   connection: Connection,
   question: Question | undefined,
 ): Fetched<Answer> {

@@ -7,7 +7,7 @@
 /** Response timeout: half the minimum TCP retransmission timeout of a client. */
 const PATIENCE_MS = 100
 
-export class OtherAnswers {
+export class ResponseBarrier {
   readonly #all = Promise.withResolvers<void>()
   #left = 0
   #patience: Promise<void> | undefined
