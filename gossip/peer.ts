@@ -165,8 +165,8 @@ export class Peer {
    * handler.
    */
   serve(topic: string, answerer: Answerer, bytesMax?: number): () => void {
-    const guarded: Answerer = (from, content, reply, signal, bill) =>
-      answerer(from, content, (answer) => this.#guarded(() => reply(answer)), signal, bill)
+    const guarded: Answerer = (from, content, reply, signal, cpuAccount) =>
+      answerer(from, content, (answer) => this.#guarded(() => reply(answer)), signal, cpuAccount)
     return this.#asks.serve(topic, guarded, bytesMax)
   }
 

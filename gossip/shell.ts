@@ -282,10 +282,10 @@ class Shell implements Membership {
   }
 
   onAsk<Question>({ name, questionBytes, read }: Topic<Question>, handler: AskHandler<Question>): () => void {
-    const answerer: Answerer = (from, bytes, reply, signal, bill) => {
+    const answerer: Answerer = (from, bytes, reply, signal, cpuAccount) => {
       const question = read(bytes)
       if (question === undefined) return reply({ ok: false, text: NOT_UNDERSTOOD })
-      Promise.resolve(handler(from, question, signal, bill)).then(
+      Promise.resolve(handler(from, question, signal, cpuAccount)).then(
         (content) => reply({ ok: true, content }),
         (error: unknown) => reply({ ok: false, text: String(error) }),
       )

@@ -22,7 +22,7 @@ export interface Topic<Question> {
  * CPU accounting for an RPC request. The synchronous part of the handler is charged automatically. This interface
  * charges any further work.
  */
-export interface Bill {
+export interface CpuAccount {
   /** Runs work after the handler's first `await` and charges its CPU time. */
   work<Result>(act: () => Result): Result
   /** Charges CPU time in ms that was spent on another thread or on work shared between callers. */
@@ -30,4 +30,4 @@ export interface Bill {
 }
 
 /** No-op CPU accounting, for requests from this node to itself. */
-export const NO_BILL: Bill = { work: (act) => act(), add: () => undefined }
+export const NO_CPU_ACCOUNT: CpuAccount = { work: (act) => act(), add: () => undefined }

@@ -4,7 +4,7 @@
  * Currey 2017). Records spread by Scuttlebutt anti-entropy (van Renesse et al. 2008).
  */
 import type { PeerCounters } from './peer.ts'
-import type { Bill, Topic } from './topic.ts'
+import type { CpuAccount, Topic } from './topic.ts'
 
 export type MemberStatus = 'alive' | 'suspect' | 'dead' | 'left'
 
@@ -251,7 +251,7 @@ export type AskHandler<Question> = (
   from: string,
   question: Question,
   signal: AbortSignal,
-  bill: Bill,
+  cpuAccount: CpuAccount,
 ) => Uint8Array | Promise<Uint8Array>
 
 /** A cluster-wide setting in wire format, signed by its writer (settings.ts). */

@@ -13,7 +13,7 @@
 import { ASK_BYTES_MAX, ASK_TIMEOUT_MS_MAX, encodeAsk, isTopic, type AskError, type AskMessage } from './ask-codec.ts'
 import { zeroAskCounters, type AskCounters } from '../counters.ts'
 import { ProcessorAccount, TokenBucket } from '../rate-limit.ts'
-import { type Bill, NO_BILL } from '../topic.ts'
+import { type CpuAccount, NO_CPU_ACCOUNT } from '../topic.ts'
 
 /** Maximum outstanding requests from this node, per member and in total. */
 export const ASKED_PER_PEER_MAX = 16
@@ -51,7 +51,13 @@ export type Reply = (answer: { ok: true; content: Uint8Array } | { ok: false; te
  * Request handler for a topic. If it throws, the caller receives a `failed` error. `signal` is aborted when the caller
  * stops waiting. CPU time spent before the handler returns is charged to the caller automatically.
  */
-export type Answerer = (from: string, content: Uint8Array, reply: Reply, signal: AbortSignal, bill: Bill) => void
+export type Answerer = (
+  from: string,
+  content: Uint8Array,
+  reply: Reply,
+  signal: AbortSignal,
+  cpuAccount: CpuAccount,
+) => void
 
 interface AskOptions {
   ownId: string
@@ -182,7 +188,7 @@ export class Asks {
         text: answer.ok ? tooLong('response', answer.content) : answer.text,
       })
     }
-    call(answered.answerer, this.#ownId, new Uint8Array(content), reply, signal, NO_BILL)
+    call(answered.answerer, this.#ownId, new Uint8Array(content), reply, signal, NO_CPU_ACCOUNT)
   }
 
   #settle(seq: number, outcome: AskOutcome): void {
@@ -262,7 +268,7 @@ export class Asks {
       this.counters.dearestQuestionMs = Math.max(this.counters.dearestQuestionMs, spentMs)
     }
     let isWorking = false
-    const bill: Bill = {
+    const cpuAccount: CpuAccount = {
       add,
       work: (act) => {
         if (isWorking) return act()
@@ -276,7 +282,7 @@ export class Asks {
         }
       },
     }
-    bill.work(() => call(answered.answerer, from, content, reply, work.signal, bill))
+    cpuAccount.work(() => call(answered.answerer, from, content, reply, work.signal, cpuAccount))
     return undefined
   }
 
@@ -440,9 +446,9 @@ export class Asks {
  * Calls a handler and turns exceptions into error responses, so that a peer cannot crash the daemon by triggering a
  * handler bug.
  */
-function call(answerer: Answerer, ...[from, content, reply, signal, bill]: Parameters<Answerer>): void {
+function call(answerer: Answerer, ...[from, content, reply, signal, cpuAccount]: Parameters<Answerer>): void {
   try {
-    answerer(from, content, reply, signal, bill)
+    answerer(from, content, reply, signal, cpuAccount)
   } catch (error) {
     reply({ ok: false, text: String(error) })
   }

@@ -16,7 +16,7 @@ import type { MemberBook } from '../control/member-book.ts'
 import { NodeError } from '../errors.ts'
 import type { TraceJson, FlowJson, FlowsJson } from './control-api.ts'
 import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
-import { type Bill, NO_BILL } from '../../gossip/topic.ts'
+import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import { flowEndText, sightingJson, traceJson, type TraceContext } from './trace-report.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
@@ -54,7 +54,7 @@ export class FlowInquiry {
    * @param bill accounts for the CPU time of the listing
    * @throws NodeError E_USAGE (unknown node), E_CONTROL_FAILED (too many listings)
    */
-  async flows(request: FlowsRequest, bill: Bill = NO_BILL): Promise<Readable> {
+  async flows(request: FlowsRequest, cpuAccount: CpuAccount = NO_CPU_ACCOUNT): Promise<Readable> {
     if (this.#lists >= LISTS_MAX) throw busy(`${LISTS_MAX} flow listings are already in progress`)
     this.#lists++
     try {
@@ -64,7 +64,7 @@ export class FlowInquiry {
       throw error
     }
     const { engine, book } = this.#source
-    return await begun(flowsText({ engine, book: book(), request, nowMs: boottimeMs, bill }), () => this.#lists--)
+    return await begun(flowsText({ engine, book: book(), request, nowMs: boottimeMs, cpuAccount }), () => this.#lists--)
   }
 
   /** Refreshes the last-seen timestamps of all flows. Concurrent requests share one scan of the kernel's flow table. */
@@ -159,7 +159,7 @@ interface FlowList {
   book: MemberBook
   request: FlowsRequest
   nowMs: () => number
-  bill: Bill
+  cpuAccount: CpuAccount
 }
 
 /**
@@ -172,7 +172,7 @@ interface FlowList {
  *   "matched":…,…}
  */
 async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator<string, void> {
-  const { engine, book, bill } = list
+  const { engine, book, cpuAccount } = list
   const { sort } = request
   // Build the filter before the first chunk, so that an invalid parameter still yields an error response.
   const filter = filterOf(request, book)
@@ -190,7 +190,8 @@ async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator
     if (part.rows.length === 0) continue
     const ms = nowMs()
     yield (
-      separator + bill.work(() => part.rows.map((row) => JSON.stringify(flowJson(row, request, book, ms))).join(',\n'))
+      separator +
+      cpuAccount.work(() => part.rows.map((row) => JSON.stringify(flowJson(row, request, book, ms))).join(',\n'))
     )
     separator = ',\n'
   }
@@ -221,14 +222,14 @@ interface Part extends Pick<FlowPage, 'matched' | 'active' | 'activeHere'> {
 
 /** Yields entries in table order. Entries beyond the limit are only counted. */
 async function* unsorted(
-  { engine, bill }: Pick<FlowList, 'engine' | 'bill'>,
+  { engine, cpuAccount }: Pick<FlowList, 'engine' | 'cpuAccount'>,
   filter: FlowFilter,
   limit: number,
 ): AsyncGenerator<Part, void> {
   let left = limit
   for await (const page of pagesOf(engine, filter, () => left)) {
-    bill.add(PAGE_MS)
-    const rows = bill.work(() => Array.from(page.protocol, (_, i) => rowAt(page, i)))
+    cpuAccount.add(PAGE_MS)
+    const rows = cpuAccount.work(() => Array.from(page.protocol, (_, i) => rowAt(page, i)))
     left -= rows.length
     yield { matched: page.matched, active: page.active, activeHere: page.activeHere, rows }
   }
@@ -239,7 +240,7 @@ async function* unsorted(
  * half.
  */
 async function* sorted(
-  { engine, book, bill }: Omit<FlowList, 'request' | 'nowMs'>,
+  { engine, book, cpuAccount }: Omit<FlowList, 'request' | 'nowMs'>,
   filter: FlowFilter,
   { limit, isReversed }: FlowsRequest,
   sort: SortKey,
@@ -267,10 +268,10 @@ async function* sorted(
     counts.matched += page.matched
     counts.active += page.active
     counts.activeHere += page.activeHere
-    bill.add(PAGE_MS)
-    bill.work(() => choose(page))
+    cpuAccount.add(PAGE_MS)
+    cpuAccount.work(() => choose(page))
   }
-  bill.work(settle)
+  cpuAccount.work(settle)
   yield { ...counts, rows: kept.map(({ row }) => row) }
 }
 

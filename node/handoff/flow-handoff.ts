@@ -24,7 +24,7 @@ import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { formatIpv6, ipNumber } from '../../datapath/packet/ip-text.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
-import type { Bill } from '../../gossip/topic.ts'
+import type { CpuAccount } from '../../gossip/topic.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-book.ts'
 import type { Logger } from '../log.ts'
@@ -152,7 +152,7 @@ export class FlowHandoff {
     })
     this.#lists = new FlowLists({
       engine,
-      listSockets: (address, bill) => this.#socketLists.list(address, bill),
+      listSockets: (address, cpuAccount) => this.#socketLists.list(address, cpuAccount),
       members: options.view,
       now,
     })
@@ -199,7 +199,9 @@ export class FlowHandoff {
       else void this.#search.search(flows, nowMs)
     })
     this.#endings = [
-      asking.onAsk(TOPIC_PULL, (from, question, signal, bill) => this.#answerPull(from, question, signal, bill)),
+      asking.onAsk(TOPIC_PULL, (from, question, signal, cpuAccount) =>
+        this.#answerPull(from, question, signal, cpuAccount),
+      ),
       asking.onAsk(TOPIC_LATE, (from, page) => this.#hearLate(from, page)),
       asking.onAsk(TOPIC_OVER, (from, flows) => this.#heardEnds.hear(from, flows)),
       asking.onAsk(TOPIC_WHO, (from, flows) => this.#answerWho(from, flows)),
@@ -516,13 +518,18 @@ export class FlowHandoff {
     }
   }
 
-  async #answerPull(from: string, question: PullQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
+  async #answerPull(
+    from: string,
+    question: PullQuestion,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
     if (!this.#own.areKnown || !this.#isMember(from))
       throw new CannotAnswer('this node has not loaded its local flows yet')
     // Subscribe the peer to new flows before listing the sockets, so that no flow is missed in between.
     if (question.list === 0) await this.#newFlows.listen(from, question.address)
     signal.throwIfAborted()
-    return await this.#lists.answer(from, question, bill)
+    return await this.#lists.answer(from, question, cpuAccount)
   }
 
   async #answerWho(from: string, flows: AskedFlows): Promise<Uint8Array> {

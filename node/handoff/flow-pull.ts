@@ -10,7 +10,7 @@
  * its lists, and a peer that opens too many lists evicts only its own.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type Bill, NO_BILL } from '../../gossip/topic.ts'
+import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { Engine } from '../../datapath/engine.ts'
 import type { FlowFilter, FlowPage } from '../../datapath/rules/flow-query.ts'
 import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
@@ -165,7 +165,7 @@ interface List {
 export interface FlowListsOptions {
   engine: Pick<Engine, 'exportFlows'>
   /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
-  listSockets: (address: number, bill: Bill) => Promise<LocalSockets | undefined>
+  listSockets: (address: number, cpuAccount: CpuAccount) => Promise<LocalSockets | undefined>
   /** Returns the current mapping from node indices to ids. */
   members: () => Pick<HandoffView, 'self' | 'idOf'>
   now: () => number
@@ -189,8 +189,8 @@ export class FlowLists {
    * Returns the requested page.
    * @throws CannotAnswer
    */
-  async answer(asker: string, question: PullQuestion, bill = NO_BILL): Promise<Uint8Array> {
-    const number = question.list === 0 ? await this.#begin(asker, question, bill) : question.list
+  async answer(asker: string, question: PullQuestion, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
+    const number = question.list === 0 ? await this.#begin(asker, question, cpuAccount) : question.list
     const list = this.#lists.get(number)
     if (list === undefined || list.asker !== asker || list.address !== question.address) {
       throw new CannotAnswer('the flow list is unknown or has expired')
@@ -198,18 +198,18 @@ export class FlowLists {
     list.usedMs = this.#options.now()
     if (question.page === list.page) return list.given
     if (question.page !== list.page + 1) throw new CannotAnswer('pages must be requested in order')
-    const given = await this.#next(number, list, bill)
+    const given = await this.#next(number, list, cpuAccount)
     list.page = question.page
     list.given = given
     return given
   }
 
-  async #begin(asker: string, question: PullQuestion, bill: Bill): Promise<number> {
+  async #begin(asker: string, question: PullQuestion, cpuAccount: CpuAccount): Promise<number> {
     const { address, rewritten, page } = question
     const conversations = question.conversations !== 'none'
     const wantsEntries = rewritten || conversations
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
-    const sockets = question.conversations === 'only' ? undefined : await this.#options.listSockets(address, bill)
+    const sockets = question.conversations === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
     if (sockets === undefined && question.conversations !== 'only')
       throw new CannotAnswer('this node is not serving yet')
     this.#makeRoom(asker, address)
@@ -255,20 +255,20 @@ export class FlowLists {
     this.#lists.delete(first![0])
   }
 
-  async #next(number: number, list: List, bill: Bill): Promise<Uint8Array> {
-    const { word, flows } = list.left ?? (await this.#read(list, bill))
-    const { fitting, rest } = bill.work(() => fitPage(word, flows))
+  async #next(number: number, list: List, cpuAccount: CpuAccount): Promise<Uint8Array> {
+    const { word, flows } = list.left ?? (await this.#read(list, cpuAccount))
+    const { fitting, rest } = cpuAccount.work(() => fitPage(word, flows))
     list.left = rest.length > 0 ? { word, flows: rest } : undefined
     const next = isEnded(list) ? LAST_PAGE : list.page + 2
     return encodePage({ word, address: list.address, list: number, next, flows: fitting })
   }
 
-  async #read(list: List, bill: Bill): Promise<Pick<PulledFlows, 'word' | 'flows'>> {
+  async #read(list: List, cpuAccount: CpuAccount): Promise<Pick<PulledFlows, 'word' | 'flows'>> {
     if (list.sockets === undefined) {
       return { word: list.rewritten ? 'rewritten' : 'ends', flows: await this.#entries(list) }
     }
     const { sockets } = list
-    const flows = bill.work(() => socketsOf(list, sockets))
+    const flows = cpuAccount.work(() => socketsOf(list, sockets))
     if (list.nextSocket >= list.sockets.client.length) list.sockets = undefined
     if (list.sockets === undefined && !list.rewritten && list.nextEntry >= 0) flows.push(...(await this.#entries(list)))
     return { word: 'ends', flows }

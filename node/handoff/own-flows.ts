@@ -13,7 +13,7 @@ import {
   SOCKET_STATE_NAMES,
 } from '../../datapath/rules/local-sockets.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { NO_BILL } from '../../gossip/topic.ts'
+import { NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { handedFlows, type HandedFlows } from '../../datapath/rules/handed-flows.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
@@ -175,7 +175,7 @@ export class SocketLists {
    * @returns undefined while the node is not serving
    * @throws DatapathError E_SOCKET_TABLE
    */
-  async list(address: number, bill = NO_BILL): Promise<LocalSockets | undefined> {
+  async list(address: number, cpuAccount = NO_CPU_ACCOUNT): Promise<LocalSockets | undefined> {
     for (;;) {
       const scope = this.#scopeWith(address)
       if (scope === undefined) return undefined
@@ -191,7 +191,7 @@ export class SocketLists {
       const list = this.#source.list(scope).finally(() => (this.#isBusy = false))
       this.#latest = { begunMs: this.#now(), scope, list }
       const listed = await list
-      bill.add(LIST_MS + listed.client.length * SOCKET_MS)
+      cpuAccount.add(LIST_MS + listed.client.length * SOCKET_MS)
       return listed
     }
   }

@@ -17,7 +17,7 @@ import {
 } from '../api/flow-request.ts'
 import { parseJson, type JsonBounds } from '../bounded-json.ts'
 import { NodeError } from '../errors.ts'
-import { NO_BILL, type Topic } from '../../gossip/topic.ts'
+import { NO_CPU_ACCOUNT, type Topic } from '../../gossip/topic.ts'
 
 export const SUBJECTS = ['host', 'events', 'flows', 'history', 'trace'] as const
 export type Subject = (typeof SUBJECTS)[number]
@@ -151,9 +151,9 @@ const inflated = promisify<Uint8Array, { maxOutputLength: number; chunkSize: num
 /** Chunk size for inflating in the thread pool. Each chunk wakes the main thread. */
 const INFLATED_AT_ONCE = 65_536
 
-/** Compresses a JSON response and charges the CPU time to `bill`. */
-export async function encodeResponse(json: string, bill = NO_BILL): Promise<Uint8Array> {
-  bill.add(json.length * CHARACTER_MS)
+/** Compresses a JSON response and charges the CPU time to `cpuAccount`. */
+export async function encodeResponse(json: string, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
+  cpuAccount.add(json.length * CHARACTER_MS)
   return deflated(Buffer.from(json), { level: LEVEL })
 }
 

@@ -5,7 +5,7 @@
 import { addAbortSignal } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
-import type { Bill } from '../../gossip/topic.ts'
+import type { CpuAccount } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { CheckJson, EventJson, HistoryJson, HostJson, PeerJson, StatusJson } from '../api/control-api.ts'
 import type { FlowInquiry } from '../api/flow-inquiry.ts'
@@ -54,14 +54,19 @@ export class ClusterQueryResponder {
 
   constructor(sources: ResponderSources) {
     this.#of = sources
-    this.close = sources.membership.onAsk(TOPIC_SURVEY, (from, question, signal, bill) =>
-      this.#answer(from, question, signal, bill),
+    this.close = sources.membership.onAsk(TOPIC_SURVEY, (from, question, signal, cpuAccount) =>
+      this.#answer(from, question, signal, cpuAccount),
     )
   }
 
-  async #answer(from: string, question: SurveyQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
+  async #answer(
+    from: string,
+    question: SurveyQuestion,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
     if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
-    return this.#tell(question, signal, bill)
+    return this.#tell(question, signal, cpuAccount)
   }
 
   #rateOf(from: string): TokenBucket {
@@ -74,19 +79,19 @@ export class ClusterQueryResponder {
     return rate
   }
 
-  async #tell({ about, asked }: SurveyQuestion, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
+  async #tell({ about, asked }: SurveyQuestion, signal: AbortSignal, cpuAccount: CpuAccount): Promise<Uint8Array> {
     switch (about) {
       case 'host':
-        return encodeResponse(this.#hostText(), bill)
+        return encodeResponse(this.#hostText(), cpuAccount)
       case 'events':
-        return this.#events(asked, signal, bill)
+        return this.#events(asked, signal, cpuAccount)
       case 'flows':
-        return encodeResponse(await this.#flows(asked, signal, bill), bill)
+        return encodeResponse(await this.#flows(asked, signal, cpuAccount), cpuAccount)
       case 'history':
-        return encodeResponse(JSON.stringify(this.#of.history()), bill)
+        return encodeResponse(JSON.stringify(this.#of.history()), cpuAccount)
       case 'trace':
     }
-    return encodeResponse(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), bill)
+    return encodeResponse(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), cpuAccount)
   }
 
   #hostText(): string {
@@ -102,20 +107,24 @@ export class ClusterQueryResponder {
   }
 
   /** Returns as many of the latest events as fit in a response. */
-  async #events({ after, within, latest }: EventsRequest, signal: AbortSignal, bill: Bill): Promise<Uint8Array> {
+  async #events(
+    { after, within, latest }: EventsRequest,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
     const all = this.#of.events.list(after, within)
     for (let count = Math.min(all.length, latest); ; count = Math.floor(count / 2)) {
       signal.throwIfAborted()
       const answer = await encodeResponse(
-        bill.work(() => JSON.stringify(all.slice(all.length - count))),
-        bill,
+        cpuAccount.work(() => JSON.stringify(all.slice(all.length - count))),
+        cpuAccount,
       )
       if (answer.length <= TOPIC_SURVEY.answerBytes || count === 0) return answer
     }
   }
 
-  async #flows(request: FlowsRequest, signal: AbortSignal, bill: Bill): Promise<string> {
-    return text(addAbortSignal(signal, await this.#of.flows.flows(request, bill)))
+  async #flows(request: FlowsRequest, signal: AbortSignal, cpuAccount: CpuAccount): Promise<string> {
+    return text(addAbortSignal(signal, await this.#of.flows.flows(request, cpuAccount)))
   }
 }
 

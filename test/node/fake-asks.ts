@@ -1,6 +1,6 @@
 /** Fake RPC between nodes: handlers in this process, and canned responses for peers. */
 import { GossipError } from '../../gossip/errors.ts'
-import { NO_BILL, type Topic } from '../../gossip/topic.ts'
+import { NO_CPU_ACCOUNT, type Topic } from '../../gossip/topic.ts'
 import type { AskHandler } from '../../gossip/types.ts'
 
 /** Handler of questions as they came, in bytes. */
@@ -15,7 +15,7 @@ export function reading<Question>(
   return async (from, bytes) => {
     const question = read(bytes)
     if (question === undefined) throw new Error('its version does not know this question')
-    return handler(from, question, signal, NO_BILL)
+    return handler(from, question, signal, NO_CPU_ACCOUNT)
   }
 }
 

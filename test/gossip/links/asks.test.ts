@@ -368,7 +368,9 @@ test("one member's requests share 5 % of a core, including asynchronous work", (
     spentMs += 5
     reply({ ok: true, content })
   })
-  asks.serve('late', (_from, _content, _reply, _signal, bill) => later.push(() => bill.work(() => (spentMs += 5))))
+  asks.serve('late', (_from, _content, _reply, _signal, cpuAccount) =>
+    later.push(() => cpuAccount.work(() => (spentMs += 5))),
+  )
   let seq = 0
   const isAnswered = (from: string, topic: string): boolean => {
     const { questionsRefused } = asks.counters

@@ -4,7 +4,7 @@
  */
 import { expect, it } from 'vitest'
 import { socketArrays, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
-import { NO_BILL } from '../../../gossip/topic.ts'
+import { NO_CPU_ACCOUNT } from '../../../gossip/topic.ts'
 import { OwnFlows, SocketLists } from '../../../node/handoff/own-flows.ts'
 import type { HandedFlows } from '../../../datapath/rules/handed-flows.ts'
 
@@ -96,7 +96,7 @@ class Scene {
 it('concurrent requests share one scan, and the first caller is charged', async () => {
   const scene = new Scene()
   const billed: number[][] = [[], []]
-  const [first, second] = billed.map((ms) => ({ ...NO_BILL, add: (one: number) => void ms.push(one) }))
+  const [first, second] = billed.map((ms) => ({ ...NO_CPU_ACCOUNT, add: (one: number) => void ms.push(one) }))
   await Promise.all([scene.lists.list(1, first), scene.lists.list(2, second)])
   expect(billed).toEqual([[9], []])
   scene.nowMs = 51
