@@ -22,7 +22,7 @@ const DESERTED_MS_MAX = 30 * DESERTED_AFTER_MS
 interface ContactsOptions {
   ownId: string
   config: GossipConfig
-  book: DialBook
+  book: DialTable
   dialler: Dialler
   now: () => number
   random: () => number
@@ -31,7 +31,7 @@ interface ContactsOptions {
 export class Contacts {
   readonly #ownId: string
   readonly #config: GossipConfig
-  readonly #book: DialBook
+  readonly #book: DialTable
   readonly #dialler: Dialler
   readonly #now: () => number
   readonly #random: () => number
@@ -158,7 +158,7 @@ export const ADDRESSES_MAX = 2_048
 export const IDS_PER_ADDRESS_MAX = 8
 
 /** Table of dialable addresses, indexed by address and by member id. */
-export class DialBook {
+export class DialTable {
   readonly #entries = new Map<string, DialEntry>()
   readonly #byId = new Map<string, DialEntry[]>()
   readonly #minMs: number

@@ -11,7 +11,7 @@
 import { zeroDialCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
 import type { DialFailure, DialOutcome, DialStage, Network, PeerConnection } from '../network.ts'
-import type { DialBook, DialEntry } from './contacts.ts'
+import type { DialTable, DialEntry } from './contacts.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 interface DialNeeds {
@@ -74,7 +74,7 @@ interface Round {
 export class Dialler {
   readonly counters = zeroDialCounters()
   readonly #network: Network
-  readonly #book: DialBook
+  readonly #book: DialTable
   readonly #config: GossipConfig
   readonly #needs: DialNeeds
   readonly #results: DialResults
@@ -93,7 +93,7 @@ export class Dialler {
 
   constructor(
     network: Network,
-    book: DialBook,
+    book: DialTable,
     config: GossipConfig,
     needs: DialNeeds,
     results: DialResults,

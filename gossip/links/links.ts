@@ -8,7 +8,7 @@
  * the connection.
  */
 import type { GossipConfig } from '../config.ts'
-import { Contacts, DialBook, type DialEntry } from './contacts.ts'
+import { Contacts, DialTable, type DialEntry } from './contacts.ts'
 import { Dialler } from './dialler.ts'
 import { hostOf } from '../endpoint.ts'
 import type { DialFailure, Lane, Network, PeerConnection } from '../network.ts'
@@ -53,7 +53,7 @@ export class Links {
   readonly #now: () => number
   readonly #admits: (id: string) => boolean
   readonly #events: LinkEvents
-  readonly #book: DialBook
+  readonly #book: DialTable
   readonly #dialler: Dialler
   readonly #pending: Pending
   readonly #peerings = new Map<string, Peering>()
@@ -72,7 +72,7 @@ export class Links {
     this.#now = now
     this.#admits = admits
     this.#events = events
-    this.#book = new DialBook(config.redialMinMs, config.redialMaxMs, random)
+    this.#book = new DialTable(config.redialMinMs, config.redialMaxMs, random)
     this.#pending = new Pending(config.pendingMs)
     const needs = {
       isLinked: (id: string) => this.#peerings.get(id)?.current.isToBeReplaced === false,

@@ -8,7 +8,7 @@
  */
 import type { EngineState } from '../../datapath/engine.ts'
 import type { Member } from '../../gossip/types.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 
 /** How long a conflict with a peer is tolerated, ms. */
@@ -36,12 +36,12 @@ export interface ConflictSources {
 
 export class ConflictWatch {
   readonly #warnings: Warnings
-  readonly #book: Pick<EventBook, 'record'>
+  readonly #book: Pick<EventLog, 'record'>
   /** Conflicts by address and MAC. */
   readonly #claims = new Map<string, RivalClaim>()
   #seenMs = 0
 
-  constructor(warnings: Warnings, book: Pick<EventBook, 'record'>) {
+  constructor(warnings: Warnings, book: Pick<EventLog, 'record'>) {
     this.#warnings = warnings
     this.#book = book
   }

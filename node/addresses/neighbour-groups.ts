@@ -3,7 +3,7 @@
  * (NDP) for them may fail. Records an event, and warns in `dpr status` until all groups are joined.
  */
 import { GARP_EVERY_MS } from '../constants.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 
 const ABOUT = 'neighbour-groups'
@@ -15,11 +15,11 @@ const WELL_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {
   readonly #warnings: Warnings
-  readonly #book: Pick<EventBook, 'record'>
+  readonly #book: Pick<EventLog, 'record'>
   #missed = 0
   #missedMs = -Infinity
 
-  constructor(warnings: Warnings, book: Pick<EventBook, 'record'>) {
+  constructor(warnings: Warnings, book: Pick<EventLog, 'record'>) {
     this.#warnings = warnings
     this.#book = book
   }

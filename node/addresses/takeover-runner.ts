@@ -17,7 +17,7 @@ import type { Topic } from '../../gossip/topic.ts'
 import type { Claim, Membership } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
 import type { ClusterPicture } from '../control/picture.ts'
-import type { EventBook, EventType } from '../event-book.ts'
+import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
@@ -107,7 +107,7 @@ export interface TakeoverRunnerOptions {
   leases: RestartLeases
   neighbours: { ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> }
   handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'end'>
-  book: Pick<EventBook, 'record'>
+  book: Pick<EventLog, 'record'>
   log: Logger
 }
 

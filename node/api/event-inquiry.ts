@@ -6,7 +6,7 @@ import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { EventJson } from './control-api.ts'
 import { NodeError } from '../errors.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Words } from './flow-request.ts'
 
 /** Maximum number of concurrent event streams. */
@@ -18,10 +18,10 @@ const KEEP_ALIVE_MS = 1_000
 const WITHIN_MS_MAX = 31_536_000_000
 
 export class EventInquiry {
-  readonly #book: EventBook
+  readonly #book: EventLog
   #followers = 0
 
-  constructor(book: EventBook) {
+  constructor(book: EventLog) {
     this.#book = book
   }
 

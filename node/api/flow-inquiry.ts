@@ -12,7 +12,7 @@ import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import { formatIpv6, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
-import type { MemberBook } from '../control/member-book.ts'
+import type { MemberDirectory } from '../control/member-directory.ts'
 import { NodeError } from '../errors.ts'
 import type { TraceJson, FlowJson, FlowsJson } from './control-api.ts'
 import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
@@ -35,7 +35,7 @@ const FOLLOW_KEPT_MS = 2_000
 export interface InquirySource {
   engine: Engine
   /** Returns the current member table. */
-  book: () => MemberBook
+  book: () => MemberDirectory
   context: () => TraceContext
 }
 
@@ -142,7 +142,7 @@ function busy(what: string): NodeError {
   return new NodeError('E_CONTROL_FAILED', what, { remedy: 'try again in a moment' })
 }
 
-function tupleOf({ protocol, client, published }: TraceRequest, book: MemberBook): FlowTuple {
+function tupleOf({ protocol, client, published }: TraceRequest, book: MemberDirectory): FlowTuple {
   return {
     protocol,
     clientAddress: client.address,
@@ -156,7 +156,7 @@ type Tail = Omit<FlowsJson, 'flows'>
 
 interface FlowList {
   engine: Engine
-  book: MemberBook
+  book: MemberDirectory
   request: FlowsRequest
   nowMs: () => number
   cpuAccount: CpuAccount
@@ -294,7 +294,7 @@ function rowAt(page: FlowPage, i: number): Row {
 type KeyOf = (page: FlowPage, i: number) => number
 
 /** Numeric sort keys. Addresses sort by address and port; `seen` and `age` sort the most recent first. */
-const KEYS: Readonly<Record<SortKey, (book: MemberBook) => KeyOf>> = {
+const KEYS: Readonly<Record<SortKey, (book: MemberDirectory) => KeyOf>> = {
   client: () => (page, i) => page.client[i]! * 65_536 + (page.ports[i]! >>> 16),
   service: () => (page, i) => page.published[i]! * 65_536 + (page.ports[i]! & 0xffff),
   state: () => (page, i) => page.state[i]!,
@@ -309,7 +309,7 @@ const KEYS: Readonly<Record<SortKey, (book: MemberBook) => KeyOf>> = {
   },
 }
 
-function filterOf(request: FlowsRequest, book: MemberBook): FlowFilter {
+function filterOf(request: FlowsRequest, book: MemberDirectory): FlowFilter {
   const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, to } = request
   return {
     ...(protocol !== undefined && { protocol }),
@@ -336,7 +336,7 @@ function clientText({ client, ipv6 }: Row, { clientIpv6 }: FlowsRequest): string
   return text === UNKNOWN && clientIpv6?.prefixLength === 128 ? clientIpv6.address : text
 }
 
-function flowJson(row: Row, request: FlowsRequest, book: MemberBook, nowMs: number): FlowJson {
+function flowJson(row: Row, request: FlowsRequest, book: MemberDirectory, nowMs: number): FlowJson {
   const known = book.at(row.destination, row.generation)
   return {
     protocol: row.protocol === 17 ? 'udp' : 'tcp',

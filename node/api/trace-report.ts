@@ -6,7 +6,7 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { FlowTrace, PacketSighting, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
 import type { PathJson, SightingJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
 import { formatAddress } from '../config/ipv4.ts'
-import type { BookedMember, MemberBook } from '../control/member-book.ts'
+import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
 import type { ClusterPicture } from '../control/picture.ts'
 import type { FlowEnd, TraceRequest } from './flow-request.ts'
 
@@ -19,7 +19,7 @@ const FLAG_LETTERS = ['F', 'S', 'R', 'P', 'A', 'U']
 export interface TraceContext {
   steering: TraceJson['steering']
   picture: ClusterPicture
-  book: MemberBook
+  book: MemberDirectory
   paths: readonly PathJson[]
 }
 
@@ -105,7 +105,7 @@ export function flowEndText(address: string, port: number): string {
 
 function memberJson(
   traced: TracedMember,
-  found: BookedMember,
+  found: DirectoryEntry,
   { engine: { flowsByMember } }: ClusterPicture,
   paths: readonly PathJson[],
   isIpv6: boolean,
@@ -137,7 +137,7 @@ function largest({ mtu }: TracedMember, path: PathJson | null): number | null {
   return path.mode === 'ipip' ? Math.min(mtu, path.tunnelMtu ?? mtu) - OUTER_HEADER_BYTES : mtu
 }
 
-function whyNot({ known }: BookedMember, path: PathJson | null, isIpv6: boolean): string {
+function whyNot({ known }: DirectoryEntry, path: PathJson | null, isIpv6: boolean): string {
   const { member, policy, health, mode, acceptsOurs } = known
   if (member.status !== 'alive') return `the node is ${member.status}`
   if (known.drains) return 'the node is draining'
@@ -155,7 +155,7 @@ function whyNot({ known }: BookedMember, path: PathJson | null, isIpv6: boolean)
 
 export function sightingJson(
   { atMs, verdict, member, reason, flags, bytes, fromMember, tunnelled }: PacketSighting,
-  book: MemberBook,
+  book: MemberDirectory,
   missed: number,
   clock: { boottimeMs: number; wallMs: number },
 ): SightingJson {

@@ -5,7 +5,7 @@
  *     inputs: membership, datapath state, interfaces and routes, VIP claims, health checks, configuration, time
  *        │  pure function, once per round: picture.ts
  *        ▼
- *     cluster state ──▶ status.ts, member-book.ts, …: control socket responses, metrics, responses to peers
+ *     cluster state ──▶ status.ts, member-directory.ts, …: control socket responses, metrics, responses to peers
  *        ├────────────▶ failover, flow handoff, drain: read the state and request changes
  *        ▼
  *     actions: datapath snapshot (snapshot-publisher.ts), probes of unresponsive hosts (dead-hosts.ts), outlier
@@ -30,7 +30,7 @@ import type { Config } from '../config/keys.ts'
 import { LOAD_SAMPLE_MS, SUSPICION_MIN_MS } from '../constants.ts'
 import { Diagnosis } from '../ejection/diagnosis.ts'
 import { Ejector } from '../ejection/ejector.ts'
-import type { RecordedEvent } from '../event-book.ts'
+import type { RecordedEvent } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { Serving } from '../health/faults.ts'
 import type { OwnLoad } from '../health/own-load.ts'

@@ -1,7 +1,7 @@
 /** Reports the paths to peers for the control socket, metrics and the log. */
 import type { MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import type { EncryptionJson, PathJson, WayJson } from '../api/control-api.ts'
-import type { RecordedEvent } from '../event-book.ts'
+import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import { someOf } from '../warnings.ts'
 import type { Paint } from '../words.ts'

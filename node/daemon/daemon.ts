@@ -21,7 +21,7 @@ import { Cluster } from '../members/cluster.ts'
 import { answerSightings, isReachOpen, readReach } from '../members/reached-at.ts'
 import type { EarlyStart } from './early-start.ts'
 import { errorLines, exitCodeOf, NodeError } from '../errors.ts'
-import { EventBook } from '../event-book.ts'
+import { EventLog } from '../event-log.ts'
 import {
   attachmentsAtStart,
   HostTable,
@@ -131,7 +131,7 @@ class Daemon {
   readonly #rounds = new Rounds((event, error) => this.die(event, error))
   readonly #warnings = new Warnings()
   readonly #supervisor = supervisorOf(process.env)
-  readonly #book: EventBook
+  readonly #book: EventLog
   readonly #owners: OwnersWatch
   #parts: DaemonParts | undefined
   #follower: HostFollower | undefined
@@ -147,7 +147,7 @@ class Daemon {
     this.#exits = exits
     this.#supervised = supervised
     this.#undo = new UndoList(log)
-    this.#book = new EventBook({ log, now: boottimeMs })
+    this.#book = new EventLog({ log, now: boottimeMs })
     this.#owners = new OwnersWatch(this.#warnings, log)
   }
 

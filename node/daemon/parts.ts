@@ -19,7 +19,7 @@ import { drainedHost } from '../control/successors.ts'
 import { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import { Drain, DrainedFile } from './drain.ts'
 import type { EarlyStart } from './early-start.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { Forgetting } from '../members/forgetting.ts'
 import { handoffViews } from '../handoff/handoff-view.ts'
@@ -59,7 +59,7 @@ export interface PartsSetup {
   early: EarlyStart | undefined
   exits: ExitRequests
   undo: UndoList
-  book: EventBook
+  book: EventLog
   log: Logger
   warnings: Warnings
 }
@@ -217,7 +217,7 @@ function makeHandoff(
     translations: TranslationTable | undefined
   },
   undo: UndoList,
-  { book, log }: { book: EventBook; log: Logger },
+  { book, log }: { book: EventLog; log: Logger },
 ): FlowHandoff {
   const { engine, control, neighbours, servers, resumed, translations } = parts
   const sockets = new SocketReader({ connections: new Conntrack(servers), translations })

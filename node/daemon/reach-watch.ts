@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, Sighting } from '../../gossip/types.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { Logger } from '../log.ts'
 import { agreedAddress, askSightings, isReachOpen, keepReach, membersToAsk, reachOf } from '../members/reached-at.ts'
@@ -23,7 +23,7 @@ const SETTLED_MS = 120_000
 export interface ReachWatchOptions {
   membership: Pick<Membership, 'id' | 'members' | 'ask'>
   reloader: Pick<Reloader, 'config' | 'isReachLearned' | 'learnReach'>
-  book: Pick<EventBook, 'record'>
+  book: Pick<EventLog, 'record'>
   log: Logger
   warnings: Warnings
   /** Monotonic clock, ms. */

@@ -7,7 +7,7 @@
  */
 import { readdir, readFile, statfs } from 'node:fs/promises'
 import { errnoOf } from '../errors.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 
 /** Check interval. */
@@ -61,7 +61,7 @@ async function readDescriptors(): Promise<ResourceReading['descriptors']> {
 export class ResourceWatch {
   readonly #directories: readonly string[]
   readonly #warnings: Warnings
-  readonly #book: Pick<EventBook, 'record'>
+  readonly #book: Pick<EventLog, 'record'>
   readonly #read: typeof readResources
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
@@ -71,7 +71,7 @@ export class ResourceWatch {
   constructor(
     directories: readonly string[],
     warnings: Warnings,
-    book: Pick<EventBook, 'record'>,
+    book: Pick<EventLog, 'record'>,
     read = readResources,
   ) {
     this.#directories = [...new Set(directories)]

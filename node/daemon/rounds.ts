@@ -10,7 +10,7 @@ import type { AttachmentFollower } from '../control/attachment-follower.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { EngineWatch } from './engine-watch.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { HostFollower } from '../control/host-follower.ts'
@@ -28,7 +28,7 @@ import { watchLoad, type OwnLoad } from '../health/own-load.ts'
 import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../constants.ts'
 import type { Reloader } from './reload.ts'
-import { MemberBook } from '../control/member-book.ts'
+import { MemberDirectory } from '../control/member-directory.ts'
 import type { ClusterPicture } from '../control/picture.ts'
 import type { OwnSockets } from '../control/own-sockets.ts'
 import { PathLog, pathsJson } from '../control/path-report.ts'
@@ -53,7 +53,7 @@ export interface RoundsParts {
   reloader: Pick<Reloader, 'finishWithdrawals'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
-  book: EventBook
+  book: EventLog
   log: Logger
 }
 
@@ -112,7 +112,7 @@ export class Rounds {
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.look(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { picture } = control
-      const addressOf = (number: number) => new MemberBook(picture).addressOf(number)
+      const addressOf = (number: number) => new MemberDirectory(picture).addressOf(number)
       conflicts.check({ conflict, members: picture.members, addressOf }, boottimeMs())
       const version = `${paths?.version} ${cluster.membership.version()}`
       if (version !== pathsVersion) pathLog.look(pathsJson(picture))

@@ -8,12 +8,12 @@ import { FlowInquiry } from '../api/flow-inquiry.ts'
 import { createMetricsServer, Metrics, processFigures } from '../api/metrics.ts'
 import { questionRoutes, actionRoutes } from '../api/routes.ts'
 import type { StatusJson } from '../api/control-api.ts'
-import { MemberBook } from '../control/member-book.ts'
+import { MemberDirectory } from '../control/member-directory.ts'
 import { pathsJson } from '../control/path-report.ts'
 import { isNodeOverloaded } from '../control/request-status.ts'
 import { controlFigures, peersJson, sample, statusJson } from '../control/status.ts'
 import { NodeError } from '../errors.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Cluster } from '../members/cluster.ts'
 import { ClusterQueryResponder } from '../survey/responder.ts'
 import { HostHistory, SAMPLE_MS } from '../survey/history.ts'
@@ -36,7 +36,7 @@ export interface ServerSources {
   cluster: Cluster
   choice: EngineChoice
   exits: ExitRequests
-  book: EventBook
+  book: EventLog
   warnings: Warnings
   undo: UndoList
   steering: () => 'on' | 'open'
@@ -122,10 +122,10 @@ function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
   const { engine, control } = parts
   return new FlowInquiry({
     engine,
-    book: () => new MemberBook(control.picture),
+    book: () => new MemberDirectory(control.picture),
     context() {
       const picture = control.now()
-      return { steering: steering(), picture, book: new MemberBook(picture), paths: pathsJson(picture) }
+      return { steering: steering(), picture, book: new MemberDirectory(picture), paths: pathsJson(picture) }
     },
   })
 }

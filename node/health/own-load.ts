@@ -9,7 +9,7 @@
 import { nextLimit } from '../../policy/limit-integrator.ts'
 import type { LoadReport } from '../../gossip/types.ts'
 import { type Config, FLOWS_FULL_AT, REQUESTS_FULL_AT } from '../config/keys.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 import type { LoadReading, ReadSource } from './load-sources.ts'
 
@@ -191,7 +191,7 @@ export class LoadGauge {
 export function watchLoad(
   source: Pick<OwnLoad, 'warning'>,
   warnings: Warnings,
-  book: Pick<EventBook, 'record'>,
+  book: Pick<EventLog, 'record'>,
   nowMs: number,
 ): void {
   const warning = source.warning(nowMs)

@@ -3,7 +3,7 @@
  * browser.
  */
 import type { HappeningJson } from '../api/control-api.ts'
-import type { EventType } from '../event-book.ts'
+import type { EventType } from '../event-log.ts'
 import type { Tone } from '../words.ts'
 
 type Told = Pick<HappeningJson, 'type' | 'why'>

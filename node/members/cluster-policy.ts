@@ -10,7 +10,7 @@ import type { Member, Membership, Setting } from '../../gossip/types.ts'
 import type { PolicyJson } from '../api/control-api.ts'
 import { parseJson } from '../bounded-json.ts'
 import { NodeError } from '../errors.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { Logger } from '../log.ts'
 import {
@@ -47,7 +47,7 @@ export interface ClusterPolicyOptions {
   initial: PolicyValue
   membership: Membership
   file: SettingsFile
-  book: EventBook
+  book: EventLog
   log: Logger
   warnings: Warnings
 }

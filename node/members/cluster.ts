@@ -7,7 +7,7 @@ import { createMembership } from '../../gossip/shell.ts'
 import type { Membership, MembershipEvent, OwnRecord } from '../../gossip/types.ts'
 import { boottimeMs, threadCpuMs } from '../../datapath/linux/libc.ts'
 import type { HostStatus } from '../control/status.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { HostAttachment } from '../control/host-facts.ts'
 import type { Logger } from '../log.ts'
@@ -21,7 +21,7 @@ import type { ClusterKeys } from './cluster-keys.ts'
 import { ClusterPolicy } from './cluster-policy.ts'
 import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
 import { Mdns } from './mdns.ts'
-import { bookedEvent, logMembershipEvent, MemberCounts } from './member-events.ts'
+import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
 import { SettingsFile } from './settings-file.ts'
 
@@ -38,7 +38,7 @@ export interface ClusterOptions {
   record: OwnRecord
   attachments: readonly HostAttachment[]
   log: Logger
-  book: EventBook
+  book: EventLog
   /** The daemon's shared warning list. */
   warnings: Warnings
 }
@@ -49,7 +49,7 @@ export class Cluster {
   readonly knownBefore: readonly string[]
   readonly policy: ClusterPolicy
   readonly #log: Logger
-  readonly #book: EventBook
+  readonly #book: EventLog
   readonly #warnings: Warnings
   readonly #known: MembersFile
   readonly #incarnations: Saver
@@ -216,7 +216,7 @@ export class Cluster {
   #hear(event: MembershipEvent): void {
     logMembershipEvent(this.#log, event)
     this.#counts.note(event)
-    const told = bookedEvent(event)
+    const told = eventLogEntry(event)
     if (told !== undefined) this.#book.note(told)
     if (event.type !== 'twin') return
     this.#twinSeenMs = boottimeMs()

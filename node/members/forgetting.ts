@@ -14,7 +14,7 @@ import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Member, Membership, Setting } from '../../gossip/types.ts'
 import type { ForgetJson, RecallJson } from '../api/control-api.ts'
 import { NodeError } from '../errors.ts'
-import type { RecordedEvent } from '../event-book.ts'
+import type { RecordedEvent } from '../event-log.ts'
 
 const SETTING = 'forgotten'
 /**

@@ -1,6 +1,6 @@
 /** Turns membership events into log lines, event log entries and metrics. */
 import type { Member, MembershipEvent, DeadReason, MemberStatus } from '../../gossip/types.ts'
-import type { RecordedEvent } from '../event-book.ts'
+import type { RecordedEvent } from '../event-log.ts'
 import { memberAddress } from '../config/stand-in.ts'
 import type { Logger } from '../log.ts'
 
@@ -38,7 +38,7 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
 }
 
 /** Builds the event log entry. @returns undefined if the event is too frequent to log or is logged elsewhere */
-export function bookedEvent(event: MembershipEvent): RecordedEvent | undefined {
+export function eventLogEntry(event: MembershipEvent): RecordedEvent | undefined {
   if (event.type === 'facts') return undefined
   if (event.type === 'stranger') return { type: 'stranger', why: `${event.address}: ${event.reason}` }
   if (event.type === 'twin') return { type: 'twin', why: `another node at ${event.address} uses this node's identity` }

@@ -14,7 +14,7 @@ import { parseNameServer } from '../config/values.ts'
 import type { Config } from '../config/keys.ts'
 import type { ClusterPicture } from '../control/picture.ts'
 import { sentenceOf } from '../errors.ts'
-import type { EventBook } from '../event-book.ts'
+import type { EventLog } from '../event-log.ts'
 import { runHookProgram } from '../hook-program.ts'
 import { someOf, type Warnings } from '../warnings.ts'
 import type { AddressSet } from './dns-messages.ts'
@@ -46,7 +46,7 @@ export interface NamesOptions {
   config: Settings
   control: { setNames: (names: readonly NameTask[]) => void }
   warnings: Pick<Warnings, 'raise' | 'clear'>
-  book: Pick<EventBook, 'record'>
+  book: Pick<EventLog, 'record'>
   /** Monotonic clock, ms. */
   now: () => number
 }

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/api/control-api.ts'
 import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
-import { EventBook } from '../../node/event-book.ts'
+import { EventLog } from '../../node/event-log.ts'
 import { EventInquiry } from '../../node/api/event-inquiry.ts'
 import { status } from '../node/api/control-fixtures.ts'
 import { runDpr } from './run-dpr.ts'
@@ -39,7 +39,7 @@ test('a table, oldest first', () => {
 describe('the command', () => {
   let dir: string
   let server: ControlServer
-  const book = new EventBook({ log: undefined as never, now: () => performance.now() })
+  const book = new EventLog({ log: undefined as never, now: () => performance.now() })
 
   beforeAll(async () => {
     dir = mkdtempSync(join(tmpdir(), 'dpr-events-'))

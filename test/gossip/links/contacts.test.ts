@@ -1,13 +1,13 @@
 /** The dial table: addresses, their members, redial backoff, and when a closed connection counts as a failure. */
 import { describe, expect, test } from 'vitest'
-import { ADDRESSES_MAX, DialBook, IDS_PER_ADDRESS_MAX, Contacts } from '../../../gossip/links/contacts.ts'
+import { ADDRESSES_MAX, DialTable, IDS_PER_ADDRESS_MAX, Contacts } from '../../../gossip/links/contacts.ts'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Dialler } from '../../../gossip/links/dialler.ts'
 import type { Network } from '../../../gossip/network.ts'
 
 const A = '10.0.0.1:7600'
 const B = '10.0.0.2:7600'
-const newBook = (): DialBook => new DialBook(100, 2_000, () => 0.5)
+const newBook = (): DialTable => new DialTable(100, 2_000, () => 0.5)
 
 describe('dial table', () => {
   test('backs off exponentially up to a maximum', () => {
@@ -99,7 +99,7 @@ test.each([
 ])('a connection that lasted $name', ({ lifetimeMs, failures, redialledAfterMs }) => {
   const nowMs = 50_000
   const [config, random, now] = [lanConfig(), (): number => 0.5, (): number => nowMs]
-  const book = new DialBook(config.redialMinMs, config.redialMaxMs, random)
+  const book = new DialTable(config.redialMinMs, config.redialMaxMs, random)
   const network: Network = { id: 'us', start: async () => {}, dial: () => {}, stop: async () => {} }
   const needs = { isLinked: () => false, isWanted: () => true, isLiving: () => true }
   const dialler = new Dialler(network, book, config, needs, { connected: () => {}, failed: () => {} }, now)

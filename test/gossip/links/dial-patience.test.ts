@@ -7,7 +7,7 @@ import { Links } from '../../../gossip/links/links.ts'
 import type { Network, PeerConnection } from '../../../gossip/network.ts'
 import { Peer } from '../../../gossip/peer.ts'
 import { recordOf, seededRandom, signerOf } from '../members/fixtures.ts'
-import { DialBook } from '../../../gossip/links/contacts.ts'
+import { DialTable } from '../../../gossip/links/contacts.ts'
 
 const config = lanConfig()
 
@@ -29,7 +29,7 @@ test('an address that accepts but never responds does not delay other dials', ()
   } as Pick<Network, 'id' | 'dial'> as Network
   const linked = new Set<string>()
   const wanted = new Set<string>()
-  const book = new DialBook(config.redialMinMs, config.redialMaxMs, () => 0.5)
+  const book = new DialTable(config.redialMinMs, config.redialMaxMs, () => 0.5)
   const dialler = new Dialler(
     network,
     book,

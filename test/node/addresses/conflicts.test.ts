@@ -1,7 +1,7 @@
 /** Warnings about address conflicts: another host uses a VIP that this node announces. */
 import { beforeEach, expect, it } from 'vitest'
 import { ConflictWatch } from '../../../node/addresses/conflicts.ts'
-import type { RecordedEvent } from '../../../node/event-book.ts'
+import type { RecordedEvent } from '../../../node/event-log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { memberOf } from '../members.ts'
 

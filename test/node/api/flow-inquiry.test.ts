@@ -8,7 +8,7 @@ import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import type { FlowsJson } from '../../../node/api/control-api.ts'
 import { FlowInquiry } from '../../../node/api/flow-inquiry.ts'
 import { flowsRequest, traceRequest, type Words } from '../../../node/api/flow-request.ts'
-import { MemberBook } from '../../../node/control/member-book.ts'
+import { MemberDirectory } from '../../../node/control/member-directory.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
 import type { ClusterPicture } from '../../../node/control/picture.ts'
 import { complianceSnapshot } from '../../compliance/engine-suite.ts'
@@ -40,7 +40,7 @@ beforeEach(async () => {
     engine: engine.state(),
     existing: (id) => (id === 'id-h3' ? 'hold' : 'forward'),
   })
-  const book = (): MemberBook => new MemberBook(picture)
+  const book = (): MemberDirectory => new MemberDirectory(picture)
   inquiry = new FlowInquiry({
     engine,
     book,

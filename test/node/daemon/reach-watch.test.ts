@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { parseConfig } from '../../../node/config/config.ts'
 import { ReachWatch } from '../../../node/daemon/reach-watch.ts'
 import { Reloader } from '../../../node/daemon/reload.ts'
-import { EventBook } from '../../../node/event-book.ts'
+import { EventLog } from '../../../node/event-log.ts'
 import { createLogger } from '../../../node/log.ts'
 import { readReach } from '../../../node/members/reached-at.ts'
 import { Warnings } from '../../../node/warnings.ts'
@@ -20,7 +20,7 @@ const log = createLogger({ level: 'silent', format: 'json' })
 let stateDirectory: string
 let membership: FakeMembership
 let warnings: Warnings
-let book: EventBook
+let book: EventLog
 let passedOn: number
 
 beforeEach(() => {
@@ -28,7 +28,7 @@ beforeEach(() => {
   stateDirectory = mkdtempSync(join(tmpdir(), 'dpr-reach-'))
   membership = new FakeMembership([SELF])
   warnings = new Warnings()
-  book = new EventBook({ log, now: Date.now })
+  book = new EventLog({ log, now: Date.now })
   passedOn = 0
 })
 afterEach(() => {

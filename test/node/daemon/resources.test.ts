@@ -11,7 +11,7 @@ import {
   WELL_AFTER_MS,
   type ResourceReading,
 } from '../../../node/daemon/resources.ts'
-import type { RecordedEvent } from '../../../node/event-book.ts'
+import type { RecordedEvent } from '../../../node/event-log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 
 const WELL: ResourceReading = { descriptors: { open: 50, max: 1_000 }, free: [{ path: '/s', bytes: 1e9, files: 1e6 }] }

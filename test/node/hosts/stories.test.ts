@@ -1,7 +1,7 @@
 /** Event summaries. The input events were recorded on a real three-node cluster. */
 import { expect, test } from 'vitest'
 import type { HappeningJson } from '../../../node/api/control-api.ts'
-import { EVENT_TYPES } from '../../../node/event-book.ts'
+import { EVENT_TYPES } from '../../../node/event-log.ts'
 import { toneOfEvent, wordsOfEvent } from '../../../node/hosts/event-words.ts'
 import { storiesOf } from '../../../node/hosts/stories.ts'
 

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import type { Setting } from '../../../gossip/types.ts'
 import { ClusterPolicy } from '../../../node/members/cluster-policy.ts'
-import { EventBook } from '../../../node/event-book.ts'
+import { EventLog } from '../../../node/event-log.ts'
 import type { NodeError } from '../../../node/errors.ts'
 import { createLogger } from '../../../node/log.ts'
 import {
@@ -27,14 +27,14 @@ const SILENT = createLogger({ level: 'silent', format: 'json' }, { write: () => 
 let dir: string
 let membership: FakeMembership
 let warnings: Warnings
-let book: EventBook
+let book: EventLog
 let used: PolicyValue[]
 
 beforeEach(() => {
   dir = mkdtempSync(join(tmpdir(), 'dpr-policy-'))
   membership = new FakeMembership()
   warnings = new Warnings()
-  book = new EventBook({ log: SILENT, now: () => 0 })
+  book = new EventLog({ log: SILENT, now: () => 0 })
   used = []
 })
 // Files that are being saved may still come into the directory.

@@ -1,15 +1,15 @@
 import type { Readable } from 'node:stream'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/api/control-api.ts'
-import { EventBook, EVENTS_MAX } from '../../node/event-book.ts'
+import { EventLog, EVENTS_MAX } from '../../node/event-log.ts'
 import { EventInquiry } from '../../node/api/event-inquiry.ts'
-import { bookedEvent } from '../../node/members/member-events.ts'
+import { eventLogEntry } from '../../node/members/member-events.ts'
 import { memberOf } from './members.ts'
 
 let nowMs: number
 let wallMs: number
 let logged: string[]
-let book: EventBook
+let book: EventLog
 
 beforeEach(() => {
   nowMs = 1_000
@@ -18,7 +18,7 @@ beforeEach(() => {
   const line = (level: string) => (fields: unknown, text: unknown) =>
     void logged.push(`${level} ${JSON.stringify(fields)} ${String(text)}`)
   const log = { debug: line('debug'), info: line('info'), warn: line('warn'), error: line('error') }
-  book = new EventBook({ log: log as never, now: () => nowMs, wall: () => wallMs })
+  book = new EventLog({ log: log as never, now: () => nowMs, wall: () => wallMs })
 })
 
 describe('the event log', () => {
@@ -147,13 +147,13 @@ describe('membership events', () => {
   const h2 = memberOf('h2', { gossipAddress: '10.1.0.2', software: '1.2.3' })
   const become = (status: 'alive' | 'suspect' | 'dead' | 'left', from: typeof status, deadReason?: 'daemon-only') => {
     const member = { ...h2, status, ...(deadReason === undefined ? {} : { deadReason }) }
-    return bookedEvent({ type: 'status', member, from })!
+    return eventLogEntry({ type: 'status', member, from })!
   }
   const leave = (record: Parameters<typeof memberOf>[1]) =>
-    bookedEvent({ type: 'status', member: { ...memberOf('h2', record), status: 'left' }, from: 'alive' })
+    eventLogEntry({ type: 'status', member: { ...memberOf('h2', record), status: 'left' }, from: 'alive' })
 
   test.each([
-    [bookedEvent({ type: 'joined', member: h2 }), 'member-joined h2: at 10.1.0.2, version 1.2.3'],
+    [eventLogEntry({ type: 'joined', member: h2 }), 'member-joined h2: at 10.1.0.2, version 1.2.3'],
     [become('suspect', 'alive'), 'member-suspect h2: not responding to probes'],
     [become('alive', 'suspect'), 'member-alive h2: refuted the suspicion'],
     [become('alive', 'dead'), 'member-alive h2: rejoined (previous status: dead)'],
@@ -163,7 +163,7 @@ describe('membership events', () => {
       'member-dead h2: gossip port refuses connections: the host is up but the daemon is not running',
     ],
     [
-      bookedEvent({
+      eventLogEntry({
         type: 'status',
         member: { ...memberOf('h2', { restartLeaseMs: 10_000 }), status: 'dead', deadReason: 'daemon-only' },
         from: 'alive',
@@ -173,12 +173,15 @@ describe('membership events', () => {
     [become('left', 'alive'), 'member-left h2: left gracefully'],
     [leave({ draining: true }), 'member-left h2: left gracefully after draining'],
     [leave({ draining: true, restartLeaseMs: 10_000 }), 'member-left h2: left gracefully'],
-    [bookedEvent({ type: 'stranger', address: '10.9.9.9', reason: 'no key' }), 'stranger undefined: 10.9.9.9: no key'],
+    [
+      eventLogEntry({ type: 'stranger', address: '10.9.9.9', reason: 'no key' }),
+      'stranger undefined: 10.9.9.9: no key',
+    ],
   ])('%j', (event, text) => {
     expect(`${event!.type} ${event!.member}: ${event!.why}`).toBe(text)
   })
 
   test('ignores routine record updates', () => {
-    expect(bookedEvent({ type: 'facts', member: h2 })).toBeUndefined()
+    expect(eventLogEntry({ type: 'facts', member: h2 })).toBeUndefined()
   })
 })

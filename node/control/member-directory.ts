@@ -13,7 +13,7 @@ import type { KnownMember, ClusterPicture } from './picture.ts'
 /** Name shown for this node as the destination of a flow. */
 export const OWN_DESTINATION = 'here'
 
-export interface BookedMember {
+export interface DirectoryEntry {
   name: string
   self: boolean
   /** Forwarding mode to the node; undefined if there is no path. */
@@ -23,17 +23,17 @@ export interface BookedMember {
   known: KnownMember
 }
 
-export class MemberBook {
-  readonly self: BookedMember
-  readonly #byIndex = new Map<number, BookedMember>()
+export class MemberDirectory {
+  readonly self: DirectoryEntry
+  readonly #byIndex = new Map<number, DirectoryEntry>()
   readonly #addresses: ClusterPicture['addresses']
   /** Display text of IPv6 and alias addresses, by address number. Built lazily. */
   #shown: ReadonlyMap<number, string> | undefined
 
   constructor({ addresses, known, self }: Pick<ClusterPicture, 'addresses' | 'known' | 'self'>) {
     this.#addresses = addresses
-    for (const one of known) this.#byIndex.set(one.index, booked(one))
-    this.self = booked(self)
+    for (const one of known) this.#byIndex.set(one.index, directoryEntry(one))
+    this.self = directoryEntry(self)
   }
 
   /** Formats a service address. Returns undefined for an IPv6 address that has been removed from the cluster. */
@@ -58,7 +58,7 @@ export class MemberBook {
   }
 
   /** Returns the backend node of a flow entry; undefined if that node has left. */
-  at(index: number, generation: number): BookedMember | undefined {
+  at(index: number, generation: number): DirectoryEntry | undefined {
     if (index === this.self.known.index) return this.self
     const found = this.#byIndex.get(index)
     if (found === undefined) return undefined
@@ -67,7 +67,7 @@ export class MemberBook {
   }
 
   /** Returns the node that currently has this index, regardless of generation. */
-  holder(index: number): BookedMember | undefined {
+  holder(index: number): DirectoryEntry | undefined {
     return this.#byIndex.get(index)
   }
 
@@ -101,7 +101,7 @@ export class MemberBook {
   }
 }
 
-function booked(known: KnownMember): BookedMember {
+function directoryEntry(known: KnownMember): DirectoryEntry {
   const { member, mode } = known
   return { name: member.record.name, self: member.self, mode, isHeld: known.existing === 'hold', known }
 }

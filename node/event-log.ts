@@ -93,7 +93,7 @@ interface Kept {
   readonly event: RecordedEvent
 }
 
-export interface EventBookOptions {
+export interface EventLogOptions {
   log: Pick<Logger, Level>
   /** Monotonic clock, ms. */
   now: () => number
@@ -101,8 +101,8 @@ export interface EventBookOptions {
   wall?: () => number
 }
 
-export class EventBook {
-  readonly #log: EventBookOptions['log']
+export class EventLog {
+  readonly #log: EventLogOptions['log']
   readonly #now: () => number
   readonly #wall: () => number
   /** Stored events, oldest first. */
@@ -111,7 +111,7 @@ export class EventBook {
   readonly #lines = new Map<EventType, { rate: TokenBucket; unlogged: number }>()
   #seq = 0
 
-  constructor({ log, now, wall = Date.now }: EventBookOptions) {
+  constructor({ log, now, wall = Date.now }: EventLogOptions) {
     this.#log = log
     this.#now = now
     this.#wall = wall
