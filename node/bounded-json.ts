@@ -5,7 +5,7 @@
  */
 import { NameOrders, NO_NAMES } from '../gossip/members/name-orders.ts'
 
-export interface JsonBounds {
+export interface JsonLimits {
   /** Maximum size in UTF-8 bytes. */
   bytes: number
   /** Maximum number of values of any type, including those nested in arrays and objects. */
@@ -22,7 +22,7 @@ const [PLUS, MINUS, ZERO, NINE, LETTER_E] = [0x2b, 0x2d, 0x30, 0x39, 0x65]
 const [LIST_BEGINS, LIST_ENDS, OBJECT_BEGINS, OBJECT_ENDS] = [0x5b, 0x5d, 0x7b, 0x7d]
 
 /** Returns the parsed value, or undefined if the input is invalid JSON or exceeds the limits. */
-export function parseJson(bytes: Uint8Array, bounds: JsonBounds): unknown {
+export function parseJson(bytes: Uint8Array, bounds: JsonLimits): unknown {
   if (!isWithin(bytes, bounds)) return undefined
   try {
     return JSON.parse(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('utf8'))
@@ -35,7 +35,7 @@ export function parseJson(bytes: Uint8Array, bounds: JsonBounds): unknown {
 const NONE = 0
 
 /** Checks the limits without validating the syntax. Never counts fewer values than a parser would create. */
-function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: JsonBounds): boolean {
+function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: JsonLimits): boolean {
   if (bytes.length > bytesMax) return false
   /** Key sequences of the enclosing objects and arrays. */
   const around: number[] = []

@@ -19,7 +19,7 @@
  */
 import { closeSync, constants, openSync, readFileSync, readSync } from 'node:fs'
 import { open } from 'node:fs/promises'
-import { boundedGet } from './bounded-get.ts'
+import { httpGet } from './http-get.ts'
 import type { Config } from '../config/keys.ts'
 import { errnoOf } from '../errors.ts'
 import { decodeText } from '../text.ts'
@@ -152,7 +152,7 @@ function urlReader({ url: text, key, timeoutMs }: Load): Read {
   return async (_nowMs, signal) => {
     const url = new URL(text!)
     const scheme = url.protocol === 'https:' ? 'https' : 'http'
-    const answer = await boundedGet({
+    const answer = await httpGet({
       scheme,
       address: url.hostname.replace(/^\[|\]$/gu, ''),
       port: Number(url.port || (scheme === 'https' ? 443 : 80)),

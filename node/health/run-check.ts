@@ -6,7 +6,7 @@
  */
 import { isIPv6 } from 'node:net'
 import type { OutsideView, KnockWay } from '../../datapath/tun/outside-view.ts'
-import { boundedGet, hostHeader } from './bounded-get.ts'
+import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
@@ -49,7 +49,7 @@ async function checkHttp(
   signal: AbortSignal,
 ): Promise<CheckResult> {
   const { path, host, timeoutMs, insecure, authority } = spec
-  const answer = await boundedGet({
+  const answer = await httpGet({
     scheme,
     address,
     port,

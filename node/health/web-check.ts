@@ -6,7 +6,7 @@ import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
 import { checkServerIdentity, TLSSocket } from 'node:tls'
 import type { KnockWay } from '../../datapath/tun/outside-view.ts'
-import { boundedGet, hostHeader, nameIn } from './bounded-get.ts'
+import { httpGet, hostHeader, nameIn } from './http-get.ts'
 import { connectCheck, connectVerdict, timedOut, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
 
@@ -164,7 +164,7 @@ export class WebCheck {
         resolve(head)
       }
       const limits = { timeoutMs, bytesMax: BODY_BYTES_MAX, signal }
-      boundedGet({ ...way, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
+      httpGet({ ...way, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
         () => resolve(undefined),
         reject,
       )

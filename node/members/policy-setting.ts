@@ -3,14 +3,14 @@
  * configuration schema, so the valid values and the error messages are the same.
  */
 import { z } from 'zod'
-import { parseJson, type JsonBounds } from '../bounded-json.ts'
+import { parseJson, type JsonLimits } from '../bounded-json.ts'
 import { policySchema, type Config } from '../config/keys.ts'
 import { NodeError } from '../errors.ts'
 
 export type PolicyValue = Config['policy']
 
 /** Size limits for policy JSON from any source. This version's policy has five values. */
-export const POLICY_JSON: JsonBounds = { bytes: 2_048, values: 256 }
+export const POLICY_JSON: JsonLimits = { bytes: 2_048, values: 256 }
 
 /** Name of the gossip setting. */
 export const POLICY_SETTING = 'policy'

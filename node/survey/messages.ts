@@ -15,7 +15,7 @@ import {
   type TraceRequest,
   type Words,
 } from '../api/flow-request.ts'
-import { parseJson, type JsonBounds } from '../bounded-json.ts'
+import { parseJson, type JsonLimits } from '../bounded-json.ts'
 import { NodeError } from '../errors.ts'
 import { NO_CPU_ACCOUNT, type Topic } from '../../gossip/topic.ts'
 
@@ -25,7 +25,7 @@ export type Subject = (typeof SUBJECTS)[number]
 // -- requests ---------------------------------------------------------------------------------------------------------
 
 /** Request size limits. DPR's own requests have about ten parameters. */
-const QUESTION_BOUNDS: JsonBounds = { bytes: 2_048, values: 256 }
+const QUESTION_BOUNDS: JsonLimits = { bytes: 2_048, values: 256 }
 
 /** Maximum numbers of events and flows in one node's response. */
 const EVENTS_EACH_MAX = 1_024
@@ -127,13 +127,13 @@ export const TOPIC_SURVEY: Topic<SurveyQuestion> = {
  * other versions, so they may be raised but never lowered. They are sized for the largest cluster: 300 nodes with
  * maximum-length names and 1,024 VIPs.
  */
-const SHORT: JsonBounds = { bytes: 262_144, values: 8_192 }
+const SHORT: JsonLimits = { bytes: 262_144, values: 8_192 }
 /**
  * Limits for a long response: 1,024 events or 1,000 flows (768 bytes and 11 values each), or a day of 8 time series.
  */
-const LONG: JsonBounds = { bytes: 786_432, values: 16_384 }
+const LONG: JsonLimits = { bytes: 786_432, values: 16_384 }
 
-const BOUNDS: Readonly<Record<Subject, JsonBounds>> = {
+const RESPONSE_LIMITS: Readonly<Record<Subject, JsonLimits>> = {
   // The tighter limits apply here because every node is polled once per second.
   host: SHORT,
   events: LONG,
@@ -162,7 +162,7 @@ export async function decodeResponse<About extends Subject>(
   about: About,
   bytes: Uint8Array,
 ): Promise<Responses[About] | undefined> {
-  const options = { maxOutputLength: BOUNDS[about].bytes, chunkSize: INFLATED_AT_ONCE }
+  const options = { maxOutputLength: RESPONSE_LIMITS[about].bytes, chunkSize: INFLATED_AT_ONCE }
   const unpacked = await inflated(bytes, options).catch(() => undefined)
   return unpacked === undefined ? undefined : readClusterQueryResponse(about, unpacked)
 }
@@ -172,7 +172,7 @@ export function readClusterQueryResponse<About extends Subject>(
   about: About,
   json: Uint8Array,
 ): Responses[About] | undefined {
-  return RESPONSE_SCHEMAS[about].safeParse(parseJson(json, BOUNDS[about])).data as Responses[About] | undefined
+  return RESPONSE_SCHEMAS[about].safeParse(parseJson(json, RESPONSE_LIMITS[about])).data as Responses[About] | undefined
 }
 
 /** Maximum length of a string in a response. */

@@ -41,7 +41,7 @@ export interface HttpResponse {
  * @returns the response; undefined if it was not complete within the timeout
  * @throws socket, TLS and HTTP parser errors
  */
-export function boundedGet(get: Get): Promise<HttpResponse | undefined> {
+export function httpGet(get: Get): Promise<HttpResponse | undefined> {
   const { scheme, address, port, path, host, timeoutMs, bytesMax, signal } = get
   const options: RequestOptions = {
     host: address,
