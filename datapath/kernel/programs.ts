@@ -319,7 +319,7 @@ export type XdpHook = 'auto' | 'tc' | 'xdp'
 
 const OWN: ProgramName = 'dpr_xdp'
 const NO_PROGRAM = -1
-const CARDS: ReadonlySet<string> = new Set([
+const XDP_DRIVERS: ReadonlySet<string> = new Set([
   'bnxt_en',
   'i40e',
   'ice',
@@ -335,7 +335,7 @@ const CARDS: ReadonlySet<string> = new Set([
 
 /** True if XDP should be tried on an interface. */
 export function wantsXdp(hook: XdpHook, name: string): boolean {
-  return hook === 'xdp' || (hook === 'auto' && CARDS.has(driverOf(name)) && !hasUpper(name))
+  return hook === 'xdp' || (hook === 'auto' && XDP_DRIVERS.has(driverOf(name)) && !hasUpper(name))
 }
 
 /**

@@ -28,7 +28,7 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(NAME))
 
-async function setCard(mtu: number): Promise<void> {
+async function setNic(mtu: number): Promise<void> {
   await lab.exec('h1', ['ip', 'link', 'set', 'eth0', 'mtu', `${mtu}`])
   await lab.exec('switch', ['ip', 'link', 'set', 'h1', 'mtu', `${mtu}`])
 }
@@ -43,7 +43,7 @@ it('uploads pass the NIC with the smaller MTU intact, and status reports the mis
   const { published, published6 } = lab.host('h1')
   const families = published6.length > 0 ? 2 : 1
   expect(await offered()).toEqual([])
-  await setCard(1_500)
+  await setNic(1_500)
   await eventually('h2 offers less', offered, (all) => all.join() === ['1440', '1460'].slice(-families).join())
   for (const address of [...published, ...published6]) {
     const upload = `head -c ${BYTES} /dev/zero | curl -sS -m 60 -H Expect: --data-binary @- ${urlOf(address)}sink`
@@ -53,6 +53,6 @@ it('uploads pass the NIC with the smaller MTU intact, and status reports the mis
   const { warnings } = await lab.status('h2')
   expect(warnings).toContainEqual(expect.stringMatching(/MTUs on segment lan-a differ \(1500 on h1; 9000 on h2\)/u))
 
-  await setCard(9_000)
+  await setNic(9_000)
   await eventually('nothing is limited any more', offered, (all) => all.length === 0)
 })

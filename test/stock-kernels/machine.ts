@@ -12,7 +12,7 @@ import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { promisify } from 'node:util'
-import { CABLES } from './guest/cards.ts'
+import { CABLES } from './guest/nics.ts'
 import type { Kernel } from './guest/checks.ts'
 import { joinArchives } from './initrd.ts'
 
@@ -68,7 +68,7 @@ export async function runMachine(options: MachineOptions): Promise<void> {
     ['-cpu', 'max,la57=off,erms=off,fsrm=off'],
     ['-kernel', join(cache, 'vmlinuz'), '-initrd', initrd, '-append', commandLine.join(' ')],
     ['-serial', `file:${consoleOf(options)}`, '-serial', 'stdio'],
-    ...Array.from({ length: CABLES }, (_, cable) => [...card(cable, 'host'), ...card(cable, 'switch')]),
+    ...Array.from({ length: CABLES }, (_, cable) => [...nic(cable, 'host'), ...nic(cable, 'switch')]),
   ].flat()
   // The machine ends with this process, however that ends.
   const child = spawn('setpriv', ['--pdeathsig', 'KILL', ...qemu], { stdio: ['ignore', 'pipe', 'pipe'] })
@@ -87,7 +87,7 @@ export async function runMachine(options: MachineOptions): Promise<void> {
 }
 
 /** Arguments for one of the two network cards at the ends of a cable. */
-function card(cable: number, end: string): string[] {
+function nic(cable: number, end: string): string[] {
   const id = `${end}${cable}`
   return ['-netdev', `hubport,id=${id},hubid=${cable}`, '-device', `virtio-net-pci,netdev=${id},romfile=`]
 }

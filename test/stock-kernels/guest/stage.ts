@@ -8,7 +8,7 @@ import { labUp } from '../../../lab/up.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { hostPicture, startNode, stopNode, writeConfig, type End, type TestDaemon } from '../../integration/hosts.ts'
 import { untilPasses } from '../../patience.ts'
-import { connectByCards } from './cards.ts'
+import { connectByNics } from './nics.ts'
 import { Connection, serve } from './traffic.ts'
 
 /** Options of daemons that a supervisor starts again, so SIGTERM asks for a restart. */
@@ -43,7 +43,7 @@ export class Stage {
       loadSource: 'requests',
     } as const
     const lab = await labUp({ name: 'vm', ...options, daemons: false, servers: false, progress: console.error })
-    await connectByCards(lab)
+    await connectByNics(lab)
     serve(lab)
     const pictures = new Map<string, object>()
     for (const { name } of lab.hosts) pictures.set(name, await hostPicture(lab, name))

@@ -10,7 +10,7 @@ import { topologyPlan } from '../../../lab/topology.ts'
 export const CABLES = 4
 
 /** Connects the first hosts of a lab by the machine's cables. Nothing may use their network yet. */
-export async function connectByCards(lab: Lab): Promise<void> {
+export async function connectByNics(lab: Lab): Promise<void> {
   const inSwitch = lab.namespace('switch')
   const { inside } = topologyPlan(lab.spec)
   const linesOf = (namespace: string): readonly string[] => inside.find((plan) => plan.namespace === namespace)!.ip
