@@ -260,7 +260,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   },
   'a flow sync request': {
     valid: [
-      encodePullQuestion({ address: PUBLISHED, epoch: 3, rewritten: true, conversations: 'too', list: 1, page: 2 }),
+      encodePullQuestion({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 }),
     ],
     parse: (bytes) => {
       const question = decodePullQuestion(bytes)

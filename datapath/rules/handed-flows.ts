@@ -245,7 +245,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
     }
     if (
       protocol === PROTOCOL_UDP
-        ? isRightConversation(table, routing, known, flows, i)
+        ? existingUdpEntryWins(table, routing, known, flows, i)
         : isBetter(table, routing, known, flows, state)
     )
       return false
@@ -266,7 +266,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
  * entry, so a peer's confirmed session wins, unless the session is confirmed here or its QUIC handshake took place
  * here.
  */
-function isRightConversation(
+function existingUdpEntryWins(
   table: flow.FlowTable,
   routing: Routing,
   entry: number,

@@ -36,8 +36,8 @@ export function topicExamples(published: string): TopicExamples[] {
     {
       topic: TOPIC_PULL,
       questions: [
-        encodePullQuestion({ address, epoch: 3, rewritten: true, conversations: 'too', list: 0, page: 0 }),
-        encodePullQuestion({ address, epoch: 3, rewritten: false, conversations: 'none', list: 1, page: 2 }),
+        encodePullQuestion({ address, epoch: 3, rewritten: true, udpSessions: 'too', list: 0, page: 0 }),
+        encodePullQuestion({ address, epoch: 3, rewritten: false, udpSessions: 'none', list: 1, page: 2 }),
       ],
       answers: pages,
     },

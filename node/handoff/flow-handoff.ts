@@ -442,7 +442,7 @@ export class FlowHandoff {
           address: ipNumber(address),
           epoch: pull.epoch >>> 0,
           rewritten: pull.rewritten,
-          conversations: this.#options.speaksUdp() ? 'too' : 'none',
+          udpSessions: this.#options.speaksUdp() ? 'too' : 'none',
         },
         admit: async (flows) => {
           const admission = claims.admit(flows)
@@ -479,17 +479,17 @@ export class FlowHandoff {
       if (later.length === 0) this.#askAgainMs.delete(address)
       else this.#askAgainMs.set(address, later)
       if (!this.#options.speaksUdp()) continue
-      for (const member of this.#living()) void this.#pullConversations(address, member)
+      for (const member of this.#living()) void this.#pullUdpSessions(address, member)
     }
   }
 
-  async #pullConversations(address: string, member: string): Promise<void> {
+  async #pullUdpSessions(address: string, member: string): Promise<void> {
     const { asking, engine, now } = this.#options
     const { taken } = await pullFrom({
       asking,
       handoff: engine.transfer,
       belief: this.#belief(address, member, now(), false),
-      question: { address: ipNumber(address), epoch: 0, rewritten: false, conversations: 'only' },
+      question: { address: ipNumber(address), epoch: 0, rewritten: false, udpSessions: 'only' },
       admit: async (flows) => flows,
       isWanted: () => this.#pulls.has(address) && this.#living().includes(member),
       now,

@@ -45,7 +45,7 @@ export const PAGE_FLOWS_MAX = 6_000
 /** Maximum number of distinct ports and of distinct nodes per page. Each count is one byte. */
 const PLACES_MAX = 255
 const FLAG_REWRITTEN = 1
-const FLAG_CONVERSATIONS = 2
+const FLAG_UDP_SESSIONS = 2
 const FLAG_NO_SOCKETS = 4
 /** Bits in a page's flags byte. */
 const WORD_REWRITTEN = 1
@@ -62,7 +62,7 @@ export interface PullQuestion {
    * Whether to return the peer's local UDP sessions and QUIC connection ids: not at all, along with its TCP
    * connections, or instead of them.
    */
-  conversations: 'none' | 'too' | 'only'
+  udpSessions: 'none' | 'too' | 'only'
   /** List id from the first page; 0 starts a new list. */
   list: number
   page: number
@@ -92,13 +92,13 @@ export interface PulledFlows {
   flows: HandedFlow[]
 }
 
-const FLAGS_OF = { none: 0, too: FLAG_CONVERSATIONS, only: FLAG_CONVERSATIONS | FLAG_NO_SOCKETS } as const
+const FLAGS_OF = { none: 0, too: FLAG_UDP_SESSIONS, only: FLAG_UDP_SESSIONS | FLAG_NO_SOCKETS } as const
 
 export function encodePullQuestion(question: PullQuestion): Uint8Array {
-  const { address, epoch, rewritten, conversations, list, page } = question
+  const { address, epoch, rewritten, udpSessions, list, page } = question
   const view = new DataView(new ArrayBuffer(QUESTION_BYTES))
   view.setUint8(0, VERSION)
-  view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[conversations])
+  view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[udpSessions])
   for (const [i, value] of [address, epoch, list, page].entries()) view.setUint32(4 + i * 4, value)
   return new Uint8Array(view.buffer)
 }
@@ -110,14 +110,14 @@ export function decodePullQuestion(bytes: Uint8Array): PullQuestion | undefined 
     address: view.getUint32(4),
     epoch: view.getUint32(8),
     rewritten: (bytes[1]! & FLAG_REWRITTEN) !== 0,
-    conversations: conversationsOf(bytes[1]!),
+    udpSessions: udpSessionsOf(bytes[1]!),
     list: view.getUint32(12),
     page: view.getUint32(16),
   }
 }
 
-function conversationsOf(flags: number): PullQuestion['conversations'] {
-  if ((flags & FLAG_CONVERSATIONS) === 0) return 'none'
+function udpSessionsOf(flags: number): PullQuestion['udpSessions'] {
+  if ((flags & FLAG_UDP_SESSIONS) === 0) return 'none'
   return (flags & FLAG_NO_SOCKETS) === 0 ? 'too' : 'only'
 }
 

@@ -67,7 +67,7 @@ export interface MemberPullOptions {
   asking: Asking
   handoff: FlowTransfer
   belief: Belief
-  question: Pick<PullQuestion, 'address' | 'epoch' | 'rewritten' | 'conversations'>
+  question: Pick<PullQuestion, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandedFlows) => Promise<HandedFlows>
   /** Whether the flows are still needed. */
@@ -153,7 +153,7 @@ interface List {
   /** Whether to include redirected flows. Otherwise only local UDP sessions are read from the flow table. */
   rewritten: boolean
   /** Whether to include UDP sessions and their QUIC connection ids. */
-  conversations: boolean
+  udpSessions: boolean
   /** Flows that did not fit on the previous page. */
   left: Pick<PulledFlows, 'word' | 'flows'> | undefined
   /** Number of the last page sent. `given` caches that page for retries. */
@@ -206,12 +206,11 @@ export class FlowLists {
 
   async #begin(asker: string, question: PullQuestion, cpuAccount: CpuAccount): Promise<number> {
     const { address, rewritten, page } = question
-    const conversations = question.conversations !== 'none'
-    const wantsEntries = rewritten || conversations
+    const udpSessions = question.udpSessions !== 'none'
+    const wantsEntries = rewritten || udpSessions
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
-    const sockets = question.conversations === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
-    if (sockets === undefined && question.conversations !== 'only')
-      throw new CannotAnswer('this node is not serving yet')
+    const sockets = question.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
+    if (sockets === undefined && question.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
     this.#makeRoom(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {
@@ -221,7 +220,7 @@ export class FlowLists {
       nextSocket: 0,
       nextEntry: wantsEntries ? 0 : -1,
       rewritten,
-      conversations,
+      udpSessions,
       left: undefined,
       page: -1,
       given: new Uint8Array(),
@@ -291,12 +290,12 @@ export class FlowLists {
     return flows
   }
 
-  #pick(page: FlowPage, { rewritten, conversations }: List, flows: HandedFlow[]): void {
+  #pick(page: FlowPage, { rewritten, udpSessions }: List, flows: HandedFlow[]): void {
     const { self, idOf } = this.#options.members()
     for (let i = 0; i < page.client.length; i++) {
       const isUdp = page.protocol[i] === 17
       const endsHere = page.destination[i] === self.index
-      const id = conversations ? idAt(page, i) : undefined
+      const id = udpSessions ? idAt(page, i) : undefined
       // A QUIC session with a completed handshake counts as confirmed, however young it is.
       const state = isUdp && id !== undefined ? CONFIRMED : page.state[i]!
       if (!rewritten) {

@@ -20,7 +20,7 @@ import {
 } from './dns-messages.ts'
 
 /** Timeout for the whole exchange, ms. After a timeout the update is retried later. */
-const CONVERSATION_MS = 10_000
+const EXCHANGE_TIMEOUT_MS = 10_000
 const LENGTH_BYTES = 2
 /** Maximum size of a DNS message with its length prefix. Only one response is outstanding at a time. */
 const BYTES_MAX = LENGTH_BYTES + 65_535
@@ -46,7 +46,7 @@ export interface Replaced {
  * @throws NodeError E_NAMES_SERVER
  */
 export async function putAddresses(access: ZoneAccess, sets: readonly AddressSet[]): Promise<Replaced[]> {
-  return converse(access, async (server) => {
+  return withConnection(access, async (server) => {
     const different = await server.differing(sets)
     if (different.length === 0) return []
     await server.replace(different.map(({ set }) => set))
@@ -65,13 +65,16 @@ export async function putAddresses(access: ZoneAccess, sets: readonly AddressSet
  * @throws NodeError E_NAMES_SERVER
  */
 export async function checkZone(access: ZoneAccess): Promise<void> {
-  await converse(access, async (server) => {
+  await withConnection(access, async (server) => {
     await server.replace([])
   })
 }
 
-async function converse<Result>(access: ZoneAccess, talk: (server: Conversation) => Promise<Result>): Promise<Result> {
-  const server = new Conversation(access)
+async function withConnection<Result>(
+  access: ZoneAccess,
+  talk: (server: DnsConnection) => Promise<Result>,
+): Promise<Result> {
+  const server = new DnsConnection(access)
   try {
     return await talk(server)
   } finally {
@@ -79,7 +82,7 @@ async function converse<Result>(access: ZoneAccess, talk: (server: Conversation)
   }
 }
 
-class Conversation {
+class DnsConnection {
   readonly #access: ZoneAccess
   readonly #socket: Socket
   readonly #timer: NodeJS.Timeout
@@ -92,7 +95,10 @@ class Conversation {
   constructor(access: ZoneAccess) {
     this.#access = access
     this.#socket = connect({ host: access.address, port: access.port, noDelay: true })
-    this.#timer = setTimeout(() => this.#fail(`did not respond within ${CONVERSATION_MS / 1_000} s`), CONVERSATION_MS)
+    this.#timer = setTimeout(
+      () => this.#fail(`did not respond within ${EXCHANGE_TIMEOUT_MS / 1_000} s`),
+      EXCHANGE_TIMEOUT_MS,
+    )
     this.#socket.on('data', (bytes: Buffer) => {
       if (this.#bytes.length + bytes.length > BYTES_MAX) {
         this.#fail('sent more data than a DNS response can contain')

@@ -120,12 +120,12 @@ describe('pages', () => {
   })
 
   it('have a request that survives a round trip', () => {
-    for (const [rewritten, conversations] of [
+    for (const [rewritten, udpSessions] of [
       [true, 'none'],
       [false, 'too'],
       [false, 'only'],
     ] as const) {
-      const question = { address: P, epoch: 7, rewritten, conversations, list: 3, page: 9 }
+      const question = { address: P, epoch: 7, rewritten, udpSessions, list: 3, page: 9 }
       expect(decodePullQuestion(encodePullQuestion(question))).toEqual(question)
     }
     expect(decodePullQuestion(new Uint8Array(19))).toBeUndefined()

@@ -26,7 +26,7 @@ class Answering {
    * Number of the engine's entries: each at the next member, on the next of `ports` ports; or conversations of UDP that end here.
    */
   entries = 0
-  conversations = false
+  udpSessions = false
   ports = 1
   readonly lists = new FlowLists({
     engine: { exportFlows: async ({ from, limit }) => this.#page(from, limit) },
@@ -36,7 +36,7 @@ class Answering {
   })
 
   async ask(asker: string, address: number, question: Partial<PullQuestion> = {}): Promise<PulledFlows> {
-    const usual = { list: 0, page: 0, rewritten: false, conversations: 'none' as const }
+    const usual = { list: 0, page: 0, rewritten: false, udpSessions: 'none' as const }
     const bytes = await this.lists.answer(asker, { address, epoch: 1, ...usual, ...question })
     expect(bytes.length).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
     return decodePage(bytes)!
@@ -46,20 +46,20 @@ class Answering {
     const count = Math.min(limit, this.entries - from)
     const next = from + count < this.entries ? from + count : -1
     const numbers = Uint32Array.from({ length: count }, (_, i) => from + i)
-    const { conversations } = this
+    const { udpSessions } = this
     const ids = Uint32Array.from({ length: count * 3 }, (_, i) => (i % 3 === 2 ? 20 : i))
     return {
-      ...(conversations && { ids }),
+      ...(udpSessions && { ids }),
       matched: count,
       active: count,
       activeHere: 0,
       next,
-      protocol: new Uint8Array(count).fill(conversations ? 17 : 6),
+      protocol: new Uint8Array(count).fill(udpSessions ? 17 : 6),
       client: numbers,
       published: new Uint32Array(count).fill(P),
       ports: numbers.map((i) => ((40_000 << 16) | (1 + (i % this.ports))) >>> 0),
-      state: new Uint8Array(count).fill(FLOW_STATES.indexOf(conversations ? 'unconfirmed' : 'established')),
-      destination: Uint16Array.from(numbers, (i) => (conversations ? 0 : 1 + (i % (MEMBERS - 1)))),
+      state: new Uint8Array(count).fill(FLOW_STATES.indexOf(udpSessions ? 'unconfirmed' : 'established')),
+      destination: Uint16Array.from(numbers, (i) => (udpSessions ? 0 : 1 + (i % (MEMBERS - 1)))),
       generation: new Uint32Array(count).fill(1),
       seenMs: new Float64Array(count),
       createdMs: new Float64Array(count),
@@ -91,16 +91,16 @@ describe('pages', () => {
   it('contain local UDP sessions and their QUIC ids on request', async () => {
     const one = new Answering()
     one.entries = 2
-    one.conversations = true
+    one.udpSessions = true
     one.sockets = () => socketsOn('10.1.0.101', [{ port: 7 }], 0)
-    const { word, flows, next } = await one.ask('a', P, { conversations: 'too' })
+    const { word, flows, next } = await one.ask('a', P, { udpSessions: 'too' })
     expect([word, next]).toEqual(['ends', LAST_PAGE])
     const state = FLOW_STATES.indexOf('confirmed')
     expect(flows.slice(1)).toMatchObject([
       { client: 0, state, id: Uint32Array.of(0, 1, 20) },
       { client: 1, state, id: Uint32Array.of(3, 4, 20) },
     ])
-    expect((await one.ask('c', P, { conversations: 'only' })).flows).toHaveLength(2)
+    expect((await one.ask('c', P, { udpSessions: 'only' })).flows).toHaveLength(2)
     expect((await one.ask('b', P)).flows, 'a member of version 0.1').toHaveLength(1)
   })
 })
