@@ -15,11 +15,11 @@ const UNCHANGED_ROUNDS = 60
  */
 const LOOKS_AFTER = 3
 /**
- * For every `DEAR_MS` that a scan takes, one of the following calls (one per second) is skipped. Scans thus take at
+ * For every `SLOW_SCAN_MS` that a scan takes, one of the following calls (one per second) is skipped. Scans thus take at
  * most a fifth of the time.
  */
-const DEAR_MS = 200
-const DEAR_ROUNDS_MAX = 10
+const SLOW_SCAN_MS = 200
+const SKIPPED_ROUNDS_MAX = 10
 /**
  * If load is not measured in flows, one call is skipped per this many sockets. Scans then take about 0.3 % of a core.
  */
@@ -59,7 +59,7 @@ export class QuietTable {
    */
   looked(established: number, tookMs: number, areFlowsLoad = true): void {
     const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
-    this.#restRounds = Math.max(idleRounds, Math.min(DEAR_ROUNDS_MAX, Math.floor(tookMs / DEAR_MS)))
+    this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
     this.#looksLeft = established > 0 ? LOOKS_AFTER : Math.max(0, this.#looksLeft - 1)
     this.#rounds = 0
   }

@@ -29,5 +29,5 @@ it('a malicious node causes no member loss and no memory growth on its peers', a
     const [before, after] = heapMiB
     expect(after - before, `${host}: MiB`).toBeLessThan(HEAP_MIB_MAX)
   }
-  for (const { host, dearestMs } of costs) expect(dearestMs, `${host} was asked`).toBeGreaterThan(0)
+  for (const { host, dearestMs: slowestMs } of costs) expect(slowestMs, `${host} was asked`).toBeGreaterThan(0)
 })

@@ -269,7 +269,7 @@ function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['s
       ),
       row(
         'most expensive request',
-        most(({ dearestMs }) => dearestMs),
+        most(({ dearestMs: slowestMs }) => slowestMs),
         QUESTION_MS_MAX,
         ms,
       ),
