@@ -42,7 +42,7 @@ export interface KnockWay {
   localAddress: string
 }
 
-export type Door = { protocol: 'tcp' | 'udp'; address: string; port: number }
+export type ServiceEndpoint = { protocol: 'tcp' | 'udp'; address: string; port: number }
 
 interface Knocking {
   readonly protocol: number
@@ -81,7 +81,7 @@ export class OutsideView {
    * @returns undefined if there is no reply: a firewall dropped the probe, the device cannot be created, or a UDP
    * socket accepted it
    */
-  async knock({ protocol: name, address, port }: Door): Promise<'open' | 'closed' | undefined> {
+  async knock({ protocol: name, address, port }: ServiceEndpoint): Promise<'open' | 'closed' | undefined> {
     const fd = await this.#open()
     if (fd === undefined) return undefined
     const protocol = name === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP
