@@ -54,7 +54,7 @@ export class PathHealth {
   }
 
   /** Whether the path is suspect: it is not up, or its last probe timed out. */
-  get isDoubtful(): boolean {
+  get isSuspect(): boolean {
     return this.state !== PATH_UP || this.#misses > 0
   }
 

@@ -176,8 +176,8 @@ export class PathProber {
         if (health === undefined) continue
         health.giveUp(nowMs)
         // Probe the standby path as soon as the primary path is suspect.
-        if (way === BY_IPIP && mac?.isDoubtful === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
-        const mayJoin = !health.isDoubtful && departures.length < TOGETHER_MAX
+        if (way === BY_IPIP && mac?.isSuspect === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
+        const mayJoin = !health.isSuspect && departures.length < TOGETHER_MAX
         if (nowMs >= health.nextMs - (mayJoin ? TOGETHER_MS : 0)) {
           departures.push(this.#ask(peer, way, health, jitter, nowMs))
         }
@@ -328,14 +328,14 @@ export class PathProber {
   #ask(peer: Peer, way: Way, health: PathHealth, jitter: number, nowMs: number): Departure {
     const isSpare = this.#isSpare(peer.ways, way)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
-    const flags = FLAG_OF_WAY[way] | (health.isDoubtful ? PROBE_EVERY_WAY : 0)
+    const flags = FLAG_OF_WAY[way] | (health.isSuspect ? PROBE_EVERY_WAY : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#isUsed ? INTERVAL_MS : this.#unusedIntervalMs()
     const sequence = health.sent(nowMs, intervalMs * crowd * jitter)
     return this.#probe(peer, way, flags, sequence, way === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
 
   #isSpare(ways: Peer['ways'], way: Way): boolean {
-    return way === BY_IPIP && ways[BY_MAC]?.isDoubtful === false && ways[BY_IPIP]?.isDoubtful === false
+    return way === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
   }
 
   #unusedIntervalMs(): number {
@@ -393,7 +393,7 @@ export class PathProber {
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
-    const best = WAYS.find((way) => peer.ways[way]?.isDoubtful === false)
+    const best = WAYS.find((way) => peer.ways[way]?.isSuspect === false)
     if (best !== undefined && (flags & PROBE_EVERY_WAY) === 0) {
       this.#values[COUNTER.pathAnswersSent]!++
       return [byWay(best)]

@@ -34,7 +34,7 @@ const PORTS = 65_536
 const FORMER_MEMBER_MS = 60_000
 
 /** How long a VIP's traffic still arrives after this node suspends its announcements because its state may be stale. */
-const DOUBT_MS = 3_000
+const STALE_STATE_GRACE_MS = 3_000
 
 /** Minimum MTU (RFC 791: every host accepts 576 bytes). Smaller values are invalid and would break segmentation. */
 const MTU_MIN = 576
@@ -273,7 +273,7 @@ export class Routing {
       if (this.#oursSince.has(address) || isRouted === true) until.set(address, Infinity)
       // Anycast routes are not withdrawn when the cluster state is stale, so they need no grace period.
       else if (role !== 'former' && isAnycast !== true && before > nowMs)
-        until.set(address, Math.min(before, nowMs + DOUBT_MS))
+        until.set(address, Math.min(before, nowMs + STALE_STATE_GRACE_MS))
     }
     return until
   }

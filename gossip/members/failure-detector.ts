@@ -46,7 +46,7 @@ export class FailureDetector {
   readonly #order: ProbeOrder
   readonly #probes = new Probes()
   readonly #errands = new Errands()
-  readonly #doubts = new Doubts()
+  readonly #disputes = new DisputedMembers()
   /** Peers that are currently reported as connected. */
   readonly #linked = new Set<string>()
   #seq = 0
@@ -161,7 +161,7 @@ export class FailureDetector {
       this.#awareness.probeFailed(probe.blaming.size)
       const state = this.#roster.table.get(probe.target)
       if (state === undefined) continue
-      if (probe.vouchers > 0) this.#doubts.accused(state, nowMs)
+      if (probe.vouchers > 0) this.#disputes.accused(state, nowMs)
       this.#roster.statuses.accuse(state, 'silent', nowMs)
     }
     for (const errand of this.#errands.expired(nowMs)) this.#decline(errand.requester, errand.requesterSeq)
@@ -230,7 +230,7 @@ export class FailureDetector {
     const { suspicionMinMs, suspicionMaxFactor } = this.#config
     // Do not scale this timeout by awareness. An attacker could raise this node's score by accusing it repeatedly.
     const patienceMs = suspicionMinMs * suspicionMaxFactor
-    return nowMs - state.heardAtMs > patienceMs && !this.#doubts.isSettled(state, patienceMs, nowMs)
+    return nowMs - state.heardAtMs > patienceMs && !this.#disputes.isSettled(state, patienceMs, nowMs)
   }
 
   #answeredIndirectly(nowMs: number): void {
@@ -514,7 +514,7 @@ export class Probes {
 /** Maximum doublings of the trust period for a member that keeps refuting. */
 const DOUBLINGS_MAX = 4
 
-interface Doubt {
+interface Dispute {
   /** Incarnation of the member when it was accused. */
   incarnation: number
   atMs: number
@@ -527,31 +527,31 @@ interface Doubt {
  * no other node can forge. Then only the direct link is broken, and relayed acks are trusted for a period that doubles
  * with each refutation.
  */
-export class Doubts {
-  readonly #doubts = new Map<string, Doubt>()
+export class DisputedMembers {
+  readonly #disputes = new Map<string, Dispute>()
 
-  accused({ id, record, heardAtMs }: DoubtedMember, nowMs: number): void {
-    const before = this.#doubts.get(id)
+  accused({ id, record, heardAtMs }: DisputedMember, nowMs: number): void {
+    const before = this.#disputes.get(id)
     const { incarnation } = record
     // The previous accusation has not been refuted yet.
     if (before?.incarnation === incarnation) return
     const refuted = before === undefined || before.atMs < heardAtMs ? 0 : before.refuted + 1
-    this.#doubts.delete(id)
-    this.#doubts.set(id, { incarnation, atMs: nowMs, refuted })
-    if (this.#doubts.size > DOUBTS_MAX) this.#doubts.delete(this.#doubts.keys().next().value!)
+    this.#disputes.delete(id)
+    this.#disputes.set(id, { incarnation, atMs: nowMs, refuted })
+    if (this.#disputes.size > DISPUTES_MAX) this.#disputes.delete(this.#disputes.keys().next().value!)
   }
 
   /** Whether the member refuted recently, which proves that it is alive and only the direct link is broken. */
-  isSettled({ id, record, heardAtMs }: DoubtedMember, patienceMs: number, nowMs: number): boolean {
-    const doubt = this.#doubts.get(id)
-    if (doubt === undefined || doubt.atMs < heardAtMs || doubt.incarnation >= record.incarnation) return false
-    return nowMs - doubt.atMs <= patienceMs * 2 ** Math.min(DOUBLINGS_MAX, doubt.refuted + 1)
+  isSettled({ id, record, heardAtMs }: DisputedMember, patienceMs: number, nowMs: number): boolean {
+    const dispute = this.#disputes.get(id)
+    if (dispute === undefined || dispute.atMs < heardAtMs || dispute.incarnation >= record.incarnation) return false
+    return nowMs - dispute.atMs <= patienceMs * 2 ** Math.min(DOUBLINGS_MAX, dispute.refuted + 1)
   }
 }
 
-type DoubtedMember = Pick<MemberState, 'id' | 'record' | 'heardAtMs'>
+type DisputedMember = Pick<MemberState, 'id' | 'record' | 'heardAtMs'>
 /** Maximum tracked members. A node never has more neighbors than this. */
-const DOUBTS_MAX = 256
+const DISPUTES_MAX = 256
 
 /** An indirect probe performed for another member. It ends with a relayed ack, or with a nack at its deadline. */
 interface Errand {

@@ -78,13 +78,13 @@ export function describeMachine({ kernel, cores, cpu, memoryMiB, node, loadAvera
 }
 
 /** Reasons why absolute figures from now on would not be those of this machine; empty if it is idle. */
-export function doubtsBefore({ loadAverage }: MachineFacts): string[] {
+export function warningsBefore({ loadAverage }: MachineFacts): string[] {
   if (loadAverage <= LOAD_AVERAGE_MAX) return []
   return [`the machine was not idle (load average above ${LOAD_AVERAGE_MAX}): do not publish these results`]
 }
 
 /** Reasons why figures were not those of this machine, from what the hypervisor did during the run. */
-export function doubtsAfter(stolen: number): string[] {
+export function warningsAfter(stolen: number): string[] {
   if (stolen <= STEAL_MAX) return []
   const share = `${(stolen * 100).toFixed(1)} %`
   return [`CPU steal time was ${share}: do not publish these results`]

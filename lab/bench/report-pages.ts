@@ -6,7 +6,7 @@
 import { describeMachine } from './machine.ts'
 import {
   type BarFigure,
-  doubtsOf,
+  warningsOf,
   type Figure,
   type Report,
   type RunFacts,
@@ -68,8 +68,8 @@ export function htmlOf(report: Report, run: RunFacts, pictures: ReadonlyMap<stri
 </head>
 <body>
 <h1>${escaped(report.title)}</h1>
-${doubtsOf(run)
-  .map((doubt) => `<p class="doubt"><strong>Warning:</strong> ${escaped(doubt)}</p>\n`)
+${warningsOf(run)
+  .map((ignore) => `<p class="doubt"><strong>Warning:</strong> ${escaped(ignore)}</p>\n`)
   .join('')}<ul>
 ${report.summary.map((line) => `<li>${escaped(line)}</li>\n`).join('')}</ul>
 ${sections.map((section) => htmlSection(section, pictures)).join('')}</body>
@@ -117,7 +117,7 @@ function escaped(text: string): string {
 export function markdownOf(report: Report, run: RunFacts): string {
   const parts = [
     `# ${plain(report.title)}`,
-    ...doubtsOf(run).map((doubt) => `> **Warning:** ${plain(doubt)}`),
+    ...warningsOf(run).map((ignore) => `> **Warning:** ${plain(ignore)}`),
     report.summary.map((line) => `- ${plain(line)}`).join('\n'),
     ...[...report.sections, aboutRun(report, run)].flatMap(markdownSection),
   ]

@@ -2,7 +2,7 @@
  * Data model of a benchmark report: text, tables and charts, plus run metadata (version, machine, duration and the
  * command to reproduce it). report-pages.ts renders both.
  */
-import { cpuTime, doubtsAfter, doubtsBefore, machineFacts, type MachineFacts, stealShare } from './machine.ts'
+import { cpuTime, warningsAfter, warningsBefore, machineFacts, type MachineFacts, stealShare } from './machine.ts'
 import type { BarChart } from '../charts/bars.ts'
 import type { Panel } from '../charts/draw.ts'
 import { VERSION } from '../../node/version.ts'
@@ -77,10 +77,10 @@ export function observeRun(run: RunIntent): () => RunFacts {
 }
 
 /** Reasons why the figures should not be published: a clause each. */
-export function doubtsOf({ machine, stealShare, quick }: RunFacts): string[] {
+export function warningsOf({ machine, stealShare, quick }: RunFacts): string[] {
   return [
-    ...doubtsBefore(machine),
-    ...doubtsAfter(stealShare),
+    ...warningsBefore(machine),
+    ...warningsAfter(stealShare),
     ...(quick ? ['this was a quick run: it is a smoke test with too few samples for reliable results'] : []),
   ]
 }

@@ -3,7 +3,7 @@
  * that a long run does not fail at the end.
  */
 import { showProgress } from './progress.ts'
-import { doubtsOf, observeRun, type Report, type RunIntent } from './report.ts'
+import { warningsOf, observeRun, type Report, type RunIntent } from './report.ts'
 import { claimDirectory, writeReport } from './write-report.ts'
 import { checkConverter } from '../charts/png.ts'
 import { requireRoot } from '../up.ts'
@@ -45,7 +45,7 @@ export interface BenchRun extends RunIntent {
 interface Outcome {
   readonly summary: readonly string[]
   /** Reasons why the figures should not be published. */
-  readonly doubts: readonly string[]
+  readonly ignoredClaims: readonly string[]
 }
 
 /** @param measure the benchmark; when it rejects, nothing of it is left */
@@ -66,7 +66,7 @@ export async function runBench(run: BenchRun, measure: (context: BenchContext) =
     signal.throwIfAborted()
     const facts = observed()
     await writeReport(out, report, facts)
-    return { summary: report.summary, doubts: doubtsOf(facts) }
+    return { summary: report.summary, ignoredClaims: warningsOf(facts) }
   } catch (error) {
     giveBack()
     throw error

@@ -4,7 +4,7 @@
  */
 import { closeSync, openSync, writeFileSync } from 'node:fs'
 import type { TableBench } from './benches.ts'
-import { describeMachine, doubtsAfter, doubtsBefore } from './machine.ts'
+import { describeMachine, warningsAfter, warningsBefore } from './machine.ts'
 import { observeRun, type Report, type RunFacts } from './report.ts'
 import { type BenchResult, refusals, renderTable, type ResultTable, sectionOf, type TableOptions } from './tables.ts'
 import { claimDirectory, writeReport } from './write-report.ts'
@@ -44,14 +44,15 @@ export async function runTables(run: TablesRun): Promise<boolean> {
   const write = out === undefined ? undefined : outputTo(out, names)
   // Simulations begin with seed 1; nothing else is drawn.
   const observed = observeRun({ bench: names.join(' '), command, options: { ...options }, seed: 1, quick: false })
-  const warn = (doubts: readonly string[]): void => doubts.forEach((doubt) => print(`WARNING: ${doubt}`))
+  const warn = (ignoredClaims: readonly string[]): void =>
+    ignoredClaims.forEach((ignore) => print(`WARNING: ${ignore}`))
   const { machine } = observed()
   print(describeMachine(machine))
-  warn(doubtsBefore(machine))
+  warn(warningsBefore(machine))
   signal.addEventListener('abort', () => say('\ncleaning up'), { once: true })
   const outcome = await measureAll(run)
   const facts = observed()
-  warn(doubtsAfter(facts.stealShare))
+  warn(warningsAfter(facts.stealShare))
   await write?.(facts, outcome, signal.aborted, endedBy())
   if (signal.aborted) return false
   const refused = refusals(tablesOf(outcome))

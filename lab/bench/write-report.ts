@@ -10,7 +10,7 @@ import { accessSync, constants, existsSync, mkdirSync, readdirSync, readFileSync
 import { mkdir, readdir, rm } from 'node:fs/promises'
 import { dirname, join, parse, resolve } from 'node:path'
 import { htmlOf, markdownOf } from './report-pages.ts'
-import { doubtsOf, type Report, type RunFacts, versionsOf } from './report.ts'
+import { warningsOf, type Report, type RunFacts, versionsOf } from './report.ts'
 import { drawBars } from '../charts/bars.ts'
 import { drawPanels } from '../charts/draw.ts'
 import { pngOf } from '../charts/png.ts'
@@ -51,7 +51,7 @@ function resultsOf(report: Report, run: RunFacts): string {
     version: 1,
     title,
     ...run,
-    doubts: doubtsOf(run),
+    ignoredClaims: warningsOf(run),
     versions: versionsOf(run, versions),
     summary,
     raw,

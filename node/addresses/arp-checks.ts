@@ -41,7 +41,7 @@ export class ArpChecks {
     const peersExpected = members.some((member) => !member.self && present(member))
     const exchangeMs = nowMs - lastExchangeAgeMs
     const carrier = links.some(({ up }) => up)
-    if (this.#isolation.isDoubtful(exchangeMs, nowMs)) {
+    if (this.#isolation.needsNeighborCheck(exchangeMs, nowMs)) {
       for (const { segment, up } of links) if (up) this.askNeighbours(segment, nowMs)
       this.#actions.wakeSoon(nowMs)
     }
@@ -195,7 +195,7 @@ class Isolation {
   }
 
   /** Whether no peer has responded for half of `silentMs`. Neighbors should then be probed ahead of the decision. */
-  isDoubtful(exchangeMs: number, nowMs: number): boolean {
+  needsNeighborCheck(exchangeMs: number, nowMs: number): boolean {
     return !this.#alone && this.#silence(exchangeMs, nowMs) > this.#silentMs / 2
   }
 

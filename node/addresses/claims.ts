@@ -37,10 +37,10 @@ export function outranks(
   return mine > theirs || (mine === theirs && id > other.id)
 }
 
-/** Ids of the peers whose claims this node ignores, by VIP (claim-doubts.ts). */
-export type DoubtedClaims = ReadonlyMap<string, ReadonlySet<string>>
+/** Ids of the peers whose claims this node ignores, by VIP (claim-verifier.ts). */
+export type IgnoredClaims = ReadonlyMap<string, ReadonlySet<string>>
 
-const NO_DOUBTS: DoubtedClaims = new Map()
+const NO_IGNORED_CLAIMS: IgnoredClaims = new Map()
 
 /** The previous owner of a VIP, and why it lost or is giving up the VIP. */
 export interface PreviousVipOwner {
@@ -62,24 +62,25 @@ export interface Claimants {
   /** The latest claim of a peer that is dead or has left. */
   gone: HeldClaim | undefined
   /** Claims of alive or suspect peers that this node ignores because they failed verification. */
-  doubted: readonly HeldClaim[]
+  unverified: readonly HeldClaim[]
   /** Highest epoch of any claim, including ignored claims; 0 if there is none. */
   epochMax: number
 }
 
-const NOBODY: Claimants = Object.freeze({ first: undefined, gone: undefined, doubted: [], epochMax: 0 })
+const NOBODY: Claimants = Object.freeze({ first: undefined, gone: undefined, unverified: [], epochMax: 0 })
 
 /** Indexes the claims of all peers by VIP, in one pass over the membership. */
 export class ClaimBoard {
   readonly #byAddress = new Map<string, Claimants>()
 
-  constructor(members: readonly Member[], rendezvous: Rendezvous, doubts = NO_DOUBTS) {
+  constructor(members: readonly Member[], rendezvous: Rendezvous, ignoredClaims = NO_IGNORED_CLAIMS) {
     for (const member of members) {
       if (member.self) continue
       for (const { address, epoch } of member.record.announces) {
         const epochMax = Math.max(epoch, this.of(address).epochMax)
-        if (doubts.get(address)?.has(member.record.id) !== true) this.#add(address, member, epoch, rendezvous)
-        else if (present(member)) this.#set(address, { doubted: [...this.of(address).doubted, { member, epoch }] })
+        if (ignoredClaims.get(address)?.has(member.record.id) !== true) this.#add(address, member, epoch, rendezvous)
+        else if (present(member))
+          this.#set(address, { unverified: [...this.of(address).unverified, { member, epoch }] })
         this.#set(address, { epochMax })
       }
     }

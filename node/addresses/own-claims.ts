@@ -248,8 +248,8 @@ export class OwnClaims {
    * claimant yields to a higher epoch. Lowers the epoch from `VERSION_MAX` once no peer claims that value, so that
    * peers can outrank this node again.
    */
-  #setEpoch(mine: Claimed, { doubted, epochMax }: Claimants, nowMs: number): void {
-    const isBelow = doubted.length > 0 && epochMax >= mine.epoch && mine.epoch < VERSION_MAX
+  #setEpoch(mine: Claimed, { unverified, epochMax }: Claimants, nowMs: number): void {
+    const isBelow = unverified.length > 0 && epochMax >= mine.epoch && mine.epoch < VERSION_MAX
     const isStuck = mine.epoch === VERSION_MAX && epochMax < VERSION_MAX
     if (!isStuck && !(isBelow && nowMs - mine.raisedMs >= RAISE_EVERY_MS)) return
     mine.epoch = Math.min(VERSION_MAX, epochMax + 1)

@@ -1,6 +1,6 @@
 /** Inputs and output actions of the VIP failover state machine in takeover.ts. */
 import type { Member } from '../../gossip/types.ts'
-import type { ClaimQuestion } from './claim-doubts.ts'
+import type { ClaimQuestion } from './claim-verifier.ts'
 import type { PreviousVipOwner, PublishedAddress } from './claims.ts'
 
 export interface TakeoverInput {

@@ -22,7 +22,7 @@ import type { Logger } from '../log.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
-import { floatingVips, withWithheld, type DoubtedClaims, type Rendezvous } from './claims.ts'
+import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from './claims.ts'
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
 import type { SegmentLink, TakeoverAction, TakeoverEvent } from './takeover-actions.ts'
@@ -50,7 +50,7 @@ const RECORDED_AS: Record<TakeoverEvent['type'], EventType> = {
   released: 'released',
   'given-up': 'released',
   'not-claimed': 'claim-refused',
-  doubted: 'claim-doubted',
+  unverified: 'claim-doubted',
   lapsed: 'lapsed',
   resumed: 'resumed',
 }
@@ -75,7 +75,7 @@ export interface ClaimState {
   /** This node's configured VIPs that no node may accept, because a host outside the cluster uses them. */
   withheld: ReadonlySet<string>
   /** Claims of peers that are ignored because they failed verification. */
-  doubts: DoubtedClaims
+  ignoredClaims: IgnoredClaims
 }
 
 /** The parts of the cluster state that VIP failover needs. */
@@ -194,8 +194,8 @@ export class TakeoverRunner {
     const nowMs = boottimeMs()
     const { version, unsure, atMs } = this.#lookedAt
     const isSame = picture.version === version && picture.unsure === unsure && picture.links.claimLinks === this.#links
-    const isDoubtful = picture.lastExchangeAgeMs > this.#silentMs / 2
-    if (isSame && !isDoubtful && nowMs < this.#takeover.wakeMs && nowMs - atMs < LOOK_ANYWAY_MS) return
+    const isUncertain = picture.lastExchangeAgeMs > this.#silentMs / 2
+    if (isSame && !isUncertain && nowMs < this.#takeover.wakeMs && nowMs - atMs < LOOK_ANYWAY_MS) return
     this.look()
   }
 
@@ -223,14 +223,14 @@ export class TakeoverRunner {
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
-      const { claims, announced, formers, withheld, doubts } = this.#takeover
+      const { claims, announced, formers, withheld, ignoredClaims } = this.#takeover
       control.setClaims({
         claims,
         reasons: new Map(claims.map(({ address }) => [address, this.#reasonOf(address)])),
         announced,
         formers: new Map(formers),
         withheld: new Set(withheld),
-        doubts: new Map([...doubts].map(([address, ids]) => [address, new Set(ids)])),
+        ignoredClaims: new Map([...ignoredClaims].map(([address, ids]) => [address, new Set(ids)])),
       })
     }
     for (const action of actions) if (action.do !== 'pull' && action.do !== 'end-pull') this.#do(action)

@@ -13,7 +13,7 @@
  *
  *   owner is suspect ───────────▶ start the checks (ARP probes for the VIP, connectivity test)
  *   VIP has no owner ───────────▶ wait for this node's turn ─▶ checks ─▶ claim (`#takeVacant`)
- *   owner does not answer ARP ──▶ same as no owner (claim-doubts.ts)
+ *   owner does not answer ARP ──▶ same as no owner (claim-verifier.ts)
  *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
  *
  * Candidates take turns: the preferred owners first, then the other nodes on the segment by rendezvous hash
@@ -24,7 +24,7 @@ import { VERSION_MAX } from '../../gossip/checks.ts'
 import { CLAIMS_MAX } from '../../gossip/members/member-record.ts'
 import type { Claim, Member } from '../../gossip/types.ts'
 import { AddressProbes, ArpChecks, PROBE_WAIT_MS } from './arp-checks.ts'
-import { ClaimDoubts, type ClaimQuestion, type Concern } from './claim-doubts.ts'
+import { ClaimVerifier, type ClaimQuestion, type Concern } from './claim-verifier.ts'
 import {
   ClaimBoard,
   isNearFront,
@@ -32,7 +32,7 @@ import {
   segmentsFor,
   successors,
   type Claimants,
-  type DoubtedClaims,
+  type IgnoredClaims,
   type PreviousVipOwner,
   type PublishedAddress,
   type Rendezvous,
@@ -139,7 +139,7 @@ export class Takeover {
   readonly #actions = new TakeoverActions()
   readonly #arp: ArpChecks
   readonly #claims: OwnClaims
-  readonly #doubts: ClaimDoubts
+  readonly #ignoredClaims: ClaimVerifier
   readonly #attempts = new Map<string, Attempt>()
   /** Highest epoch ever seen for each VIP. */
   readonly #epochs = new Map<string, number>()
@@ -162,7 +162,7 @@ export class Takeover {
     this.#leases = leases
     this.#arp = new ArpChecks(this.#actions, silentMs, expectsPeers, nowMs)
     this.#claims = new OwnClaims(self, rendezvous, this.#actions, this.#arp)
-    this.#doubts = new ClaimDoubts(this.#actions, this.#arp)
+    this.#ignoredClaims = new ClaimVerifier(this.#actions, this.#arp)
   }
 
   /**
@@ -178,12 +178,12 @@ export class Takeover {
     const isStill = input.unsure || this.#arp.lapsed
     const { version } = this
     if (!isStill && this.#settled?.version === version && isSameInput(this.#settled.input, input)) {
-      this.#doubts.seeAgain(input.members, nowMs)
-      this.#doubts.end(nowMs)
+      this.#ignoredClaims.seeAgain(input.members, nowMs)
+      this.#ignoredClaims.end(nowMs)
       return this.#actions.take()
     }
     this.#settled = undefined
-    this.#doubts.begin(input.members)
+    this.#ignoredClaims.begin(input.members)
     this.#accepts = new Set(input.members.find(({ self }) => self)?.record.accepts)
     if (isStill) {
       for (const address of this.#attempts.keys()) this.#forget(address)
@@ -191,7 +191,7 @@ export class Takeover {
     }
     // Decide nothing on stale cluster state. While isolated, the state may still be fresh and show a VIP's new owner.
     if (!input.unsure) {
-      const board = new ClaimBoard(input.members, this.#rendezvous, this.#doubts.doubts)
+      const board = new ClaimBoard(input.members, this.#rendezvous, this.#ignoredClaims.ignoredClaims)
       this.#keepOnly(input, board)
       this.#makeRoom(input)
       for (const published of input.published) {
@@ -204,7 +204,7 @@ export class Takeover {
       }
       // Every pending operation has set its deadline by now.
       const isWaiting = isStill || this.#actions.wakeMs !== Infinity || this.#attempts.size > 0
-      this.#doubts.end(nowMs)
+      this.#ignoredClaims.end(nowMs)
       this.#claims.followFormers(board)
       if (!isWaiting && this.version === version && this.#isAtRest) this.#settled = { input, version }
     }
@@ -214,7 +214,7 @@ export class Takeover {
   /** Whether no claim, address conflict or ignored claim can change without new input. */
   get #isAtRest(): boolean {
     return (
-      this.#strangers.size + this.#withheld.size + this.#doubts.doubts.size + this.#crowdedOut === 0 &&
+      this.#strangers.size + this.#withheld.size + this.#ignoredClaims.ignoredClaims.size + this.#crowdedOut === 0 &&
       this.#claims.areAtRest
     )
   }
@@ -305,7 +305,7 @@ export class Takeover {
     // Honor the restart lease of the last owner, if there was one. Any peer can advertise itself as the preferred
     // owner.
     const awaited = gone === undefined ? homes : [gone]
-    const believed = awaited.filter(({ record }) => !this.#doubts.isDoubted(address, record.id))
+    const believed = awaited.filter(({ record }) => !this.#ignoredClaims.isIgnored(address, record.id))
     const waitMs = isHome ? 0 : this.#leaseMs(believed, nowMs)
     if (place === undefined || waitMs > 0) {
       this.#forget(address)
@@ -394,8 +394,8 @@ export class Takeover {
     isVacant: boolean,
   ): number | undefined {
     if (isWithheld) return 0
-    const doubted = this.#doubts.doubts.get(published.address)
-    const candidates = doubted === undefined ? members : members.filter(({ record }) => !doubted.has(record.id))
+    const unverified = this.#ignoredClaims.ignoredClaims.get(published.address)
+    const candidates = unverified === undefined ? members : members.filter(({ record }) => !unverified.has(record.id))
     const line = successors(published, new Set([segment]), candidates, this.#rendezvous, isVacant)
     const place = line.findIndex(({ self }) => self)
     return place < 0 ? undefined : place
@@ -404,10 +404,10 @@ export class Takeover {
   /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
   #segment(
     published: PublishedAddress,
-    { first, gone, doubted }: Claimants,
+    { first, gone, unverified }: Claimants,
     { links }: TakeoverInput,
   ): string | undefined {
-    const segments = segmentsFor(published, first?.member ?? gone?.member ?? doubted[0]?.member)
+    const segments = segmentsFor(published, first?.member ?? gone?.member ?? unverified[0]?.member)
     return links.find((link) => link.up && segments.has(link.segment))?.segment
   }
 
@@ -454,8 +454,8 @@ export class Takeover {
   #watch(published: PublishedAddress, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     // Verify claims even while this node outranks them: a correct peer drops its claim when it learns of a higher one.
-    const { first, doubted } = claimants
-    const claiming = first === undefined ? doubted : [...doubted, first]
+    const { first, unverified } = claimants
+    const claiming = first === undefined ? unverified : [...unverified, first]
     if (claiming.length === 0) return
     const isHome = homes.some(({ self }) => self)
     const isOurs = isHome || this.#claims.formers.has(address)
@@ -467,7 +467,7 @@ export class Takeover {
         const isNext = () => isNearFront(published, segment, input.members, this.#rendezvous, WATCHERS, claim.member)
         return isOurs || this.#claims.has(address) || isNext() ? { segment, isHome } : undefined
       }
-      this.#doubts.see(address, claim, isOurs, concern, nowMs)
+      this.#ignoredClaims.see(address, claim, isOurs, concern, nowMs)
     }
   }
 
@@ -526,7 +526,7 @@ export class Takeover {
   #keepOnly({ published }: TakeoverInput, board: ClaimBoard): void {
     const addresses = new Set(published.map(({ address }) => address))
     this.#claims.keepOnly(addresses, board)
-    this.#doubts.keepOnly(addresses)
+    this.#ignoredClaims.keepOnly(addresses)
     for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
     for (const known of [this.#strangers, this.#epochs, this.#withheld]) {
       for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
@@ -562,7 +562,7 @@ export class Takeover {
     else {
       this.#probesAnswered++
       probes?.answered(outcome.mac, nowMs)
-      this.#doubts.heard(address, outcome.mac, nowMs)
+      this.#ignoredClaims.heard(address, outcome.mac, nowMs)
     }
   }
 
@@ -571,7 +571,7 @@ export class Takeover {
    * @returns whether to call `look` soon; an expected reply changes nothing
    */
   questionAnswered(question: ClaimQuestion, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
-    return this.#doubts.answered(question, outcome, nowMs)
+    return this.#ignoredClaims.answered(question, outcome, nowMs)
   }
 
   /** Records an ARP reply from a neighbor on a segment. */
@@ -592,7 +592,7 @@ export class Takeover {
    * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
   release(address: string, epoch: number, from: string): string | undefined {
-    if (this.#claims.has(address) && this.#doubts.isDoubted(address, from))
+    if (this.#claims.has(address) && this.#ignoredClaims.isIgnored(address, from))
       return 'the requesting node claimed the VIP earlier but did not answer ARP for it'
     return this.#claims.release(address, epoch, from)
   }
@@ -623,9 +623,9 @@ export class Takeover {
   // -- state
   // -----------------------------------------------------------------------------------------------------------
 
-  /** Incremented whenever `claims`, `announced`, `doubts`, `withheld` or `formers` changes. */
+  /** Incremented whenever `claims`, `announced`, `ignoredClaims`, `withheld` or `formers` changes. */
   get version(): number {
-    return this.#claims.version + this.#withheldVersion + this.#doubts.version
+    return this.#claims.version + this.#withheldVersion + this.#ignoredClaims.version
   }
 
   /** Deadline for the next call to `look`; Infinity if none is needed until the input changes. */
@@ -652,8 +652,8 @@ export class Takeover {
   }
 
   /** Claims of peers that are ignored because they failed ARP verification. */
-  get doubts(): DoubtedClaims {
-    return this.#doubts.doubts
+  get ignoredClaims(): IgnoredClaims {
+    return this.#ignoredClaims.ignoredClaims
   }
 
   /**
@@ -678,7 +678,7 @@ export class Takeover {
       if (transfer !== undefined && this.#epochs.get(address)! >= VERSION_MAX)
         texts.push(`VIP ${address} cannot be claimed: another node claims it with the maximum epoch`)
     }
-    texts.push(...this.#doubts.warnings)
+    texts.push(...this.#ignoredClaims.warnings)
     if (this.#crowdedOut > 0)
       texts.push(`${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`)
     for (const address of this.#claims.givenUp) {
@@ -698,7 +698,7 @@ export class Takeover {
 
   get counts(): TakeoverCounts {
     const { lapses } = this.#arp
-    const probesSent = this.#arp.probesSent + this.#doubts.probesSent
+    const probesSent = this.#arp.probesSent + this.#ignoredClaims.probesSent
     return { claims: this.#claims.made, ...this.#claims.ends, lapses, probesSent, probesAnswered: this.#probesAnswered }
   }
 }

@@ -3,7 +3,7 @@
  * cluster state (node/control/picture.ts), where all other code reads it. Pure.
  *
  *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts). Claims
- *                   that failed ARP verification are ignored (claim-doubts.ts).
+ *                   that failed ARP verification are ignored (claim-verifier.ts).
  *   anycast         every node that announces a route to the address
  *   alias address   the node whose node IP the alias address represents
  *
@@ -18,7 +18,7 @@ import {
   outranks,
   present,
   shownAddress,
-  type DoubtedClaims,
+  type IgnoredClaims,
   type PublishedAddress,
   type Rendezvous,
 } from './claims.ts'
@@ -50,7 +50,7 @@ export interface VipOwnerSources {
   reasons: ReadonlyMap<string, string>
   /** The claimed VIPs that this node actually announces. Empty while the node may be isolated. */
   announced: ReadonlySet<string>
-  doubts: DoubtedClaims
+  ignoredClaims: IgnoredClaims
   nowMs: number
 }
 
@@ -68,8 +68,8 @@ export class VipOwners {
    * @returns one row per address, and the owner changes except those that involve this node's own claims
    */
   compute(sources: VipOwnerSources): { rows: AnnouncedAddress[]; changes: VipOwnerChange[] } {
-    const { published, members, doubts, announced } = sources
-    const board = new ClaimBoard(members, this.#rendezvous, doubts)
+    const { published, members, ignoredClaims, announced } = sources
+    const board = new ClaimBoard(members, this.#rendezvous, ignoredClaims)
     const own = members.find(({ self }) => self)?.record.announces.filter(({ address }) => announced.has(address))
     const claims = new Map(own?.map(({ address, epoch }) => [address, epoch]))
     const changes: VipOwnerChange[] = []

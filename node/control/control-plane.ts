@@ -65,7 +65,7 @@ const NO_CLAIMS: ClaimState = {
   announced: new Set(),
   formers: new Map(),
   withheld: new Set(),
-  doubts: new Map(),
+  ignoredClaims: new Map(),
 }
 
 export interface ControlPlaneOptions {

@@ -202,9 +202,9 @@ export function makeLasting(facts: RoundFacts, memory: Memory): { lasting: Lasti
   history.keepOnly(ids)
   history.noteLives(members)
   const published = publishedView(members, facts.ranges, facts.routers.addresses, facts.absent)
-  const { reasons, doubts } = claims
+  const { reasons, ignoredClaims } = claims
   const own = facts.own.announces ? claims.announced : NOTHING
-  const announcing = { published: published.addresses, members, reasons, announced: own, doubts, nowMs }
+  const announcing = { published: published.addresses, members, reasons, announced: own, ignoredClaims, nowMs }
   const { rows: addresses, changes } = memory.vipOwners.compute(announcing)
   // Stop announcing a VIP as soon as a higher-ranking claim arrives.
   const announced = addresses

@@ -41,7 +41,7 @@ export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
     ...nobody,
     ...said,
     ...versionTroubles(hosts),
-    ...hosts.flatMap(doubtTroubles),
+    ...hosts.flatMap(failedCheckProblems),
     ...hosts.flatMap(warningTroubles),
     ...hosts.flatMap(uncheckedTroubles),
   ]
@@ -222,9 +222,9 @@ function warningsOf({ own }: ToldHost, services: readonly string[]): string[] {
 /**
  * Early warning for a service that failed its last health check but has not yet failed often enough to be unhealthy.
  */
-function doubtTroubles({ name, own }: ToldHost): Trouble[] {
+function failedCheckProblems({ name, own }: ToldHost): Trouble[] {
   return (own?.services ?? [])
-    .filter(({ isDoubted }) => isDoubted === true)
+    .filter(({ isDoubted: isUnverified }) => isUnverified === true)
     .map(({ service, answer }) => ({
       tone: 'doubtful',
       who: [name],

@@ -154,14 +154,14 @@ export function hostJson(
       .slice(0, SENT_MAX),
     services: (status.services ?? []).map(({ service, health, sinceMs, checked }) => {
       const { why, answer = why } = worstOf(status.checks.filter((check) => check.service === service))
-      const isDoubted = health === 'healthy' && why !== undefined
+      const isUnverified = health === 'healthy' && why !== undefined
       return {
         service,
         health,
         sinceMs,
         checked,
         ...(answer !== undefined && { answer: answer.slice(0, ANSWER_CHARACTERS_MAX) }),
-        ...(isDoubted && { isDoubted }),
+        ...(isUnverified && { isDoubted: isUnverified }),
       }
     }),
     counters: status.counters,

@@ -110,7 +110,7 @@ export class WireguardMesh {
   /** The operation in progress. Only one runs at a time. */
   #doing: Promise<void> | undefined
   /** Whether the devices may be out of sync and must be reopened. */
-  #isDoubtful = false
+  #needsReopen = false
   #isStopped = false
   #openedMs = -Infinity
   /** Number of consecutive failures. */
@@ -167,7 +167,7 @@ export class WireguardMesh {
     const inlet = await openInlet(commands, inletName, { name: device, ifindex }, size)
     this.#has = new Map([...peers].map(([key, peer]) => [key, `${peer.endpoint} ${peer.allowedIps}`]))
     this.#followed = ''
-    this.#isDoubtful = false
+    this.#needsReopen = false
     this.#kind = kind
     this.#inlet = inlet
     this.#openedMs = now()
@@ -193,7 +193,7 @@ export class WireguardMesh {
     if (isThere && isInletThere) return interfaces
     // If an operation is in progress, only mark the devices for reopening on the next tick.
     if (this.#doing === undefined) this.#lost(isThere ? inlet.name : this.devices[0]!)
-    else this.#isDoubtful = true
+    else this.#needsReopen = true
     return interfaces
   }
 
@@ -201,7 +201,7 @@ export class WireguardMesh {
   tick({ members, version, mtu }: MeshSurroundings): void {
     const nowMs = this.#options.now()
     if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
-    if (this.#isDoubtful || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
+    if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
       this.#do(async () => {
         await this.open(mtu)
         this.#options.warnings.clear('wireguard')
@@ -247,7 +247,7 @@ export class WireguardMesh {
       this.#followed = ''
     }
     const changing = change()
-    this.#doing = changing.catch(() => void (this.#isDoubtful = true)).finally(() => (this.#doing = undefined))
+    this.#doing = changing.catch(() => void (this.#needsReopen = true)).finally(() => (this.#doing = undefined))
     await changing
     note({ type: 'wireguard', why: 'key pair rotated on request' })
     return { before, publicKey: key.publicKey }
@@ -299,7 +299,7 @@ export class WireguardMesh {
     const { log, warnings } = this.#options
     this.#doing = step()
       .catch((error: unknown) => {
-        this.#isDoubtful = true
+        this.#needsReopen = true
         this.#retryLater()
         if (warnings.raise('wireguard', error))
           log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
@@ -331,7 +331,7 @@ export class WireguardMesh {
     const { commands, log, warnings } = this.#options
     const peers = this.#peersOf(members)
     const [device] = this.devices as [string]
-    this.#isDoubtful ||= isInletBroken(this.#inlet!, this.#snapshot!.ifindex)
+    this.#needsReopen ||= isInletBroken(this.#inlet!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
     const missing = this.#handshakes.look(seen)
     const silent = [...peers.values()].filter(

@@ -3,7 +3,7 @@ import { MEMBERS_MAX, readEngineState, sharedCounters, sharedCountersBuffer } fr
 import type { EnginePaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { VipOwners } from '../../node/addresses/vip-owners.ts'
-import type { DoubtedClaims } from '../../node/addresses/claims.ts'
+import type { IgnoredClaims } from '../../node/addresses/claims.ts'
 import { parseConfig } from '../../node/config/config.ts'
 import { parseIpBlock } from '../../node/config/ip.ts'
 import type { Config } from '../../node/config/keys.ts'
@@ -72,7 +72,7 @@ export interface Chosen
   attachments?: readonly Attachment[]
   /** Published addresses that this node claims and announces. */
   announced?: ReadonlySet<string>
-  doubts?: DoubtedClaims
+  ignoredClaims?: IgnoredClaims
 }
 
 /** Facts that there are to see in a round. */
@@ -102,7 +102,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
       announced: chosen.announced ?? new Set(['10.1.0.101']),
       formers: new Map(),
       withheld: new Set(),
-      doubts: chosen.doubts ?? new Map(),
+      ignoredClaims: chosen.ignoredClaims ?? new Map(),
     },
     absent: chosen.absent ?? new Set(),
     existing: chosen.existing ?? (() => 'forward'),

@@ -76,9 +76,9 @@ export async function carryOut(
     stderr: process.stderr,
   }
   try {
-    const { summary, doubts } = await runBench(run, measure)
+    const { summary, ignoredClaims } = await runBench(run, measure)
     for (const line of summary) command.log(line)
-    for (const doubt of doubts) command.log(`WARNING: ${doubt}`)
+    for (const ignore of ignoredClaims) command.log(`WARNING: ${ignore}`)
     command.log(`\nReport: ${resolve(flags.out, 'report.html')}`)
   } catch (error) {
     const name = endedBy()

@@ -231,6 +231,6 @@ describe('the claim index', () => {
     )
     const { first, gone } = board.of(P)
     expect([first?.member.record.name, first?.epoch, gone?.member.record.name, gone?.epoch]).toEqual(['h4', 2, 'h2', 4])
-    expect(board.of('10.1.0.102')).toEqual({ first: undefined, gone: undefined, doubted: [], epochMax: 0 })
+    expect(board.of('10.1.0.102')).toEqual({ first: undefined, gone: undefined, unverified: [], epochMax: 0 })
   })
 })

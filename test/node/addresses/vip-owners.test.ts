@@ -22,7 +22,7 @@ function watch() {
       published,
       members,
       reasons: new Map<string, string>(),
-      doubts: new Map<string, Set<string>>(),
+      ignoredClaims: new Map<string, Set<string>>(),
       announced: new Set([P]),
       nowMs,
     }
@@ -55,8 +55,8 @@ describe('the owner of a VIP is', () => {
   })
 
   it('the next claimant, if the best claim failed verification', () => {
-    const doubts = new Map([[P, new Set(['id-h2'])]])
-    expect(watch()([claims('h1', 1), claims('h2', 2)], 0, { doubts }).names).toEqual(['h1'])
+    const ignoredClaims = new Map([[P, new Set(['id-h2'])]])
+    expect(watch()([claims('h1', 1), claims('h2', 2)], 0, { ignoredClaims }).names).toEqual(['h1'])
   })
 })
 

@@ -129,7 +129,7 @@ load: { fullAt: 100 }
     claims: [{ address: P, epoch: 1 }],
     reasons: new Map([[P, 'its home']]),
     announced: new Set([P]),
-    doubts: new Map(),
+    ignoredClaims: new Map(),
     formers: new Map(),
     withheld: new Set(),
   })

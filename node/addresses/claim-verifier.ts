@@ -17,7 +17,7 @@
 import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
 import type { ArpChecks } from './arp-checks.ts'
-import type { DoubtedClaims, HeldClaim } from './claims.ts'
+import type { IgnoredClaims, HeldClaim } from './claims.ts'
 import { ACTION_STEP_MS, type TakeoverActions } from './takeover-actions.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */
@@ -31,8 +31,8 @@ const PACE_MS = 75
 const ROUTINE_PACE_MS = 500
 /** Minimum delay before a verified claim is rechecked. Pacing may add to it. */
 const RECHECK_MS = 2_500
-const DOUBT_MS = 30_000
-const DOUBT_MAX_MS = 960_000
+const IGNORE_MS = 30_000
+const IGNORE_MAX_MS = 960_000
 /**
  * After a peer fails verification for one VIP, its other unverified claims are ignored without probing for this long.
  */
@@ -40,7 +40,7 @@ const CAUGHT_MS = 10_000
 /** Maximum number of claims per evaluation for which this node works out whether it must verify them. */
 const LOOKS_MAX = 32
 /** How long a withdrawn claim and its verification failures are remembered, in case the claim returns. */
-const FORGET_MS = 2 * DOUBT_MAX_MS
+const FORGET_MS = 2 * IGNORE_MAX_MS
 /** Maximum number of claimants tracked per VIP, in case a node keeps changing its id. The oldest is evicted. */
 const CHECKS_MAX = 16
 
@@ -72,10 +72,10 @@ interface Check {
   /** Time at which the claimant's host last answered ARP for its own address. */
   hostMs: number
   /** Time until which the claim is ignored, unless a reply arrives earlier. */
-  doubtedUntilMs: number | undefined
-  /** Time at which the claim last failed verification. `doubtMs` is the back-off period that was applied. */
-  doubtedMs: number
-  doubtMs: number
+  unverifiedUntilMs: number | undefined
+  /** Time at which the claim last failed verification. `ignoreMs` is the back-off period that was applied. */
+  unverifiedMs: number
+  ignoreMs: number
 }
 
 /** A claim as seen by one evaluation. */
@@ -103,14 +103,14 @@ export interface ClaimQuestion {
   target: string
 }
 
-export class ClaimDoubts {
+export class ClaimVerifier {
   /** Incremented whenever the set of ignored claims changes. */
   version = 0
   probesSent = 0
   readonly #actions: TakeoverActions
   readonly #arp: Pick<ArpChecks, 'askNeighbours' | 'answeredMs'>
   readonly #checks = new Map<string, Map<string, Check>>()
-  readonly #doubts = new Map<string, Set<string>>()
+  readonly #ignoredClaims = new Map<string, Set<string>>()
   readonly #caught = new Map<string, Caught>()
   #seen: Seen[] = []
   /** Claims in `#seen` that are due for a probe. */
@@ -124,12 +124,12 @@ export class ClaimDoubts {
     this.#arp = arp
   }
 
-  get doubts(): DoubtedClaims {
-    return this.#doubts
+  get ignoredClaims(): IgnoredClaims {
+    return this.#ignoredClaims
   }
 
-  isDoubted(address: string, id: string): boolean {
-    return this.#doubts.get(address)?.has(id) === true
+  isIgnored(address: string, id: string): boolean {
+    return this.#ignoredClaims.get(address)?.has(id) === true
   }
 
   // -- evaluation
@@ -210,14 +210,14 @@ export class ClaimDoubts {
       check.concern = seen.found.concern
       if (check.concern === undefined) check.nextMs = nowMs + RECHECK_MS
       else if (check.concern.isHome ? caught !== undefined : caught?.isThere === true)
-        this.#doubt(address, check, nowMs)
+        this.#ignore(address, check, nowMs)
       else if (nowMs >= turnMs) this.#probe(address, check, check.concern, nowMs)
     }
   }
 
   /** Returns the claimant's recent failure for another VIP, if this claim is neither verified nor already ignored. */
   #caughtLately(check: Check, nowMs: number): Caught | undefined {
-    if (check.isAnswered || check.doubtedUntilMs !== undefined) return undefined
+    if (check.isAnswered || check.unverifiedUntilMs !== undefined) return undefined
     const caught = this.#caught.get(check.claimant.record.id)
     return caught !== undefined && nowMs - caught.atMs < CAUGHT_MS ? caught : undefined
   }
@@ -246,7 +246,7 @@ export class ClaimDoubts {
     for (const [address, checks] of this.#checks) {
       for (const [id, check] of checks) {
         if (check.look === this.#look) continue
-        if (nowMs >= (check.doubtedUntilMs ?? Infinity)) this.#believe(address, id, check)
+        if (nowMs >= (check.unverifiedUntilMs ?? Infinity)) this.#stopIgnoring(address, id, check)
         if (nowMs - check.seenMs >= FORGET_MS) checks.delete(id)
       }
       if (checks.size === 0) this.#checks.delete(address)
@@ -257,9 +257,9 @@ export class ClaimDoubts {
   /** Forgets VIPs that have been removed from the cluster. */
   keepOnly(addresses: ReadonlySet<string>): void {
     for (const address of this.#checks.keys()) if (!addresses.has(address)) this.#checks.delete(address)
-    for (const address of this.#doubts.keys()) {
+    for (const address of this.#ignoredClaims.keys()) {
       if (addresses.has(address)) continue
-      this.#doubts.delete(address)
+      this.#ignoredClaims.delete(address)
       this.version++
     }
   }
@@ -272,7 +272,7 @@ export class ClaimDoubts {
     if (known !== undefined) return known
     const oldest = checks.size >= CHECKS_MAX ? checks.keys().next().value : undefined
     if (oldest !== undefined) {
-      this.#believe(address, oldest, checks.get(oldest)!)
+      this.#stopIgnoring(address, oldest, checks.get(oldest)!)
       checks.delete(oldest)
     }
     const made: Check = {
@@ -290,9 +290,9 @@ export class ClaimDoubts {
       silentSinceMs: Infinity,
       silentAlive: 0,
       hostMs: -Infinity,
-      doubtedUntilMs: undefined,
-      doubtedMs: -Infinity,
-      doubtMs: 0,
+      unverifiedUntilMs: undefined,
+      unverifiedMs: -Infinity,
+      ignoreMs: 0,
     }
     checks.set(id, made)
     return made
@@ -352,7 +352,7 @@ export class ClaimDoubts {
     check.isSuspicious = false
     check.silent = 0
     check.nextMs = nowMs + RECHECK_MS
-    this.#believe(address, check.claimant.record.id, check)
+    this.#stopIgnoring(address, check.claimant.record.id, check)
   }
 
   /**
@@ -378,20 +378,20 @@ export class ClaimDoubts {
       return
     }
     this.#caught.set(claimant.record.id, { atMs: nowMs, isThere })
-    this.#doubt(address, check, nowMs)
+    this.#ignore(address, check, nowMs)
   }
 
-  #doubt(address: string, check: Check, nowMs: number): void {
+  #ignore(address: string, check: Check, nowMs: number): void {
     const { id, name } = check.claimant.record
-    const isNews = check.doubtedUntilMs === undefined
-    const isAgain = nowMs - check.doubtedMs < FORGET_MS
-    check.doubtMs = isAgain ? Math.min(DOUBT_MAX_MS, 2 * check.doubtMs) : DOUBT_MS
-    check.doubtedMs = nowMs
-    check.doubtedUntilMs = nowMs + check.doubtMs
-    check.nextMs = check.doubtedUntilMs
+    const isNews = check.unverifiedUntilMs === undefined
+    const isAgain = nowMs - check.unverifiedMs < FORGET_MS
+    check.ignoreMs = isAgain ? Math.min(IGNORE_MAX_MS, 2 * check.ignoreMs) : IGNORE_MS
+    check.unverifiedMs = nowMs
+    check.unverifiedUntilMs = nowMs + check.ignoreMs
+    check.nextMs = check.unverifiedUntilMs
     check.isAnswered = false
     if (!isNews) return
-    this.#doubts.set(address, (this.#doubts.get(address) ?? new Set()).add(id))
+    this.#ignoredClaims.set(address, (this.#ignoredClaims.get(address) ?? new Set()).add(id))
     this.version++
     this.#actions.tell({
       type: 'doubted',
@@ -401,18 +401,18 @@ export class ClaimDoubts {
     })
   }
 
-  #believe(address: string, id: string, check: Check): void {
-    if (check.doubtedUntilMs === undefined) return
-    check.doubtedUntilMs = undefined
-    const doubted = this.#doubts.get(address)
-    if (doubted?.delete(id) === true) this.version++
-    if (doubted?.size === 0) this.#doubts.delete(address)
+  #stopIgnoring(address: string, id: string, check: Check): void {
+    if (check.unverifiedUntilMs === undefined) return
+    check.unverifiedUntilMs = undefined
+    const unverified = this.#ignoredClaims.get(address)
+    if (unverified?.delete(id) === true) this.version++
+    if (unverified?.size === 0) this.#ignoredClaims.delete(address)
   }
 
   /** Warnings for `dpr status` about ignored claims. */
   get warnings(): string[] {
     const byName = new Map<string, string[]>()
-    for (const [address, ids] of this.#doubts) {
+    for (const [address, ids] of this.#ignoredClaims) {
       for (const id of ids) {
         const { name } = this.#checks.get(address)!.get(id)!.claimant.record
         byName.set(name, [...(byName.get(name) ?? []), address])
