@@ -2,7 +2,7 @@
  * Datapath counters, stored in one Float64Array in shared memory. The packet thread increments them and the control
  * plane reads them, without message passing. Doubles are exact up to 2^53 packets.
  */
-import type { EngineCounters, EngineState } from './engine.ts'
+import type { DatapathCounters, DatapathState } from './datapath.ts'
 
 /**
  * Packet drop reasons, explained in docs/reference/metrics.md. Append only: the order defines the memory layout, and
@@ -188,7 +188,7 @@ export function sharedCounters(buffer: SharedArrayBuffer): SharedCounters {
  * Reads the datapath state from the shared counters. It is called ten times a second, mostly for the first few fields,
  * so `limits` and `counters` are computed lazily.
  */
-export function readEngineState(shared: SharedCounters): EngineState {
+export function readDatapathState(shared: SharedCounters): DatapathState {
   const values = shared.values.slice()
   const flowsByMember = shared.flowsByMember.slice()
   const movedByMember = shared.movedByMember.slice()
@@ -204,12 +204,12 @@ export function readEngineState(shared: SharedCounters): EngineState {
       return readLimits(values)
     },
     get counters() {
-      return readEngineCounters(values)
+      return readDatapathCounters(values)
     },
   }
 }
 
-function readConflict(values: Float64Array): EngineState['conflict'] {
+function readConflict(values: Float64Array): DatapathState['conflict'] {
   const atMs = values[COUNTER.conflictMs]!
   if (atMs === 0) return undefined
   const mac = values[COUNTER.conflictMac]!.toString(16)
@@ -218,7 +218,7 @@ function readConflict(values: Float64Array): EngineState['conflict'] {
   return { address: values[COUNTER.conflictAddress]!, mac, atMs }
 }
 
-function readLimits(values: Float64Array): EngineState['limits'] {
+function readLimits(values: Float64Array): DatapathState['limits'] {
   const limit = (used: CounterName, max: CounterName) => ({ used: values[COUNTER[used]]!, max: values[COUNTER[max]]! })
   return {
     flowEntries: limit('flowEntries', 'flowCapacity'),
@@ -228,7 +228,7 @@ function readLimits(values: Float64Array): EngineState['limits'] {
   }
 }
 
-function readEngineCounters(values: Float64Array): EngineCounters {
+function readDatapathCounters(values: Float64Array): DatapathCounters {
   const at = (name: CounterName): number => values[COUNTER[name]]!
   const drops: Record<string, number> = Object.fromEntries(
     DROP_REASONS.map((reason) => [reason, values[DROP[reason]]!]),

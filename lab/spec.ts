@@ -107,7 +107,7 @@ export interface LabSpec {
 }
 
 /** Engine that is measured or compared, which must have a name: `auto` is none. */
-export type EngineName = Exclude<LabSpec['datapath'], 'auto'>
+export type DatapathName = Exclude<LabSpec['datapath'], 'auto'>
 
 /** A host of a lab: all its names and addresses. */
 export interface LabHostPlan {

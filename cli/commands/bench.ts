@@ -103,8 +103,10 @@ function benchList(): string {
   const names = [...Object.keys(REPORTS), ...TABLE_BENCHES.map(({ name }) => name)]
   const width = Math.max(...names.map((name) => name.length))
   const line = (name: string, what: string): string => `  ${name.padEnd(width)}  ${what}`
-  const tables = (engine: 'bpf' | 'tun'): string[] =>
-    TABLE_BENCHES.filter(({ engines }) => engines.includes(engine)).map(({ name, measures }) => line(name, measures))
+  const tables = (datapath: 'bpf' | 'tun'): string[] =>
+    TABLE_BENCHES.filter(({ engines: datapaths }) => datapaths.includes(datapath)).map(({ name, measures }) =>
+      line(name, measures),
+    )
   return [
     'Reports with charts; each has its own flags (see dpr bench paper --help):',
     ...Object.entries(REPORTS).map(([name, what]) => line(name, what)),
@@ -121,6 +123,6 @@ function benchList(): string {
 function benchSentences(): string {
   return [
     ...Object.entries(REPORTS).map(([name, what]) => `${name}: ${what} Writes a report and has its own flags.`),
-    ...TABLE_BENCHES.map(({ name, engines, measures }) => `${name} (${engines.join(', ')}): ${measures}.`),
+    ...TABLE_BENCHES.map(({ name, engines: datapaths, measures }) => `${name} (${datapaths.join(', ')}): ${measures}.`),
   ].join('\n')
 }

@@ -17,7 +17,7 @@ import {
 import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
 import { u32 } from '../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import type { EngineLink } from '../engine.ts'
+import type { DatapathLink } from '../datapath.ts'
 import type { Snapshot, SnapshotAddress, SnapshotTable } from '../snapshot.ts'
 import type { Mapping } from './bpf-maps.ts'
 import type { KeptImage } from './predecessor.ts'
@@ -42,7 +42,7 @@ export interface ImageSource {
   routing: Routing
   ownAddresses: Iterable<number>
   macOfInterface: ReadonlyMap<number, Uint8Array>
-  links: readonly EngineLink[]
+  links: readonly DatapathLink[]
   /** Discovered path MTU of each tunnel, by node index. */
   tunnelMtu: Int32Array
   nextHop(address: number): NextHop | undefined
@@ -301,7 +301,7 @@ class SlotRoom {
 }
 
 /** Returns the interface for relayed replies, which is the one that has the node IP. */
-export function uplinkOf(snapshot: Snapshot, links: readonly EngineLink[]): EngineLink | undefined {
+export function uplinkOf(snapshot: Snapshot, links: readonly DatapathLink[]): DatapathLink | undefined {
   const owns = snapshot.addresses.flatMap(({ own }) => own?.address ?? [])
   if (owns.length === 0) return undefined
   const outside = links.filter(({ ifindex }) => ifindex !== snapshot.wireguard?.inlet.ifindex)

@@ -10,7 +10,7 @@
 import { randomBytes } from 'node:crypto'
 import type { RewritingCore } from '../rules/core.ts'
 import { COUNTER, type CounterName, DROP, type DropReason } from '../counters.ts'
-import type { EngineLink } from '../engine.ts'
+import type { DatapathLink } from '../datapath.ts'
 import { MODE_IPIP } from '../rules/routing.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { Images, uplinkOf } from './images.ts'
@@ -179,7 +179,7 @@ export interface KernelChannelOptions {
   nodeAddress: number
   ownAddresses: ReadonlySet<number>
   macOfInterface: ReadonlyMap<number, Uint8Array>
-  links: readonly EngineLink[]
+  links: readonly DatapathLink[]
   tunnelMtu: Int32Array
   /** Returns CLOCK_BOOTTIME in ms. */
   now: () => number
@@ -211,7 +211,7 @@ export class KernelChannel {
     destination: 0,
     generation: 0,
   }
-  #links: readonly EngineLink[]
+  #links: readonly DatapathLink[]
   #snapshot: Snapshot | undefined
   /** Until this time, the previous daemon's peers stay in the serialized snapshot. */
   #keepMembersUntilMs = -Infinity
@@ -245,7 +245,7 @@ export class KernelChannel {
     this.#readCounters((index, count) => (this.#counted[index] = count))
   }
 
-  setLinks(links: readonly EngineLink[], nowMs: number): void {
+  setLinks(links: readonly DatapathLink[], nowMs: number): void {
     this.#links = links
     this.#write(nowMs)
   }

@@ -47,7 +47,7 @@ export interface MemberPaths {
 }
 
 /** Reads the path states directly from shared memory. */
-export interface EnginePaths {
+export interface DatapathPaths {
   /** Incremented whenever a path state or tunnel MTU changes. */
   readonly version: number
   /** The paths to a peer; undefined if the datapath does not know this generation of the index yet. */
@@ -90,7 +90,7 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
   }
 }
 
-export function readPaths(shared: SharedPaths): EnginePaths {
+export function readPaths(shared: SharedPaths): DatapathPaths {
   const figures = (slot: number): PathFigures => ({
     state: NAMES[shared.state[slot]!]!,
     lastAnswerMs: shared.lastAnswerMs[slot]!,

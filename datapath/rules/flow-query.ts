@@ -8,7 +8,7 @@
  * appears in at most one. No state is kept between pages, as with `BPF_MAP_LOOKUP_BATCH`. Pages use typed-array columns
  * instead of objects so that they can be transferred between threads without copying.
  */
-import type { Engine, FlowEntry } from '../engine.ts'
+import type { Datapath, FlowEntry } from '../datapath.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
 import * as flow from './flow-table.ts'
 import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
@@ -62,7 +62,7 @@ export interface FlowPage {
   destination: Uint16Array<ArrayBuffer>
   /** The backend node's generation when the entry was created, because node indices are reused. 0 for local flows. */
   generation: Uint32Array<ArrayBuffer>
-  /** Last-seen time (see `Engine.noteSeen`) and creation time, in CLOCK_BOOTTIME ms. */
+  /** Last-seen time (see `Datapath.noteSeen`) and creation time, in CLOCK_BOOTTIME ms. */
   seenMs: Float64Array<ArrayBuffer>
   createdMs: Float64Array<ArrayBuffer>
   /** 1 if the connection is open and its packets arrive at this node. */
@@ -103,12 +103,12 @@ const AS_MANY_AS_FIT = 1_048_576
  * @param limit returns the maximum number of entries for the next page
  */
 export async function* pagesOf(
-  engine: Pick<Engine, 'exportFlows'>,
+  datapath: Pick<Datapath, 'exportFlows'>,
   filter: FlowFilter,
   limit: () => number = () => AS_MANY_AS_FIT,
 ): AsyncGenerator<FlowPage, void> {
   for (let from = 0; from >= 0;) {
-    const page = await engine.exportFlows({ filter, from, limit: limit() })
+    const page = await datapath.exportFlows({ filter, from, limit: limit() })
     yield page
     from = page.next
   }

@@ -14,7 +14,7 @@ import * as flow from './flow-table.ts'
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { NO_TABLE, type Routing } from './routing.ts'
 import { FLOW_STATES, type FlowState, STATE_CODES } from './flow-states.ts'
-import type { FlowEntry } from '../engine.ts'
+import type { FlowEntry } from '../datapath.ts'
 import type { EndedFlows } from './ended-flows.ts'
 import { ID_WORDS } from './quic-ids.ts'
 

@@ -3,7 +3,7 @@
  * the eBPF programs also write (`count_handshake` in ../kernel/handshakes.h). `take` resets the counters and frees idle
  * rows, so the table only has to hold the rows of one report interval.
  */
-import type { HandshakeCounts } from '../engine.ts'
+import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import type { FlowTuple } from './flow-trace.ts'

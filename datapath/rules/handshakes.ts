@@ -12,7 +12,7 @@
  *
  * The table is set-associative, and the oldest record is evicted. A flow without a record is neither counted nor moved.
  */
-import type { HandshakeCounts } from '../engine.ts'
+import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import {
   COMPLETED,

@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto'
 import type { RewritingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
-import type { EngineLink } from '../engine.ts'
+import type { DatapathLink } from '../datapath.ts'
 import { DatapathError } from '../errors.ts'
 import { InletDrops } from '../kernel/inlet-drops.ts'
 import { boottimeMs } from '../linux/libc.ts'
@@ -115,7 +115,7 @@ export class Lead {
   }
 
   /** Sets the interfaces. If a socket cannot be opened yet, `tick` retries. */
-  setLinks(links: readonly EngineLink[], nowMs: number): void {
+  setLinks(links: readonly DatapathLink[], nowMs: number): void {
     try {
       this.#links.set(links, nowMs)
     } catch (error) {

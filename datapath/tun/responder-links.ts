@@ -4,7 +4,7 @@
  * up, or changes its MAC or IP, all VIPs are announced on it immediately.
  */
 import { COUNTER } from '../counters.ts'
-import type { EngineLink } from '../engine.ts'
+import type { DatapathLink } from '../datapath.ts'
 import { DatapathError } from '../errors.ts'
 import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
@@ -30,7 +30,7 @@ interface Speaker {
 }
 
 interface OpenLink {
-  link: EngineLink
+  link: DatapathLink
   /** Addresses that the interface's socket filters currently accept. */
   heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
   arp: { socket: ArpSocket; arpResponder: ArpResponder }
@@ -44,7 +44,7 @@ export class ResponderLinks {
   #open: OpenLink[] = []
   /** ARP and NDP handlers of all interfaces in `#open`. */
   #speakers: readonly Speaker[] = []
-  #wanted: readonly EngineLink[] = []
+  #wanted: readonly DatapathLink[] = []
   #retryMs = Infinity
   #ndRetryMs = -Infinity
   #announced: ReadonlySet<number> = new Set()
@@ -74,7 +74,7 @@ export class ResponderLinks {
    * @throws DatapathError E_NOT_ROOT or E_ENGINE if a socket cannot be opened; the other sockets stay open, and `retry`
    * tries again
    */
-  set(links: readonly EngineLink[], nowMs: number): void {
+  set(links: readonly DatapathLink[], nowMs: number): void {
     this.#wanted = links
     const kept = this.#open.filter(({ link }) => links.some((other) => sameLink(link, other)))
     for (const old of this.#open) if (!kept.includes(old)) close(old)
@@ -185,7 +185,7 @@ export class ResponderLinks {
     this.#speakers = open.flatMap(({ arp, nd }) => (nd === undefined ? [arp] : [arp, nd]))
   }
 
-  #otherMacs(link: EngineLink): Uint8Array[] {
+  #otherMacs(link: DatapathLink): Uint8Array[] {
     return this.#wanted.filter((other) => other !== link).map((other) => other.mac)
   }
 
@@ -252,7 +252,7 @@ function close({ arp, nd }: OpenLink): void {
   nd?.socket.close()
 }
 
-function sameLink(a: EngineLink, b: EngineLink): boolean {
+function sameLink(a: DatapathLink, b: DatapathLink): boolean {
   return (
     a.name === b.name &&
     a.ifindex === b.ifindex &&

@@ -6,7 +6,7 @@ import { Worker } from 'node:worker_threads'
 import { DatapathError, type DatapathErrorCode } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
 import type { AnnounceSchedule } from '../paths/arp-responder.ts'
-import type { EngineLink, FlowEntry, HandshakeCounts } from '../engine.ts'
+import type { DatapathLink, FlowEntry, HandshakeCounts } from '../datapath.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
 import type { LocalSockets } from '../rules/local-sockets.ts'
@@ -29,7 +29,7 @@ import type { BypassMaps } from '../kernel/bypass.ts'
 export interface WorkerSetup {
   device: string
   /** Initial interfaces. The first interface's address stays the node IP even if the interfaces change. */
-  links: EngineLink[]
+  links: DatapathLink[]
   /** Index of this worker; 0 is the lead. */
   index: number
   /** The worker's TAP queue. The main thread closes it. */
@@ -62,7 +62,7 @@ export interface WorkerSetup {
 
 export type ToWorker =
   | { type: 'publish'; snapshot: Snapshot }
-  | { type: 'links'; links: readonly EngineLink[] }
+  | { type: 'links'; links: readonly DatapathLink[] }
   | { type: 'probe-keys'; keys: readonly Uint8Array[] }
   | { type: 'local-sockets'; sockets: LocalSockets }
   | { type: 'export'; request: number; query: FlowQuery }

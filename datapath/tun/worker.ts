@@ -9,7 +9,7 @@
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { RewritingCore } from '../rules/core.ts'
 import { COUNTER, sharedCounters } from '../counters.ts'
-import { LINKS_MAX, type EngineLink } from '../engine.ts'
+import { LINKS_MAX, type DatapathLink } from '../datapath.ts'
 import { RESETS_PER_SECOND } from '../rules/dead-flows.ts'
 import { DatapathError } from '../errors.ts'
 import { transferOfPage } from '../rules/flow-query.ts'
@@ -53,7 +53,7 @@ const OWN_FDS = 2
 
 interface Opened {
   core: RewritingCore
-  links: readonly EngineLink[]
+  links: readonly DatapathLink[]
   ownAddresses: Set<number>
   macOfInterface: Map<number, Uint8Array>
   loop: PacketLoop
@@ -316,7 +316,7 @@ function idleMs(lead: Lead | undefined, nowMs: number): number {
  * Applies a new interface list. The node IP does not change, because peers accept tunnel packets only from that
  * address.
  */
-function followLinks(opened: Opened, links: readonly EngineLink[], nowMs: number): void {
+function followLinks(opened: Opened, links: readonly DatapathLink[], nowMs: number): void {
   const { macOfInterface, lead } = opened
   macOfInterface.clear()
   for (const { ifindex, mac } of links) macOfInterface.set(ifindex, mac)

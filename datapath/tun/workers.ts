@@ -3,9 +3,9 @@
  * (kernel/queue.ts). This file partitions flows and socket lists by worker, merges the workers' counters, and defines
  * the few host-wide values that they share.
  */
-import type { FlowEntry, EngineState } from '../engine.ts'
+import type { FlowEntry, DatapathState } from '../datapath.ts'
 import { socketArrays, TCP_ESTABLISHED, type LocalSockets } from '../rules/local-sockets.ts'
-import { COUNTER, MEMBERS_MAX, readEngineState, type SharedCounters } from '../counters.ts'
+import { COUNTER, MEMBERS_MAX, readDatapathState, type SharedCounters } from '../counters.ts'
 import { type HostCounts, HOST_LOAD_CELLS, HostLoad, UnansweredSyns } from '../rules/active-flows.ts'
 import { workerOf, type QueueChoice } from '../kernel/queue.ts'
 
@@ -106,8 +106,8 @@ export class WorkerStates {
           }
   }
 
-  state(): EngineState {
-    return readEngineState(this.#read())
+  state(): DatapathState {
+    return readDatapathState(this.#read())
   }
 
   /**

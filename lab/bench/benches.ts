@@ -3,7 +3,7 @@
  * because the CLI reads this list for its help text.
  */
 import type { BenchResult, RunContext } from './tables.ts'
-import type { EngineName } from '../spec.ts'
+import type { DatapathName } from '../spec.ts'
 import { nearest } from '../../node/config/did-you-mean.ts'
 import { NodeError } from '../../node/errors.ts'
 
@@ -19,7 +19,7 @@ export interface TableBench {
   readonly name: string
   readonly measures: string
   /** Engines that the bench says something about. What is no engine's is measured beside `tun`. */
-  readonly engines: readonly EngineName[]
+  readonly engines: readonly DatapathName[]
   /** Whether the bench builds network namespaces, or loads programs into the kernel. */
   readonly needsRoot: boolean
   readonly load: () => Promise<(context: RunContext) => Promise<BenchResult>>
@@ -36,21 +36,21 @@ export const TABLE_BENCHES: readonly TableBench[] = [
     measures: 'ns per packet of the eBPF program, with up to a million flows',
     engines: BPF,
     needsRoot: true,
-    load: async () => (await import('./engine/cost.ts')).benchCost,
+    load: async () => (await import('./datapath/cost.ts')).benchCost,
   },
   {
     name: 'core',
     measures: 'ns per packet and packets/s of the forwarding decision alone',
     engines: TUN,
     needsRoot: false,
-    load: async () => (await import('./engine/core.ts')).benchCore,
+    load: async () => (await import('./datapath/core.ts')).benchCore,
   },
   {
     name: 'packets',
     measures: 'packets/s through the TUN datapath alone, compared with a C program that only reads and writes',
     engines: TUN,
     needsRoot: true,
-    load: async () => (await import('./engine/packets.ts')).benchPackets,
+    load: async () => (await import('./datapath/packets.ts')).benchPackets,
   },
   {
     name: 'hop',
@@ -162,14 +162,14 @@ export const TABLE_BENCHES: readonly TableBench[] = [
     measures: 'heap usage after forced garbage collection, early and late in a run at full packet rate',
     engines: TUN,
     needsRoot: true,
-    load: async () => (await import('./engine/heap.ts')).benchHeap,
+    load: async () => (await import('./datapath/heap.ts')).benchHeap,
   },
   {
     name: 'sockets',
     measures: 'time to list 20,000 sockets via netlink ÷ via /proc, and to reconcile the flow table',
     engines: TUN,
     needsRoot: true,
-    load: async () => (await import('./engine/sockets.ts')).benchSockets,
+    load: async () => (await import('./datapath/sockets.ts')).benchSockets,
   },
   {
     name: 'checks',
@@ -231,7 +231,7 @@ export const TABLE_BENCHES: readonly TableBench[] = [
 
 interface Choice {
   readonly benches: readonly TableBench[]
-  readonly datapath: EngineName
+  readonly datapath: DatapathName
 }
 
 /**
@@ -239,12 +239,13 @@ interface Choice {
  * @param engine `bpf` unless it is said, or a wanted bench has figures of `tun` alone
  * @throws NodeError E_USAGE
  */
-export function chosenBenches(names: readonly string[], engine?: EngineName): Choice {
+export function chosenBenches(names: readonly string[], activeDatapath?: DatapathName): Choice {
   const wanted = names.filter((name) => name !== 'all').map(benchNamed)
-  const datapath = engine ?? (wanted.some(({ engines }) => !engines.includes('bpf')) ? 'tun' : 'bpf')
-  const unfit = wanted.find(({ engines }) => !engines.includes(datapath))
+  const datapath =
+    activeDatapath ?? (wanted.some(({ engines: datapaths }) => !datapaths.includes('bpf')) ? 'tun' : 'bpf')
+  const unfit = wanted.find(({ engines: datapaths }) => !datapaths.includes(datapath))
   if (unfit !== undefined) {
-    const remedy = engine === undefined ? 'run that benchmark separately' : `omit --datapath ${engine}`
+    const remedy = activeDatapath === undefined ? 'run that benchmark separately' : `omit --datapath ${activeDatapath}`
     throw new NodeError('E_USAGE', `${unfit.name} does not support the ${datapath} datapath`, { remedy })
   }
   const isWanted = (bench: TableBench): boolean => wanted.includes(bench) || names.includes('all')

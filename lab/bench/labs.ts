@@ -52,7 +52,7 @@ const REST_POLL_MS = 100
 const REST_DEADLINE_MS = 10_000
 
 /** Counts of one host's engine since its start; the difference of two readings is a run. */
-export interface EngineCounts {
+export interface DatapathCounts {
   flowsLocal: number
   flowsRedirected: number
   flowsReceived: number
@@ -66,7 +66,7 @@ export interface EngineCounts {
   dropped: number
 }
 
-type LabCounts = Readonly<Record<string, EngineCounts>>
+type LabCounts = Readonly<Record<string, DatapathCounts>>
 
 /** Waits until nothing passes any engine, and reads all counters: the last FINs belong to the run before. */
 export async function countsAtRest(context: RunContext, lab: Lab): Promise<LabCounts> {
@@ -81,11 +81,11 @@ export async function countsAtRest(context: RunContext, lab: Lab): Promise<LabCo
 }
 
 async function readCounts(lab: Lab): Promise<LabCounts> {
-  const read = async (name: string): Promise<[string, EngineCounts]> => [name, hostCounts(await lab.status(name))]
+  const read = async (name: string): Promise<[string, DatapathCounts]> => [name, hostCounts(await lab.status(name))]
   return Object.fromEntries(await Promise.all(lab.hosts.map(({ name }) => read(name))))
 }
 
-function hostCounts({ counters, packets, events }: StatusJson): EngineCounts {
+function hostCounts({ counters, packets, events }: StatusJson): DatapathCounts {
   const passed = Object.entries(events).filter(([name]) => name.startsWith('passed'))
   return {
     flowsLocal: counters.local,
@@ -101,17 +101,17 @@ function hostCounts({ counters, packets, events }: StatusJson): EngineCounts {
 }
 
 /** Growth of one host's counts between two readings. */
-export function grownCounts(before: LabCounts, after: LabCounts, host: string): EngineCounts {
+export function grownCounts(before: LabCounts, after: LabCounts, host: string): DatapathCounts {
   const [from, to] = [before[host]!, after[host]!]
   return Object.fromEntries(
-    Object.entries(to).map(([name, value]) => [name, value - from[name as keyof EngineCounts]]),
-  ) as unknown as EngineCounts
+    Object.entries(to).map(([name, value]) => [name, value - from[name as keyof DatapathCounts]]),
+  ) as unknown as DatapathCounts
 }
 
 /** Counts of the two hosts of most labs here: h1 receives the client's packets, h2 serves if h1 does not. */
 export interface BothCounts {
-  h1: EngineCounts
-  h2: EngineCounts
+  h1: DatapathCounts
+  h2: DatapathCounts
 }
 
 /** Does something, and tells what both engines have counted meanwhile. */

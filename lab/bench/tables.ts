@@ -6,12 +6,12 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import Table from 'cli-table3'
 import type { Section } from './report.ts'
 import { judge, median, pairedRatios, summarize, type Summary, type Target } from './statistics.ts'
-import type { EngineName } from '../spec.ts'
+import type { DatapathName } from '../spec.ts'
 
 /** Options that say how much is measured, and on what. Each bench takes what it needs. */
 export interface TableOptions {
   /** The engine that is measured. */
-  readonly datapath: EngineName
+  readonly datapath: DatapathName
   /** Whether `own` sends what hosts pass on through WireGuard. */
   readonly encryption: 'none' | 'all'
   /** Name of the labs that are built, one after the other. */

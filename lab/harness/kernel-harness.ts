@@ -7,7 +7,7 @@ import { EVENTS, SHARED } from '../../datapath/kernel/layout.ts'
 import type { PredecessorMaps } from '../../datapath/kernel/predecessor.ts'
 import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
 import { COUNTER, DROP, DROP_REASONS } from '../../datapath/counters.ts'
-import type { EngineLink } from '../../datapath/engine.ts'
+import type { DatapathLink } from '../../datapath/datapath.ts'
 import { formatIpv4, formatMac, parseIpv4, parseMac, put16, u32 } from '../../datapath/packet/bytes.ts'
 import { isIpv6Packet } from '../../datapath/packet/checksum.ts'
 import { IPV6_HEADER_BYTES } from '../../datapath/packet/ip-view.ts'
@@ -39,7 +39,7 @@ const LINK = { name: 'eth0', ifindex: 2, mac: OWN_MAC, address: parseIpv4('10.1.
 
 export interface KernelHarnessOptions extends HarnessOptions {
   /** Real interface, on which the kernel finds every neighbour. Absent: one that does not exist, and a router. */
-  link?: EngineLink
+  link?: DatapathLink
   /** Whether the interface offloads the segmentation of IP-in-IP packets. */
   offloadsTunnels?: boolean
   /** Maps to share with the delivery programs, such as the request meter's. */

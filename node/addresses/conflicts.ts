@@ -6,7 +6,7 @@
  * During a failover two nodes may briefly announce the same VIP, so a conflict with a peer is reported only if it
  * persists.
  */
-import type { EngineState } from '../../datapath/engine.ts'
+import type { DatapathState } from '../../datapath/datapath.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
@@ -28,7 +28,7 @@ interface RivalClaim {
 }
 
 export interface ConflictSources {
-  conflict: EngineState['conflict']
+  conflict: DatapathState['conflict']
   members: readonly Member[]
   /** Formats a service address; undefined if it has been removed from the cluster. */
   addressOf: (number: number) => string | undefined

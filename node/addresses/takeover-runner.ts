@@ -33,12 +33,12 @@ const NEIGHBOUR_WAIT_MS = 250
 /** Maximum interval between evaluations, in case a change notification is missed. */
 const LOOK_ANYWAY_MS = 1_000
 /** Maximum wait for the datapath to stop announcing a released VIP. After that, the release is confirmed anyway. */
-const ENGINE_WAIT_MS = 200
+const DATAPATH_WAIT_MS = 200
 /**
  * Minimum interval between evaluations triggered by release requests that change nothing, since a peer may flood them.
  */
 const ASKED_LOOK_MS = 100
-const ENGINE_POLL_MS = 2
+const DATAPATH_POLL_MS = 2
 
 /** Number of gossip probe intervals without a response from any peer after which this host may be isolated. */
 const SILENT_PROBES = 5
@@ -358,9 +358,9 @@ export class TakeoverRunner {
     const isOld = boottimeMs() - this.#lookedAt.atMs >= ASKED_LOOK_MS
     if (isOld || this.#takeover.version !== version) this.look()
     if (why !== undefined) return packValue({ stopped: false, why })
-    const untilMs = boottimeMs() + ENGINE_WAIT_MS
+    const untilMs = boottimeMs() + DATAPATH_WAIT_MS
     while (!control.isInForce() && boottimeMs() < untilMs && !signal.aborted) {
-      await new Promise((resolve) => setTimeout(resolve, ENGINE_POLL_MS))
+      await new Promise((resolve) => setTimeout(resolve, DATAPATH_POLL_MS))
     }
     return packValue({ stopped: true })
   }

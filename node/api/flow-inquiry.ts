@@ -5,7 +5,7 @@
  */
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
 import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
@@ -33,7 +33,7 @@ const FOLLOW_POLL_MS = 200
 const FOLLOW_KEPT_MS = 2_000
 
 export interface InquirySource {
-  engine: Engine
+  datapath: Datapath
   /** Returns the current member table. */
   book: () => MemberDirectory
   context: () => TraceContext
@@ -63,23 +63,26 @@ export class FlowInquiry {
       this.#lists--
       throw error
     }
-    const { engine, book } = this.#source
-    return await begun(flowsText({ engine, book: book(), request, nowMs: boottimeMs, cpuAccount }), () => this.#lists--)
+    const { datapath, book } = this.#source
+    return await begun(
+      flowsText({ datapath, book: book(), request, nowMs: boottimeMs, cpuAccount }),
+      () => this.#lists--,
+    )
   }
 
   /** Refreshes the last-seen timestamps of all flows. Concurrent requests share one scan of the kernel's flow table. */
   #noteSeen(): Promise<void> {
     const nowMs = boottimeMs()
     if (this.#seen === undefined || nowMs - this.#seen.atMs >= SEEN_MS) {
-      this.#seen = { atMs: nowMs, noted: this.#source.engine.noteSeen() }
+      this.#seen = { atMs: nowMs, noted: this.#source.datapath.noteSeen() }
     }
     return this.#seen.noted
   }
 
   async trace(request: TraceRequest): Promise<TraceJson> {
     const flow = tupleOf(request, this.#source.book())
-    const { engine, context } = this.#source
-    return traceJson(request, await engine.traceFlow(flow), context())
+    const { datapath, context } = this.#source
+    return traceJson(request, await datapath.traceFlow(flow), context())
   }
 
   /**
@@ -96,15 +99,15 @@ export class FlowInquiry {
   }
 
   async *#sightings(flow: FlowTuple, seconds: number): AsyncGenerator<string, void> {
-    const { engine, book } = this.#source
+    const { datapath, book } = this.#source
     const endMs = boottimeMs() + seconds * 1_000
     // The first call discards packets left over from an earlier trace of this flow.
-    await engine.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
+    await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
     let saidMs = boottimeMs()
     yield '\n'
     for (let nowMs = boottimeMs(); nowMs < endMs; nowMs = boottimeMs()) {
       await sleep(Math.min(FOLLOW_POLL_MS, endMs - nowMs))
-      const { sightings, missed } = await engine.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
+      const { sightings, missed } = await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
       const members = book()
       const clock = { boottimeMs: boottimeMs(), wallMs: Date.now() }
       for (const [i, sighting] of sightings.entries()) {
@@ -155,7 +158,7 @@ function tupleOf({ protocol, client, published }: TraceRequest, book: MemberDire
 type Tail = Omit<FlowsJson, 'flows'>
 
 interface FlowList {
-  engine: Engine
+  datapath: Datapath
   book: MemberDirectory
   request: FlowsRequest
   nowMs: () => number
@@ -172,7 +175,7 @@ interface FlowList {
  *   "matched":…,…}
  */
 async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator<string, void> {
-  const { engine, book, cpuAccount } = list
+  const { datapath, book, cpuAccount } = list
   const { sort } = request
   // Build the filter before the first chunk, so that an invalid parameter still yields an error response.
   const filter = filterOf(request, book)
@@ -195,7 +198,7 @@ async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator
     )
     separator = ',\n'
   }
-  const { flowEntries, unprovenEntries } = engine.state().limits
+  const { flowEntries, unprovenEntries } = datapath.state().limits
   const tail: Tail = { matched, shown, active, entries: flowEntries, unproven: unprovenEntries }
   yield `],\n${JSON.stringify(tail).slice(1)}\n`
 }
@@ -222,12 +225,12 @@ interface Part extends Pick<FlowPage, 'matched' | 'active' | 'activeHere'> {
 
 /** Yields entries in table order. Entries beyond the limit are only counted. */
 async function* unsorted(
-  { engine, cpuAccount }: Pick<FlowList, 'engine' | 'cpuAccount'>,
+  { datapath, cpuAccount }: Pick<FlowList, 'datapath' | 'cpuAccount'>,
   filter: FlowFilter,
   limit: number,
 ): AsyncGenerator<Part, void> {
   let left = limit
-  for await (const page of pagesOf(engine, filter, () => left)) {
+  for await (const page of pagesOf(datapath, filter, () => left)) {
     cpuAccount.add(PAGE_MS)
     const rows = cpuAccount.work(() => Array.from(page.protocol, (_, i) => rowAt(page, i)))
     left -= rows.length
@@ -240,7 +243,7 @@ async function* unsorted(
  * half.
  */
 async function* sorted(
-  { engine, book, cpuAccount }: Omit<FlowList, 'request' | 'nowMs'>,
+  { datapath, book, cpuAccount }: Omit<FlowList, 'request' | 'nowMs'>,
   filter: FlowFilter,
   { limit, isReversed }: FlowsRequest,
   sort: SortKey,
@@ -264,7 +267,7 @@ async function* sorted(
     }
   }
   const counts = { matched: 0, active: 0, activeHere: 0 }
-  for await (const page of pagesOf(engine, filter)) {
+  for await (const page of pagesOf(datapath, filter)) {
     counts.matched += page.matched
     counts.active += page.active
     counts.activeHere += page.activeHere

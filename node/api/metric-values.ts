@@ -88,7 +88,7 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
 }
 
 /** Other datapath counters. A flow miss is a mid-stream packet without a flow table entry. */
-export const ENGINE_EVENT_MEANINGS: Meanings = {
+export const DATAPATH_EVENT_MEANINGS: Meanings = {
   orphansLocal:
     'flow misses (mid-stream packets without a flow entry) delivered to the local stack. Typical after a restart ' +
     'or during port scans',

@@ -3,7 +3,7 @@
  * Prometheus text format, and `npm run reference` generates docs/reference/metrics.md from it. Names follow the
  * Prometheus conventions: base units (seconds, bytes, ratios) and `_total` for counters.
  */
-import type { EngineState } from '../../datapath/engine.ts'
+import type { DatapathState } from '../../datapath/datapath.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { EncryptionJson } from './control-api.ts'
 import type { MdnsCounters } from '../members/mdns.ts'
@@ -12,7 +12,7 @@ import type { TakeoverCounts } from '../addresses/takeover.ts'
 import type { NamesFigures } from '../names/names.ts'
 import {
   DROP_REASON_MEANINGS,
-  ENGINE_EVENT_MEANINGS,
+  DATAPATH_EVENT_MEANINGS,
   GOSSIP_EVENT_MEANINGS,
   HANDOFF_EVENT_MEANINGS,
   SOCKET_LIST_MEANINGS,
@@ -79,7 +79,7 @@ export interface MetricRow {
   isOptional?: true
 }
 
-type Limits = EngineState['limits']
+type Limits = DatapathState['limits']
 const LIMITS: Readonly<Record<keyof Limits, string>> = {
   flowEntries: 'flow_entries',
   unprovenEntries: 'unproven_entries',
@@ -330,7 +330,7 @@ export const METRIC_GROUPS = {
       'engine_events_total',
       'Other datapath events, by name.',
       'event',
-      ENGINE_EVENT_MEANINGS,
+      DATAPATH_EVENT_MEANINGS,
       (s) => s.control.engine.counters.events,
     ),
     countedByName(

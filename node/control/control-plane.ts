@@ -14,7 +14,7 @@
  * An urgent change triggers the next round immediately, but rounds never nest. The datapath gets no snapshot before the
  * first round.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { readIpv6Routes } from '../../datapath/linux/routes.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
@@ -77,7 +77,7 @@ export interface ControlPlaneOptions {
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   membership: Membership
-  engine: Engine
+  datapath: Datapath
   /** Measures this host's load. */
   load: OwnLoad
   /** The request meter, for load source `requests`. Absent: the host has none. */
@@ -104,7 +104,7 @@ export interface ControlPlaneOptions {
 
 export class ControlPlane {
   readonly #membership: Membership
-  readonly #engine: Engine
+  readonly #datapath: Datapath
   readonly #load: OwnLoad
   readonly #mesh: ControlPlaneOptions['mesh']
   readonly #routesIpv6: NonNullable<ControlPlaneOptions['routesIpv6']>
@@ -142,11 +142,11 @@ export class ControlPlane {
   readonly requests: RequestBalancer
 
   constructor(options: ControlPlaneOptions) {
-    const { config, attachments, membership, engine, load, leases, tell = () => undefined } = options
+    const { config, attachments, membership, datapath, load, leases, tell = () => undefined } = options
     const startedMs = boottimeMs()
     this.#awaitedUntilMs = startedMs + awaitsMembersMs(config)
     this.#membership = membership
-    this.#engine = engine
+    this.#datapath = datapath
     this.#load = load
     this.#leases = leases
     this.#mesh = options.mesh
@@ -170,13 +170,13 @@ export class ControlPlane {
       const { scope } = this.#record
       return scope === undefined ? undefined : await options.sockets?.list(scope)
     }
-    this.#ejector = new Ejector(new Diagnosis({ membership, engine, listSockets, now: boottimeMs }), tell)
-    engine.onHandshakes((counts) => {
+    this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), tell)
+    datapath.onHandshakes((counts) => {
       if (this.#ejector.observe(counts, boottimeMs())) this.#wish()
     })
     const [seed] = hashesOf(membership.id)
     this.requests = new RequestBalancer(options.meter)
-    this.published = new SnapshotPublisher(engine, load, this.requests, seed, config.policy, options.before)
+    this.published = new SnapshotPublisher(datapath, load, this.requests, seed, config.policy, options.before)
   }
 
   // ---- rounds
@@ -212,22 +212,22 @@ export class ControlPlane {
    */
   tick(): void {
     const nowMs = boottimeMs()
-    const engine = this.#engine.state()
-    if (this.#picture === undefined || !this.#isQuiet(this.#picture, engine, nowMs)) {
+    const datapath = this.#datapath.state()
+    if (this.#picture === undefined || !this.#isQuiet(this.#picture, datapath, nowMs)) {
       this.turn()
       return
     }
     this.#tickedMs = nowMs
-    this.#reportLoad(engine, nowMs)
+    this.#reportLoad(datapath, nowMs)
     this.published.renew(nowMs)
   }
 
   /** Whether the round can be skipped: only loads can have changed, and they do not matter without traffic. */
-  #isQuiet(last: ClusterPicture, engine: RoundFacts['engine'], nowMs: number): boolean {
+  #isQuiet(last: ClusterPicture, datapath: RoundFacts['engine'], nowMs: number): boolean {
     return (
       nowMs - last.nowMs < QUIET_ROUND_MS &&
-      engine.flowEntries + engine.activeFlows === 0 &&
-      engine.paths?.version === last.engine.paths?.version &&
+      datapath.flowEntries + datapath.activeFlows === 0 &&
+      datapath.paths?.version === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
       last.isCalm &&
       !last.unsure &&
@@ -263,9 +263,9 @@ export class ControlPlane {
 
   #see(): ClusterPicture {
     const nowMs = boottimeMs()
-    const engine = this.#engine.state()
-    this.#reportLoad(engine, nowMs)
-    const facts = this.#facts(engine, nowMs)
+    const datapath = this.#datapath.state()
+    this.#reportLoad(datapath, nowMs)
+    const facts = this.#facts(datapath, nowMs)
     this.#tickedMs = nowMs
     return this.#maker.make(facts)
   }
@@ -276,7 +276,7 @@ export class ControlPlane {
     this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })
   }
 
-  #facts(engine: RoundFacts['engine'], nowMs: number): RoundFacts {
+  #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
     const unsure = this.#isUnsure(nowMs)
     // While this node was stalled, peers may have started to forward flow misses to its kernel.
     if (this.#picture?.unsure === true && !unsure) this.#guessesUntilMs = nowMs + GUESSES_MS
@@ -287,7 +287,7 @@ export class ControlPlane {
       members: this.#membership.members(),
       unsure,
       lastExchangeAgeMs: this.#membership.lastExchangeAgeMs(),
-      engine,
+      engine: datapath,
       config: this.#record.config,
       ranges: this.#ranges,
       own: this.#record.standing,
@@ -455,6 +455,6 @@ export class ControlPlane {
   /** Whether the datapath has applied the latest snapshot. */
   isInForce(): boolean {
     const { snapshot } = this.published
-    return snapshot !== undefined && this.#engine.state().snapshotVersion >= snapshot.version
+    return snapshot !== undefined && this.#datapath.state().snapshotVersion >= snapshot.version
   }
 }

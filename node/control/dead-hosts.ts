@@ -65,11 +65,11 @@ export class DeadHosts {
     waiting: Pick<WatchLook, 'orphansWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
-    const { known, engine, unsure, nowMs, config } = picture
+    const { known, engine: datapath, unsure, nowMs, config } = picture
     const members = known.map(({ member }) => member)
     const flowsAt = (id: string): number => {
       const index = known.find((one) => one.id === id)?.index ?? MEMBERS_MAX
-      return engine.flowsByMember[index] ?? 0
+      return datapath.flowsByMember[index] ?? 0
     }
     const { version } = this
     const seen = { ...waiting, unsure, nowMs, members, flowsAt }

@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { availableParallelism, networkInterfaces } from 'node:os'
-import type { EngineLink } from '../../datapath/engine.ts'
+import type { DatapathLink } from '../../datapath/datapath.ts'
 import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
 import {
   addIpv6Addresses,
@@ -228,7 +228,7 @@ export function attachment(found: KernelLink, chosen: KernelAddress, segment: st
   }
 }
 
-export function engineLink({ interface: name, ifindex, mac, address }: HostAttachment): EngineLink {
+export function datapathLink({ interface: name, ifindex, mac, address }: HostAttachment): DatapathLink {
   return { name, ifindex, mac: parseMac(mac), address: parseIpv4(address) }
 }
 

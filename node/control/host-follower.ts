@@ -10,7 +10,7 @@
  * Configuration that other software removes is restored, for example after a script deletes a qdisc, a firewall runs
  * "flush ruleset", or a network manager removes addresses from `lo`.
  */
-import type { Engine, EngineLink } from '../../datapath/engine.ts'
+import type { Datapath, DatapathLink } from '../../datapath/datapath.ts'
 import { DatapathError } from '../../datapath/errors.ts'
 import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
@@ -23,7 +23,7 @@ import type { Warnings } from '../warnings.ts'
 import { sameAttachments } from './attachment-follower.ts'
 import type { ControlPlane } from './control-plane.ts'
 import type { ClusterPicture } from './picture.ts'
-import { engineLink, type HostAttachment } from './host-facts.ts'
+import { datapathLink, type HostAttachment } from './host-facts.ts'
 
 /** Retry delay after the host plan could not be applied. */
 const RETRY_MS = 1_000
@@ -38,7 +38,7 @@ const NEWS_PAUSE_MS = 5_000
 
 export interface HostFollowerOptions {
   host: Pick<HostSetup, 'announced' | 'mayBeTouched' | 'update'>
-  engine: Pick<Engine, 'setLinks'>
+  datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
     readonly picture: Pick<ClusterPicture, 'plan' | 'wanted' | 'announced' | 'addresses'>
   }
@@ -57,7 +57,7 @@ export interface HostFollowerOptions {
 
 export class HostFollower {
   readonly #host: HostFollowerOptions['host']
-  readonly #engine: HostFollowerOptions['engine']
+  readonly #datapath: HostFollowerOptions['datapath']
   readonly #control: HostFollowerOptions['control']
   readonly #membership: HostFollowerOptions['membership']
   readonly #decap: HostFollowerOptions['decap']
@@ -76,7 +76,7 @@ export class HostFollower {
   /** Interfaces for the fallback decapsulator, in the format of `indicesOf`. */
   #fallbackAt: string
   /** Interfaces last given to the datapath. */
-  #engineHas: readonly HostAttachment[]
+  #datapathHas: readonly HostAttachment[]
   #changing: Promise<void> = Promise.resolve()
   #news = 0
   /** Announced VIPs and their interfaces, as last reported to the guard process. */
@@ -86,10 +86,10 @@ export class HostFollower {
   #stopping = false
 
   constructor(options: HostFollowerOptions) {
-    const { host, engine, control, membership, decap, udp, encrypts, plan, attachments, log, warnings } = options
+    const { host, datapath, control, membership, decap, udp, encrypts, plan, attachments, log, warnings } = options
     this.#encrypts = encrypts
     this.#host = host
-    this.#engine = engine
+    this.#datapath = datapath
     this.#control = control
     this.#membership = membership
     this.#knownAs = knownAs(membership)
@@ -97,7 +97,7 @@ export class HostFollower {
     this.#udp = udp
     this.#plan = plan
     this.#attachments = attachments
-    this.#engineHas = attachments
+    this.#datapathHas = attachments
     this.#fallbackAt = indicesOf(plan.interfaces)
     this.#log = log
     this.#warnings = warnings
@@ -107,7 +107,7 @@ export class HostFollower {
   attach(): void {
     this.#isUnattached = true
     if (this.#plan !== undefined) this.#fallback(this.#plan, [])
-    if (this.#attachments.some(({ up }) => !up)) this.#engine.setLinks(linksOf(this.#attachments))
+    if (this.#attachments.some(({ up }) => !up)) this.#datapath.setLinks(linksOf(this.#attachments))
   }
 
   /**
@@ -230,15 +230,15 @@ export class HostFollower {
     if (this.#stopping) return
     try {
       if (!isHostSame) await this.#host.update(plan)
-      const isAttachedAgain = attachments !== this.#engineHas
-      if (isAttachedAgain) this.#engine.setLinks(linksOf(attachments))
+      const isAttachedAgain = attachments !== this.#datapathHas
+      if (isAttachedAgain) this.#datapath.setLinks(linksOf(attachments))
       const fallbackAt = indicesOf(plan.interfaces)
       if (!isHostSame && (isAttachedAgain || fallbackAt !== this.#fallbackAt)) {
         this.#fallbackAt = fallbackAt
         this.#isUnattached = true
         this.#fallback(plan, this.#peers())
       }
-      this.#engineHas = attachments
+      this.#datapathHas = attachments
       this.#control.setAccepted(plan.publishedAddresses, attachments, plan.routes?.addresses)
       this.#warnings.clear('host')
       const published = plan.publishedAddresses.map(shownBy(this.#control.picture.addresses))
@@ -296,8 +296,8 @@ function addressesOf(peers: readonly MemberRecord[]): string[] {
 }
 
 /** Returns the links that are up, which are the only ones that the datapath may use. */
-function linksOf(attachments: readonly HostAttachment[]): EngineLink[] {
-  return attachments.filter(({ up }) => up).map(engineLink)
+function linksOf(attachments: readonly HostAttachment[]): DatapathLink[] {
+  return attachments.filter(({ up }) => up).map(datapathLink)
 }
 
 function asIfUp(attachments: readonly HostAttachment[]): HostAttachment[] {

@@ -2,7 +2,7 @@
  * Lists the kernel's sockets for local flows on the service addresses that this host accepts. The list is used to
  * reconcile the datapath's flow table and to find the connections that a drain must wait for.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { SocketCounters, SocketSource } from '../../datapath/linux/socket-reader.ts'
 import type { LocalSockets, SocketScope } from '../../datapath/rules/local-sockets.ts'
@@ -10,7 +10,7 @@ import { QuietTable } from './quiet-table.ts'
 
 export interface OwnSocketsOptions {
   sockets: SocketSource
-  engine: Pick<Engine, 'state' | 'reconcileLocal'>
+  datapath: Pick<Datapath, 'state' | 'reconcileLocal'>
   /** Socket filter; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
 }
@@ -35,16 +35,16 @@ export class OwnSockets {
    * a host without flows.
    */
   async correct(areFlowsLoad = true): Promise<void> {
-    const { sockets, engine } = this.#options
+    const { sockets, datapath } = this.#options
     const scope = this.#options.scope()
     if (scope === undefined) return
     // Use the active flow count, because entries of closed flows stay in the table for minutes.
-    const { activeFlows } = engine.state()
+    const { activeFlows } = datapath.state()
     if (!(await this.#quiet.shouldLook(activeFlows === 0))) return
     const begunMs = boottimeMs()
     const found = await sockets.list(scope, activeFlows)
     this.#quiet.looked(found.established, boottimeMs() - begunMs, areFlowsLoad)
-    engine.reconcileLocal(found)
+    datapath.reconcileLocal(found)
   }
 
   counters(): SocketCounters {

@@ -13,7 +13,7 @@
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OUTER_HEADER_BYTES } from '../../datapath/packet/ipip.ts'
 import { IPV6_MTU_MIN } from '../../datapath/packet/segment.ts'
-import type { EnginePaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
+import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import type { SnapshotProbe } from '../../datapath/snapshot.ts'
 import type { Place } from '../../gossip/endpoint.ts'
 import type { Attachment, MemberRecord } from '../../gossip/types.ts'
@@ -159,7 +159,7 @@ export function snapshotProbe({ modes }: Ways, address: number): SnapshotProbe {
  */
 export function choosePath(
   ways: Ways,
-  paths: EnginePaths | undefined,
+  paths: DatapathPaths | undefined,
   isProbed: boolean,
   { index, generation }: { index: number; generation: number },
   last: ProbedMode | undefined,

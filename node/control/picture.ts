@@ -10,7 +10,7 @@
  * Pure, except for the data that carries over between rounds (`Memory`, kept by picture-maker.ts).
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
-import type { EngineState } from '../../datapath/engine.ts'
+import type { DatapathState } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { Inlet } from '../../datapath/host/wireguard.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -47,7 +47,7 @@ export interface RoundFacts {
   readonly unsure: boolean
   /** Time since the last gossip exchange with any peer, ms; Infinity if there was none. */
   readonly lastExchangeAgeMs: number
-  readonly engine: EngineState
+  readonly engine: DatapathState
   /** Active configuration. */
   readonly config: Config
   readonly ranges: readonly IpBlock[]
@@ -276,7 +276,7 @@ function basisOf(
   member: Member,
   { index, generation, firstGeneration }: IndexedMember,
   { arriving, probeTargets, served }: Reached,
-  { engine, links, config }: RoundFacts,
+  { engine: datapath, links, config }: RoundFacts,
   { history, hashes }: Memory,
 ): MemberBasis {
   const { record, status, self } = member
@@ -289,7 +289,7 @@ function basisOf(
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
   const probe = isPeer && isLiving ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
-  const path = isPeer ? choosePath(ways, engine.paths, probe !== undefined, given, undefined) : undefined
+  const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined
   const isNarrow = path !== undefined && !carriesIpv6(path)
   return {
     id: record.id,
@@ -340,20 +340,20 @@ function conclude(
   basis: MemberBasis,
   place: number,
   { services: { groups }, isAnycast }: LastingPicture,
-  { engine, existing, own, nowMs }: RoundFacts,
+  { engine: datapath, existing, own, nowMs }: RoundFacts,
   { history, leases }: Memory,
 ): KnownMember {
   const { record, report, status, self } = member
   const { index, acceptsOurs, hash, ways, probe } = basis
   const isPeer = !self && status !== 'left'
   const last = history.wayOpenLast(record.id)
-  const path = isPeer ? choosePath(ways, engine.paths, probe !== undefined, basis, last) : undefined
+  const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, basis, last) : undefined
   if (path?.probed !== undefined && path.open && path.mode !== undefined) history.wayIsOpen(record.id, path.mode)
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
-  const flows = engine.flowsByMember[index] ?? 0
+  const flows = datapath.flowsByMember[index] ?? 0
   // Flows learned through handoff already existed on the backend node, so its last load report includes them.
-  const moved = engine.movedByMember[index] ?? 0
+  const moved = datapath.movedByMember[index] ?? 0
   const { flowsAtReport, ableForMs } = history.observe(member, basis.able && isOpen, flows - moved, nowMs)
   return {
     ...basis,

@@ -2,7 +2,7 @@
  * Runs the policy on the cluster state, builds a snapshot from the resulting tables and publishes it to the datapath.
  * If nothing has changed, only the datapath's lease is renewed.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { targetOf } from '../../policy/above-average.ts'
 import { policies } from '../../policy/policies.ts'
@@ -25,7 +25,7 @@ export interface Concluded {
 }
 
 export class SnapshotPublisher {
-  readonly #engine: Pick<Engine, 'publish' | 'renewLease'>
+  readonly #datapath: Pick<Datapath, 'publish' | 'renewLease'>
   readonly #load: Pick<OwnLoad, 'limit'>
   readonly #requests: Pick<RequestBalancer, 'balance' | 'state'>
   /** Per-node seed, so that nodes do not all fill their rings in the same order. */
@@ -39,7 +39,7 @@ export class SnapshotPublisher {
   policy: Config['policy']
 
   constructor(
-    engine: Pick<Engine, 'publish' | 'renewLease'>,
+    datapath: Pick<Datapath, 'publish' | 'renewLease'>,
     load: OwnLoad,
     requests: RequestBalancer,
     seed: number,
@@ -47,7 +47,7 @@ export class SnapshotPublisher {
     before?: Snapshot,
   ) {
     this.#before = before
-    this.#engine = engine
+    this.#datapath = datapath
     this.#load = load
     this.#requests = requests
     this.#seed = seed
@@ -59,32 +59,32 @@ export class SnapshotPublisher {
     const last = this.#last
     this.orphansVersion = orphansVersion
     const version = this.version + 1
-    const { unsure, lasting, guessesUntilMs, engine, isAwaiting, wireguard, nowMs } = picture
+    const { unsure, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = picture
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
     const { restrictions } = picture.ejections
     const placement = restrictViews(picture, picture.config.services, restrictions)
     const tables = this.#tablesOf(picture, placement, version)
-    const paths = engine.paths?.version ?? 0
+    const paths = datapath.paths?.version ?? 0
     const versions = [paths, hostsVersion, orphansVersion]
     const madeOf = [lasting, tables, restrictions, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
-      this.#engine.renewLease(leaseUntilMs)
+      this.#datapath.renewLease(leaseUntilMs)
       return
     }
     const built = buildSnapshot({ version, picture, placement, tables, leaseUntilMs, orphansOf })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
       this.#last = { snapshot: last.snapshot, unsure, madeOf }
-      this.#engine.renewLease(leaseUntilMs)
+      this.#datapath.renewLease(leaseUntilMs)
       return
     }
     this.#last = { snapshot, unsure, madeOf }
-    this.#engine.publish(snapshot)
+    this.#datapath.publish(snapshot)
   }
 
   /** Renews the datapath's lease, which shows that the control loop is still running. */
   renew(nowMs: number): void {
-    this.#engine.renewLease(nowMs + CONTROL_LEASE_MS)
+    this.#datapath.renewLease(nowMs + CONTROL_LEASE_MS)
   }
 
   /** Latest published snapshot. */
@@ -115,10 +115,10 @@ export class SnapshotPublisher {
   /** Adds the local limit to the policy views if the load source requires a feedback loop to find that limit. */
   #limited(
     policyViews: readonly PolicyView[],
-    { engine, nowMs }: ClusterPicture,
+    { engine: datapath, nowMs }: ClusterPicture,
     settings: PolicySettings,
   ): readonly PolicyView[] {
-    const localLimit = this.#load.limit(engine.activeFlows, nowMs, () => targetOf(policyViews[0]!, settings))
+    const localLimit = this.#load.limit(datapath.activeFlows, nowMs, () => targetOf(policyViews[0]!, settings))
     return localLimit === undefined ? policyViews : policyViews.map((one) => ({ ...one, localLimit }))
   }
 }

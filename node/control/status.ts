@@ -2,7 +2,7 @@
  * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Derives no node state of its
  * own. Pure.
  */
-import type { EngineState } from '../../datapath/engine.ts'
+import type { DatapathState } from '../../datapath/datapath.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
@@ -62,7 +62,7 @@ export function peersJson(picture: ClusterPicture): PeerJson[] {
 }
 
 function peerJson(known: KnownMember, services: readonly string[], picture: ClusterPicture): PeerJson {
-  const { engine, nowMs } = picture
+  const { engine: datapath, nowMs } = picture
   const ejections = ejectionsJson(picture).filter(({ id }) => id === known.id)
   const { member, mode, ways, index, health, healthSinceMs, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
@@ -99,7 +99,7 @@ function peerJson(known: KnownMember, services: readonly string[], picture: Clus
     ...(ejections.length > 0 && { ejections }),
     statusForMs: Math.max(0, Math.round(nowMs - member.statusSinceMs)),
     version: record.software,
-    flows: self ? engine.activeFlows : (engine.flowsByMember[index] ?? 0),
+    flows: self ? datapath.activeFlows : (datapath.flowsByMember[index] ?? 0),
     reportAgeMs: Math.round(report.ageMs),
   }
 }
@@ -138,8 +138,8 @@ export function statusJson(
   host: HostStatus,
   startedMs: number,
 ): StatusJson {
-  const { number, config, engine, self, known, unsure, lastExchangeAgeMs, nowMs } = picture
-  const { counters } = engine
+  const { number, config, engine: datapath, self, known, unsure, lastExchangeAgeMs, nowMs } = picture
+  const { counters } = datapath
   const { record } = self.member
   const requests = requestsJson(picture, host.requests ?? [])
   const paths = pathsJson(picture)
@@ -159,9 +159,9 @@ export function statusJson(
     loadSource: loadSourceOf(picture),
     ...(requests && { requests }),
     clusterLoad: round(clusterLoad(picture)),
-    activeFlows: engine.activeFlows,
+    activeFlows: datapath.activeFlows,
     localLimit: Number.isFinite(localLimit) ? localLimit : null,
-    snapshotVersion: engine.snapshotVersion,
+    snapshotVersion: datapath.snapshotVersion,
     steering: host.steering,
     bypass: host.bypass,
     workers: host.workers,
@@ -247,7 +247,7 @@ function round(value: number): number {
 export interface ControlFigures {
   /** Number of control loop rounds so far. */
   rounds: number
-  engine: EngineState
+  engine: DatapathState
   load: number
   /** Cluster average against which `load` is compared. */
   clusterLoad: number
@@ -279,10 +279,10 @@ export function controlFigures(
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
-  const { number, engine, self, addresses, announced, unsure, nowMs } = picture
+  const { number, engine: datapath, self, addresses, announced, unsure, nowMs } = picture
   return {
     rounds: number,
-    engine,
+    engine: datapath,
     load: loadOf(self, picture),
     clusterLoad: clusterLoad(picture),
     localLimit,
@@ -303,12 +303,12 @@ export function controlFigures(
 
 /** Takes a sample for this node's load history. */
 export function sample(picture: ClusterPicture): HistorySample {
-  const { engine, self } = picture
-  const { counters } = engine
+  const { engine: datapath, self } = picture
+  const { counters } = datapath
   return {
     load: loadOf(self, picture),
     clusterLoad: clusterLoad(picture),
-    activeFlows: engine.activeFlows,
+    activeFlows: datapath.activeFlows,
     totals: {
       local: counters.flowsLocal,
       redirected: counters.flowsRedirected,

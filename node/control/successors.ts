@@ -37,8 +37,8 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterPi
 }
 
 /** Returns the number of flows that this node redirects to peers. */
-export function passedOn({ known, engine }: ClusterPicture): number {
-  return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (engine.flowsByMember[index] ?? 0)), 0)
+export function passedOn({ known, engine: datapath }: ClusterPicture): number {
+  return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (datapath.flowsByMember[index] ?? 0)), 0)
 }
 
 /** Returns the state needed to stop this node later, when the daemon is no longer running. */

@@ -46,7 +46,7 @@ export interface BringUpOptions {
   clients: ClientResets
   /** Aborted on a shutdown request. Startup then stops before the next step. */
   asked: AbortSignal
-  engineFailed: (error: unknown) => void
+  datapathFailed: (error: unknown) => void
 }
 
 export class BringUp {
@@ -68,7 +68,7 @@ export class BringUp {
   /** Runs all startup steps. @returns the follower that keeps the host configuration in sync with the cluster state */
   async run(): Promise<HostFollower> {
     const plan = await this.#prepare()
-    await this.#openEngine()
+    await this.#openDatapath()
     await this.#steer(plan)
     const follower = this.#follow(plan)
     this.#options.asked.throwIfAborted()
@@ -94,27 +94,27 @@ export class BringUp {
     return plan
   }
 
-  async #openEngine(): Promise<void> {
-    const { parts, host, isEarly, undo, log, clients, asked, engineFailed } = this.#options
-    const { engine, control } = parts
+  async #openDatapath(): Promise<void> {
+    const { parts, host, isEarly, undo, log, clients, asked, datapathFailed } = this.#options
+    const { datapath, control } = parts
     if (isEarly) this.#steering = 'on'
-    else await engine.open()
-    const { count, reason } = engine.workers()
+    else await datapath.open()
+    const { count, reason } = datapath.workers()
     if (reason !== undefined) log.warn({ event: 'workers', count, reason }, 'using a single packet thread')
     // Remove the steering filters before the TUN device. A filter that redirects to a deleted device drops all packets.
-    const closeEngine = async (options: { holdResets: boolean; holdSeconds?: number }) => {
+    const closeDatapath = async (options: { holdResets: boolean; holdSeconds?: number }) => {
       parts.delivery?.releaseDevice()
       await host.open(options)
       this.#steering = 'open'
-      await engine.close()
+      await datapath.close()
     }
     undo.add(
       'engine',
       // Until the VIPs are removed, late packets of redirected flows reach the local stack, so suppress its RSTs.
-      () => closeEngine({ holdResets: true }),
+      () => closeDatapath({ holdResets: true }),
       async () => {
-        await this.#leaveFlows(engine)
-        await closeEngine({ holdResets: true, holdSeconds: this.#restartSeconds() })
+        await this.#leaveFlows(datapath)
+        await closeDatapath({ holdResets: true, holdSeconds: this.#restartSeconds() })
       },
       true,
     )
@@ -130,14 +130,14 @@ export class BringUp {
       },
       () => undefined,
     )
-    if (!isEarly) engine.onFailure(engineFailed)
+    if (!isEarly) datapath.onFailure(datapathFailed)
     asked.throwIfAborted()
     await host.deviceReady()
   }
 
   async #steer(plan: HostPlan): Promise<void> {
     const { parts, host, membership, log, asked } = this.#options
-    const { engine, control, deliveryWatch, handoff, mesh } = parts
+    const { datapath, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.publishedAddresses)
     control.turn()
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
@@ -152,12 +152,12 @@ export class BringUp {
     await host.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
-    await deliveryWatch?.begin(engine, control.picture.self.index, plan.publishedAddresses)
+    await deliveryWatch?.begin(datapath, control.picture.self.index, plan.publishedAddresses)
   }
 
   #follow(plan: HostPlan): HostFollower {
     const { parts, attachments, host, membership, reloader, undo, warnings, log } = this.#options
-    const { engine, control, mesh } = parts
+    const { datapath, control, mesh } = parts
     const { services, tunnels, nodeAddress: own, gossip } = reloader.config
     const udp = tunnels === 'udp' ? new UdpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
@@ -168,7 +168,7 @@ export class BringUp {
     const encrypts = mesh !== undefined
     const follower = new HostFollower({
       host,
-      engine,
+      datapath,
       control,
       membership,
       decap,
@@ -218,9 +218,9 @@ export class BringUp {
   async goOnAlone(): Promise<void> {
     const { parts, reloader, log } = this.#options
     if (!this.#isServing) return
-    const { control, engine } = parts
+    const { control, datapath } = parts
     const { restartLeaseMs } = reloader.config.exits
-    engine.renewLease(boottimeMs() + restartLeaseMs)
+    datapath.renewLease(boottimeMs() + restartLeaseMs)
     const links = control.picture.wanted
     const { snapshot } = control.published
     const macs = links.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
@@ -240,13 +240,13 @@ export class BringUp {
   }
 
   /** Saves the TUN datapath's flows for the next daemon. The eBPF datapath's flows persist in the kernel. */
-  async #leaveFlows(engine: DaemonParts['engine']): Promise<void> {
+  async #leaveFlows(datapath: DaemonParts['datapath']): Promise<void> {
     const { reloader, log } = this.#options
-    if (this.#alone === undefined || engine.kind !== 'tun') return
+    if (this.#alone === undefined || datapath.kind !== 'tun') return
     const { runtimeDirectory, exits } = reloader.config
     const nowMs = boottimeMs()
     try {
-      const flows = await exportAll(engine, nowMs)
+      const flows = await exportAll(datapath, nowMs)
       leaveDatapath(runtimeDirectory, readBootId(), nowMs + exits.restartLeaseMs, { ...this.#alone, flows })
     } catch (error) {
       log.info(

@@ -58,8 +58,8 @@ import { Greetings } from '../../datapath/paths/greetings.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { BringUp } from './bring-up.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
-import { chooseEngine } from './engine-choice.ts'
-import { DeviceWatch } from './engine-watch.ts'
+import { chooseDatapath } from './datapath-choice.ts'
+import { DeviceWatch } from './datapath-watch.ts'
 import { STOPPED_EXIT_CODE, type Exit, type ExitRequests, aborted, catchStopSignals, onReload } from './exits.ts'
 import { waitUntilDrained, ClientResets, letPeersHear, HEARD_MS } from './leave.ts'
 import { OwnersWatch } from './owners-watch.ts'
@@ -287,7 +287,7 @@ class Daemon {
     const { runtimeDirectory } = config
     const early = this.#early
     const indices = attachments.map(({ ifindex }) => ifindex)
-    const choice = early?.choice ?? chooseEngine(config, indices, log)
+    const choice = early?.choice ?? chooseDatapath(config, indices, log)
     const { classifier, delivery } = choice
     const closeClassifier = (): void => {
       classifier.close()
@@ -312,8 +312,8 @@ class Daemon {
       warnings,
     })
     this.#parts = parts
-    const engineFailed = (error: unknown) => this.die('engine-failed', error)
-    if (early !== undefined) early.failed = engineFailed
+    const datapathFailed = (error: unknown) => this.die('engine-failed', error)
+    if (early !== undefined) early.failed = datapathFailed
     const clients = new ClientResets({ runtimeDirectory, log, warnings })
     const bringUp = new BringUp({
       parts,
@@ -328,7 +328,7 @@ class Daemon {
       log,
       clients,
       asked: exits.asked,
-      engineFailed,
+      datapathFailed,
     })
     this.#bringUp = bringUp
     const steering = () => bringUp.steering
@@ -351,7 +351,7 @@ class Daemon {
   #follow({ table, attachments, mesh, cluster }: Joined, parts: DaemonParts, metrics: Metrics, follower: HostFollower) {
     const [reloader, book, warnings, log] = [this.#reloader, this.#book, this.#warnings, this.#log]
     const { config } = reloader
-    const made = { name: config.datapath.device, mac: () => parts.engine.deviceMac(), address: DEVICE_ADDRESS }
+    const made = { name: config.datapath.device, mac: () => parts.datapath.deviceMac(), address: DEVICE_ADDRESS }
     const device = new DeviceWatch(made, (error) => this.die('engine-failed', error))
     const known = (interfaces: KernelLink[]) => mesh?.see(interfaces) ?? interfaces
     const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }

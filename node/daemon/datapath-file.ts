@@ -6,7 +6,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { deserialize, serialize } from 'node:v8'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { readStored, UntrustedFile } from '../../datapath/linux/stored-file.ts'
@@ -37,10 +37,10 @@ interface Stored extends LeftDatapath {
 }
 
 /** Exports all flows from the datapath in the flow handoff format. */
-export async function exportAll(engine: Pick<Engine, 'exportFlows'>, nowMs: number): Promise<HandedFlows[]> {
+export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: number): Promise<HandedFlows[]> {
   const pages: HandedFlows[] = []
   for (let from = 0; from >= 0;) {
-    const page = await engine.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })
+    const page = await datapath.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })
     const { protocol, client, published, ports, state, destination, generation, ids } = page
     if (client.length > 0) {
       const flows = { protocol, client, published, ports, state, destination, generation }

@@ -9,7 +9,7 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { readStored } from '../../datapath/linux/stored-file.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { pagesOf } from '../../datapath/rules/flow-query.ts'
@@ -31,7 +31,7 @@ const FILE_BYTES_MAX = 4_096
 const fileSchema = z.object({ version: z.literal(1), bootId: z.string(), sinceWallMs: z.number().min(0) })
 
 export interface DrainParts {
-  engine: Pick<Engine, 'exportFlows' | 'state'>
+  datapath: Pick<Datapath, 'exportFlows' | 'state'>
   control: {
     drain(drained: boolean): void
     isDrained(): boolean
@@ -122,12 +122,12 @@ export class Drain {
 
   /** Whether routers still send this node anycast packets that belong to redirected flows. */
   async isPassingOn(): Promise<boolean> {
-    const { control, engine, nowMs } = this.#parts
+    const { control, datapath, nowMs } = this.#parts
     const anycast = control.anycast()
     if (anycast.size === 0) return false
     const { self } = control.announced()
     const recentMs = nowMs() - QUIET_MS
-    for await (const page of pagesOf(engine, { active: true })) {
+    for await (const page of pagesOf(datapath, { active: true })) {
       for (const [i, destination] of page.destination.entries()) {
         if (destination !== self && page.seenMs[i]! >= recentMs && anycast.has(page.published[i]!)) return true
       }
@@ -171,7 +171,7 @@ export class Drain {
     for (const [i, state] of sockets?.state.entries() ?? []) {
       if (state !== TCP_FIN_WAIT2) count(PROTOCOL_TCP, sockets!.published[i]!, sockets!.ports[i]! & 0xffff)
     }
-    for await (const page of pagesOf(this.#parts.engine, { active: true })) {
+    for await (const page of pagesOf(this.#parts.datapath, { active: true })) {
       for (const [i, protocol] of page.protocol.entries()) {
         if (protocol === PROTOCOL_TCP && page.destination[i] === self) continue
         count(protocol, page.published[i]!, page.ports[i]! & 0xffff)
@@ -204,12 +204,12 @@ export class Drain {
   async #udpHere(): Promise<number> {
     let count = 0
     const filter = { protocol: PROTOCOL_UDP, active: true } as const
-    for await (const { activeHere } of pagesOf(this.#parts.engine, filter, () => 0)) count += activeHere
+    for await (const { activeHere } of pagesOf(this.#parts.datapath, filter, () => 0)) count += activeHere
     return count
   }
 
   #redirected(): number {
-    const { flowsByMember } = this.#parts.engine.state()
+    const { flowsByMember } = this.#parts.datapath.state()
     return flowsByMember.reduce((sum, flows) => sum + flows, 0)
   }
 
@@ -217,7 +217,7 @@ export class Drain {
   async #redirectedAtOwn(): Promise<number> {
     const { self, addresses } = this.#parts.control.announced()
     let count = 0
-    for await (const page of pagesOf(this.#parts.engine, { active: true })) {
+    for await (const page of pagesOf(this.#parts.datapath, { active: true })) {
       for (const [i, destination] of page.destination.entries()) {
         if (destination !== self && addresses.has(page.published[i]!)) count++
       }

@@ -16,7 +16,7 @@ import { SocketReader } from '../../datapath/linux/socket-reader.ts'
 import { SocketScope, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import type { TunEngine } from '../../datapath/tun/tun-engine.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { readReach, withReach } from '../members/reached-at.ts'
 import type { Config } from '../config/keys.ts'
@@ -29,14 +29,14 @@ import { seen } from '../text.ts'
 import { createLogger, type Logger } from '../log.ts'
 import { acquireSingleInstance, type SingleInstance } from './single-instance.ts'
 import { flowsOfSockets } from '../handoff/own-flows.ts'
-import { chooseEngine, type EngineChoice, createEngine } from './engine-choice.ts'
+import { chooseDatapath, type DatapathChoice, createDatapath } from './datapath-choice.ts'
 
 export interface EarlyStart {
   log: Logger
   lock: SingleInstance
-  choice: EngineChoice
+  choice: DatapathChoice
   host: HostSetup
-  engine: TunEngine
+  datapath: WorkerDatapath
   left: LeftDatapath
   /**
    * Called when the datapath fails. Until the daemon replaces this handler, the process exits and the guard process
@@ -50,7 +50,7 @@ function endAtOnce(error: unknown): never {
   process.exit(exitCodeOf(error))
 }
 
-async function listSockets(scope: SocketScope, { delivery }: EngineChoice): Promise<LocalSockets> {
+async function listSockets(scope: SocketScope, { delivery }: DatapathChoice): Promise<LocalSockets> {
   const reader = new SocketReader({ translations: delivery?.table })
   try {
     return await reader.list(scope)
@@ -76,7 +76,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     const attachments = resolveAttachments(config, new HostTable(config).read())
     const macs = attachments.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
     if (macs.join(' ') !== left.macs.join(' ')) throw new Error('the interfaces have changed')
-    const choice = chooseEngine(
+    const choice = chooseDatapath(
       config,
       attachments.map(({ ifindex }) => ifindex),
       log,
@@ -87,20 +87,20 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
       delivery?.close()
     })
     if (classifier instanceof Programs) throw new Error('the datapath has changed from TUN to eBPF')
-    const engine = createEngine(config, attachments, readClusterKeys(config), choice)
+    const activeDatapath = createDatapath(config, attachments, readClusterKeys(config), choice)
     const { runtimeDirectory, datapath, exits } = config
     const host = createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery })
     undo.push(async () => {
       await host.open({ holdResets: true })
-      await engine.close()
+      await activeDatapath.close()
     })
-    await Promise.all([host.repair({ starting: true }), engine.open()])
+    await Promise.all([host.repair({ starting: true }), activeDatapath.open()])
     await host.deviceReady()
     const { addresses, services, self } = left.snapshot
     const leaseUntilMs = boottimeMs() + exits.restartLeaseMs
     // Hold flow misses until the rest of the daemon is up and can do flow lookups.
     const held = addresses.map((one) => ({ ...one, orphans: { do: 'hold' as const } }))
-    engine.publish({ ...left.snapshot, addresses: held, leaseUntilMs })
+    activeDatapath.publish({ ...left.snapshot, addresses: held, leaseUntilMs })
     // Import the connections that the kernel accepted while no daemon was running.
     const ports = services.flatMap(({ protocol, port }) => (protocol === PROTOCOL_TCP ? [port] : []))
     const scope = new SocketScope(
@@ -110,11 +110,11 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     )
     const sockets = flowsOfSockets(await listSockets(scope, choice), self, boottimeMs())
     let count = 0
-    for (const flows of [...left.flows, sockets]) count += (await engine.transfer.take(flows)).taken
+    for (const flows of [...left.flows, sockets]) count += (await activeDatapath.transfer.take(flows)).taken
     await host.steer(left.plan)
     log.info({ event: 'packets', flows: count }, 'packet forwarding resumed; starting the rest of the daemon')
-    const early: EarlyStart = { log, lock, choice, host, engine, left, failed: endAtOnce }
-    engine.onFailure((error) => early.failed(error))
+    const early: EarlyStart = { log, lock, choice, host, datapath: activeDatapath, left, failed: endAtOnce }
+    activeDatapath.onFailure((error) => early.failed(error))
     return early
   } catch (error) {
     log.info({ event: 'packets', error }, 'cannot resume from the saved datapath state; doing a normal start')

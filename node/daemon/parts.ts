@@ -9,7 +9,7 @@ import { ClientAsker } from '../../datapath/linux/client-asker.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
 import { boottimeMs, monotonicMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
-import type { TunEngine } from '../../datapath/tun/tun-engine.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
 import { ControlPlane } from '../control/control-plane.ts'
@@ -38,7 +38,7 @@ import { TakeoverRunner } from '../addresses/takeover-runner.ts'
 import { Neighbours } from '../../datapath/paths/neighbours.ts'
 import { HostPing } from '../../datapath/paths/host-ping.ts'
 import { TranslatedServers } from '../../datapath/paths/translated-servers.ts'
-import { type EngineChoice, createEngine } from './engine-choice.ts'
+import { type DatapathChoice, createDatapath } from './datapath-choice.ts'
 import type { ExitRequests } from './exits.ts'
 import type { Reloader } from './reload.ts'
 import { MemberIndexFile } from '../control/member-index.ts'
@@ -54,7 +54,7 @@ export interface PartsSetup {
   /** The WireGuard mesh; undefined if encryption is off. */
   mesh: WireguardMesh | undefined
   /** The selected datapath and its eBPF programs. */
-  choice: EngineChoice
+  choice: DatapathChoice
   /** The early start, if the datapath is already forwarding packets. */
   early: EarlyStart | undefined
   exits: ExitRequests
@@ -65,7 +65,7 @@ export interface PartsSetup {
 }
 
 export interface DaemonParts {
-  engine: TunEngine
+  datapath: WorkerDatapath
   neighbours: Neighbours
   control: ControlPlane
   load: OwnLoad
@@ -87,7 +87,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const { config } = reloader
   const { classifier, delivery } = choice
   const { membership } = cluster
-  const engine = early?.engine ?? createEngine(config, attachments, keys, choice)
+  const datapath = early?.datapath ?? createDatapath(config, attachments, keys, choice)
   const bootId = readBootId()
   const drained = new DrainedFile(config.runtimeDirectory, bootId)
   const drainedSince = drained.read()
@@ -112,7 +112,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     left,
     before: early?.left.snapshot,
     membership,
-    engine,
+    datapath,
     load,
     meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
     leases,
@@ -123,7 +123,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     sockets: socketReader,
     tell: (event, level) => book.record(event, level),
   })
-  const sockets = new OwnSockets({ sockets: socketReader, engine, scope: () => control.socketScope() })
+  const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.socketScope() })
   cluster.policy.follow(control)
   const keep = (since: number | undefined) => {
     const was = control.picture.own.drained
@@ -132,7 +132,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     else if (was) book.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
   const drain = new Drain(
-    { engine, control: drainedHost(control, sockets), keep, wallMs: Date.now, nowMs: boottimeMs },
+    { datapath, control: drainedHost(control, sockets), keep, wallMs: Date.now, nowMs: boottimeMs },
     drainedSince,
   )
   const deliveryWatch =
@@ -166,7 +166,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const handoff = makeHandoff(
     reloader,
     cluster,
-    { engine, control, neighbours, servers, resumed, translations: delivery?.table },
+    { datapath, control, neighbours, servers, resumed, translations: delivery?.table },
     undo,
     { book, log },
   )
@@ -183,7 +183,17 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   const names = new Names({ config, control, warnings, book, now: boottimeMs })
   undo.add('names', () => names.close())
-  reloader.connect({ takeover, names, cluster, control, drain, engine, health, log, note: (event) => book.note(event) })
+  reloader.connect({
+    takeover,
+    names,
+    cluster,
+    control,
+    drain,
+    datapath,
+    health,
+    log,
+    note: (event) => book.note(event),
+  })
   const forgetting = new Forgetting({
     membership,
     retire: (home) => takeover.retire(home),
@@ -191,7 +201,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   undo.add('forgetting', () => forgetting.close())
   return {
-    engine,
+    datapath,
     neighbours,
     control,
     load,
@@ -211,7 +221,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
 function makeHandoff(
   reloader: Reloader,
   { membership, knownBefore }: Cluster,
-  parts: Pick<DaemonParts, 'engine' | 'control' | 'neighbours'> & {
+  parts: Pick<DaemonParts, 'datapath' | 'control' | 'neighbours'> & {
     servers: TranslatedServers
     resumed: readonly string[]
     translations: TranslationTable | undefined
@@ -219,7 +229,7 @@ function makeHandoff(
   undo: UndoList,
   { book, log }: { book: EventLog; log: Logger },
 ): FlowHandoff {
-  const { engine, control, neighbours, servers, resumed, translations } = parts
+  const { datapath, control, neighbours, servers, resumed, translations } = parts
   const sockets = new SocketReader({ connections: new Conntrack(servers), translations })
   const clients = new ClientAsker()
   const handoff = new FlowHandoff({
@@ -229,7 +239,7 @@ function makeHandoff(
       version: () => control.picture.version,
     },
     asking: membership,
-    engine,
+    datapath,
     sockets,
     neighbours,
     askClient: (connection) => void clients.ask(atSocket(connection, translations, control.socketScope())),

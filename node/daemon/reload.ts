@@ -9,7 +9,7 @@ import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import { checkRules, type Sections } from '../config/rules.ts'
 import { KEYS, type Config } from '../config/keys.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
-import type { TunEngine } from '../../datapath/tun/tun-engine.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
 import type { ReloadJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
@@ -29,7 +29,7 @@ export interface ReloaderParts {
   cluster: Pick<Cluster, 'adopt'>
   control: Pick<ControlPlane, 'adopt'> & { readonly picture: Pick<ClusterPicture, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
-  engine: Pick<TunEngine, 'setProbeKeys'>
+  datapath: Pick<WorkerDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
   log: Logger
   note: (event: RecordedEvent) => void
@@ -103,7 +103,7 @@ export class Reloader {
     withdrawals.note(this.#config, config, boottimeMs())
     this.#adopt(parts, withdrawals.over(config), this.#withdrawals.over(this.#config))
     parts.cluster.adopt(config, keys)
-    parts.engine.setProbeKeys(keys.probeKeys)
+    parts.datapath.setProbeKeys(keys.probeKeys)
     parts.takeover.setHooks(config.hooks)
     parts.names.update(config)
     parts.log.level = config.log.level

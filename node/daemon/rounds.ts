@@ -2,14 +2,14 @@
  * The daemon's periodic tasks: the control loop ten times per second, and housekeeping once per second. An exception in
  * a task terminates the daemon, because the state may be inconsistent.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { DatapathError } from '../../datapath/errors.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AttachmentFollower } from '../control/attachment-follower.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import { EngineWatch } from './engine-watch.ts'
+import { DatapathWatch } from './datapath-watch.ts'
 import type { EventLog } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
@@ -36,7 +36,7 @@ import { PathLog, pathsJson } from '../control/path-report.ts'
 const HOUSEKEEPING_MS = 1_000
 
 export interface RoundsParts {
-  engine: Pick<Engine, 'state'>
+  datapath: Pick<Datapath, 'state'>
   control: ControlPlane
   load: OwnLoad
   sockets: Pick<OwnSockets, 'correct'>
@@ -87,7 +87,7 @@ export class Rounds {
   }
 
   #housekeeping({
-    engine,
+    datapath,
     control,
     load,
     sockets,
@@ -98,16 +98,16 @@ export class Rounds {
     book,
     log,
   }: RoundsParts): () => void {
-    const watch = new EngineWatch()
+    const watch = new DatapathWatch()
     const groups = new GroupWatch(warnings, book)
     const conflicts = new ConflictWatch(warnings, book)
     const pathLog = new PathLog(log, (event) => book.note(event))
     let pathsVersion = ''
     let isReconciling = false
     return () => {
-      const { heartbeatMs, paths, counters, conflict } = engine.state()
+      const { heartbeatMs, paths, counters, conflict } = datapath.state()
       const silentMs = watch.check(heartbeatMs, boottimeMs())
-      if (silentMs !== undefined) this.#die('engine-hung', engineHung(silentMs))
+      if (silentMs !== undefined) this.#die('engine-hung', datapathHung(silentMs))
       void resources.tick(boottimeMs())
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.look(counters.events['groupsMissed'] ?? 0, boottimeMs())
@@ -176,7 +176,7 @@ function controlRound(parts: RoundsParts): () => void {
   }
 }
 
-function engineHung(silentMs: number): DatapathError {
+function datapathHung(silentMs: number): DatapathError {
   return new DatapathError(
     'E_ENGINE',
     `the datapath has been unresponsive for ${Math.round(silentMs)} ms`,

@@ -24,7 +24,7 @@ import { VERSION } from '../version.ts'
 import { WarningTimes } from '../warning-times.ts'
 import type { Warnings } from '../warnings.ts'
 import { DaemonConsole } from './console.ts'
-import type { EngineChoice } from './engine-choice.ts'
+import type { DatapathChoice } from './datapath-choice.ts'
 import type { ExitRequests } from './exits.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
@@ -34,7 +34,7 @@ export interface ServerSources {
   parts: DaemonParts
   reloader: Reloader
   cluster: Cluster
-  choice: EngineChoice
+  choice: DatapathChoice
   exits: ExitRequests
   book: EventLog
   warnings: Warnings
@@ -95,17 +95,17 @@ function statusOf(sources: Sources): StatusJson {
 
 function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
   const { classifier, reason } = choice
-  const { engine, control, drain, health, takeover, mesh } = parts
+  const { datapath, control, drain, health, takeover, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
     {
       steering: steering(),
-      datapath: engine.kind,
+      datapath: datapath.kind,
       datapathReason: reason ?? null,
       hook: classifier instanceof Programs ? classifier.hook : null,
       bypass: classifier.status(),
-      workers: engine.workers(),
+      workers: datapath.workers(),
       encryption: mesh?.status() ?? null,
       ...cluster.status(),
       checks: health.status(),
@@ -119,9 +119,9 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
 }
 
 function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
-  const { engine, control } = parts
+  const { datapath, control } = parts
   return new FlowInquiry({
-    engine,
+    datapath,
     book: () => new MemberDirectory(control.picture),
     context() {
       const picture = control.now()

@@ -6,7 +6,7 @@
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DeliveryProber } from '../../datapath/delivery/prober.ts'
 import { isTransparent, type Route, type Sample, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { nftGeneration } from '../../datapath/linux/nft-generation.ts'
 import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
@@ -107,11 +107,11 @@ export class DeliveryWatch {
    * Starts translating alias addresses to the node IP. UDP flows that an earlier version delivered to an alias address
    * keep that address.
    */
-  async begin(engine: Pick<Engine, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
+  async begin(datapath: Pick<Datapath, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
     const { delivery, log } = this.#options
     const aliases = new Set(accepted.filter(isInnerAddress).map(ipNumber))
     if (aliases.size > 0 && !delivery.translates(false) && !delivery.translates(true)) {
-      for await (const page of pagesOf(engine, {
+      for await (const page of pagesOf(datapath, {
         protocol: PROTOCOL_UDP,
         destination: { index: self, generation: 0 },
       })) {

@@ -40,7 +40,14 @@ import {
   readLinkKinds,
   type LinkKind,
 } from './interfaces.ts'
-import { lookAtKernel, engineHere, lookAtBpfEngine, refusalOfPrograms, wantedEngine, lookAtRights } from './kernel.ts'
+import {
+  lookAtKernel,
+  datapathHere,
+  lookAtBpfEngine,
+  refusalOfPrograms,
+  wantedDatapath,
+  lookAtRights,
+} from './kernel.ts'
 import { judgeServers, lookAtGossipPort, readListeningProcesses } from './listeners.ts'
 import { judgementOf, orOk, warning, type Finding, type Judgement, attachmentsOf, type ExaminedHost } from './check.ts'
 import { LinkTable, type KernelLink } from '../../datapath/linux/links.ts'
@@ -64,7 +71,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   const commands = createCommands()
   const missing = await commands.missing()
   await check('rights', async () =>
-    orOk(await lookAtRights(wantedEngine(config)), 'all required privileges are present'),
+    orOk(await lookAtRights(wantedDatapath(config)), 'all required privileges are present'),
   )
   const lacks = missing.flatMap((lack) => judgementOf(lack))
   await check('tools', () => orOk(lacks, 'ip, tc and nft are installed'))
@@ -84,7 +91,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   const device = config?.datapath.device ?? DEVICE_USUAL
   const refusal = refusalOfPrograms()
   const isTransparent = refusal === undefined && config?.addressing !== 'nat'
-  const subject = { commands, config, links, attachments, device, isTransparent, engine: engineHere(config, refusal) }
+  const subject = { commands, config, links, attachments, device, isTransparent, engine: datapathHere(config, refusal) }
   await examineKernel(subject, refusal, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
   return findings

@@ -9,7 +9,7 @@ import { workersOf } from '../control/host-facts.ts'
 import { judgementOf, ok, warning, type Judgement, type ExaminedHost, problem } from './check.ts'
 import { lackOfRights, missingCapabilities, readOwnStatus, type Capability } from '../../datapath/linux/preflight.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { wishForTun } from '../daemon/engine-choice.ts'
+import { wishForTun } from '../daemon/datapath-choice.ts'
 import type { Config } from '../config/keys.ts'
 
 // ── privileges ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -28,7 +28,7 @@ const OPTIONAL: readonly Capability[] = ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMI
  * Checks the capabilities of this process, and reports which features are lost without the optional ones. A systemd
  * unit may give the daemon fewer capabilities than this process has.
  */
-export async function lookAtRights(engine: Rights['engine']): Promise<readonly Judgement[]> {
+export async function lookAtRights(datapath: Rights['engine']): Promise<readonly Judgement[]> {
   const lack = await lackOfRights()
   if (lack !== undefined) return judgementOf(lack)
   const missing = missingCapabilities(await readOwnStatus(), process.geteuid?.() === 0, OPTIONAL)
@@ -36,10 +36,10 @@ export async function lookAtRights(engine: Rights['engine']): Promise<readonly J
     () => true,
     () => false,
   )
-  return judgeRights({ missing, sysctlsWritable, engine })
+  return judgeRights({ missing, sysctlsWritable, engine: datapath })
 }
 
-export function judgeRights({ missing, sysctlsWritable, engine }: Rights): readonly Judgement[] {
+export function judgeRights({ missing, sysctlsWritable, engine: datapath }: Rights): readonly Judgement[] {
   const found: Judgement[] = []
   if (!sysctlsWritable) {
     const remedy = 'run the daemon as root; in a container, mount /proc/sys read-write'
@@ -53,7 +53,7 @@ export function judgeRights({ missing, sysctlsWritable, engine }: Rights): reado
   // CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, which do not exist before Linux 5.8.
   const lacks = (name: Capability) => missing.includes(name) && missing.includes('CAP_SYS_ADMIN')
   const lacking = (['CAP_BPF', 'CAP_PERFMON'] as const).filter(lacks)
-  if (engine === 'bpf') {
+  if (datapath === 'bpf') {
     for (const name of lacking) {
       found.push(problem(`${name} is missing, and the eBPF datapath needs it`, `run the daemon with ${name}`))
     }
@@ -63,7 +63,7 @@ export function judgeRights({ missing, sysctlsWritable, engine }: Rights): reado
     found.push(warning(`CAP_BPF is missing: ${without}`, 'run the daemon with CAP_BPF'))
   }
   // Looking up loaded eBPF programs and maps requires CAP_SYS_ADMIN.
-  if (engine !== 'tun' && lacking.length === 0 && missing.includes('CAP_SYS_ADMIN')) {
+  if (datapath !== 'tun' && lacking.length === 0 && missing.includes('CAP_SYS_ADMIN')) {
     const without = 'redirected connections stall while the daemon restarts, and keep alias addresses in node-IP mode'
     found.push(warning(`CAP_SYS_ADMIN is missing: ${without}`, 'run the daemon with CAP_SYS_ADMIN'))
   }
@@ -81,11 +81,11 @@ export function judgeRights({ missing, sysctlsWritable, engine }: Rights): reado
  * @param cause the error from loading the eBPF programs, if they failed to load
  */
 export async function lookAtKernel(
-  { commands, config, engine }: ExaminedHost,
+  { commands, config, engine: datapath }: ExaminedHost,
   cause: DatapathError | undefined,
 ): Promise<readonly Judgement[]> {
   try {
-    const workers = config === undefined || engine === 'bpf' ? 1 : workersOf(config)
+    const workers = config === undefined || datapath === 'bpf' ? 1 : workersOf(config)
     return judgeKernel(await dryRun(commands, workers), cause)
   } catch (error) {
     if (errnoOf(error) !== 'E_NOT_ROOT') throw error
@@ -135,14 +135,14 @@ export function refusalOfPrograms(): DatapathError | undefined {
 }
 
 /** Returns the datapath that the configuration requests. `auto` means eBPF if it works on this host. */
-export function wantedEngine(config: Wanted): Config['datapath']['engine'] {
-  const engine = config?.datapath.engine ?? 'auto'
-  return engine === 'auto' && wishOf(config) !== undefined ? 'tun' : engine
+export function wantedDatapath(config: Wanted): Config['datapath']['engine'] {
+  const datapath = config?.datapath.engine ?? 'auto'
+  return datapath === 'auto' && wishOf(config) !== undefined ? 'tun' : datapath
 }
 
 /** Returns the datapath that the daemon would use on this host. */
-export function engineHere(config: Wanted, refusal: DatapathError | undefined): 'tun' | 'bpf' {
-  const wanted = wantedEngine(config)
+export function datapathHere(config: Wanted, refusal: DatapathError | undefined): 'tun' | 'bpf' {
+  const wanted = wantedDatapath(config)
   if (wanted !== 'auto') return wanted
   return refusal === undefined ? 'bpf' : 'tun'
 }
@@ -171,18 +171,18 @@ export async function lookAtBpfEngine(
 export function judgeBpfEngine({ config, refusal, release, jit, hasBtf }: BpfFacts): readonly Judgement[] {
   const kernel = [`Linux ${release}`, jit === 0 && 'eBPF JIT is off', !hasBtf && 'no kernel BTF']
   const host = kernel.filter(Boolean).join('; ')
-  const engine = config?.datapath.engine ?? 'auto'
-  const wish = engine === 'auto' ? wishOf(config) : undefined
+  const datapath = config?.datapath.engine ?? 'auto'
+  const wish = datapath === 'auto' ? wishOf(config) : undefined
   if (wish !== undefined) return [ok(`${wish}; nothing needs to be done`)]
   if (refusal !== undefined) {
     const [why] = judgementOf(refusal)
     const found = `${why!.found} (${host})`
-    if (engine === 'tun') return [ok(`the eBPF datapath would not work on this host: ${found}`)]
+    if (datapath === 'tun') return [ok(`the eBPF datapath would not work on this host: ${found}`)]
     const details = complaintOf(why!.details ?? [])
-    if (engine === 'bpf') return [{ ...why!, found, details }]
+    if (datapath === 'bpf') return [{ ...why!, found, details }]
     return [{ ...why!, status: 'warning', found: `falling back to the slower TUN datapath: ${found}`, details }]
   }
-  if (engine === 'tun')
+  if (datapath === 'tun')
     return [ok(`the eBPF datapath would work on this host (${host}); enable it with datapath.engine: auto`)]
   if (jit === 0) {
     return [

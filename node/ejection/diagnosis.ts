@@ -6,7 +6,7 @@
  *   response  | 1 index into STAGES |
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
@@ -55,7 +55,7 @@ function encodeRequest(flow: FlowTuple): Uint8Array {
 
 export interface DiagnosisOptions {
   membership: Pick<Membership, 'id' | 'ask' | 'onAsk'>
-  engine: Pick<Engine, 'traceFlow'>
+  datapath: Pick<Datapath, 'traceFlow'>
   /** Lists the TCP sockets of the local services. Returns undefined if the scan fails. */
   listSockets: () => Promise<LocalSockets | undefined>
   now: () => number
@@ -97,7 +97,7 @@ export class Diagnosis {
 
   /** Looks for a flow on this node. */
   async #inspect(flow: FlowTuple): Promise<EjectionStage> {
-    const { entry } = await this.#options.engine.traceFlow(flow)
+    const { entry } = await this.#options.datapath.traceFlow(flow)
     if (entry === undefined) return 'not-delivered'
     if (flow.protocol === 17) return 'no-reply'
     let sockets = await this.#listSockets()

@@ -2,7 +2,7 @@
  * Connects the outlier detectors, one per service and address family, to the control plane: feeds them handshake counts
  * and the cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
-import type { HandshakeCounts } from '../../datapath/engine.ts'
+import type { HandshakeCounts } from '../../datapath/datapath.ts'
 import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
 import type { ClusterPicture } from '../control/picture.ts'

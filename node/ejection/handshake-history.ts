@@ -1,6 +1,6 @@
 /** Stores the recent handshake counts of one backend node and sums them over any period. Does no I/O. */
 
-/** The fields are those of `HandshakeCounts` in datapath/engine.ts. */
+/** The fields are those of `HandshakeCounts` in datapath/datapath.ts. */
 export interface Counts {
   readonly started: number
   readonly completed: number

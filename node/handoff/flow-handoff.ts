@@ -16,7 +16,7 @@
  * partition. end-teller.ts notifies entry nodes of connections that the server has reset. silent-flows.ts polls backend
  * nodes about redirected flows that have been idle for long.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { AskedConnection } from '../../datapath/linux/client-asker.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
@@ -79,7 +79,7 @@ export interface FlowHandoffOptions {
   /** Membership as of the latest control loop round, which matches the datapath's snapshot. */
   membership: { readonly id: string; members(): readonly Member[]; version(): number }
   asking: Asking
-  engine: Engine
+  datapath: Datapath
   /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
   neighbours: Neighbourly
@@ -137,12 +137,12 @@ export class FlowHandoff {
   #expiredMs = -Infinity
 
   constructor(options: FlowHandoffOptions) {
-    const { membership, asking, engine, sockets, now } = options
+    const { membership, asking, datapath, sockets, now } = options
     this.#options = options
     this.#pulls = new PullTracker(membership.id, options.known, now())
     this.#socketLists = new SocketLists(sockets, options.scope, now)
     this.#own = new OwnFlows({
-      engine,
+      datapath,
       sockets,
       lists: this.#socketLists,
       scope: options.scope,
@@ -151,14 +151,14 @@ export class FlowHandoff {
       complain: (error) => this.#complain(error, 'sockets'),
     })
     this.#lists = new FlowLists({
-      engine,
+      datapath,
       listSockets: (address, cpuAccount) => this.#socketLists.list(address, cpuAccount),
       members: options.view,
       now,
     })
     this.#newFlows = new NewFlowTeller({
       tell: (member, page) => asking.ask(member, TOPIC_LATE, page, LATE_ASK_MS),
-      watch: (addresses) => engine.transfer.watch(addresses),
+      watch: (addresses) => datapath.transfer.watch(addresses),
       now,
     })
     this.#ends = new EndTeller({
@@ -166,11 +166,11 @@ export class FlowHandoff {
       announcing: (published) => options.view().othersAnnouncing(published),
       now,
     })
-    this.#heardEnds = new EndHearer({ handoff: engine.transfer, indexOf: (id) => options.view().indexOf(id), now })
-    this.#silent = new SilentFlows({ engine, asking, view: options.view, living: () => this.#living(), now })
+    this.#heardEnds = new EndHearer({ handoff: datapath.transfer, indexOf: (id) => options.view().indexOf(id), now })
+    this.#silent = new SilentFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
     this.#search = new OrphanSearch({
       asking,
-      handoff: engine.transfer,
+      handoff: datapath.transfer,
       living: () => {
         this.#seeMembers()
         return this.#living()
@@ -186,14 +186,14 @@ export class FlowHandoff {
     })
     this.#previous = new PreviousVipOwners(options.neighbours)
     this.#vanished = new VanishedClients({
-      engine,
+      datapath,
       self: () => options.view().self.index,
       publishedIpv6: (published) => options.view().publishedIpv6(published),
       ask: options.askClient,
       now,
     })
     this.#resumed = new Set(options.resumed)
-    engine.transfer.onFlows((kind, flows, nowMs) => {
+    datapath.transfer.onFlows((kind, flows, nowMs) => {
       if (kind === 'new') this.#newFlows.tell(flows)
       else if (kind === 'ended') this.#ends.tell(flows)
       else void this.#search.search(flows, nowMs)
@@ -436,7 +436,7 @@ export class FlowHandoff {
       }
       const result = await pullFrom({
         asking: this.#options.asking,
-        handoff: this.#options.engine.transfer,
+        handoff: this.#options.datapath.transfer,
         belief: this.#belief(address, member, sinceMs, pull.rewritten),
         question: {
           address: ipNumber(address),
@@ -484,10 +484,10 @@ export class FlowHandoff {
   }
 
   async #pullUdpSessions(address: string, member: string): Promise<void> {
-    const { asking, engine, now } = this.#options
+    const { asking, datapath, now } = this.#options
     const { taken } = await pullFrom({
       asking,
-      handoff: engine.transfer,
+      handoff: datapath.transfer,
       belief: this.#belief(address, member, now(), false),
       question: { address: ipNumber(address), epoch: 0, rewritten: false, udpSessions: 'only' },
       admit: async (flows) => flows,
@@ -509,10 +509,10 @@ export class FlowHandoff {
    * data.
    */
   async #forgetStale(address: string): Promise<void> {
-    const { engine, view } = this.#options
+    const { datapath, view } = this.#options
     try {
       const destinations = this.#living().flatMap((id) => view().indexOf(id) ?? [])
-      await engine.transfer.forget({ published: ipNumber(address), destinations })
+      await datapath.transfer.forget({ published: ipNumber(address), destinations })
     } catch (error) {
       this.#complain(error, 'stale flows')
     }
@@ -551,7 +551,7 @@ export class FlowHandoff {
     const { flows, refused } = acceptedFlows(begun, this.#belief(address, from, this.#options.now(), false))
     this.counters.lateHeard += flows.client.length
     this.counters.flowsRefused += refused + page.flows.length - begun.flows.length
-    await this.#options.engine.transfer.take((await this.#claims.get(address)?.admit(flows)) ?? flows)
+    await this.#options.datapath.transfer.take((await this.#claims.get(address)?.admit(flows)) ?? flows)
     return new Uint8Array()
   }
 

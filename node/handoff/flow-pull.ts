@@ -11,7 +11,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { FlowFilter, FlowPage } from '../../datapath/rules/flow-query.ts'
 import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
 import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
@@ -163,7 +163,7 @@ interface List {
 }
 
 export interface FlowListsOptions {
-  engine: Pick<Engine, 'exportFlows'>
+  datapath: Pick<Datapath, 'exportFlows'>
   /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
   listSockets: (address: number, cpuAccount: CpuAccount) => Promise<LocalSockets | undefined>
   /** Returns the current mapping from node indices to ids. */
@@ -275,7 +275,7 @@ export class FlowLists {
 
   /** Reads from the flow table what the sockets do not show: redirected flows and UDP sessions. */
   async #entries(list: List): Promise<HandedFlow[]> {
-    const { engine, members, now } = this.#options
+    const { datapath, members, now } = this.#options
     const destination = { index: members().self.index, generation: 0 }
     const filter: FlowFilter = list.rewritten
       ? { published: list.address }
@@ -283,7 +283,7 @@ export class FlowLists {
     const untilMs = now() + READ_MS
     const flows: HandedFlow[] = []
     while (list.nextEntry >= 0 && flows.length < PAGE_FLOWS_MAX && now() < untilMs) {
-      const page = await engine.exportFlows({ filter, from: list.nextEntry, limit: PAGE_FLOWS_MAX - flows.length })
+      const page = await datapath.exportFlows({ filter, from: list.nextEntry, limit: PAGE_FLOWS_MAX - flows.length })
       list.nextEntry = page.next
       this.#pick(page, list, flows)
     }

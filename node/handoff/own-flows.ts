@@ -3,7 +3,7 @@
  * flow. The same applies to a newly added address, until the connections that the kernel accepted on it before steering
  * began are loaded.
  */
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import {
   type LocalSockets,
@@ -19,7 +19,7 @@ import { handedFlows, type HandedFlows } from '../../datapath/rules/handed-flows
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 export interface OwnFlowsOptions {
-  engine: Pick<Engine, 'reconcileLocal' | 'transfer'>
+  datapath: Pick<Datapath, 'reconcileLocal' | 'transfer'>
   sockets: SocketSource
   lists: SocketLists
   /** Socket filter for the local services; undefined while the node is not serving. */
@@ -55,7 +55,7 @@ export class OwnFlows {
     const taken = await this.take(listed)
     // Reconcile now, so that the flow count is correct at once and the services are known to have sockets even if these
     // close immediately.
-    this.#options.engine.reconcileLocal(listed)
+    this.#options.datapath.reconcileLocal(listed)
     this.areKnown = true
     if (isSteered) this.#told = new Set(scope.addresses)
     return taken
@@ -90,7 +90,7 @@ export class OwnFlows {
    */
   async take(listed: LocalSockets, sinceMs = this.#options.now(), address?: number): Promise<number> {
     const flows = flowsOfSockets(listed, this.#options.view().self.index, sinceMs, address)
-    const { taken } = await this.#options.engine.transfer.take(flows)
+    const { taken } = await this.#options.datapath.transfer.take(flows)
     return taken
   }
 }

@@ -6,7 +6,7 @@
  * again later.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowPage, pagesOf } from '../../datapath/rules/flow-query.ts'
@@ -24,7 +24,7 @@ const ANSWER_MS = 1_500
 const ASKED_SHARE = 0.1
 
 export interface SilentFlowsOptions {
-  engine: Pick<Engine, 'exportFlows' | 'state' | 'transfer'>
+  datapath: Pick<Datapath, 'exportFlows' | 'state' | 'transfer'>
   asking: Pick<Asking, 'ask'>
   view: () => Pick<HandoffView, 'idOf' | 'self'>
   /** Returns the ids of the live peers. */
@@ -47,10 +47,10 @@ export class SilentFlows {
 
   /** Scans for idle flows if a scan is due. Call it about once a second. Rejects on a datapath error. */
   async tick(): Promise<void> {
-    const { engine, now } = this.#options
+    const { datapath, now } = this.#options
     if (this.#isLooking || now() - this.#lookedMs < LOOK_EVERY_MS) return
     this.#lookedMs = now()
-    if (engine.state().flowsByMember.every((count) => count === 0)) return
+    if (datapath.state().flowsByMember.every((count) => count === 0)) return
     this.#isLooking = true
     try {
       await this.#look()
@@ -61,9 +61,9 @@ export class SilentFlows {
   }
 
   async #look(): Promise<void> {
-    const { engine, now } = this.#options
+    const { datapath, now } = this.#options
     const beforeMs = now() - SILENT_MS
-    for await (const page of pagesOf(engine, { protocol: PROTOCOL_TCP, active: true }, () => QUESTION_FLOWS_MAX)) {
+    for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => QUESTION_FLOWS_MAX)) {
       const silent = Array.from(page.client.keys()).filter((i) => page.seenMs[i]! < beforeMs)
       const byMember = Map.groupBy(silent, (i) => this.#memberOf(page, i))
       for (const [member, places] of byMember) if (member !== undefined) await this.#ask(member, page, places)
@@ -80,7 +80,7 @@ export class SilentFlows {
   }
 
   async #ask(id: string, page: FlowPage, places: readonly number[]): Promise<void> {
-    const { asking, engine, living, now } = this.#options
+    const { asking, datapath, living, now } = this.#options
     const sinceMs = now()
     const [first] = places
     const member: MemberNumber = { index: page.destination[first!]!, generation: page.generation[first!]! }
@@ -99,7 +99,7 @@ export class SilentFlows {
       for (const [to, i] of over.entries()) {
         ended.set([page.client[i]!, page.published[i]!, page.ports[i]!, 0], to * ENDED_WORDS)
       }
-      this.ended += await engine.transfer.end(ended, member, sinceMs)
+      this.ended += await datapath.transfer.end(ended, member, sinceMs)
     }
     const perSecond = ASKED_SHARE * asksPerSecond(living().length + 1)
     await sleep((places.length / perSecond) * 1_000, undefined, { ref: false })

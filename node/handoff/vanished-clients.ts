@@ -8,7 +8,7 @@
  * probes.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Engine } from '../../datapath/engine.ts'
+import type { Datapath } from '../../datapath/datapath.ts'
 import type { AskedConnection } from '../../datapath/linux/client-asker.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
@@ -42,7 +42,7 @@ interface Silence {
 }
 
 export interface VanishedClientsOptions {
-  engine: Pick<Engine, 'exportFlows'>
+  datapath: Pick<Datapath, 'exportFlows'>
   /** Returns this node's index. */
   self: () => number
   /** Returns the 16-byte IPv6 service address for an address number. */
@@ -104,9 +104,9 @@ export class VanishedClients {
   }
 
   async #askAll(): Promise<void> {
-    const { engine, self } = this.#options
+    const { datapath, self } = this.#options
     const filter = { protocol: PROTOCOL_TCP, destination: { index: self(), generation: 0 }, active: true } as const
-    for await (const page of pagesOf(engine, filter, () => PER_PAUSE)) {
+    for await (const page of pagesOf(datapath, filter, () => PER_PAUSE)) {
       for (let i = 0; i < page.client.length; i++) this.#askOne(page, i)
       if (page.client.length > 0) await sleep(PAUSE_MS)
     }

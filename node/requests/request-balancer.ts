@@ -77,7 +77,7 @@ export class RequestBalancer {
    * @returns the policy's views, adapted to placement by in-flight request counts
    */
   balance(picture: ClusterPicture, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
-    const { known, self, config, engine, nowMs } = picture
+    const { known, self, config, engine: datapath, nowMs } = picture
     if (this.#meter?.isClosed === true) return views
     this.#meter?.setSelf(self.index)
     if (this.#meter === undefined || this.#load === undefined) {
@@ -103,7 +103,7 @@ export class RequestBalancer {
     terms.forEach((one, i) => choice.setTerms(indices[i]!, one))
     const isPlacing = policy.name === 'above-average'
     const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
-    const refused = limitMs === undefined ? 0 : (engine.counters.drops['admission'] ?? 0)
+    const refused = limitMs === undefined ? 0 : (datapath.counters.drops['admission'] ?? 0)
     const refuseAbove = this.#admission.limit(reporting, cluster, limitMs, refused, nowMs)
     choice.setLimits(keepUpTo, refuseAbove)
     choice.setPlacing(isPlacing)

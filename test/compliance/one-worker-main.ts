@@ -4,10 +4,10 @@
  */
 import { execFileSync } from 'node:child_process'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { TunEngine } from '../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
-const engine = new TunEngine({
+const datapath = new WorkerDatapath({
   device: 'dpr0',
   links: [{ name: 'lo', ifindex: 1, mac: parseMac('00:00:00:00:00:00'), address: parseIpv4('127.0.0.1') }],
   flowTableEntries: 1_024,
@@ -15,7 +15,7 @@ const engine = new TunEngine({
   announce: { scheduleMs: [0], everyMs: 5_000 },
   workers: 3,
 })
-await engine.open()
+await datapath.open()
 const devices = execFileSync('ip', ['-o', 'link'], { encoding: 'utf8' })
-console.log(JSON.stringify({ workers: engine.workers(), hasDevice: devices.includes(' dpr0: ') }))
-await engine.close()
+console.log(JSON.stringify({ workers: datapath.workers(), hasDevice: devices.includes(' dpr0: ') }))
+await datapath.close()

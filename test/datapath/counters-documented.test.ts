@@ -7,7 +7,7 @@ import {
   COUNTER_NAMES,
   DROP,
   DROP_REASONS,
-  readEngineState,
+  readDatapathState,
   sharedCounters,
   sharedCountersBuffer,
 } from '../../datapath/counters.ts'
@@ -20,7 +20,7 @@ const state = () => {
   const shared = sharedCounters(sharedCountersBuffer())
   // Each counter gets a unique value that no sum of other counters can equal.
   for (const [i, name] of COUNTER_NAMES.entries()) shared.values[COUNTER[name]] = 1_000_000 + i
-  return readEngineState(shared)
+  return readDatapathState(shared)
 }
 
 /** Returns the datapath's samples in a scrape, formatted as `metric label value`. */

@@ -89,9 +89,9 @@ async function main(): Promise<number> {
   // The lab refuses words that are none of its own.
   const shape = { datapath, encryption } as Pick<LabSpec, 'datapath' | 'encryption'>
   const results = await runAll(scenarios, Number(repetitions), shape)
-  const engine = datapath === 'auto' ? '' : ` --datapath ${datapath}`
+  const activeDatapath = datapath === 'auto' ? '' : ` --datapath ${datapath}`
   const sealed = encryption === 'none' ? '' : ` --encryption ${encryption}`
-  const command = `npm run faults --${engine}${sealed}${only.map((name) => ` --only ${name}`).join('')}`
+  const command = `npm run faults --${activeDatapath}${sealed}${only.map((name) => ` --only ${name}`).join('')}`
   const markdown = markdownOf(results, command)
   console.log(markdown)
   if (out !== undefined) {

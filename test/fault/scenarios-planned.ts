@@ -81,13 +81,13 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       const { cluster } = stage
       const { datapath: usual } = await cluster.lab.status('h2')
       stage.afterwards(async () => cluster.configure('h2', undefined))
-      for (const engine of [usual === 'tun' ? 'bpf' : 'tun', usual]) {
-        cluster.configure('h2', { datapath: { engine } })
-        stage.mark(`the daemon of h2 is restarted with the ${engine} datapath`)
+      for (const activeDatapath of [usual === 'tun' ? 'bpf' : 'tun', usual]) {
+        cluster.configure('h2', { datapath: { engine: activeDatapath } })
+        stage.mark(`the daemon of h2 is restarted with the ${activeDatapath} datapath`)
         await cluster.restartDaemon('h2')
         await whole(stage)
         const { datapath } = await cluster.lab.status('h2')
-        stage.expect(datapath === engine, `it runs with ${datapath}`)
+        stage.expect(datapath === activeDatapath, `it runs with ${datapath}`)
       }
     },
   },

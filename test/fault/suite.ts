@@ -4,14 +4,14 @@
  * chaos`.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import type { EngineName } from '../../lab/spec.ts'
+import type { DatapathName } from '../../lab/spec.ts'
 import { FaultCluster } from './cluster.ts'
 import { runScenario } from './runner.ts'
 import type { Scenario } from './scenario.ts'
 
 const IDS_EACH = 100_000
 
-export function testFaults(datapath: EngineName, scenarios: readonly Scenario[]): void {
+export function testFaults(datapath: DatapathName, scenarios: readonly Scenario[]): void {
   const name = `fault${process.pid}`
   let cluster: FaultCluster | undefined
   let turn = 0

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { powerOff } from '../../lab/power.ts'
-import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, type EngineName } from '../../lab/spec.ts'
+import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, type DatapathName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
 import { GETS, sha256 } from './nginx.ts'
@@ -43,7 +43,7 @@ async function answers(lab: Lab, url: string): Promise<string[]> {
 
 const servedBy = (hosts: readonly string[], client: string): string[] => hosts.map((host) => `${host} ${client}`)
 
-it.each<EngineName>(['bpf', 'tun'])(
+it.each<DatapathName>(['bpf', 'tun'])(
   '%s: all nodes serve clients of one node IP, client IPs and files are preserved, and a host failure breaks only its own connections',
   async (datapath) => {
     const hosts = ['h1', 'h2', 'h3']

@@ -88,7 +88,7 @@ function provider(i: number): string {
 END`
 }
 
-async function startHost(i: number, engine: string, encryption: string, isSaid: boolean): Promise<void> {
+async function startHost(i: number, datapath: string, encryption: string, isSaid: boolean): Promise<void> {
   const home = join(directory, `h${i}`)
   mkdirSync(home)
   if (i > 1) copyFileSync(join(directory, 'h1', 'cluster.key'), join(home, 'cluster.key'))
@@ -98,7 +98,7 @@ async function startHost(i: number, engine: string, encryption: string, isSaid: 
   const what = ['--services', 'tcp/80', '--encryption', encryption]
   await runOk(at(`h${i}`, dpr!, 'init', '--dir', home, '--name', `h${i}`, ...where, ...what))
   const config = join(home, 'config.yaml')
-  writeFileSync(config, readFileSync(config, 'utf8').replace(/^ {2}engine: .*$/mu, `  engine: ${engine}`))
+  writeFileSync(config, readFileSync(config, 'utf8').replace(/^ {2}engine: .*$/mu, `  engine: ${datapath}`))
   const places = { DPR_STATE_DIRECTORY: join(home, 'state'), DPR_RUNTIME_DIRECTORY: join(home, 'run') }
   start(`h${i}`, telling(`h${i}`))
   start(`h${i}`, daemonCommand(config), { ...places, DPR_POLICY: 'ring' })
@@ -144,9 +144,9 @@ it.each([
   ['tun', 'none', true],
 ])(
   '%s, encryption %s, public address configured %s: all nodes serve clients of one node, and client IPs and files are preserved',
-  async (engine, encryption, isSaid) => {
+  async (datapath, encryption, isSaid) => {
     await build()
-    await startHost(1, engine, encryption, isSaid)
+    await startHost(1, datapath, encryption, isSaid)
     await eventually(
       'the first host',
       () => askFirst<StatusJson>('status'),
@@ -154,7 +154,7 @@ it.each([
     )
     start('client', [process.execPath, '-e', HOLDER])
     await goesOn()
-    for (const i of HOSTS.slice(1)) await startHost(i, engine, encryption, isSaid)
+    for (const i of HOSTS.slice(1)) await startHost(i, datapath, encryption, isSaid)
     await eventually(
       'three hosts that may serve each other’s clients',
       () => askFirst<PeerJson[]>('peers'),

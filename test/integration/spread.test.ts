@@ -8,7 +8,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { publishedBy, segmentName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { EngineName } from '../../lab/spec.ts'
+import type { DatapathName } from '../../lab/spec.ts'
 
 const NAME = `spread${process.pid}`
 const CONNECTIONS = 200
@@ -38,7 +38,7 @@ async function spread(...hosts: string[]): Promise<void> {
   )
 }
 
-describe.each<EngineName>(['bpf', 'tun'])('connections during ECMP rehashing, %s', (datapath) => {
+describe.each<DatapathName>(['bpf', 'tun'])('connections during ECMP rehashing, %s', (datapath) => {
   beforeAll(async () => {
     lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 4, policy: 'ring', family: 'both', datapath })
     await sh('router', 'sysctl -qw net.ipv4.fib_multipath_hash_policy=1 net.ipv6.fib_multipath_hash_policy=1')

@@ -1,6 +1,6 @@
 /** Test fixture: the cluster state of a serving node, with overridable fields. */
-import { MEMBERS_MAX, readEngineState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
-import type { EnginePaths, PathState } from '../../datapath/paths/path-states.ts'
+import { MEMBERS_MAX, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
+import type { DatapathPaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { VipOwners } from '../../node/addresses/vip-owners.ts'
 import type { IgnoredClaims } from '../../node/addresses/claims.ts'
@@ -47,7 +47,7 @@ export function found(
   generation = 1,
   nat: PathState = 'unknown',
   tunnelMtu = 1_400,
-): EnginePaths {
+): DatapathPaths {
   const figures = (state: PathState) => ({
     state,
     lastAnswerMs: state === 'unknown' ? 0 : 5_000,
@@ -84,7 +84,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     version: 1,
     unsure: false,
     lastExchangeAgeMs: 0,
-    engine: chosen.engine ?? readEngineState(sharedCounters(sharedCountersBuffer())),
+    engine: chosen.engine ?? readDatapathState(sharedCounters(sharedCountersBuffer())),
     config: { ...CONFIG, addressing, encryption, services, anycast },
     ranges: chosen.ranges ?? RANGES,
     own: { accepts: [], drained: false, announces: true, serves: true, isHeldBack: false, withheld: new Set() },

@@ -37,7 +37,7 @@ import {
 } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 import { type Direction, makeSparse, runCurl } from '../../load/tools.ts'
 
 const LINK_MBIT = 1_000
@@ -58,7 +58,7 @@ interface Group {
   rows: readonly BulkRow[]
 }
 
-const GROUPS: Readonly<Record<EngineName, readonly Group[]>> = {
+const GROUPS: Readonly<Record<DatapathName, readonly Group[]>> = {
   tun: [
     {
       linkMbit: LINK_MBIT,

@@ -8,7 +8,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { counting, type EngineCounts, inLab } from '../labs.ts'
+import { counting, type DatapathCounts, inLab } from '../labs.ts'
 import { type BenchResult, count, inTurns, pauseRun, RATIO_COLUMNS, ratioRow, type RunContext } from '../tables.ts'
 import { endProxy } from './proxies.ts'
 import type { Lab } from '../../lab.ts'
@@ -41,7 +41,7 @@ interface Load {
 }
 
 interface Run extends Load {
-  h1: EngineCounts
+  h1: DatapathCounts
 }
 
 export async function benchDatagrams(context: RunContext, service: DatagramService): Promise<BenchResult> {
@@ -106,7 +106,7 @@ async function measure(context: RunContext, lab: Lab, service: DatagramService):
 type Way = 'through' | 'proxied' | 'direct'
 
 /** Reasons why packets did not go the way that is claimed; empty if they did. */
-function wayProblems(way: Way, { flowsLocal, flowsRedirected }: EngineCounts): string[] {
+function wayProblems(way: Way, { flowsLocal, flowsRedirected }: DatapathCounts): string[] {
   if (flowsLocal > 0) return [`h1 served ${flowsLocal} flows locally`]
   if (way === 'through') return flowsRedirected === 0 ? ['h1 redirected no flows'] : []
   return flowsRedirected === 0 ? [] : [`${flowsRedirected} flows went through h1's datapath`]

@@ -2,7 +2,7 @@
  * Runs wrk against a two-node lab and validates each run. The datapath counters must show that traffic took the
  * expected path, and wrk must report no errors. The checks are pure functions with unit tests.
  */
-import { type BothCounts, counting, type EngineCounts } from '../labs.ts'
+import { type BothCounts, counting, type DatapathCounts } from '../labs.ts'
 import { count, inTurns, ratioRow, type Row, type RunContext } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { CONNECTIONS, runWrk, type WrkResult } from '../../load/tools.ts'
@@ -96,7 +96,7 @@ export function runProblems(way: GetWay, connectionPerGet: boolean, run: Checked
     if (!holds) problems.push(otherwise)
   }
   if (way === 'direct') {
-    const packets = enginePackets(h1) + enginePackets(h2)
+    const packets = datapathPackets(h1) + datapathPackets(h2)
     must(packets === 0, `${packets} packets of a direct run went through a datapath`)
     return problems
   }
@@ -105,11 +105,11 @@ export function runProblems(way: GetWay, connectionPerGet: boolean, run: Checked
     must(h1.flowsLocal >= flows, `${h1.flowsLocal} flows stayed on h1, not ${flows}`)
     must(h1.packetsLocal >= wrk.requests, `${h1.packetsLocal} packets stayed on h1 for ${wrk.requests} requests`)
     must(h1.flowsRedirected === 0, `${h1.flowsRedirected} flows were redirected`)
-    must(enginePackets(h2) === 0, `${enginePackets(h2)} packets reached h2's datapath`)
+    must(datapathPackets(h2) === 0, `${datapathPackets(h2)} packets reached h2's datapath`)
     return problems
   }
   if (way === 'hop') {
-    must(enginePackets(h1) === 0, `h1's datapath saw ${enginePackets(h1)} packets meant for the bare hop`)
+    must(datapathPackets(h1) === 0, `h1's datapath saw ${datapathPackets(h1)} packets meant for the bare hop`)
     must(h2.flowsReceived >= flows, `h2 received ${h2.flowsReceived} flows via the bare hop, not ${flows}`)
     must(h2.packetsLocal >= wrk.requests, `${h2.packetsLocal} packets arrived at h2 for ${wrk.requests} requests`)
     return problems
@@ -142,7 +142,7 @@ const PASSED_SHARE_MAX = 0.001
 export function bpfProblems(counts: BothCounts): string[] {
   return (['h1', 'h2'] as const).flatMap((host) => {
     const one = counts[host]
-    const packets = enginePackets(one)
+    const packets = datapathPackets(one)
     const most = Math.max(PASSED_MAX, packets * PASSED_SHARE_MAX)
     const slow = packets - one.packetsBypassed
     return [
@@ -152,6 +152,6 @@ export function bpfProblems(counts: BothCounts): string[] {
   })
 }
 
-function enginePackets({ packetsLocal, packetsMac, packetsIpip }: EngineCounts): number {
+function datapathPackets({ packetsLocal, packetsMac, packetsIpip }: DatapathCounts): number {
   return packetsLocal + packetsMac + packetsIpip
 }

@@ -13,7 +13,7 @@ import { median, summarize } from '../statistics.ts'
 import { type BenchResult, count, inTurns, type Row, type RunContext, summaryCells } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 import { type AbResult, runAb } from '../../load/tools.ts'
 
 const MODES = ['mac', 'ipip'] as const
@@ -26,7 +26,7 @@ const PERCENTILES = [
 ]
 
 interface LatencyRaw {
-  datapath: EngineName
+  datapath: DatapathName
   mode: Mode
   through: LatencyRun[]
   direct: LatencyRun[]

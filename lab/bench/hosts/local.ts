@@ -2,9 +2,9 @@
  * Measures the CPU overhead of the eBPF datapath on a node that redirects nothing, at 10,000 GET/s. The overhead has
  * two parts. The daemon's CPU time above idle comes from the scheduler, in alternating runs with and without clients.
  * The eBPF program runs during packet reception, so the scheduler charges its time to arbitrary processes. That part is
- * therefore computed as the packet count times the per-packet time of a test run (engine/program-runs.ts).
+ * therefore computed as the packet count times the per-packet time of a test run (datapath/program-runs.ts).
  */
-import { ProgramRuns } from '../engine/program-runs.ts'
+import { ProgramRuns } from '../datapath/program-runs.ts'
 import { bpfProblems, runProblems } from './gets.ts'
 import { cpuBetween, readCpu } from '../kernel-counts.ts'
 import { counting, inLab } from '../labs.ts'

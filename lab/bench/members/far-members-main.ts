@@ -38,7 +38,7 @@ const verify = cachedVerifier()
 const readRecord = cachedReader([])
 /** Node address of the member whose work is being done. */
 const own = new AsyncLocalStorage<string>()
-const members: { address: string; membership: Membership; engine: FarEngine; version: number }[] = []
+const members: { address: string; membership: Membership; datapath: FarEngine; version: number }[] = []
 let out = -1
 
 async function startOne({ index, address, published }: FarMember, message: ToFarMembers & { type: 'start' }) {
@@ -68,8 +68,8 @@ async function startOne({ index, address, published }: FarMember, message: ToFar
   }
   const membership = await own.run(address, () => createMembership(options))
   await own.run(address, () => membership.start())
-  const engine = new FarEngine(address, sipKey(keys.probeKeys[0]!), out)
-  members.push({ address, membership, engine, version: -1 })
+  const datapath = new FarEngine(address, sipKey(keys.probeKeys[0]!), out)
+  members.push({ address, membership, datapath, version: -1 })
 }
 
 /**
@@ -96,9 +96,9 @@ function look(): void {
   const nowMs = libc.boottimeMs()
   for (const one of members) {
     const version = one.membership.version()
-    if (version !== one.version) one.engine.follow(one.membership.members(), nowMs)
+    if (version !== one.version) one.datapath.follow(one.membership.members(), nowMs)
     one.version = version
-    one.engine.tick(nowMs)
+    one.datapath.tick(nowMs)
   }
 }
 
@@ -111,7 +111,7 @@ async function answer(message: ToFarMembers): Promise<FromFarMembers> {
   return {
     type: 'report',
     fewestAlive: Math.min(...views),
-    closed: members.reduce((n, { engine }) => n + engine.closed, 0),
+    closed: members.reduce((n, { datapath }) => n + datapath.closed, 0),
   }
 }
 

@@ -2,7 +2,7 @@
 import type { Point } from './measure.ts'
 import { type Configuration, HOST_CAPACITY, SATURATED_RATE, SATURATED_USERS, scaled, TWO_HOSTS } from './plan.ts'
 import { median } from '../statistics.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 
 /** Smallest share of the requested GET/s that counts as keeping up; the paper's figure of delays leaves out what is below. */
 const KEPT_UP = 0.97
@@ -10,7 +10,7 @@ const KEPT_UP = 0.97
 /** Points of one curve without problems, in the order of their load. */
 export function curveOf(
   points: readonly Point[],
-  engine: EngineName | null,
+  datapath: DatapathName | null,
   configuration: Configuration,
   kind: 'get' | 'surge',
 ): Point[] {
@@ -18,7 +18,7 @@ export function curveOf(
     .filter(
       ({ cell, problems }) =>
         problems.length === 0 &&
-        cell.engine === engine &&
+        cell.engine === datapath &&
         cell.load.kind === kind &&
         cell.configuration.name === configuration.name,
     )
@@ -40,11 +40,11 @@ export function keptUp({ achievedPerS, requestedPerS }: Point): boolean {
  */
 export function saturation(
   points: readonly Point[],
-  engine: EngineName,
+  datapath: DatapathName,
   configuration: Configuration,
 ): number | undefined {
   const baseline = new Map(curveOf(points, null, TWO_HOSTS, 'get').map((point) => [loadOf(point), point.achievedPerS]))
-  const ratios = curveOf(points, engine, configuration, 'get').flatMap((point) => {
+  const ratios = curveOf(points, datapath, configuration, 'get').flatMap((point) => {
     const reference = baseline.get(loadOf(point))
     return loadOf(point) < SATURATED_RATE || reference === undefined ? [] : [point.achievedPerS / reference]
   })
@@ -54,10 +54,12 @@ export function saturation(
 /** Mean achieved GET/s where saturation has set in, as the paper took its peaks. */
 export function peak(
   points: readonly Point[],
-  engine: EngineName | null,
+  datapath: DatapathName | null,
   configuration: Configuration,
 ): number | undefined {
-  const saturated = curveOf(points, engine, configuration, 'surge').filter((point) => loadOf(point) >= SATURATED_USERS)
+  const saturated = curveOf(points, datapath, configuration, 'surge').filter(
+    (point) => loadOf(point) >= SATURATED_USERS,
+  )
   if (saturated.length === 0) return undefined
   return saturated.reduce((sum, { achievedPerS }) => sum + achievedPerS, 0) / saturated.length
 }
@@ -65,10 +67,10 @@ export function peak(
 /** Peak ÷ that of one host without DPR, times the number of servers. */
 export function speedup(
   points: readonly Point[],
-  engine: EngineName,
+  datapath: DatapathName,
   configuration: Configuration,
 ): number | undefined {
-  const [ours, single] = [peak(points, engine, configuration), peak(points, null, scaled(null, 1))]
+  const [ours, single] = [peak(points, datapath, configuration), peak(points, null, scaled(null, 1))]
   return ours === undefined || single === undefined ? undefined : ours / (single * configuration.servers)
 }
 
@@ -78,10 +80,10 @@ export function speedup(
  */
 export function processorShare(
   points: readonly Point[],
-  engine: EngineName,
+  datapath: DatapathName,
   configuration: Configuration,
 ): number | undefined {
-  const saturated = curveOf(points, engine, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
+  const saturated = curveOf(points, datapath, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
   if (saturated.length === 0) return undefined
   const msPerGet = 1_000 / HOST_CAPACITY.getsPerSecond
   return median(saturated.map(({ daemonMsPerGet }) => daemonMsPerGet)) / msPerGet

@@ -5,7 +5,7 @@
  * router, with two to five servers and a fixed user population. The paper measured only round robin over all hosts. The
  * policy that it proposes, redirecting only above the average load, is also measured here.
  */
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 import type { PolicyName } from '../../../policy/types.ts'
 
 export interface Configuration {
@@ -70,7 +70,7 @@ export const PAPER = {
 /** One point of one curve. */
 export interface Cell {
   /** Engine of the hosts; null: without DPR. */
-  readonly engine: EngineName | null
+  readonly engine: DatapathName | null
   readonly configuration: Configuration
   readonly load: Load
   /** Time that is measured, after the warm-up. */
@@ -81,7 +81,7 @@ export interface Cell {
 type Load = { readonly kind: 'get'; readonly rate: number } | { readonly kind: 'surge'; readonly users: number }
 
 export interface LabPlan {
-  readonly engine: EngineName | null
+  readonly engine: DatapathName | null
   readonly hosts: number
   readonly cells: readonly Cell[]
 }
@@ -119,9 +119,9 @@ export const LAB_SECONDS = 9
 const CELL_OVERHEAD_SECONDS = 1.2
 
 /** Plan in which no cluster is built twice: one lab after the other, and in each all points that need a lab like it. */
-export function planOf(engines: readonly EngineName[], pace: Pace): LabPlan[] {
-  const cells = [...overhead(engines, pace), ...scalability(engines, pace)]
-  const labs = new Map<string, { engine: EngineName | null; hosts: number; cells: Cell[] }>()
+export function planOf(datapaths: readonly DatapathName[], pace: Pace): LabPlan[] {
+  const cells = [...overhead(datapaths, pace), ...scalability(datapaths, pace)]
+  const labs = new Map<string, { engine: DatapathName | null; hosts: number; cells: Cell[] }>()
   for (const cell of cells) {
     // A host without DPR is not disturbed by others that nobody asks: all baselines share a lab.
     const hosts = cell.engine === null ? TWO_HOSTS.servers : hostsOf(cell.configuration)
@@ -134,10 +134,10 @@ export function planOf(engines: readonly EngineName[], pace: Pace): LabPlan[] {
 }
 
 /** Points of section 4.1. */
-function overhead(engines: readonly EngineName[], { rates, seconds, saturatedSeconds }: Pace): Cell[] {
-  const curve = (engine: EngineName | null, configuration: Configuration, share = 1): Cell[] =>
+function overhead(datapaths: readonly DatapathName[], { rates, seconds, saturatedSeconds }: Pace): Cell[] {
+  const curve = (datapath: DatapathName | null, configuration: Configuration, share = 1): Cell[] =>
     rates.map((rate) => ({
-      engine,
+      engine: datapath,
       configuration,
       load: { kind: 'get', rate: rate * share },
       seconds: rate < SATURATED_RATE ? seconds : saturatedSeconds,
@@ -145,23 +145,23 @@ function overhead(engines: readonly EngineName[], { rates, seconds, saturatedSec
   return [
     ...curve(null, ONE_HOST, 1 / 2),
     ...curve(null, TWO_HOSTS),
-    ...engines.flatMap((engine) => THROUGH_DPR.flatMap((configuration) => curve(engine, configuration))),
+    ...datapaths.flatMap((datapath) => THROUGH_DPR.flatMap((configuration) => curve(datapath, configuration))),
   ]
 }
 
 /** Points of section 4.2. */
-function scalability(engines: readonly EngineName[], { users, sizes, seconds, saturatedSeconds }: Pace): Cell[] {
-  const curve = (engine: EngineName | null, configuration: Configuration): Cell[] =>
+function scalability(datapaths: readonly DatapathName[], { users, sizes, seconds, saturatedSeconds }: Pace): Cell[] {
+  const curve = (datapath: DatapathName | null, configuration: Configuration): Cell[] =>
     users.map((each) => ({
-      engine,
+      engine: datapath,
       configuration,
       load: { kind: 'surge', users: each },
       seconds: each < SATURATED_USERS ? seconds : saturatedSeconds,
     }))
   return [
     ...curve(null, scaled(null, 1)),
-    ...engines.flatMap((engine) =>
-      sizes.flatMap((servers) => SCALING_POLICIES.flatMap((policy) => curve(engine, scaled(policy, servers)))),
+    ...datapaths.flatMap((datapath) =>
+      sizes.flatMap((servers) => SCALING_POLICIES.flatMap((policy) => curve(datapath, scaled(policy, servers)))),
     ),
   ]
 }

@@ -16,7 +16,7 @@ import {
   THROUGH_DPR,
   TWO_HOSTS,
 } from './plan.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 import type { ChartLine, Panel } from '../../charts/draw.ts'
 
 const BASELINE = PAPER.saturation[TWO_HOSTS.name]!
@@ -28,9 +28,9 @@ interface Target {
   readonly measured: (points: readonly Point[]) => number | undefined
 }
 
-export function reportOf(points: readonly Point[], engines: readonly EngineName[]): Report {
-  const targets = engines.flatMap(targetsOf)
-  const [figure2, figure3, figure4, figure5] = picturesOf(points, engines)
+export function reportOf(points: readonly Point[], datapaths: readonly DatapathName[]): Report {
+  const targets = datapaths.flatMap(targetsOf)
+  const [figure2, figure3, figure4, figure5] = picturesOf(points, datapaths)
   return {
     title: 'Reproduction of the experiments in the DPR paper',
     summary: targets.map((target) => {
@@ -49,8 +49,8 @@ export function reportOf(points: readonly Point[], engines: readonly EngineName[
           }),
         },
       },
-      { ...overhead(points, engines), figures: [figure2!, figure3!] },
-      { ...scalability(points, engines), figures: [figure4!, figure5!] },
+      { ...overhead(points, datapaths), figures: [figure2!, figure3!] },
+      { ...scalability(points, datapaths), figures: [figure4!, figure5!] },
       limits(),
       ...refused(points),
     ],
@@ -58,21 +58,21 @@ export function reportOf(points: readonly Point[], engines: readonly EngineName[
   }
 }
 
-function targetsOf(engine: EngineName): Target[] {
-  const stateful = engine === 'bpf' ? 0.98 : 0.95
+function targetsOf(datapath: DatapathName): Target[] {
+  const stateful = datapath === 'bpf' ? 0.98 : 0.95
   const ofPaper = (name: string): string => (PAPER.saturation[name]! / BASELINE).toFixed(3)
   return [
     ...THROUGH_DPR.filter(({ policy }) => policy === 'ring' || policy === 'hash').map((configuration): Target => ({
-      what: `${engine}: saturation, ${configuration.name} ÷ ${TWO_HOSTS.name}`,
+      what: `${datapath}: saturation, ${configuration.name} ÷ ${TWO_HOSTS.name}`,
       paper: ofPaper(configuration.name),
       atLeast: configuration.name === STATELESS ? 0.98 : stateful,
-      measured: (points) => saturation(points, engine, configuration),
+      measured: (points) => saturation(points, datapath, configuration),
     })),
     ...(['ring', 'above-average'] as const).map((policy): Target => ({
-      what: `${engine}: peak of 5 hosts with ${policy} ÷ ideal`,
+      what: `${datapath}: peak of 5 hosts with ${policy} ÷ ideal`,
       paper: 'about 1',
       atLeast: 0.98,
-      measured: (points) => speedup(points, engine, scaled(policy, 5)),
+      measured: (points) => speedup(points, datapath, scaled(policy, 5)),
     })),
   ]
 }
@@ -83,9 +83,9 @@ function judged({ measured, atLeast }: Target, points: readonly Point[]): { valu
   return { value: ratio(value), verdict: value >= atLeast ? 'met' : 'missed' }
 }
 
-function overhead(points: readonly Point[], engines: readonly EngineName[]): Section {
-  const perSecond = (engine: EngineName | null, configuration: (typeof THROUGH_DPR)[number]): string => {
-    const found = curveOf(points, engine, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
+function overhead(points: readonly Point[], datapaths: readonly DatapathName[]): Section {
+  const perSecond = (datapath: DatapathName | null, configuration: (typeof THROUGH_DPR)[number]): string => {
+    const found = curveOf(points, datapath, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
     const sum = found.reduce((total, { achievedPerS }) => total + achievedPerS, 0)
     return found.length === 0 ? 'no result' : (sum / found.length).toFixed(1)
   }
@@ -103,20 +103,25 @@ function overhead(points: readonly Point[], engines: readonly EngineName[]): Sec
         '',
         'paper, GET/s',
         '÷ 2-Host',
-        ...engines.flatMap((engine) => [`${engine}, GET/s`, '÷ 2-Host', 'redirected', 'CPU']),
+        ...datapaths.flatMap((datapath) => [`${datapath}, GET/s`, '÷ 2-Host', 'redirected', 'CPU']),
       ],
       rows: [
-        [TWO_HOSTS.name, String(BASELINE), '1', ...engines.flatMap(() => [perSecond(null, TWO_HOSTS), '1', '–', '–'])],
+        [
+          TWO_HOSTS.name,
+          String(BASELINE),
+          '1',
+          ...datapaths.flatMap(() => [perSecond(null, TWO_HOSTS), '1', '–', '–']),
+        ],
         ...THROUGH_DPR.map((configuration) => {
           const paper = PAPER.saturation[configuration.name]
-          const cells = engines.flatMap((engine) => {
+          const cells = datapaths.flatMap((datapath) => {
             const [share, processor] = [
-              saturation(points, engine, configuration),
-              processorShare(points, engine, configuration),
+              saturation(points, datapath, configuration),
+              processorShare(points, datapath, configuration),
             ]
-            const redirected = curveOf(points, engine, configuration, 'get').at(-1)?.redirected
+            const redirected = curveOf(points, datapath, configuration, 'get').at(-1)?.redirected
             return [
-              perSecond(engine, configuration),
+              perSecond(datapath, configuration),
               shown(share, ratio),
               shown(redirected, percent),
               shown(processor, percent),
@@ -130,7 +135,7 @@ function overhead(points: readonly Point[], engines: readonly EngineName[]): Sec
   }
 }
 
-function scalability(points: readonly Point[], engines: readonly EngineName[]): Section {
+function scalability(points: readonly Point[], datapaths: readonly DatapathName[]): Section {
   return {
     title: 'Scalability (section 4.2)',
     text: [
@@ -144,10 +149,10 @@ function scalability(points: readonly Point[], engines: readonly EngineName[]): 
       rows: [
         ['paper: DPR', ...SIZES.map(() => 'about 1')],
         ['paper: centralized', ...SIZES.map((size) => shown(PAPER.centralized[size], ratio, 'about 1'))],
-        ...engines.flatMap((engine) =>
+        ...datapaths.flatMap((datapath) =>
           SCALING_POLICIES.map((policy) => [
-            `${engine}: ${policy === 'router' ? 'centralized' : `DPR, ${policy}`}`,
-            ...SIZES.map((size) => shown(speedup(points, engine, scaled(policy, size)), ratio)),
+            `${datapath}: ${policy === 'router' ? 'centralized' : `DPR, ${policy}`}`,
+            ...SIZES.map((size) => shown(speedup(points, datapath, scaled(policy, size)), ratio)),
           ]),
         ),
       ],
@@ -209,56 +214,59 @@ function percent(share: number): string {
 type Points = [number, number][]
 
 /** The paper’s figures 2 to 5, with our figures in them: one panel for each engine. */
-function picturesOf(points: readonly Point[], engines: readonly EngineName[]): Figure[] {
-  const each = (draw: (engine: EngineName) => Panel): Panel[] => engines.map(draw)
+function picturesOf(points: readonly Point[], datapaths: readonly DatapathName[]): Figure[] {
+  const each = (draw: (datapath: DatapathName) => Panel): Panel[] => datapaths.map(draw)
   return [
     {
       file: 'figure-2',
       caption: 'Throughput of DPR variants (figure 2 in the paper): achieved rate against requested rate.',
-      panels: each((engine) => throughput(points, engine)),
+      panels: each((datapath) => throughput(points, datapath)),
     },
     {
       file: 'figure-3',
       caption:
         'Request delay of DPR variants (figure 3): mean response time at loads below saturation. A GET occupies ' +
         `a worker for ${HOST_CAPACITY.workMs} ms on average.`,
-      panels: each((engine) => delay(points, engine)),
+      panels: each((datapath) => delay(points, datapath)),
     },
     {
       file: 'figure-4',
       caption: 'Throughput against user equivalents per server (figure 4), for DPR and a centralized router.',
-      panels: engines.flatMap((engine) => [growth(points, engine, 'ring'), growth(points, engine, 'above-average')]),
+      panels: datapaths.flatMap((datapath) => [
+        growth(points, datapath, 'ring'),
+        growth(points, datapath, 'above-average'),
+      ]),
     },
     {
       file: 'figure-5',
       caption:
         'Peak throughput against the number of servers (figure 5), compared with the ideal and with the ' +
         'results in the paper.',
-      panels: each((engine) => peakThroughput(points, engine)),
+      panels: each((datapath) => peakThroughput(points, datapath)),
     },
   ]
 }
 
-function throughput(points: readonly Point[], engine: EngineName): Panel {
-  const curve = (from: EngineName | null, configuration: Configuration): ChartLine =>
+function throughput(points: readonly Point[], datapath: DatapathName): Panel {
+  const curve = (from: DatapathName | null, configuration: Configuration): ChartLine =>
     line(
       configuration.name,
       curveOf(points, from, configuration, 'get').map((point) => [loadOf(point), point.achievedPerS]),
     )
   return {
-    title: `Throughput, ${engine} datapath`,
+    title: `Throughput, ${datapath} datapath`,
     x: { name: 'requested GET/s', min: 0 },
     y: { name: 'achieved GET/s', min: 0 },
     lines: [
       reference(curve(null, ONE_HOST)),
       reference(curve(null, TWO_HOSTS)),
-      ...THROUGH_DPR.map((one) => curve(engine, one)),
+      ...THROUGH_DPR.map((one) => curve(datapath, one)),
     ],
   }
 }
 
-function delay(points: readonly Point[], engine: EngineName): Panel {
-  const curve = (from: EngineName | null, configuration: Configuration): ChartLine => {
+function delay(points: readonly Point[], datapath: DatapathName): Panel {
+  const curve = (from: DatapathName | null, configuration: Configuration): ChartLine => {
     const kept = curveOf(points, from, configuration, 'get').filter(keptUp)
     return line(
       configuration.name,
@@ -266,20 +274,20 @@ function delay(points: readonly Point[], engine: EngineName): Panel {
     )
   }
   return {
-    title: `Delay, ${engine} datapath`,
+    title: `Delay, ${datapath} datapath`,
     x: { name: 'achieved GET/s', min: 0 },
     y: { name: 'ms per GET', min: 0 },
     lines: [
       reference(curve(null, ONE_HOST)),
       reference(curve(null, TWO_HOSTS)),
-      ...THROUGH_DPR.map((one) => curve(engine, one)),
+      ...THROUGH_DPR.map((one) => curve(datapath, one)),
     ],
   }
 }
 
-function growth(points: readonly Point[], engine: EngineName, policy: 'ring' | 'above-average'): Panel {
+function growth(points: readonly Point[], datapath: DatapathName, policy: 'ring' | 'above-average'): Panel {
   const curve = (configuration: Configuration, dashed: boolean): ChartLine => {
-    const found = curveOf(points, engine, configuration, 'surge')
+    const found = curveOf(points, datapath, configuration, 'surge')
     return {
       ...line(
         configuration.name,
@@ -291,19 +299,19 @@ function growth(points: readonly Point[], engine: EngineName, policy: 'ring' | '
   const drawn = (which: 'ring' | 'above-average' | 'router', dashed: boolean): ChartLine[] =>
     SIZES.map((servers) => curve(scaled(which, servers), dashed)).filter(({ points: found }) => found.length > 0)
   return {
-    title: `DPR (${policy}) and centralized, ${engine} datapath`,
+    title: `DPR (${policy}) and centralized, ${datapath} datapath`,
     x: { name: 'user equivalents per server', min: 0 },
     y: { name: 'GET/s', min: 0 },
     lines: [...drawn(policy, false), ...drawn('router', true)],
   }
 }
 
-function peakThroughput(points: readonly Point[], engine: EngineName): Panel {
+function peakThroughput(points: readonly Point[], datapath: DatapathName): Panel {
   const single = peak(points, null, scaled(null, 1))
   const sizes = [1, ...SIZES]
   const measured = SCALING_POLICIES.map((policy) => {
     const peaks = SIZES.flatMap((servers): Points => {
-      const value = peak(points, engine, scaled(policy, servers))
+      const value = peak(points, datapath, scaled(policy, servers))
       return value === undefined ? [] : [[servers, value]]
     })
     return line(policy === 'router' ? 'Centralized' : `DPR, ${policy}`, peaks)
@@ -316,7 +324,7 @@ function peakThroughput(points: readonly Point[], engine: EngineName): Panel {
           return factor === undefined ? [] : [[servers, single * servers * factor]]
         })
   return {
-    title: `Peak throughput, ${engine} datapath`,
+    title: `Peak throughput, ${datapath} datapath`,
     x: { name: 'servers', min: 1 },
     y: { name: 'GET/s', min: 0 },
     lines: [

@@ -15,10 +15,10 @@ import {
 import { reportOf } from './report.ts'
 import type { Report } from '../report.ts'
 import type { BenchContext } from '../run-bench.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 
 interface PaperOptions {
-  readonly datapaths: readonly EngineName[]
+  readonly datapaths: readonly DatapathName[]
 }
 
 export async function runPaper({ datapaths }: PaperOptions, context: BenchContext): Promise<Report> {
@@ -49,24 +49,24 @@ async function measureLab(plan: LabPlan, context: BenchContext): Promise<Point[]
   })
 }
 
-function describe({ engine, configuration, load }: Cell): string {
+function describe({ engine: datapath, configuration, load }: Cell): string {
   const asked = load.kind === 'get' ? `${load.rate} GET/s` : `${load.users} users per server`
-  return `${engine ?? 'no DPR'}: ${configuration.name}, ${asked}`
+  return `${datapath ?? 'no DPR'}: ${configuration.name}, ${asked}`
 }
 
 /** Flows at which a host is full: what its workers and a queue of some hundred milliseconds hold. */
 const FULL_AT = 64
 
 /** The cluster that many points are measured on. */
-function clusterOf({ engine, hosts }: LabPlan, { signal, lab: name, progress }: BenchContext) {
+function clusterOf({ engine: datapath, hosts }: LabPlan, { signal, lab: name, progress }: BenchContext) {
   return {
     name,
     segments: 1,
     hostsPerSegment: hosts,
-    daemons: engine !== null,
+    daemons: datapath !== null,
     fullAt: FULL_AT,
     capacity: { workers: HOST_CAPACITY.workers },
-    ...(engine === null ? {} : { datapath: engine }),
+    ...(datapath === null ? {} : { datapath }),
     signal,
     progress: (line: string) => progress.say(line),
   }

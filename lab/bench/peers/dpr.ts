@@ -138,7 +138,7 @@ export function dprProblems(
   counts: DprCounts,
   connections: number,
   policy: PolicyName,
-  engine: StatusJson['datapath'],
+  datapath: StatusJson['datapath'],
 ): string[] {
   const problems: string[] = []
   const flows = counts.local + counts.redirected
@@ -148,7 +148,7 @@ export function dprProblems(
     problems.push(`${Math.round(share * 100)} % of all connections were redirected, not two thirds`)
   }
   const slow = counts.packets - counts.bypassed
-  if (engine === 'bpf' && slow > Math.max(SLOW_MAX, counts.packets * SLOW_SHARE_MAX)) {
+  if (datapath === 'bpf' && slow > Math.max(SLOW_MAX, counts.packets * SLOW_SHARE_MAX)) {
     problems.push(`${slow} of ${counts.packets} packets were handled in user space instead of in eBPF`)
   }
   return problems

@@ -9,11 +9,11 @@ import { DirectSetup, SERVERS, serversOf, type Setup } from './setup.ts'
 import type { BenchContext } from '../run-bench.ts'
 import { LabError } from '../../errors.ts'
 import type { Lab } from '../../lab.ts'
-import { type EngineName, labHosts, labSpec, type LabSpecOptions, SERVICE_PORT } from '../../spec.ts'
+import { type DatapathName, labHosts, labSpec, type LabSpecOptions, SERVICE_PORT } from '../../spec.ts'
 import { labDown, labUp } from '../../up.ts'
 
 /** Balancers in front of the servers, or an engine of DPR on them. */
-export type Ground = EngineName | 'balancers'
+export type Ground = DatapathName | 'balancers'
 
 const SERVERS_MS = 30_000
 /** Services with a check as HAProxy does it: whether the server accepts a connection. */

@@ -56,9 +56,9 @@ export function deathSeconds({ watchSeconds }: Plan): number {
 /** Setups without DPR: direct and three balancers; IPVS takes no time where it is absent, and the estimate does not know. */
 const WITHOUT_DPR = 4
 /** Duration of all measurements. If labs see deaths all at once, the longest counts, which is that of the balancers. */
-export function estimatedSeconds(plan: Plan, engines: number): number {
-  const setups = WITHOUT_DPR + 2 * engines
-  const speed = LAB_SECONDS * (1 + engines) + setups * (LOOK_SECONDS + plan.rounds * visitSeconds(plan))
-  const deaths = LAB_SECONDS * (1 + engines) + plan.deaths.length * (WITHOUT_DPR - 1 + engines) * deathSeconds(plan)
-  return speed + deaths / (plan.atOnce ? 1 + engines : 1)
+export function estimatedSeconds(plan: Plan, datapaths: number): number {
+  const setups = WITHOUT_DPR + 2 * datapaths
+  const speed = LAB_SECONDS * (1 + datapaths) + setups * (LOOK_SECONDS + plan.rounds * visitSeconds(plan))
+  const deaths = LAB_SECONDS * (1 + datapaths) + plan.deaths.length * (WITHOUT_DPR - 1 + datapaths) * deathSeconds(plan)
+  return speed + deaths / (plan.atOnce ? 1 + datapaths : 1)
 }

@@ -11,11 +11,11 @@ import type { Report } from '../report.ts'
 import type { BenchContext } from '../run-bench.ts'
 import { isInstalled, run } from '../../command.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
-import type { EngineName } from '../../spec.ts'
+import type { DatapathName } from '../../spec.ts'
 
 interface PeersOptions {
   /** Engines of DPR that take part. */
-  readonly datapaths: readonly EngineName[]
+  readonly datapaths: readonly DatapathName[]
 }
 
 export async function runPeers({ datapaths }: PeersOptions, context: BenchContext): Promise<Report> {

@@ -92,10 +92,15 @@ it('compiles reproducibly in any directory and rebuilds only what has changed', 
   expect(before.size).toBeGreaterThan(1)
   expect(objectsOf(there)).toEqual(before)
 
-  const [bypass, engine] = ['bypass.bpf.o', 'dpr.bpf.o'].map((name) => join(here, name))
+  const [bypass, datapath] = ['bypass.bpf.o', 'dpr.bpf.o'].map((name) => join(here, name))
   const loadBoth = () => {
     loadObject({ path: bypass!, programs: ['dpr_bypass'], maps: [] }).close()
-    loadObject({ path: engine!, programs: ['dpr_tc'], maps: [], entries: { flows: 1, openings: 1, lanes: 1 } }).close()
+    loadObject({
+      path: datapath!,
+      programs: ['dpr_tc'],
+      maps: [],
+      entries: { flows: 1, openings: 1, lanes: 1 },
+    }).close()
   }
   loadBoth()
   // The changed file is read by the engine's programs only.

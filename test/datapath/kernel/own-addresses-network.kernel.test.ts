@@ -8,8 +8,8 @@
 import { execFileSync } from 'node:child_process'
 import { createServer, type Server } from 'node:net'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { readEngineState } from '../../../datapath/counters.ts'
-import type { EngineCounters } from '../../../datapath/engine.ts'
+import { readDatapathState } from '../../../datapath/counters.ts'
+import type { DatapathCounters } from '../../../datapath/datapath.ts'
 import { removeReplies, replyPlace } from '../../../datapath/kernel/classifier.ts'
 import { filterProgram, putFilter } from '../../../datapath/kernel/tc-filter.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../../../datapath/linux/tc.ts'
@@ -126,9 +126,9 @@ afterAll(() => {
 })
 
 it.each([H1, H1_IPV6])('a client of h1 is served by h2, with GSO packets in both directions: %s', async (address) => {
-  const counters = (): [EngineCounters, EngineCounters] => {
+  const counters = (): [DatapathCounters, DatapathCounters] => {
     keepUp()
-    return [readEngineState(h1.shared).counters, readEngineState(h2.shared).counters]
+    return [readDatapathState(h1.shared).counters, readDatapathState(h2.shared).counters]
   }
   const before = counters()
   const connection = await Connection.open(address)

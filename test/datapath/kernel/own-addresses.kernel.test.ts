@@ -3,7 +3,7 @@
  * backend node and on the entry node. Output packets are compared byte for byte, including checksums.
  */
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
-import { readEngineState } from '../../../datapath/counters.ts'
+import { readDatapathState } from '../../../datapath/counters.ts'
 import type { ProgramName, XdpHook } from '../../../datapath/kernel/programs.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
@@ -67,7 +67,7 @@ function run(h: KernelHarness, packet: Uint8Array, program: ProgramName = 'dpr_t
   return { verdict: VERDICTS[verdict], packet: frame.subarray(ETHERNET_BYTES) }
 }
 
-const counters = (h: KernelHarness) => readEngineState(h.shared).counters
+const counters = (h: KernelHarness) => readDatapathState(h.shared).counters
 const unchanged = (packet: Uint8Array, verdict: string) => ({ verdict, packet: Buffer.from(packet) })
 const request = (fields: TcpFields = {}) => tcpPacket({ source: CLIENT, destination: OWN, ...fields })
 const reply = (fields: TcpFields = {}) =>

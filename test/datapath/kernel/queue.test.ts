@@ -5,7 +5,7 @@
 import * as fc from 'fast-check'
 import { describe, expect, it, test } from 'vitest'
 import { COUNTER, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import type { FlowEntry } from '../../../datapath/engine.ts'
+import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { Routing } from '../../../datapath/rules/routing.ts'
 import { P1, tableOf } from '../../../lab/harness/core-harness.ts'

@@ -1,6 +1,6 @@
 /** Runs the forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
-import { readEngineState } from '../../../datapath/counters.ts'
+import { readDatapathState } from '../../../datapath/counters.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { isNoClient } from '../../../datapath/packet/ip-view.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
@@ -66,7 +66,7 @@ it('a packet that the kernel cannot resize is dropped and counted', () => {
   h.keepUp()
   expect(runBpfProgram(h.programs.fd('dpr_tc')!, frameOf(packet), 1_000).verdict).toBe(TC_ACT_SHOT)
   h.keepUp()
-  const { drops, packetsDropped, packetsIn, packetsIpip } = readEngineState(h.shared).counters
+  const { drops, packetsDropped, packetsIn, packetsIpip } = readDatapathState(h.shared).counters
   expect([drops['change-failed'], packetsDropped, packetsIn, packetsIpip]).toEqual([1, 1, 1, 0])
 })
 

@@ -9,12 +9,12 @@ import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import type { FlowEntry } from '../../../datapath/engine.ts'
+import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { pagesOf } from '../../../datapath/rules/flow-query.ts'
 import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import { TunEngine } from '../../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { member, tableOf } from '../../../lab/harness/core-harness.ts'
@@ -60,7 +60,7 @@ const client = spawn('unshare', ['--net', process.execPath, '-e', PROBE], { stdi
 const reports: Report[] = []
 createInterface({ input: client.stdout }).on('line', (line) => reports.push(JSON.parse(line) as Report))
 enterOwnNetworkNamespace()
-let engine: TunEngine
+let datapath: WorkerDatapath
 
 beforeAll(async () => {
   for (const name of ['all', 'default']) writeFileSync(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '0')
@@ -76,15 +76,15 @@ beforeAll(async () => {
   command('nsenter', `${there} link set peer0 up`)
   command('nsenter', `${there} route add ${P}/32 via ${HOST}`)
   const [listed] = JSON.parse(command('ip', '-j link show eth0')) as { ifindex: number }[]
-  engine = new TunEngine({
+  datapath = new WorkerDatapath({
     device: DEVICE,
     links: [{ name: 'eth0', ifindex: listed!.ifindex, mac: parseMac(HOST_MAC), address: parseIpv4(HOST) }],
     flowTableEntries: CAPACITY,
     announce: { scheduleMs: [0], everyMs: 5_000 },
     hashKey: new Uint8Array(16).fill(7),
   })
-  await engine.open()
-  engine.publish({
+  await datapath.open()
+  datapath.publish({
     version: 1,
     self: 0,
     members: [member('a', HOST, { mode: 'self', macs: [] }), member('b', '10.77.9.2')],
@@ -93,14 +93,14 @@ beforeAll(async () => {
     tables: [tableOf({ localLimit: Infinity, ring: new Uint16Array(0) })],
     leaseUntilMs: boottimeMs() + 3_600_000,
   })
-  await untilPasses(() => expect(engine.state().snapshotVersion).toBe(1))
+  await untilPasses(() => expect(datapath.state().snapshotVersion).toBe(1))
   const filters = wantedFilters({ mac: HOST_MAC }, [HOST], [P]).map((filter) => addLine('eth0', filter, DEVICE))
   command('tc', '-batch -', `${['qdisc add dev eth0 clsact', ...filters].join('\n')}\n`)
 })
 afterAll(async () => {
   client.kill('SIGKILL')
   await once(client, 'exit')
-  await engine.close()
+  await datapath.close()
 })
 
 function flow(i: number): FlowEntry {
@@ -125,7 +125,7 @@ it(`lists ${ENTRIES} imported entries exactly once while packets are processed`,
   client.stdin.write('go\n')
   const quiet = await nextReport()
   const startMs = performance.now()
-  expect(await engine.importFlows(Array.from({ length: ENTRIES }, (_, i) => flow(i)))).toBe(ENTRIES)
+  expect(await datapath.importFlows(Array.from({ length: ENTRIES }, (_, i) => flow(i)))).toBe(ENTRIES)
   const importMs = performance.now() - startMs
   const during = reports.length
   const lists: number[] = []
@@ -134,7 +134,7 @@ it(`lists ${ENTRIES} imported entries exactly once while packets are processed`,
     const seen = new Set<number>()
     let pages = 0
     const filter = round % 2 === 0 ? {} : { destination: { index: 1, generation: 1 } }
-    for await (const page of pagesOf(engine, filter)) {
+    for await (const page of pagesOf(datapath, filter)) {
       pages++
       for (const [i, client32] of page.client.entries()) seen.add(client32 * 65_536 + (page.ports[i]! >>> 16))
     }
@@ -150,16 +150,16 @@ it(`lists ${ENTRIES} imported entries exactly once while packets are processed`,
       `quiet ${quiet.max.toFixed(1)} ms, listing ${middle(slowest).toFixed(1)} ms (median of ${slowest.length})`,
   )
   expect(reports.filter(({ error }) => error !== undefined)).toEqual([])
-  expect(engine.state().flowEntries).toBe(ENTRIES)
+  expect(datapath.state().flowEntries).toBe(ENTRIES)
 })
 
 it('counts entries without returning rows, and counts every packet', async () => {
   let matched = 0
-  for await (const page of pagesOf(engine, { client: { base: 0x0a63_0000, prefixLength: 31 } }, () => 0)) {
+  for await (const page of pagesOf(datapath, { client: { base: 0x0a63_0000, prefixLength: 31 } }, () => 0)) {
     matched += page.matched
   }
   expect(matched).toBe(65_536)
-  const { counters } = engine.state()
+  const { counters } = datapath.state()
   const { packetsIn, packetsLocal, packetsDropped, packetsOther } = counters
   expect(packetsLocal).toBeGreaterThan(1_000)
   expect(packetsIn - packetsLocal - packetsDropped - packetsOther).toBeLessThanOrEqual(64)

@@ -10,14 +10,14 @@ import { writeFileSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
-import type { FlowEntry } from '../../../datapath/engine.ts'
+import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { flowsOf } from '../../../datapath/rules/flow-query.ts'
 import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { SocketReader } from '../../../datapath/linux/socket-reader.ts'
 import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import { TunEngine } from '../../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { member, tableOf } from '../../../lab/harness/core-harness.ts'
@@ -53,7 +53,7 @@ const server = createServer({ allowHalfOpen: true }, (socket) => {
 })
 const reader = new SocketReader()
 const scope = new SocketScope([parseIpv4(P)], [80])
-let engine: TunEngine
+let datapath: WorkerDatapath
 
 beforeAll(async () => {
   await alive
@@ -81,13 +81,13 @@ afterAll(async () => {
 })
 
 beforeEach(async () => {
-  engine = await startEngine()
+  datapath = await startDatapath()
 })
-afterEach(() => stopEngine())
+afterEach(() => stopDatapath())
 
-async function startEngine(): Promise<TunEngine> {
+async function startDatapath(): Promise<WorkerDatapath> {
   const [listed] = JSON.parse(command('ip', '-j link show eth0')) as { ifindex: number }[]
-  const started = new TunEngine({
+  const started = new WorkerDatapath({
     device: DEVICE,
     links: [{ name: 'eth0', ifindex: listed!.ifindex, mac: parseMac(HOST_MAC), address: parseIpv4(HOST) }],
     flowTableEntries: 65_536,
@@ -110,9 +110,9 @@ async function startEngine(): Promise<TunEngine> {
   return started
 }
 
-async function stopEngine(): Promise<void> {
+async function stopDatapath(): Promise<void> {
   command('tc', 'qdisc del dev eth0 clsact')
-  await engine.close()
+  await datapath.close()
 }
 
 function ask(request: ClientRequest): void {
@@ -131,7 +131,7 @@ async function connected(id: number): Promise<Socket> {
 
 async function flows(): Promise<string[]> {
   const text = ({ clientPort, state, destination }: FlowEntry): string => `${clientPort} ${state} ${destination}`
-  return flowsOf(await engine.exportFlows({ filter: {}, from: 0, limit: 1_000 }))
+  return flowsOf(await datapath.exportFlows({ filter: {}, from: 0, limit: 1_000 }))
     .map(text)
     .sort()
 }
@@ -140,7 +140,7 @@ async function flows(): Promise<string[]> {
 async function reconcile(): Promise<number> {
   const sockets = await reader.list(scope)
   const count = sockets.client.length
-  engine.reconcileLocal(sockets)
+  datapath.reconcileLocal(sockets)
   return count
 }
 
@@ -157,7 +157,7 @@ it('an entry whose socket is gone is removed, and other entries stay', async () 
     expect(await flows()).toEqual(['41002 established 0'])
   }, DEADLINE)
   await untilPasses(() => {
-    const { activeFlows, counters } = engine.state()
+    const { activeFlows, counters } = datapath.state()
     expect([activeFlows, counters.events['localRemoved'], counters.events['localRestored']]).toEqual([1, 1, 0])
   }, DEADLINE)
 })
@@ -169,15 +169,15 @@ it('lost entries are restored with the state of their sockets', async () => {
   ask({ do: 'end', id: 41_012 })
   halfClosed.end()
   await untilPasses(() => expect(events).toContain('41013 ended'), DEADLINE)
-  await stopEngine()
-  engine = await startEngine()
+  await stopDatapath()
+  datapath = await startDatapath()
   expect(await flows()).toEqual([])
   const lost = ['41002 established 0', '41011 established 0', '41012 fin 0', '41013 established 0']
   await untilPasses(async () => {
     expect(await reconcile()).toBe(4)
     expect(await flows()).toEqual(lost)
   }, DEADLINE)
-  await untilPasses(() => expect(engine.state().activeFlows).toBe(2), DEADLINE)
+  await untilPasses(() => expect(datapath.state().activeFlows).toBe(2), DEADLINE)
   // The connections themselves live on, through the new engine.
   accepted.get(41_011)!.write('x')
   await untilPasses(() => expect(events).toContain('41011 data'), DEADLINE)
@@ -198,5 +198,5 @@ it('connections that open and close during a socket dump are never removed by mi
   ended.abort()
   expect(await lists).toBeGreaterThan(1)
   expect((await flows()).filter((text) => text.startsWith('42'))).toHaveLength(150)
-  expect(engine.state().counters.events['localRemoved']).toBe(0)
+  expect(datapath.state().counters.events['localRemoved']).toBe(0)
 })

@@ -9,7 +9,7 @@
  */
 import * as fc from 'fast-check'
 import { afterEach, expect, test } from 'vitest'
-import { COUNTER, readEngineState } from '../../../datapath/counters.ts'
+import { COUNTER, readDatapathState } from '../../../datapath/counters.ts'
 import * as libc from '../../../datapath/linux/libc.ts'
 import { NEEDS_CSUM, VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
 import { parseIpv4, parseMac, put16 } from '../../../datapath/packet/bytes.ts'
@@ -96,7 +96,7 @@ class Wire {
   }
 
   check(): void {
-    const { counters, limits } = readEngineState(this.h.shared)
+    const { counters, limits } = readDatapathState(this.h.shared)
     const { packetsIn, packetsLocal, packetsMac, packetsIpip, packetsNat, packetsHeld, packetsDropped } = counters
     expect(packetsIn).toBe(this.sent)
     expect(counters.packetsProbe).toBe(this.probes)
@@ -218,7 +218,7 @@ test('frames in = verdicts + drops + queued, for any input and any output failur
       }
       wire.run()
       wire.check()
-      const { counters, limits } = readEngineState(wire.h.shared)
+      const { counters, limits } = readDatapathState(wire.h.shared)
       const all = {
         ...counters.drops,
         local: counters.packetsLocal,

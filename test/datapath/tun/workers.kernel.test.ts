@@ -4,12 +4,12 @@
  */
 import { execFileSync } from 'node:child_process'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
-import type { EngineCounters, FlowEntry } from '../../../datapath/engine.ts'
+import type { DatapathCounters, FlowEntry } from '../../../datapath/datapath.ts'
 import { flowsOf, pagesOf } from '../../../datapath/rules/flow-query.ts'
 import type { FlowTuple } from '../../../datapath/rules/flow-trace.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
-import { TunEngine } from '../../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { readFromMap } from '../../../lab/harness/bpf-calls.ts'
@@ -93,22 +93,22 @@ function snapshot(): Snapshot {
 }
 
 describe.each([1, 3])('%i workers', (workers) => {
-  let engine: TunEngine
+  let datapath: WorkerDatapath
   const bypass = new BypassProgram(true, { warn: () => undefined })
   let flowsMap = -1
-  const counters = (): EngineCounters => engine.state().counters
+  const counters = (): DatapathCounters => datapath.state().counters
   const exported = async (limit: number): Promise<FlowEntry[]> => {
     const flows: FlowEntry[] = []
-    for await (const page of pagesOf(engine, {}, () => limit)) flows.push(...flowsOf(page))
+    for await (const page of pagesOf(datapath, {}, () => limit)) flows.push(...flowsOf(page))
     return flows
   }
-  const reached = (what: (counted: EngineCounters) => number, count: number): Promise<void> =>
+  const reached = (what: (counted: DatapathCounters) => number, count: number): Promise<void> =>
     untilPasses(() => expect(what(counters())).toBe(count), DEADLINE)
 
   beforeEach(async () => {
     const maps = bypass.open().bypass!
     flowsMap = maps.flows
-    engine = new TunEngine({
+    datapath = new WorkerDatapath({
       device: 'dpr0',
       links: [{ name: 'eth0', ifindex: eth0.ifindex, mac: parseMac(eth0.address), address: parseIpv4(NODE) }],
       flowTableEntries: 32_768,
@@ -117,24 +117,24 @@ describe.each([1, 3])('%i workers', (workers) => {
       announce: { scheduleMs: [0], everyMs: 60_000 },
       workers,
     })
-    await engine.open()
-    expect(engine.workers()).toEqual({ count: workers })
+    await datapath.open()
+    expect(datapath.workers()).toEqual({ count: workers })
     const steer =
       'filter add dev eth0 ingress protocol ip prio 1 u32 match u32 0 0 action mirred egress redirect dev dpr0'
     execFileSync('tc', steer.split(' '))
-    engine.publish(snapshot())
-    await untilPasses(() => expect(engine.state().snapshotVersion).toBe(1), DEADLINE)
+    datapath.publish(snapshot())
+    await untilPasses(() => expect(datapath.state().snapshotVersion).toBe(1), DEADLINE)
   })
   afterEach(async () => {
     const isEachCountedOnce = (): void => {
       const { packetsIn, packetsLocal, packetsMac, packetsIpip, packetsNat, packetsHeld, ...more } = counters()
       const fates = packetsLocal + packetsMac + packetsIpip + packetsNat + packetsHeld
-      const waiting = engine.state().limits.earlyFragments.used
+      const waiting = datapath.state().limits.earlyFragments.used
       expect(fates + more.packetsDropped + more.packetsProbe + more.packetsOther + waiting).toBe(packetsIn)
     }
     await untilPasses(isEachCountedOnce, DEADLINE)
     execFileSync('tc', ['filter', 'del', 'dev', 'eth0', 'ingress', 'prio', '1'])
-    await engine.close()
+    await datapath.close()
     bypass.close()
   })
 
@@ -148,7 +148,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     }
     expect([counters().flowsLocal, counters().flowsRedirected]).toEqual([LIMIT, CLIENTS - LIMIT])
     await untilPasses(() => {
-      const { activeFlows, flowEntries, flowsByMember } = engine.state()
+      const { activeFlows, flowEntries, flowsByMember } = datapath.state()
       expect([activeFlows, flowEntries, flowsByMember[B]]).toEqual([LIMIT, CLIENTS, CLIENTS - LIMIT])
     }, DEADLINE)
     const ports = (await exported(7)).map(({ clientPort }) => clientPort)
@@ -166,7 +166,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     }
     const { members, ...plain } = snapshot()
     const dead = { ...members[B]!, existing: 'reset', eligible: false } as const
-    engine.publish({ ...plain, members: [members[SELF]!, dead], version: 2 })
+    datapath.publish({ ...plain, members: [members[SELF]!, dead], version: 2 })
     const there = CLIENTS - LIMIT
     await reached(({ events }) => events['flowsGivenUp']!, there)
     const states = Map.groupBy(await exported(7), ({ state }) => state)
@@ -200,7 +200,7 @@ describe.each([1, 3])('%i workers', (workers) => {
       await reached(({ packetsMac }) => packetsMac, 4 * i + 4)
     }
     expect(counters()).toMatchObject({ packetsMac: 4 * CLIENTS, packetsLocal: 0, packetsDropped: 0 })
-    await untilPasses(() => expect(engine.state().flowEntries).toBe(CLIENTS), DEADLINE)
+    await untilPasses(() => expect(datapath.state().flowEntries).toBe(CLIENTS), DEADLINE)
   })
 
   it('accepts packets from tunnels and from peer MACs, and counts each flow once', async () => {
@@ -213,20 +213,20 @@ describe.each([1, 3])('%i workers', (workers) => {
       await reached(({ packetsLocal }) => packetsLocal, 2 * i + 2)
     }
     expect(counters()).toMatchObject({ flowsReceived: CLIENTS, packetsMac: 0, packetsDropped: 0 })
-    await untilPasses(() => expect(engine.state().flowEntries).toBe(CLIENTS), DEADLINE)
+    await untilPasses(() => expect(datapath.state().flowEntries).toBe(CLIENTS), DEADLINE)
   })
 
   it('traces the flow of any client: its verdict and its packets', async () => {
     for (let i = 0; i < CLIENTS; i++) {
       const flow: FlowEntry = { ...flowOfClient(i), destination: B, state: 'confirmed' }
-      expect((await engine.traceFlow(flow)).entry).toBeUndefined()
-      await engine.importFlows([flow])
-      expect(await engine.traceFlow(flow)).toMatchObject({ entry: { destination: B }, packet: { reason: 'entry' } })
+      expect((await datapath.traceFlow(flow)).entry).toBeUndefined()
+      await datapath.importFlows([flow])
+      expect(await datapath.traceFlow(flow)).toMatchObject({ entry: { destination: B }, packet: { reason: 'entry' } })
       const untilMs = libc.boottimeMs() + 60_000
-      await engine.followFlow(flow, untilMs)
+      await datapath.followFlow(flow, untilMs)
       send(udpPacket({ source: clientOf(i), sourcePort: 40_000, destinationPort: 53 }))
       await reached(({ packetsMac }) => packetsMac, i + 1)
-      const { sightings } = await engine.followFlow(flow, untilMs)
+      const { sightings } = await datapath.followFlow(flow, untilMs)
       expect(sightings).toMatchObject([{ verdict: 'mac', member: B }])
     }
     expect(await exported(1)).toHaveLength(CLIENTS)
@@ -234,17 +234,17 @@ describe.each([1, 3])('%i workers', (workers) => {
 
   it('every worker transmits on the current interfaces', async () => {
     const own = { name: 'eth0', ifindex: eth0.ifindex, mac: parseMac(eth0.address), address: parseIpv4(NODE) }
-    const round = async (what: (counted: EngineCounters) => number, count: number): Promise<void> => {
+    const round = async (what: (counted: DatapathCounters) => number, count: number): Promise<void> => {
       for (let i = 0; i < CLIENTS; i++)
         send(udpPacket({ source: clientOf(i), sourcePort: 40_000, destinationPort: 53 }))
       await reached(what, count)
     }
     await round(({ packetsMac }) => packetsMac, CLIENTS)
-    engine.setLinks([])
-    for (let i = 0; i < CLIENTS; i++) await engine.traceFlow(flowOfClient(i))
+    datapath.setLinks([])
+    for (let i = 0; i < CLIENTS; i++) await datapath.traceFlow(flowOfClient(i))
     await round(({ drops }) => drops['destination-gone']!, CLIENTS)
-    engine.setLinks([own])
-    for (let i = 0; i < CLIENTS; i++) await engine.traceFlow(flowOfClient(i))
+    datapath.setLinks([own])
+    for (let i = 0; i < CLIENTS; i++) await datapath.traceFlow(flowOfClient(i))
     await round(({ packetsMac }) => packetsMac, 2 * CLIENTS)
   })
 
@@ -252,13 +252,13 @@ describe.each([1, 3])('%i workers', (workers) => {
     const [P, LATER] = [parseIpv4(P1), '10.1.0.77']
     const { members, ...plain } = snapshot()
     const routed = member('c', '10.2.0.1', { mode: 'nat', ifindex: 0, macs: [] })
-    engine.publish({ ...plain, members: [...members, routed], version: 2, restores: P })
-    await untilPasses(() => expect(engine.state().snapshotVersion).toBe(2), DEADLINE)
+    datapath.publish({ ...plain, members: [...members, routed], version: 2, restores: P })
+    await untilPasses(() => expect(datapath.state().snapshotVersion).toBe(2), DEADLINE)
     const link = { name: 'eth0', ifindex: eth0.ifindex, mac: parseMac(eth0.address) }
     let restored = 0
     for (const address of [NODE, LATER]) {
-      engine.setLinks([{ ...link, address: parseIpv4(address) }])
-      for (let i = 0; i < CLIENTS; i++) await engine.traceFlow(flowOfClient(i))
+      datapath.setLinks([{ ...link, address: parseIpv4(address) }])
+      for (let i = 0; i < CLIENTS; i++) await datapath.traceFlow(flowOfClient(i))
       for (let i = 0; i < CLIENTS; i++) {
         const flow = { source: clientOf(i), sourcePort: 40_000, destination: address, destinationPort: 53 }
         send(udpPacket(flow))
@@ -270,7 +270,7 @@ describe.each([1, 3])('%i workers', (workers) => {
     }
     expect(counters()).toMatchObject({ packetsLocal: restored, packetsDropped: 0 })
     for (let i = 0; i < CLIENTS; i++) {
-      expect((await engine.traceFlow(flowOfClient(i))).entry).toMatchObject({ destination: SELF })
+      expect((await datapath.traceFlow(flowOfClient(i))).entry).toMatchObject({ destination: SELF })
     }
   })
 
@@ -295,9 +295,9 @@ describe.each([1, 3])('%i workers', (workers) => {
         return readFromMap(flowsMap, key, FLOW_VALUE_BYTES) !== undefined
       }).length
     for (let round = 0; round < 3; round++) {
-      expect(await engine.importFlows(flows(SELF))).toBe(BYPASSING)
+      expect(await datapath.importFlows(flows(SELF))).toBe(BYPASSING)
       await untilPasses(() => expect(inKernel()).toBe(BYPASSING), DEADLINE)
-      expect(await engine.importFlows(flows(B))).toBe(BYPASSING)
+      expect(await datapath.importFlows(flows(B))).toBe(BYPASSING)
       await untilPasses(() => expect(inKernel()).toBe(0), DEADLINE)
     }
   })

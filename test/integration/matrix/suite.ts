@@ -9,7 +9,7 @@
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
-import { publishedBy, type EngineName } from '../../../lab/spec.ts'
+import { publishedBy, type DatapathName } from '../../../lab/spec.ts'
 import { labDown, labUp } from '../../../lab/up.ts'
 import { uniqueName } from '../../lab/labs.ts'
 import { eventually } from '../../patience.ts'
@@ -20,7 +20,7 @@ import { nginxCommand, UDP_SERVER } from './servers.ts'
 import { PEER_PORT, SET_UPS, type SetUp } from './set-ups.ts'
 import { BACKEND, ENTRY, shell, siteAddresses, startProcess } from './site.ts'
 
-export function describeMatrix(mode: Mode, datapath: EngineName): void {
+export function describeMatrix(mode: Mode, datapath: DatapathName): void {
   const isNodeIp = 'network' in MODES[mode]
   const setUps = SET_UPS.filter(({ isNodeIpOnly }) => isNodeIp || !isNodeIpOnly)
 

@@ -1,15 +1,15 @@
 /** Tests how command-line arguments select benchmarks and their datapath. */
 import { expect, it } from 'vitest'
 import { chosenBenches, REPORTS, TABLE_BENCHES } from '../../../lab/bench/benches.ts'
-import type { EngineName } from '../../../lab/spec.ts'
+import type { DatapathName } from '../../../lab/spec.ts'
 
-function chosen(names: string[], engine?: EngineName): { names: string[]; datapath: EngineName } {
-  const { benches, datapath } = chosenBenches(names, engine)
+function chosen(names: string[], activeDatapath?: DatapathName): { names: string[]; datapath: DatapathName } {
+  const { benches, datapath } = chosenBenches(names, activeDatapath)
   return { names: benches.map(({ name }) => name), datapath }
 }
 
-const allOf = (engine: EngineName): string[] =>
-  TABLE_BENCHES.filter(({ engines }) => engines.includes(engine)).map(({ name }) => name)
+const allOf = (datapath: DatapathName): string[] =>
+  TABLE_BENCHES.filter(({ engines: datapaths }) => datapaths.includes(datapath)).map(({ name }) => name)
 
 it('benchmark names are unique', () => {
   const names = [...Object.keys(REPORTS), ...TABLE_BENCHES.map(({ name }) => name)]
@@ -18,7 +18,7 @@ it('benchmark names are unique', () => {
 
 it.each(TABLE_BENCHES)('$name can be loaded', async ({ load }) => expect(await load()).toBeInstanceOf(Function))
 
-it.each<{ names: string[]; engine?: EngineName; means: string[]; on: EngineName }>([
+it.each<{ names: string[]; engine?: DatapathName; means: string[]; on: DatapathName }>([
   { names: ['all'], means: allOf('bpf'), on: 'bpf' },
   { names: ['all'], engine: 'tun', means: allOf('tun'), on: 'tun' },
   { names: ['detect', 'get'], means: ['get', 'detect'], on: 'tun' },
@@ -27,13 +27,15 @@ it.each<{ names: string[]; engine?: EngineName; means: string[]; on: EngineName 
   { names: ['bulk', 'hop'], means: ['hop', 'bulk'], on: 'bpf' },
   { names: ['bulk', 'get'], means: ['get', 'bulk'], on: 'tun' },
   { names: ['latency', 'hop'], engine: 'bpf', means: ['hop', 'latency'], on: 'bpf' },
-])('$names on $engine selects $means', ({ names, engine, means, on }) => {
-  expect(chosen(names, engine)).toEqual({ names: means, datapath: on })
+])('$names on $engine selects $means', ({ names, engine: datapath, means, on }) => {
+  expect(chosen(names, datapath)).toEqual({ names: means, datapath: on })
 })
 
-it.each<{ names: string[]; engine?: EngineName; says: RegExp }>([
+it.each<{ names: string[]; engine?: DatapathName; says: RegExp }>([
   { names: ['gte'], says: /unknown benchmark gte/ },
   { names: ['hop', 'get'], says: /hop does not support the tun datapath/ },
   { names: ['get'], engine: 'bpf', says: /get does not support the bpf datapath/ },
   { names: ['get', 'paper'], says: /paper writes a separate report/ },
-])('rejects $names on $engine', ({ names, engine, says }) => expect(() => chosenBenches(names, engine)).toThrow(says))
+])('rejects $names on $engine', ({ names, engine: datapath, says }) =>
+  expect(() => chosenBenches(names, datapath)).toThrow(says),
+)

@@ -1,7 +1,7 @@
 /** Flow listings and traces of the control API, tested with the fake datapath in a three-node cluster. */
 import type { Readable } from 'node:stream'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { FlowEntry } from '../../../datapath/engine.ts'
+import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
@@ -11,22 +11,22 @@ import { flowsRequest, traceRequest, type Words } from '../../../node/api/flow-r
 import { MemberDirectory } from '../../../node/control/member-directory.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
 import type { ClusterPicture } from '../../../node/control/picture.ts'
-import { complianceSnapshot } from '../../compliance/engine-suite.ts'
-import { FakeEngine } from '../../compliance/fake-engine.ts'
+import { complianceSnapshot } from '../../compliance/datapath-suite.ts'
+import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { untilPasses } from '../../patience.ts'
 import { memberOf } from '../members.ts'
 import { pictureOf } from '../pictures.ts'
 
 const P = '10.1.0.101'
-let engine: FakeEngine
+let datapath: FakeDatapath
 let inquiry: FlowInquiry
 let picture: ClusterPicture
 const streams: Readable[] = []
 
 beforeEach(async () => {
-  engine = new FakeEngine()
-  await engine.open()
-  engine.publish(complianceSnapshot(1))
+  datapath = new FakeDatapath()
+  await datapath.open()
+  datapath.publish(complianceSnapshot(1))
   picture = pictureOf({
     members: [
       memberOf(
@@ -37,12 +37,12 @@ beforeEach(async () => {
       memberOf('h2', { accepts: [P] }),
       memberOf('h3', { accepts: [P] }, { status: 'dead', deadReason: 'silent' }),
     ],
-    engine: engine.state(),
+    engine: datapath.state(),
     existing: (id) => (id === 'id-h3' ? 'hold' : 'forward'),
   })
   const book = (): MemberDirectory => new MemberDirectory(picture)
   inquiry = new FlowInquiry({
-    engine,
+    datapath,
     book,
     context: () => ({
       steering: 'on',
@@ -54,7 +54,7 @@ beforeEach(async () => {
 })
 afterEach(async () => {
   for (const stream of streams.splice(0)) stream.destroy()
-  await engine.close()
+  await datapath.close()
 })
 
 function flow(clientPort: number, destination: number, changes: Partial<FlowEntry> = {}): FlowEntry {
@@ -84,7 +84,7 @@ const ports = ({ flows }: FlowsJson): number[] => flows.map(({ client }) => Numb
 
 describe('lists', () => {
   it('show the backend node and forwarding mode: local, mac, held or gone', async () => {
-    await engine.importFlows([flow(1, 0), flow(2, 1), flow(3, 2)])
+    await datapath.importFlows([flow(1, 0), flow(2, 1), flow(3, 2)])
     const names = async () => (await listed()).flows.map(({ to, here, mode, held }) => [to, here, mode, held])
     const three = [
       ['h1', true, 'self', false],
@@ -98,7 +98,7 @@ describe('lists', () => {
   })
 
   it('report the number of unlisted flows and the flow table usage', async () => {
-    await engine.importFlows(Array.from({ length: 7 }, (_, i) => flow(i + 1, 1)))
+    await datapath.importFlows(Array.from({ length: 7 }, (_, i) => flow(i + 1, 1)))
     const { flows, ...tail } = await listed({ limit: '3' })
     expect(flows).toHaveLength(3)
     expect(tail).toEqual({
@@ -113,7 +113,7 @@ describe('lists', () => {
   })
 
   it('distinguish active connections from closed ones', async () => {
-    await engine.importFlows([flow(1, 0), flow(2, 1), flow(3, 1, { state: 'fin' }), flow(4, 0, { state: 'rst' })])
+    await datapath.importFlows([flow(1, 0), flow(2, 1), flow(3, 1, { state: 'fin' }), flow(4, 0, { state: 'rst' })])
     for (const words of [{}, { sort: 'client' }, { count: 'true' }] as Words[]) {
       expect(await listed(words)).toMatchObject({ matched: 4, active: { here: 1, elsewhere: 1 } })
     }
@@ -123,9 +123,9 @@ describe('lists', () => {
   it('show and filter by known IPv6 client addresses', async () => {
     const clients = ['2001:db8:1::9', '2001:db8:2::9', '2001:db8:3::9']
     const flows = clients.map((client, i) => flow(i + 1, 1, { clientAddress: ipNumber(client) }))
-    await engine.importFlows([...flows, flow(4, 1)])
+    await datapath.importFlows([...flows, flow(4, 1)])
     // The third client's flow was handed over, and the client has not spoken here.
-    for (const client of clients.slice(0, 2)) engine.core.addresses.meet(ipNumber(client), parseIpv6(client)!, 0)
+    for (const client of clients.slice(0, 2)) datapath.core.addresses.meet(ipNumber(client), parseIpv6(client)!, 0)
     const shown = async (words: Words) => (await listed(words)).flows.map(({ client }) => client).toSorted()
     expect(await shown({})).toEqual(['10.9.0.9:4', '[2001:db8:1::9]:1', '[2001:db8:2::9]:2', '[::]:3'])
     expect(await shown({ sort: 'client', limit: '1' })).toEqual(['10.9.0.9:4'])
@@ -136,14 +136,14 @@ describe('lists', () => {
 
   it('show IPv6 VIPs while they are configured', async () => {
     const to = (port: number, text: string) => flow(port, 1, { publishedAddress: ipNumber(text) })
-    await engine.importFlows([to(1, '2001:db8::101'), to(2, '2001:db8::102'), to(3, P)])
+    await datapath.importFlows([to(1, '2001:db8::101'), to(2, '2001:db8::102'), to(3, P)])
     const published = (await listed()).flows.map((one) => one.published)
     expect(published.toSorted()).toEqual([`${P}:80`, '[2001:db8::101]:80', '[::]:80'])
     expect((await listed({ service: '2001:db8::101' })).matched).toBe(1)
   })
 
   it('have one line per flow', async () => {
-    await engine.importFlows([flow(1, 0), flow(2, 1)])
+    await datapath.importFlows([flow(1, 0), flow(2, 1)])
     const lines = (await (await begun({})).toArray()).join('').trimEnd().split('\n')
     expect(lines).toHaveLength(4)
     expect(lines[0]).toBe('{"flows":[')
@@ -159,7 +159,7 @@ describe('lists', () => {
     ['to', 'false', [2, 4, 3, 1]],
     ['service', 'false', [4, 1, 2, 3]],
   ])('sorted by %s, reversed: %s', async (sort, reverse, order) => {
-    await engine.importFlows([
+    await datapath.importFlows([
       flow(1, 2),
       flow(2, 0, { state: 'rst' }),
       flow(3, 1, { state: 'half-open', publishedPort: 81 }),
@@ -177,7 +177,7 @@ describe('lists', () => {
   })
 
   it('are sorted across all pages, not only the first', async () => {
-    await engine.importFlows(Array.from({ length: 1_000 }, (_, i) => flow(((i * 379) % 1_000) + 1, i % 3)))
+    await datapath.importFlows(Array.from({ length: 1_000 }, (_, i) => flow(((i * 379) % 1_000) + 1, i % 3)))
     expect(ports(await listed({ sort: 'client', limit: '5' }))).toEqual([1, 2, 3, 4, 5])
     const last = await listed({ sort: 'client', limit: '5', reverse: 'true' })
     expect([ports(last), last.matched]).toEqual([[1_000, 999, 998, 997, 996], 1_000])
@@ -185,7 +185,7 @@ describe('lists', () => {
 
   it('reject an unknown node with a suggestion before any output', async () => {
     await expect(begun({ to: 'h22' })).rejects.toMatchObject({ code: 'E_USAGE', remedy: 'did you mean h2?' })
-    await engine.importFlows([flow(1, 0), flow(2, 1)])
+    await datapath.importFlows([flow(1, 0), flow(2, 1)])
     expect(ports(await listed({ to: 'here' }))).toEqual([1])
     expect(ports(await listed({ to: 'h1' }))).toEqual([1])
     expect(ports(await listed({ to: 'id-h2' }))).toEqual([2])
@@ -205,11 +205,11 @@ describe('lists', () => {
   })
 
   it('end if the datapath closes', async () => {
-    await engine.importFlows([flow(1, 0)])
+    await datapath.importFlows([flow(1, 0)])
     const stream = await begun({})
-    await engine.close()
+    await datapath.close()
     await expect(stream.toArray()).rejects.toThrow('the engine is not open')
-    await engine.open()
+    await datapath.open()
   })
 })
 
@@ -220,8 +220,8 @@ describe('traces', () => {
     const snapshot = complianceSnapshot(2)
     const [address] = snapshot.addresses
     const ipv6 = parseIpv6('2001:db8::101')!
-    engine.publish({ ...snapshot, addresses: [{ ...address!, address: ipNumber('2001:db8::101'), ipv6 }] })
-    await engine.importFlows([
+    datapath.publish({ ...snapshot, addresses: [{ ...address!, address: ipNumber('2001:db8::101'), ipv6 }] })
+    await datapath.importFlows([
       flow(2, 1, { clientAddress: ipNumber('2001:db8::9'), publishedAddress: ipNumber('2001:db8::101') }),
     ])
     const ask = () => inquiry.trace(traceRequest({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' }))
@@ -233,7 +233,7 @@ describe('traces', () => {
   })
 
   it("show each peer's path and why it accepts no new flows", async () => {
-    await engine.importFlows([flow(2, 1)])
+    await datapath.importFlows([flow(2, 1)])
     const trace = await inquiry.trace(traceRequest(words))
     expect(trace).toMatchObject({
       client: '10.9.0.9:2',

@@ -1,7 +1,7 @@
 /** Prometheus metrics: their values, the TCP endpoint, and their coverage in the reference manual. */
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { afterEach, describe, expect, test } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer, COUNTER, DROP } from '../../../datapath/counters.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer, COUNTER, DROP } from '../../../datapath/counters.ts'
 import { Metrics, processFigures, createMetricsServer } from '../../../node/api/metrics.ts'
 import { limitConnections } from '../../../node/api/tcp-server.ts'
 import { LOOP_LATE, METRICS, type MetricSource } from '../../../node/api/metrics-table.ts'
@@ -47,7 +47,7 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
       probesAnswered: 2,
     },
     control: {
-      engine: readEngineState(shared),
+      engine: readDatapathState(shared),
       load: 0.25,
       clusterLoad: 0.5,
       localLimit: Infinity,

@@ -5,7 +5,7 @@ import { loadConfig, parseConfig } from '../../../node/config/config.ts'
 import { NodeError, errorLines } from '../../../node/errors.ts'
 import { KEYS } from '../../../node/config/keys.ts'
 import { WORKERS_MAX } from '../../../node/config/values.ts'
-import { WORKERS_MAX as ENGINE_WORKERS_MAX } from '../../../datapath/kernel/queue.ts'
+import { WORKERS_MAX as DATAPATH_WORKERS_MAX } from '../../../datapath/kernel/queue.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 import { usualWireguardDevice } from '../../../node/config/wireguard-device.ts'
 
@@ -891,7 +891,7 @@ polcy: {}
   })
 })
 
-test("the worker limit matches the datapath's limit", () => expect(WORKERS_MAX).toBe(ENGINE_WORKERS_MAX))
+test("the worker limit matches the datapath's limit", () => expect(WORKERS_MAX).toBe(DATAPATH_WORKERS_MAX))
 
 test('only the expected keys are reloadable', () => {
   expect(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : path.join('.')))).toEqual([

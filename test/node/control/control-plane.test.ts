@@ -1,7 +1,7 @@
 /** What the control loop publishes to the datapath, and when. Membership and datapath are recording fakes. */
 import { assert, expect, describe, it } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer, COUNTER } from '../../../datapath/counters.ts'
-import type { Engine } from '../../../datapath/engine.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer, COUNTER } from '../../../datapath/counters.ts'
+import type { Datapath } from '../../../datapath/datapath.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import type { SocketSource } from '../../../datapath/linux/socket-reader.ts'
 import { SocketList, type LocalSockets, type SocketScope } from '../../../datapath/rules/local-sockets.ts'
@@ -19,7 +19,7 @@ import { FakeMembership } from '../fake-membership.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
 const P = '10.1.0.101'
-class FakeEngine implements Engine {
+class FakeDatapath implements Datapath {
   readonly kind = 'tun'
   readonly shared = sharedCounters(sharedCountersBuffer())
   snapshots: Snapshot[] = []
@@ -34,7 +34,7 @@ class FakeEngine implements Engine {
     this.leases.push(untilMs)
   }
   state() {
-    return readEngineState(this.shared)
+    return readDatapathState(this.shared)
   }
   get latest(): Snapshot {
     return this.snapshots.at(-1)!
@@ -99,7 +99,7 @@ function node(
     memberOf('h2', { accepts: [P] }),
     memberOf('h3', { accepts: [P] }),
   ])
-  const engine = new FakeEngine()
+  const datapath = new FakeDatapath()
   const config = parseConfig(
     `name: h1
 nodeAddress: 10.1.0.1
@@ -117,13 +117,13 @@ load: { fullAt: 100 }
     attachments: [{ ...HOST_ATTACHMENT, interface: 'none0' }],
     bootId: 'b',
     membership,
-    engine,
+    datapath,
     load: new OwnLoad({ config, reader: () => undefined, nowMs: boottimeMs() }),
     leases: new RestartLeases(),
     asker: { neighbours: { ask: async () => undefined }, ping: { ask: async () => 'failed' } },
     ...(routesIpv6 && { routesIpv6 }),
   })
-  const sockets = new OwnSockets({ sockets: fakeSockets, engine, scope: () => control.socketScope() })
+  const sockets = new OwnSockets({ sockets: fakeSockets, datapath, scope: () => control.socketScope() })
   if (accepting) control.setAccepted([P])
   control.setClaims({
     claims: [{ address: P, epoch: 1 }],
@@ -134,7 +134,7 @@ load: { fullAt: 100 }
     withheld: new Set(),
   })
   if (!isStarting) control.turn()
-  return { membership, engine, control, sockets, asked: fakeSockets.asked }
+  return { membership, datapath, control, sockets, asked: fakeSockets.asked }
 }
 
 function ticks(control: ControlPlane, count: number): void {
@@ -147,10 +147,10 @@ const statusOf = ({ picture, published }: ControlPlane) => statusJson(picture, p
 
 describe('rounds', () => {
   it('each produce one immutable cluster state', () => {
-    const { control, membership, engine } = node()
+    const { control, membership, datapath } = node()
     const { picture } = control
-    engine.shared.values[COUNTER.activeFlows] = 7
-    engine.shared.flowsByMember[1] = 7
+    datapath.shared.values[COUNTER.activeFlows] = 7
+    datapath.shared.flowsByMember[1] = 7
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'dead' } : m)))
     expect(control.picture).toBe(picture)
     expect([picture.known[1]!.status, picture.engine.activeFlows, picture.engine.flowsByMember[1]]).toEqual([
@@ -165,34 +165,34 @@ describe('rounds', () => {
   })
 
   it('are not needed for API requests: a starting daemon responds without publishing a snapshot', () => {
-    const { control, membership, engine } = node('above-average', true, { isStarting: true })
+    const { control, membership, datapath } = node('above-average', true, { isStarting: true })
     expect(statusOf(control)).toMatchObject({ name: 'h1', members: { alive: 3 } })
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'dead' } : m)))
     expect(control.latest().known[1]!.status).toBe('dead')
-    expect(engine.snapshots).toEqual([])
+    expect(datapath.snapshots).toEqual([])
   })
 
   it('run on demand for an API request, so that the response is current', () => {
-    const { control, engine } = node()
-    engine.shared.values[COUNTER.packetsMac] = 7
+    const { control, datapath } = node()
+    datapath.shared.values[COUNTER.packetsMac] = 7
     stall(10)
     expect(control.now().engine.counters.packetsMac).toBe(7)
   })
 
   it('are rare on an idle node, but the datapath lease is still renewed', () => {
-    const { control, engine, membership } = node()
+    const { control, datapath, membership } = node()
     /** Counts the pictures and leases that some calls of `tick` make. */
     const call = (times: number) => {
-      const before = [control.picture.number, engine.leases.length] as const
+      const before = [control.picture.number, datapath.leases.length] as const
       for (let i = 0; i < times; i++) control.tick()
-      return { pictures: control.picture.number - before[0], leases: engine.leases.length - before[1] }
+      return { pictures: control.picture.number - before[0], leases: datapath.leases.length - before[1] }
     }
     const quiet = call(1_000)
     expect(quiet.leases).toBe(1_000)
     expect(quiet.pictures, 'two a second').toBeLessThan(1_000)
-    engine.shared.values[COUNTER.flowEntries] = 1
+    datapath.shared.values[COUNTER.flowEntries] = 1
     expect(call(20)).toEqual({ pictures: 20, leases: 20 })
-    engine.shared.values[COUNTER.flowEntries] = 0
+    datapath.shared.values[COUNTER.flowEntries] = 0
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'suspect' } : m)))
     expect(call(20).pictures, 'somebody may be dead').toBe(20)
   })
@@ -207,7 +207,7 @@ describe('rounds', () => {
   })
 
   it('never nest: a change during a round triggers the next round', () => {
-    const { control, engine } = node()
+    const { control, datapath } = node()
     const before = control.picture.number
     let told = 0
     control.setHandoff({
@@ -221,7 +221,7 @@ describe('rounds', () => {
     })
     control.turn()
     expect(control.picture.number).toBe(before + 2)
-    expect(engine.latest.tables[0]!.localLimit).toBe(Infinity)
+    expect(datapath.latest.tables[0]!.localLimit).toBe(Infinity)
   })
 })
 
@@ -255,11 +255,11 @@ describe('nodes that have left', () => {
     { name: 'while serving: their host was not cleaned up', record: { accepts: [P] }, isGone: false },
   ]
   it.each(rows)('$name', ({ record, isGone }) => {
-    const { control, engine, membership } = node()
+    const { control, datapath, membership } = node()
     const [self, h2, h3] = membership.list
     membership.change([self!, { ...h2!, status: 'left', record: { ...h2!.record, ...record } }, h3!])
     control.turn()
-    expect([engine.latest.members[1], engine.latest.stopped]).toEqual([
+    expect([datapath.latest.members[1], datapath.latest.stopped]).toEqual([
       undefined,
       isGone ? [{ index: 1, generation: 1, firstGeneration: 1 }] : undefined,
     ])
@@ -298,12 +298,12 @@ describe('a round without changes', () => {
   it.each(['above-average', 'ring', 'hash', 'router', 'local'])(
     'renews the lease and publishes nothing: %s',
     (policy) => {
-      const { control, engine } = node(policy)
-      const leases = engine.leases.length
+      const { control, datapath } = node(policy)
+      const leases = datapath.leases.length
       ticks(control, 20)
-      expect(engine.snapshots).toHaveLength(1)
-      expect(engine.leases).toHaveLength(leases + 20)
-      expect(engine.leases.at(-1)).toBeGreaterThanOrEqual(engine.leases[0]!)
+      expect(datapath.snapshots).toHaveLength(1)
+      expect(datapath.leases).toHaveLength(leases + 20)
+      expect(datapath.leases.at(-1)).toBeGreaterThanOrEqual(datapath.leases[0]!)
     },
   )
 
@@ -319,38 +319,38 @@ describe('a round without changes', () => {
   })
 
   it.each(['above-average', 'ring', 'router'])('sends no new flows to a suspect node: %s', (policy) => {
-    const { control, engine, membership } = node(policy)
+    const { control, datapath, membership } = node(policy)
     const members = membership.list
-    const places = (): number[] => engine.latest.tables.flatMap(({ ring }) => [...ring])
-    expect(engine.latest.members[1]!.eligible).toBe(true)
+    const places = (): number[] => datapath.latest.tables.flatMap(({ ring }) => [...ring])
+    expect(datapath.latest.members[1]!.eligible).toBe(true)
     membership.change(members.map((m, i) => (i === 1 ? { ...m, status: 'suspect' } : m)))
     control.turn()
     expect(places().filter((index) => index === 1)).toEqual([])
     // SYNs that are sent again, of handshakes on their way to the suspect, go elsewhere; flows that live there stay.
-    expect(engine.latest.members[1]).toMatchObject({ eligible: false, existing: 'forward' })
+    expect(datapath.latest.members[1]).toMatchObject({ eligible: false, existing: 'forward' })
     membership.change(members)
     control.turn()
-    expect(engine.latest.members[1]).toMatchObject({ eligible: true, existing: 'forward' })
+    expect(datapath.latest.members[1]).toMatchObject({ eligible: true, existing: 'forward' })
   })
 
   it('keeps a suspect node in the Maglev tables until it is dead', () => {
-    const { control, engine, membership } = node('hash')
+    const { control, datapath, membership } = node('hash')
     const members = membership.list
     const become = (status: 'suspect' | 'dead'): void => {
       membership.change(members.map((m, i) => (i === 1 ? { ...m, status } : m)))
       control.turn()
     }
-    const [before] = engine.latest.tables
+    const [before] = datapath.latest.tables
     become('suspect')
-    const [{ ring, fallback }] = engine.latest.tables as [SnapshotTable]
+    const [{ ring, fallback }] = datapath.latest.tables as [SnapshotTable]
     expect([ring, fallback]).toEqual([before!.ring, before!.fallback])
     become('dead')
-    expect(engine.latest.tables[0]!.ring.includes(1)).toBe(false)
+    expect(datapath.latest.tables[0]!.ring.includes(1)).toBe(false)
   })
 
   it('still reports the load', () => {
-    const { control, membership, engine } = node()
-    engine.shared.values[COUNTER.activeFlows] = 50
+    const { control, membership, datapath } = node()
+    datapath.shared.values[COUNTER.activeFlows] = 50
     control.turn()
     expect(membership.loads.at(-1)).toEqual({ load: 0.5, source: 'flows', ageMs: 0 })
   })
@@ -380,19 +380,19 @@ describe('changes that publish a new snapshot', () => {
   }
   it.each(rows)('$name', ({ change }) => {
     const made = setUp()
-    const before = made.engine.snapshots.length
+    const before = made.datapath.snapshots.length
     change(made)
     made.control.turn()
-    expect(made.engine.snapshots).toHaveLength(before + 1)
-    expect(made.engine.latest.version).toBeGreaterThan(made.engine.snapshots.at(-2)!.version)
+    expect(made.datapath.snapshots).toHaveLength(before + 1)
+    expect(made.datapath.latest.version).toBeGreaterThan(made.datapath.snapshots.at(-2)!.version)
     ticks(made.control, 3)
-    expect(made.engine.snapshots).toHaveLength(before + 1)
+    expect(made.datapath.snapshots).toHaveLength(before + 1)
   })
 })
 
 describe('the local sockets', () => {
   it('are listed only for accepted addresses, and only while there are any', async () => {
-    const { control, engine, sockets, asked } = node('above-average', false)
+    const { control, datapath, sockets, asked } = node('above-average', false)
     await sockets.correct()
     expect(asked).toEqual([])
     control.setAccepted([P, '10.1.0.102'])
@@ -400,32 +400,32 @@ describe('the local sockets', () => {
     expect(asked.map(({ addresses, servicePorts }) => [[...addresses], [...servicePorts]])).toEqual([
       [[parseIpv4(P), parseIpv4('10.1.0.102')], [80]],
     ])
-    expect(engine.lists).toMatchObject([{ established: 2, complete: true }])
+    expect(datapath.lists).toMatchObject([{ established: 2, complete: true }])
     // A list without these addresses would say that their flows are gone.
     control.withdraw()
     await sockets.correct()
-    expect(engine.lists).toHaveLength(1)
+    expect(datapath.lists).toHaveLength(1)
     expect(sockets.counters().lists).toBe(1)
   })
 })
 
 describe('speculatively forwarded flow misses', () => {
   it('are expected for a while after steering starts and after a stall', () => {
-    const { control, engine, membership } = node('ring', false)
+    const { control, datapath, membership } = node('ring', false)
     control.turn()
-    expect(engine.latest.guessesUntilMs).toBe(Infinity)
+    expect(datapath.latest.guessesUntilMs).toBe(Infinity)
     control.setAccepted([P])
     control.turn()
-    const until = engine.latest.guessesUntilMs!
+    const until = datapath.latest.guessesUntilMs!
     expect(until - boottimeMs()).toBeGreaterThan(10_000)
     ticks(control, 3)
-    expect(engine.latest.guessesUntilMs).toBe(until)
+    expect(datapath.latest.guessesUntilMs).toBe(until)
     membership.unsure = true
     control.turn()
     membership.unsure = false
     control.turn()
-    expect(engine.latest.guessesUntilMs).toBeGreaterThanOrEqual(until)
-    expect(engine.latest.guessesUntilMs).not.toBe(Infinity)
+    expect(datapath.latest.guessesUntilMs).toBeGreaterThanOrEqual(until)
+    expect(datapath.latest.guessesUntilMs).not.toBe(Infinity)
   })
 })
 
@@ -442,16 +442,16 @@ it('a starting node accepts no new flows, but shows as draining only if it was d
 
 describe('a stalled node', () => {
   it('announces nothing and keeps new flows local until its cluster state is fresh', () => {
-    const { control, engine, membership } = node('router')
-    expect(engine.latest.addresses).toMatchObject([{ role: 'announcer' }])
-    expect(engine.latest.tables[0]).toMatchObject({ localLimit: 0 })
-    const sure = engine.latest
+    const { control, datapath, membership } = node('router')
+    expect(datapath.latest.addresses).toMatchObject([{ role: 'announcer' }])
+    expect(datapath.latest.tables[0]).toMatchObject({ localLimit: 0 })
+    const sure = datapath.latest
     membership.unsure = true
     control.turn()
-    expect(engine.latest.addresses).toMatchObject([{ role: 'other' }])
-    expect(engine.latest.tables[0]).toMatchObject({ localLimit: Infinity, fallback: sure.tables[0]!.fallback })
-    expect([...engine.latest.tables[0]!.ring]).toEqual([])
-    expect(engine.latest.members).toEqual(sure.members)
+    expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
+    expect(datapath.latest.tables[0]).toMatchObject({ localLimit: Infinity, fallback: sure.tables[0]!.fallback })
+    expect([...datapath.latest.tables[0]!.ring]).toEqual([])
+    expect(datapath.latest.members).toEqual(sure.members)
     expect(statusOf(control)).toMatchObject({ unsure: true, announces: [], localLimit: null })
     expect(figuresOf(control)).toMatchObject({
       unsure: true,
@@ -459,10 +459,10 @@ describe('a stalled node', () => {
       published: 1,
     })
     ticks(control, 3)
-    expect(engine.snapshots).toHaveLength(2)
+    expect(datapath.snapshots).toHaveLength(2)
     membership.unsure = false
     control.turn()
-    expect(engine.latest).toMatchObject({ version: 3, addresses: sure.addresses })
+    expect(datapath.latest).toMatchObject({ version: 3, addresses: sure.addresses })
     expect(statusOf(control)).toMatchObject({
       unsure: false,
       announces: [P],
@@ -471,21 +471,21 @@ describe('a stalled node', () => {
   })
 
   it('keeps a stateless table unchanged, because existing flows would move', () => {
-    const { control, engine, membership } = node('hash')
-    const before = engine.latest.tables
+    const { control, datapath, membership } = node('hash')
+    const before = datapath.latest.tables
     membership.unsure = true
     control.turn()
-    expect(engine.latest.tables).toEqual(before)
-    expect(engine.latest.addresses).toMatchObject([{ role: 'other' }])
+    expect(datapath.latest.tables).toEqual(before)
+    expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
   })
 
   it('detects the stall in the first round after it, before gossip does', () => {
-    const { control, engine } = node('router')
+    const { control, datapath } = node('router')
     stall(800)
     control.turn()
-    expect(engine.latest.addresses).toMatchObject([{ role: 'other' }])
+    expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
     control.turn()
-    expect(engine.latest.addresses).toMatchObject([{ role: 'announcer' }])
+    expect(datapath.latest.addresses).toMatchObject([{ role: 'announcer' }])
   })
 })
 

@@ -51,7 +51,7 @@ beforeEach(() => {
       mayBeTouched: () => isTouched,
       update: async ({ publishedAddresses }) => tell('host', publishedAddresses),
     },
-    engine: {
+    datapath: {
       setLinks: (links) =>
         tell(
           'links',

@@ -1,7 +1,7 @@
 /** Path selection: from probe results to the forwarding mode, the ring and the `dpr status` text. */
 import { describe, expect, it } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import type { EnginePaths, PathState } from '../../../datapath/paths/path-states.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import type { DatapathPaths, PathState } from '../../../datapath/paths/path-states.ts'
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
 import { choosePath, waysTo } from '../../../node/control/path-choice.ts'
 import { clearWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/control/path-report.ts'
@@ -100,7 +100,7 @@ const NEW = { min: 2, max: 2 }
 class Cluster {
   readonly #memory = memoryOf()
   readonly counters = sharedCounters(sharedCountersBuffer())
-  paths: EnginePaths | undefined = found('up', 'up')
+  paths: DatapathPaths | undefined = found('up', 'up')
   nowMs = 10_000
   members: Member[] = [
     memberOf('h1', { homes: [P], announces: [{ address: P, epoch: 1 }], accepts: [P], protocol: NEW }, { self: true }),
@@ -109,9 +109,9 @@ class Cluster {
 
   look(changes: Partial<Chosen> = {}) {
     const { members, nowMs, paths } = this
-    const state = readEngineState(this.counters)
-    const engine = paths === undefined ? state : { ...state, paths }
-    return pictureOf({ members, engine, nowMs, ...changes }, this.#memory)
+    const state = readDatapathState(this.counters)
+    const datapath = paths === undefined ? state : { ...state, paths }
+    return pictureOf({ members, engine: datapath, nowMs, ...changes }, this.#memory)
   }
 
   member(changes: Partial<Chosen> = {}) {
@@ -364,7 +364,7 @@ describe('path status text', () => {
 
 describe('a tunnel with an MTU below 1,280 bytes', () => {
   const IPV6 = '2001:db8::101'
-  function look(paths: EnginePaths): ReturnType<Cluster['look']> {
+  function look(paths: DatapathPaths): ReturnType<Cluster['look']> {
     const cluster = new Cluster()
     const published = [P, IPV6]
     const [self, peer] = cluster.members as [Member, Member]

@@ -1,6 +1,6 @@
 /** When a joining node starts announcing its anycast routes. */
 import { expect, it } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
 import { PictureMaker } from '../../../node/control/picture-maker.ts'
 import { memberOf } from '../members.ts'
@@ -25,8 +25,14 @@ function joining(left: string[] = []) {
   }
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   return (state: PathState, afterMs: number): readonly string[] | undefined => {
-    const engine = { ...readEngineState(sharedCounters(sharedCountersBuffer())), paths: found(state, 'unknown') }
-    const facts = factsOf({ members, engine, nowMs: STARTED_MS + afterMs, announced: new Set(), anycast: [SPREAD] })
+    const datapath = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: found(state, 'unknown') }
+    const facts = factsOf({
+      members,
+      engine: datapath,
+      nowMs: STARTED_MS + afterMs,
+      announced: new Set(),
+      anycast: [SPREAD],
+    })
     return maker.make(facts).plan.routes?.addresses
   }
 }

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { hostPlan } from '../../../node/control/host-plan.ts'
 import { MemberHistory } from '../../../node/control/member-history.ts'
@@ -26,7 +26,10 @@ class Cluster {
 
   look(changes: Partial<Chosen> = {}, history = this.history) {
     const { members, nowMs } = this
-    return pictureOf({ members, engine: readEngineState(this.shared), nowMs, ...changes }, { ...this.#memory, history })
+    return pictureOf(
+      { members, engine: readDatapathState(this.shared), nowMs, ...changes },
+      { ...this.#memory, history },
+    )
   }
 
   snapshot(changes: Partial<Chosen> = {}, version = 1) {

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { readEngineState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
@@ -56,13 +56,13 @@ function node(
   const kept: (number | undefined)[] = []
   let takers = options.takers ?? ['h2']
   const drain = new Drain({
-    engine: {
+    datapath: {
       exportFlows: async ({ filter }) => {
         expect(filter.active).toBe(true)
         return pageOf(entries.filter(({ protocol = 6 }) => protocol === (filter.protocol ?? protocol)))
       },
       state() {
-        const state = readEngineState(sharedCounters(sharedCountersBuffer()))
+        const state = readDatapathState(sharedCounters(sharedCountersBuffer()))
         for (const { destination } of entries) if (destination !== HERE) state.flowsByMember[destination]!++
         return state
       },

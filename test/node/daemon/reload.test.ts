@@ -58,7 +58,7 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
       },
     },
     drain: { live: async () => ({ at: () => 0, of: () => 0 }) },
-    engine: { setProbeKeys: (keys) => heard.push(`${keys.length} probe keys`) },
+    datapath: { setProbeKeys: (keys) => heard.push(`${keys.length} probe keys`) },
     health: { update: () => undefined },
     log,
     note: ({ type, why }) => told.push(`${type}: ${why}`),

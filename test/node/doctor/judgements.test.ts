@@ -20,7 +20,7 @@ import {
   type LinkKind,
 } from '../../../node/doctor/interfaces.ts'
 import {
-  engineHere,
+  datapathHere,
   judgeBpfEngine,
   type BpfFacts,
   judgeKernel,
@@ -160,12 +160,12 @@ describe('datapath selection', () => {
     ['TUN for several workers', 'datapath: { workers: 2 }', undefined, 'tun'],
     ['eBPF for workers: auto', 'datapath: { workers: auto }', undefined, 'bpf'],
     ['TUN if the bypass is off', 'datapath: { bypass: false }', undefined, 'tun'],
-  ])('%s', (_name, more, refusal, engine) => {
-    expect(engineHere(config(more), refusal)).toBe(engine)
+  ])('%s', (_name, more, refusal, datapath) => {
+    expect(datapathHere(config(more), refusal)).toBe(datapath)
   })
 
   it('TUN with addressing nat', () => {
-    expect(engineHere({ ...config(), addressing: 'nat' }, undefined)).toBe('tun')
+    expect(datapathHere({ ...config(), addressing: 'nat' }, undefined)).toBe('tun')
   })
 })
 

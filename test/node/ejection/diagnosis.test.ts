@@ -34,7 +34,10 @@ function node(name: string, { createdMs, socketPort }: Backend) {
     if (socketPort !== undefined) list.add(FLOW.clientAddress, socketPort, FLOW.publishedAddress, 80, TCP_SYN_RECV)
     return list.finish()
   }
-  return { membership, diagnosis: new Diagnosis({ membership, engine: { traceFlow }, listSockets, now: () => nowMs }) }
+  return {
+    membership,
+    diagnosis: new Diagnosis({ membership, datapath: { traceFlow }, listSockets, now: () => nowMs }),
+  }
 }
 
 it.each<[string, Backend, Partial<Counts>, string]>([

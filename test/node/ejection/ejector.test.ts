@@ -1,6 +1,6 @@
 /** Tests how handshake counts affect routing tables, status and events, in virtual time. */
 import { describe, expect, it } from 'vitest'
-import type { HandshakeCounts } from '../../../datapath/engine.ts'
+import type { HandshakeCounts } from '../../../datapath/datapath.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
@@ -46,9 +46,9 @@ class Cluster {
       memberOf('h2', common),
       memberOf('h3', common, { report: { load: 0.3 } }),
     ]
-    const engine = { publish: () => undefined, renewLease: () => undefined }
+    const datapath = { publish: () => undefined, renewLease: () => undefined }
     const load = new OwnLoad({ config: CONFIG, reader: () => undefined, nowMs: 0 })
-    this.#publisher = new SnapshotPublisher(engine, load, new RequestBalancer(), 1, {
+    this.#publisher = new SnapshotPublisher(datapath, load, new RequestBalancer(), 1, {
       ...DEFAULTS.policy,
       name: policy,
       slowStartMs: 0,

@@ -13,7 +13,7 @@ import type { Member } from '../../../gossip/types.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { FlowHandoff } from '../../../node/handoff/flow-handoff.ts'
 import { createLogger } from '../../../node/log.ts'
-import { FakeEngine } from '../../compliance/fake-engine.ts'
+import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { member, tableOf } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, ipv6Of, tcpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../../datapath/linux/socket-lists.ts'
@@ -62,7 +62,7 @@ class Wire {
 }
 
 class Side {
-  readonly engine = new FakeEngine()
+  readonly datapath = new FakeDatapath()
   readonly events: RecordedEvent[] = []
   /** Client ports of sockets here. */
   sockets: number[] = []
@@ -88,7 +88,7 @@ class Side {
         version: () => 1,
       },
       asking: wire.of(id),
-      engine: this.engine,
+      datapath: this.datapath,
       sockets: source,
       neighbours: { ask: async () => undefined },
       askClient: () => undefined,
@@ -116,13 +116,13 @@ class Side {
   }
 
   async start(name: Name): Promise<void> {
-    await this.engine.open()
+    await this.datapath.open()
     this.publish(name)
     await this.handoff.recover(new SocketScope([numberOf(P)], [80]))
   }
 
   publish(name: Name): void {
-    this.engine.publish({
+    this.datapath.publish({
       version: this.generation,
       self: NAMES.indexOf(name),
       members: [member('a', '10.1.0.1'), member('b', '10.1.0.2')].map((one, i) =>
@@ -145,7 +145,7 @@ class Side {
   /** Entries of the table, as "CLIENT PORT member state", by port. */
   async flows(): Promise<string[]> {
     const flows: string[] = []
-    for await (const page of pagesOf(this.engine, {})) {
+    for await (const page of pagesOf(this.datapath, {})) {
       for (const { clientAddress, clientPort, destination, state } of flowsOf(page)) {
         const client = clientAddress === numberOf(CLIENT) ? CLIENT : 'somebody'
         flows.push(`${client} ${clientPort} ${NAMES[destination]!} ${state}`)
@@ -179,8 +179,8 @@ const many = (count: number): number[] => Array.from({ length: count }, (_, i) =
 /** Lets a SYN arrive at an engine, which serves the connection itself. */
 function synAt(side: Side, port: number): void {
   const packet = tcpPacket({ source: CLIENT, sourcePort: port, destination: P, destinationPort: 80, flags: 'S' })
-  side.engine.core.decide(packet, 0, packet.length, false, true, boottimeMs())
-  side.engine.tellNews()
+  side.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
+  side.datapath.tellNews()
 }
 
 describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) => {
@@ -209,7 +209,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
     stale.state[0] = FLOW_STATES.indexOf('established')
     stale.destination[0] = 1
     stale.generation[0] = 1
-    await a.engine.transfer.take(stale)
+    await a.datapath.transfer.take(stale)
     expect(await a.flows()).toContain(`${CLIENT} 9 b established`)
     // The clock of the table counts in tenths of a second.
     await untilPasses(() => expect(boottimeMs() - a.nowMs).toBeGreaterThan(200))
@@ -253,7 +253,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
 
   it('no flow table is scanned for UDP sessions without a UDP service', async () => {
     a.speaksUdp = false
-    const exported = vi.spyOn(b.engine, 'exportFlows')
+    const exported = vi.spyOn(b.datapath, 'exportFlows')
     a.handoff.begin(textOf(P), 2)
     await pulled(a)
     a.handoff.tick()
@@ -312,7 +312,7 @@ it('with more flows than a page and the flow table hold, the rest is rejected an
   a.handoff.begin(textOf(P), 2)
   await pulled(a)
   expect(wire.asked.filter((one) => one === 'id-a pull')).toHaveLength(3)
-  // FakeEngine's table has 1,024 entries.
+  // FakeDatapath's table has 1,024 entries.
   expect(await a.flows()).toHaveLength(1_024)
   expect(a.handoff.figures()).toMatchObject({ pullsAnswered: 1, flowsPulled: 1_024, flowsRefused: 15_000 - 1_024 })
 })

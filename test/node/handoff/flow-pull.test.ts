@@ -29,7 +29,7 @@ class Answering {
   udpSessions = false
   ports = 1
   readonly lists = new FlowLists({
-    engine: { exportFlows: async ({ from, limit }) => this.#page(from, limit) },
+    datapath: { exportFlows: async ({ from, limit }) => this.#page(from, limit) },
     listSockets: async () => this.sockets(),
     members: () => ({ self: { id: idOf(0), index: 0 }, idOf }),
     now: () => this.nowMs,

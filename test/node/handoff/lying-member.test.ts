@@ -17,7 +17,7 @@ import { FlowHandoff } from '../../../node/handoff/flow-handoff.ts'
 import { encodePage, LAST_PAGE, TOPIC_PULL } from '../../../node/handoff/flow-messages.ts'
 import { encodeFlows, TOPIC_WHO } from '../../../node/handoff/orphan-search.ts'
 import { createLogger } from '../../../node/log.ts'
-import { FakeEngine } from '../../compliance/fake-engine.ts'
+import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { socketsOn } from '../../datapath/linux/socket-lists.ts'
 import { Cleanups } from '../../gossip/links/loopback-cluster.ts'
 import { untilPasses } from '../../patience.ts'
@@ -33,7 +33,7 @@ const [ASKER, SERVER, LIAR] = [0, 1, 2]
 
 /** A host without a network: packets are handed to its engine. */
 class Host {
-  readonly engine = new FakeEngine()
+  readonly datapath = new FakeDatapath()
   readonly events: RecordedEvent[] = []
   readonly handoff: FlowHandoff
   readonly #self: number
@@ -44,7 +44,7 @@ class Host {
     this.handoff = new FlowHandoff({
       membership,
       asking: membership,
-      engine: this.engine,
+      datapath: this.datapath,
       sockets: {
         list: async () => socketsOn(P, ports.map((port) => ({ client: CLIENT, port, state: 'established' })), boottimeMs()), // prettier-ignore
         counters: () => ({ lists: 0, fromText: 0, translated: 0, interrupted: 0, ignored: 0, incomplete: 0 }),
@@ -77,8 +77,8 @@ class Host {
   }
 
   async start(): Promise<void> {
-    await this.engine.open()
-    this.engine.publish({
+    await this.datapath.open()
+    this.datapath.publish({
       version: 1,
       self: this.#self,
       members: ['10.1.0.1', '10.1.0.2', '10.1.0.3'].map((address, i) => {
@@ -97,13 +97,13 @@ class Host {
 
   send(fields: TcpFields): void {
     const packet = tcpPacket({ source: CLIENT, sourcePort: PORT, destination: P, destinationPort: 80, ...fields })
-    this.engine.core.decide(packet, 0, packet.length, false, true, boottimeMs())
-    this.engine.tellNews()
+    this.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
+    this.datapath.tellNews()
   }
 
   /** Member to which the client's connection goes; undefined: there is no entry. */
   async destination(): Promise<number | undefined> {
-    for await (const page of pagesOf(this.engine, {})) for (const { destination } of flowsOf(page)) return destination
+    for await (const page of pagesOf(this.datapath, {})) for (const { destination } of flowsOf(page)) return destination
     return undefined
   }
 }

@@ -24,7 +24,7 @@ function setUp() {
   }
   const scope = (): SocketScope => new SocketScope(published, [80])
   const own = new OwnFlows({
-    engine: {
+    datapath: {
       transfer: { take: async (flows: HandedFlows) => ({ taken: taken.push(flows.client.length), refused: 0 }) },
       reconcileLocal: (list: LocalSockets) => void counted.push(list),
     } as never,

@@ -8,14 +8,14 @@ import { handedFlows, portsOf, tupleCount } from '../../../datapath/rules/handed
 import { member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { decodeFlows } from '../../../node/handoff/orphan-search.ts'
 import { SilentFlows } from '../../../node/handoff/silent-flows.ts'
-import { FakeEngine } from '../../compliance/fake-engine.ts'
+import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 
 const IDS = ['a', 'b', 'c']
 const MINUTE_MS = 60_000
 
 /** A host, a, that passes connections on to b and c. */
 class Scene {
-  readonly engine = new FakeEngine()
+  readonly datapath = new FakeDatapath()
   /** Time since the flows were made, ms; the flows' own times are of the real clock. */
   passedMs = 0
   living = ['b', 'c']
@@ -27,7 +27,7 @@ class Scene {
     ['c', []],
   ])
   readonly flows = new SilentFlows({
-    engine: this.engine,
+    datapath: this.datapath,
     asking: {
       ask: async (id, topic, question) => {
         const { flows } = decodeFlows(question)!
@@ -44,8 +44,8 @@ class Scene {
   })
 
   async begin(): Promise<void> {
-    await this.engine.open()
-    this.engine.publish({
+    await this.datapath.open()
+    this.datapath.publish({
       version: 1,
       self: SELF,
       members: [member('a', '10.1.0.1', { mode: 'self' }), member('b', '10.1.0.2'), member('c', '10.1.0.3')],
@@ -66,11 +66,11 @@ class Scene {
     flows.state.fill(FLOW_STATES.indexOf('established'))
     flows.destination.set([1, 1, 2])
     flows.generation.fill(1)
-    expect(await this.engine.transfer.take(flows)).toMatchObject({ taken: 3 })
+    expect(await this.datapath.transfer.take(flows)).toMatchObject({ taken: 3 })
   }
 
   get counted(): number[] {
-    return Array.from(this.engine.state().flowsByMember.slice(1, 3))
+    return Array.from(this.datapath.state().flowsByMember.slice(1, 3))
   }
 }
 
@@ -109,7 +109,7 @@ describe('flows that are idle for a minute', () => {
 })
 
 it('without redirected flows, no peer is polled and the flow table is not scanned', async () => {
-  scene.engine.exportFlows = () => Promise.reject(new Error('nobody needs that'))
+  scene.datapath.exportFlows = () => Promise.reject(new Error('nobody needs that'))
   scene.passedMs = MINUTE_MS + 1_000
   await scene.flows.tick()
   expect(scene.asked).toEqual([])

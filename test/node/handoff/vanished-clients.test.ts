@@ -22,7 +22,7 @@ function scene() {
   const asked: number[] = []
   const clock = { nowMs: 0 }
   const vanished = new VanishedClients({
-    engine: { exportFlows: async (query) => h.core.exportFlows(query, h.nowMs) },
+    datapath: { exportFlows: async (query) => h.core.exportFlows(query, h.nowMs) },
     self: () => h.snapshot.self,
     publishedIpv6: () => undefined,
     ask: ({ ports }) => void asked.push(ports >>> 16),
@@ -44,7 +44,7 @@ function crowd(pages: readonly FlowPage[]) {
   const lists: { limit: number; atMs: number }[] = []
   const asked: AskedConnection[] = []
   const vanished = new VanishedClients({
-    engine: {
+    datapath: {
       async exportFlows({ from, limit }) {
         lists.push({ limit, atMs: performance.now() })
         return { ...pages[from]!, next: from + 1 < pages.length ? from + 1 : -1 }

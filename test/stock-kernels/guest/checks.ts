@@ -43,7 +43,7 @@ export class Machine {
 }
 
 /** Kernels that run the engine in the kernel. */
-const WITH_ENGINE: readonly Kernel[] = ['bookworm', 'trixie']
+const WITH_DATAPATH: readonly Kernel[] = ['bookworm', 'trixie']
 const OBJECTS = join(import.meta.dirname, '..', '..', '..', 'datapath', 'kernel')
 /** Configuration with the tun engine, and everything that it sends in WireGuard. */
 const ENCRYPTED = { encryption: 'all', datapath: { engine: 'tun' } }
@@ -55,7 +55,7 @@ export const CHECKS: readonly Check[] = [
   { name: 'a host adds an IPv6 VIP, and neighbors resolve it', run: publishIpv6 },
   {
     name: 'a cluster starts with the eBPF datapath',
-    on: WITH_ENGINE,
+    on: WITH_DATAPATH,
     run: async (machine) => {
       const { lab } = await started(machine)
       for (const host of ['h1', 'h2', 'h3']) {
@@ -89,15 +89,15 @@ export const CHECKS: readonly Check[] = [
     name: 'a restart loses no connection',
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGTERM')),
   },
-  { name: 'works behind an IPVS director', on: WITH_ENGINE, run: ({ stage }) => directed(stage) },
+  { name: 'works behind an IPVS director', on: WITH_DATAPATH, run: ({ stage }) => directed(stage) },
   {
     name: 'a kernel tunnel device decapsulates packets after the daemon is killed',
-    on: WITH_ENGINE,
+    on: WITH_DATAPATH,
     run: ({ stage }) => opened(stage),
   },
   {
     name: 'a kill and a restart with the other datapath lose no connection',
-    on: WITH_ENGINE,
+    on: WITH_DATAPATH,
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGKILL', ENCRYPTED)),
   },
   {
@@ -105,7 +105,7 @@ export const CHECKS: readonly Check[] = [
     on: ['bullseye'],
     run: ({ stage }) => keptThrough(stage, () => stage.again('h1', 'SIGKILL')),
   },
-  { name: 'encrypts with kernel WireGuard', on: WITH_ENGINE, run: ({ stage }) => encrypted(stage) },
+  { name: 'encrypts with kernel WireGuard', on: WITH_DATAPATH, run: ({ stage }) => encrypted(stage) },
   {
     name: 'node-IP mode balances TCP through WireGuard in both directions',
     run: ({ stage }) => shared(stage),
@@ -125,7 +125,7 @@ function programs(): Check[] {
     programsIn(join(OBJECTS, path)).map((program) => ({
       name: `${program} loads`,
       // Programs of the engine itself load only on kernels that run it.
-      ...(path === 'dpr.bpf.o' && { on: WITH_ENGINE }),
+      ...(path === 'dpr.bpf.o' && { on: WITH_DATAPATH }),
       run: () => loadObject({ path, programs: [program], maps: [] }).close(),
     })),
   )

@@ -1,10 +1,10 @@
 /** Tests the validation of bulk transfers. */
 import { describe, expect, it } from 'vitest'
 import { BULK_BYTES, type BulkWay, type Transfer, transferProblems } from '../../../../lab/bench/hosts/bulk.ts'
-import type { EngineCounts } from '../../../../lab/bench/labs.ts'
+import type { DatapathCounts } from '../../../../lab/bench/labs.ts'
 import type { Direction } from '../../../../lab/load/tools.ts'
 
-const NONE: EngineCounts = {
+const NONE: DatapathCounts = {
   flowsLocal: 0,
   flowsRedirected: 0,
   flowsReceived: 0,
@@ -60,8 +60,8 @@ interface Bad {
   direction: Direction
   way: BulkWay
   change?: Partial<Transfer>
-  h1?: Partial<EngineCounts>
-  h2?: Partial<EngineCounts>
+  h1?: Partial<DatapathCounts>
+  h2?: Partial<DatapathCounts>
   says: RegExp
 }
 

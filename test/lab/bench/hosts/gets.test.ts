@@ -1,9 +1,9 @@
 /** Tests the validation of wrk runs. */
 import { describe, expect, it } from 'vitest'
 import { bpfProblems, type CheckedRun, runProblems, type GetWay } from '../../../../lab/bench/hosts/gets.ts'
-import { grownCounts, type EngineCounts } from '../../../../lab/bench/labs.ts'
+import { grownCounts, type DatapathCounts } from '../../../../lab/bench/labs.ts'
 
-const NONE: EngineCounts = {
+const NONE: DatapathCounts = {
   flowsLocal: 0,
   flowsRedirected: 0,
   flowsReceived: 0,
@@ -59,8 +59,8 @@ interface Bad {
   way: GetWay
   perGet?: boolean
   wrk?: Partial<CheckedRun['wrk']>
-  h1?: Partial<EngineCounts>
-  h2?: Partial<EngineCounts>
+  h1?: Partial<DatapathCounts>
+  h2?: Partial<DatapathCounts>
   says: RegExp
 }
 

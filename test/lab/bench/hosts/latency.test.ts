@@ -1,7 +1,7 @@
 /** Tests the parsing of ab output, the validation of runs, and the latency table. */
 import { describe, expect, it } from 'vitest'
 import { latencyProblems, latencyRows, type LatencyRun } from '../../../../lab/bench/hosts/latency.ts'
-import type { EngineCounts } from '../../../../lab/bench/labs.ts'
+import type { DatapathCounts } from '../../../../lab/bench/labs.ts'
 import { parseAb } from '../../../../lab/load/tools.ts'
 
 const OUTPUT = `Concurrency Level:      1
@@ -29,7 +29,7 @@ describe('ab', () => {
   ])('rejects $name', ({ output, csv }) => expect(() => parseAb(output, csv)).toThrow(/unexpected ab output/))
 })
 
-const NONE: EngineCounts = {
+const NONE: DatapathCounts = {
   flowsLocal: 0,
   flowsRedirected: 0,
   flowsReceived: 0,

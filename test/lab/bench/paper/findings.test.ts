@@ -22,7 +22,9 @@ describe('the plan', () => {
   it('has every data point once, each in a large enough lab', () => {
     const plan = planOf(['tun', 'bpf'], FULL)
     const cells = plan.flatMap((lab) => lab.cells)
-    const keys = cells.map(({ engine, configuration, load }) => JSON.stringify([engine, configuration.name, load]))
+    const keys = cells.map(({ engine: datapath, configuration, load }) =>
+      JSON.stringify([datapath, configuration.name, load]),
+    )
     expect(new Set(keys).size).toBe(keys.length)
     // The plan has two baselines and six configurations an engine; and one host alone and three policies of four sizes an engine.
     expect(keys).toHaveLength(FULL.rates.length * (2 + 2 * 6) + FULL.users.length * (1 + 2 * 3 * 4))
@@ -33,8 +35,8 @@ describe('the plan', () => {
 
   it('builds each cluster once, and runs DPR on exactly the required number of hosts', () => {
     const plan = planOf(['tun', 'bpf'], FULL)
-    expect(new Set(plan.map(({ engine, hosts }) => `${engine} ${hosts}`)).size).toBe(plan.length)
-    const withDpr = plan.filter(({ engine }) => engine !== null)
+    expect(new Set(plan.map(({ engine: datapath, hosts }) => `${datapath} ${hosts}`)).size).toBe(plan.length)
+    const withDpr = plan.filter(({ engine: datapath }) => datapath !== null)
     for (const lab of withDpr) for (const cell of lab.cells) expect(hostsOf(cell.configuration)).toBe(lab.hosts)
   })
 

@@ -101,8 +101,8 @@ describe('a DPR run is valid', () => {
       'bpf',
       ['30000 of 30000 packets were handled in user space instead of in eBPF'],
     ],
-  ] as const)('%s', (_name, counted, policy, engine, problems) => {
-    expect(dprProblems(counted, 3_000, policy, engine)).toEqual(problems)
+  ] as const)('%s', (_name, counted, policy, datapath, problems) => {
+    expect(dprProblems(counted, 3_000, policy, datapath)).toEqual(problems)
   })
 
   test('based on the counters of all nodes during the run', () => {

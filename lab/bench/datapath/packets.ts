@@ -18,7 +18,7 @@ import {
   type AloneSpec,
   runAlone,
   SATURATED_SHARE,
-} from './engine-alone.ts'
+} from './datapath-alone.ts'
 import { median, pairedRatios, type Target } from '../statistics.ts'
 import {
   type BenchResult,

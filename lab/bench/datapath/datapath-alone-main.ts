@@ -1,7 +1,7 @@
 /**
  * Runs the TUN datapath without a daemon or peers, in a private network namespace that is removed when the process
  * exits. It can run the C program in reference.c instead, with the same network and IPC messages. That program has no
- * counters, so the device counters are used. Spawned by engine-alone.ts and controlled over IPC.
+ * counters, so the device counters are used. Spawned by datapath-alone.ts and controlled over IPC.
  *
  * The interface, addresses and steering filters match a real node. One peer is configured, either at an unused MAC
  * address (`mac`) or behind a gateway with an unused MAC address (`ipip`). Forwarded packets therefore leave through
@@ -16,19 +16,19 @@ import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
-import { TunEngine } from '../../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { allowCollection, IsolateHeaps } from '../collected-heap.ts'
 import {
-  ENGINE_ADDRESS,
-  ENGINE_DEVICE,
-  type EngineSample,
-  type FromEngine,
+  DATAPATH_ADDRESS,
+  DATAPATH_DEVICE,
+  type DatapathSample,
+  type FromDatapath,
   type HeapSample,
   type PacketMode,
   PUBLISHED_ADDRESS,
   SERVICE_PORT,
-  type ToEngine,
-} from './engine-alone.ts'
+  type ToDatapath,
+} from './datapath-alone.ts'
 import { linkCounts, schedulerTimes, workerTimes } from '../kernel-counts.ts'
 import { member, tableOf } from '../../harness/core-harness.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
@@ -44,7 +44,7 @@ const RX_PACKETS = 1
 const SELF = 0
 const PEER = 1
 
-type Setup = Extract<ToEngine, { type: 'setup' }>
+type Setup = Extract<ToDatapath, { type: 'setup' }>
 
 function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
   const nobody = parseMac(NOBODYS_MAC)
@@ -55,7 +55,7 @@ function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
   return {
     version: 1,
     self: SELF,
-    members: [member('a', ENGINE_ADDRESS, { mode: 'self', macs: [] }), peer],
+    members: [member('a', DATAPATH_ADDRESS, { mode: 'self', macs: [] }), peer],
     addresses: [{ address: parseIpv4(PUBLISHED_ADDRESS), role: 'other', orphans: { do: 'local' } }],
     services: [{ protocol: 6, port: SERVICE_PORT, table: 0 }],
     tables: [tableOf({ ring: mode === 'local' ? new Uint16Array(0) : Uint16Array.of(PEER) })],
@@ -67,16 +67,16 @@ function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
 interface Measured {
   /** MAC address of eth0. */
   mac: string
-  sample(): Omit<EngineSample, 'links'>
+  sample(): Omit<DatapathSample, 'links'>
 }
 
-interface MeasuredEngine extends Measured {
-  engine: TunEngine
+interface MeasuredDatapath extends Measured {
+  datapath: WorkerDatapath
   snapshot: Snapshot
 }
 
-function sampleOf(engine: TunEngine): Omit<EngineSample, 'links'> {
-  const { counters, flowEntries } = engine.state()
+function sampleOf(datapath: WorkerDatapath): Omit<DatapathSample, 'links'> {
+  const { counters, flowEntries } = datapath.state()
   const atMs = performance.now()
   const { ranMs, waitedMs } = workerTimes(process.pid)
   if (ranMs === 0) throw new Error('the datapath has no thread named dpr-tun')
@@ -85,37 +85,37 @@ function sampleOf(engine: TunEngine): Omit<EngineSample, 'links'> {
   return { atMs, flowEntries, ...packets, workerCpuMs: ranMs, workerWaitMs: waitedMs }
 }
 
-async function startEngine({ mode, workers, blasterPid }: Setup): Promise<MeasuredEngine> {
+async function startDatapath({ mode, workers, blasterPid }: Setup): Promise<MeasuredDatapath> {
   const { ifindex, mac } = makeNetwork(blasterPid)
-  const engine = new TunEngine({
-    device: ENGINE_DEVICE,
-    links: [{ name: 'eth0', ifindex, mac: parseMac(mac), address: parseIpv4(ENGINE_ADDRESS) }],
+  const datapath = new WorkerDatapath({
+    device: DATAPATH_DEVICE,
+    links: [{ name: 'eth0', ifindex, mac: parseMac(mac), address: parseIpv4(DATAPATH_ADDRESS) }],
     flowTableEntries: DEFAULTS.datapath.flowTableEntries,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
     hashKey: new Uint8Array(16).fill(7),
     workers,
   })
-  engine.onFailure((error) => {
+  datapath.onFailure((error) => {
     throw error
   })
-  await engine.open()
+  await datapath.open()
   const snapshot = snapshotFor(mode, ifindex)
-  engine.publish(snapshot)
-  while (engine.state().snapshotVersion !== 1) await new Promise((resolve) => setTimeout(resolve, 5))
+  datapath.publish(snapshot)
+  while (datapath.state().snapshotVersion !== 1) await new Promise((resolve) => setTimeout(resolve, 5))
   steer(mac)
-  return { engine, snapshot, mac, sample: () => sampleOf(engine) }
+  return { datapath, snapshot, mac, sample: () => sampleOf(datapath) }
 }
 
 async function startProgram(program: string, blasterPid: number): Promise<Measured> {
   const { mac } = makeNetwork(blasterPid)
-  const child = spawn(program, [ENGINE_DEVICE], { stdio: ['ignore', 'pipe', 'inherit'] })
+  const child = spawn(program, [DATAPATH_DEVICE], { stdio: ['ignore', 'pipe', 'inherit'] })
   child.on('exit', (code) => {
     console.error(`${program} exited with ${code}`)
     process.exit(1)
   })
   await once(child.stdout, 'data')
   steer(mac)
-  const sample = (): Omit<EngineSample, 'links'> => {
+  const sample = (): Omit<DatapathSample, 'links'> => {
     const atMs = performance.now()
     const { ranMs, waitedMs } = schedulerTimes(`/proc/${child.pid}`)
     const packets = { packetsLocal: writtenPackets(), packetsMac: 0, packetsIpip: 0, packetsHeld: 0, drops: {} }
@@ -126,19 +126,19 @@ async function startProgram(program: string, blasterPid: number): Promise<Measur
 
 /** Number of packets that the program has written to its device. */
 function writtenPackets(): number {
-  const device = new RegExp(`^\\s*${ENGINE_DEVICE}:\\s*(.*)$`, 'm')
+  const device = new RegExp(`^\\s*${DATAPATH_DEVICE}:\\s*(.*)$`, 'm')
   const fields = device.exec(readFileSync('/proc/self/net/dev', 'utf8'))?.[1]?.split(/\s+/)
   return Number(fields?.[RX_PACKETS])
 }
 
 /** Does what a daemon does meanwhile: reads the counters ten times a second, lists sockets and publishes once a second. */
-function govern(engine: TunEngine, snapshot: Snapshot): void {
+function govern(datapath: WorkerDatapath, snapshot: Snapshot): void {
   const reader = new SocketReader()
   const scope = new SocketScope([parseIpv4(PUBLISHED_ADDRESS)], [SERVICE_PORT])
   let { version } = snapshot
   setInterval(() => {
-    if (engine.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
-    engine.renewLease(boottimeMs() + LEASE_MS)
+    if (datapath.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
+    datapath.renewLease(boottimeMs() + LEASE_MS)
   }, LEASE_EVERY_MS)
   let listing = false
   const list = async (): Promise<void> => {
@@ -147,30 +147,30 @@ function govern(engine: TunEngine, snapshot: Snapshot): void {
     listing = true
     const sockets = await reader.list(scope)
     listing = false
-    engine.reconcileLocal(sockets)
+    datapath.reconcileLocal(sockets)
   }
   setInterval(() => {
-    engine.publish({ ...snapshot, version: ++version, leaseUntilMs: boottimeMs() + LEASE_MS })
+    datapath.publish({ ...snapshot, version: ++version, leaseUntilMs: boottimeMs() + LEASE_MS })
     void list()
   }, PUBLISH_EVERY_MS)
 }
 
-async function heapSample(engine: TunEngine, heaps: IsolateHeaps): Promise<HeapSample> {
+async function heapSample(datapath: WorkerDatapath, heaps: IsolateHeaps): Promise<HeapSample> {
   const [main, worker] = [await heaps.main(), await heaps.worker()]
-  const { flowEntries, counters } = engine.state()
+  const { flowEntries, counters } = datapath.state()
   const { flowsRedirected, events } = counters
   const rssBytes = process.memoryUsage.rss()
   return { atMs: performance.now(), main, worker, rssBytes, flowEntries, flowsRedirected, events }
 }
 
-function reply(message: FromEngine): void {
+function reply(message: FromDatapath): void {
   process.send!(message)
 }
 
-async function answer(message: ToEngine): Promise<void> {
+async function answer(message: ToDatapath): Promise<void> {
   switch (message.type) {
     case 'setup':
-      if (message.program === undefined) measured = made = await startEngine(message)
+      if (message.program === undefined) measured = made = await startDatapath(message)
       else measured = await startProgram(message.program, message.blasterPid)
       reply({ type: 'ready', mac: measured.mac })
       break
@@ -179,11 +179,11 @@ async function answer(message: ToEngine): Promise<void> {
       break
     case 'govern':
       await heaps.open()
-      govern(made!.engine, made!.snapshot)
+      govern(made!.datapath, made!.snapshot)
       reply({ type: 'governed' })
       break
     case 'heap':
-      reply({ type: 'heap', heap: await heapSample(made!.engine, heaps) })
+      reply({ type: 'heap', heap: await heapSample(made!.datapath, heaps) })
       break
   }
 }
@@ -210,7 +210,7 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
   const lines = [
     'link set lo up',
     `link add eth0 type veth peer name peer0 netns ${blasterPid}`,
-    `addr add ${ENGINE_ADDRESS}/24 dev eth0`,
+    `addr add ${DATAPATH_ADDRESS}/24 dev eth0`,
     `addr add ${PUBLISHED_ADDRESS}/32 dev lo`,
     'link set eth0 up',
     `neigh add ${GATEWAY} lladdr ${NOBODYS_MAC} dev eth0 nud permanent`,
@@ -226,13 +226,13 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
 
 /** Steers packets for the VIP to the device, which must exist. */
 function steer(mac: string): void {
-  const filters = wantedFilters({ mac }, [ENGINE_ADDRESS], [PUBLISHED_ADDRESS])
-  const lines = ['qdisc add dev eth0 clsact', ...filters.map((filter) => addLine('eth0', filter, ENGINE_DEVICE))]
+  const filters = wantedFilters({ mac }, [DATAPATH_ADDRESS], [PUBLISHED_ADDRESS])
+  const lines = ['qdisc add dev eth0 clsact', ...filters.map((filter) => addLine('eth0', filter, DATAPATH_DEVICE))]
   command('tc', ['-batch', '-'], `${lines.join('\n')}\n`)
 }
 
 /** Counts of the interfaces, and of packets that were delivered. Reading them costs processes. */
-function linkSample(): NonNullable<EngineSample['links']> {
+function linkSample(): NonNullable<DatapathSample['links']> {
   const links = command('ip', ['-j', '-s', 'link'])
   const table = JSON.parse(command('nft', ['-j', 'list', 'table', 'ip', 'bench'])) as {
     nftables: { rule?: { expr: { counter?: { packets: number } }[] } }[]
@@ -240,16 +240,16 @@ function linkSample(): NonNullable<EngineSample['links']> {
   const counter = table.nftables.flatMap(({ rule }) => rule?.expr ?? []).find((part) => part.counter !== undefined)
   return {
     eth0: linkCounts(links, 'eth0'),
-    device: linkCounts(links, ENGINE_DEVICE),
+    device: linkCounts(links, DATAPATH_DEVICE),
     deliveredPackets: counter!.counter!.packets,
   }
 }
 
 let measured: Measured | undefined
 /** Engine that is measured; undefined if it is the C program. */
-let made: MeasuredEngine | undefined
+let made: MeasuredDatapath | undefined
 enterOwnNetworkNamespace()
 allowCollection()
 const heaps = new IsolateHeaps()
 process.on('disconnect', () => process.exit())
-process.on('message', (message: ToEngine) => void answer(message))
+process.on('message', (message: ToDatapath) => void answer(message))

@@ -3,7 +3,7 @@
  * through a packet socket with sendmmsg(2). It runs in a private network namespace that is removed when the process
  * exits.
  *
- * Spawned by engine-alone.ts and controlled over IPC.
+ * Spawned by datapath-alone.ts and controlled over IPC.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync, writeFileSync } from 'node:fs'
@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import * as libc from '../../../datapath/linux/libc.ts'
 import { formatIpv4, parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import type { SendBatch } from '../../../datapath/tun/send-batch.ts'
-import { type BlastCount, type FromBlaster, PUBLISHED_ADDRESS, SERVICE_PORT, type ToBlaster } from './engine-alone.ts'
+import { type BlastCount, type FromBlaster, PUBLISHED_ADDRESS, SERVICE_PORT, type ToBlaster } from './datapath-alone.ts'
 import { Churn, CHURN_SLOT_BYTES, ethernetFrame, FRAME_BYTES_MIN, frameSender, orderOfTurn } from '../frames.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
 import { tcpPacket } from '../../harness/packets.ts'

@@ -16,7 +16,7 @@ import type { LinkCounts } from '../kernel-counts.ts'
 export type PacketMode = 'mac' | 'ipip' | 'local'
 
 /** Requests to the engine's child, which answers each with one message. */
-export type ToEngine =
+export type ToDatapath =
   /** `program` is started instead of an engine. */
   | { type: 'setup'; mode: PacketMode; workers: number; blasterPid: number; program?: string }
   | { type: 'sample'; links: boolean }
@@ -24,14 +24,14 @@ export type ToEngine =
   | { type: 'govern' }
   | { type: 'heap' }
 
-export type FromEngine =
+export type FromDatapath =
   | { type: 'ready'; mac: string }
-  | { type: 'sample'; sample: EngineSample }
+  | { type: 'sample'; sample: DatapathSample }
   | { type: 'governed' }
   | { type: 'heap'; heap: HeapSample }
 
 /** Counters at one moment; they only grow. */
-export interface EngineSample {
+export interface DatapathSample {
   /** Time by performance.now() of the child. */
   atMs: number
   flowEntries: number
@@ -76,8 +76,8 @@ export interface BlastCount {
   tookMs: number
 }
 
-export const ENGINE_DEVICE = 'dpr0'
-export const ENGINE_ADDRESS = '10.1.0.1'
+export const DATAPATH_DEVICE = 'dpr0'
+export const DATAPATH_ADDRESS = '10.1.0.1'
 export const PUBLISHED_ADDRESS = '10.1.0.101'
 export const SERVICE_PORT = 80
 
@@ -107,10 +107,10 @@ export interface AloneSpec {
 
 /** Samples of a run, from the quiet before the blast to the quiet after it, with the two ends of the window between them. */
 export interface AloneRun {
-  before: EngineSample
-  windowStart: EngineSample
-  windowEnd: EngineSample
-  after: EngineSample
+  before: DatapathSample
+  windowStart: DatapathSample
+  windowEnd: DatapathSample
+  after: DatapathSample
   blast: BlastCount
 }
 
@@ -125,9 +125,9 @@ export interface AloneFigures {
   cpuNsPerPacket: number
 }
 
-type EngineChild = Child<ToEngine, FromEngine>
+type DatapathChild = Child<ToDatapath, FromDatapath>
 
-export function startEngine(signal: AbortSignal): EngineChild {
+export function startDatapath(signal: AbortSignal): DatapathChild {
   return new Child(join(import.meta.dirname, 'engine-alone-main'), signal)
 }
 
@@ -138,15 +138,15 @@ export function startBlaster(signal: AbortSignal): Child<ToBlaster, FromBlaster>
 export async function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<AloneRun> {
   const blaster = startBlaster(signal)
   const { program } = spec
-  const engine = startEngine(signal)
+  const datapath = startDatapath(signal)
   try {
     await blaster.receive('born', ANSWER_MS)
     const { mode, flows, workers = 1, clients = 1 } = spec
     const chosen = program === undefined ? {} : { program }
     const setup = { type: 'setup', mode, workers, blasterPid: blaster.pid, ...chosen } as const
-    const { mac } = await engine.ask(setup, 'ready', ANSWER_MS)
+    const { mac } = await datapath.ask(setup, 'ready', ANSWER_MS)
     await blaster.ask({ type: 'open', mac, flows, clients }, 'opened', ANSWER_MS)
-    const before = await quiet(engine, signal)
+    const before = await quiet(datapath, signal)
     if (program === undefined && before.flowEntries !== flows) {
       throw new Error(`the flow table has ${before.flowEntries} entries after ${flows} flows were opened`)
     }
@@ -158,26 +158,26 @@ export async function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<Al
     // The answer is awaited below; until then a failure must not end the process.
     blasted.catch(() => undefined)
     await sleep(RAMP_MS, undefined, { signal })
-    const windowStart = await sampleOf(engine, false)
+    const windowStart = await sampleOf(datapath, false)
     await sleep(spec.windowMs, undefined, { signal })
-    const windowEnd = await sampleOf(engine, false)
+    const windowEnd = await sampleOf(datapath, false)
     const { count: blast } = await blasted
-    return { before, windowStart, windowEnd, after: await quiet(engine, signal), blast }
+    return { before, windowStart, windowEnd, after: await quiet(datapath, signal), blast }
   } finally {
-    await Promise.all([blaster.end(), engine.end()])
+    await Promise.all([blaster.end(), datapath.end()])
   }
 }
 
-async function sampleOf(engine: EngineChild, links: boolean): Promise<EngineSample> {
-  return (await engine.ask({ type: 'sample', links }, 'sample', ANSWER_MS)).sample
+async function sampleOf(datapath: DatapathChild, links: boolean): Promise<DatapathSample> {
+  return (await datapath.ask({ type: 'sample', links }, 'sample', ANSWER_MS)).sample
 }
 
 /** Waits until no packet moves any more, and counts everything then. */
-async function quiet(engine: EngineChild, signal: AbortSignal): Promise<EngineSample> {
+async function quiet(datapath: DatapathChild, signal: AbortSignal): Promise<DatapathSample> {
   const deadline = performance.now() + QUIET_DEADLINE_MS
   for (let last = -1; ;) {
-    const decided = decidedPackets(await sampleOf(engine, false))
-    if (decided === last) return sampleOf(engine, true)
+    const decided = decidedPackets(await sampleOf(datapath, false))
+    if (decided === last) return sampleOf(datapath, true)
     if (performance.now() > deadline) throw new Error('packets still arrive after the sender stopped')
     last = decided
     await sleep(QUIET_MS, undefined, { signal })
@@ -196,12 +196,12 @@ const SENDING_DROPS: ReadonlySet<string> = new Set([
   'vnet-header',
 ])
 
-function sendingDrops({ drops }: EngineSample): number {
+function sendingDrops({ drops }: DatapathSample): number {
   return sum(drops, (reason) => SENDING_DROPS.has(reason))
 }
 
 /** Number of packets that the core refused, by its verdict. */
-function refusedPackets({ drops }: EngineSample): number {
+function refusedPackets({ drops }: DatapathSample): number {
   return sum(drops, (reason) => !SENDING_DROPS.has(reason) && reason !== DEVICE_DROP)
 }
 
@@ -210,20 +210,20 @@ function sum(drops: Readonly<Record<string, number>>, which: (reason: string) =>
 }
 
 /** Packets that the worker has read. */
-function decidedPackets(sample: EngineSample): number {
+function decidedPackets(sample: DatapathSample): number {
   const { packetsLocal, packetsMac, packetsIpip, packetsHeld } = sample
   return packetsLocal + packetsMac + packetsIpip + packetsHeld + refusedPackets(sample)
 }
 
 /** Packets that went the way they should and were not lost on leaving. */
-function forwardedPackets(mode: PacketMode, sample: EngineSample): number {
+function forwardedPackets(mode: PacketMode, sample: DatapathSample): number {
   const packets = { mac: sample.packetsMac, ipip: sample.packetsIpip, local: sample.packetsLocal }[mode]
   return packets - sendingDrops(sample)
 }
 
 /** Reasons why this run is no measurement; empty if every frame is accounted for. */
 export function aloneProblems({ mode }: Pick<AloneSpec, 'mode'>, { before, after, blast }: AloneRun): string[] {
-  const grown = (value: (sample: EngineSample) => number): number => value(after) - value(before)
+  const grown = (value: (sample: DatapathSample) => number): number => value(after) - value(before)
   const read = grown(decidedPackets)
   const forwarded = grown((sample) => forwardedPackets(mode, sample))
   const refused = grown(refusedPackets)

@@ -1,8 +1,8 @@
 /** Tests the validation and verdicts of the heap benchmark. */
 import { describe, expect, it } from 'vitest'
 import { PLANTED_BYTES_MIN } from '../../../../lab/bench/collected-heap.ts'
-import type { EngineSample, HeapSample } from '../../../../lab/bench/engine/engine-alone.ts'
-import { heapProblems, type HeapRaw, heapSection } from '../../../../lab/bench/engine/heap.ts'
+import type { DatapathSample, HeapSample } from '../../../../lab/bench/datapath/datapath-alone.ts'
+import { heapProblems, type HeapRaw, heapSection } from '../../../../lab/bench/datapath/heap.ts'
 
 const NO_LINK = { rxBytes: 0, rxPackets: 0, rxDropped: 0, txBytes: 0, txPackets: 0, txDropped: 0 }
 
@@ -23,7 +23,7 @@ function reading(minute: number, workerBytes = 10e6): HeapSample {
   }
 }
 
-function sample(minute: number): EngineSample {
+function sample(minute: number): DatapathSample {
   const packets = {
     packetsLocal: minute * 10_000,
     packetsMac: minute * 20_000,

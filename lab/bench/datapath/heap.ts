@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type IsolateHeap, PLANTED_BYTES_MIN } from '../collected-heap.ts'
-import { type EngineSample, type HeapSample, startBlaster, startEngine } from './engine-alone.ts'
+import { type DatapathSample, type HeapSample, startBlaster, startDatapath } from './datapath-alone.ts'
 import { type BenchResult, count, percent, type ResultTable, type Row, type RunContext } from '../tables.ts'
 
 const FLOWS = 1_000
@@ -23,8 +23,8 @@ export interface HeapRaw {
   minutes: number
   readings: HeapSample[]
   /** Counters at the first and the last reading. */
-  from: EngineSample
-  to: EngineSample
+  from: DatapathSample
+  to: DatapathSample
 }
 
 export async function benchHeap(context: RunContext): Promise<BenchResult> {
@@ -35,29 +35,29 @@ export async function benchHeap(context: RunContext): Promise<BenchResult> {
 async function measure({ options, signal, say }: RunContext): Promise<HeapRaw> {
   const { minutes } = options
   const blaster = startBlaster(signal)
-  const engine = startEngine(signal)
+  const datapath = startDatapath(signal)
   try {
     await blaster.receive('born', ANSWER_MS)
     const setup = { type: 'setup', mode: 'mac', workers: 1, blasterPid: blaster.pid } as const
-    const { mac } = await engine.ask(setup, 'ready', ANSWER_MS)
+    const { mac } = await datapath.ask(setup, 'ready', ANSWER_MS)
     await blaster.ask({ type: 'open', mac, flows: FLOWS, clients: 1 }, 'opened', ANSWER_MS)
-    await engine.ask({ type: 'govern' }, 'governed', ANSWER_MS)
+    await datapath.ask({ type: 'govern' }, 'governed', ANSWER_MS)
     const forMs = minutes * 60_000
     blaster.send({ type: 'churn', forMs: forMs + OVERTIME_MS })
     const readings: HeapSample[] = []
-    const samples: EngineSample[] = []
+    const samples: DatapathSample[] = []
     const startedMs = performance.now()
     for (let reading = 1; reading <= READINGS; reading++) {
       await sleep(Math.max(0, startedMs + (forMs * reading) / READINGS - performance.now()), undefined, { signal })
-      samples.push((await engine.ask({ type: 'sample', links: true }, 'sample', ANSWER_MS)).sample)
-      const { heap } = await engine.ask({ type: 'heap' }, 'heap', ANSWER_MS)
+      samples.push((await datapath.ask({ type: 'sample', links: true }, 'sample', ANSWER_MS)).sample)
+      const { heap } = await datapath.ask({ type: 'heap' }, 'heap', ANSWER_MS)
       readings.push(heap)
       const used = megabytes(heap.main.usedBytes + heap.worker.usedBytes)
       say(`  minute ${((minutes * reading) / READINGS).toFixed(1)}: ${used} in use, ${count(heap.flowEntries)} flows`)
     }
     return { minutes, readings, from: samples[0]!, to: samples.at(-1)! }
   } finally {
-    await Promise.all([blaster.end(), engine.end()])
+    await Promise.all([blaster.end(), datapath.end()])
   }
 }
 
@@ -72,7 +72,7 @@ export function heapProblems({ readings, from, to }: HeapRaw): string[] {
     const kept = readings.filter((reading) => !wasCollected(reading[isolate])).length
     must(kept === 0, `${kept} garbage collections in the ${isolate} isolate did not free the test allocation`)
   }
-  const handled = (name: keyof EngineSample & `packets${string}`): number => to[name] - from[name]
+  const handled = (name: keyof DatapathSample & `packets${string}`): number => to[name] - from[name]
   must(handled('packetsMac') >= PACKETS_MIN, `only ${handled('packetsMac')} packets were forwarded`)
   must(handled('packetsLocal') >= PACKETS_MIN, `only ${handled('packetsLocal')} packets were delivered locally`)
   must(last.flowsRedirected > first.flowsRedirected, 'no flow was opened')

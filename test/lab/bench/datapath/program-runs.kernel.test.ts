@@ -1,6 +1,6 @@
 /** Tests that BPF test runs are valid: the eBPF programs must process every packet as the measured case requires. */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { ProgramRuns } from '../../../../lab/bench/engine/program-runs.ts'
+import { ProgramRuns } from '../../../../lab/bench/datapath/program-runs.ts'
 
 const PACKETS = 1_000
 let runs: ProgramRuns

@@ -1,11 +1,11 @@
 /** Tests when a comparison of the datapath with the C program is valid, and the reasons given when it is not. */
 import { describe, expect, it } from 'vitest'
-import type { AloneRun, EngineSample } from '../../../../lab/bench/engine/engine-alone.ts'
-import { compileReference, pairRun, type PairsRaw, pairsSection } from '../../../../lab/bench/engine/packets.ts'
+import type { AloneRun, DatapathSample } from '../../../../lab/bench/datapath/datapath-alone.ts'
+import { compileReference, pairRun, type PairsRaw, pairsSection } from '../../../../lab/bench/datapath/packets.ts'
 
 const NO_LINK = { rxBytes: 0, rxPackets: 0, rxDropped: 0, txBytes: 0, txPackets: 0, txDropped: 0 }
 
-function sample(atMs: number, packets: number, deviceDropped: number, delivered: number): EngineSample {
+function sample(atMs: number, packets: number, deviceDropped: number, delivered: number): DatapathSample {
   const none = { packetsMac: 0, packetsIpip: 0, packetsHeld: 0, drops: {}, flowEntries: 0 }
   const links = { eth0: NO_LINK, device: { ...NO_LINK, txDropped: deviceDropped }, deliveredPackets: delivered }
   return { ...none, atMs, packetsLocal: packets, workerCpuMs: atMs, workerWaitMs: 0, links }

@@ -3,8 +3,8 @@
  * machine.
  */
 import { expect, it, onTestFinished } from 'vitest'
-import { aloneFigures, aloneProblems, type AloneSpec, runAlone } from '../../../../lab/bench/engine/engine-alone.ts'
-import { compileReference } from '../../../../lab/bench/engine/packets.ts'
+import { aloneFigures, aloneProblems, type AloneSpec, runAlone } from '../../../../lab/bench/datapath/datapath-alone.ts'
+import { compileReference } from '../../../../lab/bench/datapath/packets.ts'
 
 it.each<AloneSpec>([
   { mode: 'mac', flows: 100, windowMs: 100 },

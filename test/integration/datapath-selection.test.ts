@@ -106,10 +106,10 @@ it('switching datapaths loses no connection, on either the backend node or the e
   const flows = [openFlows(lab, lab.host('h1').published[0]!), openFlows(lab, p2)]
   await Promise.all(flows.map(goOn))
   expect(Object.keys(flows[1]!.latest()!.byHost)).toEqual(['h1'])
-  for (const engine of ['auto', 'tun'] as const) {
+  for (const datapath of ['auto', 'tun'] as const) {
     for (const host of HOSTS) {
-      await restarted(host, { engine })
-      expect((await lab.status(host)).datapath).toBe(engine === 'tun' ? 'tun' : 'bpf')
+      await restarted(host, { engine: datapath })
+      expect((await lab.status(host)).datapath).toBe(datapath === 'tun' ? 'tun' : 'bpf')
       await Promise.all(flows.map(goOn))
       await agreed(lab, HOSTS)
     }

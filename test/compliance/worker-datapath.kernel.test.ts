@@ -2,10 +2,10 @@ import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { TunEngine, type TunEngineOptions } from '../../datapath/tun/tun-engine.ts'
+import { WorkerDatapath, type WorkerDatapathOptions } from '../../datapath/tun/worker-datapath.ts'
 import { SELF } from '../../lab/harness/core-harness.ts'
 import { untilPasses } from '../patience.ts'
-import { complianceSnapshot, engineCompliance, flowOf } from './engine-suite.ts'
+import { complianceSnapshot, datapathCompliance, flowOf } from './datapath-suite.ts'
 import { enterOwnNetworkNamespace } from '../../lab/harness/own-namespace.ts'
 
 enterOwnNetworkNamespace()
@@ -19,7 +19,7 @@ const link = (
   }[]
 )[0]!
 
-function options(changes: Partial<TunEngineOptions> = {}): TunEngineOptions {
+function options(changes: Partial<WorkerDatapathOptions> = {}): WorkerDatapathOptions {
   return {
     device: 'dpr0',
     links: [{ name: 'eth0', ifindex: link.ifindex, mac: parseMac(link.address), address: parseIpv4('10.1.0.1') }],
@@ -31,28 +31,28 @@ function options(changes: Partial<TunEngineOptions> = {}): TunEngineOptions {
 }
 
 /** Maps of the programs in the kernel, which are on no interface here. */
-function programs(): Partial<TunEngineOptions> {
+function programs(): Partial<WorkerDatapathOptions> {
   return new Programs({ flowTableEntries: 1_024, log: { warn: () => undefined } }).open()
 }
 
 const hasDevice = (name: string): boolean =>
   execFileSync('ip', ['-o', 'link'], { encoding: 'utf8' }).includes(` ${name}: `)
 
-engineCompliance('tun', () => new TunEngine(options()))
-engineCompliance('tun, 3 workers', () => new TunEngine(options({ workers: 3 })))
-engineCompliance('bpf', () => new TunEngine(options(programs())))
+datapathCompliance('tun', () => new WorkerDatapath(options()))
+datapathCompliance('tun, 3 workers', () => new WorkerDatapath(options({ workers: 3 })))
+datapathCompliance('bpf', () => new WorkerDatapath(options(programs())))
 
 it('removes its device when it closes', async () => {
-  const engine = new TunEngine(options())
-  await engine.open()
+  const datapath = new WorkerDatapath(options())
+  await datapath.open()
   expect(hasDevice('dpr0')).toBe(true)
-  await engine.close()
+  await datapath.close()
   expect(hasDevice('dpr0')).toBe(false)
 })
 
 it('reports that the device is in use and leaves nothing behind', async () => {
-  const first = new TunEngine(options())
-  const second = new TunEngine(options())
+  const first = new WorkerDatapath(options())
+  const second = new WorkerDatapath(options())
   await first.open()
   await expect(second.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /dpr0 already exists/ })
   await first.close()
@@ -61,20 +61,20 @@ it('reports that the device is in use and leaves nothing behind', async () => {
 })
 
 it('reports which socket could not be opened when the interface is gone', async () => {
-  const engine = new TunEngine(options({ links: [{ ...options().links[0]!, ifindex: 9_999 }] }))
-  await expect(engine.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /interface 9999/ })
+  const datapath = new WorkerDatapath(options({ links: [{ ...options().links[0]!, ifindex: 9_999 }] }))
+  await expect(datapath.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /interface 9999/ })
   expect(hasDevice('dpr0')).toBe(false)
 })
 
 it('reports the number of workers', async () => {
-  const engine = new TunEngine(options({ workers: 3 }))
-  await engine.open()
-  expect(engine.workers()).toEqual({ count: 3 })
-  await engine.close()
+  const datapath = new WorkerDatapath(options({ workers: 3 }))
+  await datapath.open()
+  expect(datapath.workers()).toEqual({ count: 3 })
+  await datapath.close()
 })
 
 it.each([0, 65, 1.5])('rejects %s workers', (workers) => {
-  expect(() => new TunEngine(options({ workers }))).toThrow(RangeError)
+  expect(() => new WorkerDatapath(options({ workers }))).toThrow(RangeError)
 })
 
 it('falls back to one worker if the kernel rejects the eBPF program, and reports why', () => {
@@ -89,15 +89,15 @@ it('falls back to one worker if the kernel rejects the eBPF program, and reports
 
 it('fails once, as a whole, when one worker fails', async () => {
   // A local flow is to be told to a map that is not there: fatal, and only the client's worker has it.
-  const engine = new TunEngine(options({ workers: 3, bypass: { flows: 999_999, counter: 999_999 } }))
+  const datapath = new WorkerDatapath(options({ workers: 3, bypass: { flows: 999_999, counter: 999_999 } }))
   const failures: Error[] = []
-  engine.onFailure((error) => failures.push(error))
-  await engine.open()
-  engine.publish(complianceSnapshot(1))
-  await engine.importFlows([flowOf(1, SELF)])
+  datapath.onFailure((error) => failures.push(error))
+  await datapath.open()
+  datapath.publish(complianceSnapshot(1))
+  await datapath.importFlows([flowOf(1, SELF)])
   await untilPasses(() => expect(failures).toHaveLength(1), { everyMs: 5 })
   expect(failures[0]).toMatchObject({ code: 'E_ENGINE', message: /bypass/ })
   await untilPasses(() => expect(hasDevice('dpr0')).toBe(false), { everyMs: 20 })
-  await engine.close()
+  await datapath.close()
   expect(failures).toHaveLength(1)
 })

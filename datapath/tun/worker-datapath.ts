@@ -8,12 +8,12 @@ import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import { COUNTER, sharedCounters, sharedCountersBuffer } from '../counters.ts'
 import {
   LINKS_MAX,
-  type Engine,
-  type EngineLink,
-  type EngineState,
+  type Datapath,
+  type DatapathLink,
+  type DatapathState,
   type FlowEntry,
   type HandshakeCounts,
-} from '../engine.ts'
+} from '../datapath.ts'
 import { isAboutBpf } from '../errors.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
@@ -30,11 +30,11 @@ import { commonBuffer, nextPlace, partFlows, partSockets, workerPlace, WorkerSta
 import { TunFlowTransfer } from './flow-transfer.ts'
 import * as libc from '../linux/libc.ts'
 
-export interface TunEngineOptions {
+export interface WorkerDatapathOptions {
   /** Name of the TAP, at most 15 characters. */
   device: string
   /** 1 to LINKS_MAX interfaces. The first interface's address is the node IP for as long as the datapath is open. */
-  links: EngineLink[]
+  links: DatapathLink[]
   /** Total flow table capacity, divided equally among the workers. */
   flowTableEntries: number
   /** See `UNPROVEN_SHARE` in flow-table.ts. */
@@ -76,13 +76,13 @@ const ENTRIES_MIN = 16
 const IMPORT_SLICE = 1_024
 const newCounters = (count: number): SharedArrayBuffer[] => Array.from({ length: count }, sharedCountersBuffer)
 
-export class TunEngine implements Engine {
-  readonly kind: Engine['kind']
+export class WorkerDatapath implements Datapath {
+  readonly kind: Datapath['kind']
   readonly transfer = new TunFlowTransfer(
     (index) => this.#worker(index),
     () => this.#choice,
   )
-  readonly #options: TunEngineOptions
+  readonly #options: WorkerDatapathOptions
   readonly #wanted: number
   readonly #pathsBuffer = sharedPathsBuffer()
   readonly #paths = sharedPaths(this.#pathsBuffer)
@@ -96,7 +96,7 @@ export class TunEngine implements Engine {
   #workers: readonly WorkerLink[] = []
   #ending: Promise<void> | undefined
 
-  constructor(options: TunEngineOptions) {
+  constructor(options: WorkerDatapathOptions) {
     const { links, workers = 1 } = options
     if (links.length === 0) throw new RangeError('the datapath needs at least one interface')
     checkLinks(links)
@@ -176,7 +176,7 @@ export class TunEngine implements Engine {
   /**
    * Sends the interface list to all workers. All of them transmit on the interfaces, but only the lead announces VIPs.
    */
-  setLinks(links: readonly EngineLink[]): void {
+  setLinks(links: readonly DatapathLink[]): void {
     checkLinks(links)
     for (const worker of this.#workers) worker.tell({ type: 'links', links })
   }
@@ -200,7 +200,7 @@ export class TunEngine implements Engine {
     }
   }
 
-  state(): EngineState {
+  state(): DatapathState {
     // Avoid object spread, which would evaluate the lazy counter getters.
     return Object.assign(this.#states.state(), { paths: readPaths(this.#paths) })
   }
@@ -279,7 +279,7 @@ export class TunEngine implements Engine {
   }
 }
 
-function checkLinks({ length }: readonly EngineLink[]): void {
+function checkLinks({ length }: readonly DatapathLink[]): void {
   if (length > LINKS_MAX) throw new RangeError(`too many interfaces: ${length} (maximum ${LINKS_MAX})`)
 }
 

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { costSection, type FromSockets, ratioSection, SOCKETS } from '../../../../lab/bench/engine/sockets.ts'
+import { costSection, type FromSockets, ratioSection, SOCKETS } from '../../../../lab/bench/datapath/sockets.ts'
 
 type Measured = Extract<FromSockets, { type: 'measured' }>
 

@@ -4,9 +4,9 @@ import {
   aloneFigures,
   aloneProblems,
   type AloneRun,
-  type EngineSample,
+  type DatapathSample,
   type PacketMode,
-} from '../../../../lab/bench/engine/engine-alone.ts'
+} from '../../../../lab/bench/datapath/datapath-alone.ts'
 
 const NO_LINK = { rxBytes: 0, rxPackets: 0, rxDropped: 0, txBytes: 0, txPackets: 0, txDropped: 0 }
 const DROPS = { 'send-queue-full': 0, 'tcp-checksum': 0, 'device-queue-full': 0 }
@@ -22,7 +22,7 @@ interface Change {
   cpuMs?: number
 }
 
-function sample(mode: PacketMode, change: Change = {}): EngineSample {
+function sample(mode: PacketMode, change: Change = {}): DatapathSample {
   const { packets = 0, deviceDropped = 0, eth0Sent = 0, eth0Dropped = 0, delivered = 0 } = change
   return {
     atMs: change.atMs ?? 0,

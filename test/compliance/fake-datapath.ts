@@ -3,8 +3,8 @@
  * snapshots.
  */
 import { RewritingCore } from '../../datapath/rules/core.ts'
-import { COUNTER, readEngineState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
-import type { Engine, EngineLink, EngineState, FlowEntry } from '../../datapath/engine.ts'
+import { COUNTER, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
+import type { Datapath, DatapathLink, DatapathState, FlowEntry } from '../../datapath/datapath.ts'
 import type { FlowPage, FlowQuery } from '../../datapath/rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from '../../datapath/rules/flow-trace.ts'
 import { transferOf, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
@@ -14,7 +14,7 @@ import type { Snapshot } from '../../datapath/snapshot.ts'
 import { WorkerFlowTransfer } from '../../datapath/tun/flow-transfer.ts'
 import { type FlowTransfer, type FlowsListener, importFlows } from '../../datapath/rules/handed-flows.ts'
 
-export class FakeEngine implements Engine {
+export class FakeDatapath implements Datapath {
   readonly kind = 'tun'
   #shared = sharedCounters(sharedCountersBuffer())
   #core: RewritingCore | undefined
@@ -72,7 +72,7 @@ export class FakeEngine implements Engine {
     this.renewLease(snapshot.leaseUntilMs)
   }
 
-  setLinks(links: readonly EngineLink[]): void {
+  setLinks(links: readonly DatapathLink[]): void {
     this.#core?.setOwnAddresses(links.map(({ address }) => address))
   }
 
@@ -85,10 +85,10 @@ export class FakeEngine implements Engine {
     while (this.#core?.reconciling === true) this.#core.reconcileStep(boottimeMs())
   }
 
-  state(): EngineState {
+  state(): DatapathState {
     this.#core?.tick(boottimeMs())
     this.#shared.values[COUNTER.heartbeatMs] = boottimeMs()
-    return readEngineState(this.#shared)
+    return readDatapathState(this.#shared)
   }
 
   async exportFlows(query: FlowQuery): Promise<FlowPage> {

@@ -1,7 +1,7 @@
 /** The compliance suite for datapath implementations, run against the real ones and the fake. */
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { DROP_REASONS } from '../../datapath/counters.ts'
-import type { Engine, FlowEntry } from '../../datapath/engine.ts'
+import type { Datapath, FlowEntry } from '../../datapath/datapath.ts'
 import { flowsOf, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
@@ -55,66 +55,66 @@ async function pages(source: AsyncIterable<FlowPage>): Promise<FlowPage[]> {
   return all
 }
 
-async function exported(engine: Engine, filter: FlowFilter = {}): Promise<FlowEntry[]> {
-  const flows = (await pages(pagesOf(engine, filter))).flatMap(flowsOf)
+async function exported(datapath: Datapath, filter: FlowFilter = {}): Promise<FlowEntry[]> {
+  const flows = (await pages(pagesOf(datapath, filter))).flatMap(flowsOf)
   return flows.sort((a, b) => a.clientPort - b.clientPort)
 }
 
-export function engineCompliance(name: string, make: () => Engine): void {
+export function datapathCompliance(name: string, make: () => Datapath): void {
   describe(`datapath compliance: ${name}`, () => {
-    let engine: Engine
+    let datapath: Datapath
     const version = (wanted: number): Promise<void> =>
-      untilPasses(() => expect(engine.state().snapshotVersion).toBe(wanted), DEADLINE)
+      untilPasses(() => expect(datapath.state().snapshotVersion).toBe(wanted), DEADLINE)
 
     beforeEach(async () => {
-      engine = make()
-      await engine.open()
+      datapath = make()
+      await datapath.open()
     })
     afterEach(async () => {
-      await engine.close()
+      await datapath.close()
     })
 
     it('starts with version 0 and every counter at 0', () => {
-      const state = engine.state()
+      const state = datapath.state()
       expect([state.snapshotVersion, state.activeFlows, state.flowEntries]).toEqual([0, 0, 0])
       expect(Object.keys(state.counters.drops).sort()).toEqual([...DROP_REASONS].sort())
       expect(state.counters.packetsDropped).toBe(0)
     })
 
     it('reports the version of the active snapshot and ignores an older one', async () => {
-      engine.publish(complianceSnapshot(3))
+      datapath.publish(complianceSnapshot(3))
       await version(3)
-      engine.publish(complianceSnapshot(2))
-      engine.publish(complianceSnapshot(4))
+      datapath.publish(complianceSnapshot(2))
+      datapath.publish(complianceSnapshot(4))
       await version(4)
     })
 
     it('exports the flows that it imported', async () => {
-      engine.publish(complianceSnapshot(1))
+      datapath.publish(complianceSnapshot(1))
       const flows = [flowOf(1, SELF), flowOf(2, B), flowOf(3, C, 'half-open'), flowOf(4, B, 'fin'), flowOf(5, C, 'rst')]
-      expect(await engine.importFlows(flows)).toBe(5)
-      expect(await exported(engine)).toEqual(flows)
+      expect(await datapath.importFlows(flows)).toBe(5)
+      expect(await exported(datapath)).toEqual(flows)
     })
 
     it('exports consecutive pages, and can count without exporting', async () => {
-      engine.publish(complianceSnapshot(1))
+      datapath.publish(complianceSnapshot(1))
       const ports = Array.from({ length: 10 }, (_, i) => i + 1)
-      await engine.importFlows(ports.map((port) => flowOf(port, B)))
-      const few = await pages(pagesOf(engine, {}, () => 3))
+      await datapath.importFlows(ports.map((port) => flowOf(port, B)))
+      const few = await pages(pagesOf(datapath, {}, () => 3))
       expect(few.every(({ matched, protocol }) => matched === protocol.length && matched <= 3)).toBe(true)
       expect(few.flatMap((page) => flowsOf(page).map(({ clientPort }) => clientPort)).sort((a, b) => a - b)).toEqual(
         ports,
       )
-      const counts = await pages(pagesOf(engine, {}, () => 0))
+      const counts = await pages(pagesOf(datapath, {}, () => 0))
       expect(counts.map(({ matched }) => matched).reduce((a, b) => a + b)).toBe(10)
       expect(counts.every(({ protocol }) => protocol.length === 0)).toBe(true)
     })
 
     it('reports when flows were created and last seen, and the generation of their member index', async () => {
       const before = boottimeMs()
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, B)])
-      const all = await pages(pagesOf(engine, {}, () => 1))
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, B)])
+      const all = await pages(pagesOf(datapath, {}, () => 1))
       const { generation, seenMs, createdMs } = all.find(({ matched }) => matched > 0)!
       expect(generation[0]).toBe(1)
       for (const ms of [seenMs[0]!, createdMs[0]!]) {
@@ -144,36 +144,36 @@ export function engineCompliance(name: string, make: () => Engine): void {
       ['another generation of that member index', { destination: { index: B, generation: 2 } }, []],
       ['all at once', { protocol: 6, clientPort: 4, states: ['fin'], destination: { index: B, generation: 1 } }, [4]],
     ])('finds flows by %s', async (_name, filter, ports) => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, C, 'half-open'), flowOf(4, B, 'fin')])
-      expect((await exported(engine, filter)).map(({ clientPort }) => clientPort)).toEqual(ports)
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, C, 'half-open'), flowOf(4, B, 'fin')])
+      expect((await exported(datapath, filter)).map(({ clientPort }) => clientPort)).toEqual(ports)
     })
 
     it('predicts the decision for a packet without side effects', async () => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, B)])
-      const before = await exported(engine)
-      const known = await engine.traceFlow(flowOf(1, B))
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, B)])
+      const before = await exported(datapath)
+      const known = await datapath.traceFlow(flowOf(1, B))
       expect(known).toMatchObject({ packet: { verdict: 'mac', reason: 'entry', member: B }, entry: { destination: B } })
-      const unknown = await engine.traceFlow(flowOf(2, B))
+      const unknown = await datapath.traceFlow(flowOf(2, B))
       expect(unknown).toMatchObject({ entry: undefined, opening: { reason: 'ring' }, table: { ringSlots: 2 } })
-      expect(await engine.traceFlow({ ...flowOf(1, B), publishedPort: 81 })).toMatchObject({
+      expect(await datapath.traceFlow({ ...flowOf(1, B), publishedPort: 81 })).toMatchObject({
         packet: { verdict: 'local', reason: 'no-service' },
       })
-      expect(await engine.traceFlow(flowOf(2, B))).toMatchObject({ opening: unknown.opening })
-      expect(await exported(engine)).toEqual(before)
+      expect(await datapath.traceFlow(flowOf(2, B))).toMatchObject({ opening: unknown.opening })
+      expect(await exported(datapath)).toEqual(before)
     })
 
     it('traces a flow without packets and reports nothing', async () => {
-      engine.publish(complianceSnapshot(1))
-      expect(await engine.followFlow(flowOf(1, B), boottimeMs() + 1_000)).toEqual({ sightings: [], missed: 0 })
+      datapath.publish(complianceSnapshot(1))
+      expect(await datapath.followFlow(flowOf(1, B), boottimeMs() + 1_000)).toEqual({ sightings: [], missed: 0 })
     })
 
     it('reports usage and limits', async () => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, B), flowOf(2, B, 'half-open')])
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, B), flowOf(2, B, 'half-open')])
       await untilPasses(() => {
-        const { flowEntries, unprovenEntries } = engine.state().limits
+        const { flowEntries, unprovenEntries } = datapath.state().limits
         expect([flowEntries.used, unprovenEntries.used]).toEqual([2, 1])
         // Workers have equal parts of the limits, so a remainder belongs to none.
         expect(1_024 - flowEntries.max).toSatisfy((lost) => lost === 0 || lost === 1)
@@ -182,22 +182,22 @@ export function engineCompliance(name: string, make: () => Engine): void {
     })
 
     it('rejects flows of members that are not in the snapshot', async () => {
-      engine.publish(complianceSnapshot(1))
-      expect(await engine.importFlows([flowOf(1, 7), flowOf(2, B)])).toBe(1)
+      datapath.publish(complianceSnapshot(1))
+      expect(await datapath.importFlows([flowOf(1, 7), flowOf(2, B)])).toBe(1)
     })
 
     it('replaces a flow that is imported again', async () => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, B)])
-      await engine.importFlows([flowOf(1, C)])
-      expect(await exported(engine)).toEqual([flowOf(1, C)])
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, B)])
+      await datapath.importFlows([flowOf(1, C)])
+      expect(await exported(datapath)).toEqual([flowOf(1, C)])
     })
 
     it('counts established flows locally and per member', async () => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, B), flowOf(4, C), flowOf(5, C, 'fin')])
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, B), flowOf(4, C), flowOf(5, C, 'fin')])
       await untilPasses(() => {
-        const state = engine.state()
+        const state = datapath.state()
         expect([state.activeFlows, state.flowsByMember[B], state.flowsByMember[C], state.flowEntries]).toEqual([
           1, 2, 1, 5,
         ])
@@ -205,43 +205,43 @@ export function engineCompliance(name: string, make: () => Engine): void {
     })
 
     it('corrects the local flow count from the kernel', async () => {
-      engine.publish(complianceSnapshot(1))
+      datapath.publish(complianceSnapshot(1))
       const sockets = Array.from({ length: 42 }, (_, i) => socket(i + 1))
-      engine.reconcileLocal(socketsOn(P1, [...sockets, socket(99, 'handshake')], boottimeMs()))
-      await untilPasses(() => expect(engine.state().activeFlows).toBe(42), DEADLINE)
+      datapath.reconcileLocal(socketsOn(P1, [...sockets, socket(99, 'handshake')], boottimeMs()))
+      await untilPasses(() => expect(datapath.state().activeFlows).toBe(42), DEADLINE)
     })
 
     it("reconciles local flows with the kernel's sockets: restores missing ones, drops those absent from two lists", async () => {
-      engine.publish(complianceSnapshot(1))
-      await engine.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, SELF), flowOf(4, SELF, 'fin')])
+      datapath.publish(complianceSnapshot(1))
+      await datapath.importFlows([flowOf(1, SELF), flowOf(2, B), flowOf(3, SELF), flowOf(4, SELF, 'fin')])
       const ports = async (): Promise<string[]> =>
-        (await exported(engine))
+        (await exported(datapath))
           .map(({ clientPort, destination, state }) => `${clientPort} ${destination} ${state}`)
           .sort()
       // The first list begins when the entries are old enough to be missed.
       const laterMs = boottimeMs() + 10_000
-      engine.reconcileLocal(socketsOn(P1, [socket(1), socket(5, 'client closed')], laterMs))
+      datapath.reconcileLocal(socketsOn(P1, [socket(1), socket(5, 'client closed')], laterMs))
       const afterOne = ['1 0 established', '2 1 established', '3 0 established', '4 0 fin', '5 0 fin']
       await untilPasses(async () => expect(await ports()).toEqual(afterOne), DEADLINE)
-      engine.reconcileLocal(socketsOn(P1, [socket(1)], laterMs + 1_000))
+      datapath.reconcileLocal(socketsOn(P1, [socket(1)], laterMs + 1_000))
       const afterTwo = afterOne.filter((text) => !text.startsWith('3'))
       await untilPasses(async () => expect(await ports()).toEqual(afterTwo), DEADLINE)
       await untilPasses(() => {
-        const { activeFlows, counters } = engine.state()
+        const { activeFlows, counters } = datapath.state()
         expect([activeFlows, counters.events['localRemoved'], counters.events['localRestored']]).toEqual([1, 1, 1])
       }, DEADLINE)
     })
 
     it('reports a heartbeat', async () => {
-      const before = engine.state().heartbeatMs
-      await untilPasses(() => expect(engine.state().heartbeatMs).toBeGreaterThan(before), DEADLINE)
+      const before = datapath.state().heartbeatMs
+      await untilPasses(() => expect(datapath.state().heartbeatMs).toBeGreaterThan(before), DEADLINE)
     })
 
     it('can be closed twice and reopened', async () => {
-      await engine.close()
-      await engine.close()
-      await engine.open()
-      engine.publish(complianceSnapshot(9))
+      await datapath.close()
+      await datapath.close()
+      await datapath.open()
+      datapath.publish(complianceSnapshot(9))
       await version(9)
     })
   })

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { EngineWatch, DeviceWatch } from '../../../node/daemon/engine-watch.ts'
+import { DatapathWatch, DeviceWatch } from '../../../node/daemon/datapath-watch.ts'
 import type { KernelLink } from '../../../datapath/linux/links.ts'
 
 /** Runs checks at the given times, each with the datapath's last heartbeat. */
 function checks(rows: readonly (readonly [nowMs: number, heartbeatMs: number])[]): (number | undefined)[] {
-  const watch = new EngineWatch()
+  const watch = new DatapathWatch()
   return rows.map(([nowMs, heartbeatMs]) => watch.check(heartbeatMs, nowMs))
 }
 

@@ -14,8 +14,8 @@ import type { Logger } from '../log.ts'
 import type { KernelMaps } from '../../datapath/kernel/kernel-channel.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
 import { hkdfSync } from 'node:crypto'
-import { TunEngine } from '../../datapath/tun/tun-engine.ts'
-import { engineLink, workersOf, type HostAttachment } from '../control/host-facts.ts'
+import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import { datapathLink, workersOf, type HostAttachment } from '../control/host-facts.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'
 
@@ -25,7 +25,7 @@ const HASH_KEY_BYTES = 16
  */
 const VIP_TRANSLATIONS = 65_536
 
-export interface EngineChoice {
+export interface DatapathChoice {
   /** The loaded eBPF programs that classify packets ahead of the packet thread. */
   classifier: BypassProgram | Programs
   /** The classifier's eBPF maps that the packet thread uses. */
@@ -41,7 +41,7 @@ export interface EngineChoice {
  * @param interfaces indices of the interfaces on which a previous daemon may have left eBPF programs attached
  * @throws DatapathError E_NO_BPF, E_NO_LIBBPF if `datapath.engine` is `bpf` and the programs cannot be loaded
  */
-export function chooseEngine(config: Config, interfaces: readonly number[], log: Logger): EngineChoice {
+export function chooseDatapath(config: Config, interfaces: readonly number[], log: Logger): DatapathChoice {
   const delivery = openDelivery(config, interfaces, log)
   try {
     return { ...chooseClassifier(config, interfaces, delivery, log), delivery }
@@ -67,7 +67,7 @@ function openDelivery(config: Config, interfaces: readonly number[], log: Logger
   }
 }
 
-type ClassifierChoice = Omit<EngineChoice, 'delivery'>
+type ClassifierChoice = Omit<DatapathChoice, 'delivery'>
 
 function chooseClassifier(
   config: Config,
@@ -75,8 +75,8 @@ function chooseClassifier(
   delivery: Delivery | undefined,
   log: Logger,
 ): ClassifierChoice {
-  const { engine, hook, flowTableEntries, unprovenShare } = config.datapath
-  if (engine === 'tun') return withBypass(config, delivery, log)
+  const { engine: datapath, hook, flowTableEntries, unprovenShare } = config.datapath
+  if (datapath === 'tun') return withBypass(config, delivery, log)
   const wish = wishForTun(config)
   if (wish !== undefined) {
     // Peers match this suffix (hosts/troubles.ts), including peers that run an older version.
@@ -95,7 +95,7 @@ function chooseClassifier(
   try {
     return { classifier: programs, maps: programs.open(interfaces) }
   } catch (error) {
-    if (engine === 'bpf' || !(error instanceof DatapathError)) throw error
+    if (datapath === 'bpf' || !(error instanceof DatapathError)) throw error
     const { code, remedy } = error
     log.warn(
       { event: 'engine', code, reason: error.message, remedy },
@@ -115,8 +115,8 @@ function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: L
  * not `auto`.
  */
 export function wishForTun({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
-  const { engine, workers, bypass } = datapath
-  if (engine !== 'auto') return undefined
+  const { engine: activeDatapath, workers, bypass } = datapath
+  if (activeDatapath !== 'auto') return undefined
   const wishes = [
     addressing === 'nat' && 'addressing is nat',
     workers !== 'auto' && workers !== 1 && `datapath.workers is ${workers}`,
@@ -126,17 +126,17 @@ export function wishForTun({ addressing, datapath }: Pick<Config, 'addressing' |
 }
 
 /** Creates the datapath from the static configuration, without opening it. */
-export function createEngine(
+export function createDatapath(
   config: Config,
   attachments: readonly HostAttachment[],
   keys: ClusterKeys,
-  { classifier, maps, delivery }: EngineChoice,
-): TunEngine {
+  { classifier, maps, delivery }: DatapathChoice,
+): WorkerDatapath {
   // Derive the flow hash key once at startup, so that rotating the cluster key does not move flows.
   const hashKey = new Uint8Array(hkdfSync('sha256', keys.secret, '', 'dpr flow hash', HASH_KEY_BYTES))
-  return new TunEngine({
+  return new WorkerDatapath({
     device: config.datapath.device,
-    links: attachments.map(engineLink),
+    links: attachments.map(datapathLink),
     flowTableEntries: config.datapath.flowTableEntries,
     unprovenShare: config.datapath.unprovenShare,
     queueFrames: config.datapath.queueFrames,

@@ -18,7 +18,7 @@ const EARLY_MS = 10
  *
  *   silent time = Σ over checks of min(time since the previous check, CHECK_MS_MAX); reset by each new heartbeat
  */
-export class EngineWatch {
+export class DatapathWatch {
   #heartbeatMs = -Infinity
   #checkedMs = -Infinity
   #silentMs = 0

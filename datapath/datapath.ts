@@ -6,13 +6,13 @@
 import type { FlowPage, FlowQuery } from './rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, Sightings } from './rules/flow-trace.ts'
 import type { LocalSockets } from './rules/local-sockets.ts'
-import type { EnginePaths } from './paths/path-states.ts'
+import type { DatapathPaths } from './paths/path-states.ts'
 import type { Snapshot } from './snapshot.ts'
 import type { FlowTransfer } from './rules/handed-flows.ts'
 import type { FlowState } from './rules/flow-states.ts'
 
 /** Counters since the datapath was opened. The names are stable because they are exported as metrics. */
-export interface EngineCounters {
+export interface DatapathCounters {
   /** New client flows served locally. A flow is counted at the first SYN with a given 5-tuple and sequence number. */
   flowsLocal: number
   /** New client flows redirected to a peer. */
@@ -51,7 +51,7 @@ export interface EngineCounters {
   events: Record<string, number>
 }
 
-export interface EngineState {
+export interface DatapathState {
   /** Version of the active snapshot; 0 before the first snapshot. */
   snapshotVersion: number
   /** Established local flows plus recent half-open flows. This is the value compared with `localLimit`. */
@@ -75,9 +75,9 @@ export interface EngineState {
   conflict: { address: number; mac: string; atMs: number } | undefined
   /** Time of the packet loop's last iteration (CLOCK_BOOTTIME, ms). A stale value means that the loop hangs. */
   heartbeatMs: number
-  readonly counters: EngineCounters
+  readonly counters: DatapathCounters
   /** Probe results for the paths to peers. Absent if the datapath does not probe; all paths then count as up. */
-  paths?: EnginePaths
+  paths?: DatapathPaths
 }
 
 /**
@@ -118,7 +118,7 @@ export interface FlowEntry extends FlowTuple {
 }
 
 /** An interface on which the datapath sends packets and announces VIPs. */
-export interface EngineLink {
+export interface DatapathLink {
   name: string
   ifindex: number
   /** MAC, 6 bytes. */
@@ -130,7 +130,7 @@ export interface EngineLink {
 /** Maximum number of interfaces, the same limit as in a host plan. More are rejected. */
 export const LINKS_MAX = 64
 
-export interface Engine {
+export interface Datapath {
   readonly kind: 'tun' | 'bpf'
   /** Flow sync and flow handoff between nodes. */
   readonly transfer: FlowTransfer
@@ -147,7 +147,7 @@ export interface Engine {
    * Sets the interfaces that are up. The datapath sends and announces on these interfaces only. If an interface is new,
    * or its MAC or IP address has changed, the VIPs are announced on it immediately.
    */
-  setLinks(links: readonly EngineLink[]): void
+  setLinks(links: readonly DatapathLink[]): void
   /** Extends the lease of the active snapshot to the given time (CLOCK_BOOTTIME, ms). */
   renewLease(untilMs: number): void
   /**
@@ -156,7 +156,7 @@ export interface Engine {
    */
   reconcileLocal(sockets: LocalSockets): void
   /** Reads the state from shared memory: cheap, no round trip. */
-  state(): EngineState
+  state(): DatapathState
   /** Returns one page of the flow entries that match a query. This delays packets no more than other packets do. */
   exportFlows(query: FlowQuery): Promise<FlowPage>
   /**
