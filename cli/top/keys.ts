@@ -11,7 +11,7 @@ export type PressedKey =
   /** A typed character. */
   | { text: string }
 
-export type Errand =
+export type Effect =
   /** A request to the daemon on behalf of the page with this serial number. */
   | { ask: 'history' | 'flows' | 'trace'; words: Readonly<Record<string, string>>; serial: number }
   | { act: 'drain' | 'undrain' }
@@ -19,7 +19,7 @@ export type Errand =
 
 export interface Pressed {
   state: TopState
-  errand?: Errand
+  effect?: Effect
 }
 
 const TYPED_MAX = 100
@@ -56,7 +56,7 @@ function commanded(state: TopState, text: string): Pressed {
   const { page } = pageOf(state)
   switch (text) {
     case 'q':
-      return { state, errand: { end: true } }
+      return { state, effect: { end: true } }
     case 'j':
       return { state: moved(state, 1) }
     case 'k':
@@ -173,18 +173,18 @@ function paused(state: TopState): TopState {
 
 // -- requests to the daemon -------------------------------------------------------------------------------------------
 
-function asked(page: Page, serial: number): { errand?: Errand } {
+function asked(page: Page, serial: number): { effect?: Effect } {
   switch (page.kind) {
     case 'host':
-      return { errand: { ask: 'history', words: { host: page.name }, serial } }
+      return { effect: { ask: 'history', words: { host: page.name }, serial } }
     case 'flows': {
       const { of, sort, isReversed } = page
       const words = { ...of, sort, reverse: String(isReversed), limit: String(FLOWS_MAX) }
-      return { errand: { ask: 'flows', words, serial } }
+      return { effect: { ask: 'flows', words, serial } }
     }
     case 'flow': {
       const { host, client, published, protocol } = page.flow
-      return { errand: { ask: 'trace', words: { host, client, published, protocol }, serial } }
+      return { effect: { ask: 'trace', words: { host, client, published, protocol }, serial } }
     }
     case 'hosts':
     case 'events':
@@ -246,6 +246,6 @@ function questioned(state: TopState, question: 'drain' | 'undrain'): TopState {
 function answered(state: TopState, question: 'drain' | 'undrain', key: PressedKey): Pressed {
   const { question: _, ...rest } = state
   const isMeant = 'text' in key && key.text.toLowerCase() === 'y'
-  if (isMeant) return { state: rest, errand: { act: question } }
+  if (isMeant) return { state: rest, effect: { act: question } }
   return { state: { ...rest, notice: { text: 'canceled', style: 'good' } } }
 }

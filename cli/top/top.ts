@@ -7,7 +7,7 @@ import { NodeError, sentenceOf } from '../../node/errors.ts'
 import { drainText } from '../commands/node/drain.ts'
 import { parseResponse } from '../output.ts'
 import { seen } from '../../node/text.ts'
-import { pressed, type Errand } from './keys.ts'
+import { pressed, type Effect } from './keys.ts'
 import { viewOf } from './screen.ts'
 import { beginning, withLive, withTold, type TopState } from './state.ts'
 
@@ -46,18 +46,18 @@ export async function watch(socket: string): Promise<number> {
   }
   const terminal = openTerminal({
     key(key) {
-      const { state: next, errand } = pressed(state, key)
-      if (errand !== undefined && 'end' in errand) terminal.close()
+      const { state: next, effect } = pressed(state, key)
+      if (effect !== undefined && 'end' in effect) terminal.close()
       else {
         change(next)
-        if (errand !== undefined) void run(errand).then((after) => change(after(state)))
+        if (effect !== undefined) void run(effect).then((after) => change(after(state)))
       }
     },
     resized: (columns, rows) => change({ ...state, columns, rows }),
   })
-  const run = async (errand: Exclude<Errand, { end: true }>): Promise<(state: TopState) => TopState> => {
-    if ('ask' in errand) return ask(socket, errand)
-    return act(socket, errand.act)
+  const run = async (effect: Exclude<Effect, { end: true }>): Promise<(state: TopState) => TopState> => {
+    if ('ask' in effect) return ask(socket, effect)
+    return act(socket, effect.act)
   }
   change(state)
   void follow(socket, told, {
@@ -97,7 +97,7 @@ async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follow
 /** Sends a request to the daemon. @returns a function that applies the response to the then-current state */
 async function ask(
   socket: string,
-  { ask: what, words, serial }: Extract<Errand, { ask: string }>,
+  { ask: what, words, serial }: Extract<Effect, { ask: string }>,
 ): Promise<(state: TopState) => TopState> {
   try {
     const answer = await controlGet<unknown>(socket, `/v1/cluster/${what}?${queryOf(words)}`, ANSWER_MS)

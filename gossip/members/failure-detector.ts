@@ -45,7 +45,7 @@ export class FailureDetector {
   readonly #actions: FailureDetectorActions
   readonly #order: ProbeOrder
   readonly #probes = new Probes()
-  readonly #errands = new Errands()
+  readonly #indirectProbes = new IndirectProbes()
   readonly #disputes = new DisputedMembers()
   /** Peers that are currently reported as connected. */
   readonly #linked = new Set<string>()
@@ -164,7 +164,8 @@ export class FailureDetector {
       if (probe.vouchers > 0) this.#disputes.accused(state, nowMs)
       this.#roster.statuses.accuse(state, 'silent', nowMs)
     }
-    for (const errand of this.#errands.expired(nowMs)) this.#decline(errand.requester, errand.requesterSeq)
+    for (const indirectProbe of this.#indirectProbes.expired(nowMs))
+      this.#decline(indirectProbe.requester, indirectProbe.requesterSeq)
   }
 
   /**
@@ -204,9 +205,9 @@ export class FailureDetector {
   // -- responses ------------------------------------------------------------------------------------------------------
 
   onAck(seq: number, from: string, nowMs: number): void {
-    const errand = this.#errands.answered(seq, from)
-    if (errand !== undefined) {
-      this.#actions.send(errand.requester, { type: 'relayed-ack', seq: errand.requesterSeq })
+    const indirectProbe = this.#indirectProbes.answered(seq, from)
+    if (indirectProbe !== undefined) {
+      this.#actions.send(indirectProbe.requester, { type: 'relayed-ack', seq: indirectProbe.requesterSeq })
       this.#succeeded(nowMs)
     } else if (this.#probes.answered(seq, from, false) !== undefined) {
       this.#counters.probesAnswered++
@@ -245,7 +246,7 @@ export class FailureDetector {
   }
 
   onPingReq(requesterSeq: number, from: string, target: string, nowMs: number): void {
-    if (target === this.#roster.own.state.id || !this.#roster.table.get(target) || this.#errands.isFull) {
+    if (target === this.#roster.own.state.id || !this.#roster.table.get(target) || this.#indirectProbes.isFull) {
       this.#counters.errandsDeclined++
       this.#decline(from, requesterSeq)
       return
@@ -253,7 +254,7 @@ export class FailureDetector {
     this.#counters.errands++
     const seq = this.#nextSeq()
     const patienceMs = this.#config.probeDeadlineMs * HELPER_SHARE
-    this.#errands.start(seq, { requester: from, requesterSeq, target, deadlineAtMs: nowMs + patienceMs })
+    this.#indirectProbes.start(seq, { requester: from, requesterSeq, target, deadlineAtMs: nowMs + patienceMs })
     this.#actions.ping(target, seq, false, nowMs)
   }
 
@@ -261,7 +262,8 @@ export class FailureDetector {
   unreachable(id: string, nowMs: number): void {
     this.#probes.unreachable(id, nowMs)
     this.#introduced(id)
-    for (const errand of this.#errands.expired(nowMs, id)) this.#decline(errand.requester, errand.requesterSeq)
+    for (const indirectProbe of this.#indirectProbes.expired(nowMs, id))
+      this.#decline(indirectProbe.requester, indirectProbe.requesterSeq)
     this.advance(nowMs)
   }
 
@@ -274,11 +276,11 @@ export class FailureDetector {
   /** Drops all pending probes after a local stall or a leave, because their results are no longer meaningful. */
   clear(): void {
     this.#probes.clear()
-    this.#errands.clear()
+    this.#indirectProbes.clear()
   }
 
   nextDueMs(): number {
-    return Math.min(this.#probes.nextDueMs(), this.#errands.nextDueMs())
+    return Math.min(this.#probes.nextDueMs(), this.#indirectProbes.nextDueMs())
   }
 
   #decline(requester: string, seq: number): void {
@@ -554,7 +556,7 @@ type DisputedMember = Pick<MemberState, 'id' | 'record' | 'heardAtMs'>
 const DISPUTES_MAX = 256
 
 /** An indirect probe performed for another member. It ends with a relayed ack, or with a nack at its deadline. */
-interface Errand {
+interface IndirectProbe {
   requester: string
   requesterSeq: number
   target: string
@@ -562,33 +564,33 @@ interface Errand {
 }
 
 /** Maximum concurrent indirect probes for other members. Further requests get an immediate nack. */
-const ERRANDS_MAX = 256
+const INDIRECT_PROBES_MAX = 256
 
-export class Errands {
-  readonly #bySeq = new Map<number, Errand>()
+export class IndirectProbes {
+  readonly #bySeq = new Map<number, IndirectProbe>()
 
   get isFull(): boolean {
-    return this.#bySeq.size >= ERRANDS_MAX
+    return this.#bySeq.size >= INDIRECT_PROBES_MAX
   }
 
-  start(seq: number, errand: Errand): void {
-    this.#bySeq.set(seq, errand)
+  start(seq: number, indirectProbe: IndirectProbe): void {
+    this.#bySeq.set(seq, indirectProbe)
   }
 
-  answered(seq: number, from: string): Errand | undefined {
-    const errand = this.#bySeq.get(seq)
-    if (errand === undefined || errand.target !== from) return undefined
+  answered(seq: number, from: string): IndirectProbe | undefined {
+    const indirectProbe = this.#bySeq.get(seq)
+    if (indirectProbe === undefined || indirectProbe.target !== from) return undefined
     this.#bySeq.delete(seq)
-    return errand
+    return indirectProbe
   }
 
   /** Removes and returns the indirect probes that have timed out or whose target is unreachable. */
-  expired(nowMs: number, unreachable?: string): Errand[] {
-    const expired: Errand[] = []
-    for (const [seq, errand] of this.#bySeq) {
-      if (nowMs < errand.deadlineAtMs && errand.target !== unreachable) continue
+  expired(nowMs: number, unreachable?: string): IndirectProbe[] {
+    const expired: IndirectProbe[] = []
+    for (const [seq, indirectProbe] of this.#bySeq) {
+      if (nowMs < indirectProbe.deadlineAtMs && indirectProbe.target !== unreachable) continue
       this.#bySeq.delete(seq)
-      expired.push(errand)
+      expired.push(indirectProbe)
     }
     return expired
   }
@@ -599,7 +601,7 @@ export class Errands {
 
   nextDueMs(): number {
     let next = Infinity
-    for (const errand of this.#bySeq.values()) next = Math.min(next, errand.deadlineAtMs)
+    for (const indirectProbe of this.#bySeq.values()) next = Math.min(next, indirectProbe.deadlineAtMs)
     return next
   }
 }

@@ -1,6 +1,6 @@
 /** Effects of keys, without a terminal. */
 import { describe, expect, test } from 'vitest'
-import { pressed, type Errand, type PressedKey } from '../../../cli/top/keys.ts'
+import { pressed, type Effect, type PressedKey } from '../../../cli/top/keys.ts'
 import { textOf } from '../../../cli/top/lines.ts'
 import { viewOf } from '../../../cli/top/screen.ts'
 import { beginning, pageOf, withLive, withTold, type TopState } from '../../../cli/top/state.ts'
@@ -16,14 +16,14 @@ const keyOf = (word: string): PressedKey => {
 }
 
 /** State and errands after keys like `s <down> <enter>`, one after the other. */
-function after(keys: string, state: TopState = begun): { state: TopState; errands: Errand[] } {
-  const errands: Errand[] = []
+function after(keys: string, state: TopState = begun): { state: TopState; errands: Effect[] } {
+  const effects: Effect[] = []
   for (const word of keys.split(' ')) {
     const next = pressed(state, keyOf(word))
     state = next.state
-    if (next.errand !== undefined) errands.push(next.errand)
+    if (next.effect !== undefined) effects.push(next.effect)
   }
-  return { state, errands }
+  return { state, errands: effects }
 }
 
 const shown = (state: TopState): string => viewOf(state).lines.map(textOf).join('\n')
@@ -75,16 +75,16 @@ test.each([
   ['empty input sends no request', 'c <enter>', []],
   ['the end', 'q', [{ end: true }]],
   ['keys typed into a filter trigger no commands', '/ q d y', []],
-])('errands: %s', (_name, keys, errands) => {
-  expect(after(keys).errands).toEqual(errands)
+])('errands: %s', (_name, keys, effects) => {
+  expect(after(keys).errands).toEqual(effects)
 })
 
 test('opening a flow from the list shows its trace', () => {
   const listed = withTold(after('f').state, 1, { ok: true, answer: flows, at: AT })
   expect(shown(listed)).toContain('10.9.0.9:40000')
-  const { state, errands } = after('<enter>', listed)
+  const { state, errands: effects } = after('<enter>', listed)
   const words = { host: 'h1', client: '10.9.0.9:40000', published: '10.2.0.1:80', protocol: 'tcp' }
-  expect(errands).toEqual([{ ask: 'trace', words, serial: 2 }])
+  expect(effects).toEqual([{ ask: 'trace', words, serial: 2 }])
   expect(shown(withTold(state, 2, { ok: true, answer: trace, at: AT }))).toContain('forwarded to h3 by mac')
   expect(pageOf(after('<back> <back>', state).state).page.kind).toBe('hosts')
 })
@@ -101,8 +101,8 @@ describe('draining', () => {
     ['not by Enter', 's d <enter>', []],
     ['back again', 's u y', [{ act: 'undrain' }]],
     ['no other node', 'd y', []],
-  ])('%s', (_name, keys, errands) => {
-    expect(after(keys).errands).toEqual(errands)
+  ])('%s', (_name, keys, effects) => {
+    expect(after(keys).errands).toEqual(effects)
   })
 
   test('another node: shows the command to run there', () => {

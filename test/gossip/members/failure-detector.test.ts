@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { seededRandom } from './fixtures.ts'
 import { Awareness, StallDetector } from '../../../gossip/members/local-health.ts'
-import { Errands, ProbeOrder, Probes, type Probe } from '../../../gossip/members/failure-detector.ts'
+import { IndirectProbes, ProbeOrder, Probes, type Probe } from '../../../gossip/members/failure-detector.ts'
 import { accusersRequired, suspicionTimeoutMs } from '../../../gossip/members/member-status.ts'
 
 describe('suspicion timeout', () => {
@@ -240,17 +240,17 @@ describe('a probe', () => {
   })
 
   test("for another member ends with the target's ack or at its deadline", () => {
-    const errands = new Errands()
-    errands.start(7, { requester: 'r', requesterSeq: 70, target: 'x', deadlineAtMs: 80 })
-    errands.start(8, { requester: 'r', requesterSeq: 71, target: 'x', deadlineAtMs: 80 })
-    expect(errands.answered(7, 'y')).toBeUndefined()
-    expect(errands.answered(7, 'x')?.requesterSeq).toBe(70)
-    expect(errands.expired(79)).toHaveLength(0)
-    expect(errands.expired(80).map((errand) => errand.requesterSeq)).toEqual([71])
-    expect(errands.nextDueMs()).toBe(Infinity)
-    errands.start(9, { requester: 'r', requesterSeq: 72, target: 'x', deadlineAtMs: 80 })
-    expect(errands.expired(10, 'y')).toHaveLength(0)
-    expect(errands.expired(10, 'x')).toHaveLength(1)
+    const indirectProbes = new IndirectProbes()
+    indirectProbes.start(7, { requester: 'r', requesterSeq: 70, target: 'x', deadlineAtMs: 80 })
+    indirectProbes.start(8, { requester: 'r', requesterSeq: 71, target: 'x', deadlineAtMs: 80 })
+    expect(indirectProbes.answered(7, 'y')).toBeUndefined()
+    expect(indirectProbes.answered(7, 'x')?.requesterSeq).toBe(70)
+    expect(indirectProbes.expired(79)).toHaveLength(0)
+    expect(indirectProbes.expired(80).map((indirectProbe) => indirectProbe.requesterSeq)).toEqual([71])
+    expect(indirectProbes.nextDueMs()).toBe(Infinity)
+    indirectProbes.start(9, { requester: 'r', requesterSeq: 72, target: 'x', deadlineAtMs: 80 })
+    expect(indirectProbes.expired(10, 'y')).toHaveLength(0)
+    expect(indirectProbes.expired(10, 'x')).toHaveLength(1)
   })
 })
 
