@@ -1,6 +1,6 @@
 /** Monotonic gossip counters, exported as metrics. */
 import type { Message } from './members/messages.ts'
-import type { Hearing } from './members/member-status.ts'
+import type { AccusationResult } from './members/member-status.ts'
 
 /** Protocol counters. */
 const CORE = {
@@ -131,7 +131,7 @@ export const RECEIVED: Readonly<Record<Message['type'], keyof CoreCounters>> = {
   push: 'pushesReceived',
 }
 
-export const HEARD: Readonly<Record<Hearing, keyof CoreCounters>> = {
+export const ACCUSATION_COUNTERS: Readonly<Record<AccusationResult, keyof CoreCounters>> = {
   taken: 'accusationsTaken',
   known: 'accusationsKnown',
   stranger: 'accusationsFromStrangers',

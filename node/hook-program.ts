@@ -39,7 +39,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       resolve(error instanceof Error ? error.message : String(error))
       return
     }
-    const said = [heard(child.stderr), heard(child.stdout)]
+    const said = [captureOutput(child.stderr), captureOutput(child.stdout)]
     let late = false
     const timer = setTimeout(() => {
       late = true
@@ -93,7 +93,7 @@ function interpreterFault(path: string): string {
 /**
  * Captures the start of a stream's output. The rest is read and discarded, so that the hook never blocks on a write.
  */
-function heard(stream: Readable | null | undefined): () => string {
+function captureOutput(stream: Readable | null | undefined): () => string {
   let text = ''
   // The stream is missing if the process ran out of file descriptors.
   stream?.setEncoding('utf8')

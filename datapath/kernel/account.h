@@ -100,7 +100,7 @@ inline_always void add_active(const struct flow *flow, __s32 change)
 }
 
 /* True if the event ring has space. Otherwise packets are punted. A quarter is reserved for concurrent writers. */
-inline_always int is_heard(void)
+inline_always int has_event_space(void)
 {
 	return shared.written - shared.read < EVENTS - EVENTS / 4;
 }

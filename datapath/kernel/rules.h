@@ -210,7 +210,7 @@ inline_always int move_syn(const struct image *image, const struct table *table,
 		return -PASS_DESTINATION;
 	if (flow->destination == HERE)
 		return 0;
-	if (flow->known && !is_heard())
+	if (flow->known && !has_event_space())
 		return -PASS_NEWS;
 	return move_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(image, HERE), packet->now) != 0;
 }
@@ -259,7 +259,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return pass(lane, PASS_ODD);
-	if (!moved && flow->known && !is_heard())
+	if (!moved && flow->known && !has_event_space())
 		return pass(lane, PASS_NEWS);
 	if (packet->from_member) {
 		if (is_new)
@@ -334,7 +334,7 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	opened.seen = packet->now;
 	opened.report = (packet->now >> UNIT_SHIFT) + (packet->tcp_flags & FIN ? REPORT_ENDED : LASTED);
 	/* The event ring is full, so retry with the next packet. */
-	if (!is_heard())
+	if (!has_event_space())
 		return 0;
 	note_opened(flow, packet->now, 0);
 	note_known(bucket, hash);
@@ -387,14 +387,14 @@ inline_always int follow(const struct address *published, const struct packet *p
 		/* The connection is still open. A blind RST must not evict a flow. */
 		state = STATE_OPENED;
 		is_news = 1;
-	} else if (is_report_due(published, packet, flow) && is_heard()) {
+	} else if (is_report_due(published, packet, flow) && has_event_space()) {
 		/* Skip a periodic event if the ring is full. Without a daemon, punting would lose the packet. */
 		if (state == STATE_OPENED)
 			state = STATE_LASTED;
 		is_news = 1;
 	}
 	if (is_news) {
-		if (!is_heard() || (state != flow->state && !change_state(flow, state)))
+		if (!has_event_space() || (state != flow->state && !change_state(flow, state)))
 			return 1;
 		tell(packet, flow, NEWS_PACKET);
 		known->report = (packet->now >> UNIT_SHIFT) + (state == STATE_LASTED ? REPORT_LIVING :
@@ -497,7 +497,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		 * A due time further ahead than the interval has wrapped around: it passed hours ago, while no daemon
 		 * was running.
 		 */
-		if ((__u16)(flow->report - at - 1) < LASTED || !is_heard() || (__s32)(shared.lease - packet->now) < 0)
+		if ((__u16)(flow->report - at - 1) < LASTED || !has_event_space() || (__s32)(shared.lease - packet->now) < 0)
 			return 0;
 		/* The two-second mark may fall within this time unit. In that case, report the next packet too. */
 		if (!has_lasted && at != flow->report)
@@ -510,7 +510,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		return 0;
 	}
 	/* The event ring is full, so retry with the next packet. */
-	if (!is_heard())
+	if (!has_event_space())
 		return 0;
 	/* The event's sequence field carries the flow's age. */
 	packet->sequence = packet->now - flow->seen;

@@ -35,7 +35,7 @@ const fromLengthAddress = memory.address + FROM_LENGTH_AT
 const EVERYTHING = [[0x06, 0, 0, 0xffff]] as const
 
 /** Selects the frames that a socket receives. */
-export interface Heard {
+export interface FrameSelection {
   /** Protocol name, for error messages. */
   name: string
   etherType: number
@@ -53,7 +53,7 @@ export class NeighbourSocket {
   readonly #kinds: readonly number[]
 
   /** @throws DatapathError E_NOT_ROOT or E_ENGINE */
-  constructor(ifindex: number, { name, etherType, hasGroups, filter }: Heard) {
+  constructor(ifindex: number, { name, etherType, hasGroups, filter }: FrameSelection) {
     this.#kinds = hasGroups ? [PACKET_HOST, PACKET_BROADCAST, PACKET_MULTICAST] : [PACKET_HOST, PACKET_BROADCAST]
     this.#ifindex = ifindex
     // Use protocol 0 until the socket is bound. Otherwise it would queue frames from other interfaces.
@@ -114,7 +114,7 @@ export class ArpSocket extends NeighbourSocket {
    * traffic, and each frame would wake the reader.
    * @param addresses IPv4 addresses as numbers
    */
-  hearOnly(addresses: Iterable<number>): void {
+  filterByAddress(addresses: Iterable<number>): void {
     const isNarrow = attachFilter(this.fd, wordFilter([...addresses], [ARP_SENDER, ARP_TARGET]))
     if (!isNarrow) attachFilter(this.fd, EVERYTHING)
   }

@@ -52,7 +52,7 @@ interface JoinedGroup {
 
 export class NdSocket extends NeighbourSocket {
   readonly #ifindex: number
-  readonly #hearsEverybody: boolean
+  readonly #hasJoinedAllNodes: boolean
   readonly #groups = new Map<string, JoinedGroup>()
   #groupFds: readonly number[] = []
 
@@ -64,7 +64,7 @@ export class NdSocket extends NeighbourSocket {
     // advertisements would be missed.
     view.setInt32(0, ifindex, true)
     bytes.set(ALL_NODES, 4)
-    this.#hearsEverybody =
+    this.#hasJoinedAllNodes =
       libc.setsockopt(this.fd, libc.SOL_PACKET, PACKET_ADD_MEMBERSHIP, address, PACKET_MREQ_BYTES) === 0
   }
 
@@ -72,7 +72,7 @@ export class NdSocket extends NeighbourSocket {
    * Receives only NDP messages whose source or target is one of these addresses (16 bytes each), plus rare false
    * positives.
    */
-  hearOnly(addresses: Iterable<Uint8Array>): void {
+  filterByAddress(addresses: Iterable<Uint8Array>): void {
     const ends = Array.from(addresses, (bytes) => u32(bytes, 12))
     const isNarrow = attachFilter(this.fd, [...DISCOVERY, ...wordFilter(ends, [SOURCE_END, TARGET_END])])
     if (!isNarrow) attachFilter(this.fd, ALL_OF_IT)
@@ -87,7 +87,7 @@ export class NdSocket extends NeighbourSocket {
     for (const [key, { group, fd }] of this.#groups) {
       if (!wanted.has(key) && this.#change(fd, IPV6_LEAVE_GROUP, group)) this.#groups.delete(key)
     }
-    let missed = this.#hearsEverybody ? 0 : 1
+    let missed = this.#hasJoinedAllNodes ? 0 : 1
     for (const [key, group] of wanted) {
       if (this.#groups.has(key)) continue
       const fd = this.#join(group)

@@ -89,14 +89,14 @@ export class Greetings {
   readonly #memory = new libc.NativeMemory(PACKET_BYTES_MAX + SOCKADDR_IN_BYTES)
   readonly #nodeAddress: number
   #sending = CLOSED
-  #hearing = CLOSED
+  #receiving = CLOSED
 
   constructor(nodeAddress: number) {
     this.#nodeAddress = nodeAddress
   }
 
   greet(address: number, key: SipKey): void {
-    if (this.#sending === CLOSED || this.#hearing === CLOSED) this.#open()
+    if (this.#sending === CLOSED || this.#receiving === CLOSED) this.#open()
     const packet = greeting(this.#nodeAddress, address, key)
     const { bytes } = this.#memory
     bytes.set(packet)
@@ -107,10 +107,10 @@ export class Greetings {
   }
 
   /** Returns the senders of the beacons received from other clusters since the last call. */
-  hear(keys: readonly SipKey[]): ForeignAnycastHost[] {
+  receive(keys: readonly SipKey[]): ForeignAnycastHost[] {
     const found: ForeignAnycastHost[] = []
-    for (let i = 0; i < PACKETS_PER_LOOK_MAX && this.#hearing !== CLOSED; i++) {
-      const length = libc.recvfrom(this.#hearing, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
+    for (let i = 0; i < PACKETS_PER_LOOK_MAX && this.#receiving !== CLOSED; i++) {
+      const length = libc.recvfrom(this.#receiving, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) break
       const foreign = readForeignGreeting(this.#memory.bytes.subarray(0, length), keys)
       if (foreign !== undefined) found.push(foreign)
@@ -120,9 +120,9 @@ export class Greetings {
 
   /** Closes the sockets. Idempotent. */
   close(): void {
-    for (const fd of [this.#sending, this.#hearing]) if (fd !== CLOSED) libc.close(fd)
+    for (const fd of [this.#sending, this.#receiving]) if (fd !== CLOSED) libc.close(fd)
     this.#sending = CLOSED
-    this.#hearing = CLOSED
+    this.#receiving = CLOSED
   }
 
   #open(): void {
@@ -130,8 +130,8 @@ export class Greetings {
     const type = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
     this.#sending = libc.socket(libc.AF_INET, type, libc.IPPROTO_RAW)
     routeAsFrom(this.#sending, this.#nodeAddress)
-    this.#hearing = libc.socket(libc.AF_INET, type, PROTOCOL_ICMP)
+    this.#receiving = libc.socket(libc.AF_INET, type, PROTOCOL_ICMP)
     this.#memory.view.setUint32(0, FILTER, true)
-    libc.setsockopt(this.#hearing, SOL_RAW, ICMP_FILTER, this.#memory.address, 4)
+    libc.setsockopt(this.#receiving, SOL_RAW, ICMP_FILTER, this.#memory.address, 4)
   }
 }

@@ -46,12 +46,12 @@ const NOT_ASKED = new Set([
   'ENOBUFS',
 ])
 
-type Hear = (sign: 'answers' | 'refuses') => void
+type ReplyListener = (sign: 'answers' | 'refuses') => void
 
 export class HostPing {
   readonly #memory = new libc.NativeMemory(PACKET_BYTES_MAX + SOCKADDR_IN_BYTES)
   readonly #id = randomInt(0x1_0000)
-  readonly #open = new Map<number, Set<Hear>>()
+  readonly #open = new Map<number, Set<ReplyListener>>()
   #sequence = 0
   #fd = -1
   #timer: NodeJS.Timeout | undefined
@@ -62,7 +62,7 @@ export class HostPing {
     const tcp = new AbortController()
     let end: (result: PingResult) => void = () => undefined
     const heard = new Promise<PingResult>((resolve) => (end = resolve))
-    const hear: Hear = (sign) => end(sign)
+    const hear: ReplyListener = (sign) => end(sign)
     if (address !== undefined) this.#listen(address, hear)
     const echoed = address !== undefined && this.#echo(address)
     const later = setTimeout(
@@ -85,7 +85,7 @@ export class HostPing {
     }
   }
 
-  #listen(address: number, hear: Hear): void {
+  #listen(address: number, hear: ReplyListener): void {
     const hearers = this.#open.get(address)
     if (hearers === undefined) this.#open.set(address, new Set([hear]))
     else hearers.add(hear)
@@ -97,7 +97,7 @@ export class HostPing {
     this.#timer = setInterval(() => this.#look(), LOOK_EVERY_MS)
   }
 
-  #forget(address: number, hear: Hear): void {
+  #forget(address: number, hear: ReplyListener): void {
     const hearers = this.#open.get(address)
     hearers?.delete(hear)
     if (hearers?.size === 0) this.#open.delete(address)

@@ -129,7 +129,7 @@ export class Lead {
   }
 
   /** Reads the lead's readable sockets. @param ready whether the descriptor at an index of `watched` is readable */
-  hear(ready: (index: number) => boolean, nowMs: number): void {
+  receive(ready: (index: number) => boolean, nowMs: number): void {
     const prober = this.#prober
     if (ready(0))
       for (const { destination, mtu, port } of this.#icmp.receive()) prober.tooBig(destination, mtu, nowMs, port)

@@ -153,7 +153,7 @@ export class ResponderLinks {
     for (const open of this.#open) {
       const { arp, nd } = open
       // Update the socket filters before announcing, so that no request for a new VIP is missed.
-      this.#hearOwn(open)
+      this.#updateFilters(open)
       arp.arpResponder.update(this.#ipv4, nowMs)
       this.#send(arp, recreate, nowMs)
       if (nd === undefined) continue
@@ -200,9 +200,9 @@ export class ResponderLinks {
     )
   }
 
-  #hearOwn(open: OpenLink): void {
-    if (open.heard?.ipv4 !== this.#ipv4) open.arp.socket.hearOnly(this.#ipv4)
-    if (open.heard?.ipv6 !== this.#ipv6) open.nd?.socket.hearOnly(this.#ipv6.values())
+  #updateFilters(open: OpenLink): void {
+    if (open.heard?.ipv4 !== this.#ipv4) open.arp.socket.filterByAddress(this.#ipv4)
+    if (open.heard?.ipv6 !== this.#ipv6) open.nd?.socket.filterByAddress(this.#ipv6.values())
     open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
   }
 
@@ -239,7 +239,7 @@ export class ResponderLinks {
     }
     try {
       open.nd = { socket: new NdSocket(ifindex), arpResponder: new NdpResponder(link, this.#schedule) }
-      open.nd.socket.hearOnly(this.#ipv6.values())
+      open.nd.socket.filterByAddress(this.#ipv6.values())
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
       this.#ndRetryMs = nowMs + RETRY_MS

@@ -270,7 +270,7 @@ function runUntilClosed(opened: Opened): void {
     }
     if (core.dead.waitMs(nowMs) === 0) loop.resetDead(nowMs)
     resetMs = Math.ceil(core.dead.waitMs(nowMs))
-    lead?.hear(leadReady, nowMs)
+    lead?.receive(leadReady, nowMs)
     if (nowMs - tickedMs < TICK_MS) {
       sleepMs = isTickDue || loop.isKeeping ? TICK_MS : POLL_MS
       continue

@@ -13,7 +13,7 @@ interface Pieces {
 }
 
 type Data = Uint8Array | Pieces
-type Hear = (event: { data: Data }) => void
+type MessageListener = (event: { data: Data }) => void
 
 /** The internals of libp2p's AbstractMessageStream that this patch uses. */
 interface Inside {
@@ -33,8 +33,8 @@ interface Inside {
   abort: (error: Error) => void
   safeDispatchEvent: (type: string) => void
   listenerCount: (type: string) => number
-  addEventListener: (type: string, listener: Hear, ...options: unknown[]) => void
-  removeEventListener: (type: string, listener: Hear, ...options: unknown[]) => void
+  addEventListener: (type: string, listener: MessageListener, ...options: unknown[]) => void
+  removeEventListener: (type: string, listener: MessageListener, ...options: unknown[]) => void
 }
 
 const FUNCTIONS = [
@@ -56,7 +56,7 @@ const FUNCTIONS = [
  */
 export function handOnDirectly(stream: object): boolean {
   if (!isAsDescribed(stream)) return false
-  hearDirectly(stream)
+  receiveDirectly(stream)
   sendDirectly(stream)
   return true
 }
@@ -71,9 +71,9 @@ function isAsDescribed(stream: object): stream is Inside {
   )
 }
 
-function hearDirectly(stream: Inside): void {
+function receiveDirectly(stream: Inside): void {
   const { onData, addEventListener, removeEventListener } = stream
-  const plain: Hear[] = []
+  const plain: MessageListener[] = []
   stream.addEventListener = (type, listener, ...options) => {
     if (type === 'message' && options.length === 0) plain.push(listener)
     addEventListener.call(stream, type, listener, ...options)

@@ -232,7 +232,7 @@ export class Links {
     const peering = this.#peerings.get(connection.peer)
     if (link === undefined || peering === undefined) return 'ignored'
     const nowMs = this.#now()
-    if (link.heard(nowMs)) this.#dialler.touch(connection.peer)
+    if (link.received(nowMs)) this.#dialler.touch(connection.peer)
     this.#counters.framesReceived++
     this.#counters.bytesReceived += bytes
     const rateLimit = lane === 'ask' ? peering.askRateLimit : peering.rateLimit

@@ -81,7 +81,7 @@ export class PeerLink {
    * Records a received frame. Any frame resets the response timer. Returns true if the connection was marked
    * unresponsive.
    */
-  heard(nowMs: number): boolean {
+  received(nowMs: number): boolean {
     const wasSilent = this.isSilent
     this.#owedSinceMs = undefined
     this.#silentSinceMs = undefined

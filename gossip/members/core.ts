@@ -94,7 +94,7 @@ export class GossipCore {
     this.#stallDetector = new StallDetector(config)
     this.#broadcasts = new Broadcasts(config)
     this.#settings = new Settings(signer, verify, options.admits)
-    for (const signed of options.settings ?? []) this.#settings.hear(signed, nowMs)
+    for (const signed of options.settings ?? []) this.#settings.receive(signed, nowMs)
     this.#settingNews = new TokenBucket(SETTING_NEWS_PER_SECOND, 2 * SETTING_NEWS_PER_SECOND, nowMs)
     this.#roster = new Roster({
       config,
@@ -433,7 +433,7 @@ export class GossipCore {
     if (settings === undefined) return
     const news: SignedSetting[] = []
     for (const signed of settings) {
-      const verdict = this.#settings.hear(signed, nowMs)
+      const verdict = this.#settings.receive(signed, nowMs)
       if (verdict === 'news') news.push(signed)
       if (verdict === 'refused' || verdict === 'forged') this.counters.settingsRefused++
       if (verdict === 'limited') this.counters.settingsLimited++

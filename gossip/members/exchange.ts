@@ -132,7 +132,7 @@ export class Exchange {
   }
 
   #compare(digest: Digest, nowMs: number): Difference {
-    for (const entry of digest.entries) this.#roster.refutation.hear(entry, nowMs)
+    for (const entry of digest.entries) this.#roster.refutation.onDigestEntry(entry, nowMs)
     const { owed, wants } = difference(this.#roster.table, digest)
     return { owed: shuffle(owed, this.#random), wants }
   }

@@ -264,7 +264,7 @@ export class MemberStatuses {
 }
 
 /** Result of processing a received accusation. Only `taken` changes any state. */
-export type Hearing = 'taken' | 'known' | 'stranger' | 'outdated' | 'forged' | 'replay' | 'too many'
+export type AccusationResult = 'taken' | 'known' | 'stranger' | 'outdated' | 'forged' | 'replay' | 'too many'
 
 /** Active suspicions, with their accusations and timeouts. */
 export class Suspicions {
@@ -290,7 +290,7 @@ export class Suspicions {
    * Validates a received accusation and stores it if it is authentic and new.
    * @param mayCheck rate limit, called before the signature is verified
    */
-  hear(accusation: Accusation, nowMs: number, mayCheck: () => boolean): Hearing | 'unchecked' {
+  receive(accusation: Accusation, nowMs: number, mayCheck: () => boolean): AccusationResult | 'unchecked' {
     const accused = this.#table.get(accusation.accused)
     const accuser = this.#table.get(accusation.accuser)
     if (accused === undefined || accuser === undefined || accused === accuser) return 'stranger'

@@ -168,7 +168,7 @@ export class Refutation {
    * Refutes a digest entry that lists this node as not alive. The entry is unsigned, so it does not affect local
    * health.
    */
-  hear(entry: DigestEntry, nowMs: number): void {
+  onDigestEntry(entry: DigestEntry, nowMs: number): void {
     const own = this.#parts.own.state
     if (entry.key !== own.key || entry.incarnation !== own.record.incarnation) return
     if (entry.status !== 'alive') this.refute(entry.incarnation, false, nowMs)

@@ -13,7 +13,7 @@ import { MemberTable, isPresent, toMember, type AdmitVerdict, type MemberState }
 import type { ForgetReason, Member, MemberRecord, MembershipEvent, OwnRecord } from '../types.ts'
 import type { Awareness, StallDetector } from './local-health.ts'
 import { MemberStatuses, type StatusActions, Suspicions } from './member-status.ts'
-import { HEARD, type CoreCounters } from '../counters.ts'
+import { ACCUSATION_COUNTERS, type CoreCounters } from '../counters.ts'
 import { SignatureLimits } from '../rate-limit.ts'
 
 /** A message with more records than this is treated as bulk reconciliation, and its records are not rebroadcast. */
@@ -341,9 +341,9 @@ export class Roster {
     const evidence = state.evidence
     for (const accusation of rumour.accusations) {
       if (accusation.accused !== state.id) continue
-      const hearing = this.suspicions.hear(accusation, nowMs, () => this.#mayCheck(from, nowMs))
+      const hearing = this.suspicions.receive(accusation, nowMs, () => this.#mayCheck(from, nowMs))
       if (hearing === 'unchecked') return false
-      this.#counters[HEARD[hearing]]++
+      this.#counters[ACCUSATION_COUNTERS[hearing]]++
       if (hearing === 'forged') return this.#isForged(from)
     }
     if (state.accusations.length === 0) return true

@@ -332,7 +332,7 @@ export class ClaimVerifier {
   }
 
   /** Records an ARP reply for a VIP that a different probe has received. */
-  heard(address: string, mac: string, nowMs: number): void {
+  replyObserved(address: string, mac: string, nowMs: number): void {
     for (const check of this.#checks.get(address)?.values() ?? []) {
       if (this.#isFrom(check.claimant, mac)) this.#confirm(address, check, nowMs)
     }

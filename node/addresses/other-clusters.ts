@@ -19,7 +19,7 @@ export const GREET_MS = 10_000
 const GONE_AFTER_MS = 3.5 * GREET_MS
 
 export interface OtherClustersOptions {
-  greetings: Pick<Greetings, 'greet' | 'hear'>
+  greetings: Pick<Greetings, 'greet' | 'receive'>
   /** Anycast addresses in the active configuration. */
   anycast: () => readonly string[]
   /** Cluster keys, as used for path probes. Hellos are signed with the first key. */
@@ -43,7 +43,7 @@ export class OtherClusters {
     // Hellos are sent from the IPv4 node IP, so IPv6 addresses are skipped.
     const addresses = this.#options.anycast().filter((address) => !address.includes(':'))
     const keys = this.#options.keys().map(sipKey)
-    for (const foreign of greetings.hear(keys)) {
+    for (const foreign of greetings.receive(keys)) {
       const { address, from } = foreign
       const known = this.#seen.get(address)
       // Keep reporting the same host while its hellos arrive, instead of cycling through the other cluster's nodes.

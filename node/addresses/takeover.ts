@@ -562,7 +562,7 @@ export class Takeover {
     else {
       this.#probesAnswered++
       probes?.answered(outcome.mac, nowMs)
-      this.#ignoredClaims.heard(address, outcome.mac, nowMs)
+      this.#ignoredClaims.replyObserved(address, outcome.mac, nowMs)
     }
   }
 

@@ -26,7 +26,7 @@ const JOINING_MS = 30_000
  */
 const LEAVING_MS = 5_000
 /** Time after startup by which gossip has discovered all peers. */
-const HEARING_MS = 10_000
+const DISCOVERY_MS = 10_000
 
 interface Remembered {
   reportVersion: number
@@ -126,7 +126,7 @@ export class MemberHistory {
 
   #noteAble(known: Remembered, able: boolean, nowMs: number): void {
     // A peer discovered right after startup was already in the cluster.
-    const wasThere = able && nowMs - this.#startedMs < HEARING_MS
+    const wasThere = able && nowMs - this.#startedMs < DISCOVERY_MS
     if (known.changes.length === 0 || wasThere) known.changes = [{ sinceMs: -Infinity, able: wasThere }]
     if (known.changes.at(-1)!.able !== able) known.changes.push({ sinceMs: nowMs, able })
     while (known.changes.length > 1 && known.changes[1]!.sinceMs <= nowMs - JOINING_MS) known.changes.shift()
@@ -139,7 +139,7 @@ export class MemberHistory {
   noteLives(members: readonly Member[]): void {
     const own = members.find(({ self }) => self)?.record.incarnation ?? 0
     const isOlder = ({ status, record }: Member) =>
-      status === 'alive' && (own - record.incarnation) * 1_000 > HEARING_MS
+      status === 'alive' && (own - record.incarnation) * 1_000 > DISCOVERY_MS
     this.#isLate ||= this.#isNew && members.some(isOlder)
   }
 

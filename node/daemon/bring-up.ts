@@ -24,7 +24,7 @@ import { createFallbackDecap } from '../../datapath/kernel/fallback.ts'
 import { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
 import { createArpStandIn } from '../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
-import { letPeersHear, type ClientResets } from './leave.ts'
+import { waitForPropagation, type ClientResets } from './leave.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 
@@ -205,7 +205,7 @@ export class BringUp {
       async () => {
         control.withdraw()
         if (left.answered.length > 0) await this.#endStandIn(left.answered)
-        await Promise.all([takeover.stop(true), letPeersHear(control.picture.members)])
+        await Promise.all([takeover.stop(true), waitForPropagation(control.picture.members)])
       },
       () => takeover.stop(false),
     )

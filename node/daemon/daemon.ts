@@ -61,7 +61,7 @@ import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
 import { chooseDatapath } from './datapath-choice.ts'
 import { DeviceWatch } from './datapath-watch.ts'
 import { STOPPED_EXIT_CODE, type Exit, type ExitRequests, aborted, catchStopSignals, onReload } from './exits.ts'
-import { waitUntilDrained, ClientResets, letPeersHear, HEARD_MS } from './leave.ts'
+import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS } from './leave.ts'
 import { OwnersWatch } from './owners-watch.ts'
 import { makeParts, type DaemonParts } from './parts.ts'
 import { ReachWatch } from './reach-watch.ts'
@@ -389,7 +389,7 @@ class Daemon {
     if (exit === 'restart') {
       this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
       this.#parts?.control.restart()
-      await Promise.all([this.#bringUp?.goOnAlone(), letPeersHear(this.#parts?.control.picture.members ?? [])])
+      await Promise.all([this.#bringUp?.goOnAlone(), waitForPropagation(this.#parts?.control.picture.members ?? [])])
     } else {
       this.#log.info({ event: 'stopping', by }, 'stopping; draining connections, then reverting all host changes')
       await this.#drain()
@@ -403,7 +403,7 @@ class Daemon {
     const { drain } = this.#parts
     const { hurried } = this.#exits
     const leftMs = () => this.#exits.leftMs(drainTimeoutMs)
-    const wait = { drain, leftMs, heardMs: HEARD_MS, hurried, log, supervisor, nowMs: boottimeMs }
+    const wait = { drain, leftMs, heardMs: PROPAGATION_MS, hurried, log, supervisor, nowMs: boottimeMs }
     await waitUntilDrained(wait).catch((error: unknown) =>
       log.warn({ event: 'draining', error }, 'failed to count the remaining connections'),
     )

@@ -173,12 +173,12 @@ async function pause(ms: number, hurried: AbortSignal): Promise<void> {
 }
 
 /** Time for a change in this node's member record to reach its peers: a few gossip rounds. */
-export const HEARD_MS = 3 * PROBE_INTERVAL_MS
+export const PROPAGATION_MS = 3 * PROBE_INTERVAL_MS
 
 /** Waits for this node's member record to propagate. Returns immediately if there are no live peers. */
-export async function letPeersHear(peers: readonly Pick<PeerJson, 'self' | 'status'>[]): Promise<void> {
+export async function waitForPropagation(peers: readonly Pick<PeerJson, 'self' | 'status'>[]): Promise<void> {
   const isAlone = peers.every(({ self, status }) => self || status !== 'alive')
-  if (!isAlone) await sleep(HEARD_MS)
+  if (!isAlone) await sleep(PROPAGATION_MS)
 }
 
 /** The served ports and VIPs that a stop needs to know. */

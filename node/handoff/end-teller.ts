@@ -12,7 +12,7 @@
 import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handed-flows.ts'
 import type { Topic } from '../../gossip/topic.ts'
-import { CannotAnswer, HEARD_BYTES } from './flow-messages.ts'
+import { CannotAnswer, ACK_BYTES } from './flow-messages.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4
@@ -26,7 +26,7 @@ const WAITING_MAX = 65_536
 /** Retry delay for a peer that does not support this message, ms. The peer may have been upgraded by then. */
 const UNVERSED_MS = 60_000
 /** Maximum number of flows per second accepted from one peer. */
-const HEARD_PER_SECOND_MAX = 40_000
+const RECEIVED_PER_SECOND_MAX = 40_000
 
 interface Listener {
   waiting: EndedFlows[]
@@ -118,21 +118,21 @@ function takeSome(listener: Listener): EndedFlows {
   return taken
 }
 
-export interface EndHearerOptions {
+export interface FlowEndReceiverOptions {
   handoff: Pick<FlowTransfer, 'end'>
   /** Returns a peer's index and generation; undefined for an unknown node. */
   indexOf: (id: string) => MemberNumber | undefined
   now: () => number
 }
 
-export class EndHearer {
+export class FlowEndReceiver {
   /** Number of active flows that were closed because their backend node reported their end. */
   heard = 0
-  readonly #options: EndHearerOptions
+  readonly #options: FlowEndReceiverOptions
   /** Remaining per-second quota of flows for each peer. */
   readonly #allowances = new Map<string, { left: number; untilMs: number }>()
 
-  constructor(options: EndHearerOptions) {
+  constructor(options: FlowEndReceiverOptions) {
     this.#options = options
   }
 
@@ -140,7 +140,7 @@ export class EndHearer {
    * Handles a peer's notification that flows have ended.
    * @throws CannotAnswer
    */
-  async hear(from: string, flows: EndedFlows): Promise<Uint8Array> {
+  async receive(from: string, flows: EndedFlows): Promise<Uint8Array> {
     const member = this.#options.indexOf(from)
     if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
     if (!this.#allows(from, flows.length / ENDED_WORDS)) throw new CannotAnswer('flow rate limit exceeded')
@@ -151,7 +151,7 @@ export class EndHearer {
   #allows(from: string, count: number): boolean {
     const nowMs = this.#options.now()
     for (const [id, { untilMs }] of this.#allowances) if (untilMs <= nowMs) this.#allowances.delete(id)
-    const allowance = this.#allowances.get(from) ?? { left: HEARD_PER_SECOND_MAX, untilMs: nowMs + 1_000 }
+    const allowance = this.#allowances.get(from) ?? { left: RECEIVED_PER_SECOND_MAX, untilMs: nowMs + 1_000 }
     if (allowance.left < count) return false
     allowance.left -= count
     this.#allowances.set(from, allowance)
@@ -177,6 +177,6 @@ export function decodeEnded(bytes: Uint8Array): EndedFlows | undefined {
 export const TOPIC_OVER: Topic<EndedFlows> = {
   name: 'over',
   questionBytes: HEADER_BYTES + MESSAGE_FLOWS_MAX * FLOW_BYTES,
-  answerBytes: HEARD_BYTES,
+  answerBytes: ACK_BYTES,
   read: decodeEnded,
 }

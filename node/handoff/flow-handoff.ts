@@ -40,7 +40,7 @@ import {
   type PulledFlows,
   type PullQuestion,
 } from './flow-messages.ts'
-import { EndHearer, EndTeller, TOPIC_OVER } from './end-teller.ts'
+import { FlowEndReceiver, EndTeller, TOPIC_OVER } from './end-teller.ts'
 import type { Dispute } from './flow-disputes.ts'
 import { FlowLists, pullFrom } from './flow-pull.ts'
 import type { HandoffView } from './handoff-view.ts'
@@ -62,7 +62,7 @@ const LATE_ASK_MS = 1_000
  * How long after a pull a peer's new-flow notifications are accepted: `TELLING_MS` plus the timeout of the last
  * message.
  */
-const LATE_HEARD_MS = TELLING_MS + LATE_ASK_MS
+const LATE_ACCEPT_MS = TELLING_MS + LATE_ASK_MS
 /** How long unresolved flow misses count as pending, ms. A client that retransmits even later has almost given up. */
 const WAITING_MS = 10_000
 /** Maximum number of new flows per second accepted from one peer's notifications. */
@@ -115,7 +115,7 @@ export class FlowHandoff {
   readonly #own: OwnFlows
   readonly #newFlows: NewFlowTeller
   readonly #ends: EndTeller
-  readonly #heardEnds: EndHearer
+  readonly #heardEnds: FlowEndReceiver
   readonly #silent: SilentFlows
   readonly #search: OrphanSearch
   readonly #previous: PreviousVipOwners
@@ -166,7 +166,11 @@ export class FlowHandoff {
       announcing: (published) => options.view().othersAnnouncing(published),
       now,
     })
-    this.#heardEnds = new EndHearer({ handoff: datapath.transfer, indexOf: (id) => options.view().indexOf(id), now })
+    this.#heardEnds = new FlowEndReceiver({
+      handoff: datapath.transfer,
+      indexOf: (id) => options.view().indexOf(id),
+      now,
+    })
     this.#silent = new SilentFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
     this.#search = new OrphanSearch({
       asking,
@@ -176,7 +180,7 @@ export class FlowHandoff {
         return this.#living()
       },
       isKnown: (published) => this.#own.canTellOf(published),
-      isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnheard(now()),
+      isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()),
       indexOf: (id) => options.view().indexOf(id),
       isAnnouncing: (id, published) => options.view().othersAnnouncing(published).includes(id),
       tellDispute: (dispute) => this.#recordDispute(dispute),
@@ -202,8 +206,8 @@ export class FlowHandoff {
       asking.onAsk(TOPIC_PULL, (from, question, signal, cpuAccount) =>
         this.#answerPull(from, question, signal, cpuAccount),
       ),
-      asking.onAsk(TOPIC_LATE, (from, page) => this.#hearLate(from, page)),
-      asking.onAsk(TOPIC_OVER, (from, flows) => this.#heardEnds.hear(from, flows)),
+      asking.onAsk(TOPIC_LATE, (from, page) => this.#receiveLate(from, page)),
+      asking.onAsk(TOPIC_OVER, (from, flows) => this.#heardEnds.receive(from, flows)),
       asking.onAsk(TOPIC_WHO, (from, flows) => this.#answerWho(from, flows)),
     ]
   }
@@ -286,7 +290,7 @@ export class FlowHandoff {
     if (nowMs - this.#expiredMs < 1_000) return
     this.#expiredMs = nowMs
     for (const address of this.#claims.keys()) {
-      if (!this.#pulls.isAnyAsked(address, LATE_HEARD_MS, nowMs)) this.#claims.delete(address)
+      if (!this.#pulls.isAnyAsked(address, LATE_ACCEPT_MS, nowMs)) this.#claims.delete(address)
     }
     this.#silent.tick().catch((error: unknown) => this.#complain(error, 'silent flows'))
     this.#newFlows.expire().catch((error: unknown) => this.#complain(error, 'late flows'))
@@ -538,12 +542,12 @@ export class FlowHandoff {
     return await this.#search.answer(from, flows)
   }
 
-  async #hearLate(from: string, page: PulledFlows): Promise<Uint8Array> {
+  async #receiveLate(from: string, page: PulledFlows): Promise<Uint8Array> {
     const address = this.#pulls.addresses.find((candidate) => ipNumber(candidate) === page.address)
     if (page.word !== 'ends' || address === undefined || !this.#isMember(from)) {
       throw new CannotAnswer('unsolicited flow notification')
     }
-    if (!this.#pulls.isAskedOf(address, from, LATE_HEARD_MS, this.#options.now()))
+    if (!this.#pulls.isAskedOf(address, from, LATE_ACCEPT_MS, this.#options.now()))
       throw new CannotAnswer('the flow sync has already ended')
     if (!this.#allowsLate(from, page.flows.length)) throw new CannotAnswer('flow rate limit exceeded')
     // Accept only half-open flows. Established flows were covered by the pull.

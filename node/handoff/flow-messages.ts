@@ -24,7 +24,7 @@ import type { Membership } from '../../gossip/types.ts'
 export type Asking = Pick<Membership, 'ask' | 'onAsk'>
 
 /** Maximum size of a response that only acknowledges a request. */
-export const HEARD_BYTES = 1_024
+export const ACK_BYTES = 1_024
 
 /** Thrown to reject a request that is invalid or exceeds a rate limit. */
 export class CannotAnswer extends Error {}
@@ -133,7 +133,7 @@ export const TOPIC_PULL: Topic<PullQuestion> = {
 export const TOPIC_LATE: Topic<PulledFlows> = {
   name: 'late',
   questionBytes: MESSAGE_BYTES_MAX,
-  answerBytes: HEARD_BYTES,
+  answerBytes: ACK_BYTES,
   read: decodePage,
 }
 

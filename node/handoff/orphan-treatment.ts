@@ -53,7 +53,7 @@ export function orphanTreatment(address: string, facts: TreatmentFacts): Snapsho
   }
   // A denial by all live peers is not final while a dead peer may have the socket, or a returned peer has not synced
   // its flows.
-  if (isAnybodyOut || pulls.isAnyUnheard(nowMs) || pulls.isAwaited(address)) return { do: 'wait' }
+  if (isAnybodyOut || pulls.isAnyUnseen(nowMs) || pulls.isAwaited(address)) return { do: 'wait' }
   return isAlone ? { do: 'local' } : { do: 'ask' }
 }
 

@@ -23,7 +23,7 @@ const NEWS_MS = 500
  * Time after startup in which a previously known peer that has not been seen may still have flows, like a dead peer,
  * ms.
  */
-const UNHEARD_MS = 30_000
+const UNSEEN_MS = 30_000
 
 export interface Pull {
   address: string
@@ -203,8 +203,8 @@ export class PullTracker {
   /**
    * Whether a previously known peer has not been seen since startup. Its host may still be serving without a daemon.
    */
-  isAnyUnheard(nowMs: number): boolean {
-    return this.#awaited.size > 0 && nowMs - this.#startedMs < UNHEARD_MS
+  isAnyUnseen(nowMs: number): boolean {
+    return this.#awaited.size > 0 && nowMs - this.#startedMs < UNSEEN_MS
   }
 
   /** Whether the sync for an address started less than `HOLD_MS` ago, so that flow misses may still be held. */

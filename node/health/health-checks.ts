@@ -202,11 +202,11 @@ export class HealthChecks {
     const result = await this.#run(check.spec, check.address, check.target, signal)
     check.running = undefined
     if (signal.aborted) return
-    this.#heard(check, result)
+    this.#applyResult(check, result)
     this.#planNext()
   }
 
-  #heard(check: Check, result: CheckResult): void {
+  #applyResult(check: Check, result: CheckResult): void {
     this.#results[result.outcome]++
     check.answer = result.outcome === 'passed' ? result.answer : result.why
     const before = check.state

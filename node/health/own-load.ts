@@ -120,7 +120,7 @@ export class OwnLoad {
     if (this.#running !== running) return
     this.#running = undefined
     // Timestamp the reading with the time of the request, so that a slow response counts as old.
-    if (reading !== undefined) this.#gauge.heard(reading, nowMs)
+    if (reading !== undefined) this.#gauge.record(reading, nowMs)
   }
 }
 
@@ -140,7 +140,7 @@ export class LoadGauge {
     this.#startedMs = nowMs
   }
 
-  heard(reading: LoadReading, nowMs: number): void {
+  record(reading: LoadReading, nowMs: number): void {
     if ('problem' in reading) {
       this.#problem = reading.problem
       return

@@ -10,7 +10,7 @@ import { jsonText } from '../../output.ts'
 
 const LOOK_MS = 500
 /** Minimum wait, because peers keep sending new connections until they learn of the drain. */
-const HEARD_MS = 1_000
+const PROPAGATION_MS = 1_000
 /** Maximum wait for peers to take over this node's VIPs. A VIP that no peer takes stays on this node. */
 const HANDOVER_MS = 12_000
 
@@ -41,7 +41,7 @@ export default class NodeDrain extends Command {
       progress?.show(left)
       const forMs = performance.now() - startMs
       const isGivenAway = left.untaken.length === 0 || forMs >= HANDOVER_MS
-      const isOver = left.local + left.redirected === 0 && isGivenAway && forMs >= HEARD_MS
+      const isOver = left.local + left.redirected === 0 && isGivenAway && forMs >= PROPAGATION_MS
       if (isOver || performance.now() >= endMs) break
       await sleep(Math.min(LOOK_MS, endMs - performance.now()))
       left = await controlGet<DrainJson>(flags.socket, '/v1/drain')

@@ -57,7 +57,7 @@ async function read(token: string | null): Promise<void> {
   windows.clear()
 }
 
-function hear(port: MessagePort, message: ToLiveWorker): void {
+function onMessage(port: MessagePort, message: ToLiveWorker): void {
   if (message.type === 'stop') {
     windows.delete(port)
     if (windows.size === 0) reading?.stop.abort()
@@ -73,6 +73,6 @@ function hear(port: MessagePort, message: ToLiveWorker): void {
 
 addEventListener('connect', (event) => {
   const [port] = (event as MessageEvent).ports
-  port!.addEventListener('message', ({ data }: MessageEvent<ToLiveWorker>) => hear(port!, data))
+  port!.addEventListener('message', ({ data }: MessageEvent<ToLiveWorker>) => onMessage(port!, data))
   port!.start()
 })

@@ -84,8 +84,8 @@ it.each<[string, number[], number[]]>([
   ['more addresses than the filter supports: receives everything', addresses(101), [1, 2]],
 ])('a socket filtered to %s', (_name, about, heard) => {
   const [eth0, far0] = ['eth0', 'far0'].map((name) => new ArpSocket(interfaceIndex(name)))
-  eth0!.hearOnly([1_234])
-  eth0!.hearOnly(about)
+  eth0!.filterByAddress([1_234])
+  eth0!.filterByAddress(about)
   ask(far0!, 1)
   ask(far0!, 2)
   expect(heardOn(eth0!)).toEqual(heard)

@@ -36,7 +36,7 @@ describe('conflict resolution', () => {
     const results = new Set<string>()
     for (let i = 0; i < 50; i++) {
       const held = book(a)
-      for (const one of writings.toSorted(() => random() - 0.5)) held.hear(one, 0)
+      for (const one of writings.toSorted(() => random() - 0.5)) held.receive(one, 0)
       results.add(`${valueOf(held)} ${held.hash}`)
     }
     expect(results.size).toBe(1)
@@ -46,10 +46,10 @@ describe('conflict resolution', () => {
   test('a writer increments the known version', () => {
     const [one, other] = [book(a), book(b)]
     one.write('policy', bytesOf('first'), 1, 2)
-    expect(other.hear(one.all()[0]!.signed, 5)).toBe('news')
+    expect(other.receive(one.all()[0]!.signed, 5)).toBe('news')
     const written = other.write('policy', bytesOf('second'), 6, 7)
     expect(written).toMatchObject({ version: 2, writer: b.id, wallMs: 7, heardAtMs: 6 })
-    expect([one.hear(written.signed, 8), one.hear(written.signed, 9)]).toEqual(['news', 'known'])
+    expect([one.receive(written.signed, 8), one.receive(written.signed, 9)]).toEqual(['news', 'known'])
     expect([valueOf(one), one.hash]).toEqual(['second', other.hash])
   })
 
@@ -63,7 +63,7 @@ describe('conflict resolution', () => {
     ['an invalid writer id', () => signed(a, { w: 'somebody' })],
   ])('%s is rejected', (_name, spoil) => {
     const held = book(b)
-    expect(held.hear(spoil(signed(a, {})), 0)).toBe('refused')
+    expect(held.receive(spoil(signed(a, {})), 0)).toBe('refused')
     expect([held.all(), held.hash]).toEqual([[], 0])
   })
 
@@ -72,7 +72,7 @@ describe('conflict resolution', () => {
     ['another writer', ({ signature }) => ({ bytes: signed(b, {}).bytes, signature })],
   ])('%s is forged', (_name, spoil) => {
     const held = book(b)
-    expect(held.hear(spoil(signed(a, {})), 0)).toBe('forged')
+    expect(held.receive(spoil(signed(a, {})), 0)).toBe('forged')
     expect([held.all(), held.hash]).toEqual([[], 0])
   })
 
@@ -88,35 +88,35 @@ describe('conflict resolution', () => {
     ])('a version %s stays until an allowed member writes', (_name, version, next) => {
       const held = strict()
       const last = signed(a, { v: version, x: bytesOf('last') })
-      held.hear(last, 0)
+      held.receive(last, 0)
       expelled.add(a.id)
       expect(valueOf(held)).toBe('last')
       expect(held.write('policy', bytesOf('mine'), 0, 1.8e12).version).toBe(next)
-      expect([held.hear(last, 0), valueOf(held)]).toEqual(['older', 'mine'])
+      expect([held.receive(last, 0), valueOf(held)]).toEqual(['older', 'mine'])
       expect(held.write('policy', bytesOf('again'), 0, 1.9e12).version).toBe(next + 1)
     })
 
     test("an allowed member's earlier value is restored from any peer that kept it", () => {
       const held = strict()
-      held.hear(signed(a, { v: 9 }), 0)
+      held.receive(signed(a, { v: 9 }), 0)
       const kept = signed(b, { v: 3, x: bytesOf('kept') })
-      expect(held.hear(kept, 0)).toBe('older')
+      expect(held.receive(kept, 0)).toBe('older')
       expelled.add(a.id)
-      expect([held.hear(kept, 0), valueOf(held)]).toEqual(['news', 'kept'])
+      expect([held.receive(kept, 0), valueOf(held)]).toEqual(['news', 'kept'])
     })
 
     test('the setting names that it used can be reclaimed', () => {
       const held = strict()
-      for (let i = 0; i < 6; i++) held.hear(signed(a, { n: `later-${i}` }), 0)
+      for (let i = 0; i < 6; i++) held.receive(signed(a, { n: `later-${i}` }), 0)
       expelled.add(a.id)
-      expect(held.hear(signed(b, { n: 'needed' }), 0)).toBe('news')
+      expect(held.receive(signed(b, { n: 'needed' }), 0)).toBe('news')
       expect(held.all().map(({ name }) => name)).toEqual([1, 2, 3, 4, 5].map((i) => `later-${i}`).concat('needed'))
     })
   })
 
   test('a write over the maximum version fails and names the previous writer', () => {
     const held = book(b)
-    held.hear(signed(a, { v: 2 ** 48 }), 0)
+    held.receive(signed(a, { v: 2 ** 48 }), 0)
     expect(() => held.write('policy', bytesOf('x'), 0, 0)).toThrow(
       expect.objectContaining({ remedy: expect.stringContaining(a.id) as unknown }),
     )
@@ -128,12 +128,12 @@ describe('conflict resolution', () => {
 
   test('unknown setting names are kept up to a limit and never evict known ones', () => {
     const held = book(b)
-    const verdicts = Array.from({ length: 10 }, (_, i) => held.hear(signed(a, { n: `later-${i}` }), 0))
+    const verdicts = Array.from({ length: 10 }, (_, i) => held.receive(signed(a, { n: `later-${i}` }), 0))
     expect(verdicts).toEqual([
       ...Array.from({ length: 6 }, () => 'news'),
       ...Array.from({ length: 4 }, () => 'refused'),
     ])
-    expect(held.hear(signed(a, {}), 0)).toBe('news')
+    expect(held.receive(signed(a, {}), 0)).toBe('news')
   })
 
   test('updates are limited to ten per second and name, and the last one always arrives', () => {
@@ -141,16 +141,16 @@ describe('conflict resolution', () => {
     const verdicts = { news: 0, limited: 0 }
     let version = 0
     for (let ms = 0; ms < 10_000; ms += 5) {
-      const verdict = held.hear(signed(a, { v: ++version }), ms)
+      const verdict = held.receive(signed(a, { v: ++version }), ms)
       if (verdict === 'news' || verdict === 'limited') verdicts[verdict]++
     }
     expect(verdicts.news).toBeGreaterThanOrEqual(110)
     expect(verdicts.news).toBeLessThanOrEqual(120)
     expect(verdicts.limited).toBe(version - verdicts.news)
-    expect(held.hear(signed(a, { n: 'other' }), 10_000)).toBe('news')
+    expect(held.receive(signed(a, { n: 'other' }), 10_000)).toBe('news')
     const last = signed(a, { v: version })
-    expect(held.hear({ ...signed(b, { v: version }), signature: new Uint8Array(64) }, 10_500)).toBe('forged')
-    expect(held.hear(last, 10_500)).toBe('news')
+    expect(held.receive({ ...signed(b, { v: version }), signature: new Uint8Array(64) }, 10_500)).toBe('forged')
+    expect(held.receive(last, 10_500)).toBe('news')
     expect(held.write('policy', bytesOf('mine'), 10_500, 0).version, 'our own are not counted').toBe(version + 1)
   })
 
@@ -170,7 +170,7 @@ describe('conflict resolution', () => {
       const verdict = decodeMessage(mutations[i % mutations.length]!(frame, random, [frame]))
       if (!verdict.ok || verdict.message.type !== 'push') continue
       const held = book(b)
-      for (const one of verdict.message.settings ?? []) held.hear(one, 0)
+      for (const one of verdict.message.settings ?? []) held.receive(one, 0)
       heard++
       if (held.all().length > 0) expect(valueOf(held)).toBe('x')
     }

@@ -9,7 +9,7 @@ function watch() {
   const warnings = new Warnings()
   const logged: string[] = []
   const others = new OtherClusters({
-    greetings: { greet: (address) => state.greeted.push(address), hear: () => state.came.splice(0) },
+    greetings: { greet: (address) => state.greeted.push(address), receive: () => state.came.splice(0) },
     anycast: () => state.anycast,
     keys: () => [new Uint8Array(16)],
     warnings,

@@ -4,7 +4,7 @@
  */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { type EndedFlows, ENDED_WORDS } from '../../../datapath/rules/ended-flows.ts'
-import { decodeEnded, EndHearer, EndTeller, MESSAGE_FLOWS_MAX } from '../../../node/handoff/end-teller.ts'
+import { decodeEnded, FlowEndReceiver, EndTeller, MESSAGE_FLOWS_MAX } from '../../../node/handoff/end-teller.ts'
 
 const [P, ANYCAST, OWN] = [1, 2, 3]
 const ANNOUNCING: Readonly<Record<number, readonly string[]>> = { [P]: ['a'], [ANYCAST]: ['a', 'b'], [OWN]: [] }
@@ -90,27 +90,29 @@ describe('ended local connections', () => {
 })
 
 describe('notifications from peers', () => {
-  const hearer = (): { hearer: EndHearer; ended: unknown[] } => {
+  const hearer = (): { hearer: FlowEndReceiver; ended: unknown[] } => {
     const ended: unknown[] = []
     const end = async (flows: EndedFlows, member: unknown, sinceMs: number): Promise<number> => {
       ended.push([flows.length / ENDED_WORDS, member, sinceMs])
       return 1
     }
     const indexOf = (id: string) => (id === 'a' ? { index: 4, generation: 2 } : undefined)
-    return { hearer: new EndHearer({ handoff: { end }, indexOf, now: () => 0 }), ended }
+    return { hearer: new FlowEndReceiver({ handoff: { end }, indexOf, now: () => 0 }), ended }
   }
 
   it('apply only to flows that were redirected to the sender', async () => {
     const one = hearer()
-    await one.hearer.hear('a', flowsTo(P, 3))
+    await one.hearer.receive('a', flowsTo(P, 3))
     expect(one.ended).toEqual([[3, { index: 4, generation: 2 }, Infinity]])
-    await expect(one.hearer.hear('stranger', flowsTo(P, 3))).rejects.toThrow('no flows were redirected to the sender')
+    await expect(one.hearer.receive('stranger', flowsTo(P, 3))).rejects.toThrow(
+      'no flows were redirected to the sender',
+    )
     expect(one.hearer.heard).toBe(1)
   })
 
   it('are rate-limited', async () => {
     const one = hearer()
-    for (let i = 0; i < 19; i++) await one.hearer.hear('a', flowsTo(P, MESSAGE_FLOWS_MAX))
-    await expect(one.hearer.hear('a', flowsTo(P, MESSAGE_FLOWS_MAX))).rejects.toThrow('flow rate limit exceeded')
+    for (let i = 0; i < 19; i++) await one.hearer.receive('a', flowsTo(P, MESSAGE_FLOWS_MAX))
+    await expect(one.hearer.receive('a', flowsTo(P, MESSAGE_FLOWS_MAX))).rejects.toThrow('flow rate limit exceeded')
   })
 })

@@ -184,9 +184,9 @@ describe('after startup', () => {
   it('previously known peers may have flows for half a minute, or until they are seen', () => {
     const one = book(['h2', 'h3'])
     one.begin(P, 1, undefined, 0)
-    expect([one.isAnyUnheard(29_999), one.isAnyUnheard(30_000)]).toEqual([true, false])
+    expect([one.isAnyUnseen(29_999), one.isAnyUnseen(30_000)]).toEqual([true, false])
     for (const pull of one.due(view(memberOf('h2'), memberOf('h3')), 0)) one.done(pull, 'answered', 1)
-    expect([one.isStarting(2), one.isAnyUnheard(3)]).toEqual([false, false])
+    expect([one.isStarting(2), one.isAnyUnseen(3)]).toEqual([false, false])
   })
 
   it('a node without known peers does not wait', () => {

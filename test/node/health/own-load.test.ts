@@ -68,9 +68,9 @@ describe('a gauge', () => {
 
   it('smooths with a time constant of 2 s and reports the age of its value', () => {
     const gauge = new LoadGauge('cpu', 2, 0)
-    gauge.heard({ value: 1 }, 0)
+    gauge.record({ value: 1 }, 0)
     expect(gauge.report(FLOWS, 100)).toEqual({ load: 0.5, source: 'cpu', ageMs: 100 })
-    gauge.heard({ value: 2 }, 2_000)
+    gauge.record({ value: 2 }, 2_000)
     expect(gauge.report(FLOWS, 2_000).load).toBeCloseTo(0.5 + 0.5 * (1 - Math.exp(-1)), 12)
   })
 
@@ -78,15 +78,15 @@ describe('a gauge', () => {
     'keeps its last value for 5 s while it reads %s, then falls back to the flow count with a warning',
     (value) => {
       const gauge = new LoadGauge('http', 1, 0)
-      gauge.heard({ value: 0.5 }, 1_000)
+      gauge.record({ value: 0.5 }, 1_000)
       for (let nowMs = 1_500; nowMs <= 1_000 + KEEP_MS; nowMs += 500) {
-        gauge.heard({ value }, nowMs)
+        gauge.record({ value }, nowMs)
         expect(gauge.report(FLOWS, nowMs)).toEqual({ load: 0.5, source: 'http', ageMs: nowMs - 1_000 })
         expect(gauge.warning(nowMs)).toBeUndefined()
       }
       expect(gauge.report(FLOWS, 6_001)).toEqual({ load: FLOWS, source: 'flows', ageMs: 0 })
       expect(gauge.warning(6_001)).toContain('falling back to the flow count')
-      gauge.heard({ value: 0.25 }, 7_000)
+      gauge.record({ value: 0.25 }, 7_000)
       expect(gauge.report(FLOWS, 7_000)).toEqual({ load: 0.25, source: 'http', ageMs: 0 })
       expect(gauge.warning(7_000)).toBeUndefined()
       expect(gauge.count).toBe(2)
@@ -95,7 +95,7 @@ describe('a gauge', () => {
 
   it('uses the flow count until the first value arrives, and warns after 5 s', () => {
     const gauge = new LoadGauge('file', 1, 0)
-    gauge.heard({ problem: 'ENOENT' }, 100)
+    gauge.record({ problem: 'ENOENT' }, 100)
     expect(gauge.report(FLOWS, 100)).toEqual({ load: FLOWS, source: 'flows', ageMs: 0 })
     expect(gauge.warning(5_000)).toBeUndefined()
     expect(gauge.warning(5_001)).toBe('load source file: ENOENT; falling back to the flow count')
@@ -103,7 +103,7 @@ describe('a gauge', () => {
 
   it('reports a missing update if there is no other error', () => {
     const gauge = new LoadGauge('file', 1, 0)
-    gauge.heard({ value: 1 }, 0)
+    gauge.record({ value: 1 }, 0)
     expect(gauge.warning(5_001)).toContain('no new value')
   })
 })
