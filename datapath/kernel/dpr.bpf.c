@@ -285,7 +285,7 @@ int dpr_tc(struct __sk_buff *skb)
 /* ── tc egress ────────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /* Returns the entry node for a reply from an alias address. NULL if there is none or the worker must send the reply. */
-inline_always const struct member *home_of(const struct image *image, struct lane *lane, const struct address *inner)
+inline_always const struct member *alias_owner(const struct image *image, struct lane *lane, const struct address *inner)
 {
 	const struct member *home;
 
@@ -316,7 +316,7 @@ int dpr_reply(struct __sk_buff *skb)
 	if ((void *)(&packet->ip + 1) > end || !is_reserved(packet->ip.saddr))
 		return TC_ACT_UNSPEC;
 	lane = own_lane();
-	home = lane ? home_of(image, lane, find_address(image, packet->ip.saddr)) : NULL;
+	home = lane ? alias_owner(image, lane, find_address(image, packet->ip.saddr)) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	if (!is_plain(&packet->ip))
@@ -391,7 +391,7 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	if ((void *)(&packet->ip + 1) > end || !is_reserved_ipv6(&packet->ip.saddr))
 		return TC_ACT_UNSPEC;
 	lane = own_lane();
-	home = lane ? home_of(image, lane, find_address(image, ipv6_number(&packet->ip.saddr))) : NULL;
+	home = lane ? alias_owner(image, lane, find_address(image, ipv6_number(&packet->ip.saddr))) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);

@@ -67,7 +67,9 @@ export class OwnAddresses {
     if (routing.isInner(packet.source)) {
       // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.orphansOf(packet.destination) === undefined
-      return isLeaving ? this.#sendHome(routing.homeOf(packet.source)) : packet.drop(DROP['inner-outside'])
+      return isLeaving
+        ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source))
+        : packet.drop(DROP['inner-outside'])
     }
     if (routing.isInner(packet.destination)) return packet.drop(DROP['inner-outside'])
     if (own !== undefined && mayBeOfFlow(packet.protocol)) {
@@ -82,7 +84,7 @@ export class OwnAddresses {
    * @param home the node that owns the alias address. Undefined for this node's own alias, which must never be sent
    * out.
    */
-  #sendHome(home: number | undefined): number {
+  #tunnelToEntryNode(home: number | undefined): number {
     const { present, existing } = this.#routing
     if (home === undefined) return this.#packet.drop(DROP['inner-outside'])
     // An unresponsive entry node may still relay packets, so forward the reply instead of holding it.

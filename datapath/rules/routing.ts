@@ -109,7 +109,7 @@ export class Routing {
   #ownByInner: ReadonlyMap<number, OwnInnerAddress> = new Map()
   #ownByOwn: ReadonlyMap<number, OwnInnerAddress> = new Map()
   /** Maps each peer's alias address to the peer's index. */
-  #homes: ReadonlyMap<number, number> = new Map()
+  #aliasOwners: ReadonlyMap<number, number> = new Map()
   /** Node IPs of peers that have an alias address. */
   #ownOfOthers = new OwnAddressesOf([])
   /** `SnapshotMember.sourceAddresses` of all nodes. */
@@ -232,14 +232,14 @@ export class Routing {
     const own = snapshot.addresses.filter(isOwnAddress)
     this.#ownByInner = new Map(own.map((one) => [one.address, one]))
     this.#ownByOwn = new Map(own.map((one) => [one.own.address, one]))
-    this.#homes = new Map(
+    this.#aliasOwners = new Map(
       snapshot.addresses.flatMap(({ address, home }) => (home === undefined ? [] : [[address, home]])),
     )
     this.#ownOfOthers = new OwnAddressesOf(snapshot.addresses.filter(({ home }) => home !== undefined))
     this.sourceAddresses = new Set(
       own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
     )
-    this.hasInner = own.length > 0 || this.#homes.size > 0
+    this.hasInner = own.length > 0 || this.#aliasOwners.size > 0
     this.#successors = new Map(
       snapshot.addresses.flatMap(({ address, role, newVipOwner }) =>
         role === 'former' && newVipOwner !== undefined && newVipOwner < MEMBERS_MAX
@@ -365,8 +365,8 @@ export class Routing {
   }
 
   /** Returns the index of the peer that owns an alias address. Undefined for this node's own aliases. */
-  homeOf(inner: number): number | undefined {
-    return this.#homes.get(inner)
+  aliasOwnerOf(inner: number): number | undefined {
+    return this.#aliasOwners.get(inner)
   }
 
   /** True if the address is a peer's client-facing node IP. */
@@ -375,7 +375,7 @@ export class Routing {
   }
 
   isInner(address: number): boolean {
-    return this.#ownByInner.has(address) || this.#homes.has(address)
+    return this.#ownByInner.has(address) || this.#aliasOwners.has(address)
   }
 
   /** True if the MAC belongs to a peer, or to a peer that left less than a minute ago and may still be forwarding. */

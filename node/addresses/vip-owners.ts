@@ -78,7 +78,7 @@ export class VipOwners {
         ? this.#byClaim(one, board, claims, members)
         : one.isAnycast === true
           ? byRoutes(one, members)
-          : byHome(one)
+          : byNodeIp(one)
       const before = this.#rows.get(one.address)
       const isSame = before !== undefined && before.epoch === found.epoch && sameMembers(before, found)
       const row = {
@@ -131,7 +131,7 @@ function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Fo
  * The owner of an alias address is always its own node, even while that node drains, because clients still connect to
  * its IP.
  */
-function byHome({ homes }: PublishedAddress): Found {
+function byNodeIp({ homes }: PublishedAddress): Found {
   const [home] = homes
   const isThere = home !== undefined && present(home) && home.record.accepts.length > 0
   return { vipOwners: isThere ? [home] : [], gone: isThere ? undefined : home, epoch: 0 }

@@ -215,7 +215,7 @@ function meet(one: string, other: string): boolean {
  * The console exposes the whole cluster's state, so it may listen only on loopback or the node IP. With proxy
  * authentication it must listen on loopback, so that clients cannot bypass the proxy.
  */
-const consoleAtHome: Rule = ({ console: { listen, auth } = {}, nodeAddress = '', metrics, gossip }) => {
+const consoleListensLocally: Rule = ({ console: { listen, auth } = {}, nodeAddress = '', metrics, gossip }) => {
   if (listen === undefined) return []
   const path = ['console', 'listen']
   const address = hostOf(listen)
@@ -479,7 +479,7 @@ const RULES: readonly Rule[] = [
   recordsInZone,
   once(['names', 'records'], ({ names }) => names?.records),
   metricsApart,
-  consoleAtHome,
+  consoleListensLocally,
   servicesOnce,
   checksFit,
   loadFits,
