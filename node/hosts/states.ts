@@ -181,13 +181,13 @@ function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostStat
   if (status === 'left') return [stateOf('left')]
   if (host.restarting === true) return [stateOf('restarting')]
   const states = status === 'suspect' ? [stateOf('suspect')] : []
-  const ill = illness(host)
+  const unhealthy = serviceHealthState(host)
   if (host.draining) {
     // Stopping the backend server during a drain is normal, so it is only shown as a detail.
     const { drainingForMs = null } = host
     const since = drainingForMs === null ? [] : [`for ${duration(drainingForMs)}`]
-    states.push(stateOf('draining', [...since, ...(ill === undefined ? [] : [ill.details])].join(', ')))
-  } else if (ill !== undefined) states.push(ill)
+    states.push(stateOf('draining', [...since, ...(unhealthy === undefined ? [] : [unhealthy.details])].join(', ')))
+  } else if (unhealthy !== undefined) states.push(unhealthy)
   if (host.ejections !== undefined) {
     const details = host.ejections.map(({ service, family, stage }) => `${service} ${family}: ${stage}`)
     states.push({ ...stateOf('ejected', details.join(', ')), serves: host.eligible })
@@ -218,17 +218,17 @@ function overload(host: ScaledHost): HostState[] {
   return [{ ...stateOf('overloaded', `by ${own.loadSource}`), explanation }]
 }
 
-function illness({ services }: KnownHost): HostState | undefined {
-  const ill = services.filter(({ health }) => health !== 'healthy')
-  if (ill.length === 0) return undefined
-  const word = ill.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
-  const details = ill.map((one) =>
+function serviceHealthState({ services }: KnownHost): HostState | undefined {
+  const unhealthy = services.filter(({ health }) => health !== 'healthy')
+  if (unhealthy.length === 0) return undefined
+  const word = unhealthy.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
+  const details = unhealthy.map((one) =>
     one.missing === true ? `${one.service} not configured` : `${one.service} ${serviceState(one).text}`,
   )
   return stateOf(
-    ill.length === services.length ? word : `partly ${word}`,
+    unhealthy.length === services.length ? word : `partly ${word}`,
     details.join(', '),
-    ill.map(({ service }) => service),
+    unhealthy.map(({ service }) => service),
   )
 }
 

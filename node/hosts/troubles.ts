@@ -185,9 +185,9 @@ const AS_WISHED = 'nothing needs to be done'
 function warningTroubles(host: ToldHost): Trouble[] {
   const { own } = host
   if (!own) return []
-  const isIll = host.states.some(({ services }) => services.length > 0)
+  const isUnhealthy = host.states.some(({ services }) => services.length > 0)
   const ofServices = new Set(
-    isIll
+    isUnhealthy
       ? warningsOf(
           host,
           host.services.map(({ service }) => service),

@@ -124,8 +124,8 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
         {
           title: 'Unhealthy nodes',
           cell: (name) => {
-            const ill = living.filter((host) => health(host, name) !== 'healthy')
-            const links = ill.map((host) =>
+            const unhealthy = living.filter((host) => health(host, name) !== 'healthy')
+            const links = unhealthy.map((host) =>
               h('span', { key: host.id }, h(HostLink, { name: host.name }), ` (${health(host, name)})`),
             )
             const more = links.length - NAMED_MAX

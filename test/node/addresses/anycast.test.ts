@@ -31,7 +31,7 @@ describe('an anycast address', () => {
   const serving: AnnouncingHost = { isLeaving: false, canTake: true }
   const leaving: AnnouncingHost = { isLeaving: true, canTake: true }
   const broken: AnnouncingHost = { isLeaving: false, canTake: false }
-  const ill: MemberRecord['services'] = [{ protocol: 'tcp', port: 80, health: 'refused' }]
+  const unhealthy: MemberRecord['services'] = [{ protocol: 'tcp', port: 80, health: 'refused' }]
   const rows: [
     what: string,
     host: AnnouncingHost,
@@ -48,7 +48,7 @@ describe('an anycast address', () => {
     [
       'on a node whose server is down, like that of its peer',
       broken,
-      { ...routes(true), services: ill },
+      { ...routes(true), services: unhealthy },
       'alive',
       true,
     ],

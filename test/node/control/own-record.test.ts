@@ -64,11 +64,11 @@ describe('the member record', () => {
 
 it('lists IPv6 service health only if it differs from IPv4', () => {
   const own = { stage: 'serving', drained: false, accepts: [P] } as const
-  const [well, ill] = [new Map([['tcp/80', 'healthy'] as const]), new Map([['tcp/80', 'refused'] as const])]
-  const said = (health: typeof well, ipv6Health: typeof well | typeof ill) =>
+  const [well, unhealthy] = [new Map([['tcp/80', 'healthy'] as const]), new Map([['tcp/80', 'refused'] as const])]
+  const said = (health: typeof well, ipv6Health: typeof well | typeof unhealthy) =>
     ownRecord(CONFIG, [HOST_ATTACHMENT], 'b', { ...own, health, ipv6Health }).services
   expect(said(well, well)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy' }])
-  expect(said(well, ill)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'refused' }])
+  expect(said(well, unhealthy)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'refused' }])
 })
 
 it('a rejected change is discarded and does not break the next change', () => {

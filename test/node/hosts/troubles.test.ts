@@ -8,7 +8,7 @@ import { peer, status } from '../api/control-fixtures.ts'
 
 type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson> | null }
 const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
-const ill = (health: 'refused' | 'failing') => [{ service: 'tcp/80', health, sinceMs: 9_000 }]
+const unhealthy = (health: 'refused' | 'failing') => [{ service: 'tcp/80', health, sinceMs: 9_000 }]
 
 function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
   return {
@@ -55,7 +55,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     [
       {},
       {
-        services: ill('refused'),
+        services: unhealthy('refused'),
         eligible: false,
         own: {
           warnings: ['tcp/80 gets no new clients here, because nobody listens. Start it.'],
@@ -67,7 +67,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
   ],
   [
     'a failing server without a warning from its node',
-    [{}, { services: ill('failing'), eligible: false }],
+    [{}, { services: unhealthy('failing'), eligible: false }],
     [
       'bad h2, for 9.0 s: all services are unhealthy: tcp/80 failing for 9.0 s; check the backend server on that node; dpr status shows the health check results',
     ],
