@@ -87,7 +87,7 @@ inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, c
 }
 
 /* Forwards a packet in an IPIP tunnel. `published` is the inner destination: the VIP, or the alias of the node IP. */
-inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __be32 published, const struct image *image,
+inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __be32 published, const struct config *config,
 			    const struct member *member, struct lane *lane)
 {
 	__u32 size = bpf_ntohs(packet->ip.tot_len);
@@ -104,7 +104,7 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
 	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(lane, PASS_SIZE);
-	write_outer(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], member);
+	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
 	spend_hop(&packet->ip, 255);
 	if (destination != published &&
 	    replace_address(skb, protocol, offsetof(struct iphdr, daddr), destination, published) != 0)
@@ -116,36 +116,36 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
  * Parses a tunneled packet and returns its service address, or NULL if the packet must be punted.
  * @param available frame length from the outer header on
  */
-inline_always const struct address *read_tunnelled(const struct image *image, const struct tunnelled *tunnelled,
+inline_always const struct address *read_tunnelled(const struct config *config, const struct tunnelled *tunnelled,
 						   __u32 available, struct packet *packet)
 {
 	const struct iphdr *ip = &tunnelled->inner.ip;
-	const struct address *published = find_address(image, ip->daddr);
+	const struct address *published = find_address(config, ip->daddr);
 
-	if (!is_simple_tunnel(image, &tunnelled->outer, published, ip->tos) || is_no_client(ip->saddr) ||
+	if (!is_simple_tunnel(config, &tunnelled->outer, published, ip->tos) || is_no_client(ip->saddr) ||
 	    read_packet(&tunnelled->inner, carried_bytes(&tunnelled->outer, available), packet) != 0)
 		return NULL;
 	return published;
 }
 
-inline_always const struct address *read_tunnelled_ipv6(const struct image *image, const struct tunnelled_ipv6 *tunnelled,
+inline_always const struct address *read_tunnelled_ipv6(const struct config *config, const struct tunnelled_ipv6 *tunnelled,
 							__u32 available, struct packet *packet)
 {
 	const struct ipv6hdr *ip = &tunnelled->inner.ip;
 	const struct address *published;
 
 	packet->key.published = ipv6_number(&ip->daddr);
-	published = find_address(image, packet->key.published);
+	published = find_address(config, packet->key.published);
 	/* A client's 32-bit address number may collide with a VIP's. The worker compares the full addresses. */
-	if (!is_simple_tunnel(image, &tunnelled->outer, published, traffic_class(ip)) ||
+	if (!is_simple_tunnel(config, &tunnelled->outer, published, traffic_class(ip)) ||
 	    read_packet_ipv6(&tunnelled->inner, carried_bytes(&tunnelled->outer, available), packet) != 0 ||
-	    find_address(image, packet->key.client))
+	    find_address(config, packet->key.client))
 		return NULL;
 	return published;
 }
 
 /* Decapsulates and processes an IPv4 or IPv6 packet that a peer has tunneled to this node. */
-inline_always int strip(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_ipv6)
+inline_always int strip(struct __sk_buff *skb, const struct config *config, struct lane *lane, int is_ipv6)
 {
 	__u32 available = skb->len - ETH_HLEN;
 	void *data = (void *)(long)skb->data;
@@ -163,23 +163,23 @@ inline_always int strip(struct __sk_buff *skb, const struct image *image, struct
 	if (is_ipv6) {
 		if (data + TUNNELLED_BYTES_IPV6 > (void *)(long)skb->data_end)
 			return to_worker(lane, PASS_TUNNEL);
-		source = find_inner_ipv6(image, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
+		source = find_inner_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source)
-			return give_back_ipv6(skb, image, lane, source, data + ETH_HLEN, available);
-		published = read_tunnelled_ipv6(image, data + ETH_HLEN, available, &packet);
+			return give_back_ipv6(skb, config, lane, source, data + ETH_HLEN, available);
+		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, &packet);
 	} else {
 		if (data + TUNNELLED_BYTES > (void *)(long)skb->data_end)
 			return to_worker(lane, PASS_TUNNEL);
-		source = find_address(image, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
+		source = find_address(config, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source && (source->flags & ADDRESS_INNER))
-			return give_back(skb, image, lane, source, data + ETH_HLEN, available);
-		published = source ? NULL : read_tunnelled(image, data + ETH_HLEN, available, &packet);
+			return give_back(skb, config, lane, source, data + ETH_HLEN, available);
+		published = source ? NULL : read_tunnelled(config, data + ETH_HLEN, available, &packet);
 	}
 	outer = data + ETH_HLEN;
-	if (!published || !came_rightly(image, outer, skb->ifindex))
+	if (!published || !came_rightly(config, outer, skb->ifindex))
 		return to_worker(lane, PASS_TUNNEL);
 	is_congested = (outer->tos & 3) == CONGESTED;
-	if (decide(image, lane, published, &packet) != TO_STACK)
+	if (decide(config, lane, published, &packet) != TO_STACK)
 		return TC_ACT_UNSPEC;
 	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
 	if (verdict == TC_ACT_UNSPEC)
@@ -192,31 +192,31 @@ inline_always int strip(struct __sk_buff *skb, const struct image *image, struct
 	return enter(skb, &packet, published->flags, CAME_TUNNELLED, lane);
 }
 
-inline_always int is_inner(const struct image *image, __be32 address)
+inline_always int is_inner(const struct config *config, __be32 address)
 {
-	const struct address *found = is_reserved(address) ? find_address(image, address) : NULL;
+	const struct address *found = is_reserved(address) ? find_address(config, address) : NULL;
 
 	return found && (found->flags & ADDRESS_INNER);
 }
 
 /* True if the address belongs to a cluster node. If redirected to itself, a node would see its own source address. */
-inline_always int is_of_host(const struct image *image, __be32 address)
+inline_always int is_of_host(const struct config *config, __be32 address)
 {
-	return find_address(image, address) || is_inner(image, address | bpf_htonl(RESERVED));
+	return find_address(config, address) || is_inner(config, address | bpf_htonl(RESERVED));
 }
 
 /* True if the packet may need backend selection: a SYN, any UDP packet, or any packet of a stateless service. */
-inline_always int is_placed(const struct image *image, const struct packet *packet)
+inline_always int is_placed(const struct config *config, const struct packet *packet)
 {
-	__u32 number = table_of(image, &packet->key);
+	__u32 number = table_of(config, &packet->key);
 
 	return (packet->tcp_flags & (SYN | ACK)) == SYN || packet->key.protocol == IPPROTO_UDP ||
-	       image->tables[(number - 1) & (TABLES - 1)].stateless;
+	       config->tables[(number - 1) & (TABLES - 1)].stateless;
 }
 
 __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 {
-	const struct image *image = image_in_force();
+	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data;
 	const struct address *published;
 	struct packet packet = {};
@@ -235,7 +235,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 			return TC_ACT_UNSPEC;
 	}
 	bytes = data + ETH_HLEN;
-	published = find_address(image, bytes->ip.daddr);
+	published = find_address(config, bytes->ip.daddr);
 	if (!published)
 		return TC_ACT_UNSPEC;
 	lane = own_lane();
@@ -244,34 +244,34 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	if (!(published->flags & ADDRESS_PUBLISHED)) {
 		int is_ipv6 = bytes->ip.protocol == IPPROTO_IPV6;
 		if ((published->flags & ADDRESS_OWN) && (bytes->ip.protocol == IPPROTO_IPIP || is_ipv6))
-			return strip(skb, image, lane, is_ipv6);
+			return strip(skb, config, lane, is_ipv6);
 		if (!(published->flags & ADDRESS_HAS_INNER))
 			return TC_ACT_UNSPEC;
 	}
-	if ((published->flags & ADDRESS_INNER) || is_inner(image, bytes->ip.saddr)) {
+	if ((published->flags & ADDRESS_INNER) || is_inner(config, bytes->ip.saddr)) {
 		count(lane, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet(bytes, skb->len - ETH_HLEN, &packet);
-	packet.from_member = is_sender(image, mac_of(data + ETH_ALEN));
+	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
 	if (published->flags & ADDRESS_HAS_INNER) {
 		/* Traffic to other ports of the node IP is not load balanced. */
-		if (reason != 0 || table_of(image, &packet.key) == 0)
+		if (reason != 0 || table_of(config, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
-		if (is_placed(image, &packet) && is_of_host(image, packet.key.client))
+		if (is_placed(config, &packet) && is_of_host(config, packet.key.client))
 			packet.from_member = 1;
 	}
 	if (reason != 0)
 		return to_worker(lane, reason);
-	verdict = decide(image, lane, published, &packet);
+	verdict = decide(config, lane, published, &packet);
 	if (verdict == TO_STACK)
 		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER) {
-		const struct member *member = &image->members[packet.destination & (MEMBERS - 1)];
+		const struct member *member = &config->members[packet.destination & (MEMBERS - 1)];
 		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_INNER))
 			return send_mac(data, bytes, member, lane);
-		return send_ipip(skb, bytes, packet.key.published, image, member, lane);
+		return send_ipip(skb, bytes, packet.key.published, config, member, lane);
 	}
 	return TC_ACT_UNSPEC;
 }
@@ -285,13 +285,13 @@ int dpr_tc(struct __sk_buff *skb)
 /* ── tc egress ────────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /* Returns the entry node for a reply from an alias address. NULL if there is none or the worker must send the reply. */
-inline_always const struct member *alias_owner(const struct image *image, struct lane *lane, const struct address *inner)
+inline_always const struct member *alias_owner(const struct config *config, struct lane *lane, const struct address *inner)
 {
 	const struct member *home;
 
 	if (!inner || !(inner->flags & ADDRESS_INNER) || inner->successor == HERE)
 		return NULL;
-	home = &image->members[inner->successor & (MEMBERS - 1)];
+	home = &config->members[inner->successor & (MEMBERS - 1)];
 	if (home->mode == MODE_IPIP)
 		return home;
 	count(lane, PASS_DESTINATION);
@@ -305,7 +305,7 @@ inline_always const struct member *alias_owner(const struct image *image, struct
 SEC("tc")
 int dpr_reply(struct __sk_buff *skb)
 {
-	const struct image *image = image_in_force();
+	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
 	struct tcp_packet *packet = data + ETH_HLEN;
 	const struct member *home;
@@ -316,7 +316,7 @@ int dpr_reply(struct __sk_buff *skb)
 	if ((void *)(&packet->ip + 1) > end || !is_reserved(packet->ip.saddr))
 		return TC_ACT_UNSPEC;
 	lane = own_lane();
-	home = lane ? alias_owner(image, lane, find_address(image, packet->ip.saddr)) : NULL;
+	home = lane ? alias_owner(config, lane, find_address(config, packet->ip.saddr)) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	if (!is_plain(&packet->ip))
@@ -333,7 +333,7 @@ int dpr_reply(struct __sk_buff *skb)
 	}
 	if (size > home->size || needs_segmentation(skb, packet->ip.protocol, home))
 		return to_worker(lane, PASS_SIZE);
-	write_outer(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], home);
+	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
 	return send_in(&outer, skb, home, lane);
 }
 
@@ -349,7 +349,7 @@ inline_always void spend_hop_ipv6(struct ipv6hdr *ip, __u8 most)
 
 /* Forwards an IPv6 packet. If `is_own` is set, its destination is rewritten from the node IP to the alias address. */
 inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, struct tcp_packet_ipv6 *packet, int is_own,
-			    const struct image *image, const struct member *member, struct lane *lane)
+			    const struct config *config, const struct member *member, struct lane *lane)
 {
 	__u32 size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);
 	__be32 word = packet->ip.daddr.in6_u.u6_addr32[0];
@@ -370,7 +370,7 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
 	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(lane, PASS_SIZE);
-	write_outer_ipv6(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], member);
+	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
 	spend_hop_ipv6(&packet->ip, 255);
 	if (is_own && replace_address_ipv6(skb, protocol, offsetof(struct ipv6hdr, daddr), word, reserved_word(word)) != 0)
 		return drop(lane);
@@ -380,7 +380,7 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 SEC("tc")
 int dpr_reply_ipv6(struct __sk_buff *skb)
 {
-	const struct image *image = image_in_force();
+	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
 	struct tcp_packet_ipv6 *packet = data + ETH_HLEN;
 	const struct member *home;
@@ -391,7 +391,7 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	if ((void *)(&packet->ip + 1) > end || !is_reserved_ipv6(&packet->ip.saddr))
 		return TC_ACT_UNSPEC;
 	lane = own_lane();
-	home = lane ? alias_owner(image, lane, find_address(image, ipv6_number(&packet->ip.saddr))) : NULL;
+	home = lane ? alias_owner(config, lane, find_address(config, ipv6_number(&packet->ip.saddr))) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);
@@ -408,13 +408,13 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	}
 	if (size > home->size || needs_segmentation(skb, packet->ip.nexthdr, home))
 		return to_worker(lane, PASS_SIZE);
-	write_outer_ipv6(&outer, &packet->ip, &image->members[image->self & (MEMBERS - 1)], home);
+	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
 	return send_in(&outer, skb, home, lane);
 }
 
 __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 {
-	const struct image *image = image_in_force();
+	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data;
 	const struct address *published;
 	struct packet packet = {};
@@ -433,25 +433,25 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	}
 	bytes = data + ETH_HLEN;
 	packet.key.published = ipv6_number(&bytes->ip.daddr);
-	published = find_address(image, packet.key.published);
+	published = find_address(config, packet.key.published);
 	if (!published || !(published->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_INNER)))
 		return TC_ACT_UNSPEC;
-	if ((published->flags & ADDRESS_INNER) || find_inner_ipv6(image, &bytes->ip.saddr)) {
+	if ((published->flags & ADDRESS_INNER) || find_inner_ipv6(config, &bytes->ip.saddr)) {
 		count(lane, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet_ipv6(bytes, skb->len - ETH_HLEN, &packet);
-	packet.from_member = is_sender(image, mac_of(data + ETH_ALEN));
+	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
 	if (published->flags & ADDRESS_HAS_INNER) {
 		struct in6_addr inner = bytes->ip.saddr;
-		if (reason != 0 || table_of(image, &packet.key) == 0)
+		if (reason != 0 || table_of(config, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
 		inner.in6_u.u6_addr32[0] = reserved_word(inner.in6_u.u6_addr32[0]);
-		if (is_placed(image, &packet)) {
-			if (find_inner_ipv6(image, &inner))
+		if (is_placed(config, &packet)) {
+			if (find_inner_ipv6(config, &inner))
 				packet.from_member = 1;
-			else if (find_address(image, packet.key.client))
+			else if (find_address(config, packet.key.client))
 				/*
 				 * The source is a VIP or collides with a VIP's 32-bit number. The worker compares the
 				 * full addresses.
@@ -461,12 +461,12 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	}
 	if (reason != 0)
 		return to_worker(lane, reason);
-	verdict = decide(image, lane, published, &packet);
+	verdict = decide(config, lane, published, &packet);
 	if (verdict == TO_STACK)
 		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER)
-		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, image,
-				 &image->members[packet.destination & (MEMBERS - 1)], lane);
+		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, config,
+				 &config->members[packet.destination & (MEMBERS - 1)], lane);
 	return TC_ACT_UNSPEC;
 }
 
@@ -481,7 +481,7 @@ int dpr_tc_ipv6(struct __sk_buff *skb)
 SEC("xdp.frags")
 int dpr_xdp(struct xdp_md *context)
 {
-	const struct image *image = image_in_force();
+	const struct config *config = active_config();
 	void *data = (void *)(long)context->data;
 	struct ethhdr *ethernet = data;
 	const struct address *published;
@@ -494,21 +494,21 @@ int dpr_xdp(struct xdp_md *context)
 	if (data + FRAME_BYTES > (void *)(long)context->data_end || ethernet->h_proto != bpf_htons(ETH_P_IP))
 		return XDP_PASS;
 	bytes = data + ETH_HLEN;
-	published = find_address(image, bytes->ip.daddr);
+	published = find_address(config, bytes->ip.daddr);
 	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_INNER)) != ADDRESS_PUBLISHED ||
-	    is_inner(image, bytes->ip.saddr))
+	    is_inner(config, bytes->ip.saddr))
 		return XDP_PASS;
 	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
-	if (!is_sender(image, mac_of(ethernet->h_dest) | OWN_MAC))
+	if (!is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC))
 		return XDP_PASS;
 	lane = own_lane();
 	if (!lane || read_packet(bytes, 65535, &packet) != 0)
 		return XDP_PASS;
-	packet.from_member = is_sender(image, mac_of(ethernet->h_source));
+	packet.from_member = is_sender(config, mac_of(ethernet->h_source));
 	packet.is_early = 1;
-	if (decide(image, lane, published, &packet) != TO_MEMBER)
+	if (decide(config, lane, published, &packet) != TO_MEMBER)
 		return XDP_PASS;
-	member = &image->members[packet.destination & (MEMBERS - 1)];
+	member = &config->members[packet.destination & (MEMBERS - 1)];
 	/* Transmit only on the ingress interface. Many drivers, and all VLAN devices, would drop an XDP redirect. */
 	if (bytes->ip.ttl <= 1 || !knows_next_hop(member) || member->ifindex != context->ingress_ifindex || member->port)
 		return XDP_PASS;
@@ -519,7 +519,7 @@ int dpr_xdp(struct xdp_md *context)
 	} else {
 		if (bpf_ntohs(bytes->ip.tot_len) > member->size || !may_fit(&bytes->ip))
 			return XDP_PASS;
-		write_outer(&outer, &bytes->ip, &image->members[image->self & (MEMBERS - 1)], member);
+		write_outer(&outer, &bytes->ip, &config->members[config->self & (MEMBERS - 1)], member);
 		spend_hop(&bytes->ip, 255);
 		if (bpf_xdp_adjust_head(context, -(int)sizeof(outer)) != 0) {
 			drop(lane);

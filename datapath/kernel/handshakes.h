@@ -9,7 +9,7 @@
 #ifndef DPR_HANDSHAKES_H
 #define DPR_HANDSHAKES_H
 
-#include "image.h"
+#include "config.h"
 #include "known.h"
 
 #define verified_once __attribute__((noinline))

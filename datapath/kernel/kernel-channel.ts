@@ -13,7 +13,7 @@ import { COUNTER, type CounterName, DROP, type DropReason } from '../counters.ts
 import type { DatapathLink } from '../datapath.ts'
 import { MODE_IPIP } from '../rules/routing.ts'
 import type { Snapshot } from '../snapshot.ts'
-import { Images, uplinkOf } from './images.ts'
+import { ConfigWriter, uplinkOf } from './config-writer.ts'
 import { wholeGeneration } from './known.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
@@ -39,7 +39,7 @@ import {
   BUCKET,
 } from './layout.ts'
 import { Mapping } from './bpf-maps.ts'
-import { type KeptImage, readImage, Predecessor, type PredecessorMaps } from './predecessor.ts'
+import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
 import { NextHops, type NextHop } from '../linux/routes.ts'
 import { offloadsTunnels } from '../linux/tunnel-offload.ts'
 import type { SipKey } from '../packet/siphash.ts'
@@ -55,7 +55,7 @@ const HOPS_EVERY_MS = 1_000
  * Maximum age of the serialized snapshot before it is rewritten. Its timestamps stay valid for 13 days, but the grace
  * period for departed peers is only one minute.
  */
-const IMAGE_MS_MAX = 60_000
+const CONFIG_AGE_MS_MAX = 60_000
 /** Tolerated error in the offset between the two clocks, in ticks. */
 const CLOCK_SLACK = 8
 /** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
@@ -193,7 +193,7 @@ export class KernelChannel {
   readonly #options: KernelChannelOptions
   readonly #shared: Mapping
   readonly #lanes: Mapping
-  readonly #images: Images
+  readonly #images: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
   readonly #counted: Float64Array
   readonly #news: KernelNews = {
@@ -215,12 +215,12 @@ export class KernelChannel {
   #snapshot: Snapshot | undefined
   /** Until this time, the previous daemon's peers stay in the serialized snapshot. */
   #keepMembersUntilMs = -Infinity
-  #kept: KeptImage | undefined
+  #kept: InheritedConfig | undefined
   #publishedMs = -Infinity
   #hopsMs = -Infinity
   /** Next hops and MTUs of all tunnels as last written, for change detection. */
   #ways = ''
-  /** `ImageSource.offloadsTunnels` as last written. */
+  /** `ConfigSource.offloadsTunnels` as last written. */
   #isOffloading = false
   /** Local half-open TCP flows from the last second. `#asked` is the same count for new UDP flows. */
   #opening = 0
@@ -234,7 +234,7 @@ export class KernelChannel {
     this.#links = options.links
     this.#shared = memory.shared
     this.#lanes = memory.lanes
-    this.#images = new Images(memory.shared)
+    this.#images = new ConfigWriter(memory.shared)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
     const { view } = memory.shared
@@ -257,7 +257,7 @@ export class KernelChannel {
     this.#snapshot = snapshot
     const { predecessor } = memory
     if (isFirst && (memory.isContinued || predecessor !== undefined)) {
-      this.#kept = readImage(predecessor?.shared ?? memory.shared, predecessor?.layout ?? LAYOUTS[LAYOUT]!)
+      this.#kept = readActiveConfig(predecessor?.shared ?? memory.shared, predecessor?.layout ?? LAYOUTS[LAYOUT]!)
       this.#keepMembersUntilMs = nowMs + memory.maps.awaitsMembersMs
       this.drain(nowMs)
       if (memory.isContinued) flows.recover(core, nowMs)
@@ -325,7 +325,7 @@ export class KernelChannel {
     this.#crowded = view.getUint32(SHARED.crowded, true)
     if (this.#snapshot === undefined) return
     const isOld =
-      nowMs - this.#publishedMs > IMAGE_MS_MAX ||
+      nowMs - this.#publishedMs > CONFIG_AGE_MS_MAX ||
       (nowMs >= this.#keepMembersUntilMs && this.#publishedMs < this.#keepMembersUntilMs)
     if (isOld || (nowMs - this.#hopsMs > HOPS_EVERY_MS && this.#haveWaysChanged(nowMs))) this.#write(nowMs)
   }

@@ -245,7 +245,7 @@ struct table {
 #define QUIC_SPOKEN 10
 
 /* A snapshot of the datapath configuration, serialized for the eBPF programs. */
-struct image {
+struct config {
 	__u32 version;
 	__u32 self;
 	__u32 inlet; /* index of the WireGuard ingress device; 0 without encryption */
@@ -314,7 +314,7 @@ struct shared {
 	__u32 read; /* events read by the worker */
 	__u8 quic[65536]; /* per port: time of the last QUIC handshake or refresh by the worker; 0 if never */
 	struct event events[EVENTS];
-	struct image images[2];
+	struct config images[2];
 };
 
 enum counter {

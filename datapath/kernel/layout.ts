@@ -112,8 +112,8 @@ export const TABLE = {
   bytes: 160,
 } as const
 
-/** Offsets in `struct image`. */
-export const IMAGE = {
+/** Offsets in `struct config`. */
+export const CONFIG = {
   version: 0,
   self: 4,
   inlet: 8,
@@ -283,7 +283,7 @@ export interface Layout {
     bytes: number
   }
   address: { address: number; flags: number; successor: number; ours_since: number; bytes: number }
-  /** Array lengths in `struct image`. */
+  /** Array lengths in `struct config`. */
   counts: { members: number; addresses: number; senders: number }
 }
 

@@ -5,7 +5,7 @@
 #ifndef DPR_LIVE_CHOICE_H
 #define DPR_LIVE_CHOICE_H
 
-#include "image.h"
+#include "config.h"
 #include "request-table.h"
 
 /* Selection result: punt the packet, so that the worker chooses the backend node. */
@@ -19,9 +19,9 @@ enum standing {
 };
 
 /* True if the eBPF datapath can forward new flows to this node: it is still in the cluster and has a supported path. */
-inline_always int takes_new(const struct image *image, __u32 destination)
+inline_always int takes_new(const struct config *config, __u32 destination)
 {
-	const struct member *member = &image->members[destination & (MEMBERS - 1)];
+	const struct member *member = &config->members[destination & (MEMBERS - 1)];
 
 	return (member->flags & MEMBER_FORWARD) && member->mode != MODE_NONE;
 }
@@ -41,24 +41,24 @@ __attribute__((noinline)) int live_standing(void)
 
 	if (!m || !m->is_placing)
 		return NOT_LIVE;
-	return score_of(m, image_in_force()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
+	return score_of(m, active_config()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
 /* Picks the lowest score among this node and the next ring slots. Connections to be rejected are punted. */
 __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 {
-	const struct image *image = image_in_force();
-	const struct table *table = &image->tables[number & (TABLES - 1)];
+	const struct config *config = active_config();
+	const struct table *table = &config->tables[number & (TABLES - 1)];
 	__u32 *cursor = &shared.cursors[number & (TABLES - 1)];
 	struct meter *m = active_meter();
-	__u32 best = image->self;
+	__u32 best = config->self;
 	__s64 lowest;
 
 	if (!m || table->ring_slots == 0)
 		return HERE;
 	lowest = table->limit != 0 ? score_of(m, best) : SCORE_MAX + 1LL;
 	for (int i = 0; i < METER_CANDIDATES; i++) {
-		__u32 member = slot_at(image, table->ring_at, table->ring_slots, *cursor + i);
+		__u32 member = slot_at(config, table->ring_at, table->ring_slots, *cursor + i);
 		__s64 score = score_of(m, member);
 
 		if (score < lowest) {
@@ -66,10 +66,10 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 			lowest = score;
 		}
 	}
-	if ((!is_udp && lowest > m->refuse_above) || (best != image->self && !takes_new(image, best)))
+	if ((!is_udp && lowest > m->refuse_above) || (best != config->self && !takes_new(config, best)))
 		return UNPLACED;
 	__sync_fetch_and_add(cursor, 1);
-	return best == image->self ? HERE : best;
+	return best == config->self ? HERE : best;
 }
 
 /*

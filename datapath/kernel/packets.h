@@ -4,7 +4,7 @@
 
 #include <stddef.h>
 #include <linux/udp.h>
-#include "image.h"
+#include "config.h"
 
 inline_always __u32 header_bytes(const struct tcphdr *tcp)
 {
@@ -198,11 +198,11 @@ inline_always int may_fit(const struct iphdr *ip)
 }
 
 /* True if a tunnel packet arrived through WireGuard, or comes from a peer that may send unencrypted packets. */
-inline_always int came_rightly(const struct image *image, const struct iphdr *outer, __u32 ifindex)
+inline_always int came_rightly(const struct config *config, const struct iphdr *outer, __u32 ifindex)
 {
-	const struct address *sender = find_address(image, outer->saddr);
+	const struct address *sender = find_address(config, outer->saddr);
 
-	return ifindex == image->inlet || (sender && (sender->flags & ADDRESS_CLEAR));
+	return ifindex == config->inlet || (sender && (sender->flags & ADDRESS_CLEAR));
 }
 
 #define CONGESTED 3
@@ -213,10 +213,10 @@ inline_always int came_rightly(const struct image *image, const struct iphdr *ou
  * @param published the inner packet's destination
  * @param tos the inner packet's TOS byte
  */
-inline_always int is_simple_tunnel(const struct image *image, const struct iphdr *outer, const struct address *published,
+inline_always int is_simple_tunnel(const struct config *config, const struct iphdr *outer, const struct address *published,
 				   __u8 tos)
 {
-	const struct address *sender = find_address(image, outer->saddr);
+	const struct address *sender = find_address(config, outer->saddr);
 	__u8 ecn = outer->tos & 3, own = tos & 3;
 
 	/* Validate the outer header here, because the network stack never sees it. */

@@ -48,7 +48,7 @@ export function descriptorsOf({ flows, known, openings, shared }: PredecessorMap
 }
 
 /** A node from the previous daemon's snapshot. Field values are as in layout.h. */
-export interface KeptMember {
+export interface InheritedMember {
   generation: number
   address: number
   ifindex: number
@@ -60,16 +60,16 @@ export interface KeptMember {
   /** UDP encapsulation port, or 0. */
   port: number
 }
-export interface KeptAddress {
+export interface InheritedAddress {
   address: number
   flags: number
   successor: number
   oursSince: number
 }
-export interface KeptImage {
+export interface InheritedConfig {
   /** Nodes by index. */
-  members: ReadonlyMap<number, KeptMember>
-  addresses: readonly KeptAddress[]
+  members: ReadonlyMap<number, InheritedMember>
+  addresses: readonly InheritedAddress[]
   /** Peer MACs. */
   senders: readonly Uint8Array[]
 }
@@ -77,10 +77,10 @@ export interface KeptImage {
 const MAC_BYTES = 6
 
 /** Reads the active snapshot from the shared map. */
-export function readImage({ view, bytes }: Pick<Mapping, 'view' | 'bytes'>, layout: Layout): KeptImage {
+export function readActiveConfig({ view, bytes }: Pick<Mapping, 'view' | 'bytes'>, layout: Layout): InheritedConfig {
   const { shared, image, member, address, counts } = layout
   const base = shared.images + (view.getUint32(shared.current, true) & 1) * image.bytes
-  const members = new Map<number, KeptMember>()
+  const members = new Map<number, InheritedMember>()
   const mac = (at: number): Uint8Array => bytes.slice(at, at + MAC_BYTES)
   for (let index = 0; index < counts.members; index++) {
     const at = base + image.members + index * member.bytes
@@ -98,7 +98,7 @@ export function readImage({ view, bytes }: Pick<Mapping, 'view' | 'bytes'>, layo
       port: view.getUint16(at + member.port),
     })
   }
-  const addresses: KeptAddress[] = []
+  const addresses: InheritedAddress[] = []
   for (let i = 0; i < counts.addresses; i++) {
     const at = base + image.addresses + i * address.bytes
     if (view.getUint32(at + address.address) === 0) continue

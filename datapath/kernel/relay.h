@@ -8,9 +8,9 @@
 #include "tunnel.h"
 
 /* Looks up an IPv6 alias address. Returns NULL for any other address. */
-inline_always const struct address *find_inner_ipv6(const struct image *image, const struct in6_addr *address)
+inline_always const struct address *find_inner_ipv6(const struct config *config, const struct in6_addr *address)
 {
-	const struct address *found = is_reserved_ipv6(address) ? find_address(image, ipv6_number(address)) : NULL;
+	const struct address *found = is_reserved_ipv6(address) ? find_address(config, ipv6_number(address)) : NULL;
 
 	return found && (found->flags & ADDRESS_INNER) ? found : NULL;
 }
@@ -20,7 +20,7 @@ inline_always const struct address *find_inner_ipv6(const struct image *image, c
  * @param is_in_udp set to true if the backend node uses UDP encapsulation
  * @returns 0 if the reply may be relayed, otherwise its tc verdict
  */
-inline_always int refuse_reply(const struct image *image, struct lane *lane, const struct iphdr *outer,
+inline_always int refuse_reply(const struct config *config, struct lane *lane, const struct iphdr *outer,
 			       const struct flow_key *key, __u8 tcp_flags, int *is_in_udp)
 {
 	__u64 hash = opening_hash(key);
@@ -36,7 +36,7 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
 		return to_worker(lane, PASS_UNKNOWN);
 	if (flow.what & KNOWN_WATCHED)
 		return to_worker(lane, PASS_WATCHED);
-	member = &image->members[flow.destination & (MEMBERS - 1)];
+	member = &config->members[flow.destination & (MEMBERS - 1)];
 	if (flow.destination != HERE && !is_member(member, &flow))
 		return to_worker(lane, PASS_DESTINATION);
 	*is_in_udp = member->port;
@@ -65,7 +65,7 @@ inline_always int refuse_reply(const struct image *image, struct lane *lane, con
  * interfaces the packet is punted, which also segments it. GRO does not merge UDP tunnels.
  * @returns 0 on success, otherwise the reply's tc verdict
  */
-inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *image, struct lane *lane, int is_in_udp,
+inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *config, struct lane *lane, int is_in_udp,
 				    int is_ipv6)
 {
 	__s32 bytes = sizeof(struct iphdr);
@@ -74,7 +74,7 @@ inline_always int decapsulate_reply(struct __sk_buff *skb, const struct image *i
 		if (bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC,
 					ADJUST_FIXED_GSO | ADJUST_DECAP_IPXIP4 | (is_ipv6 ? ADJUST_DECAP_IPV6 : 0)) == 0)
 			return 0;
-		if (image->offloads_tunnels)
+		if (config->offloads_tunnels)
 			return to_worker(lane, PASS_TUNNEL);
 	}
 	/* The outer header must be converted to IPv6 first. See `ipv6_to_stack`. */
@@ -102,10 +102,10 @@ inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const stru
  * Relays a backend node's reply: decapsulates it, rewrites the source from the alias address to the node IP and sends
  * it to the client.
  */
-inline_always int give_back(struct __sk_buff *skb, const struct image *image, struct lane *lane, const struct address *inner,
+inline_always int give_back(struct __sk_buff *skb, const struct config *config, struct lane *lane, const struct address *inner,
 			    struct tunnelled *tunnelled, __u32 available)
 {
-	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
+	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
 	const struct iphdr *outer = &tunnelled->outer;
 	struct tcp_packet *packet = &tunnelled->inner;
 	struct flow_key key = {
@@ -120,13 +120,13 @@ inline_always int give_back(struct __sk_buff *skb, const struct image *image, st
 	struct packet read = {};
 	int verdict, is_in_udp = 0;
 
-	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(image, outer, inner, packet->ip.tos) ||
-	    !came_rightly(image, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
+	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(config, outer, inner, packet->ip.tos) ||
+	    !came_rightly(config, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
 	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags, &is_in_udp);
+	verdict = refuse_reply(config, lane, outer, &key, read.tcp_flags, &is_in_udp);
 	if (verdict == 0)
-		verdict = decapsulate_reply(skb, image, lane, is_in_udp, 0);
+		verdict = decapsulate_reply(skb, config, lane, is_in_udp, 0);
 	if (verdict != 0)
 		return verdict;
 	packet = (void *)(long)skb->data + ETH_HLEN;
@@ -139,10 +139,10 @@ inline_always int give_back(struct __sk_buff *skb, const struct image *image, st
 }
 
 /* Like `give_back`, for IPv6. */
-inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *image, struct lane *lane,
+inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *config, struct lane *lane,
 				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
 {
-	const struct member *self = &image->members[image->self & (MEMBERS - 1)];
+	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
 	const struct iphdr *outer = &tunnelled->outer;
 	struct tcp_packet_ipv6 *packet = &tunnelled->inner;
 	struct flow_key key = {
@@ -158,13 +158,13 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct image *imag
 	int verdict, is_in_udp = 0;
 
 	if (self->ifindex == 0 || inner->successor != HERE ||
-	    !is_simple_tunnel(image, outer, inner, traffic_class(&packet->ip)) ||
-	    !came_rightly(image, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
+	    !is_simple_tunnel(config, outer, inner, traffic_class(&packet->ip)) ||
+	    !came_rightly(config, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
 	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(image, lane, outer, &key, read.tcp_flags, &is_in_udp);
+	verdict = refuse_reply(config, lane, outer, &key, read.tcp_flags, &is_in_udp);
 	if (verdict == 0)
-		verdict = decapsulate_reply(skb, image, lane, is_in_udp, 1);
+		verdict = decapsulate_reply(skb, config, lane, is_in_udp, 1);
 	if (verdict != 0)
 		return verdict;
 	packet = (void *)(long)skb->data + ETH_HLEN;

@@ -8,7 +8,7 @@
 #include <stddef.h>
 #include "account.h"
 #include "handshakes.h"
-#include "image.h"
+#include "config.h"
 #include "known.h"
 #include "live-choice.h"
 #include "openings.h"
@@ -36,32 +36,32 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 }
 
 /* True if the flow's backend node is still the same generation and is accepting packets. */
-inline_always int forwards(const struct image *image, const struct flow *flow)
+inline_always int forwards(const struct config *config, const struct flow *flow)
 {
-	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
 
 	return (member->flags & MEMBER_FORWARD) && is_member(member, flow);
 }
 
-inline_always int towards(const struct image *image, struct lane *lane, struct packet *packet, __u32 destination)
+inline_always int towards(const struct config *config, struct lane *lane, struct packet *packet, __u32 destination)
 {
-	if (destination == HERE || destination == image->self)
+	if (destination == HERE || destination == config->self)
 		return TO_STACK;
-	if (image->members[destination & (MEMBERS - 1)].mode == MODE_NONE)
+	if (config->members[destination & (MEMBERS - 1)].mode == MODE_NONE)
 		return pass(lane, PASS_DESTINATION);
 	packet->destination = destination;
 	return TO_MEMBER;
 }
 
-inline_always __u32 index_of(const struct image *image, __u32 destination)
+inline_always __u32 index_of(const struct config *config, __u32 destination)
 {
-	return (destination == HERE ? image->self : destination) & (MEMBERS - 1);
+	return (destination == HERE ? config->self : destination) & (MEMBERS - 1);
 }
 
 /* True if a node is up but is ejected or has no working server for the table's services. */
-inline_always int is_refusing(const struct image *image, const struct table *table, __u32 destination)
+inline_always int is_refusing(const struct config *config, const struct table *table, __u32 destination)
 {
-	__u32 index = index_of(image, destination);
+	__u32 index = index_of(config, destination);
 
 	return table->refusing[index / 64] >> (index & 63) & 1;
 }
@@ -79,17 +79,17 @@ inline_always int is_stateless(const struct table *table, const struct address *
 }
 
 /* True if this node can serve the flows of a failed backend node. If not, the worker picks another backend node. */
-inline_always int is_fallback(const struct image *image, const struct table *table, const struct packet *packet)
+inline_always int is_fallback(const struct config *config, const struct table *table, const struct packet *packet)
 {
 	return (__s32)(shared.lease - packet->now) < 0 ||
-	       ((image->members[index_of(image, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(image, table, HERE));
+	       ((config->members[index_of(config, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(config, table, HERE));
 }
 
 /*
  * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
  * the ring cursor are left for the worker to update.
  */
-inline_always __u32 place(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
+inline_always __u32 place(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
 			  const struct address *published, const struct packet *packet)
 {
 	int is_crowded = packet->now - shared.crowded + CLOCK_LAG < CROWDED;
@@ -101,15 +101,15 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 		return HERE;
 	}
 	if (is_crowded || table->stateless) {
-		destination = stable_slot(image, table, &packet->key);
-		if (is_refusing(image, table, destination)) {
-			if (!is_fallback(image, table, packet))
+		destination = stable_slot(config, table, &packet->key);
+		if (is_refusing(config, table, destination)) {
+			if (!is_fallback(config, table, packet))
 				return UNPLACED;
 			destination = HERE;
 		}
-		if (destination == image->self)
+		if (destination == config->self)
 			destination = HERE;
-		if (is_crowded && (destination == HERE || takes_new(image, destination)))
+		if (is_crowded && (destination == HERE || takes_new(config, destination)))
 			count(lane, COUNT_CROWDED);
 		return destination;
 	}
@@ -120,7 +120,7 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 	    (standing == NOT_LIVE ? active_here(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
 	if (published->successor != HERE) {
-		if (takes_new(image, published->successor))
+		if (takes_new(config, published->successor))
 			count(lane, COUNT_TO_SUCCESSOR);
 		return published->successor;
 	}
@@ -131,10 +131,10 @@ inline_always __u32 place(const struct image *image, struct lane *lane, const st
 		return destination;
 	}
 	cursor = &shared.cursors[number & (TABLES - 1)];
-	destination = slot_at(image, table->ring_at, table->ring_slots, __sync_fetch_and_add(cursor, 1));
-	if (destination == image->self)
+	destination = slot_at(config, table->ring_at, table->ring_slots, __sync_fetch_and_add(cursor, 1));
+	if (destination == config->self)
 		return HERE;
-	if (!takes_new(image, destination))
+	if (!takes_new(config, destination))
 		__sync_fetch_and_add(cursor, -1);
 	return destination;
 }
@@ -165,10 +165,10 @@ inline_always int is_stray(const struct address *published, const struct packet 
 }
 
 /* True if a SYN that matches a flow opens a new connection, false if it is a retransmission. See tcp-flows.ts. */
-inline_always int opens_new_connection(const struct image *image, const struct address *published, const struct flow *flow,
+inline_always int opens_new_connection(const struct config *config, const struct address *published, const struct flow *flow,
 			      const struct packet *packet)
 {
-	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
 
 	if (packet->from_member && flow->destination != HERE)
 		return 1;
@@ -197,27 +197,27 @@ inline_always int opens_new_connection(const struct image *image, const struct a
  * tcp-flows.ts.
  * @returns 1 if the flow was moved, 0 if not, or the negated reason for punting the SYN
  */
-inline_always int move_syn(const struct image *image, const struct table *table, const struct address *published,
+inline_always int move_syn(const struct config *config, const struct table *table, const struct address *published,
 			   const struct packet *packet, const struct flow *flow, __u64 hash)
 {
 	if (packet->from_member || !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
 		return 0;
 	if (!flow->what || flow->state != STATE_OPENING || flow->initial != packet->sequence)
 		return 0;
-	if (!(is_relayed(published) && flow->destination != HERE) && !is_refusing(image, table, flow->destination))
+	if (!(is_relayed(published) && flow->destination != HERE) && !is_refusing(config, table, flow->destination))
 		return 0;
-	if (!is_fallback(image, table, packet))
+	if (!is_fallback(config, table, packet))
 		return -PASS_DESTINATION;
 	if (flow->destination == HERE)
 		return 0;
 	if (flow->known && !has_event_space())
 		return -PASS_NEWS;
-	return move_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(image, HERE), packet->now) != 0;
+	return move_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(config, HERE), packet->now) != 0;
 }
 
-inline_always void note_placed(const struct image *image, const struct packet *packet, __u64 hash, __u32 destination)
+inline_always void note_placed(const struct config *config, const struct packet *packet, __u64 hash, __u32 destination)
 {
-	__u32 member = index_of(image, destination);
+	__u32 member = index_of(config, destination);
 
 	if (start_handshake(handshake_id(hash, packet->sequence), member, packet->now))
 		count_handshake(who_is(&packet->key), where_is(&packet->key), member, HANDSHAKES_STARTED);
@@ -229,7 +229,7 @@ inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __
 		complete_handshake(HANDSHAKE(&packet->key, hash, initial), packet->now);
 }
 
-inline_always int decide_syn(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
+inline_always int decide_syn(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
 			     const struct address *published, struct packet *packet, struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
@@ -243,11 +243,11 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 		.seen = packet->now,
 		.report = packet->now >> SPAN_SHIFT,
 	};
-	int moved = move_syn(image, table, published, packet, flow, hash);
+	int moved = move_syn(config, table, published, packet, flow, hash);
 
 	if (moved < 0)
 		return pass(lane, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
-	if (!moved && flow->what && !opens_new_connection(image, published, flow, packet)) {
+	if (!moved && flow->what && !opens_new_connection(config, published, flow, packet)) {
 		if (flow->opening) {
 			flow->opening->created = packet->now;
 		} else {
@@ -255,7 +255,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 				flow->known->initial = packet->sequence;
 			flow->known->seen = packet->now >> UNIT_SHIFT;
 		}
-		return towards(image, lane, packet, flow->destination);
+		return towards(config, lane, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return pass(lane, PASS_ODD);
@@ -268,14 +268,14 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 		__u32 destination = HERE;
 
 		if (!is_stateless(table, published)) {
-			destination = place(image, lane, table, number, published, packet);
+			destination = place(config, lane, table, number, published, packet);
 		} else if (table->ring_slots != 0) {
-			__u32 slot = client_slot(image, table, &packet->key);
+			__u32 slot = client_slot(config, table, &packet->key);
 
-			if (is_refusing(image, table, slot)) {
-				if (!is_fallback(image, table, packet))
+			if (is_refusing(config, table, slot)) {
+				if (!is_fallback(config, table, packet))
 					destination = UNPLACED;
-			} else if (slot != image->self) {
+			} else if (slot != config->self) {
 				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
 				if (flow->opening)
 					flow->opening->hash = 0;
@@ -283,14 +283,14 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 			}
 		}
 		if (destination != HERE) {
-			if (destination == UNPLACED || !takes_new(image, destination))
+			if (destination == UNPLACED || !takes_new(config, destination))
 				return pass(lane, PASS_DESTINATION);
 			fresh.destination = destination;
-			fresh.generation = image->members[destination & (MEMBERS - 1)].generation;
+			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 		}
 		if (is_new)
 			count(lane, destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
-		note_placed(image, packet, hash, destination);
+		note_placed(config, packet, hash, destination);
 	}
 	if (flow->known) {
 		if (flow->state == STATE_OPENED || flow->state == STATE_LASTED)
@@ -303,7 +303,7 @@ inline_always int decide_syn(const struct image *image, struct lane *lane, const
 		put_opening(bucket, hash, &fresh);
 	}
 	note_opening(packet->now, fresh.destination == HERE, 0);
-	return towards(image, lane, packet, fresh.destination);
+	return towards(config, lane, packet, fresh.destination);
 }
 
 /* True if a FIN or RST has an out-of-window sequence number. The backend node ignores such a packet too. */
@@ -418,7 +418,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 }
 
 /* Returns the verdict for a mid-stream TCP packet. */
-inline_always int decide_known(const struct image *image, struct lane *lane, const struct address *published,
+inline_always int decide_known(const struct config *config, struct lane *lane, const struct address *published,
 			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	if (!flow->what)
@@ -428,7 +428,7 @@ inline_always int decide_known(const struct image *image, struct lane *lane, con
 	if (flow->destination != HERE) {
 		if (packet->from_member)
 			return pass(lane, PASS_ODD);
-		if (!forwards(image, flow))
+		if (!forwards(config, flow))
 			return pass(lane, PASS_DESTINATION);
 	}
 	/*
@@ -442,25 +442,25 @@ inline_always int decide_known(const struct image *image, struct lane *lane, con
 		return pass(lane, PASS_STALE);
 	if (flow->state == STATE_OPENING ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
 		return pass(lane, PASS_NEWS);
-	return towards(image, lane, packet, flow->destination);
+	return towards(config, lane, packet, flow->destination);
 }
 
 /* True if a UDP flow keeps its current backend node. */
-inline_always int stays(const struct image *image, const struct table *table, const struct address *published,
+inline_always int stays(const struct config *config, const struct table *table, const struct address *published,
 			const struct packet *packet, const struct flow *flow)
 {
-	const struct member *member = &image->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
 
 	if (flow->destination == HERE) {
 		if (packet->from_member || table->ring_slots == 0)
 			return 1;
 		if (is_stateless(table, published))
-			return client_slot(image, table, &packet->key) == image->self;
-		return !is_refusing(image, table, HERE);
+			return client_slot(config, table, &packet->key) == config->self;
+		return !is_refusing(config, table, HERE);
 	}
-	if (packet->from_member || is_stateless(table, published) || !forwards(image, flow))
+	if (packet->from_member || is_stateless(table, published) || !forwards(config, flow))
 		return 0;
-	if (table->ring_slots != 0 && is_refusing(image, table, flow->destination))
+	if (table->ring_slots != 0 && is_refusing(config, table, flow->destination))
 		return 0;
 	/* A QUIC connection cannot move after its handshake. For UDP, `acknowledged` holds the connection ID length. */
 	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
@@ -532,7 +532,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
  * Returns the verdict for a UDP packet. A new flow is stored as half-open, because most UDP flows have only one
  * request.
  */
-inline_always int decide_udp(const struct image *image, struct lane *lane, const struct table *table, __u32 number,
+inline_always int decide_udp(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
 			     const struct address *published, struct packet *packet, const struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
@@ -546,11 +546,11 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 	if (flow->what & KNOWN_WATCHED)
 		return pass(lane, PASS_WATCHED);
 	if (flow->what) {
-		if (!stays(image, table, published, packet, flow))
+		if (!stays(config, table, published, packet, flow))
 			return pass(lane, PASS_STALE);
 		if (follow_udp(packet, flow, bucket, hash))
 			return pass(lane, flow->known ? PASS_QUIC : PASS_NEWS);
-		return towards(image, lane, packet, flow->destination);
+		return towards(config, lane, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return pass(lane, PASS_ODD);
@@ -566,22 +566,22 @@ inline_always int decide_udp(const struct image *image, struct lane *lane, const
 		 */
 		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
-			destination = stable_slot(image, table, &packet->key);
+			destination = stable_slot(config, table, &packet->key);
 		else if (!is_stateless(table, published))
-			destination = place(image, lane, table, number, published, packet);
-		if (destination != HERE && destination != image->self) {
-			if (destination == UNPLACED || !takes_new(image, destination))
+			destination = place(config, lane, table, number, published, packet);
+		if (destination != HERE && destination != config->self) {
+			if (destination == UNPLACED || !takes_new(config, destination))
 				return pass(lane, PASS_DESTINATION);
 			fresh.destination = destination;
-			fresh.generation = image->members[destination & (MEMBERS - 1)].generation;
+			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 			if (is_relayed(published))
-				note_placed(image, packet, hash, destination);
+				note_placed(config, packet, hash, destination);
 		}
 		count(lane, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
 	}
 	put_opening(bucket, hash, &fresh);
 	note_opening(packet->now, fresh.destination == HERE, 1);
-	return towards(image, lane, packet, fresh.destination);
+	return towards(config, lane, packet, fresh.destination);
 }
 
 /*
@@ -603,11 +603,11 @@ inline_always int is_for_ids(const struct address *published, const struct packe
 	return !flow->what && is_quic_spoken(packet);
 }
 
-inline_always int decide(const struct image *image, struct lane *lane, const struct address *published,
+inline_always int decide(const struct config *config, struct lane *lane, const struct address *published,
 			 struct packet *packet)
 {
-	__u32 number = table_of(image, &packet->key);
-	const struct table *table = &image->tables[(number - 1) & (TABLES - 1)];
+	__u32 number = table_of(config, &packet->key);
+	const struct table *table = &config->tables[(number - 1) & (TABLES - 1)];
 	int is_syn = (packet->tcp_flags & (SYN | ACK)) == SYN, is_udp = packet->key.protocol == IPPROTO_UDP;
 	__u64 hash = opening_hash(&packet->key);
 	struct bucket *bucket = opening_bucket(hash);
@@ -630,17 +630,17 @@ inline_always int decide(const struct image *image, struct lane *lane, const str
 			return TO_STACK;
 		if (!is_udp)
 			note_acknowledged(packet, hash, packet->sequence - 1);
-		destination = client_slot(image, table, &packet->key);
-		if (destination != image->self && !(is_syn && is_refusing(image, table, destination))) {
-			if (!(image->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
+		destination = client_slot(config, table, &packet->key);
+		if (destination != config->self && !(is_syn && is_refusing(config, table, destination))) {
+			if (!(config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
 				return pass(lane, PASS_DESTINATION);
 			if (is_syn) {
 				repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now);
-				note_placed(image, packet, hash, destination);
+				note_placed(config, packet, hash, destination);
 			}
 			if (is_syn || is_udp)
 				count_sent(lane, hash, packet->sequence);
-			return towards(image, lane, packet, destination);
+			return towards(config, lane, packet, destination);
 		}
 		if (!is_syn && !is_udp)
 			return TO_STACK;
@@ -651,11 +651,11 @@ inline_always int decide(const struct image *image, struct lane *lane, const str
 			return TO_WORKER;
 		if (!table->stateless && is_for_ids(published, packet, &flow))
 			return pass(lane, PASS_QUIC);
-		return decide_udp(image, lane, table, number - 1, published, packet, &flow, bucket, hash);
+		return decide_udp(config, lane, table, number - 1, published, packet, &flow, bucket, hash);
 	}
 	if (is_syn)
-		return decide_syn(image, lane, table, number - 1, published, packet, &flow, bucket, hash);
-	return decide_known(image, lane, published, packet, &flow, bucket, hash);
+		return decide_syn(config, lane, table, number - 1, published, packet, &flow, bucket, hash);
+	return decide_known(config, lane, published, packet, &flow, bucket, hash);
 }
 
 #endif

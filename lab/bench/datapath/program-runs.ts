@@ -9,7 +9,7 @@
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import {
-  IMAGE,
+  CONFIG,
   KERNEL_COUNTERS,
   type KernelCounter,
   LANE,
@@ -207,9 +207,9 @@ export class ProgramRuns {
    */
   #leaveWhereTheyCame(): void {
     const { view } = this.#harness.memory.shared
-    const image = SHARED.images + (view.getUint32(SHARED.current, true) & 1) * IMAGE.bytes
+    const image = SHARED.images + (view.getUint32(SHARED.current, true) & 1) * CONFIG.bytes
     for (const member of [B, C]) {
-      view.setUint32(image + IMAGE.members + member * MEMBER.bytes + MEMBER.ifindex, LOOPBACK_IFINDEX, true)
+      view.setUint32(image + CONFIG.members + member * MEMBER.bytes + MEMBER.ifindex, LOOPBACK_IFINDEX, true)
     }
   }
 

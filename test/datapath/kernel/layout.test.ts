@@ -20,7 +20,7 @@ const STRUCTURES: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   member: layout.MEMBER,
   address: layout.ADDRESS,
   table: layout.TABLE,
-  image: layout.IMAGE,
+  image: layout.CONFIG,
   span: layout.SPAN,
   shared: layout.SHARED,
   event: layout.EVENT,

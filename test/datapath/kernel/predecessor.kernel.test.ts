@@ -120,16 +120,16 @@ function laidOutAs(layout: FlatLayout, before: KernelHarness): PredecessorMaps {
   const { bytes, view } = before.memory.shared
   copy(bytes, 0, now.SHARED, common.bytes, 0, shared)
   const current = view.getUint32(now.SHARED.current, true) & 1
-  const [from, to] = [now.SHARED.images + current * now.IMAGE.bytes, shared.images + current * image.bytes]
+  const [from, to] = [now.SHARED.images + current * now.CONFIG.bytes, shared.images + current * image.bytes]
   for (let i = 0; i < counts.members; i++) {
-    const [at, toAt] = [from + now.IMAGE.members + i * now.MEMBER.bytes, to + image.members + i * member.bytes]
+    const [at, toAt] = [from + now.CONFIG.members + i * now.MEMBER.bytes, to + image.members + i * member.bytes]
     copy(bytes, at, now.MEMBER, common.bytes, toAt, member)
   }
   for (let i = 0; i < counts.addresses; i++) {
-    const [at, toAt] = [from + now.IMAGE.addresses + i * now.ADDRESS.bytes, to + image.addresses + i * address.bytes]
+    const [at, toAt] = [from + now.CONFIG.addresses + i * now.ADDRESS.bytes, to + image.addresses + i * address.bytes]
     copy(bytes, at, now.ADDRESS, common.bytes, toAt, address)
   }
-  const senders = from + now.IMAGE.senders
+  const senders = from + now.CONFIG.senders
   common.bytes.set(bytes.subarray(senders, senders + counts.senders * 8), to + image.senders)
   common.close()
   return { ...maps, sizes: { flows: FLOWS, openings: buckets }, places: [NOWHERE], program: 0 }
@@ -144,7 +144,7 @@ const ack = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, ack
 const data = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, flags: 'PA', payload: pattern(9) })
 
 it('the current layout is recorded for later versions', () => {
-  const { KEY, KNOWN, OPENING, BUCKET, BUCKET_OPENINGS, SHARED, IMAGE, MEMBER, ADDRESS } = now
+  const { KEY, KNOWN, OPENING, BUCKET, BUCKET_OPENINGS, SHARED, CONFIG, MEMBER, ADDRESS } = now
   expect({
     key: KEY,
     flow: KNOWN,
@@ -152,7 +152,7 @@ it('the current layout is recorded for later versions', () => {
     opening: OPENING,
     bucket: { ...BUCKET, count: BUCKET_OPENINGS },
     shared: SHARED,
-    image: IMAGE,
+    image: CONFIG,
     member: MEMBER,
     address: ADDRESS,
     counts: { members: now.MEMBERS, addresses: now.ADDRESSES, senders: now.SENDERS },

@@ -1,22 +1,22 @@
 /* Lookups in the active snapshot, and the keyed hash that makes all nodes select the same slot for a flow. */
-#ifndef DPR_IMAGE_H
-#define DPR_IMAGE_H
+#ifndef DPR_CONFIG_H
+#define DPR_CONFIG_H
 
 #include <stddef.h>
 #include "maps.h"
 
-inline_always const struct image *image_in_force(void)
+inline_always const struct config *active_config(void)
 {
 	return &shared.images[shared.current & 1];
 }
 
-inline_always const struct address *find_address(const struct image *image, __be32 address)
+inline_always const struct address *find_address(const struct config *config, __be32 address)
 {
 	__u32 slot = (address * 0x9e3779b1) >> 20;
 
 #pragma unroll
 	for (int i = 0; i < PROBES; i++) {
-		const struct address *found = &image->addresses[(slot + i) & (ADDRESSES - 1)];
+		const struct address *found = &config->addresses[(slot + i) & (ADDRESSES - 1)];
 		if (found->address == address)
 			return found;
 		if (found->address == 0)
@@ -39,11 +39,11 @@ inline_always __u32 port_index(__be16 port)
 }
 
 /* Returns the service's table index plus 1, or 0 if the port is not a service port. */
-inline_always __u32 table_of(const struct image *image, const struct flow_key *key)
+inline_always __u32 table_of(const struct config *config, const struct flow_key *key)
 {
 	__u32 index = port_index(key->published_port);
 
-	return key->protocol == IPPROTO_UDP ? image->udp[index] : image->tcp[index];
+	return key->protocol == IPPROTO_UDP ? config->udp[index] : config->tcp[index];
 }
 
 inline_always __u64 mac_of(const __u8 *bytes)
@@ -54,13 +54,13 @@ inline_always __u64 mac_of(const __u8 *bytes)
 }
 
 /* True if the MAC belongs to a peer. With OWN_MAC set in `mac`, true if it belongs to this node. */
-inline_always int is_sender(const struct image *image, __u64 mac)
+inline_always int is_sender(const struct config *config, __u64 mac)
 {
 	__u32 slot = ((__u32)(mac >> 16) * 0x9e3779b1) >> 20;
 
 #pragma unroll
 	for (int i = 0; i < PROBES; i++) {
-		__u64 found = image->senders[(slot + i) & (SENDERS - 1)];
+		__u64 found = config->senders[(slot + i) & (SENDERS - 1)];
 		if (found == mac)
 			return 1;
 		if (found == 0)
@@ -102,30 +102,30 @@ static __attribute__((noinline)) __u32 sip_hash(__u64 low, __u64 high)
 	return a ^ b ^ c ^ d;
 }
 
-inline_always __u32 slot_at(const struct image *image, __u32 at, __u32 slots, __u32 number)
+inline_always __u32 slot_at(const struct config *config, __u32 at, __u32 slots, __u32 number)
 {
-	return image->slots[(at + number % slots) & (SLOTS - 1)];
+	return config->slots[(at + number % slots) & (SLOTS - 1)];
 }
 
 /* Stateless selection: returns the node in the ring slot that the client's address and port hash to. */
-inline_always __u32 client_slot(const struct image *image, const struct table *table, const struct flow_key *key)
+inline_always __u32 client_slot(const struct config *config, const struct table *table, const struct flow_key *key)
 {
 	__u64 words = bpf_ntohl(key->client) | (__u64)bpf_ntohs(key->client_port) << 32;
 
-	return slot_at(image, table->ring_at, table->ring_slots, sip_hash(words, 0));
+	return slot_at(config, table->ring_at, table->ring_slots, sip_hash(words, 0));
 }
 
 /* Looks up a flow in the Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
-inline_always __u32 stable_slot(const struct image *image, const struct table *table, const struct flow_key *key)
+inline_always __u32 stable_slot(const struct config *config, const struct table *table, const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
 	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);
 
 	if (table->stateless)
-		return table->ring_slots == 0 ? HERE : client_slot(image, table, key);
+		return table->ring_slots == 0 ? HERE : client_slot(config, table, key);
 	if (table->stable_slots == 0)
 		return HERE;
-	return slot_at(image, table->stable_at, table->stable_slots,
+	return slot_at(config, table->stable_at, table->stable_slots,
 		       sip_hash(addresses, ports | (__u64)key->protocol << 32));
 }
 

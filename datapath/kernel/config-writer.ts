@@ -1,5 +1,5 @@
 /**
- * Serializes snapshots for the eBPF programs. There are two buffers (`struct image`): the inactive one is written, and
+ * Serializes snapshots for the eBPF programs. There are two buffers (`struct config`): the inactive one is written, and
  * a single store then activates it. A packet that is still being processed two snapshots later (about 100 ms) could
  * read a mix of both. Every index is masked, so the worst case is a wrong backend node.
  *
@@ -20,7 +20,7 @@ import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import type { DatapathLink } from '../datapath.ts'
 import type { Snapshot, SnapshotAddress, SnapshotTable } from '../snapshot.ts'
 import type { Mapping } from './bpf-maps.ts'
-import type { KeptImage } from './predecessor.ts'
+import type { InheritedConfig } from './predecessor.ts'
 import { ticksOf } from './layout.ts'
 import type { NextHop } from '../linux/routes.ts'
 import * as at from './layout.ts'
@@ -36,7 +36,7 @@ const SENDER_BYTES = 8
 /** Maximum lag of the eBPF programs' coarse clock, which advances 100 to 1,000 times per second. */
 const CLOCK_LAG_MS = 20
 
-export interface ImageSource {
+export interface ConfigSource {
   snapshot: Snapshot
   /** Routing state with this snapshot loaded. */
   routing: Routing
@@ -50,7 +50,7 @@ export interface ImageSource {
   offloadsTunnels: boolean
 }
 
-export class Images {
+export class ConfigWriter {
   readonly #shared: Mapping
 
   constructor(shared: Mapping) {
@@ -61,31 +61,31 @@ export class Images {
    * Writes a snapshot to the inactive buffer and activates it.
    * @param kept the previous daemon's peers and addresses, which keep flows working until gossip rediscovers them
    */
-  publish(source: ImageSource, nowMs: number, kept?: KeptImage): void {
+  publish(source: ConfigSource, nowMs: number, kept?: InheritedConfig): void {
     const { view, words, bytes } = this.#shared
     const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
-    const base = at.SHARED.images + next * at.IMAGE.bytes
+    const base = at.SHARED.images + next * at.CONFIG.bytes
     // The slots need no clearing, because only ranges that a table refers to are read.
-    bytes.fill(0, base, base + at.IMAGE.slots)
-    view.setUint32(base + at.IMAGE.version, source.snapshot.version, true)
-    view.setUint32(base + at.IMAGE.self, source.snapshot.self, true)
-    view.setUint32(base + at.IMAGE.inlet, source.snapshot.wireguard?.inlet.ifindex ?? 0, true)
-    view.setUint32(base + at.IMAGE.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
-    this.#members(base + at.IMAGE.members, source)
-    this.#addresses(base + at.IMAGE.addresses, source, nowMs)
-    for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.IMAGE.senders, mac, 0)
-    for (const mac of source.macOfInterface.values()) this.#sender(base + at.IMAGE.senders, mac, 1)
+    bytes.fill(0, base, base + at.CONFIG.slots)
+    view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
+    view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
+    view.setUint32(base + at.CONFIG.inlet, source.snapshot.wireguard?.inlet.ifindex ?? 0, true)
+    view.setUint32(base + at.CONFIG.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
+    this.#members(base + at.CONFIG.members, source)
+    this.#addresses(base + at.CONFIG.addresses, source, nowMs)
+    for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.CONFIG.senders, mac, 0)
+    for (const mac of source.macOfInterface.values()) this.#sender(base + at.CONFIG.senders, mac, 1)
     if (kept !== undefined) {
-      this.#keepMembers(base + at.IMAGE.members, kept, source.snapshot)
-      this.#keepAddresses(base + at.IMAGE.addresses, kept, source.snapshot)
-      for (const mac of kept.senders) this.#sender(base + at.IMAGE.senders, mac, 0)
+      this.#keepMembers(base + at.CONFIG.members, kept, source.snapshot)
+      this.#keepAddresses(base + at.CONFIG.addresses, kept, source.snapshot)
+      for (const mac of kept.senders) this.#sender(base + at.CONFIG.senders, mac, 0)
     }
-    this.#sourceAddresses(base + at.IMAGE.addresses, source.routing)
+    this.#sourceAddresses(base + at.CONFIG.addresses, source.routing)
     this.#services(base, source)
     Atomics.store(words, at.SHARED.current / 4, next)
   }
 
-  #members(base: number, source: ImageSource): void {
+  #members(base: number, source: ConfigSource): void {
     const { snapshot, routing, macOfInterface, tunnelMtu } = source
     const { view, bytes } = this.#shared
     for (const [index, member] of snapshot.members.entries()) {
@@ -122,7 +122,7 @@ export class Images {
     }
   }
 
-  #keepMembers(base: number, { members: before }: KeptImage, { members }: Snapshot): void {
+  #keepMembers(base: number, { members: before }: InheritedConfig, { members }: Snapshot): void {
     const { view, bytes } = this.#shared
     for (const [index, member] of before) {
       if (members[index] !== undefined || index >= at.MEMBERS) continue
@@ -139,7 +139,7 @@ export class Images {
     }
   }
 
-  #keepAddresses(base: number, { addresses, members: before }: KeptImage, { members }: Snapshot): void {
+  #keepAddresses(base: number, { addresses, members: before }: InheritedConfig, { members }: Snapshot): void {
     const { view } = this.#shared
     /**
      * True if the index now belongs to another node, which must not get replies from the earlier node's alias address.
@@ -162,7 +162,7 @@ export class Images {
     }
   }
 
-  #addresses(base: number, { snapshot, routing, ownAddresses }: ImageSource, nowMs: number): void {
+  #addresses(base: number, { snapshot, routing, ownAddresses }: ConfigSource, nowMs: number): void {
     const { view } = this.#shared
     for (const published of snapshot.addresses) {
       const { address, isAnycast } = published
@@ -232,20 +232,20 @@ export class Images {
     }
   }
 
-  #services(base: number, { snapshot }: ImageSource): void {
+  #services(base: number, { snapshot }: ConfigSource): void {
     const { view, bytes } = this.#shared
-    const room = new SlotRoom(view, base + at.IMAGE.slots)
+    const room = new SlotRoom(view, base + at.CONFIG.slots)
     const known = snapshot.tables.map((table, index) => {
       if (index >= at.TABLES) return false
       const ringAt = room.put(table.ring)
       const stableAt = room.put(table.fallback)
       if (ringAt < 0 || stableAt < 0) return false
-      this.#table(base + at.IMAGE.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
+      this.#table(base + at.CONFIG.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
       return true
     })
     for (const { protocol, port, table, ipv6Table = table } of snapshot.services) {
       if (known[table] !== true) continue
-      const ports = protocol === PROTOCOL_TCP ? at.IMAGE.tcp : at.IMAGE.udp
+      const ports = protocol === PROTOCOL_TCP ? at.CONFIG.tcp : at.CONFIG.udp
       bytes[base + ports + port] = (table + 1) | (ipv6Table === table ? 0 : at.IPV6_APART)
     }
   }
