@@ -84,7 +84,7 @@ export interface SnapshotWireguard {
   /** MTU of the WireGuard device, bytes. */
   mtu: number
   /** The WireGuard ingress device (host/wireguard.ts). Only decrypted tunnel packets arrive on it. */
-  inlet: { ifindex: number; /** 6 bytes. */ mac: Uint8Array }
+  wgIngress: { ifindex: number; /** 6 bytes. */ mac: Uint8Array }
 }
 
 /** Maximum size in bytes of a tunnel packet sent to a peer, including the outer header. */

@@ -189,7 +189,7 @@ export class Delivery {
     for (const link of plan.interfaces) {
       attachFilter(link, 'first', this.program('dpr_arrive'))
       attachFilter(link, 'last', this.program('dpr_unjudged'))
-      if (link.isInlet === true) continue
+      if (link.isWgIngress === true) continue
       if (hasEgressHook(link)) attachFilter(link, 'egress', this.program('dpr_depart'))
       else hasEgress = false
     }
@@ -263,7 +263,7 @@ export class Delivery {
     if (this.#plan === undefined) return
     const { interfaces, clamps } = this.#plan
     const { view } = this.table.state
-    const nics = interfaces.filter(({ isInlet }) => isInlet !== true)
+    const nics = interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
     const routed = routeTo(ANY_CLIENT)?.ifindex
     const uplink = nics.find(({ ifindex }) => ifindex === routed) ?? nics[0]
     const listed = networkInterfaces()
@@ -280,8 +280,8 @@ export class Delivery {
     })
     this.#writeLink(DELIVERY.uplink, uplink)
     this.#writeLink(
-      DELIVERY.inlet,
-      interfaces.find(({ isInlet }) => isInlet === true),
+      DELIVERY.wgIngress,
+      interfaces.find(({ isWgIngress }) => isWgIngress === true),
     )
     for (const [i, link] of nics.entries()) this.#writeLink(DELIVERY.links + i * LINK.bytes, link)
     view.setUint32(DELIVERY.link_count, nics.length, true)

@@ -52,7 +52,7 @@ export const DELIVERY = {
   families: 40,
   uplink: 112,
   device: 124,
-  inlet: 136,
+  wgIngress: 136,
   probe: 148,
   link_count: 176,
   links: 184,

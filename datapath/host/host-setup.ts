@@ -255,12 +255,12 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   }
 
   /**
-   * Resets rp_filter on the WireGuard ingress device, as `openInlet` does. A sysctl reload may have set it to 1
+   * Resets rp_filter on the WireGuard ingress device, as `openWgIngress` does. A sysctl reload may have set it to 1
    * (strict).
    */
-  async function keepInletsOpen({ interfaces }: HostPlan): Promise<void> {
-    for (const { name, isInlet } of interfaces) {
-      if (isInlet === true) await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
+  async function keepWgIngressesOpen({ interfaces }: HostPlan): Promise<void> {
+    for (const { name, isWgIngress } of interfaces) {
+      if (isWgIngress === true) await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
     }
   }
 
@@ -292,10 +292,10 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     for (const name of interfaceNames) judged.add(name)
     hasIpv6 = plan.publishedAddresses.some(isIpv6Text)
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
-    const uplink = plan.interfaces.find(({ isInlet }) => isInlet !== true)?.name
+    const uplink = plan.interfaces.find(({ isWgIngress }) => isWgIngress !== true)?.name
     routes = plan.routes === undefined ? undefined : { ...plan.routes, device: uplink }
     if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
-    await keepInletsOpen(plan)
+    await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
     await setTables(context, plan, [...judged])
     await letKernelGiveWay(false)

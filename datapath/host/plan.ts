@@ -16,7 +16,7 @@ export interface HostInterface {
   /** This host's IP address on the interface. It can be a tunnel endpoint. */
   address: string
   /** True for the WireGuard ingress device; see wireguard.ts. */
-  isInlet?: true
+  isWgIngress?: true
 }
 
 /** Anycast VIPs that the operator's routing daemon should announce from this host. */

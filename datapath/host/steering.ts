@@ -117,10 +117,10 @@ export async function addFilters(
     // Do not replace a program with itself. That would send a netlink event to all tc watchers, including this daemon.
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.publishedAddresses.some(isIpv6Text)) classifier?.attachIpv6(own)
-    if (plan.hasUdpTunnels !== true || own.isInlet) removeUdpTunnels(own)
+    if (plan.hasUdpTunnels !== true || own.isWgIngress) removeUdpTunnels(own)
     // Without an egress hook, attaching the reply programs would overwrite the ingress programs.
     if (withoutEgressHook.includes(own.name)) continue
-    if (inner.length === 0 || own.isInlet || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
+    if (inner.length === 0 || own.isWgIngress || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
     else classifier.attachReplies(own, inner.some(isIpv6Text))
   }
   if (withoutEgressHook.length === 0) await removeAliasGuard(context)
@@ -136,8 +136,8 @@ async function leavingChanges(
   device: string,
 ): Promise<string[]> {
   const lines: string[] = []
-  for (const { name, isInlet } of interfaces) {
-    if (isInlet) continue
+  for (const { name, isWgIngress } of interfaces) {
+    if (isWgIngress) continue
     const sources = withoutEgressHook.includes(name) ? [] : inner
     const isWanted = { ip: sources.some((text) => !isIpv6Text(text)), ipv6: sources.some(isIpv6Text) }
     const listing = await commands.run('tc', ['filter', 'show', 'dev', name, 'egress'])

@@ -14,7 +14,7 @@ import { randomBytes } from 'node:crypto'
 import { DatapathError } from '../errors.ts'
 import { deleteDevices, readDevice, type Device } from '../linux/ip.ts'
 import type { Commands } from '../linux/command.ts'
-import { INLET_PRIORITY } from '../kernel/inlet-drops.ts'
+import { WG_INGRESS_PRIORITY } from '../kernel/wg-ingress-drops.ts'
 import { filterProgram, putFilter } from '../kernel/tc-filter.ts'
 import { formatMac, parseMac } from '../packet/bytes.ts'
 import { loadObject } from '../kernel/libbpf.ts'
@@ -220,7 +220,7 @@ export async function readWireguard(commands: Commands, name: string): Promise<W
 // ── WireGuard ingress device ─────────────────────────────────────────────────────────────────────────────────────────
 
 /** Placeholder address that rp_filter requires on the ingress device; see `DEVICE_ADDRESS` in host-setup.ts. */
-const INLET_ADDRESS = '169.254.77.78'
+const WG_INGRESS_ADDRESS = '169.254.77.78'
 const RP_FILTER_STRICT = 1
 const RP_FILTER_LOOSE = 2
 /** tc priority after the steering filters and the fallback decapsulator. */
@@ -230,7 +230,7 @@ const FILTER_NAME = 'dpr-inlet'
 /**
  * The WireGuard ingress device, on which decrypted tunnel packets arrive.
  *
- *     dprwg0 ── inlet.bpf.c: adds an Ethernet header, drops non-IPIP ──▶ dprwg0-in ── steering filters
+ *     dprwg0 ── wg-ingress.bpf.c: adds an Ethernet header, drops non-IPIP ──▶ dprwg0-in ── steering filters
  *                                                                                        └─ everything else: dropped
  *
  * WireGuard packets have no Ethernet header, but the datapath expects one. The device's MAC also proves that a frame
@@ -240,7 +240,7 @@ const FILTER_NAME = 'dpr-inlet'
  * The device is a TAP without a reader, because every host that can run DPR supports TAP devices. It outlives the
  * daemon.
  */
-export interface Inlet {
+export interface WgIngress {
   name: string
   ifindex: number
   mac: string
@@ -251,40 +251,43 @@ export interface Inlet {
  * @param mtu MTU of the WireGuard device in bytes
  * @throws DatapathError E_HOST_COMMAND, E_SYSCTL, E_NO_BPF, E_NO_LIBBPF
  */
-export async function openInlet(
+export async function openWgIngress(
   commands: Commands,
   name: string,
   wireguard: { name: string; ifindex: number },
   mtu: number,
-): Promise<Inlet> {
-  const { ifindex, mac } = (await readDevice(commands, name)) ?? (await makeInlet(commands, name))
+): Promise<WgIngress> {
+  const { ifindex, mac } = (await readDevice(commands, name)) ?? (await makeWgIngress(commands, name))
   await writeSysctl(`net/ipv6/conf/${wireguard.name}/disable_ipv6`, 1)
   for (const [key, value] of Object.entries(QUIET_IPV6)) await writeSysctl(`net/ipv6/conf/${name}/${key}`, value)
   // The WireGuard device has no address, so rp_filter drops all packets from it if the filters are ever removed.
   await writeSysctl(`net/ipv4/conf/${wireguard.name}/rp_filter`, RP_FILTER_STRICT)
   await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
-  const lines = [`address replace ${INLET_ADDRESS}/32 dev ${name} scope link`, `link set dev ${name} mtu ${mtu} up`]
+  const lines = [
+    `address replace ${WG_INGRESS_ADDRESS}/32 dev ${name} scope link`,
+    `link set dev ${name} mtu ${mtu} up`,
+  ]
   await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
-  const inlet = { name, ifindex, mac }
-  // The programs' constant `inlet` ends with two bytes of padding.
+  const wgIngress = { name, ifindex, mac }
+  // The programs' constant `wgIngress` ends with two bytes of padding.
   const constants = Buffer.alloc(12)
   constants.writeUInt32LE(ifindex)
   constants.set(parseMac(mac), 4)
-  const object = loadObject({ path: 'inlet.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
+  const object = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
   try {
-    await attach(commands, inlet, LAST, object.programs.dpr_inlet_end)
-    await attach(commands, wireguard, INLET_PRIORITY, object.programs.dpr_inlet)
+    await attach(commands, wgIngress, LAST, object.programs.dpr_inlet_end)
+    await attach(commands, wireguard, WG_INGRESS_PRIORITY, object.programs.dpr_inlet)
   } finally {
     object.close()
   }
-  return inlet
+  return wgIngress
 }
 
-/** Whether a filter that `openInlet` installed on the ingress device or the WireGuard device has been removed. */
-export function isInletBroken(inlet: Pick<Inlet, 'ifindex'>, wireguardIfindex: number): boolean {
+/** Whether a filter that `openWgIngress` installed on the ingress device or the WireGuard device has been removed. */
+export function isWgIngressBroken(wgIngress: Pick<WgIngress, 'ifindex'>, wireguardIfindex: number): boolean {
   const places = [
-    { ifindex: wireguardIfindex, priority: INLET_PRIORITY },
-    { ifindex: inlet.ifindex, priority: LAST },
+    { ifindex: wireguardIfindex, priority: WG_INGRESS_PRIORITY },
+    { ifindex: wgIngress.ifindex, priority: LAST },
   ]
   return places.some((place) => filterProgram(place) === undefined)
 }
@@ -293,7 +296,7 @@ export function isInletBroken(inlet: Pick<Inlet, 'ifindex'>, wireguardIfindex: n
  * Creates the ingress device with an explicit MAC. systemd would replace a kernel-generated random MAC with a
  * persistent one.
  */
-async function makeInlet(commands: Commands, name: string): Promise<Inlet> {
+async function makeWgIngress(commands: Commands, name: string): Promise<WgIngress> {
   const mac = randomBytes(6)
   // Make it a locally administered unicast address (IEEE 802).
   mac[0] = (mac[0]! & 0xfc) | 0x02
@@ -303,7 +306,12 @@ async function makeInlet(commands: Commands, name: string): Promise<Inlet> {
 }
 
 /** Attaches a program, creating the clsact qdisc if needed. */
-async function attach(commands: Commands, to: Omit<Inlet, 'mac'>, priority: number, program: number): Promise<void> {
+async function attach(
+  commands: Commands,
+  to: Omit<WgIngress, 'mac'>,
+  priority: number,
+  program: number,
+): Promise<void> {
   const put = () => putFilter({ ifindex: to.ifindex, priority }, program, FILTER_NAME)
   if (put().errno === 0) return
   if ((await interfacesWithoutQdisc(commands, [to])).length > 0) {

@@ -69,7 +69,7 @@ export class ConfigWriter {
     bytes.fill(0, base, base + at.CONFIG.slots)
     view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
     view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
-    view.setUint32(base + at.CONFIG.inlet, source.snapshot.wireguard?.inlet.ifindex ?? 0, true)
+    view.setUint32(base + at.CONFIG.wgIngress, source.snapshot.wireguard?.wgIngress.ifindex ?? 0, true)
     view.setUint32(base + at.CONFIG.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
     this.#members(base + at.CONFIG.members, source)
     this.#addresses(base + at.CONFIG.addresses, source, nowMs)
@@ -304,7 +304,7 @@ class SlotRoom {
 export function uplinkOf(snapshot: Snapshot, links: readonly DatapathLink[]): DatapathLink | undefined {
   const owns = snapshot.addresses.flatMap(({ own }) => own?.address ?? [])
   if (owns.length === 0) return undefined
-  const outside = links.filter(({ ifindex }) => ifindex !== snapshot.wireguard?.inlet.ifindex)
+  const outside = links.filter(({ ifindex }) => ifindex !== snapshot.wireguard?.wgIngress.ifindex)
   return outside.find(({ address }) => owns.includes(address)) ?? outside[0]
 }
 

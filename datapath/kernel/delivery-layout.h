@@ -115,7 +115,7 @@ struct delivery {
 	struct family families[2];
 	struct link uplink;
 	struct link device;
-	struct link inlet; /* the WireGuard ingress device */
+	struct link wg_ingress; /* the WireGuard ingress device */
 	struct probe probe;
 	__u32 link_count;
 	__u32 unused;

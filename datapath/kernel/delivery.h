@@ -312,7 +312,7 @@ inline_always const struct link *fallback_link(const struct delivery *d, const s
 	if (entrance == ENTRANCE_UPLINK)
 		return &d->uplink;
 	if (entrance == ENTRANCE_ARRIVAL)
-		return came & CAME_BY_WORKER ? &d->inlet : NULL;
+		return came & CAME_BY_WORKER ? &d->wg_ingress : NULL;
 	/*
 	 * The TUN device exists only while a daemon runs. Most firewalls accept established connections on any
 	 * interface.
@@ -325,7 +325,7 @@ inline_always const struct link *fallback_link(const struct delivery *d, const s
 inline_always void take_sample(const struct __sk_buff *skb, const struct delivery *d, struct route *route,
 			       const struct headers *h, __be16 port, __u32 came, int is_fixed)
 {
-	const struct link *arrival = came & CAME_TUNNELLED ? &d->inlet : &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)];
+	const struct link *arrival = came & CAME_TUNNELLED ? &d->wg_ingress : &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)];
 	__u32 ifindex = skb->ifindex;
 
 	/* The verifier rejects a pointer that may refer to either the context or a map. */

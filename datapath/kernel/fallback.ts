@@ -37,7 +37,7 @@ export interface FallbackInterface {
   /** A tunnel endpoint address of this node. It is accepted on any of the interfaces. */
   address: string
   /** True for the WireGuard ingress device, which accepts any peer. Other interfaces accept only unencrypted peers. */
-  isInlet?: true
+  isWgIngress?: true
 }
 
 export interface FallbackDecap {
@@ -112,7 +112,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
       for (const name of ADDRESS_MAPS) addresses[name].fill(maps[name])
       putServices(maps.services, restoring?.services ?? [])
       for (const at of interfaces) {
-        const program = at.isInlet === true ? 'dpr_decap_inlet' : 'dpr_decap'
+        const program = at.isWgIngress === true ? 'dpr_decap_inlet' : 'dpr_decap'
         putOn(at, programs[restoring === undefined ? program : 'dpr_restore'])
         attached.add(at.ifindex)
       }

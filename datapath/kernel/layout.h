@@ -248,7 +248,7 @@ struct table {
 struct config {
 	__u32 version;
 	__u32 self;
-	__u32 inlet; /* index of the WireGuard ingress device; 0 without encryption */
+	__u32 wg_ingress; /* index of the WireGuard ingress device; 0 without encryption */
 	__u32 offloads_tunnels; /* the interface for relayed replies has tx-ipxip4-segmentation on */
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];

@@ -116,7 +116,7 @@ export const TABLE = {
 export const CONFIG = {
   version: 0,
   self: 4,
-  inlet: 8,
+  wgIngress: 8,
   offloads_tunnels: 12,
   members: 16,
   addresses: 32_784,

@@ -202,7 +202,7 @@ inline_always int came_rightly(const struct config *config, const struct iphdr *
 {
 	const struct address *sender = find_address(config, outer->saddr);
 
-	return ifindex == config->inlet || (sender && (sender->flags & ADDRESS_CLEAR));
+	return ifindex == config->wg_ingress || (sender && (sender->flags & ADDRESS_CLEAR));
 }
 
 #define CONGESTED 3

@@ -127,7 +127,7 @@ export class Routing {
   /** Per address: the time until which its unencrypted tunnel packets are accepted. */
   #clearAddresses = new Map<number, number>()
   /** MAC of the WireGuard ingress device in `macKey` format, or −1 if there is no such device. */
-  #inlet = -1
+  #wgIngress = -1
 
   /** @param share the cursor's starting offset in each ring, 0 to 1 */
   constructor(share = 0) {
@@ -204,7 +204,7 @@ export class Routing {
     this.#provenAddresses = proven
     this.#macs = macs
     this.#clearAddresses = clear
-    this.#inlet = snapshot.wireguard === undefined ? -1 : macKey(snapshot.wireguard.inlet.mac, 0)
+    this.#wgIngress = snapshot.wireguard === undefined ? -1 : macKey(snapshot.wireguard.wgIngress.mac, 0)
     this.#published = new Map(
       snapshot.addresses.map(({ address, orphans }) => [
         address,
@@ -428,8 +428,8 @@ export class Routing {
    * True if the frame is addressed to the WireGuard ingress device. This cannot be spoofed, because the steering
    * filters accept frames from an interface only if they are addressed to that interface's MAC.
    */
-  isForInlet(bytes: Uint8Array, at: number): boolean {
-    return this.#inlet !== -1 && macKey(bytes, at) === this.#inlet
+  isForWgIngress(bytes: Uint8Array, at: number): boolean {
+    return this.#wgIngress !== -1 && macKey(bytes, at) === this.#wgIngress
   }
 }
 

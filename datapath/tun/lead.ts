@@ -7,7 +7,7 @@ import type { RewritingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { DatapathError } from '../errors.ts'
-import { InletDrops } from '../kernel/inlet-drops.ts'
+import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { boottimeMs } from '../linux/libc.ts'
 import { PathProber, type Departure } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths } from '../paths/path-states.ts'
@@ -67,7 +67,7 @@ export class Lead {
   readonly #links: ResponderLinks
   readonly #icmp: IcmpSocket
   readonly #answers: ProbeReplySocket
-  readonly #inletDrops = new InletDrops()
+  readonly #wgIngressDrops = new WgIngressDrops()
   #wasFresh = false
 
   /**
@@ -125,7 +125,7 @@ export class Lead {
 
   close(): void {
     this.#links.close()
-    this.#inletDrops.close()
+    this.#wgIngressDrops.close()
   }
 
   /** Reads the lead's readable sockets. @param ready whether the descriptor at an index of `watched` is readable */
@@ -149,12 +149,12 @@ export class Lead {
   /** Applies the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
     this.#prober.update(snapshot, nowMs)
-    this.#inletDrops.follow(snapshot.wireguard?.ifindex ?? 0)
+    this.#wgIngressDrops.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 
   /** Runs the periodic tasks. @returns whether `watched` has changed */
   tick(nowMs: number): boolean {
-    const dropped = this.#inletDrops.grown()
+    const dropped = this.#wgIngressDrops.grown()
     this.#values[DROP['change-failed']]! += dropped
     this.#values[COUNTER.packetsBypassed]! += dropped
     const isChanged = this.#links.retry(nowMs)

@@ -128,7 +128,7 @@ export class PacketLoop {
     }
     const fromMember = core.routing.isMemberMac(slot, FRAME_AT + 6, nowMs)
     packet.sourceMac = u32(slot, FRAME_AT + 8)
-    packet.isDecrypted = core.routing.isForInlet(slot, FRAME_AT)
+    packet.isDecrypted = core.routing.isForWgIngress(slot, FRAME_AT)
     const checksumKnown = (vnet.vnetFlags(slot, VNET_AT) & (vnet.NEEDS_CSUM | vnet.DATA_VALID)) !== 0
     const verdict = core.verdictOn(slot, IP_AT, frameBytes - ETHERNET_BYTES, fromMember, checksumKnown, nowMs)
     if (verdict === VERDICT_LOCAL) this.#transmit.local(slot, slotAddress, frameBytes)

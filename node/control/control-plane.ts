@@ -91,7 +91,7 @@ export interface ControlPlaneOptions {
    */
   indexFile?: MemberIndexFile | undefined
   /** WireGuard mesh of this node; undefined if encryption is off. */
-  mesh?: Pick<WireguardMesh, 'inlet' | 'publicKeyBefore' | 'snapshot'> | undefined
+  mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Probes whether the hosts of peers are up. */
   asker: HostAsker
   /** Lists this host's sockets, so that peers can ask whether this host answered a handshake that failed. */
@@ -301,7 +301,7 @@ export class ControlPlane {
       requests: this.requests.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,
       guessesUntilMs: this.#guessesUntilMs,
-      inlet: this.#mesh?.inlet,
+      wgIngress: this.#mesh?.wgIngress,
       wireguard: this.#mesh?.snapshot,
     }
   }

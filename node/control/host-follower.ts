@@ -181,7 +181,7 @@ export class HostFollower {
       this.#udp?.setMembers(tunnelPortsOf(clear))
       if (this.#isUnattached) {
         this.#udp?.attach(
-          interfaces.filter(({ isInlet }) => isInlet !== true),
+          interfaces.filter(({ isWgIngress }) => isWgIngress !== true),
           address,
         )
         this.#decap.attach([...interfaces])
@@ -209,7 +209,7 @@ export class HostFollower {
     try {
       await this.#host.update(plan)
       // Do not replace existing filters: each replacement would cause a netlink notification and another comparison.
-      const links = plan.interfaces.filter(({ isInlet }) => isInlet !== true)
+      const links = plan.interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
       if (this.#decap.isMissing(plan.interfaces) || this.#udp?.isMissing(links) === true) {
         this.#isUnattached = true
         this.#fallback(plan, this.#peers())

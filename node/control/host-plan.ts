@@ -1,7 +1,7 @@
 /** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
 import type { MssClamp } from '../../datapath/host/nft.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
-import { WIREGUARD_BYTES, type Inlet } from '../../datapath/host/wireguard.ts'
+import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
 import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
@@ -60,7 +60,7 @@ export function hostPlan(
     | 'datapath'
     | 'tunnels'
   >,
-  inlet?: Inlet,
+  wgIngress?: WgIngress,
   kept: readonly string[] = [],
   keptApart: readonly string[] = [],
   routes?: RoutePlan,
@@ -89,9 +89,9 @@ export function hostPlan(
     device: datapath.device,
     interfaces: [
       ...attachments.map(({ interface: name, ifindex, mac, address }) => ({ name, ifindex, mac, address })),
-      ...(inlet === undefined
+      ...(wgIngress === undefined
         ? []
-        : [{ ...inlet, address: config.reachedAt ?? config.nodeAddress, isInlet: true as const }]),
+        : [{ ...wgIngress, address: config.reachedAt ?? config.nodeAddress, isWgIngress: true as const }]),
     ],
     publishedAddresses,
     ...(anycast.length > 0 && { anycast }),

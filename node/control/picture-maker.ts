@@ -115,14 +115,14 @@ export class PictureMaker {
   }
 
   #planOf(facts: RoundFacts, lasting: LastingPicture, members: Pick<ClusterPicture, 'self' | 'known'>): HostPlan {
-    const { wanted, inlet, isAwaiting, config } = facts
+    const { wanted, wgIngress, isAwaiting, config } = facts
     const routes = this.#routes(facts, lasting, members)
-    const madeOf = [lasting, wanted, inlet, isAwaiting, config, routes?.addresses.join(' ')]
+    const madeOf = [lasting, wanted, wgIngress, isAwaiting, config, routes?.addresses.join(' ')]
     if (this.#plan === undefined || !isMadeOf(this.#plan.madeOf, madeOf)) {
       const { served, anycast } = this.#options.left
       const known = new Set(lasting.addresses.map(({ address }) => address))
       const kept = isAwaiting ? served.filter((address) => !known.has(address)) : []
-      this.#plan = { madeOf, plan: hostPlan(lasting, wanted, config, inlet, kept, anycast, routes) }
+      this.#plan = { madeOf, plan: hostPlan(lasting, wanted, config, wgIngress, kept, anycast, routes) }
     }
     return this.#plan.plan
   }

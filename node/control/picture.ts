@@ -12,7 +12,7 @@
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { DatapathState } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
-import type { Inlet } from '../../datapath/host/wireguard.ts'
+import type { WgIngress } from '../../datapath/host/wireguard.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../datapath/snapshot.ts'
 import { healthOf, ipv6HealthOf, servedAddresses } from '../../gossip/served.ts'
@@ -72,7 +72,7 @@ export interface RoundFacts {
   /** Time until which peers may speculatively forward flow misses to this host, ms. */
   readonly guessesUntilMs: number
   /** The WireGuard ingress device and, in `wireguard`, the WireGuard device. Undefined if encryption is off. */
-  readonly inlet: Inlet | undefined
+  readonly wgIngress: WgIngress | undefined
   readonly wireguard: SnapshotWireguard | undefined
 }
 

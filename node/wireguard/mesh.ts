@@ -13,9 +13,9 @@ import {
   WIREGUARD_BYTES,
   type WireguardKind,
   type WireguardPeer,
-  isInletBroken,
-  openInlet,
-  type Inlet,
+  isWgIngressBroken,
+  openWgIngress,
+  type WgIngress,
 } from '../../datapath/host/wireguard.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { parseMac } from '../../datapath/packet/bytes.ts'
@@ -43,7 +43,7 @@ const ACQUAINTANCE_MS = 30_000
 /** Time allowed for a new public key to reach all members. */
 const NEWS_MS = 500
 /** Name suffix of the WireGuard ingress device. */
-const INLET = '-in'
+const WG_INGRESS = '-in'
 
 export interface MeshSetup {
   config: Pick<Config, 'encryption' | 'stateDirectory' | 'wireguard'>
@@ -98,7 +98,7 @@ export class WireguardMesh {
   readonly #origins = new KeyOrigins()
   #key: WireguardKey
   #kind: WireguardKind | undefined
-  #inlet: Inlet | undefined
+  #wgIngress: WgIngress | undefined
   #snapshot: SnapshotWireguard | undefined
   #mtu = 0
   /** The peers configured on the device: endpoint and allowed IP by public key. */
@@ -121,7 +121,7 @@ export class WireguardMesh {
 
   constructor(options: MeshOptions) {
     const { device } = options.config.wireguard
-    this.devices = [device, `${device}${INLET}`]
+    this.devices = [device, `${device}${WG_INGRESS}`]
     this.#options = options
     this.#key = options.key
     this.#startedMs = options.now()
@@ -142,8 +142,8 @@ export class WireguardMesh {
   }
 
   /** The WireGuard ingress device, or undefined while it does not exist. */
-  get inlet(): Inlet | undefined {
-    return this.#inlet
+  get wgIngress(): WgIngress | undefined {
+    return this.#wgIngress
   }
 
   /** Mesh state for the datapath. Returns the same object until something changes. */
@@ -154,24 +154,24 @@ export class WireguardMesh {
   /**
    * Creates the devices, or adopts those left by the previous daemon.
    * @param mtu as in MeshSurroundings
-   * @throws DatapathError see openWireguard and openInlet
+   * @throws DatapathError see openWireguard and openWgIngress
    */
   async open(mtu: number): Promise<void> {
     const { commands, config, now } = this.#options
-    const [device, inletName] = this.devices as [string, string]
+    const [device, wgIngressName] = this.devices as [string, string]
     this.#mtu = mtu
     const size = mtu - WIREGUARD_BYTES
     const { privateKey, publicKey } = this.#key
     const settings = { privateKey, publicKey, port: config.wireguard.port, mtu: size }
     const { kind, ifindex, peers } = await openWireguard(commands, device, settings)
-    const inlet = await openInlet(commands, inletName, { name: device, ifindex }, size)
+    const wgIngress = await openWgIngress(commands, wgIngressName, { name: device, ifindex }, size)
     this.#has = new Map([...peers].map(([key, peer]) => [key, `${peer.endpoint} ${peer.allowedIps}`]))
     this.#followed = ''
     this.#needsReopen = false
     this.#kind = kind
-    this.#inlet = inlet
+    this.#wgIngress = wgIngress
     this.#openedMs = now()
-    this.#snapshot = { ifindex, mtu: size, inlet: { ifindex: inlet.ifindex, mac: parseMac(inlet.mac) } }
+    this.#snapshot = { ifindex, mtu: size, wgIngress: { ifindex: wgIngress.ifindex, mac: parseMac(wgIngress.mac) } }
   }
 
   #peersOf(members: readonly Member[]): ReadonlyMap<string, MemberPeer> {
@@ -186,13 +186,15 @@ export class WireguardMesh {
   /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
   see(interfaces: KernelLink[]): KernelLink[] {
     const snapshot = this.#snapshot
-    const inlet = this.#inlet
-    if (snapshot === undefined || inlet === undefined || snapshot.ifindex === 0) return interfaces
+    const wgIngress = this.#wgIngress
+    if (snapshot === undefined || wgIngress === undefined || snapshot.ifindex === 0) return interfaces
     const isThere = interfaces.some(({ ifindex, up }) => ifindex === snapshot.ifindex && up)
-    const isInletThere = interfaces.some(({ ifindex, mac }) => ifindex === inlet.ifindex && mac === inlet.mac)
-    if (isThere && isInletThere) return interfaces
+    const isWgIngressThere = interfaces.some(
+      ({ ifindex, mac }) => ifindex === wgIngress.ifindex && mac === wgIngress.mac,
+    )
+    if (isThere && isWgIngressThere) return interfaces
     // If an operation is in progress, only mark the devices for reopening on the next tick.
-    if (this.#doing === undefined) this.#lost(isThere ? inlet.name : this.devices[0]!)
+    if (this.#doing === undefined) this.#lost(isThere ? wgIngress.name : this.devices[0]!)
     else this.#needsReopen = true
     return interfaces
   }
@@ -277,7 +279,7 @@ export class WireguardMesh {
     this.#retryLater()
     this.#snapshot = { ...this.#snapshot!, ifindex: 0 }
     // Remove the ingress device from the host plan, which cannot be applied with a missing interface.
-    if (name === this.devices[1]) this.#inlet = undefined
+    if (name === this.devices[1]) this.#wgIngress = undefined
     this.#has.clear()
     const isEnded = name === this.devices[0] && this.#kind === 'wireguard-go'
     const why = `${name} is missing or down${isEnded ? ': wireguard-go may have exited' : ''}`
@@ -331,7 +333,7 @@ export class WireguardMesh {
     const { commands, log, warnings } = this.#options
     const peers = this.#peersOf(members)
     const [device] = this.devices as [string]
-    this.#needsReopen ||= isInletBroken(this.#inlet!, this.#snapshot!.ifindex)
+    this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
     const missing = this.#handshakes.look(seen)
     const silent = [...peers.values()].filter(

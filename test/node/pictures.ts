@@ -109,7 +109,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     ejections: chosen.ejections ?? NO_EJECTIONS,
     isAwaiting: false,
     guessesUntilMs: 0,
-    inlet: undefined,
+    wgIngress: undefined,
     wireguard: chosen.wireguard,
   }
 }

@@ -160,7 +160,7 @@ describe('without a daemon', () => {
 describe('on the WireGuard device', () => {
   const load = () =>
     loadObject({
-      path: 'inlet.bpf.o',
+      path: 'wg-ingress.bpf.o',
       programs: ['dpr_inlet'],
       maps: [],
       constants: Uint8Array.of(1, 0, 0, 0, 2, 0, 0, 0, 0, 1, 0, 0),

@@ -179,11 +179,11 @@ export function tunnelRules(Kind: typeof Harness): void {
   describe('tunnel packets of a peer that enables encryption', () => {
     const inner = tcpPacket()
     /** Makes a host whose peers all encrypt from now on. @param inlet index of the interface on which WireGuard delivers */
-    function encrypting(inlet: number): Harness {
+    function encrypting(wgIngress: number): Harness {
       const h = new Kind({ localLimit: 0, ring: Uint16Array.from([C]) })
       h.change({
         members: h.snapshot.members.map((one) => one && { ...one, encrypted: true as const }),
-        wireguard: { ifindex: 5, mtu: 1_420, inlet: { ifindex: inlet, mac: parseMac('02:00:00:00:00:77') } },
+        wireguard: { ifindex: 5, mtu: 1_420, wgIngress: { ifindex: wgIngress, mac: parseMac('02:00:00:00:00:77') } },
       })
       return h
     }

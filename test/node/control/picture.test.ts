@@ -503,11 +503,11 @@ describe('host plan', () => {
     const cluster = new Cluster()
     const encryption = { scope: 'all', publicKey: 'x', port: 51_820 } as const
     cluster.replace(1, { record: { ...cluster.members[1]!.record, homes: ['10.1.0.102'], encryption } })
-    const inlet = { name: 'dprwg0-in', ifindex: 9, mac: '02:00:00:00:00:99' }
+    const wgIngress = { name: 'dprwg0-in', ifindex: 9, mac: '02:00:00:00:00:99' }
     const config = { ...planned('auto'), encryption: 'cross-segment' as const }
-    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, inlet)
+    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, wgIngress)
     expect(plan.clamps).toEqual([{ address: '10.1.0.102', mss: 1_360 }])
-    expect(plan.interfaces[1]).toEqual({ ...inlet, address: '10.1.0.1', isInlet: true })
+    expect(plan.interfaces[1]).toEqual({ ...wgIngress, address: '10.1.0.1', isWgIngress: true })
     const apart = cluster.snapshot({ encryption: 'cross-segment' })
     expect(apart.members[1]).toMatchObject({ ifindex: 0, mode: 'ipip' })
   })

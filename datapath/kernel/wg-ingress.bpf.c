@@ -8,7 +8,7 @@
 const volatile struct {
 	__u32 ifindex;
 	__u8 mac[ETH_ALEN];
-} inlet;
+} wg_ingress;
 
 /* Number of packets dropped because the kernel could not allocate space for the Ethernet header. */
 __u64 lost;
@@ -26,19 +26,19 @@ int dpr_inlet(struct __sk_buff *skb)
 		return TC_ACT_SHOT;
 	/*
 	 * Use a placeholder, locally administered source MAC. A nonzero initializer would be placed in .rodata next to
-	 * `inlet`.
+	 * `wgIngress`.
 	 */
 	ethernet.h_source[0] = 0x02;
 	ethernet.h_proto = bpf_htons(ETH_P_IP);
 #pragma unroll
 	for (int i = 0; i < ETH_ALEN; i++)
-		ethernet.h_dest[i] = inlet.mac[i];
+		ethernet.h_dest[i] = wg_ingress.mac[i];
 	if (bpf_skb_change_head(skb, sizeof(ethernet), 0) != 0 ||
 	    bpf_skb_store_bytes(skb, 0, &ethernet, sizeof(ethernet), 0) != 0) {
 		__sync_fetch_and_add(&lost, 1);
 		return TC_ACT_SHOT;
 	}
-	return bpf_redirect(inlet.ifindex, BPF_F_INGRESS);
+	return bpf_redirect(wg_ingress.ifindex, BPF_F_INGRESS);
 }
 
 /* Runs last and drops everything. Otherwise the stack would send an ICMP error that quotes the packet in cleartext. */

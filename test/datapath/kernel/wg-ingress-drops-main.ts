@@ -3,7 +3,7 @@
  * with `lo` in place of the WireGuard device.
  */
 import { execFileSync } from 'node:child_process'
-import { INLET_PRIORITY, InletDrops } from '../../../datapath/kernel/inlet-drops.ts'
+import { WG_INGRESS_PRIORITY, WgIngressDrops } from '../../../datapath/kernel/wg-ingress-drops.ts'
 import { loadObject } from '../../../datapath/kernel/libbpf.ts'
 import { putFilter } from '../../../datapath/kernel/tc-filter.ts'
 import { runRepeatedly } from '../../../lab/harness/bpf-calls.ts'
@@ -17,10 +17,14 @@ const BEFORE = [0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 9, 0x08, 0x00]
 execFileSync('ip', ['link', 'set', 'lo', 'up'])
 execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
 const constants = new Uint8Array(12)
-const { programs } = loadObject({ path: 'inlet.bpf.o', programs: ['dpr_inlet'], maps: [], constants })
-const { errno, reason } = putFilter({ ifindex: LOOPBACK, priority: INLET_PRIORITY }, programs.dpr_inlet, 'dpr-inlet')
+const { programs } = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet'], maps: [], constants })
+const { errno, reason } = putFilter(
+  { ifindex: LOOPBACK, priority: WG_INGRESS_PRIORITY },
+  programs.dpr_inlet,
+  'dpr-inlet',
+)
 if (errno !== 0) throw new Error(reason)
-const drops = new InletDrops()
+const drops = new WgIngressDrops()
 drops.follow(LOOPBACK)
 const before = drops.grown()
 const tunnelled = Buffer.from([...BEFORE, ...ipipPacket({}, tcpPacket())])

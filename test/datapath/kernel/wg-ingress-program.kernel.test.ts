@@ -15,7 +15,8 @@ const BEFORE = [0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 9, 0x08, 0x00]
 const LOOPBACK = 1
 
 const constants = Uint8Array.of(LOOPBACK, 0, 0, 0, ...MAC, 0, 0)
-const load = () => loadObject({ path: 'inlet.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
+const load = () =>
+  loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
 let object: ReturnType<typeof load>
 beforeAll(() => {
   object = load()
@@ -45,7 +46,7 @@ describe('is dropped', () => {
 })
 
 it('a tunnel packet is dropped and counted if adding the Ethernet header fails', () => {
-  const main = new URL('inlet-drops-main.ts', import.meta.url).pathname
+  const main = new URL('wg-ingress-drops-main.ts', import.meta.url).pathname
   const said = execFileSync('unshare', ['--net', process.execPath, main], { encoding: 'utf8' })
   expect(JSON.parse(said)).toEqual({ before: 0, verdict: DROPPED, isCounted: true, again: 0 })
 })

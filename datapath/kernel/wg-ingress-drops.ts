@@ -1,5 +1,5 @@
 /**
- * Counts packets that inlet.bpf.c drops because it cannot add an Ethernet header for the WireGuard ingress device. The
+ * Counts packets that wg-ingress.bpf.c drops because it cannot add an Ethernet header for the WireGuard ingress device. The
  * program outlives the daemon, so it is located by its tc filter position. If its maps are inaccessible, the count
  * stays 0.
  */
@@ -9,12 +9,12 @@ import { mapsOf } from './program-info.ts'
 import { filterProgram } from './tc-filter.ts'
 
 /** tc priority of the program on the WireGuard device. wireguard.ts attaches the program. */
-export const INLET_PRIORITY = 1
+export const WG_INGRESS_PRIORITY = 1
 const COUNT_BYTES = 8
 /** Name of the counter map. libbpf prefixes `.bss` with the object name. */
 const MAP_NAME = 'inlet.bss'
 
-export class InletDrops {
+export class WgIngressDrops {
   readonly #map = new HashMap(-1)
   readonly #count = new Entries(1, 4, COUNT_BYTES)
   #fd = -1
@@ -23,7 +23,7 @@ export class InletDrops {
 
   /** Locates the program and its counter map. `ifindex` is the WireGuard device, or 0 if there is none. */
   follow(ifindex: number): void {
-    const program = ifindex === 0 ? undefined : filterProgram({ ifindex, priority: INLET_PRIORITY })
+    const program = ifindex === 0 ? undefined : filterProgram({ ifindex, priority: WG_INGRESS_PRIORITY })
     if (program === this.#program) return
     this.close()
     this.#program = program
