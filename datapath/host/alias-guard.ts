@@ -7,7 +7,7 @@
  * once whether they exist.
  */
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
-import { INNER_RANGE, INNER_RANGE_IPV6, isInnerAddress } from '../packet/inner-address.ts'
+import { ALIAS_RANGE, ALIAS_RANGE_IPV6, isAliasAddress } from '../packet/alias-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 
@@ -27,8 +27,8 @@ export async function addAliasGuard(context: HostContext, interfaces: readonly I
   const names = aliases.length === 0 ? [] : interfaces.filter((link) => !hasEgressHook(link)).map(({ name }) => name)
   if (names.length === 0) return
   exists.set(context, true)
-  const ipv6 = aliases.some(isIpv6Text) ? tableText('ip6', INNER_RANGE_IPV6, names) : ''
-  await context.tables.write(TABLE, tableText('ip', INNER_RANGE, names) + ipv6)
+  const ipv6 = aliases.some(isIpv6Text) ? tableText('ip6', ALIAS_RANGE_IPV6, names) : ''
+  await context.tables.write(TABLE, tableText('ip', ALIAS_RANGE, names) + ipv6)
 }
 
 /**
@@ -44,7 +44,7 @@ export async function removeAliasGuard(context: HostContext): Promise<void> {
 }
 
 async function aliasesOf(context: HostContext): Promise<string[]> {
-  return (await context.journal()).entries.steered.filter(isInnerAddress)
+  return (await context.journal()).entries.steered.filter(isAliasAddress)
 }
 
 function tableText(family: 'ip' | 'ip6', range: string, interfaces: readonly string[]): string {

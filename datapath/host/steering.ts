@@ -35,7 +35,7 @@ import {
 } from '../linux/tc.ts'
 import { removeReplies } from '../kernel/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
-import { isInnerAddress } from '../packet/inner-address.ts'
+import { isAliasAddress } from '../packet/alias-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import { addAliasGuard, removeAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
@@ -100,7 +100,7 @@ export async function addFilters(
     return here === 'bypass' || classifier?.name !== PROGRAMS_NAME
   })
   // Outgoing packets from an alias address are steered too, because they may only leave through a tunnel.
-  const inner = plan.publishedAddresses.filter(isInnerAddress)
+  const inner = plan.publishedAddresses.filter(isAliasAddress)
   const leaving = await leavingChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),

@@ -148,8 +148,8 @@ export class ConfigWriter {
       members[index] !== undefined && members[index].generation !== before.get(index)?.generation
     for (const { address, flags: all, successor: last, oursSince } of addresses) {
       // This node's own addresses always come from the current configuration.
-      const flags = all & ~(at.ADDRESS_OWN | at.ADDRESS_HAS_INNER)
-      const successor = (all & at.ADDRESS_INNER) !== 0 && isOther(last) ? at.HERE : last
+      const flags = all & ~(at.ADDRESS_OWN | at.ADDRESS_HAS_ALIAS)
+      const successor = (all & at.ADDRESS_ALIAS) !== 0 && isOther(last) ? at.HERE : last
       const slot = flags === 0 ? -1 : this.#address(base, address, 0)
       if (slot < 0) continue
       const known = view.getUint16(slot + at.ADDRESS.flags, true)
@@ -173,7 +173,7 @@ export class ConfigWriter {
       if (slot < 0) continue
       view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)
       view.setUint32(slot + at.ADDRESS.ours_since, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
-      this.#inner(base, slot, published)
+      this.#alias(base, slot, published)
     }
     for (const address of ownAddresses) this.#address(base, address, at.ADDRESS_OWN)
     for (const address of routing.memberAddresses(nowMs)) {
@@ -188,11 +188,11 @@ export class ConfigWriter {
   }
 
   /** Marks an alias address. If it belongs to this node, also links the alias and node IP entries to each other. */
-  #inner(base: number, slot: number, { address, own, home }: SnapshotAddress): void {
+  #alias(base: number, slot: number, { address, own, home }: SnapshotAddress): void {
     if (own === undefined && home === undefined) return
     const { view } = this.#shared
-    const ownSlot = own === undefined ? -1 : this.#address(base, own.address, at.ADDRESS_HAS_INNER)
-    view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | at.ADDRESS_INNER, true)
+    const ownSlot = own === undefined ? -1 : this.#address(base, own.address, at.ADDRESS_HAS_ALIAS)
+    view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | at.ADDRESS_ALIAS, true)
     view.setUint16(slot + at.ADDRESS.successor, home ?? at.HERE, true)
     if (own === undefined || ownSlot < 0) return
     view.setUint32(slot + at.ADDRESS.counterpart, own.ipv6 === undefined ? own.address : u32(own.ipv6, 0))

@@ -42,7 +42,7 @@
 /* Delivers a packet to the local stack. `flags` are the ADDRESS_* flags of its destination. */
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
 {
-	enum target target = flags & ADDRESS_INNER ? TARGET_ALIAS : flags & ADDRESS_HAS_INNER ? TARGET_OWN : TARGET_VIP;
+	enum target target = flags & ADDRESS_ALIAS ? TARGET_ALIAS : flags & ADDRESS_HAS_ALIAS ? TARGET_OWN : TARGET_VIP;
 	struct meter *m;
 
 	if (!is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
@@ -163,7 +163,7 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 	if (is_ipv6) {
 		if (data + TUNNELLED_BYTES_IPV6 > (void *)(long)skb->data_end)
 			return to_worker(lane, PASS_TUNNEL);
-		source = find_inner_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
+		source = find_alias_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source)
 			return give_back_ipv6(skb, config, lane, source, data + ETH_HLEN, available);
 		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, &packet);
@@ -171,7 +171,7 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 		if (data + TUNNELLED_BYTES > (void *)(long)skb->data_end)
 			return to_worker(lane, PASS_TUNNEL);
 		source = find_address(config, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
-		if (source && (source->flags & ADDRESS_INNER))
+		if (source && (source->flags & ADDRESS_ALIAS))
 			return give_back(skb, config, lane, source, data + ETH_HLEN, available);
 		published = source ? NULL : read_tunnelled(config, data + ETH_HLEN, available, &packet);
 	}
@@ -192,17 +192,17 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 	return enter(skb, &packet, published->flags, CAME_TUNNELLED, lane);
 }
 
-inline_always int is_inner(const struct config *config, __be32 address)
+inline_always int is_alias_address(const struct config *config, __be32 address)
 {
 	const struct address *found = is_reserved(address) ? find_address(config, address) : NULL;
 
-	return found && (found->flags & ADDRESS_INNER);
+	return found && (found->flags & ADDRESS_ALIAS);
 }
 
 /* True if the address belongs to a cluster node. If redirected to itself, a node would see its own source address. */
 inline_always int is_of_host(const struct config *config, __be32 address)
 {
-	return find_address(config, address) || is_inner(config, address | bpf_htonl(RESERVED));
+	return find_address(config, address) || is_alias_address(config, address | bpf_htonl(RESERVED));
 }
 
 /* True if the packet may need backend selection: a SYN, any UDP packet, or any packet of a stateless service. */
@@ -245,16 +245,16 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 		int is_ipv6 = bytes->ip.protocol == IPPROTO_IPV6;
 		if ((published->flags & ADDRESS_OWN) && (bytes->ip.protocol == IPPROTO_IPIP || is_ipv6))
 			return strip(skb, config, lane, is_ipv6);
-		if (!(published->flags & ADDRESS_HAS_INNER))
+		if (!(published->flags & ADDRESS_HAS_ALIAS))
 			return TC_ACT_UNSPEC;
 	}
-	if ((published->flags & ADDRESS_INNER) || is_inner(config, bytes->ip.saddr)) {
+	if ((published->flags & ADDRESS_ALIAS) || is_alias_address(config, bytes->ip.saddr)) {
 		count(lane, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet(bytes, skb->len - ETH_HLEN, &packet);
 	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
-	if (published->flags & ADDRESS_HAS_INNER) {
+	if (published->flags & ADDRESS_HAS_ALIAS) {
 		/* Traffic to other ports of the node IP is not load balanced. */
 		if (reason != 0 || table_of(config, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
@@ -269,7 +269,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER) {
 		const struct member *member = &config->members[packet.destination & (MEMBERS - 1)];
-		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_INNER))
+		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_ALIAS))
 			return send_mac(data, bytes, member, lane);
 		return send_ipip(skb, bytes, packet.key.published, config, member, lane);
 	}
@@ -289,7 +289,7 @@ inline_always const struct member *alias_owner(const struct config *config, stru
 {
 	const struct member *home;
 
-	if (!inner || !(inner->flags & ADDRESS_INNER) || inner->successor == HERE)
+	if (!inner || !(inner->flags & ADDRESS_ALIAS) || inner->successor == HERE)
 		return NULL;
 	home = &config->members[inner->successor & (MEMBERS - 1)];
 	if (home->mode == MODE_IPIP)
@@ -434,22 +434,22 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	bytes = data + ETH_HLEN;
 	packet.key.published = ipv6_number(&bytes->ip.daddr);
 	published = find_address(config, packet.key.published);
-	if (!published || !(published->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_INNER)))
+	if (!published || !(published->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_ALIAS)))
 		return TC_ACT_UNSPEC;
-	if ((published->flags & ADDRESS_INNER) || find_inner_ipv6(config, &bytes->ip.saddr)) {
+	if ((published->flags & ADDRESS_ALIAS) || find_alias_ipv6(config, &bytes->ip.saddr)) {
 		count(lane, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet_ipv6(bytes, skb->len - ETH_HLEN, &packet);
 	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
-	if (published->flags & ADDRESS_HAS_INNER) {
+	if (published->flags & ADDRESS_HAS_ALIAS) {
 		struct in6_addr inner = bytes->ip.saddr;
 		if (reason != 0 || table_of(config, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
 		inner.in6_u.u6_addr32[0] = reserved_word(inner.in6_u.u6_addr32[0]);
 		if (is_placed(config, &packet)) {
-			if (find_inner_ipv6(config, &inner))
+			if (find_alias_ipv6(config, &inner))
 				packet.from_member = 1;
 			else if (find_address(config, packet.key.client))
 				/*
@@ -465,7 +465,7 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	if (verdict == TO_STACK)
 		return enter(skb, &packet, published->flags, 0, lane);
 	if (verdict == TO_MEMBER)
-		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_INNER, config,
+		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_ALIAS, config,
 				 &config->members[packet.destination & (MEMBERS - 1)], lane);
 	return TC_ACT_UNSPEC;
 }
@@ -495,8 +495,8 @@ int dpr_xdp(struct xdp_md *context)
 		return XDP_PASS;
 	bytes = data + ETH_HLEN;
 	published = find_address(config, bytes->ip.daddr);
-	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_INNER)) != ADDRESS_PUBLISHED ||
-	    is_inner(config, bytes->ip.saddr))
+	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) != ADDRESS_PUBLISHED ||
+	    is_alias_address(config, bytes->ip.saddr))
 		return XDP_PASS;
 	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
 	if (!is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC))

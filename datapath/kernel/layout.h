@@ -206,8 +206,8 @@ struct member {
 #define ADDRESS_CLEAR 8 /* the peer may send tunnel packets without WireGuard */
 #define ADDRESS_ANYCAST 16 /* routers spread the VIP over several nodes (ECMP) */
 #define ADDRESS_LEFT 32 /* the VIP's traffic goes to another node; report its remaining flows every second */
-#define ADDRESS_INNER 64 /* an alias address, valid only inside tunnels */
-#define ADDRESS_HAS_INNER 128 /* this node's client-facing IP, which has an alias address */
+#define ADDRESS_ALIAS 64 /* an alias address, valid only inside tunnels */
+#define ADDRESS_HAS_ALIAS 128 /* this node's client-facing IP, which has an alias address */
 #define ADDRESS_TAKEN_OVER 256 /* the VIP has just failed over, and its flow sync is in progress */
 
 struct address {

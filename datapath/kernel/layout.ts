@@ -41,8 +41,8 @@ export const ADDRESS_MEMBER = 4
 export const ADDRESS_CLEAR = 8
 export const ADDRESS_ANYCAST = 16
 export const ADDRESS_LEFT = 32
-export const ADDRESS_INNER = 64
-export const ADDRESS_HAS_INNER = 128
+export const ADDRESS_ALIAS = 64
+export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
 
 /** Values of `enum news`, in order. */

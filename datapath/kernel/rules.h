@@ -69,7 +69,7 @@ inline_always int is_refusing(const struct config *config, const struct table *t
 /* Node-IP mode: true if replies are relayed through this node. */
 inline_always int is_relayed(const struct address *published)
 {
-	return published->flags & ADDRESS_HAS_INNER;
+	return published->flags & ADDRESS_HAS_ALIAS;
 }
 
 /* True if redirected flows get no entries. In node-IP mode they always do, because only an entry authorizes a reply. */
@@ -436,7 +436,7 @@ inline_always int decide_known(const struct config *config, struct lane *lane, c
 	 * move.
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_OPENING) && !packet->from_member &&
-	    !(published->flags & ADDRESS_HAS_INNER) && (__s32)(flow->seen - published->ours_since) < 0)
+	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
 		return pass(lane, PASS_STALE);
 	if (is_stray(published, packet, flow))
 		return pass(lane, PASS_STALE);

@@ -36,7 +36,7 @@
  * redirects to DPR's device or to `*` (tc's name for a deleted device). The clsact qdisc is shared with other programs
  * and is never removed while it has filters.
  */
-import { INNER_RANGE, INNER_RANGE_IPV6 } from '../packet/inner-address.ts'
+import { ALIAS_RANGE, ALIAS_RANGE_IPV6 } from '../packet/alias-address.ts'
 import { formatIpv6, isIpv6Text } from '../packet/ip-text.ts'
 
 const ADDRESS_PREFERENCE = 48_101
@@ -50,8 +50,8 @@ const IPV6_PORTS_PREFERENCE = 48_112
 /** Priorities that DPR uses only while there are IPv6 VIPs. */
 export const IPV6_PREFERENCES: readonly number[] = [NEIGHBOUR_PREFERENCE, IPV6_PREFERENCE, IPV6_PORTS_PREFERENCE]
 const LEAVING = {
-  ip: { preference: 48_104, source: `ip src ${INNER_RANGE}` },
-  ipv6: { preference: 48_114, source: `ip6 src ${INNER_RANGE_IPV6}` },
+  ip: { preference: 48_104, source: `ip src ${ALIAS_RANGE}` },
+  ipv6: { preference: 48_114, source: `ip6 src ${ALIAS_RANGE_IPV6}` },
 } as const
 /** Address family of an alias address egress filter. */
 export type LeavingFamily = keyof typeof LEAVING

@@ -224,7 +224,7 @@ export class DestinationChoice {
    */
   byLink(member: number, why: number): number {
     const packet = this.#packet
-    if (this.#routing.isInner(packet.destination)) return this.byTunnel(member, why)
+    if (this.#routing.isAlias(packet.destination)) return this.byTunnel(member, why)
     packet.why = why
     packet.member = member
     return packet.ttl > 1 ? VERDICT_MAC : packet.drop(DROP['ip-ttl'], why)
@@ -249,7 +249,7 @@ export class DestinationChoice {
       // Forwarding decrements the TTL (RFC 2003, 3.1), so that packets cannot loop forever.
       if (packet.ttl <= 1) return packet.drop(DROP['ip-ttl'], why)
       // Alias addresses may appear only inside tunnels.
-      if (this.#routing.hasInner && this.#routing.isInner(packet.destination)) return VERDICT_IPIP
+      if (this.#routing.hasInner && this.#routing.isAlias(packet.destination)) return VERDICT_IPIP
       return mode === MODE_MAC ? VERDICT_MAC : mode === MODE_IPIP ? VERDICT_IPIP : VERDICT_NAT
     }
     return mode === MODE_SELF ? VERDICT_LOCAL : packet.drop(DROP['destination-gone'], why)

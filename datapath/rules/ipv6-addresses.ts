@@ -36,7 +36,7 @@ export class Ipv6Addresses {
   }
 
   /** Returns the number of the address at offset `at` if it is an alias address, otherwise 0. */
-  innerAt(bytes: Uint8Array, at: number): number {
+  aliasAt(bytes: Uint8Array, at: number): number {
     if (this.#inner.size === 0) return 0
     const number = this.publishedAt(bytes, at)
     return this.#inner.has(number) ? number : 0

@@ -64,14 +64,14 @@ export class OwnAddresses {
       return own === undefined ? UNDECIDED : this.#reply(own, bytes, nowMs)
     }
     const own = routing.ownAt(packet.destination)
-    if (routing.isInner(packet.source)) {
+    if (routing.isAlias(packet.source)) {
       // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.orphansOf(packet.destination) === undefined
       return isLeaving
         ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source))
         : packet.drop(DROP['inner-outside'])
     }
-    if (routing.isInner(packet.destination)) return packet.drop(DROP['inner-outside'])
+    if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
     if (own !== undefined && mayBeOfFlow(packet.protocol)) {
       packet.own = own
       packet.destination = own.address

@@ -186,7 +186,7 @@ export class Packet extends IpView {
     if (reason !== 0 || !this.isIpv6) return reason
     const addresses = this.#addresses
     const source = offset + IPV6_SOURCE
-    const inner = addresses.innerAt(bytes, source)
+    const inner = addresses.aliasAt(bytes, source)
     if (inner !== 0) {
       this.source = inner
       this.destination = ipv6Number(bytes, offset + IPV6_DESTINATION)

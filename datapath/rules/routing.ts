@@ -4,7 +4,7 @@
  */
 import { MEMBERS_MAX } from '../counters.ts'
 import { put16, put32 } from '../packet/bytes.ts'
-import { OwnAddressesOf } from '../packet/inner-address.ts'
+import { OwnAddressesOf } from '../packet/alias-address.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable } from '../snapshot.ts'
@@ -106,7 +106,7 @@ export class Routing {
   haveClientsMoved = false
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
-  #ownByInner: ReadonlyMap<number, OwnInnerAddress> = new Map()
+  #ownByAlias: ReadonlyMap<number, OwnInnerAddress> = new Map()
   #ownByOwn: ReadonlyMap<number, OwnInnerAddress> = new Map()
   /** Maps each peer's alias address to the peer's index. */
   #aliasOwners: ReadonlyMap<number, number> = new Map()
@@ -230,7 +230,7 @@ export class Routing {
       snapshot.addresses.filter(({ role }) => role === 'announcer').map(({ address }) => address),
     )
     const own = snapshot.addresses.filter(isOwnAddress)
-    this.#ownByInner = new Map(own.map((one) => [one.address, one]))
+    this.#ownByAlias = new Map(own.map((one) => [one.address, one]))
     this.#ownByOwn = new Map(own.map((one) => [one.own.address, one]))
     this.#aliasOwners = new Map(
       snapshot.addresses.flatMap(({ address, home }) => (home === undefined ? [] : [[address, home]])),
@@ -344,12 +344,12 @@ export class Routing {
 
   /** Looks up one of this node's address pairs by alias address. */
   ownOf(inner: number): OwnInnerAddress | undefined {
-    return this.#ownByInner.get(inner)
+    return this.#ownByAlias.get(inner)
   }
 
   /** Node-IP mode: true if replies from this service address are relayed through this node. */
   isRelayed(published: number): boolean {
-    return this.hasInner && this.#ownByInner.has(published)
+    return this.hasInner && this.#ownByAlias.has(published)
   }
 
   /**
@@ -374,8 +374,8 @@ export class Routing {
     return this.#ownOfOthers.has(address)
   }
 
-  isInner(address: number): boolean {
-    return this.#ownByInner.has(address) || this.#aliasOwners.has(address)
+  isAlias(address: number): boolean {
+    return this.#ownByAlias.has(address) || this.#aliasOwners.has(address)
   }
 
   /** True if the MAC belongs to a peer, or to a peer that left less than a minute ago and may still be forwarding. */

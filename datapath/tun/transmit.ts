@@ -492,7 +492,7 @@ class RawPieces {
     if (this.#icmpTokens < 1) return
     this.#icmpTokens--
     this.#values[COUNTER.icmpSent]!++
-    if (!packet.isReply && this.#core.routing.isInner(packet.source)) {
+    if (!packet.isReply && this.#core.routing.isAlias(packet.source)) {
       this.#tooBigForOwnReply(slot, mtu)
       return
     }

@@ -5,7 +5,7 @@
  * (address, node id), so nodes with the same membership view agree without coordination (Thaler and Ravishankar 1998).
  * vip-owners.ts derives the VIP owner from the winning claim, and is the only source for it.
  */
-import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
+import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Anycast, Attachment, Member, OwnAddress } from '../../gossip/types.ts'
 import { isIn, parseIp, type Ip, type IpBlock } from '../config/ip.ts'
@@ -326,7 +326,7 @@ function ownOf(address: string, [home]: readonly Member[]): Pick<PublishedAddres
  * IPv4 must be its gossip address.
  */
 function ownRefusal({ address, inner }: OwnAddress, { record }: Member): string | undefined {
-  if (innerAddressOf(address) !== inner) return `whose alias address is not ${inner}`
+  if (aliasAddressOf(address) !== inner) return `whose alias address is not ${inner}`
   if (isIpv6Text(address) || address === record.gossipAddress) return undefined
   return `as its node IP, but peers reach it at ${record.gossipAddress}`
 }

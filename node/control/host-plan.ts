@@ -2,7 +2,7 @@
 import type { MssClamp } from '../../datapath/host/nft.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
-import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, PUBLISHED_MAX, type PublishedAddress } from '../addresses/claims.ts'
@@ -77,7 +77,7 @@ export function hostPlan(
   // redirect only to nodes that accept their alias address.
   const ownAliases = arrivingOwn(config).map(({ inner }) => inner)
   const publishedAddresses = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
-    ? answerable.filter((address) => !isInnerAddress(address) || ownAliases.includes(address))
+    ? answerable.filter((address) => !isAliasAddress(address) || ownAliases.includes(address))
     : answerable
   const spread = new Set([
     ...view.addresses.flatMap(({ address, isAnycast }) => (isAnycast === true ? address : [])),
@@ -135,7 +135,7 @@ function clamps(
     // The preferred owners and segments of the addresses left by the previous daemon are not known yet.
     ...kept.map((address) => {
       const arriving = Math.min(smallest, ...mtus.values())
-      const isInner = isInnerAddress(address)
+      const isInner = isAliasAddress(address)
       return { address, size: isInner ? innerSize(arriving) : arriving - addedBytes, isBothWays: isInner }
     }),
   ]

@@ -9,7 +9,7 @@
  * A node that is starting or leaving advertises itself as draining, so that peers redirect no flows to it. A starting
  * node also advertises a restart lease, which delays failover of its VIPs, because most starts are restarts.
  */
-import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
+import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Attachment, Claim, Member, Membership, NameTask, OwnAddress, OwnRecord } from '../../gossip/types.ts'
@@ -138,7 +138,7 @@ export function publishedOwn({
 }: OwnKeys): OwnAddress[] {
   if (!publishNodeAddress) return []
   const told = [isStandIn(nodeAddress) ? [] : reachedAt, nodeAddressIpv6 ?? []].flat()
-  return told.map((address) => ({ address, inner: innerAddressOf(address) }))
+  return told.map((address) => ({ address, inner: aliasAddressOf(address) }))
 }
 
 /** Like `publishedOwn`, but returns the node IPs as seen in arriving packets, after any 1:1 NAT by the provider. */

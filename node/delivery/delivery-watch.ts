@@ -9,7 +9,7 @@ import { isTransparent, type Route, type Sample, TRANSPARENT, type Variant } fro
 import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { nftGeneration } from '../../datapath/linux/nft-generation.ts'
-import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
 import { pagesOf } from '../../datapath/rules/flow-query.ts'
@@ -96,7 +96,7 @@ export class DeliveryWatch {
     }
     // Translation is needed only for alias addresses. Once enabled it stays enabled, because connections may outlive
     // their alias address.
-    if (this.#own.length === 0 && !accepted.some(isInnerAddress)) return
+    if (this.#own.length === 0 && !accepted.some(isAliasAddress)) return
     const own = [isStandIn(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
     this.#own = own
@@ -109,7 +109,7 @@ export class DeliveryWatch {
    */
   async begin(datapath: Pick<Datapath, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
     const { delivery, log } = this.#options
-    const aliases = new Set(accepted.filter(isInnerAddress).map(ipNumber))
+    const aliases = new Set(accepted.filter(isAliasAddress).map(ipNumber))
     if (aliases.size > 0 && !delivery.translates(false) && !delivery.translates(true)) {
       for await (const page of pagesOf(datapath, {
         protocol: PROTOCOL_UDP,

@@ -5,7 +5,7 @@ import { isTransparent, type Route, type Sample, type Variant } from '../../data
 import { routeTo } from '../../datapath/linux/routes.ts'
 import { hasStrictReversePath } from '../../datapath/linux/reverse-path.ts'
 import { formatIpv4, u32 } from '../../datapath/packet/bytes.ts'
-import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { formatIpv6 } from '../../datapath/packet/ip-text.ts'
 import { chooseVariant, type VariantChoice } from './variant-choice.ts'
 
@@ -75,5 +75,5 @@ function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, 
 }
 
 function isAlias(address: Uint8Array): boolean {
-  return isInnerAddress(address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0)))
+  return isAliasAddress(address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0)))
 }

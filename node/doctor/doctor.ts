@@ -31,7 +31,7 @@ import {
   type Listings,
   judgeAddresses,
   judgeInnerRoutes,
-  readInnerRoutes,
+  readAliasRoutes,
   lookAtIpv6,
   readAddresses,
   judgeLoopback,
@@ -137,7 +137,7 @@ async function examineServices(
   }
   if (config.publishNodeAddress === true) {
     await check('own address', async () => [
-      ...judgeInnerRoutes(await readInnerRoutes(commands)),
+      ...judgeInnerRoutes(await readAliasRoutes(commands)),
       ...judgeReach(config),
     ])
   }

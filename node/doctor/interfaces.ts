@@ -12,7 +12,7 @@ import { ask } from '../firewall/read-firewall.ts'
 import { ok, orOk, problem, warning, type Judgement, type ExaminedHost } from './check.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { INNER_RANGE } from '../../datapath/packet/inner-address.ts'
+import { ALIAS_RANGE } from '../../datapath/packet/alias-address.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import { gatewaysOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
@@ -46,18 +46,18 @@ export interface ListedRoute {
 }
 
 /** Reads the routes into the alias address range, from all routing tables. */
-export async function readInnerRoutes(commands: Commands): Promise<readonly ListedRoute[]> {
-  const text = await commands.run('ip', ['-j', 'route', 'show', 'table', 'all', 'root', INNER_RANGE])
+export async function readAliasRoutes(commands: Commands): Promise<readonly ListedRoute[]> {
+  const text = await commands.run('ip', ['-j', 'route', 'show', 'table', 'all', 'root', ALIAS_RANGE])
   return text.trim() === '' ? [] : (JSON.parse(text) as ListedRoute[])
 }
 
 /** Checks that the alias address range is unused, except for the addresses that the daemon puts on `lo`. */
 export function judgeInnerRoutes(routes: readonly ListedRoute[]): readonly Judgement[] {
   const others = routes.filter(({ type, dev }) => type !== 'local' || dev !== 'lo')
-  if (others.length === 0) return [ok(`the alias address range ${INNER_RANGE} has no conflicting routes`)]
+  if (others.length === 0) return [ok(`the alias address range ${ALIAS_RANGE} has no conflicting routes`)]
   const names = others.map(({ dst, dev }) => (dev === undefined ? dst : `${dst} on ${dev}`))
   const found =
-    `this host has routes to ${someOf(names)}, inside ${INNER_RANGE}, ` + 'which node-IP mode needs for alias addresses'
+    `this host has routes to ${someOf(names)}, inside ${ALIAS_RANGE}, ` + 'which node-IP mode needs for alias addresses'
   return [problem(found, 'renumber that network, or remove publishNodeAddress on every node')]
 }
 

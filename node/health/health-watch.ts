@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OutsideView } from '../../datapath/tun/outside-view.ts'
 import type { CheckJson } from '../api/control-api.ts'
@@ -147,7 +147,7 @@ export class HealthWatch {
    */
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
     const served = this.#served(address)
-    const own = isInnerAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
+    const own = isAliasAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
     return own === undefined ? [served] : [own, served]
   }
 
@@ -172,7 +172,7 @@ export class HealthWatch {
       // If all checks are refused, the server is down, and per-address faults would add nothing.
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
       // On an alias address, prefer the listener fault, whose remedy explains how to accept redirected connections.
-      const isToldBetter = (health: Health): boolean => health === 'refused' && isInnerAddress(address)
+      const isToldBetter = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
       return isDead || ofIt.some((check) => this.#served(check.address) === address && !isToldBetter(check.health))
     }
     const accepted = this.#accepted.map(this.#served)

@@ -12,7 +12,7 @@
  *                                     └─ but real clients complete handshakes ─▶ served
  */
 import type { Listeners } from '../../datapath/linux/listeners.ts'
-import { isInnerAddress } from '../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
@@ -135,7 +135,7 @@ export class ListenerStates {
     return [...Map.groupBy(refused, ({ service }) => serviceName(service))].flatMap(([service, places]) =>
       places.length === accepted.length
         ? { service, ...NO_SERVER }
-        : places.map(({ address }) => ({ service, address, ...(isInnerAddress(address) ? AT_ALIAS : AT_ADDRESS) })),
+        : places.map(({ address }) => ({ service, address, ...(isAliasAddress(address) ? AT_ALIAS : AT_ADDRESS) })),
     )
   }
 

@@ -5,7 +5,7 @@
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
-import { innerAddressOf } from '../../datapath/packet/inner-address.ts'
+import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { EventJson } from '../../node/api/control-api.ts'
@@ -78,7 +78,7 @@ it('a server bound to the node IP serves redirected clients, with and without a 
 })
 
 it('a server on alias addresses only serves redirected clients, and its own clients are redirected', async () => {
-  await listenOn(() => lab.hosts.map(({ address }) => innerAddressOf(address)))
+  await listenOn(() => lab.hosts.map(({ address }) => aliasAddressOf(address)))
   await eventually(
     'a warning',
     () => warnings('h2'),

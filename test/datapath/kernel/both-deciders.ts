@@ -53,7 +53,7 @@ import { B, C, Harness, member, P1, P2, publishedAddress, SELF } from '../../../
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
 import { useFamily } from '../../../lab/harness/packets.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
-import { INNER, INNER_OF_C, innerOffset, OWN, RandomPackets, type RandomPacket } from './random-packets.ts'
+import { INNER, ALIAS_OF_C, innerOffset, OWN, RandomPackets, type RandomPacket } from './random-packets.ts'
 
 const TC_ACT_OK = 0
 const TC_ACT_SHOT = 2
@@ -245,7 +245,7 @@ export class BothDeciders {
           orphans: { do: 'local' },
           own: publishedAddress(OWN),
         },
-        { ...publishedAddress(INNER_OF_C), role: 'other', orphans: { do: 'local' }, home: C },
+        { ...publishedAddress(ALIAS_OF_C), role: 'other', orphans: { do: 'local' }, home: C },
       ]
       return [
         { ...publishedAddress(P1), role: 'announcer', orphans, ...anycast },

@@ -26,9 +26,9 @@ import { Connection, enter } from '../../stock-kernels/guest/traffic.ts'
 const H1 = '10.1.0.1'
 const H2 = '10.1.0.2'
 const CLIENT = '10.1.0.9'
-const INNER_OF_H1 = '250.1.0.1'
+const ALIAS_OF_H1 = '250.1.0.1'
 const [H1_IPV6, CLIENT_IPV6] = ['2001:db8::1', '2001:db8::9']
-const INNER_IPV6_OF_H1 = 'a001:db8::1'
+const ALIAS_IPV6_OF_H1 = 'a001:db8::1'
 const TICK_MS = 20
 const BYTES = 3_000_000
 /** MTU of the client, which leaves room for the outer header. Hosts lower the MSS by a rule, which is not part of this. */
@@ -99,10 +99,10 @@ beforeAll(() => {
   connectToNetwork('h2', H2, '2001:db8::2')
   run(
     'h2',
-    `ip address add ${INNER_OF_H1}/32 dev lo; ip address add ${INNER_IPV6_OF_H1}/128 dev lo nodad; sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0`,
+    `ip address add ${ALIAS_OF_H1}/32 dev lo; ip address add ${ALIAS_IPV6_OF_H1}/128 dev lo nodad; sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0`,
   )
   const orphans = { do: 'local' } as const
-  const inner = [{ address: parseIpv4(INNER_OF_H1) }, numbered(INNER_IPV6_OF_H1)]
+  const inner = [{ address: parseIpv4(ALIAS_OF_H1) }, numbered(ALIAS_IPV6_OF_H1)]
   const own = [{ address: parseIpv4(H1) }, numbered(H1_IPV6)]
   const atHome = inner.map((address, i) => ({ ...address, role: 'announcer', own: own[i]!, orphans }) as const)
   h1 = begin('h1', H1, H2, atHome)

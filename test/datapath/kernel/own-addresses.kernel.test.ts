@@ -36,7 +36,7 @@ const VERDICTS: Readonly<Record<number, string>> = {
 
 const OWN = '10.1.0.1'
 const INNER = '250.1.0.1'
-const INNER_OF_B = '250.3.0.1'
+const ALIAS_OF_B = '250.3.0.1'
 const OWN_OF_B = '10.3.0.1'
 const CLIENT = '10.9.0.9'
 const BY_TUNNEL: Partial<SnapshotMember> = { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] }
@@ -44,7 +44,7 @@ const BY_TUNNEL: Partial<SnapshotMember> = { mode: 'ipip', ifindex: 0, mac: new 
 const ADDRESSES: SnapshotAddress[] = [
   { ...publishedAddress(P1), role: 'announcer', orphans: { do: 'local' } },
   { address: parseIpv4(INNER), own: { address: parseIpv4(OWN) }, role: 'announcer', orphans: { do: 'local' } },
-  { address: parseIpv4(INNER_OF_B), home: B, role: 'other', orphans: { do: 'local' } },
+  { address: parseIpv4(ALIAS_OF_B), home: B, role: 'other', orphans: { do: 'local' } },
 ]
 
 /** Makes host a, of a cluster on a rented network. */
@@ -143,13 +143,13 @@ describe('on the backend node, an outgoing packet', () => {
   })
   afterAll(() => KernelHarness.closeAll())
 
-  const from = { source: INNER_OF_B }
+  const from = { source: ALIAS_OF_B }
   test.each<[name: string, packet: Uint8Array]>([
     ['TCP', reply({ ...from, payload: pattern(1_400) })],
     ['UDP without DF', udpPacket({ ...from, dontFragment: false, payload: pattern(100) })],
     ['a first fragment', ipPacket({ ...from, protocol: 17, moreFragments: true }, pattern(800))],
     ['a later fragment', ipPacket({ ...from, protocol: 17, fragmentOffset: 800 }, pattern(9))],
-    ['an ICMP error', icmpError(from, 3, 3, udpPacket({ destination: INNER_OF_B }))],
+    ['an ICMP error', icmpError(from, 3, 3, udpPacket({ destination: ALIAS_OF_B }))],
   ])("from a peer's alias address is tunneled to that peer: %s", (_name, packet) => {
     const before = counters(h).packetsIpip
     const { verdict, packet: sent } = run(h, packet, 'dpr_reply')
@@ -172,7 +172,7 @@ describe('on the backend node, an outgoing packet', () => {
 
 it('a reply is tunneled to an unresponsive entry node, and punted if that node is dead', () => {
   const h = host()
-  const packet = reply({ source: INNER_OF_B })
+  const packet = reply({ source: ALIAS_OF_B })
   h.changeMember(B, { existing: 'hold' })
   expect(run(h, packet, 'dpr_reply').verdict).toBe('sent')
   h.changeMember(B, { existing: 'reset' })
@@ -212,7 +212,7 @@ describe("on the entry node, a backend node's reply", () => {
     ['an ICMP error', from('10.1.0.2', icmpError({ source: INNER }, 3, 3, udpPacket({ destination: INNER })))],
     ['a fragment', from('10.1.0.2', reply({ moreFragments: true }))],
     ['with an expiring TTL', from('10.1.0.2', reply({ ttl: 1 }))],
-    ["from another node's alias address", from('10.1.0.2', reply({ source: INNER_OF_B }))],
+    ["from another node's alias address", from('10.1.0.2', reply({ source: ALIAS_OF_B }))],
   ])('is punted: %s', (_name, packet) => {
     expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
   })
@@ -244,10 +244,10 @@ describe('an alias address', () => {
   it('causes a drop outside a tunnel', () => {
     const packets = [
       request({ destination: INNER }),
-      request({ destination: INNER_OF_B }),
-      udpPacket({ destination: INNER_OF_B, payload: pattern(30) }),
-      request({ source: INNER_OF_B }),
-      request({ source: INNER_OF_B, destination: P1 }),
+      request({ destination: ALIAS_OF_B }),
+      udpPacket({ destination: ALIAS_OF_B, payload: pattern(30) }),
+      request({ source: ALIAS_OF_B }),
+      request({ source: ALIAS_OF_B, destination: P1 }),
     ]
     for (const packet of packets) expect(run(h, packet)).toEqual(unchanged(packet, 'dropped'))
     expect(counters(h).drops['inner-outside']).toBe(packets.length)
@@ -263,18 +263,18 @@ describe('an alias address', () => {
       return counters(other).flowsRedirected
     }
     other.keepUp()
-    expect([arrive(INNER_OF_B), arrive(CLIENT)]).toEqual([0, 1])
+    expect([arrive(ALIAS_OF_B), arrive(CLIENT)]).toEqual([0, 1])
   })
 
   it('of another node is served locally if a peer sends the packet', () => {
-    const inner = request({ destination: INNER_OF_B })
+    const inner = request({ destination: ALIAS_OF_B })
     expect(run(h, ipipPacket({ source: '10.1.0.2', destination: OWN }, inner))).toEqual(
       unchanged(inner, 'to the stack'),
     )
   })
 
   it('keeps its node while a restarted daemon has not rediscovered that node', () => {
-    const packet = reply({ source: INNER_OF_B })
+    const packet = reply({ source: ALIAS_OF_B })
     const after = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { without: B }, 'tc', h)
     expect(run(after, packet, 'dpr_reply').verdict).toBe('sent')
     const another = member('e', '10.5.0.1', { ...BY_TUNNEL, generation: 2 })
@@ -286,14 +286,14 @@ describe('an alias address', () => {
 it('none of this applies outside node-IP mode', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   expect(run(h, request()).verdict).toBe('passed on')
-  expect(run(h, reply({ source: INNER_OF_B }), 'dpr_reply').verdict).toBe('passed on')
+  expect(run(h, reply({ source: ALIAS_OF_B }), 'dpr_reply').verdict).toBe('passed on')
   KernelHarness.closeAll()
 })
 
 describe('node-IP mode with IPv6', () => {
   let h: KernelHarness
   const own = ipv6Of(OWN)
-  const [inner, innerOfB, ownOfB] = [ipv6Of(INNER), ipv6Of(INNER_OF_B), ipv6Of(OWN_OF_B)]
+  const [inner, innerOfB, ownOfB] = [ipv6Of(INNER), ipv6Of(ALIAS_OF_B), ipv6Of(OWN_OF_B)]
   inner.set(own)
   innerOfB.set(ownOfB)
   for (const bytes of [inner, innerOfB]) bytes[0] = 0xa0

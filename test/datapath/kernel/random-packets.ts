@@ -21,7 +21,7 @@ import {
 /** This host's own address, and the inner ones that stand for it and for that of host c. */
 export const OWN = '10.1.0.1'
 export const INNER = '250.1.0.1'
-export const INNER_OF_C = '250.3.0.1'
+export const ALIAS_OF_C = '250.3.0.1'
 const OWN_OF_C = '10.3.0.1'
 export const NODES = ['10.1.0.2', '10.2.0.1'] as const
 const STRANGER = '192.0.2.1'
@@ -66,7 +66,7 @@ export class RandomPackets {
     try {
       const isLeaving = this.chance(0.05)
       // The host's own stack makes no mistakes, so packets that leave are right.
-      if (isLeaving) return { packet: this.#reply(INNER_OF_C, LEAVING), fromMember: false, isLeaving }
+      if (isLeaving) return { packet: this.#reply(ALIAS_OF_C, LEAVING), fromMember: false, isLeaving }
       const right = this.#right()
       return { packet: this.chance(0.75) ? right : this.#changed(right), fromMember: this.chance(0.15), isLeaving }
     } finally {
@@ -79,7 +79,7 @@ export class RandomPackets {
     if (kind < 10) return this.#request()
     if (kind < 14) return ipipPacket(this.#outer(), this.#request())
     if (kind < 17) return ipipPacket(this.#outer(), this.#reply(INNER))
-    if (kind === 17) return this.#reply(this.one([INNER, INNER_OF_C]))
+    if (kind === 17) return this.#reply(this.one([INNER, ALIAS_OF_C]))
     if (kind === 18) return ipipPacket(this.#outer(), ipipPacket(this.#outer(), this.#request()))
     return ipPacket({ ...this.#ends(), protocol: this.one([0, 2, 4, 41, 47, 253]) }, this.#payload())
   }
@@ -100,11 +100,11 @@ export class RandomPackets {
   #client(): string {
     return this.chance(0.95)
       ? `10.9.0.${1 + this.below(3)}`
-      : this.one([...NODES, OWN, OWN_OF_C, INNER_OF_C, P1, '127.0.0.1', '0.0.0.0', '224.0.0.1', '255.255.255.255'])
+      : this.one([...NODES, OWN, OWN_OF_C, ALIAS_OF_C, P1, '127.0.0.1', '0.0.0.0', '224.0.0.1', '255.255.255.255'])
   }
 
   #published(): string {
-    return this.chance(0.97) ? this.one([P1, P1, P2, OWN]) : this.one([INNER, INNER_OF_C, ...NODES, STRANGER])
+    return this.chance(0.97) ? this.one([P1, P1, P2, OWN]) : this.one([INNER, ALIAS_OF_C, ...NODES, STRANGER])
   }
 
   #tos(): number {

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { innerAddressOf } from '../../../datapath/packet/inner-address.ts'
+import { aliasAddressOf } from '../../../datapath/packet/alias-address.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { configSchema, type Config } from '../../../node/config/keys.ts'
 import { hostPlan } from '../../../node/control/host-plan.ts'
@@ -75,7 +75,7 @@ describe('the MSS of a host with an MTU of 9,000 bytes', () => {
     ['none', [1_440, 1_420]],
   ] as const)('in node-IP mode fits the internet MTU regardless of the NICs: encryption %s', (encryption, mss) => {
     const homes = [memberOf('h2', { attachments: on(LAN, 9_001) })]
-    const [inner, inner6] = ['240.0.0.2', innerAddressOf('2001:db8::2')]
+    const [inner, inner6] = ['240.0.0.2', aliasAddressOf('2001:db8::2')]
     const view = {
       addresses: [
         { address: inner, own: '192.0.2.2', homes, ...NOBODY },

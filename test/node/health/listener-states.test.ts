@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import { Listeners } from '../../../datapath/linux/listeners.ts'
 import type { Translations } from '../../../datapath/linux/translations.ts'
-import { isInnerAddress } from '../../../datapath/packet/inner-address.ts'
+import { isAliasAddress } from '../../../datapath/packet/alias-address.ts'
 import {
   ListenerStates,
   PROBES_MAX,
@@ -49,7 +49,7 @@ class Host {
         accepted,
         listeners,
         isChecked: (_, address) => this.checked.includes(address),
-        destinationsOf: (_, address) => (own !== undefined && isInnerAddress(address) ? [own, address] : [address]),
+        destinationsOf: (_, address) => (own !== undefined && isAliasAddress(address) ? [own, address] : [address]),
         completedHandshakes: () => this.handshakes,
       }
       const targets = this.states.scan(scan, this.nowMs)

@@ -19,15 +19,15 @@ const IPV4_BITS = 0xf000_0000
 const IPV6_BEGINNINGS = [0x20, 0xe0] as const
 
 /** Range of IPv4 alias addresses. */
-export const INNER_RANGE = '240.0.0.0/4'
-export const INNER_RANGE_IPV6 = 'a000::/3'
+export const ALIAS_RANGE = '240.0.0.0/4'
+export const ALIAS_RANGE_IPV6 = 'a000::/3'
 
 /**
  * Returns the alias address of a node IP, in canonical form.
  * @throws RangeError if the address is invalid
  */
-export function innerAddressOf(own: string): string {
-  if (!isIpv6Text(own)) return formatIpv4(innerIpv4Of(parseIpv4(own)))
+export function aliasAddressOf(own: string): string {
+  if (!isIpv6Text(own)) return formatIpv4(aliasIpv4Of(parseIpv4(own)))
   const bytes = parseIpv6(own)
   if (bytes === undefined) throw new RangeError(`"${own}" is not an IPv6 address`)
   bytes[0] = (bytes[0]! & 0x1f) | 0xa0
@@ -35,12 +35,12 @@ export function innerAddressOf(own: string): string {
 }
 
 /** Whether an address is an alias address. @throws RangeError if the address is invalid */
-export function isInnerAddress(text: string): boolean {
-  return innerAddressOf(text) === (isIpv6Text(text) ? formatIpv6(parseIpv6(text)!) : text)
+export function isAliasAddress(text: string): boolean {
+  return aliasAddressOf(text) === (isIpv6Text(text) ? formatIpv6(parseIpv6(text)!) : text)
 }
 
 /** Returns the alias address of an IPv4 node IP. Both are unsigned numbers. */
-function innerIpv4Of(own: number): number {
+function aliasIpv4Of(own: number): number {
   return (own | IPV4_BITS) >>> 0
 }
 
@@ -61,6 +61,6 @@ export class OwnAddressesOf {
 
   /** @param address an unsigned number for IPv4, or the `ipv6Number` for IPv6 */
   has(address: number): boolean {
-    return isIpv6Number(address) ? this.#ipv6.has(address) : this.#inner.has(innerIpv4Of(address))
+    return isIpv6Number(address) ? this.#ipv6.has(address) : this.#inner.has(aliasIpv4Of(address))
   }
 }

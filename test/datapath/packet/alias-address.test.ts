@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
-import { innerAddressOf, isInnerAddress, OwnAddressesOf } from '../../../datapath/packet/inner-address.ts'
+import { aliasAddressOf, isAliasAddress, OwnAddressesOf } from '../../../datapath/packet/alias-address.ts'
 
 test.each([
   ['203.0.113.7', '251.0.113.7'],
@@ -10,15 +10,15 @@ test.each([
   ['2A01:4F8:0:1::1', 'aa01:4f8:0:1::1'],
   ['fd12:3456::1', 'bd12:3456::1'],
 ])('%s has the alias address %s', (own, inner) => {
-  expect(innerAddressOf(own)).toBe(inner)
-  expect(innerAddressOf(inner)).toBe(inner)
-  expect(isInnerAddress(own)).toBe(false)
-  expect(isInnerAddress(inner)).toBe(true)
+  expect(aliasAddressOf(own)).toBe(inner)
+  expect(aliasAddressOf(inner)).toBe(inner)
+  expect(isAliasAddress(own)).toBe(false)
+  expect(isAliasAddress(inner)).toBe(true)
 })
 
 test.each(['', '10.0.0', '10.0.0.256', 'fe80::1%eth0', 'host:80'])('%j is not an address', (text) => {
-  expect(() => innerAddressOf(text)).toThrow(RangeError)
-  expect(() => isInnerAddress(text)).toThrow(RangeError)
+  expect(() => aliasAddressOf(text)).toThrow(RangeError)
+  expect(() => isAliasAddress(text)).toThrow(RangeError)
 })
 
 test('node IPs are recognized from their alias addresses', () => {
@@ -27,7 +27,7 @@ test('node IPs are recognized from their alias addresses', () => {
     return { address: ipNumber(text), ...(ipv6 && { ipv6 }) }
   }
   const own = ['203.0.113.7', '2001:db8::7', 'fd12:3456::1']
-  const known = new OwnAddressesOf(own.map((text) => addressOf(innerAddressOf(text))))
+  const known = new OwnAddressesOf(own.map((text) => addressOf(aliasAddressOf(text))))
   for (const text of own) expect(known.has(ipNumber(text)), text).toBe(true)
   for (const text of ['203.0.113.8', '2001:db8::8', 'fd12:3456::2']) expect(known.has(ipNumber(text)), text).toBe(false)
 })
