@@ -10,7 +10,7 @@
 import { put16, put32 } from '../packet/bytes.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import { KNOCK_BYTES_MAX, writeIpv6Knock, writeKnock } from '../packet/knock.ts'
+import { PORT_PROBE_BYTES_MAX, writeIpv6PortProbe, writePortProbe } from '../packet/port-probe.ts'
 import * as libc from './libc.ts'
 
 const SOCKADDR_IN_BYTES = 16
@@ -29,7 +29,7 @@ export interface AskedConnection {
 }
 
 export class ClientAsker {
-  readonly #memory = new libc.NativeMemory(KNOCK_BYTES_MAX + SOCKADDR_IN6_BYTES)
+  readonly #memory = new libc.NativeMemory(PORT_PROBE_BYTES_MAX + SOCKADDR_IN6_BYTES)
   readonly #fd = libc.socket(libc.AF_INET, RAW, libc.IPPROTO_RAW)
   /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = libc.socket(libc.AF_INET6, RAW, libc.IPPROTO_RAW)
@@ -38,16 +38,16 @@ export class ClientAsker {
   ask({ client, published, ports, ipv6 }: AskedConnection): boolean {
     const { bytes, address } = this.#memory
     const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
-    const to = bytes.subarray(KNOCK_BYTES_MAX)
+    const to = bytes.subarray(PORT_PROBE_BYTES_MAX)
     to.fill(0)
     if (ipv6 !== undefined) {
-      const length = writeIpv6Knock(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
+      const length = writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
       put16(to, 0, libc.AF_INET6 << 8)
       to.set(ipv6.published, SOCKADDR_IN6_ADDRESS)
       return this.#send(this.#ipv6Fd, length, address, SOCKADDR_IN6_BYTES)
     }
     if (isIpv6Number(client)) return false
-    const length = writeKnock(bytes, {
+    const length = writePortProbe(bytes, {
       protocol: PROTOCOL_TCP,
       source: client,
       sourcePort,
@@ -64,6 +64,6 @@ export class ClientAsker {
   }
 
   #send(fd: number, length: number, address: number, addressBytes: number): boolean {
-    return libc.sendto(fd, address, length, libc.MSG_DONTWAIT, address + KNOCK_BYTES_MAX, addressBytes) === length
+    return libc.sendto(fd, address, length, libc.MSG_DONTWAIT, address + PORT_PROBE_BYTES_MAX, addressBytes) === length
   }
 }

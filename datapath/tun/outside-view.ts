@@ -6,7 +6,7 @@
  *   169.254.77.81 ─ to .82 ─▶ device ─▶ from .82, to the VIP ─▶ firewall, server
  *   169.254.77.81 ◀─ from .82 ─ device ◀─ to .82, from the VIP ◀────────┘
  *
- * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (knock.ts). The
+ * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (port-probe.ts). The
  * device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
@@ -15,7 +15,7 @@ import { isTracking } from '../linux/conntrack.ts'
 import * as libc from '../linux/libc.ts'
 import { formatIpv4, parseIpv4, put32 } from '../packet/bytes.ts'
 import { IpView, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { readKnockAnswer, writeKnock, writeKnockEnd } from '../packet/knock.ts'
+import { readPortProbeReply, writePortProbe, writePortProbeReset } from '../packet/port-probe.ts'
 import { replaceDestination } from '../packet/nat.ts'
 import { openTun } from './tap.ts'
 
@@ -24,12 +24,12 @@ const OWN = parseIpv4('169.254.77.81')
 const PREFIX_LENGTH = 28
 const NEIGHBOURS = 12
 /** Source address of port probes: the last address in the subnet. */
-const KNOCKER = OWN + NEIGHBOURS + 1
+const PROBE_SOURCE = OWN + NEIGHBOURS + 1
 /** Port probe timeout in ms. The host and its containers normally reply immediately. */
-const KNOCK_MS = 300
+const PORT_PROBE_MS = 300
 /** Source ports of port probes. They are used in rotation, so that a late reply does not match the next probe. */
-const KNOCK_PORT_MIN = 49_152
-const KNOCK_PORTS = 16_384
+const PORT_PROBE_PORT_MIN = 49_152
+const PORT_PROBE_PORTS = 16_384
 const PACKET_BYTES_MAX = 1_500
 /** Polling interval while a connection is open, and how long polling continues after it closes, in ms. */
 const LOOK_EVERY_MS = 5
@@ -37,14 +37,14 @@ const LINGER_MS = 500
 const PACKETS_PER_LOOK_MAX = 64
 
 /** Destination and source address for a connection through the device. */
-export interface KnockWay {
+export interface HairpinAddresses {
   address: string
   localAddress: string
 }
 
 export type ServiceEndpoint = { protocol: 'tcp' | 'udp'; address: string; port: number }
 
-interface Knocking {
+interface PendingProbe {
   readonly protocol: number
   readonly destination: number
   readonly port: number
@@ -57,8 +57,8 @@ export class OutsideView {
   /** Virtual neighbor address by VIP, least recently used first. */
   readonly #neighbours = new Map<number, number>()
   /** Pending port probes by source port. */
-  readonly #knocks = new Map<number, Knocking>()
-  #knocked = 0
+  readonly #portProbes = new Map<number, PendingProbe>()
+  #probed = 0
   #device: Promise<number | undefined> | undefined
   #users = 0
   #timer: NodeJS.Timeout | undefined
@@ -68,7 +68,7 @@ export class OutsideView {
    * Calls `connect` with the addresses that reach a VIP through the device.
    * @returns undefined if the device is unnecessary (conntrack is inactive, so there is no DNAT) or cannot be created
    */
-  async use<T>(published: string, connect: (way: KnockWay) => Promise<T>): Promise<T | undefined> {
+  async use<T>(published: string, connect: (way: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
     if (this.#device === undefined && !(await isTracking())) return undefined
     const fd = await this.#open()
     if (fd === undefined) return undefined
@@ -81,21 +81,27 @@ export class OutsideView {
    * @returns undefined if there is no reply: a firewall dropped the probe, the device cannot be created, or a UDP
    * socket accepted it
    */
-  async knock({ protocol: name, address, port }: ServiceEndpoint): Promise<'open' | 'closed' | undefined> {
+  async portProbe({ protocol: name, address, port }: ServiceEndpoint): Promise<'open' | 'closed' | undefined> {
     const fd = await this.#open()
     if (fd === undefined) return undefined
     const protocol = name === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP
     const destination = parseIpv4(address)
-    const sourcePort = KNOCK_PORT_MIN + (this.#knocked++ % KNOCK_PORTS)
+    const sourcePort = PORT_PROBE_PORT_MIN + (this.#probed++ % PORT_PROBE_PORTS)
     return this.#while(fd, async () => {
       const { promise, resolve } = Promise.withResolvers<'open' | 'closed' | undefined>()
-      const timer = setTimeout(() => resolve(undefined), KNOCK_MS)
-      this.#knocks.set(sourcePort, { protocol, destination, port, heard: resolve })
-      const length = writeKnock(this.#packet.bytes, { protocol, source: KNOCKER, sourcePort, destination, port })
+      const timer = setTimeout(() => resolve(undefined), PORT_PROBE_MS)
+      this.#portProbes.set(sourcePort, { protocol, destination, port, heard: resolve })
+      const length = writePortProbe(this.#packet.bytes, {
+        protocol,
+        source: PROBE_SOURCE,
+        sourcePort,
+        destination,
+        port,
+      })
       libc.write(fd, this.#packet.address, length)
       const found = await promise
       clearTimeout(timer)
-      this.#knocks.delete(sourcePort)
+      this.#portProbes.delete(sourcePort)
       return found
     })
   }
@@ -162,7 +168,7 @@ export class OutsideView {
     const view = this.#view
     if (view.parse(bytes, 0, length) !== 0) return 0
     const { source, destination: neighbour } = view
-    if (neighbour === KNOCKER) return this.#answerKnock(bytes)
+    if (neighbour === PROBE_SOURCE) return this.#answerPortProbe(bytes)
     const published = [...this.#neighbours].find(([, known]) => known === neighbour)?.[0]
     if (published === undefined) return 0
     // Both sides see the virtual neighbor as the source. Swapping the addresses does not change any checksum.
@@ -173,16 +179,16 @@ export class OutsideView {
   }
 
   /** Handles the reply to a port probe. @returns the length of the RST to send, or 0 if none is needed */
-  #answerKnock(bytes: Uint8Array): number {
-    const answer = readKnockAnswer(bytes, this.#view)
-    const knocking = answer === undefined ? undefined : this.#knocks.get(answer.sourcePort)
-    if (answer === undefined || knocking === undefined) return 0
-    const { protocol, destination, port, heard } = knocking
+  #answerPortProbe(bytes: Uint8Array): number {
+    const answer = readPortProbeReply(bytes, this.#view)
+    const portProbing = answer === undefined ? undefined : this.#portProbes.get(answer.sourcePort)
+    if (answer === undefined || portProbing === undefined) return 0
+    const { protocol, destination, port, heard } = portProbing
     heard(answer.found)
     if (protocol !== PROTOCOL_TCP || answer.found === 'closed') return 0
     const { sourcePort } = answer
-    const knock = { protocol, source: KNOCKER, sourcePort, destination, port }
-    return writeKnockEnd(bytes, knock, this.#view.acknowledgement)
+    const portProbe = { protocol, source: PROBE_SOURCE, sourcePort, destination, port }
+    return writePortProbeReset(bytes, portProbe, this.#view.acknowledgement)
   }
 }
 

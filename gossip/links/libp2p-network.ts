@@ -130,7 +130,7 @@ export class Libp2pNetwork implements Network {
   /**
    * Tests whether the peer at this address has this node's cluster key, without joining or revealing the node's record.
    */
-  async knock(address: string, timeoutMs: number): Promise<'open' | 'key' | 'closed'> {
+  async checkKey(address: string, timeoutMs: number): Promise<'open' | 'key' | 'closed'> {
     const signal = AbortSignal.timeout(timeoutMs)
     const dialled = await this.#node.dial(address, signal)
     // A peer that closes the connection has rejected the key. A peer that times out may just be busy.

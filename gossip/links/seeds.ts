@@ -59,7 +59,7 @@ async function tryOften(network: Libp2pNetwork, seed: string): Promise<SeedOutco
   const address = endpointText(parseSeed(seed))
   let refused = false
   for (let i = 0; i < TRIES; i++) {
-    const answer = await network.knock(address, TRY_TIMEOUT_MS)
+    const answer = await network.checkKey(address, TRY_TIMEOUT_MS)
     if (answer === 'open') return 'joined'
     // One key rejection counts, even if later attempts time out.
     refused ||= answer === 'key'

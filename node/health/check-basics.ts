@@ -1,6 +1,6 @@
 /** Code shared by all health check types: settings, the TCP connect check, and the classification of socket errors. */
 import { connect } from 'node:net'
-import type { KnockWay } from '../../datapath/tun/outside-view.ts'
+import type { HairpinAddresses } from '../../datapath/tun/outside-view.ts'
 import { errnoOf } from '../errors.ts'
 import type { CheckResult } from './health-checks.ts'
 
@@ -26,7 +26,7 @@ const OWN_FAULTS = new Set(['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EPERM', 'E
 /** TCP connect check. Note that a hung server still accepts connections until its backlog is full. */
 export function connectCheck(
   spec: CheckSpec,
-  { address: host, localAddress }: KnockWay,
+  { address: host, localAddress }: HairpinAddresses,
   port: number,
   signal: AbortSignal,
 ): Promise<CheckResult> {

@@ -17,7 +17,7 @@ const TRANSLATIONS_MS = 10_000
 const TRANSLATIONS_SHARE = 0.005
 
 export interface ListenerWatchOptions {
-  outside: Pick<OutsideView, 'knock'>
+  outside: Pick<OutsideView, 'portProbe'>
   report: (faults: readonly Fault[]) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void

@@ -21,7 +21,7 @@ interface Endpoint extends OwnService {
 }
 
 export interface ProbePaths {
-  outside: Pick<OutsideView, 'knock'>
+  outside: Pick<OutsideView, 'portProbe'>
   loopback: (endpoint: Endpoint) => Promise<ProbeResult>
   /** Reads the host's DNAT rules. Expensive, so it is called only when the result depends on them. */
   translations: () => Promise<Translations>
@@ -45,7 +45,7 @@ export function probeAll(targets: readonly ProbeTarget[], paths: ProbePaths): Pr
 
 async function probe(endpoint: Endpoint, seenBy: ProbeTarget['seenBy'], paths: ProbePaths): Promise<ProbeResult> {
   const isIpv6 = isIpv6Text(endpoint.address)
-  const result = isIpv6 ? undefined : await paths.outside.knock(endpoint)
+  const result = isIpv6 ? undefined : await paths.outside.portProbe(endpoint)
   if (result === 'open') return result
   if (result === 'closed') {
     return seenBy !== undefined || (await paths.translations()) !== 'by-interface' ? result : undefined

@@ -5,7 +5,7 @@
  * always terminates.
  */
 import { isIPv6 } from 'node:net'
-import type { OutsideView, KnockWay } from '../../datapath/tun/outside-view.ts'
+import type { OutsideView, HairpinAddresses } from '../../datapath/tun/outside-view.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
@@ -18,7 +18,12 @@ export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: 
 const ANSWER_BYTES_MAX = 65_536
 
 export function checkRunner(outside: Pick<OutsideView, 'use'>, web: WebCheck): RunCheck {
-  const check = async (spec: CheckSpec, way: KnockWay, port: number, signal: AbortSignal): Promise<CheckResult> => {
+  const check = async (
+    spec: CheckSpec,
+    way: HairpinAddresses,
+    port: number,
+    signal: AbortSignal,
+  ): Promise<CheckResult> => {
     try {
       if (spec.type === 'web') return await web.run(spec, way, port, signal)
       if (spec.type === 'tcp') return await connectCheck(spec, way, port, signal)
@@ -44,7 +49,7 @@ export function checkRunner(outside: Pick<OutsideView, 'use'>, web: WebCheck): R
 async function checkHttp(
   spec: CheckSpec,
   scheme: 'http' | 'https',
-  { address, localAddress }: KnockWay,
+  { address, localAddress }: HairpinAddresses,
   port: number,
   signal: AbortSignal,
 ): Promise<CheckResult> {

@@ -5,7 +5,7 @@
 import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
 import { checkServerIdentity, TLSSocket } from 'node:tls'
-import type { KnockWay } from '../../datapath/tun/outside-view.ts'
+import type { HairpinAddresses } from '../../datapath/tun/outside-view.ts'
 import { httpGet, hostHeader, nameIn } from './http-get.ts'
 import { connectCheck, connectVerdict, timedOut, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
@@ -38,7 +38,7 @@ const SHARED_PART = 0.8
 type Scheme = 'http' | 'https'
 
 interface Target {
-  readonly way: KnockWay
+  readonly way: HairpinAddresses
   readonly port: number
   responseTimesMs: number[]
   running: Promise<CheckResult> | undefined
@@ -73,7 +73,7 @@ export class WebCheck {
    * Runs the check. Never rejects.
    * @param signal aborts this check only; the HTTP request may be shared with other checks and continues
    */
-  async run(spec: CheckSpec, way: KnockWay, port: number, signal: AbortSignal): Promise<CheckResult> {
+  async run(spec: CheckSpec, way: HairpinAddresses, port: number, signal: AbortSignal): Promise<CheckResult> {
     const target = this.#target(spec, way, port)
     const { last } = target
     if (last === undefined || this.#options.now() >= last.untilMs) {
@@ -86,7 +86,7 @@ export class WebCheck {
     return connected
   }
 
-  #target({ path }: CheckSpec, way: KnockWay, port: number): Target {
+  #target({ path }: CheckSpec, way: HairpinAddresses, port: number): Target {
     const key = `${way.address} ${port} ${path}`
     const fresh = { way, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
     const target = this.#targets.get(key) ?? fresh

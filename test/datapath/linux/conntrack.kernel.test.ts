@@ -191,7 +191,7 @@ it('a port probe finds open ports without the server noticing', async () => {
   const found = await Promise.all(
     doors.map((door) => {
       const [protocol, port] = door.split('/')
-      return outside.knock({ protocol: protocol as 'tcp' | 'udp', address: P, port: Number(port) })
+      return outside.portProbe({ protocol: protocol as 'tcp' | 'udp', address: P, port: Number(port) })
     }),
   )
   expect(found).toEqual(['open', 'open', 'open', 'closed', 'open', 'closed'])

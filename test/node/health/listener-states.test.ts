@@ -55,7 +55,7 @@ class Host {
       const targets = this.states.scan(scan, this.nowMs)
       const results = await probeAll(targets, {
         outside: {
-          knock: ({ address }) => {
+          portProbe: ({ address }) => {
             this.knocks++
             return Promise.resolve(this.found(address))
           },

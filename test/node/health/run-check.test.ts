@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
-import type { KnockWay } from '../../../datapath/tun/outside-view.ts'
+import type { HairpinAddresses } from '../../../datapath/tun/outside-view.ts'
 import type { CheckSpec } from '../../../node/health/check-basics.ts'
 import { checkRunner } from '../../../node/health/run-check.ts'
 import { WebCheck } from '../../../node/health/web-check.ts'
@@ -16,7 +16,7 @@ const HERE = '127.0.0.1'
 /** Address that clients reach when they ask for HERE, by rules that this host's own connections do not meet. */
 const OUTSIDE = '127.0.0.2'
 /** Way of clients to the published address; undefined: there is none but the host's own. */
-let outside: KnockWay | undefined
+let outside: HairpinAddresses | undefined
 const runCheck = checkRunner(
   {
     use: async (published, connect) => {

@@ -27,12 +27,12 @@ const UDP_BYTES = 8
 const TTL = 64
 const WINDOW = 1_024
 const ICMP_BYTES = 8
-export const KNOCK_BYTES_MAX = IPV6_HEADER_BYTES + TCP_BYTES
+export const PORT_PROBE_BYTES_MAX = IPV6_HEADER_BYTES + TCP_BYTES
 const UNREACHABLE = 3
 const PORT_UNREACHABLE = 3
 const TIME_EXCEEDED = 11
 
-export interface Knock {
+export interface PortProbe {
   /** Protocol number: 6 or 17. */
   protocol: number
   source: number
@@ -42,35 +42,35 @@ export interface Knock {
 }
 
 /** Writes a port probe. @returns its length */
-export function writeKnock(bytes: Uint8Array, knock: Knock): number {
-  return write(bytes, knock, TCP_SYN, 0)
+export function writePortProbe(bytes: Uint8Array, portProbe: PortProbe): number {
+  return write(bytes, portProbe, TCP_SYN, 0)
 }
 
 /** Writes a TCP port probe over IPv6, with 16-byte addresses. @returns its length */
-export function writeIpv6Knock(
+export function writeIpv6PortProbe(
   bytes: Uint8Array,
-  knock: { source: Uint8Array; sourcePort: number; destination: Uint8Array; port: number },
+  portProbe: { source: Uint8Array; sourcePort: number; destination: Uint8Array; port: number },
 ): number {
-  bytes.fill(0, 0, KNOCK_BYTES_MAX)
+  bytes.fill(0, 0, PORT_PROBE_BYTES_MAX)
   bytes[0] = 0x60
   put16(bytes, 4, TCP_BYTES)
   bytes[6] = PROTOCOL_TCP
   bytes[7] = TTL
-  bytes.set(knock.source, IPV6_SOURCE)
-  bytes.set(knock.destination, IPV6_DESTINATION)
-  writeTcp(bytes, IPV6_HEADER_BYTES, knock, TCP_SYN, 0)
+  bytes.set(portProbe.source, IPV6_SOURCE)
+  bytes.set(portProbe.destination, IPV6_DESTINATION)
+  writeTcp(bytes, IPV6_HEADER_BYTES, portProbe, TCP_SYN, 0)
   const sum = addWords(pseudoHeaderSum(bytes, 0, PROTOCOL_TCP, TCP_BYTES), bytes, IPV6_HEADER_BYTES, TCP_BYTES)
   put16(bytes, IPV6_HEADER_BYTES + 16, ~fold(sum) & 0xffff)
-  return KNOCK_BYTES_MAX
+  return PORT_PROBE_BYTES_MAX
 }
 
 /** Writes the RST that aborts the probe's handshake after a SYN-ACK. @returns its length */
-export function writeKnockEnd(bytes: Uint8Array, knock: Knock, sequence: number): number {
-  return write(bytes, knock, TCP_RST, sequence)
+export function writePortProbeReset(bytes: Uint8Array, portProbe: PortProbe, sequence: number): number {
+  return write(bytes, portProbe, TCP_RST, sequence)
 }
 
-function write(bytes: Uint8Array, knock: Knock, flags: number, sequence: number): number {
-  const { protocol, source, destination } = knock
+function write(bytes: Uint8Array, portProbe: PortProbe, flags: number, sequence: number): number {
+  const { protocol, source, destination } = portProbe
   const isTcp = protocol === PROTOCOL_TCP
   const payload = isTcp ? TCP_BYTES : UDP_BYTES
   bytes.fill(0, 0, IP_BYTES + payload)
@@ -82,9 +82,9 @@ function write(bytes: Uint8Array, knock: Knock, flags: number, sequence: number)
   put32(bytes, 12, source)
   put32(bytes, 16, destination)
   setIpv4Checksum(bytes, 0, IP_BYTES)
-  if (isTcp) writeTcp(bytes, IP_BYTES, knock, flags, sequence)
+  if (isTcp) writeTcp(bytes, IP_BYTES, portProbe, flags, sequence)
   else {
-    writePorts(bytes, IP_BYTES, knock)
+    writePorts(bytes, IP_BYTES, portProbe)
     put16(bytes, IP_BYTES + 4, UDP_BYTES)
   }
   const sum = addWords(pseudoHeaderSum(bytes, 0, protocol, payload), bytes, IP_BYTES, payload)
@@ -92,7 +92,7 @@ function write(bytes: Uint8Array, knock: Knock, flags: number, sequence: number)
   return IP_BYTES + payload
 }
 
-type Ports = Pick<Knock, 'sourcePort' | 'port'>
+type Ports = Pick<PortProbe, 'sourcePort' | 'port'>
 
 function writeTcp(bytes: Uint8Array, at: number, ports: Ports, flags: number, sequence: number): void {
   writePorts(bytes, at, ports)
@@ -111,7 +111,7 @@ function writePorts(bytes: Uint8Array, at: number, { sourcePort, port }: Ports):
  * Parses a packet received at the probe's source address.
  * @returns the probe's source port and the result; undefined if the packet is inconclusive
  */
-export function readKnockAnswer(
+export function readPortProbeReply(
   bytes: Uint8Array,
   view: IpView,
 ): { sourcePort: number; found: 'open' | 'closed' } | undefined {
