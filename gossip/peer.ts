@@ -12,7 +12,7 @@ import type { SignedRecord } from './members/member-record.ts'
 import { decodeMessage, encodeMessage, type Rumour } from './members/messages.ts'
 import { endpointOf, endpointText, hostOf, isDialable, type Place } from './endpoint.ts'
 import { Links } from './links/links.ts'
-import type { Clock, Lane, Network, NetworkHandlers, PeerConnection } from './network.ts'
+import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
 import type { CoreCounters, AskCounters, LinkCounters } from './counters.ts'
 import { INCOMPLETE_REASON, Strangers, TWIN_REASON } from './rate-limit.ts'
@@ -280,7 +280,7 @@ export class Peer {
     this.#schedule()
   }
 
-  #frame(connection: PeerConnection, lane: Lane, frame: Uint8Array): void {
+  #frame(connection: PeerConnection, lane: Channel, frame: Uint8Array): void {
     if (!this.#running) return
     const judged = this.#links.received(connection, lane, frame.length)
     if (judged === 'ignored') return
@@ -341,7 +341,7 @@ export class Peer {
     this.#schedule()
   }
 
-  #send(to: string, lane: Lane, { message }: Extract<CoreOutput, { type: 'send' }>): void {
+  #send(to: string, lane: Channel, { message }: Extract<CoreOutput, { type: 'send' }>): void {
     if (this.#running) this.#links.send(to, lane, encodeMessage(message), message.type === 'ping')
   }
 

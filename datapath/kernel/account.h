@@ -4,15 +4,15 @@
 
 #include "maps.h"
 
-inline_always void count(struct lane *lane, enum counter counter)
+inline_always void count(struct per_cpu *per_cpu, enum counter counter)
 {
-	lane->counters[counter]++;
+	per_cpu->counters[counter]++;
 }
 
 /*
  * Counts a redirected flow that has no entry. A small cache of recent SYNs keeps retransmissions from counting twice.
  */
-inline_always void count_sent(struct lane *lane, __u64 hash, __u32 sequence)
+inline_always void count_sent(struct per_cpu *per_cpu, __u64 hash, __u32 sequence)
 {
 	__u32 slot = hash % COUNTED, mark = (__u32)(hash >> 32) ^ sequence;
 	__u32 *latest = bpf_map_lookup_elem(&counted, &slot);
@@ -20,12 +20,12 @@ inline_always void count_sent(struct lane *lane, __u64 hash, __u32 sequence)
 	if (!latest || *latest == mark)
 		return;
 	*latest = mark;
-	count(lane, COUNT_FLOWS_SENT);
+	count(per_cpu, COUNT_FLOWS_SENT);
 }
 
-inline_always int pass(struct lane *lane, enum counter reason)
+inline_always int pass(struct per_cpu *per_cpu, enum counter reason)
 {
-	count(lane, reason);
+	count(per_cpu, reason);
 	return TO_WORKER;
 }
 

@@ -40,7 +40,7 @@
 #define TO_METER 0x80
 
 /* Delivers a packet to the local stack. `flags` are the ADDRESS_* flags of its destination. */
-inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct lane *lane)
+inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct per_cpu *per_cpu)
 {
 	enum target target = flags & ADDRESS_ALIAS ? TARGET_ALIAS : flags & ADDRESS_HAS_ALIAS ? TARGET_OWN : TARGET_VIP;
 	struct meter *m;
@@ -48,7 +48,7 @@ inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u1
 	if (!is_delivered_as_is(skb, target, came, packet->is_ipv6, packet->key.protocol, packet->key.published_port,
 				packet->tcp_flags))
 		return TO_DELIVERY | came;
-	count(lane, COUNT_HERE);
+	count(per_cpu, COUNT_HERE);
 	to_stack(skb);
 	if (packet->tcp_flags & (SYN | FIN | RST))
 		return TO_METER;
@@ -60,7 +60,7 @@ inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u1
 
 inline_always int finish(struct __sk_buff *skb, int verdict)
 {
-	struct lane *lane;
+	struct per_cpu *per_cpu;
 
 	if (verdict < TO_METER)
 		return verdict;
@@ -69,26 +69,26 @@ inline_always int finish(struct __sk_buff *skb, int verdict)
 		return TC_ACT_OK;
 	}
 	verdict = deliver(skb, verdict & CAME_TUNNELLED);
-	lane = own_lane();
-	if (lane)
-		count(lane, verdict == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
+	per_cpu = this_cpu();
+	if (per_cpu)
+		count(per_cpu, verdict == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return verdict;
 }
 
 inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, const struct member *member,
-			   struct lane *lane)
+			   struct per_cpu *per_cpu)
 {
 	if (packet->ip.ttl <= 1)
-		return to_worker(lane, PASS_ODD);
+		return to_worker(per_cpu, PASS_ODD);
 	spend_hop(&packet->ip, FORWARDS_MAX);
 	write_macs(ethernet, member);
-	count(lane, COUNT_MAC);
+	count(per_cpu, COUNT_MAC);
 	return bpf_redirect(member->ifindex, 0);
 }
 
 /* Forwards a packet in an IPIP tunnel. `published` is the inner destination: the VIP, or the alias of the node IP. */
 inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __be32 published, const struct config *config,
-			    const struct member *member, struct lane *lane)
+			    const struct member *member, struct per_cpu *per_cpu)
 {
 	__u32 size = bpf_ntohs(packet->ip.tot_len);
 	__be32 destination = packet->ip.daddr;
@@ -96,20 +96,20 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 	struct iphdr outer;
 
 	if (packet->ip.ttl <= 1)
-		return to_worker(lane, PASS_ODD);
+		return to_worker(per_cpu, PASS_ODD);
 	if (size > 65535 - sizeof(outer) || !may_fit(&packet->ip))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	/* For a GSO packet, compare the segment size with the MTU. */
 	if (skb->gso_size > 0)
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
 	if (size > member->size || needs_segmentation(skb, protocol, member))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
 	spend_hop(&packet->ip, 255);
 	if (destination != published &&
 	    replace_address(skb, protocol, offsetof(struct iphdr, daddr), destination, published) != 0)
-		return drop(lane);
-	return send_in(&outer, skb, member, lane);
+		return drop(per_cpu);
+	return send_in(&outer, skb, member, per_cpu);
 }
 
 /*
@@ -145,7 +145,7 @@ inline_always const struct address *read_tunnelled_ipv6(const struct config *con
 }
 
 /* Decapsulates and processes an IPv4 or IPv6 packet that a peer has tunneled to this node. */
-inline_always int strip(struct __sk_buff *skb, const struct config *config, struct lane *lane, int is_ipv6)
+inline_always int strip(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, int is_ipv6)
 {
 	__u32 available = skb->len - ETH_HLEN;
 	void *data = (void *)(long)skb->data;
@@ -157,39 +157,39 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 	/* Either the packet is too short for an inner TCP header, or its headers are not in the linear area. */
 	if (data + (is_ipv6 ? TUNNELLED_BYTES_IPV6 : TUNNELLED_BYTES) > (void *)(long)skb->data_end) {
 		if (bpf_skb_pull_data(skb, is_ipv6 ? TUNNELLED_BYTES_IPV6 : TUNNELLED_BYTES) != 0)
-			return to_worker(lane, PASS_TUNNEL);
+			return to_worker(per_cpu, PASS_TUNNEL);
 		data = (void *)(long)skb->data;
 	}
 	if (is_ipv6) {
 		if (data + TUNNELLED_BYTES_IPV6 > (void *)(long)skb->data_end)
-			return to_worker(lane, PASS_TUNNEL);
+			return to_worker(per_cpu, PASS_TUNNEL);
 		source = find_alias_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source)
-			return give_back_ipv6(skb, config, lane, source, data + ETH_HLEN, available);
+			return give_back_ipv6(skb, config, per_cpu, source, data + ETH_HLEN, available);
 		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, &packet);
 	} else {
 		if (data + TUNNELLED_BYTES > (void *)(long)skb->data_end)
-			return to_worker(lane, PASS_TUNNEL);
+			return to_worker(per_cpu, PASS_TUNNEL);
 		source = find_address(config, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source && (source->flags & ADDRESS_ALIAS))
-			return give_back(skb, config, lane, source, data + ETH_HLEN, available);
+			return give_back(skb, config, per_cpu, source, data + ETH_HLEN, available);
 		published = source ? NULL : read_tunnelled(config, data + ETH_HLEN, available, &packet);
 	}
 	outer = data + ETH_HLEN;
 	if (!published || !came_rightly(config, outer, skb->ifindex))
-		return to_worker(lane, PASS_TUNNEL);
+		return to_worker(per_cpu, PASS_TUNNEL);
 	is_congested = (outer->tos & 3) == CONGESTED;
-	if (decide(config, lane, published, &packet) != TO_STACK)
+	if (decide(config, per_cpu, published, &packet) != TO_STACK)
 		return TC_ACT_UNSPEC;
 	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
 	if (verdict == TC_ACT_UNSPEC)
-		return to_worker(lane, PASS_TUNNEL);
+		return to_worker(per_cpu, PASS_TUNNEL);
 	if (verdict != TC_ACT_OK)
-		return drop(lane);
-	count(lane, COUNT_STRIPPED);
+		return drop(per_cpu);
+	count(per_cpu, COUNT_STRIPPED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
-	return enter(skb, &packet, published->flags, CAME_TUNNELLED, lane);
+	return enter(skb, &packet, published->flags, CAME_TUNNELLED, per_cpu);
 }
 
 inline_always int is_alias_address(const struct config *config, __be32 address)
@@ -221,7 +221,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	const struct address *published;
 	struct packet packet = {};
 	struct tcp_packet *bytes;
-	struct lane *lane;
+	struct per_cpu *per_cpu;
 	int verdict, reason;
 
 	if (!is_ipv4_for_us(skb))
@@ -238,18 +238,18 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	published = find_address(config, bytes->ip.daddr);
 	if (!published)
 		return TC_ACT_UNSPEC;
-	lane = own_lane();
-	if (!lane)
+	per_cpu = this_cpu();
+	if (!per_cpu)
 		return TC_ACT_UNSPEC;
 	if (!(published->flags & ADDRESS_PUBLISHED)) {
 		int is_ipv6 = bytes->ip.protocol == IPPROTO_IPV6;
 		if ((published->flags & ADDRESS_OWN) && (bytes->ip.protocol == IPPROTO_IPIP || is_ipv6))
-			return strip(skb, config, lane, is_ipv6);
+			return strip(skb, config, per_cpu, is_ipv6);
 		if (!(published->flags & ADDRESS_HAS_ALIAS))
 			return TC_ACT_UNSPEC;
 	}
 	if ((published->flags & ADDRESS_ALIAS) || is_alias_address(config, bytes->ip.saddr)) {
-		count(lane, COUNT_INNER_OUTSIDE);
+		count(per_cpu, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet(bytes, skb->len - ETH_HLEN, &packet);
@@ -263,15 +263,15 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 			packet.from_member = 1;
 	}
 	if (reason != 0)
-		return to_worker(lane, reason);
-	verdict = decide(config, lane, published, &packet);
+		return to_worker(per_cpu, reason);
+	verdict = decide(config, per_cpu, published, &packet);
 	if (verdict == TO_STACK)
-		return enter(skb, &packet, published->flags, 0, lane);
+		return enter(skb, &packet, published->flags, 0, per_cpu);
 	if (verdict == TO_MEMBER) {
 		const struct member *member = &config->members[packet.destination & (MEMBERS - 1)];
 		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_ALIAS))
-			return send_mac(data, bytes, member, lane);
-		return send_ipip(skb, bytes, packet.key.published, config, member, lane);
+			return send_mac(data, bytes, member, per_cpu);
+		return send_ipip(skb, bytes, packet.key.published, config, member, per_cpu);
 	}
 	return TC_ACT_UNSPEC;
 }
@@ -285,7 +285,7 @@ int dpr_tc(struct __sk_buff *skb)
 /* ── tc egress ────────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /* Returns the entry node for a reply from an alias address. NULL if there is none or the worker must send the reply. */
-inline_always const struct member *alias_owner(const struct config *config, struct lane *lane, const struct address *inner)
+inline_always const struct member *alias_owner(const struct config *config, struct per_cpu *per_cpu, const struct address *inner)
 {
 	const struct member *home;
 
@@ -294,7 +294,7 @@ inline_always const struct member *alias_owner(const struct config *config, stru
 	home = &config->members[inner->successor & (MEMBERS - 1)];
 	if (home->mode == MODE_IPIP)
 		return home;
-	count(lane, PASS_DESTINATION);
+	count(per_cpu, PASS_DESTINATION);
 	return NULL;
 }
 
@@ -310,31 +310,31 @@ int dpr_reply(struct __sk_buff *skb)
 	struct tcp_packet *packet = data + ETH_HLEN;
 	const struct member *home;
 	struct iphdr outer;
-	struct lane *lane;
+	struct per_cpu *per_cpu;
 	__u32 size;
 
 	if ((void *)(&packet->ip + 1) > end || !is_reserved(packet->ip.saddr))
 		return TC_ACT_UNSPEC;
-	lane = own_lane();
-	home = lane ? alias_owner(config, lane, find_address(config, packet->ip.saddr)) : NULL;
+	per_cpu = this_cpu();
+	home = per_cpu ? alias_owner(config, per_cpu, find_address(config, packet->ip.saddr)) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	if (!is_plain(&packet->ip))
-		return to_worker(lane, PASS_OPTIONS);
+		return to_worker(per_cpu, PASS_OPTIONS);
 	size = bpf_ntohs(packet->ip.tot_len);
 	/* A length below the header size means a BIG TCP packet, whose length does not fit in the field. */
 	if (size < sizeof(packet->ip) || size > 65535 - sizeof(outer))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	if (skb->gso_size > 0) {
 		if ((void *)(packet + 1) > end)
-			return to_worker(lane, PASS_SIZE);
+			return to_worker(per_cpu, PASS_SIZE);
 		size = sizeof(packet->ip) + skb->gso_size +
 		       transport_bytes(&packet->tcp, packet->ip.protocol);
 	}
 	if (size > home->size || needs_segmentation(skb, packet->ip.protocol, home))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
-	return send_in(&outer, skb, home, lane);
+	return send_in(&outer, skb, home, per_cpu);
 }
 
 /* ── IPv6 ─────────────────────────────────────────────────────────────────────────────────────────────────────── */
@@ -349,7 +349,7 @@ inline_always void spend_hop_ipv6(struct ipv6hdr *ip, __u8 most)
 
 /* Forwards an IPv6 packet. If `is_own` is set, its destination is rewritten from the node IP to the alias address. */
 inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, struct tcp_packet_ipv6 *packet, int is_own,
-			    const struct config *config, const struct member *member, struct lane *lane)
+			    const struct config *config, const struct member *member, struct per_cpu *per_cpu)
 {
 	__u32 size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);
 	__be32 word = packet->ip.daddr.in6_u.u6_addr32[0];
@@ -357,24 +357,24 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 	struct iphdr outer;
 
 	if (packet->ip.hop_limit <= 1)
-		return to_worker(lane, PASS_ODD);
+		return to_worker(per_cpu, PASS_ODD);
 	if (member->mode == MODE_MAC && !is_own) {
 		spend_hop_ipv6(&packet->ip, FORWARDS_MAX);
 		write_macs(ethernet, member);
-		count(lane, COUNT_MAC);
+		count(per_cpu, COUNT_MAC);
 		return bpf_redirect(member->ifindex, 0);
 	}
 	if (size > 65535 - sizeof(outer))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	if (skb->gso_size > 0)
 		size = sizeof(packet->ip) + transport_bytes(&packet->tcp, protocol) + skb->gso_size;
 	if (size > member->size || needs_segmentation(skb, protocol, member))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
 	spend_hop_ipv6(&packet->ip, 255);
 	if (is_own && replace_address_ipv6(skb, protocol, offsetof(struct ipv6hdr, daddr), word, reserved_word(word)) != 0)
-		return drop(lane);
-	return send_in(&outer, skb, member, lane);
+		return drop(per_cpu);
+	return send_in(&outer, skb, member, per_cpu);
 }
 
 SEC("tc")
@@ -385,31 +385,31 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	struct tcp_packet_ipv6 *packet = data + ETH_HLEN;
 	const struct member *home;
 	struct iphdr outer;
-	struct lane *lane;
+	struct per_cpu *per_cpu;
 	__u32 size;
 
 	if ((void *)(&packet->ip + 1) > end || !is_reserved_ipv6(&packet->ip.saddr))
 		return TC_ACT_UNSPEC;
-	lane = own_lane();
-	home = lane ? alias_owner(config, lane, find_address(config, ipv6_number(&packet->ip.saddr))) : NULL;
+	per_cpu = this_cpu();
+	home = per_cpu ? alias_owner(config, per_cpu, find_address(config, ipv6_number(&packet->ip.saddr))) : NULL;
 	if (!home)
 		return TC_ACT_UNSPEC;
 	size = bpf_ntohs(packet->ip.payload_len) + sizeof(packet->ip);
 	/* A payload length of 0 means a BIG TCP packet, whose length does not fit in the field. */
 	if (packet->ip.payload_len == 0 || size > 65535 - sizeof(outer))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	if (skb->gso_size > 0) {
 		/* The segment size cannot be computed if there are extension headers. */
 		if ((void *)(packet + 1) > end ||
 		    (packet->ip.nexthdr != IPPROTO_TCP && packet->ip.nexthdr != IPPROTO_UDP))
-			return to_worker(lane, PASS_SIZE);
+			return to_worker(per_cpu, PASS_SIZE);
 		size = sizeof(packet->ip) + skb->gso_size +
 		       transport_bytes(&packet->tcp, packet->ip.nexthdr);
 	}
 	if (size > home->size || needs_segmentation(skb, packet->ip.nexthdr, home))
-		return to_worker(lane, PASS_SIZE);
+		return to_worker(per_cpu, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
-	return send_in(&outer, skb, home, lane);
+	return send_in(&outer, skb, home, per_cpu);
 }
 
 __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
@@ -419,10 +419,10 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	const struct address *published;
 	struct packet packet = {};
 	struct tcp_packet_ipv6 *bytes;
-	struct lane *lane = own_lane();
+	struct per_cpu *per_cpu = this_cpu();
 	int verdict, reason;
 
-	if (!lane || !is_for_us(skb, ETH_P_IPV6))
+	if (!per_cpu || !is_for_us(skb, ETH_P_IPV6))
 		return TC_ACT_UNSPEC;
 	if (data + FRAME_BYTES_IPV6 > (void *)(long)skb->data_end) {
 		if (bpf_skb_pull_data(skb, FRAME_BYTES_IPV6) != 0)
@@ -437,7 +437,7 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	if (!published || !(published->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_ALIAS)))
 		return TC_ACT_UNSPEC;
 	if ((published->flags & ADDRESS_ALIAS) || find_alias_ipv6(config, &bytes->ip.saddr)) {
-		count(lane, COUNT_INNER_OUTSIDE);
+		count(per_cpu, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
 	reason = read_packet_ipv6(bytes, skb->len - ETH_HLEN, &packet);
@@ -456,17 +456,17 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 				 * The source is a VIP or collides with a VIP's 32-bit number. The worker compares the
 				 * full addresses.
 				 */
-				return to_worker(lane, PASS_ODD);
+				return to_worker(per_cpu, PASS_ODD);
 		}
 	}
 	if (reason != 0)
-		return to_worker(lane, reason);
-	verdict = decide(config, lane, published, &packet);
+		return to_worker(per_cpu, reason);
+	verdict = decide(config, per_cpu, published, &packet);
 	if (verdict == TO_STACK)
-		return enter(skb, &packet, published->flags, 0, lane);
+		return enter(skb, &packet, published->flags, 0, per_cpu);
 	if (verdict == TO_MEMBER)
 		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_ALIAS, config,
-				 &config->members[packet.destination & (MEMBERS - 1)], lane);
+				 &config->members[packet.destination & (MEMBERS - 1)], per_cpu);
 	return TC_ACT_UNSPEC;
 }
 
@@ -489,7 +489,7 @@ int dpr_xdp(struct xdp_md *context)
 	struct packet packet = {};
 	struct tcp_packet *bytes;
 	struct iphdr outer;
-	struct lane *lane;
+	struct per_cpu *per_cpu;
 
 	if (data + FRAME_BYTES > (void *)(long)context->data_end || ethernet->h_proto != bpf_htons(ETH_P_IP))
 		return XDP_PASS;
@@ -501,12 +501,12 @@ int dpr_xdp(struct xdp_md *context)
 	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
 	if (!is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC))
 		return XDP_PASS;
-	lane = own_lane();
-	if (!lane || read_packet(bytes, 65535, &packet) != 0)
+	per_cpu = this_cpu();
+	if (!per_cpu || read_packet(bytes, 65535, &packet) != 0)
 		return XDP_PASS;
 	packet.from_member = is_sender(config, mac_of(ethernet->h_source));
 	packet.is_early = 1;
-	if (decide(config, lane, published, &packet) != TO_MEMBER)
+	if (decide(config, per_cpu, published, &packet) != TO_MEMBER)
 		return XDP_PASS;
 	member = &config->members[packet.destination & (MEMBERS - 1)];
 	/* Transmit only on the ingress interface. Many drivers, and all VLAN devices, would drop an XDP redirect. */
@@ -515,27 +515,27 @@ int dpr_xdp(struct xdp_md *context)
 	if (member->mode == MODE_MAC) {
 		spend_hop(&bytes->ip, FORWARDS_MAX);
 		write_macs(ethernet, member);
-		count(lane, COUNT_MAC);
+		count(per_cpu, COUNT_MAC);
 	} else {
 		if (bpf_ntohs(bytes->ip.tot_len) > member->size || !may_fit(&bytes->ip))
 			return XDP_PASS;
 		write_outer(&outer, &bytes->ip, &config->members[config->self & (MEMBERS - 1)], member);
 		spend_hop(&bytes->ip, 255);
 		if (bpf_xdp_adjust_head(context, -(int)sizeof(outer)) != 0) {
-			drop(lane);
+			drop(per_cpu);
 			return XDP_DROP;
 		}
 		data = (void *)(long)context->data;
 		if (data + TUNNELLED_BYTES > (void *)(long)context->data_end) {
-			drop(lane);
+			drop(per_cpu);
 			return XDP_DROP;
 		}
 		ethernet = data;
 		write_macs(ethernet, member);
 		ethernet->h_proto = bpf_htons(ETH_P_IP);
 		*(struct iphdr *)(data + ETH_HLEN) = outer;
-		count(lane, COUNT_IPIP);
-		lane->counters[COUNT_TUNNEL_BYTES] += bpf_ntohs(outer.tot_len);
+		count(per_cpu, COUNT_IPIP);
+		per_cpu->counters[COUNT_TUNNEL_BYTES] += bpf_ntohs(outer.tot_len);
 	}
 	return XDP_TX;
 }

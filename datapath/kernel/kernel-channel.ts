@@ -23,7 +23,7 @@ import {
   type KernelCounter,
   KEY,
   KNOWN,
-  LANE,
+  PER_CPU,
   LAYOUT,
   NEWS,
   PLACES,
@@ -110,7 +110,7 @@ export interface KernelMaps {
   lanes: number
   shared: number
   handshakes: number
-  /** Number of possible CPUs. Each has its own counters in the `lanes` map. */
+  /** Number of possible CPUs. Each has its own counters in the `perCpu` map. */
   processors: number
   /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
   buckets: number
@@ -127,7 +127,7 @@ const FACTORS = 3
 export class KernelMemory {
   readonly maps: KernelMaps
   readonly shared: Mapping
-  readonly lanes: Mapping
+  readonly perCpu: Mapping
   readonly openings: Mapping
   readonly known: Mapping
   readonly handshakes: Mapping
@@ -140,7 +140,7 @@ export class KernelMemory {
   constructor(maps: KernelMaps, key: SipKey, nowMs: number) {
     this.maps = maps
     this.shared = new Mapping(maps.shared, SHARED.bytes)
-    this.lanes = new Mapping(maps.lanes, LANE.bytes * maps.processors)
+    this.perCpu = new Mapping(maps.lanes, PER_CPU.bytes * maps.processors)
     this.openings = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
     this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
@@ -161,7 +161,7 @@ export class KernelMemory {
   /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.forgetPredecessor()
-    for (const mapping of [this.shared, this.lanes, this.openings, this.known, this.handshakes]) mapping.close()
+    for (const mapping of [this.shared, this.perCpu, this.openings, this.known, this.handshakes]) mapping.close()
   }
 
   forgetPredecessor(): void {
@@ -192,7 +192,7 @@ export interface KernelChannelOptions {
 export class KernelChannel {
   readonly #options: KernelChannelOptions
   readonly #shared: Mapping
-  readonly #lanes: Mapping
+  readonly #perCpu: Mapping
   readonly #images: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
   readonly #counted: Float64Array
@@ -233,7 +233,7 @@ export class KernelChannel {
     this.#options = options
     this.#links = options.links
     this.#shared = memory.shared
-    this.#lanes = memory.lanes
+    this.#perCpu = memory.perCpu
     this.#images = new ConfigWriter(memory.shared)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
@@ -407,10 +407,10 @@ export class KernelChannel {
   }
 
   #readCounters(each: (index: number, count: number) => void): void {
-    const { view } = this.#lanes
+    const { view } = this.#perCpu
     for (let lane = 0; lane < this.#options.memory.maps.processors; lane++) {
       for (let counter = 0; counter < KERNEL_COUNTERS.length; counter++) {
-        const at = lane * LANE.bytes + LANE.counters + counter * 8
+        const at = lane * PER_CPU.bytes + PER_CPU.counters + counter * 8
         const count = view.getUint32(at, true) + view.getUint32(at + 4, true) * 0x1_0000_0000
         each(lane * KERNEL_COUNTERS.length + counter, count)
       }

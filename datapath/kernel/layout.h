@@ -350,7 +350,7 @@ enum counter {
 };
 
 /* Per-CPU counters and clock cache. Only the owning CPU writes them. */
-struct lane {
+struct per_cpu {
 	__u64 counters[COUNTERS];
 	__u64 clock; /* the last clock reading, with its jiffy in the upper 32 bits */
 };

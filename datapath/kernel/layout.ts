@@ -202,8 +202,8 @@ export const KERNEL_COUNTERS = [
 ] as const
 export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 
-/** Offsets in `struct lane`. */
-export const LANE = { counters: 0, clock: 248, bytes: 256 } as const
+/** Offsets in `struct per_cpu`. */
+export const PER_CPU = { counters: 0, clock: 248, bytes: 256 } as const
 
 const TICK_MS = 2 ** TICK_SHIFT / 1e6
 /** Times are clamped to within a quarter of the tick range from now. Infinite times map to this limit too. */

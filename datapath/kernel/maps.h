@@ -67,7 +67,7 @@ struct {
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct lane);
+	__type(value, struct per_cpu);
 } lanes SEC(".maps");
 
 /* Cache of recent SYNs of flows without an entry, indexed by flow hash. It keeps retransmissions from being counted. */
@@ -145,13 +145,13 @@ inline_always __u64 opaque(__u64 number, __u64 hash)
  * jiffy. The verifier inlines `bpf_jiffies64`, whereas the clock helper adds a sixth to the per-packet cost on CPUs
  * with return thunks.
  */
-inline_always __u32 now(struct lane *lane)
+inline_always __u32 now(struct per_cpu *per_cpu)
 {
-	__u64 jiffy = bpf_jiffies64() << 32, clock = lane->clock;
+	__u64 jiffy = bpf_jiffies64() << 32, clock = per_cpu->clock;
 
 	if ((clock ^ jiffy) >> 32) {
 		clock = jiffy | (__u32)(bpf_ktime_get_coarse_ns() >> TICK_SHIFT);
-		lane->clock = clock;
+		per_cpu->clock = clock;
 	}
 	return (__u32)clock + shared.slept;
 }

@@ -228,7 +228,7 @@ inline_always int is_simple_tunnel(const struct config *config, const struct iph
 	return ecn == CONGESTED ? own != 0 : ecn == 0 || ecn == own;
 }
 
-inline_always struct lane *own_lane(void)
+inline_always struct per_cpu *this_cpu(void)
 {
 	__u32 processor = bpf_get_smp_processor_id();
 

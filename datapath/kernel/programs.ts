@@ -14,7 +14,7 @@ import { Classifier, type ClassifierLog, replyPlace } from './classifier.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../linux/libc.ts'
 import type { KernelMaps } from './kernel-channel.ts'
-import { BUCKET, BUCKET_OPENINGS, KNOWN, LANE, LAYOUT, PLACES, SHARED, LAYOUTS } from './layout.ts'
+import { BUCKET, BUCKET_OPENINGS, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED, LAYOUTS } from './layout.ts'
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './libbpf.ts'
 import { Mapping } from './bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './predecessor.ts'
@@ -235,7 +235,7 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
     flows: KNOWN.bytes,
     known: PLACES * KNOWN.bytes,
     openings: BUCKET.bytes,
-    lanes: LANE.bytes,
+    lanes: PER_CPU.bytes,
     '.bss': SHARED.bytes,
   }
   for (const ifindex of interfaces) {

@@ -20,25 +20,25 @@ inline_always const struct address *find_alias_ipv6(const struct config *config,
  * @param is_in_udp set to true if the backend node uses UDP encapsulation
  * @returns 0 if the reply may be relayed, otherwise its tc verdict
  */
-inline_always int refuse_reply(const struct config *config, struct lane *lane, const struct iphdr *outer,
+inline_always int refuse_reply(const struct config *config, struct per_cpu *per_cpu, const struct iphdr *outer,
 			       const struct flow_key *key, __u8 tcp_flags, int *is_in_udp)
 {
 	__u64 hash = opening_hash(key);
 	struct bucket *bucket = opening_bucket(hash);
 	const struct member *member;
 	struct flow flow = {};
-	__u32 at = now(lane);
+	__u32 at = now(per_cpu);
 	int is_allowed;
 
 	if (bucket)
 		find_flow(key, hash, bucket, 0, at, &flow);
 	if (!flow.what)
-		return to_worker(lane, PASS_UNKNOWN);
+		return to_worker(per_cpu, PASS_UNKNOWN);
 	if (flow.what & KNOWN_WATCHED)
-		return to_worker(lane, PASS_WATCHED);
+		return to_worker(per_cpu, PASS_WATCHED);
 	member = &config->members[flow.destination & (MEMBERS - 1)];
 	if (flow.destination != HERE && !is_member(member, &flow))
-		return to_worker(lane, PASS_DESTINATION);
+		return to_worker(per_cpu, PASS_DESTINATION);
 	*is_in_udp = member->port;
 	is_allowed = flow.destination != HERE && member->address == outer->saddr;
 	if (is_allowed && flow.state != STATE_LASTED) {
@@ -50,7 +50,7 @@ inline_always int refuse_reply(const struct config *config, struct lane *lane, c
 	}
 	if (is_allowed)
 		return 0;
-	count(lane, COUNT_INNER_REPLY);
+	count(per_cpu, COUNT_INNER_REPLY);
 	return TC_ACT_SHOT;
 }
 
@@ -65,7 +65,7 @@ inline_always int refuse_reply(const struct config *config, struct lane *lane, c
  * interfaces the packet is punted, which also segments it. GRO does not merge UDP tunnels.
  * @returns 0 on success, otherwise the reply's tc verdict
  */
-inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *config, struct lane *lane, int is_in_udp,
+inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, int is_in_udp,
 				    int is_ipv6)
 {
 	__s32 bytes = sizeof(struct iphdr);
@@ -75,22 +75,22 @@ inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *
 					ADJUST_FIXED_GSO | ADJUST_DECAP_IPXIP4 | (is_ipv6 ? ADJUST_DECAP_IPV6 : 0)) == 0)
 			return 0;
 		if (config->offloads_tunnels)
-			return to_worker(lane, PASS_TUNNEL);
+			return to_worker(per_cpu, PASS_TUNNEL);
 	}
 	/* The outer header must be converted to IPv6 first. See `ipv6_to_stack`. */
 	if (is_ipv6) {
 		if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0)
-			return drop(lane);
+			return drop(per_cpu);
 		bytes = sizeof(struct ipv6hdr);
 	}
-	return bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? 0 : drop(lane);
+	return bpf_skb_adjust_room(skb, -bytes, BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? 0 : drop(per_cpu);
 }
 
 /* Sends a relayed reply to the client. Its source must already be the node IP. */
-inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const struct member *self, int is_congested)
+inline_always int send_back(struct __sk_buff *skb, struct per_cpu *per_cpu, const struct member *self, int is_congested)
 {
-	count(lane, COUNT_STRIPPED);
-	count(lane, COUNT_RETURNED);
+	count(per_cpu, COUNT_STRIPPED);
+	count(per_cpu, COUNT_RETURNED);
 	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
 	/* The mark makes the egress filters skip the reply, which belongs to no local socket. */
@@ -102,7 +102,7 @@ inline_always int send_back(struct __sk_buff *skb, struct lane *lane, const stru
  * Relays a backend node's reply: decapsulates it, rewrites the source from the alias address to the node IP and sends
  * it to the client.
  */
-inline_always int give_back(struct __sk_buff *skb, const struct config *config, struct lane *lane, const struct address *inner,
+inline_always int give_back(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, const struct address *inner,
 			    struct tunnelled *tunnelled, __u32 available)
 {
 	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
@@ -123,23 +123,23 @@ inline_always int give_back(struct __sk_buff *skb, const struct config *config, 
 	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(config, outer, inner, packet->ip.tos) ||
 	    !came_rightly(config, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
 	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
-		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(config, lane, outer, &key, read.tcp_flags, &is_in_udp);
+		return to_worker(per_cpu, PASS_TUNNEL);
+	verdict = refuse_reply(config, per_cpu, outer, &key, read.tcp_flags, &is_in_udp);
 	if (verdict == 0)
-		verdict = decapsulate_reply(skb, config, lane, is_in_udp, 0);
+		verdict = decapsulate_reply(skb, config, per_cpu, is_in_udp, 0);
 	if (verdict != 0)
 		return verdict;
 	packet = (void *)(long)skb->data + ETH_HLEN;
 	if ((void *)(&packet->ip + 1) > (void *)(long)skb->data_end)
-		return drop(lane);
+		return drop(per_cpu);
 	spend_hop(&packet->ip, 255);
 	if (replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
-		return drop(lane);
-	return send_back(skb, lane, self, is_congested);
+		return drop(per_cpu);
+	return send_back(skb, per_cpu, self, is_congested);
 }
 
 /* Like `give_back`, for IPv6. */
-inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *config, struct lane *lane,
+inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
 				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
 {
 	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
@@ -161,19 +161,19 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *con
 	    !is_simple_tunnel(config, outer, inner, traffic_class(&packet->ip)) ||
 	    !came_rightly(config, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
 	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
-		return to_worker(lane, PASS_TUNNEL);
-	verdict = refuse_reply(config, lane, outer, &key, read.tcp_flags, &is_in_udp);
+		return to_worker(per_cpu, PASS_TUNNEL);
+	verdict = refuse_reply(config, per_cpu, outer, &key, read.tcp_flags, &is_in_udp);
 	if (verdict == 0)
-		verdict = decapsulate_reply(skb, config, lane, is_in_udp, 1);
+		verdict = decapsulate_reply(skb, config, per_cpu, is_in_udp, 1);
 	if (verdict != 0)
 		return verdict;
 	packet = (void *)(long)skb->data + ETH_HLEN;
 	if ((void *)(&packet->ip + 1) > (void *)(long)skb->data_end)
-		return drop(lane);
+		return drop(per_cpu);
 	packet->ip.hop_limit--;
 	if (replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
-		return drop(lane);
-	return send_back(skb, lane, self, is_congested);
+		return drop(per_cpu);
+	return send_back(skb, per_cpu, self, is_congested);
 }
 
 #endif

@@ -43,12 +43,12 @@ inline_always int forwards(const struct config *config, const struct flow *flow)
 	return (member->flags & MEMBER_FORWARD) && is_member(member, flow);
 }
 
-inline_always int towards(const struct config *config, struct lane *lane, struct packet *packet, __u32 destination)
+inline_always int towards(const struct config *config, struct per_cpu *per_cpu, struct packet *packet, __u32 destination)
 {
 	if (destination == HERE || destination == config->self)
 		return TO_STACK;
 	if (config->members[destination & (MEMBERS - 1)].mode == MODE_NONE)
-		return pass(lane, PASS_DESTINATION);
+		return pass(per_cpu, PASS_DESTINATION);
 	packet->destination = destination;
 	return TO_MEMBER;
 }
@@ -89,7 +89,7 @@ inline_always int is_fallback(const struct config *config, const struct table *t
  * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
  * the ring cursor are left for the worker to update.
  */
-inline_always __u32 place(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
+inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
 			  const struct address *published, const struct packet *packet)
 {
 	int is_crowded = packet->now - shared.crowded + CLOCK_LAG < CROWDED;
@@ -97,7 +97,7 @@ inline_always __u32 place(const struct config *config, struct lane *lane, const 
 	int standing;
 
 	if ((__s32)(shared.lease - packet->now) < 0) {
-		count(lane, COUNT_LEASE_EXPIRED);
+		count(per_cpu, COUNT_LEASE_EXPIRED);
 		return HERE;
 	}
 	if (is_crowded || table->stateless) {
@@ -110,7 +110,7 @@ inline_always __u32 place(const struct config *config, struct lane *lane, const 
 		if (destination == config->self)
 			destination = HERE;
 		if (is_crowded && (destination == HERE || takes_new(config, destination)))
-			count(lane, COUNT_CROWDED);
+			count(per_cpu, COUNT_CROWDED);
 		return destination;
 	}
 	if (table->ring_slots == 0 || table->limit == NO_LIMIT)
@@ -121,7 +121,7 @@ inline_always __u32 place(const struct config *config, struct lane *lane, const 
 		return HERE;
 	if (published->successor != HERE) {
 		if (takes_new(config, published->successor))
-			count(lane, COUNT_TO_SUCCESSOR);
+			count(per_cpu, COUNT_TO_SUCCESSOR);
 		return published->successor;
 	}
 	if (standing != NOT_LIVE) {
@@ -229,7 +229,7 @@ inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __
 		complete_handshake(HANDSHAKE(&packet->key, hash, initial), packet->now);
 }
 
-inline_always int decide_syn(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
+inline_always int decide_syn(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
 			     const struct address *published, struct packet *packet, struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
@@ -246,7 +246,7 @@ inline_always int decide_syn(const struct config *config, struct lane *lane, con
 	int moved = move_syn(config, table, published, packet, flow, hash);
 
 	if (moved < 0)
-		return pass(lane, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
+		return pass(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
 	if (!moved && flow->what && !opens_new_connection(config, published, flow, packet)) {
 		if (flow->opening) {
 			flow->opening->created = packet->now;
@@ -255,20 +255,20 @@ inline_always int decide_syn(const struct config *config, struct lane *lane, con
 				flow->known->initial = packet->sequence;
 			flow->known->seen = packet->now >> UNIT_SHIFT;
 		}
-		return towards(config, lane, packet, flow->destination);
+		return towards(config, per_cpu, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return pass(lane, PASS_ODD);
+		return pass(per_cpu, PASS_ODD);
 	if (!moved && flow->known && !has_event_space())
-		return pass(lane, PASS_NEWS);
+		return pass(per_cpu, PASS_NEWS);
 	if (packet->from_member) {
 		if (is_new)
-			count(lane, COUNT_FLOWS_RECEIVED);
+			count(per_cpu, COUNT_FLOWS_RECEIVED);
 	} else if (!moved) {
 		__u32 destination = HERE;
 
 		if (!is_stateless(table, published)) {
-			destination = place(config, lane, table, number, published, packet);
+			destination = place(config, per_cpu, table, number, published, packet);
 		} else if (table->ring_slots != 0) {
 			__u32 slot = client_slot(config, table, &packet->key);
 
@@ -279,17 +279,17 @@ inline_always int decide_syn(const struct config *config, struct lane *lane, con
 				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
 				if (flow->opening)
 					flow->opening->hash = 0;
-				return pass(lane, PASS_STALE);
+				return pass(per_cpu, PASS_STALE);
 			}
 		}
 		if (destination != HERE) {
 			if (destination == UNPLACED || !takes_new(config, destination))
-				return pass(lane, PASS_DESTINATION);
+				return pass(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 		}
 		if (is_new)
-			count(lane, destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+			count(per_cpu, destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
 		note_placed(config, packet, hash, destination);
 	}
 	if (flow->known) {
@@ -303,7 +303,7 @@ inline_always int decide_syn(const struct config *config, struct lane *lane, con
 		put_opening(bucket, hash, &fresh);
 	}
 	note_opening(packet->now, fresh.destination == HERE, 0);
-	return towards(config, lane, packet, fresh.destination);
+	return towards(config, per_cpu, packet, fresh.destination);
 }
 
 /* True if a FIN or RST has an out-of-window sequence number. The backend node ignores such a packet too. */
@@ -418,18 +418,18 @@ inline_always int follow(const struct address *published, const struct packet *p
 }
 
 /* Returns the verdict for a mid-stream TCP packet. */
-inline_always int decide_known(const struct config *config, struct lane *lane, const struct address *published,
+inline_always int decide_known(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
 			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	if (!flow->what)
-		return pass(lane, PASS_UNKNOWN);
+		return pass(per_cpu, PASS_UNKNOWN);
 	if (flow->what & KNOWN_WATCHED)
-		return pass(lane, PASS_WATCHED);
+		return pass(per_cpu, PASS_WATCHED);
 	if (flow->destination != HERE) {
 		if (packet->from_member)
-			return pass(lane, PASS_ODD);
+			return pass(per_cpu, PASS_ODD);
 		if (!forwards(config, flow))
-			return pass(lane, PASS_DESTINATION);
+			return pass(per_cpu, PASS_DESTINATION);
 	}
 	/*
 	 * Punt if the flow was closed or half-open when this node took over the VIP (see orphans.ts). Node IPs never
@@ -437,12 +437,12 @@ inline_always int decide_known(const struct config *config, struct lane *lane, c
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_OPENING) && !packet->from_member &&
 	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
-		return pass(lane, PASS_STALE);
+		return pass(per_cpu, PASS_STALE);
 	if (is_stray(published, packet, flow))
-		return pass(lane, PASS_STALE);
+		return pass(per_cpu, PASS_STALE);
 	if (flow->state == STATE_OPENING ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
-		return pass(lane, PASS_NEWS);
-	return towards(config, lane, packet, flow->destination);
+		return pass(per_cpu, PASS_NEWS);
+	return towards(config, per_cpu, packet, flow->destination);
 }
 
 /* True if a UDP flow keeps its current backend node. */
@@ -532,7 +532,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
  * Returns the verdict for a UDP packet. A new flow is stored as half-open, because most UDP flows have only one
  * request.
  */
-inline_always int decide_udp(const struct config *config, struct lane *lane, const struct table *table, __u32 number,
+inline_always int decide_udp(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
 			     const struct address *published, struct packet *packet, const struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
@@ -544,22 +544,22 @@ inline_always int decide_udp(const struct config *config, struct lane *lane, con
 	};
 
 	if (flow->what & KNOWN_WATCHED)
-		return pass(lane, PASS_WATCHED);
+		return pass(per_cpu, PASS_WATCHED);
 	if (flow->what) {
 		if (!stays(config, table, published, packet, flow))
-			return pass(lane, PASS_STALE);
+			return pass(per_cpu, PASS_STALE);
 		if (follow_udp(packet, flow, bucket, hash))
-			return pass(lane, flow->known ? PASS_QUIC : PASS_NEWS);
-		return towards(config, lane, packet, flow->destination);
+			return pass(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
+		return towards(config, per_cpu, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return pass(lane, PASS_ODD);
+		return pass(per_cpu, PASS_ODD);
 	if (packet->from_member) {
-		count(lane, COUNT_FLOWS_RECEIVED);
+		count(per_cpu, COUNT_FLOWS_RECEIVED);
 	} else {
 		__u32 destination = HERE;
 		if ((published->flags & ADDRESS_ANYCAST) && table->is_settling)
-			return pass(lane, PASS_DESTINATION);
+			return pass(per_cpu, PASS_DESTINATION);
 		/*
 		 * Another entry node may get this flow's other packets, so use the Maglev table, which all nodes agree
 		 * on.
@@ -568,20 +568,20 @@ inline_always int decide_udp(const struct config *config, struct lane *lane, con
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
 			destination = stable_slot(config, table, &packet->key);
 		else if (!is_stateless(table, published))
-			destination = place(config, lane, table, number, published, packet);
+			destination = place(config, per_cpu, table, number, published, packet);
 		if (destination != HERE && destination != config->self) {
 			if (destination == UNPLACED || !takes_new(config, destination))
-				return pass(lane, PASS_DESTINATION);
+				return pass(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 			if (is_relayed(published))
 				note_placed(config, packet, hash, destination);
 		}
-		count(lane, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+		count(per_cpu, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
 	}
 	put_opening(bucket, hash, &fresh);
 	note_opening(packet->now, fresh.destination == HERE, 1);
-	return towards(config, lane, packet, fresh.destination);
+	return towards(config, per_cpu, packet, fresh.destination);
 }
 
 /*
@@ -603,7 +603,7 @@ inline_always int is_for_ids(const struct address *published, const struct packe
 	return !flow->what && is_quic_spoken(packet);
 }
 
-inline_always int decide(const struct config *config, struct lane *lane, const struct address *published,
+inline_always int decide(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
 			 struct packet *packet)
 {
 	__u32 number = table_of(config, &packet->key);
@@ -614,18 +614,18 @@ inline_always int decide(const struct config *config, struct lane *lane, const s
 	struct flow flow = {};
 
 	if (number == 0)
-		return pass(lane, PASS_PROTOCOL);
+		return pass(per_cpu, PASS_PROTOCOL);
 	if (!bucket)
-		return pass(lane, PASS_ODD);
-	packet->now = now(lane);
+		return pass(per_cpu, PASS_ODD);
+	packet->now = now(per_cpu);
 	packet->from_member = opaque(packet->from_member, hash);
 	find_flow(&packet->key, hash, bucket, is_syn || is_udp, packet->now, &flow);
 	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what))
-		return pass(lane, PASS_DESTINATION);
+		return pass(per_cpu, PASS_DESTINATION);
 	if (is_stateless(table, published) && !packet->from_member && !flow.what) {
 		__u32 destination;
 		if (!packet->is_ipv6 && is_no_client(packet->key.client))
-			return pass(lane, PASS_ODD);
+			return pass(per_cpu, PASS_ODD);
 		if (table->ring_slots == 0)
 			return TO_STACK;
 		if (!is_udp)
@@ -633,14 +633,14 @@ inline_always int decide(const struct config *config, struct lane *lane, const s
 		destination = client_slot(config, table, &packet->key);
 		if (destination != config->self && !(is_syn && is_refusing(config, table, destination))) {
 			if (!(config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
-				return pass(lane, PASS_DESTINATION);
+				return pass(per_cpu, PASS_DESTINATION);
 			if (is_syn) {
 				repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now);
 				note_placed(config, packet, hash, destination);
 			}
 			if (is_syn || is_udp)
-				count_sent(lane, hash, packet->sequence);
-			return towards(config, lane, packet, destination);
+				count_sent(per_cpu, hash, packet->sequence);
+			return towards(config, per_cpu, packet, destination);
 		}
 		if (!is_syn && !is_udp)
 			return TO_STACK;
@@ -650,12 +650,12 @@ inline_always int decide(const struct config *config, struct lane *lane, const s
 		if (packet->is_early && !flow.what)
 			return TO_WORKER;
 		if (!table->stateless && is_for_ids(published, packet, &flow))
-			return pass(lane, PASS_QUIC);
-		return decide_udp(config, lane, table, number - 1, published, packet, &flow, bucket, hash);
+			return pass(per_cpu, PASS_QUIC);
+		return decide_udp(config, per_cpu, table, number - 1, published, packet, &flow, bucket, hash);
 	}
 	if (is_syn)
-		return decide_syn(config, lane, table, number - 1, published, packet, &flow, bucket, hash);
-	return decide_known(config, lane, published, packet, &flow, bucket, hash);
+		return decide_syn(config, per_cpu, table, number - 1, published, packet, &flow, bucket, hash);
+	return decide_known(config, per_cpu, published, packet, &flow, bucket, hash);
 }
 
 #endif

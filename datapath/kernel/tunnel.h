@@ -8,18 +8,18 @@
 #include "packets.h"
 #include "udp.h"
 
-inline_always int to_worker(struct lane *lane, enum counter reason)
+inline_always int to_worker(struct per_cpu *per_cpu, enum counter reason)
 {
-	count(lane, reason);
+	count(per_cpu, reason);
 	return TC_ACT_UNSPEC;
 }
 
 /*
  * Drops a packet after a failed rewrite (out of memory), because it may be half modified. The sender will retransmit.
  */
-inline_always int drop(struct lane *lane)
+inline_always int drop(struct per_cpu *per_cpu)
 {
-	count(lane, COUNT_CHANGE_FAILED);
+	count(per_cpu, COUNT_CHANGE_FAILED);
 	return TC_ACT_SHOT;
 }
 
@@ -73,7 +73,7 @@ inline_always int needs_segmentation(const struct __sk_buff *skb, __u8 protocol,
 #define SEGMENT_HEADERS 72
 
 /* Encapsulates a packet and sends it to a peer. Modifies `outer` if the peer uses UDP encapsulation. */
-inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct lane *lane)
+inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct per_cpu *per_cpu)
 {
 	__u64 flags = ADJUST_FIXED_GSO | ADJUST_ENCAP_IPV4;
 	__u32 bytes = sizeof(*outer), size = bpf_ntohs(outer->tot_len);
@@ -84,7 +84,7 @@ inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const stru
 	/* Each segment of a GSO packet gets its own headers. */
 	if (skb->gso_segs > 1)
 		size += (skb->gso_segs - 1) * SEGMENT_HEADERS;
-	lane->counters[COUNT_TUNNEL_BYTES] += size;
+	per_cpu->counters[COUNT_TUNNEL_BYTES] += size;
 	if (member->port) {
 		write_udp(&udp, skb, member->port, bpf_ntohs(outer->tot_len) - sizeof(*outer));
 		name_protocol(outer, IPPROTO_UDP, sizeof(udp));
@@ -93,16 +93,16 @@ inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const stru
 	}
 	/* ADJUST_ENCAP_IPV4 also sets the skb's protocol to IPv4, even if the inner packet is IPv6. */
 	if (bpf_skb_adjust_room(skb, bytes, BPF_ADJ_ROOM_MAC, flags) != 0)
-		return drop(lane);
+		return drop(per_cpu);
 	data = (void *)(long)skb->data;
 	if (data + ETH_HLEN + sizeof(*outer) + sizeof(udp) > (void *)(long)skb->data_end)
-		return drop(lane);
+		return drop(per_cpu);
 	ethernet = data;
 	ethernet->h_proto = bpf_htons(ETH_P_IP);
 	*(struct iphdr *)(data + ETH_HLEN) = *outer;
 	if (member->port)
 		*(struct udphdr *)(data + ETH_HLEN + sizeof(*outer)) = udp;
-	count(lane, COUNT_IPIP);
+	count(per_cpu, COUNT_IPIP);
 	if (!knows_next_hop(member))
 		return bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
 	write_macs(data, member);

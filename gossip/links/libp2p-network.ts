@@ -11,13 +11,13 @@ import { handOnDirectly } from './direct-streams.ts'
 import { type Endpoint, hostOf } from '../endpoint.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
-import type { DialOutcome, DialStage, Lane, Network, NetworkHandlers, PeerConnection } from '../network.ts'
+import type { DialOutcome, DialStage, Channel, Network, NetworkHandlers, PeerConnection } from '../network.ts'
 
 const PROBE_PROTOCOL = '/dpr/probe/1'
 /** Channels that use one stream per direction. */
 const STREAM_PROTOCOLS = { bulk: '/dpr/bulk/1', ask: '/dpr/ask/1' } as const
-const LANES = ['bulk', 'ask'] as const
-type StreamLane = (typeof LANES)[number]
+const CHANNELS = ['bulk', 'ask'] as const
+type StreamChannel = (typeof CHANNELS)[number]
 /** Maximum streams per protocol and connection. The peer opens one, and a second may overlap during replacement. */
 const STREAMS_MAX = 2
 
@@ -38,7 +38,7 @@ interface Libp2pNetworkOptions {
   /** Maximum frame size, sent or received. */
   frameBytesMax: number
   /** Channels offered in addition to the probe channel. Older versions offer fewer. */
-  lanes?: readonly StreamLane[]
+  lanes?: readonly StreamChannel[]
 }
 
 export class Libp2pNetwork implements Network {
@@ -77,7 +77,7 @@ export class Libp2pNetwork implements Network {
     const { libp2p } = this.#node
     const limits = { maxInboundStreams: STREAMS_MAX, maxOutboundStreams: STREAMS_MAX }
     await libp2p.handle(PROBE_PROTOCOL, (stream, connection) => this.#accept(connection, stream), limits)
-    for (const lane of this.#options.lanes ?? LANES) {
+    for (const lane of this.#options.lanes ?? CHANNELS) {
       await libp2p.handle(
         STREAM_PROTOCOLS[lane],
         (stream, connection) => this.#acceptStream(connection, lane, stream),
@@ -203,7 +203,7 @@ export class Libp2pNetwork implements Network {
     connection.begin()
   }
 
-  #acceptStream(below: Connection, lane: StreamLane, stream: Stream): void {
+  #acceptStream(below: Connection, lane: StreamChannel, stream: Stream): void {
     const connection = this.#connections.get(below)
     if (connection === undefined) stream.abort(new Error('no probe stream yet'))
     else connection.read(lane, stream)
@@ -247,7 +247,7 @@ class Libp2pConnection implements PeerConnection {
   readonly #below: Connection
   readonly #probe: Stream
   readonly #shared: Shared
-  readonly #streams: Partial<Record<StreamLane, Stream | 'opening' | 'unsupported'>> = {}
+  readonly #streams: Partial<Record<StreamChannel, Stream | 'opening' | 'unsupported'>> = {}
   #begun = false
   #over = false
   #told = false
@@ -261,7 +261,7 @@ class Libp2pConnection implements PeerConnection {
     this.#shared = shared
   }
 
-  send(lane: Lane, frame: Uint8Array): boolean {
+  send(lane: Channel, frame: Uint8Array): boolean {
     if (this.#over || frame.length > this.#shared.options.frameBytesMax) return false
     if (lane === 'probe') return write(this.#probe, frame)
     const stream = this.#streams[lane]
@@ -284,7 +284,7 @@ class Libp2pConnection implements PeerConnection {
     else this.read('probe', this.#probe)
   }
 
-  read(lane: Lane, stream: Stream): void {
+  read(lane: Channel, stream: Stream): void {
     const decoder = new FrameDecoder(this.#shared.options.frameBytesMax)
     handOnDirectly(stream)
     stream.addEventListener('message', ({ data }: StreamMessageEvent) => {
@@ -313,11 +313,11 @@ class Libp2pConnection implements PeerConnection {
     this.#shared.handlers?.closed(this)
   }
 
-  #tellUnsupported(lane: Lane): void {
+  #tellUnsupported(lane: Channel): void {
     if (!this.#over) this.#shared.handlers?.unsupported(this, lane)
   }
 
-  async #open(lane: StreamLane, first: Uint8Array): Promise<void> {
+  async #open(lane: StreamChannel, first: Uint8Array): Promise<void> {
     this.#streams[lane] = 'opening'
     try {
       const signal = AbortSignal.timeout(this.#shared.options.handshakeMs)

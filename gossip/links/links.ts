@@ -11,7 +11,7 @@ import type { GossipConfig } from '../config.ts'
 import { Contacts, DialTable, type DialEntry } from './contacts.ts'
 import { Dialler } from './dialler.ts'
 import { hostOf } from '../endpoint.ts'
-import type { DialFailure, Lane, Network, PeerConnection } from '../network.ts'
+import type { DialFailure, Channel, Network, PeerConnection } from '../network.ts'
 import { PeerLink, Peering } from './peering.ts'
 import type { Offer } from './asks.ts'
 import { zeroTrafficCounters, type LinkCounters } from '../counters.ts'
@@ -103,7 +103,7 @@ export class Links {
   }
 
   /** Sends a frame, or queues it until the connection is established. `owing` is true if a response is expected. */
-  send(to: string, lane: Lane, frame: Uint8Array, owing: boolean): void {
+  send(to: string, lane: Channel, frame: Uint8Array, owing: boolean): void {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
     if (peering !== undefined) {
@@ -122,7 +122,7 @@ export class Links {
    * Sends a frame if the peer is connected, and otherwise starts a dial. The caller then keeps the frame and reports
    * the peer through `needs`.
    */
-  offer(to: string, lane: Lane, frame: Uint8Array): Offer {
+  offer(to: string, lane: Channel, frame: Uint8Array): Offer {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
     if (peering !== undefined)
@@ -227,7 +227,7 @@ export class Links {
    * Applies the rate limit to a received frame. RPC frames have a separate budget, so that heavy RPC traffic cannot
    * cause probes to be dropped.
    */
-  received(connection: PeerConnection, lane: Lane, bytes: number): 'taken' | 'limited' | 'ignored' {
+  received(connection: PeerConnection, lane: Channel, bytes: number): 'taken' | 'limited' | 'ignored' {
     const link = this.#links.get(connection)
     const peering = this.#peerings.get(connection.peer)
     if (link === undefined || peering === undefined) return 'ignored'
@@ -309,7 +309,14 @@ export class Links {
     return isNewer ? peering : undefined
   }
 
-  #transmit(peering: Peering, link: PeerLink, lane: Lane, frame: Uint8Array, owing: boolean, nowMs: number): boolean {
+  #transmit(
+    peering: Peering,
+    link: PeerLink,
+    lane: Channel,
+    frame: Uint8Array,
+    owing: boolean,
+    nowMs: number,
+  ): boolean {
     // This check may be early, because a previously unresponsive peer has a longer timeout.
     if (link.sent(owing, nowMs)) this.#lookAt(peering, nowMs + this.#config.silentStreamMs)
     if (!link.connection.send(lane, frame)) return false
@@ -407,7 +414,7 @@ export class Links {
 }
 
 interface PendingFrame {
-  lane: Lane
+  lane: Channel
   frame: Uint8Array
   /** Whether a response to the frame is expected. */
   owing: boolean

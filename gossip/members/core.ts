@@ -13,7 +13,7 @@ import { fillDelta, owedInFull, type Owed, Exchange } from './exchange.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { EMPTY_DELTA, isEmptyDelta, shortId, type Delta, type Message } from './messages.ts'
-import type { Lane } from '../network.ts'
+import type { Channel } from '../network.ts'
 import { OwnMember } from './own-member.ts'
 import { isPresent } from './member-table.ts'
 import { Roster } from './roster.ts'
@@ -25,7 +25,7 @@ import { Broadcasts } from './broadcasts.ts'
 import { TokenBucket } from '../rate-limit.ts'
 
 export type CoreOutput =
-  | { type: 'send'; to: string; lane: Lane; message: Message }
+  | { type: 'send'; to: string; lane: Channel; message: Message }
   | { type: 'event'; event: MembershipEvent }
   | { type: 'setting'; setting: Setting }
   /** The peer relayed a forged signature and must be disconnected. */
@@ -481,7 +481,7 @@ export class GossipCore {
 
   // -- outputs --------------------------------------------------------------------------------------------------
 
-  #send(to: string, lane: Lane, message: Message): void {
+  #send(to: string, lane: Channel, message: Message): void {
     this.#outputs.push({ type: 'send', to, lane, message })
   }
 

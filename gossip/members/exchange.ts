@@ -16,7 +16,7 @@ import {
   type Rumour,
   type ShortId,
 } from './messages.ts'
-import type { Lane } from '../network.ts'
+import type { Channel } from '../network.ts'
 import type { Roster } from './roster.ts'
 import type { Settings } from './settings.ts'
 import type { LoadReport } from '../types.ts'
@@ -26,7 +26,7 @@ import { OwnReport, LoadReports } from './load-reports.ts'
 import { shuffle } from './failure-detector.ts'
 import type { CoreCounters } from '../counters.ts'
 
-type Send = (to: string, lane: Lane, message: Message) => void
+type Send = (to: string, lane: Channel, message: Message) => void
 
 export class Exchange {
   readonly #config: GossipConfig

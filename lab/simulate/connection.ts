@@ -12,7 +12,7 @@
  * In the datagram model, each frame is independently delayed, lost, duplicated or reordered. This deliberately violates
  * the ordering guarantee of the network interface, because the protocol core must tolerate it.
  */
-import type { Lane, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
+import type { Channel, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 import type { Conditions } from './conditions.ts'
 import type { ProcessLoop } from './process-loop.ts'
 import type { Traffic } from './traffic.ts'
@@ -88,13 +88,13 @@ export class End implements PeerConnection {
     this.#pipe.send({ type: 'open' })
   }
 
-  send(lane: Lane, frame: Uint8Array): boolean {
+  send(lane: Channel, frame: Uint8Array): boolean {
     if (lane === 'ask' && this.#open && this.other.#owner.older) return this.#beToldUnsupported(lane)
     // A copy: the sender may use its buffer again.
     return this.#open && this.#pipe.send({ type: 'frame', lane, frame: this.#fabric.frames.copyOf(frame) })
   }
 
-  #beToldUnsupported(lane: Lane): true {
+  #beToldUnsupported(lane: Channel): true {
     const { clock } = this.#fabric
     const { loop, handlers } = this.#owner
     const tell = (): void => {
@@ -184,7 +184,7 @@ export class End implements PeerConnection {
   }
 }
 
-type Parcel = { type: 'open' } | { type: 'frame'; lane: Lane; frame: Uint8Array } | { type: 'fin' }
+type Parcel = { type: 'open' } | { type: 'frame'; lane: Channel; frame: Uint8Array } | { type: 'fin' }
 
 interface Pipe {
   /** Sends a parcel. False: the lane is full. */
@@ -220,7 +220,7 @@ interface Waiting {
 class StreamPipe implements Pipe {
   readonly #parts: PipeParts
   #queue: Waiting[] = []
-  readonly #queuedBytes: Record<Lane, number> = { probe: 0, bulk: 0, ask: 0 }
+  readonly #queuedBytes: Record<Channel, number> = { probe: 0, bulk: 0, ask: 0 }
   #scheduled = false
   /** Retransmissions in a row of the segment at the head that found the way blocked. */
   #tries = 0

@@ -1,7 +1,7 @@
 /**
  * An in-memory `Network` for hosts in one process. Frames are copied and delivered in order with a constant latency.
  */
-import type { Clock, DialOutcome, Lane, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
+import type { Clock, DialOutcome, Channel, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 
 /** Number of bytes that a lane holds before it refuses more. */
 const LANE_BYTES_MAX = 1_048_576
@@ -105,7 +105,7 @@ class End implements PeerConnection {
   readonly #own: MemoryNetwork
   readonly #other: MemoryNetwork
   /** Frames that were sent and are not delivered yet, in order. The end of the connection queues behind them. */
-  readonly #underWay: ({ lane: Lane; bytes: Uint8Array } | 'end')[] = []
+  readonly #underWay: ({ lane: Channel; bytes: Uint8Array } | 'end')[] = []
   #open = true
 
   constructor(own: MemoryNetwork, other: MemoryNetwork, direction: 'inbound' | 'outbound', address: string) {
@@ -117,7 +117,7 @@ class End implements PeerConnection {
     own.ends.add(this)
   }
 
-  send(lane: Lane, frame: Uint8Array): boolean {
+  send(lane: Channel, frame: Uint8Array): boolean {
     const held = this.#underWay.reduce(
       (sum, one) => sum + (one !== 'end' && one.lane === lane ? one.bytes.length : 0),
       0,
@@ -139,13 +139,13 @@ class End implements PeerConnection {
     this.#queue('end')
   }
 
-  #queue(item: { lane: Lane; bytes: Uint8Array } | 'end'): void {
+  #queue(item: { lane: Channel; bytes: Uint8Array } | 'end'): void {
     this.#underWay.push(item)
     // Each arrival takes whatever is first in the queue, so that frames held up by a cut do not overtake each other.
     this.#own.world.later(this.#own.address, this.#other.address, () => this.far?.arrive(this.#underWay.shift()!))
   }
 
-  arrive(item: { lane: Lane; bytes: Uint8Array } | 'end'): void {
+  arrive(item: { lane: Channel; bytes: Uint8Array } | 'end'): void {
     if (!this.#open) return
     if (item === 'end') this.#end()
     else this.#own.handlers?.frame(this, item.lane, item.bytes)

@@ -3,7 +3,7 @@
  * virtual time and injects the faults.
  */
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import type { DialOutcome, Lane, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
+import type { DialOutcome, Channel, Network, NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 
 export interface NetworkHarness {
   /** Lets time pass until the condition holds; rejects if that takes longer than `withinMs` of the harness's time. */
@@ -31,7 +31,7 @@ export interface NetworkHarness {
 
 interface Frame {
   connection: PeerConnection
-  lane: Lane
+  lane: Channel
   text: string
 }
 
@@ -42,7 +42,7 @@ interface Node {
   opened: PeerConnection[]
   frames: Frame[]
   closed: PeerConnection[]
-  unsupported: { connection: PeerConnection; lane: Lane }[]
+  unsupported: { connection: PeerConnection; lane: Channel }[]
   strangers: { address: string; reason: string }[]
 }
 

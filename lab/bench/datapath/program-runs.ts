@@ -12,7 +12,7 @@ import {
   CONFIG,
   KERNEL_COUNTERS,
   type KernelCounter,
-  LANE,
+  PER_CPU,
   MEMBER,
   SHARED,
   SPAN,
@@ -196,8 +196,8 @@ export class ProgramRuns {
     const { memory } = this.#harness
     let sum = 0
     for (let lane = 0; lane < memory.maps.processors; lane++) {
-      const at = lane * LANE.bytes + LANE.counters + KERNEL_COUNTERS.indexOf(name) * 8
-      sum += Number(memory.lanes.view.getBigUint64(at, true))
+      const at = lane * PER_CPU.bytes + PER_CPU.counters + KERNEL_COUNTERS.indexOf(name) * 8
+      sum += Number(memory.perCpu.view.getBigUint64(at, true))
     }
     return sum
   }

@@ -24,7 +24,7 @@ const STRUCTURES: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   span: layout.SPAN,
   shared: layout.SHARED,
   event: layout.EVENT,
-  lane: layout.LANE,
+  lane: layout.PER_CPU,
 }
 
 /** Names in C that differ from those in TypeScript: the two words of a port. */

@@ -7,7 +7,7 @@ import type {
   Clock,
   DialOutcome,
   DialStage,
-  Lane,
+  Channel,
   Network,
   NetworkHandlers,
   PeerConnection,
@@ -213,7 +213,7 @@ class End implements PeerConnection {
     this.address = address
   }
 
-  send(lane: Lane, frame: Uint8Array): boolean {
+  send(lane: Channel, frame: Uint8Array): boolean {
     if (!this.#open) return false
     this.#own.loop.charge(FRAME_MS)
     const copy = frame.slice()

@@ -1,7 +1,7 @@
 /** Fixture: a connection manager in virtual time, on a network where the test controls every dial and frame. */
 import { lanConfig } from '../../../gossip/config.ts'
 import { Links } from '../../../gossip/links/links.ts'
-import type { DialFailure, DialOutcome, DialStage, Lane, Network, PeerConnection } from '../../../gossip/network.ts'
+import type { DialFailure, DialOutcome, DialStage, Channel, Network, PeerConnection } from '../../../gossip/network.ts'
 import { VirtualClock } from '../members/virtual-clock.ts'
 
 export const SELF = 'm'
@@ -23,7 +23,7 @@ export class FakeConnection implements PeerConnection {
   readonly peer: string
   readonly address: string
   readonly direction: 'inbound' | 'outbound'
-  readonly sent: { lane: Lane; frame: Uint8Array }[] = []
+  readonly sent: { lane: Channel; frame: Uint8Array }[] = []
   /** Reason for which we ended the connection. */
   ended: string | undefined
 
@@ -33,7 +33,7 @@ export class FakeConnection implements PeerConnection {
     this.direction = direction
   }
 
-  send(lane: Lane, frame: Uint8Array): boolean {
+  send(lane: Channel, frame: Uint8Array): boolean {
     this.sent.push({ lane, frame })
     return true
   }
