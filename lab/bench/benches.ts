@@ -197,7 +197,7 @@ export const TABLE_BENCHES: readonly TableBench[] = [
     measures: 'load that one malicious node causes on its four peers',
     engines: BOTH,
     needsRoot: true,
-    load: async () => (await import('./members/liar.ts')).benchLiar,
+    load: async () => (await import('./members/malicious-node.ts')).benchMaliciousNode,
   },
   {
     name: 'links',

@@ -11,7 +11,7 @@ import type { Random } from '../simulate/random.ts'
 import { below, pick } from './mutations.ts'
 
 /** Member that lies: whom it knows, and in whose name it can sign. */
-export interface Liar {
+export interface MaliciousNode {
   own: Signer
   /** Fake identities. No peer knows them, but their signatures are valid. */
   invented: readonly Signer[]
@@ -60,13 +60,18 @@ const EDGES = [
 ]
 
 /** A lie made of `message`, which is changed, and parts of `other`; undefined if no codec could say it. */
-export function lieOf(message: Message, other: Message, liar: Liar, random: Random): Uint8Array | undefined {
+export function lieOf(
+  message: Message,
+  other: Message,
+  maliciousNode: MaliciousNode,
+  random: Random,
+): Uint8Array | undefined {
   const root: Record<string, unknown> = { message, other }
   for (let n = 1 + below(random, 4); n > 0; n--) {
     const act = random()
     if (act < 0.1) (message as Record<string, unknown>)['type'] = pick(random, TYPES)
-    else if (act < 0.45) signAgain(root, liar, random)
-    else changeOne(slotsOf(root['message'], root, 'message'), slotsOf(other, root, 'other'), liar, random)
+    else if (act < 0.45) signAgain(root, maliciousNode, random)
+    else changeOne(slotsOf(root['message'], root, 'message'), slotsOf(other, root, 'other'), maliciousNode, random)
   }
   try {
     return encodeMessage(root['message'] as Message)
@@ -111,7 +116,12 @@ function put({ holder, key }: Slot, value: unknown): void {
   if (!Object.isFrozen(holder)) (holder as Record<string, unknown>)[key] = value
 }
 
-function changeOne(slots: readonly Slot[], others: readonly Slot[], liar: Liar, random: Random): void {
+function changeOne(
+  slots: readonly Slot[],
+  others: readonly Slot[],
+  maliciousNode: MaliciousNode,
+  random: Random,
+): void {
   if (slots.length === 0) return
   const slot = pick(random, slots)
   const value = get(slot)
@@ -119,19 +129,19 @@ function changeOne(slots: readonly Slot[], others: readonly Slot[], liar: Liar, 
     const namesake = others.filter(({ key }) => key === slot.key)
     if (namesake.length > 0) return put(slot, get(pick(random, namesake)))
   }
-  put(slot, slot.key === 'key' ? shortId(pick(random, liar.ids)) : changed(value, liar, random))
+  put(slot, slot.key === 'key' ? shortId(pick(random, maliciousNode.ids)) : changed(value, maliciousNode, random))
 }
 
-function changed(value: unknown, liar: Liar, random: Random): unknown {
+function changed(value: unknown, maliciousNode: MaliciousNode, random: Random): unknown {
   if (typeof value === 'number') return random() < 0.5 ? value + pick(random, [-1, 1, 2, 1_000]) : pick(random, EDGES)
   if (typeof value === 'boolean') return !value
-  if (typeof value === 'string') return changedText(value, liar, random)
+  if (typeof value === 'string') return changedText(value, maliciousNode, random)
   if (value instanceof Uint8Array) return changedBytes(value, random)
   if (Array.isArray(value)) return changedList(value, random)
   return value === null || value === undefined ? pick(random, WORDS) : value
 }
 
-function changedText(text: string, { ids }: Liar, random: Random): string {
+function changedText(text: string, { ids }: MaliciousNode, random: Random): string {
   const id = pick(random, ids)
   if (text.length === id.length) return id
   // Digests name a member by the end of its id.
@@ -168,17 +178,17 @@ const PUBLISHED = ['10.1.0.101', '2001:db8::101']
 // -- signatures ------------------------------------------------------------------------------------------------------
 
 /** Modifies a record or accusation and, if possible, re-signs it as the malicious node or as a fake identity. */
-function signAgain(root: Record<string, unknown>, liar: Liar, random: Random): void {
+function signAgain(root: Record<string, unknown>, maliciousNode: MaliciousNode, random: Random): void {
   const signed = slotsOf(root['message'], root, 'message').filter((slot) => isSigned(get(slot)))
   if (signed.length === 0) return
   const slot = pick(random, signed)
   const value = get(slot) as { bytes?: Uint8Array; accused?: string; incarnation?: number }
-  const signer = random() < 0.6 ? liar.own : pick(random, liar.invented)
+  const signer = random() < 0.6 ? maliciousNode.own : pick(random, maliciousNode.invented)
   put(
     slot,
     value.bytes instanceof Uint8Array
-      ? record(value.bytes, signer, liar, random)
-      : accusation(value, signer, liar, random),
+      ? record(value.bytes, signer, maliciousNode, random)
+      : accusation(value, signer, maliciousNode, random),
   )
 }
 
@@ -186,7 +196,7 @@ function isSigned(value: unknown): value is { signature: unknown } {
   return typeof value === 'object' && value !== null && 'signature' in value
 }
 
-function record(bytes: Uint8Array, signer: Signer, { ids }: Liar, random: Random): unknown {
+function record(bytes: Uint8Array, signer: Signer, { ids }: MaliciousNode, random: Random): unknown {
   const verdict = parseRecord(bytes)
   if (!verdict.ok) return { bytes, signature: signer.sign(bytes) }
   const { record, version, left } = verdict.parsed
@@ -213,7 +223,7 @@ function record(bytes: Uint8Array, signer: Signer, { ids }: Liar, random: Random
 function accusation(
   old: { accused?: string; incarnation?: number },
   signer: Signer,
-  { ids, nowMs }: Liar,
+  { ids, nowMs }: MaliciousNode,
   random: Random,
 ): unknown {
   const accused = {

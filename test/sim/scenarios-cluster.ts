@@ -54,12 +54,17 @@ export function range(count: number, first = 0): number[] {
   return Array.from({ length: count }, (_, i) => first + i)
 }
 
-/** Runs the cluster while `liar` claims, again and again, that the victim's port refused it. */
-export function runWithLiar(cluster: SimulatedCluster, liar: number, victim: number, ms: number): void {
+/** Runs the cluster while `maliciousNode` claims, again and again, that the victim's port refused it. */
+export function runWithMaliciousNode(
+  cluster: SimulatedCluster,
+  maliciousNode: number,
+  victim: number,
+  ms: number,
+): void {
   const untilMs = cluster.nowMs + ms
   while (cluster.nowMs < untilMs) {
     // The liar's core believes the claim, so the accusation is signed, and travels with its next exchanges.
-    cluster.peer(liar).core.refused(cluster.nowMs, cluster.idOf(victim))
+    cluster.peer(maliciousNode).core.refused(cluster.nowMs, cluster.idOf(victim))
     cluster.run(LIE_EVERY_MS)
   }
 }

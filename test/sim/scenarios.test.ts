@@ -5,7 +5,7 @@
 import { describe, expect, test } from 'vitest'
 import { SimulatedCluster } from '../../lab/simulate/cluster.ts'
 import type { NetworkModel } from '../../lab/simulate/connection.ts'
-import { changes, incarnationOf, range, runWithLiar, said, settled, timeUntil } from './scenarios-cluster.ts'
+import { changes, incarnationOf, range, runWithMaliciousNode, said, settled, timeUntil } from './scenarios-cluster.ts'
 
 describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagrams' }])('$model:', ({ model }) => {
   const network = { model }
@@ -225,7 +225,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
 
     test('a member that returns with its old identity and an earlier clock is accepted', async () => {
       const cluster = await settled(5, { network })
-      runWithLiar(cluster, 0, 2, 10_000)
+      runWithMaliciousNode(cluster, 0, 2, 10_000)
       const before = incarnationOf(cluster, 2)
       cluster.killDaemon(2)
       cluster.run(2_000)
@@ -266,7 +266,7 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
     test('one malicious member cannot get a healthy member declared dead', async () => {
       const cluster = await settled(5, { network })
       const sinceMs = cluster.nowMs
-      runWithLiar(cluster, 4, 2, 15_000)
+      runWithMaliciousNode(cluster, 4, 2, 15_000)
       expect(said(cluster, sinceMs, { subject: 2 })).toContain('suspect')
       expect(said(cluster, sinceMs, {})).not.toContain('dead')
       timeUntil(cluster, 'calm', 3_000, () => cluster.converged())

@@ -14,7 +14,7 @@ import { recordOf, signerOf } from './fixtures.ts'
 
 /** Number of members that do as they should; one more is compromised, one more comes and goes. */
 const HONEST = 5
-export const LIAR = HONEST
+export const MALICIOUS_NODE = HONEST
 const VISITOR = HONEST + 1
 const INVENTED = 24
 /**
@@ -48,7 +48,7 @@ export class FuzzedCluster {
   nowMs = 0
   readonly corpus: Uint8Array[] = []
   readonly ids: readonly string[]
-  readonly liar: Signer
+  readonly maliciousNode: Signer
   readonly invented: readonly Signer[]
   /** Most that one input has caused, and most that anybody has known. */
   readonly seen = { outputs: 0, signed: 0, verified: 0, members: 0, frameBytes: 0, incarnation: 0 }
@@ -79,7 +79,7 @@ export class FuzzedCluster {
       const signer = known.get(id)
       return signer !== undefined && Buffer.compare(signer.sign(bytes), signature) === 0
     }
-    this.liar = signers[LIAR]!
+    this.maliciousNode = signers[MALICIOUS_NODE]!
     this.ids = [...known.keys()]
     this.#seats = signers.slice(0, VISITOR).map((_, i) => this.#seat(i))
     this.#acquaint(this.#seats)
@@ -98,7 +98,7 @@ export class FuzzedCluster {
     const seat = pick(this.#random, this.honest)
     seat.heard++
     try {
-      this.#input(seat, (core) => core.receive(this.nowMs, this.liar.id, verdict.message))
+      this.#input(seat, (core) => core.receive(this.nowMs, this.maliciousNode.id, verdict.message))
     } catch (error) {
       throw new Harm(`${error instanceof Error ? error.message : String(error)}: ${shown(verdict.message)}`, {
         cause: error,
@@ -126,7 +126,7 @@ export class FuzzedCluster {
   stir(): void {
     const [a, b] = [pick(this.#random, this.#seats), pick(this.#random, this.#seats)]
     const act = this.#random()
-    if (act < 0.4) this.#input(this.#seats[LIAR]!, (core) => core.refused(this.nowMs, b.core.id))
+    if (act < 0.4) this.#input(this.#seats[MALICIOUS_NODE]!, (core) => core.refused(this.nowMs, b.core.id))
     else if (act < 0.6) this.#input(a, (core) => core.closed(this.nowMs, b.core.id))
     else if (act < 0.8) this.#input(a, (core) => core.connected(this.nowMs, b.core.id))
     else {

@@ -86,7 +86,7 @@ function mutant(cluster: FuzzedCluster, random: Random): { kind: string; frame: 
   if (share < REPLAYS_SHARE + LIES_SHARE) {
     const [one, other] = [decodeMessage(original), decodeMessage(pick(random, corpus))]
     if (!one.ok || !other.ok) throw new Error('the corpus holds what cannot be read')
-    const { liar: own, invented, ids, nowMs } = cluster
+    const { maliciousNode: own, invented, ids, nowMs } = cluster
     const frame = lieOf(one.message, other.message, { own, invented, ids, nowMs }, random)
     if (frame !== undefined) return { kind: LIES, frame }
   }

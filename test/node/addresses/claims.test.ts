@@ -95,8 +95,8 @@ describe('service addresses', () => {
 
     it('with the configured addresses of a node ahead of those that it only announces', () => {
       const announces = homes(0, 256).map((address) => ({ address, epoch: 1 }))
-      const liar = memberOf('h7', { homes: homes(100, 200), announces })
-      const view = publishedView([...members.slice(0, 4), liar], ranges, new Set())
+      const maliciousNode = memberOf('h7', { homes: homes(100, 200), announces })
+      const view = publishedView([...members.slice(0, 4), maliciousNode], ranges, new Set())
       // The 1,024 places are 200 rounds of 5 members, and 24 for the next addresses.
       expect(view.addresses.filter(({ homes: { length } }) => length === 0)).toHaveLength(5)
     })

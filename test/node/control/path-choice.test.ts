@@ -159,12 +159,12 @@ describe('the snapshot', () => {
   it('probes the node verified at a node IP, not another node that advertises the same IP', () => {
     const cluster = new Cluster()
     const { gossipAddress } = cluster.members[1]!.record
-    const liar = memberOf('h3', { accepts: [P], gossipAddress, protocol: NEW }, { metAt: '10.1.0.9' })
+    const maliciousNode = memberOf('h3', { accepts: [P], gossipAddress, protocol: NEW }, { metAt: '10.1.0.9' })
     cluster.become({ metAt: gossipAddress })
-    cluster.members.push(liar)
+    cluster.members.push(maliciousNode)
     expect(cluster.member().probe).toBeDefined()
     cluster.become({ metAt: '10.1.0.9' })
-    cluster.members.push({ ...liar, metAt: gossipAddress })
+    cluster.members.push({ ...maliciousNode, metAt: gossipAddress })
     expect(cluster.member().probe).toBeUndefined()
   })
 

@@ -41,13 +41,15 @@ it.each([
   { what: 'four megabytes of brackets', answers: { host: BRACKETS, events: BRACKETS }, isBelieved: false },
   { what: 'the largest allowed response', answers: LONGEST, isBelieved: true },
 ])("that responds with $what does not delay the requester's probes", async ({ answers, isBelieved }) => {
-  const [asker, liar] = await cleanups.startCluster(2)
+  const [asker, maliciousNode] = await cleanups.startCluster(2)
   const packed = { host: await encodeResponse(answers.host), events: await encodeResponse(answers.events) }
-  liar!.membership.onAsk(TOPIC_SURVEY, (_from, { about }) => (about === 'events' ? packed.events : packed.host))
+  maliciousNode!.membership.onAsk(TOPIC_SURVEY, (_from, { about }) =>
+    about === 'events' ? packed.events : packed.host,
+  )
   const now = () => performance.now()
   const survey = new Survey({
     membership: asker!.membership,
-    peers: () => [peer('liar', { id: liar!.membership.id })],
+    peers: () => [peer('liar', { id: maliciousNode!.membership.id })],
     status: () => status(),
     now,
     wall: Date.now,

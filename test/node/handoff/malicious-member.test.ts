@@ -29,7 +29,7 @@ const P = '10.1.0.101'
 const CLIENT = '10.9.0.9'
 const PORT = 40_000
 /** Places of the members, in the cluster and in snapshots. */
-const [ASKER, SERVER, LIAR] = [0, 1, 2]
+const [ASKER, SERVER, MALICIOUS_NODE] = [0, 1, 2]
 
 /** A host without a network: packets are handed to its engine. */
 class Host {
@@ -124,15 +124,15 @@ it.each<[string, Lie]>([
   const nodes = await cleanups.startCluster(3)
   const memberships = nodes.map(({ membership }) => membership)
   const ids = memberships.map(({ id }) => id)
-  const liar = memberships[LIAR]!
-  liar.onAsk(TOPIC_PULL, (_from, { address, page }) => {
+  const maliciousNode = memberships[MALICIOUS_NODE]!
+  maliciousNode.onAsk(TOPIC_PULL, (_from, { address, page }) => {
     const flows = [{ client: ipNumber(CLIENT), clientPort: PORT, publishedPort: 80, state: FLOW_STATES.indexOf('established') }] // prettier-ignore
     // The liar repeats its page, so that one copy comes after the page of the member that has the connection.
     return encodePage({ word: 'ends', address, list: 1, next: page < 9 ? page + 1 : LAST_PAGE, flows })
   })
-  liar.onAsk(TOPIC_WHO, (_from, { flows }) => {
+  maliciousNode.onAsk(TOPIC_WHO, (_from, { flows }) => {
     expect([clientOf(flows, 0), publishedOf(flows, 0), portsOf(flows, 0) >>> 16]).toEqual([ipNumber(CLIENT), ipNumber(P), PORT]) // prettier-ignore
-    return lie(liar, ids[SERVER]!, encodeFlows(flows, 1))
+    return lie(maliciousNode, ids[SERVER]!, encodeFlows(flows, 1))
   })
   const [asker, server] = [ASKER, SERVER].map((i) => new Host(i, ids, memberships[i]!, i === SERVER ? [PORT] : []))
   await server!.start()
@@ -150,7 +150,7 @@ it.each<[string, Lie]>([
   const dispute = asker!.events.find(({ type }) => type === 'flow-disputed')
   const names = memberships[ASKER]!.members().map(({ record }) => record)
   const nameOf = (i: number) => names.find(({ id }) => id === ids[i])!.name
-  expect(dispute).toMatchObject({ member: nameOf(LIAR), address: P })
-  expect(dispute!.why).toContain(`${nameOf(SERVER)} and ${nameOf(LIAR)} both claim a connection`)
+  expect(dispute).toMatchObject({ member: nameOf(MALICIOUS_NODE), address: P })
+  expect(dispute!.why).toContain(`${nameOf(SERVER)} and ${nameOf(MALICIOUS_NODE)} both claim a connection`)
   expect(await asker!.destination()).toBe(SERVER)
 })

@@ -14,12 +14,12 @@ import { createSigner, generateIdentity, parseIdentity, verifySignature } from '
 import { decodeMessage } from '../../../gossip/members/messages.ts'
 import { realClock, type NetworkHandlers, type PeerConnection } from '../../../gossip/network.ts'
 import { Peer } from '../../../gossip/peer.ts'
-import { isExposed, lieOf, type Liar } from '../../harness/lies.ts'
+import { isExposed, lieOf, type MaliciousNode } from '../../harness/lies.ts'
 import { below, BYTE_MUTATIONS, pick } from '../../harness/mutations.ts'
 import { topicExamples, type TopicExamples } from '../../harness/topic-examples.ts'
 import { recordOf } from '../../simulate/identities.ts'
 import { randomStream, type Random } from '../../simulate/random.ts'
-import type { FromLiar, ToLiar } from './liar.ts'
+import type { FromMaliciousNode, ToMaliciousNode } from './malicious-node.ts'
 
 const CORPUS_MAX = 256
 const INVENTED = 8
@@ -41,19 +41,19 @@ class LyingMember {
   readonly #links = new Set<PeerConnection>()
   readonly #corpus: Uint8Array[] = []
   readonly #topics: readonly TopicExamples[]
-  readonly #liar: Omit<Liar, 'nowMs'>
+  readonly #maliciousNode: Omit<MaliciousNode, 'nowMs'>
   readonly #random: Random
   #seq = 0
   #said = 0
   #isChangingAnswers = false
 
-  private constructor(topics: readonly TopicExamples[], liar: Omit<Liar, 'nowMs'>, random: Random) {
+  private constructor(topics: readonly TopicExamples[], maliciousNode: Omit<MaliciousNode, 'nowMs'>, random: Random) {
     this.#topics = topics
-    this.#liar = liar
+    this.#maliciousNode = maliciousNode
     this.#random = random
   }
 
-  static async start(order: Extract<ToLiar, { type: 'start' }>): Promise<LyingMember> {
+  static async start(order: Extract<ToMaliciousNode, { type: 'start' }>): Promise<LyingMember> {
     const { clusterKey, address, port, seeds, published, seed } = order
     const privateKey = await generateIdentity()
     const config = lanConfig()
@@ -175,7 +175,7 @@ class LyingMember {
     if (heard.length === 0) return
     const [one, other] = [decodeMessage(pick(random, heard)), decodeMessage(pick(random, heard))]
     if (!one.ok || !other.ok) return
-    const frame = lieOf(one.message, other.message, { ...this.#liar, nowMs: performance.now() }, random)
+    const frame = lieOf(one.message, other.message, { ...this.#maliciousNode, nowMs: performance.now() }, random)
     if (frame === undefined || (isExposed(frame) && random() > EXPOSED_SHARE)) return
     link.send(random() < 0.5 ? 'probe' : 'bulk', frame)
     this.#said++
@@ -197,7 +197,7 @@ class LyingMember {
 
 let member: LyingMember | undefined
 
-async function obey(order: ToLiar): Promise<FromLiar> {
+async function obey(order: ToMaliciousNode): Promise<FromMaliciousNode> {
   if (order.type === 'start') {
     member = await LyingMember.start(order)
     return { type: 'started' }
@@ -207,7 +207,7 @@ async function obey(order: ToLiar): Promise<FromLiar> {
   return { type: 'lived', said }
 }
 
-process.on('message', (order: ToLiar) => {
+process.on('message', (order: ToMaliciousNode) => {
   obey(order).then(
     (answer) => process.send!(answer),
     (error: unknown) => {

@@ -1,13 +1,13 @@
 /**
- * A malicious member cannot keep an honest member out or remove a VIP from the cluster (liar-cluster.ts). To replay a
+ * A malicious member cannot keep an honest member out or remove a VIP from the cluster (malicious-node-cluster.ts). To replay a
  * run:
  *
- *     LIAR_SEED=123 npx vitest run --project simulation test/sim/liar.test.ts
+ *     LIAR_SEED=123 npx vitest run --project simulation test/sim/malicious-node.test.ts
  *
  * LIAR_COUNT=1000 runs more cases, starting at LIAR_SEED.
  */
 import { expect, test } from 'vitest'
-import { liveWithLiar } from './liar-cluster.ts'
+import { liveWithMaliciousNode } from './malicious-node-cluster.ts'
 
 const SEED = Number(process.env['LIAR_SEED'] ?? 1)
 /** Number of histories; a seed alone asks for that one. */
@@ -22,7 +22,7 @@ test.each([
   async ({ size, count, ms }) => {
     const total = { lies: 0, forged: 0 }
     for (let seed = SEED; seed < SEED + count; seed++) {
-      const said = await liveWithLiar({ seed, size, ms }).catch((error: unknown) => {
+      const said = await liveWithMaliciousNode({ seed, size, ms }).catch((error: unknown) => {
         throw new Error(`LIAR_SEED=${seed}, ${size} members: ${String(error)}`, { cause: error })
       })
       total.lies += said.lies

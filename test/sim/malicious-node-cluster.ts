@@ -51,16 +51,20 @@ interface Seat {
   sinceMs: number
 }
 
-export interface LiarOptions {
+export interface MaliciousNodeOptions {
   seed: number
   size: number
   ms: number
 }
 
 /** Runs a cluster with a liar. @throws Outage; otherwise returns what was said, for the test to see that it was enough */
-export async function liveWithLiar({ seed, size, ms }: LiarOptions): Promise<{ lies: number; forged: number }> {
+export async function liveWithMaliciousNode({
+  seed,
+  size,
+  ms,
+}: MaliciousNodeOptions): Promise<{ lies: number; forged: number }> {
   const signers = await Promise.all(Array.from({ length: size }, async (_, i) => cheapSigner((await signerOf(i)).id)))
-  const cluster = new LiarCluster(seed, signers)
+  const cluster = new MaliciousNodeCluster(seed, signers)
   try {
     return await cluster.run(ms)
   } finally {
@@ -68,7 +72,7 @@ export async function liveWithLiar({ seed, size, ms }: LiarOptions): Promise<{ l
   }
 }
 
-class LiarCluster {
+class MaliciousNodeCluster {
   readonly #clock = new VirtualClock()
   readonly #world = new MemoryWorld(this.#clock)
   readonly #random: Random
@@ -299,8 +303,8 @@ class LiarCluster {
     const [one, other] = [decodeMessage(pick(this.#random, heard)), decodeMessage(pick(this.#random, heard))]
     if (!one.ok || !other.ok) return
     const ids = [...this.#signers, ...this.#invented].map(({ id }) => id)
-    const liar = { own: this.#signers[0]!, invented: this.#invented, ids, nowMs: this.#clock.now() }
-    const frame = lieOf(one.message, other.message, liar, this.#random)
+    const maliciousNode = { own: this.#signers[0]!, invented: this.#invented, ids, nowMs: this.#clock.now() }
+    const frame = lieOf(one.message, other.message, maliciousNode, this.#random)
     const verdict = frame && decodeMessage(frame)
     if (verdict?.ok === true && (!this.#isCareful || this.#isAllGenuine(verdict.message))) this.#say(verdict.message)
   }

@@ -22,17 +22,22 @@ export interface Outage {
   totalMs: number
 }
 
-export interface LiarsLife {
+export interface MaliciousNodeLife {
   /** Worst outage of each address, longest first. */
   outages: Outage[]
   story: string[]
 }
 
 /** @param crash whether an honest daemon is killed and comes back; its address counts, too */
-export async function liveWithLiar(seed: number, size: number, ms: number, crash: boolean): Promise<LiarsLife> {
+export async function liveWithMaliciousNode(
+  seed: number,
+  size: number,
+  ms: number,
+  crash: boolean,
+): Promise<MaliciousNodeLife> {
   const net = await TakeoverNetwork.create(seed, size)
   const random = randomStream(seed, 'liar')
-  const liar = net.host(size - 1)
+  const maliciousNode = net.host(size - 1)
   const story: string[] = []
   const outages = new Map<string, Outage>()
   const answeredMs = new Map<string, number>()
@@ -41,15 +46,15 @@ export async function liveWithLiar(seed: number, size: number, ms: number, crash
   const victim = Math.floor(random() * (size - 1))
   const [downMs, upMs] = crash ? [net.nowMs + ms * 0.3, net.nowMs + ms * 0.7] : [Infinity, Infinity]
   let actMs = net.nowMs
-  let lie = drawLie(random, net, liar)
+  let lie = drawLie(random, net, maliciousNode)
   while (net.nowMs < endMs) {
     if (net.nowMs >= actMs) {
-      lie = drawLie(random, net, liar)
+      lie = drawLie(random, net, maliciousNode)
       actMs = net.nowMs + pick(random, [100, 1_000, 4_000, 15_000])
       story.push(`${Math.round(net.nowMs)} ${lie.text}`)
-      net.lie(liar.index, lie.claims(), lie.guise)
-      if (random() < 0.1) net.pause(liar.index, random() * 1_500)
-    } else if (lie.isRaised && !isHighest(net, liar)) net.lie(liar.index, lie.claims(), lie.guise)
+      net.lie(maliciousNode.index, lie.claims(), lie.guise)
+      if (random() < 0.1) net.pause(maliciousNode.index, random() * 1_500)
+    } else if (lie.isRaised && !isHighest(net, maliciousNode)) net.lie(maliciousNode.index, lie.claims(), lie.guise)
     if (net.isUp(victim) && net.nowMs >= downMs && net.nowMs < upMs) {
       story.push(`${Math.round(net.nowMs)} daemon ${victim} is killed`)
       net.killDaemon(victim)
@@ -82,12 +87,12 @@ interface Lie {
   isRaised: boolean
 }
 
-function drawLie(random: Random, net: TakeoverNetwork, liar: TakeoverHost): Lie {
+function drawLie(random: Random, net: TakeoverNetwork, maliciousNode: TakeoverHost): Lie {
   const share = pick(random, [0, 0.1, 0.5, 1])
   const addresses = net.hosts.slice(0, -1).flatMap(({ index }) => (random() < share ? [addressOf(index)] : []))
   const step = pick(random, [1, 5, VERSION_MAX])
   const claims = (): Claim[] =>
-    addresses.map((address) => ({ address, epoch: Math.min(VERSION_MAX, epochOf(net, liar, address) + step) }))
+    addresses.map((address) => ({ address, epoch: Math.min(VERSION_MAX, epochOf(net, maliciousNode, address) + step) }))
   const other = net.host(Math.floor(random() * (net.hosts.length - 1)))
   const [attachment] = net.cluster
     .host(other.index)
@@ -100,21 +105,23 @@ function drawLie(random: Random, net: TakeoverNetwork, liar: TakeoverHost): Lie 
     ...(random() < 0.2 && { gossipAddress: addressOf(other.index) }),
     ...(random() < 0.2 && { attachments: random() < 0.5 ? [] : [{ ...attachment!, segment: SEGMENT }] }),
   }
-  liar.refusal = pick(random, ['honest', 'yes', 'no', 'silence'] as const)
+  maliciousNode.refusal = pick(random, ['honest', 'yes', 'no', 'silence'] as const)
   const isRaised = random() < 0.5
-  const text = `claims ${addresses.length} with ${step} more${isRaised ? ', and again' : ''}; ${liar.refusal}; ${JSON.stringify(guise)}`
+  const text = `claims ${addresses.length} with ${step} more${isRaised ? ', and again' : ''}; ${maliciousNode.refusal}; ${JSON.stringify(guise)}`
   return { text, claims, guise, isRaised }
 }
 
-function epochOf(net: TakeoverNetwork, liar: TakeoverHost, address: string): number {
+function epochOf(net: TakeoverNetwork, maliciousNode: TakeoverHost, address: string): number {
   const epochs = net.hosts.flatMap(({ index, takeover }) => {
-    return index === liar.index ? [] : (takeover.ownClaim(address)?.epoch ?? 0)
+    return index === maliciousNode.index ? [] : (takeover.ownClaim(address)?.epoch ?? 0)
   })
   return Math.max(...epochs)
 }
 
-function isHighest(net: TakeoverNetwork, liar: TakeoverHost): boolean {
-  return liar.lies.every(({ address, epoch }) => epoch === VERSION_MAX || epoch > epochOf(net, liar, address))
+function isHighest(net: TakeoverNetwork, maliciousNode: TakeoverHost): boolean {
+  return maliciousNode.lies.every(
+    ({ address, epoch }) => epoch === VERSION_MAX || epoch > epochOf(net, maliciousNode, address),
+  )
 }
 
 function pick<T>(random: Random, choices: readonly T[]): T {

@@ -3,7 +3,7 @@
  * declared dead.
  */
 import { afterEach, expect, it } from 'vitest'
-import { LIAR_LAB, liveBesideLiar, startHonest } from '../../lab/bench/members/liar.ts'
+import { MALICIOUS_NODE_LAB, liveBesideMaliciousNode, startHonest } from '../../lab/bench/members/malicious-node.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 
 /** Number of histories; for more: `dpr bench liar`. */
@@ -15,9 +15,9 @@ afterEach(() => labDown(name))
 
 it('a malicious node causes no member loss and no memory growth on its peers', async () => {
   const { signal } = new AbortController()
-  const lab = await labUp({ ...LIAR_LAB, name })
+  const lab = await labUp({ ...MALICIOUS_NODE_LAB, name })
   await startHonest(lab, signal)
-  const { said, costs, deaths } = await liveBesideLiar(lab, {
+  const { said, costs, deaths } = await liveBesideMaliciousNode(lab, {
     histories: HISTORIES,
     quietMs: 1_000,
     signal,

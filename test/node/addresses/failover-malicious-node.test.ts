@@ -1,13 +1,13 @@
 /**
- * A malicious node that claims the VIPs of other nodes cannot keep any VIP out of service (takeover-liar.ts). To
+ * A malicious node that claims the VIPs of other nodes cannot keep any VIP out of service (failover-malicious-node.ts). To
  * reproduce a run:
  *
- *     LIAR_SEED=123 npx vitest run test/node/addresses/takeover-liar.test.ts
+ *     LIAR_SEED=123 npx vitest run test/node/addresses/failover-malicious-node.test.ts
  *
  * LIAR_COUNT=200 runs more scenarios, starting at LIAR_SEED.
  */
 import { expect, it } from 'vitest'
-import { liveWithLiar } from './takeover-liar.ts'
+import { liveWithMaliciousNode } from './failover-malicious-node.ts'
 
 const SEED = Number(process.env['LIAR_SEED'] ?? 1)
 /** Number of histories; a seed alone asks for that one. */
@@ -25,7 +25,7 @@ it.each([
   async ({ size, count, ms, crash }) => {
     const outages: number[] = []
     for (let seed = SEED; seed < SEED + count; seed++) {
-      const life = await liveWithLiar(seed, size, ms, crash)
+      const life = await liveWithMaliciousNode(seed, size, ms, crash)
       const [worst] = life.outages
       const story = [`LIAR_SEED=${seed}`, ...life.story].join('\n')
       expect(worst?.ms ?? 0, `${worst?.address}, unanswered since ${worst?.fromMs} ms\n${story}`).toBeLessThan(

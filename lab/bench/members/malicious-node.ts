@@ -1,6 +1,6 @@
 /**
  * Measures the load that one malicious node causes on its peers, in a five-node cluster with 20,000 connections. The
- * node runs 1,000 attack sequences that cover every request, response and gossip message (liar-main.ts). Meanwhile an
+ * node runs 1,000 attack sequences that cover every request, response and gossip message (malicious-node-main.ts). Meanwhile an
  * operator runs cluster queries, and a VIP moves occasionally.
  */
 import { readFileSync } from 'node:fs'
@@ -23,7 +23,7 @@ import type { ClusterEventsJson } from '../../../node/api/control-api.ts'
 const HISTORIES = 1_000
 const CONNECTIONS = 20_000
 const HONEST = ['h1', 'h2', 'h3', 'h4'] as const
-const LIAR = 'h5'
+const MALICIOUS_NODE = 'h5'
 const READY_MS = 120_000
 const ANSWER_MS = 3_600_000
 /** Duration of the baseline without the malicious node, and of the settling time before the baseline. */
@@ -35,7 +35,7 @@ const CPU_SHARE_MAX = 0.05
 const QUESTION_MS_MAX = 20
 const HEAP_MIB_MAX = 20
 
-export const LIAR_LAB = {
+export const MALICIOUS_NODE_LAB = {
   segments: 1,
   hostsPerSegment: 5,
   daemons: false,
@@ -55,7 +55,7 @@ export interface HonestCost {
   heapMiB: [before: number, after: number]
 }
 
-export interface LiarResult {
+export interface MaliciousNodeResult {
   seconds: number
   said: number
   costs: HonestCost[]
@@ -63,15 +63,15 @@ export interface LiarResult {
   deaths: string[]
 }
 
-export async function benchLiar(context: RunContext): Promise<BenchResult> {
-  return inLab(context, LIAR_LAB, async (lab) => {
+export async function benchMaliciousNode(context: RunContext): Promise<BenchResult> {
+  return inLab(context, MALICIOUS_NODE_LAB, async (lab) => {
     await startHonest(lab, context.signal)
     const address = lab.host('h1').published[0]!
     const crowd = await Crowd.open(lab, address, CONNECTIONS, context.signal)
     try {
       context.say(`  ${count(CONNECTIONS)} connections are open`)
       await pauseRun(context, QUIET_MS)
-      const result = await liveBesideLiar(lab, { histories: HISTORIES, quietMs: QUIET_MS, ...context })
+      const result = await liveBesideMaliciousNode(lab, { histories: HISTORIES, quietMs: QUIET_MS, ...context })
       return { sections: [sectionOf(result)], raw: result }
     } finally {
       crowd.end()
@@ -100,7 +100,10 @@ interface Conduct {
   say: (line: string) => void
 }
 
-export async function liveBesideLiar(lab: Lab, { histories, quietMs, signal, say }: Conduct): Promise<LiarResult> {
+export async function liveBesideMaliciousNode(
+  lab: Lab,
+  { histories, quietMs, signal, say }: Conduct,
+): Promise<MaliciousNodeResult> {
   const heapBefore = await heaps(lab)
   const operator = new Operator(lab)
   const [quiet] = await operator.during(async () => {
@@ -108,32 +111,36 @@ export async function liveBesideLiar(lab: Lab, { histories, quietMs, signal, say
     await new Promise((resolve) => setTimeout(resolve, quietMs))
     return sharesBetween(await before, await readAll(lab))
   })
-  const liar = new Child<ToLiar, FromLiar>(join(import.meta.dirname, 'liar-main'), signal, lab.namespace(LIAR))
+  const maliciousNode = new Child<ToMaliciousNode, FromMaliciousNode>(
+    join(import.meta.dirname, 'liar-main'),
+    signal,
+    lab.namespace(MALICIOUS_NODE),
+  )
   try {
     const order = {
       type: 'start',
       clusterKey: readFileSync(clusterKeyFile(lab.spec.name), 'latin1'),
-      address: lab.host(LIAR).address,
+      address: lab.host(MALICIOUS_NODE).address,
       port: GOSSIP_PORT,
       seeds: HONEST.map((host) => endpointText({ address: lab.host(host).address, port: GOSSIP_PORT })),
       published: lab.host('h1').published[0]!,
       seed: 1,
     } as const
-    await liar.ask(order, 'started', READY_MS)
+    await maliciousNode.ask(order, 'started', READY_MS)
     const before = await readAll(lab)
     const [said, deaths] = await operator.during(async () => {
       let total = 0
       const step = Math.max(1, Math.ceil(histories / 10))
       for (let from = 1; from <= histories; from += step) {
         const lives = Math.min(step, histories + 1 - from)
-        total += (await liar.ask({ type: 'live', from, count: lives }, 'lived', ANSWER_MS)).said
+        total += (await maliciousNode.ask({ type: 'live', from, count: lives }, 'lived', ANSWER_MS)).said
         say(`  ${from + lives - 1} attack sequences, ${count(total)} messages`)
       }
       return total
     })
     const after = await readAll(lab)
     const shares = sharesBetween(before, after)
-    await liar.end()
+    await maliciousNode.end()
     const heapAfter = await heaps(lab)
     const costs = HONEST.map((host, i): HonestCost => {
       const [{ cpu, questions }, then] = [shares[i]!, quiet[i]!]
@@ -147,7 +154,7 @@ export async function liveBesideLiar(lab: Lab, { histories, quietMs, signal, say
     })
     return { seconds: (after[0]!.atMs - before[0]!.atMs) / 1_000, said, costs, deaths }
   } finally {
-    await liar.end()
+    await maliciousNode.end()
   }
 }
 
@@ -244,7 +251,7 @@ class Operator {
   }
 }
 
-function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['sections'][0] {
+function sectionOf({ seconds, said, costs, deaths }: MaliciousNodeResult): BenchResult['sections'][0] {
   const most = (of: (cost: HonestCost) => number): number => Math.max(...costs.map(of))
   const row = (name: string, value: number, limit: number, show: (value: number) => string): Row => ({
     name,
@@ -287,7 +294,7 @@ function sectionOf({ seconds, said, costs, deaths }: LiarResult): BenchResult['s
 }
 
 /** IPC messages to and from the malicious node. */
-export type ToLiar =
+export type ToMaliciousNode =
   | {
       type: 'start'
       clusterKey: string
@@ -300,4 +307,4 @@ export type ToLiar =
     }
   | { type: 'live'; from: number; count: number }
 
-export type FromLiar = { type: 'started' } | { type: 'lived'; said: number }
+export type FromMaliciousNode = { type: 'started' } | { type: 'lived'; said: number }
