@@ -24,7 +24,7 @@ import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 const WALK_ENTRIES = 4_096
 /** Slots of the `known` map read per batch. Usually at most half of them are in use. */
 const WALK_PLACES = 2 * WALK_ENTRIES
-const LOOK_EVERY_MS = 100
+const CHECK_EVERY_MS = 100
 /** Half-open flow timeout. */
 const OPENING_MS = 60_000
 
@@ -153,9 +153,9 @@ export class Predecessor {
     this.#one = new Entries(1, layout.key.bytes, layout.flow.bytes)
   }
 
-  /** True once the old program is detached from all interfaces. Checks at most every `LOOK_EVERY_MS`. */
+  /** True once the old program is detached from all interfaces. Checks at most every `CHECK_EVERY_MS`. */
   isReplaced(nowMs: number): boolean {
-    if (nowMs - this.#lookedMs < LOOK_EVERY_MS) return false
+    if (nowMs - this.#lookedMs < CHECK_EVERY_MS) return false
     this.#lookedMs = nowMs
     const wasGone = this.#isGone
     this.#isGone = this.#maps.places.every((place) => filterProgram(place) !== this.#maps.program)

@@ -62,22 +62,22 @@ const REST_MS_MIN = 2_000
 const REST_MS_MAX = 10_000
 
 /** Tracks which servers behind DNAT still exist. */
-export interface ServerLook {
+export interface ServerLiveness {
   /** Whether the server at this IPv4 address (an unsigned number) is gone. Called for each connection. */
   isGone(address: number): boolean
   /** Probes the servers that are due for a check. Called after each dump. */
   look(): void
 }
-const ALL_THERE: ServerLook = { isGone: () => false, look: () => undefined }
+const ALL_THERE: ServerLiveness = { isGone: () => false, look: () => undefined }
 
 export class Conntrack {
-  readonly #servers: ServerLook
+  readonly #servers: ServerLiveness
   /** Created on first use, because most hosts do no DNAT. */
   #dump: NetlinkDump | undefined
   #hasFound = false
   #restsUntilMs = -Infinity
 
-  constructor(servers: ServerLook = ALL_THERE) {
+  constructor(servers: ServerLiveness = ALL_THERE) {
     this.#servers = servers
   }
 

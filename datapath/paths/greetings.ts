@@ -25,7 +25,7 @@ const TTL = 255
 const ROUTERS_MAX = 16
 
 const PACKET_BYTES_MAX = 256
-const PACKETS_PER_LOOK_MAX = 512
+const PACKETS_PER_POLL_MAX = 512
 const SOCKADDR_IN_BYTES = 16
 /**
  * Documentation address (RFC 5737) used to route the beacon to the gateway. The VIP itself would be routed to this
@@ -109,7 +109,7 @@ export class Greetings {
   /** Returns the senders of the beacons received from other clusters since the last call. */
   receive(keys: readonly SipKey[]): ForeignAnycastHost[] {
     const found: ForeignAnycastHost[] = []
-    for (let i = 0; i < PACKETS_PER_LOOK_MAX && this.#receiving !== CLOSED; i++) {
+    for (let i = 0; i < PACKETS_PER_POLL_MAX && this.#receiving !== CLOSED; i++) {
       const length = libc.recvfrom(this.#receiving, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) break
       const foreign = readForeignGreeting(this.#memory.bytes.subarray(0, length), keys)

@@ -21,8 +21,8 @@ export interface PingedHost {
   port: number
 }
 
-const LOOK_EVERY_MS = 10
-const PACKETS_PER_LOOK_MAX = 64
+const POLL_INTERVAL_MS = 10
+const PACKETS_PER_POLL_MAX = 64
 /**
  * Delay before the TCP probe. Most hosts answer the echo request, and the peer would see the TCP probe as an
  * unauthenticated connection.
@@ -94,7 +94,7 @@ export class HostPing {
     if (this.#fd < 0) return
     this.#memory.view.setUint32(0, FILTER >>> 0, true)
     libc.setsockopt(this.#fd, SOL_RAW, ICMP_FILTER, this.#memory.address, 4)
-    this.#timer = setInterval(() => this.#look(), LOOK_EVERY_MS)
+    this.#timer = setInterval(() => this.#poll(), POLL_INTERVAL_MS)
   }
 
   #forget(address: number, hear: ReplyListener): void {
@@ -121,8 +121,8 @@ export class HostPing {
     return sent === ECHO_BYTES
   }
 
-  #look(): void {
-    for (let i = 0; i < PACKETS_PER_LOOK_MAX; i++) {
+  #poll(): void {
+    for (let i = 0; i < PACKETS_PER_POLL_MAX; i++) {
       const length = libc.recvfrom(this.#fd, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) return
       const found = readIcmpSign(this.#memory.bytes.subarray(0, length), this.#id)

@@ -15,9 +15,9 @@ import { NdSocket } from '../linux/nd-socket.ts'
 import { parseNd, SOLICITATION, solicitation, type NdMessage } from '../packet/nd.ts'
 
 /** Polling interval while a query is pending. */
-const LOOK_EVERY_MS = 5
+const POLL_INTERVAL_MS = 5
 /** Maximum frames read per poll, so that an ARP flood cannot monopolize the main thread. */
-const FRAMES_PER_LOOK_MAX = 256
+const FRAMES_PER_POLL_MAX = 256
 
 export interface NeighbourQuestion extends ArpQuestion {
   /** Index of the interface on which to send the query. */
@@ -117,15 +117,15 @@ export class Neighbours {
       return { questions: link.questions, socket }
     }
     const questions = new NeighbourQuestions()
-    const timer = setInterval(() => this.#look(ifindex), LOOK_EVERY_MS)
+    const timer = setInterval(() => this.#poll(ifindex), POLL_INTERVAL_MS)
     this.#links.set(ifindex, { sockets: new Map([[family, socket]]), questions, timer })
     return { questions, socket }
   }
 
-  #look(ifindex: number): void {
+  #poll(ifindex: number): void {
     const { sockets, questions } = this.#links.get(ifindex)!
     for (const socket of sockets.values()) {
-      for (let i = 0; i < FRAMES_PER_LOOK_MAX; i++) {
+      for (let i = 0; i < FRAMES_PER_POLL_MAX; i++) {
         const frame = socket.receive()
         if (frame === undefined) break
         questions.receive(frame)

@@ -44,7 +44,7 @@ export class DeviceQueue {
   }
 
   /** Records a poll of the queue. @param isWaiting whether the queue has frames, whose age is unknown */
-  look(isWaiting: boolean, nowMs: number): void {
+  notePoll(isWaiting: boolean, nowMs: number): void {
     if (nowMs - this.#lookedMs > LATE_MS) this.#options.shedding.isLate = isWaiting
     this.#lookedMs = nowMs
   }

@@ -32,9 +32,9 @@ const PORT_PROBE_PORT_MIN = 49_152
 const PORT_PROBE_PORTS = 16_384
 const PACKET_BYTES_MAX = 1_500
 /** Polling interval while a connection is open, and how long polling continues after it closes, in ms. */
-const LOOK_EVERY_MS = 5
+const POLL_INTERVAL_MS = 5
 const LINGER_MS = 500
-const PACKETS_PER_LOOK_MAX = 64
+const PACKETS_PER_POLL_MAX = 64
 
 /** Destination and source address for a connection through the device. */
 export interface HairpinAddresses {
@@ -114,7 +114,7 @@ export class OutsideView {
   /** Polls the device while `run` is in progress. */
   async #while<T>(fd: number, run: () => Promise<T>): Promise<T> {
     this.#users++
-    this.#timer ??= setInterval(() => this.#look(fd), LOOK_EVERY_MS)
+    this.#timer ??= setInterval(() => this.#poll(fd), POLL_INTERVAL_MS)
     try {
       return await run()
     } finally {
@@ -129,7 +129,7 @@ export class OutsideView {
     this.#device = Promise.resolve(undefined)
     if (fd === undefined) return
     // Poll once more, so that the server sees the connections close.
-    this.#look(fd)
+    this.#poll(fd)
     clearInterval(this.#timer)
     this.#timer = undefined
     libc.close(fd)
@@ -150,9 +150,9 @@ export class OutsideView {
     return neighbour
   }
 
-  #look(fd: number): void {
+  #poll(fd: number): void {
     const { address, bytes } = this.#packet
-    for (let i = 0; i < PACKETS_PER_LOOK_MAX; i++) {
+    for (let i = 0; i < PACKETS_PER_POLL_MAX; i++) {
       const length = libc.read(fd, address, PACKET_BYTES_MAX)
       if (length <= 0) break
       const answered = this.#turn(bytes, length)

@@ -254,7 +254,7 @@ function runUntilClosed(opened: Opened): void {
       // A snapshot may have come with a new lease.
       core.leaseFresh = nowMs <= values[COUNTER.leaseUntilMs]!
     }
-    queue.look(ready(0), nowMs)
+    queue.notePoll(ready(0), nowMs)
     if (ready(0)) {
       values[COUNTER.batches]!++
       queue.read(loop.run(nowMs))

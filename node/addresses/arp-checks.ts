@@ -35,7 +35,7 @@ export class ArpChecks {
     return this.#lapsed
   }
 
-  look({ members, links, lastExchangeAgeMs, unsure }: TakeoverInput, nowMs: number): void {
+  update({ members, links, lastExchangeAgeMs, unsure }: TakeoverInput, nowMs: number): void {
     this.#links = links
     this.#members = members
     const peersExpected = members.some((member) => !member.self && present(member))
@@ -46,7 +46,7 @@ export class ArpChecks {
       this.#actions.wakeSoon(nowMs)
     }
     const neighbourMs = Math.max(-Infinity, ...[...this.#neighbours.values()].map(({ answeredMs }) => answeredMs))
-    const lapsed = this.#isolation.look({ carrier, exchangeMs, peersExpected, neighbourMs }, nowMs)
+    const lapsed = this.#isolation.update({ carrier, exchangeMs, peersExpected, neighbourMs }, nowMs)
     if (lapsed) this.#actions.wakeSoon(nowMs)
     if (lapsed === this.#lapsed) return
     this.#lapsed = lapsed
@@ -176,7 +176,7 @@ class Isolation {
   }
 
   /** Returns whether announcements must be suspended. */
-  look({ carrier, exchangeMs, peersExpected, neighbourMs }: Reach, nowMs: number): boolean {
+  update({ carrier, exchangeMs, peersExpected, neighbourMs }: Reach, nowMs: number): boolean {
     this.#expectedMs = peersExpected ? Math.min(this.#expectedMs, nowMs) : Infinity
     if (exchangeMs > this.#sinceMs) {
       this.#alone = false

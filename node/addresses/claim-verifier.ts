@@ -38,7 +38,7 @@ const IGNORE_MAX_MS = 960_000
  */
 const CAUGHT_MS = 10_000
 /** Maximum number of claims per evaluation for which this node works out whether it must verify them. */
-const LOOKS_MAX = 32
+const CLAIMS_PER_EVALUATION_MAX = 32
 /** How long a withdrawn claim and its verification failures are remembered, in case the claim returns. */
 const FORGET_MS = 2 * IGNORE_MAX_MS
 /** Maximum number of claimants tracked per VIP, in case a node keeps changing its id. The oldest is evicted. */
@@ -201,7 +201,7 @@ export class ClaimVerifier {
       const caught = this.#caughtLately(check, nowMs)
       const isRoutine = check.isAnswered && !check.isSuspicious
       const turnMs = this.#probedMs + (isRoutine ? ROUTINE_PACE_MS : PACE_MS)
-      if ((caught === undefined && nowMs < turnMs) || ++looks > LOOKS_MAX) {
+      if ((caught === undefined && nowMs < turnMs) || ++looks > CLAIMS_PER_EVALUATION_MAX) {
         if (isRoutine) this.#actions.wakeByRound(turnMs)
         else this.#actions.wake(Math.max(turnMs, nowMs + ACTION_STEP_MS))
         return

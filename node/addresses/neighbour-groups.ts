@@ -28,7 +28,7 @@ export class GroupWatch {
    * Warns while joining a group fails. Call it every second.
    * @param missed running total of failed joins; every retry that fails adds to it
    */
-  look(missed: number, nowMs: number): void {
+  update(missed: number, nowMs: number): void {
     if (missed !== this.#missed) {
       this.#missed = missed
       this.#missedMs = nowMs

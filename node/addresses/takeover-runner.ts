@@ -31,13 +31,13 @@ import { RELEASE_WAIT_MS, Takeover, type TakeoverCounts } from './takeover.ts'
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
 /** Maximum interval between evaluations, in case a change notification is missed. */
-const LOOK_ANYWAY_MS = 1_000
+const EVALUATION_INTERVAL_MAX_MS = 1_000
 /** Maximum wait for the datapath to stop announcing a released VIP. After that, the release is confirmed anyway. */
 const DATAPATH_WAIT_MS = 200
 /**
  * Minimum interval between evaluations triggered by release requests that change nothing, since a peer may flood them.
  */
-const ASKED_LOOK_MS = 100
+const REQUEST_EVALUATION_GAP_MS = 100
 const DATAPATH_POLL_MS = 2
 
 /** Number of gossip probe intervals without a response from any peer after which this host may be isolated. */
@@ -143,9 +143,9 @@ export class TakeoverRunner {
   start(): void {
     const { membership } = this.#options
     this.#running = true
-    this.#ends.push(membership.onEvent(() => this.#lookSoon()))
+    this.#ends.push(membership.onEvent(() => this.#evaluateSoon()))
     this.#ends.push(membership.onAsk(TOPIC_RELEASE, (from, asked, signal) => this.#release(from, asked, signal)))
-    this.look()
+    this.evaluate()
   }
 
   /**
@@ -171,13 +171,13 @@ export class TakeoverRunner {
   setHooks(paths: HookPaths): void {
     this.#hooks.update(paths)
     this.#takeover.forgetFailures()
-    this.#lookSoon()
+    this.#evaluateSoon()
   }
 
   /** Records that the operator has permanently removed a preferred owner. */
   retire(home: string): void {
     this.#takeover.retire(home)
-    this.#lookSoon()
+    this.#evaluateSoon()
   }
 
   get counts(): TakeoverCounts {
@@ -195,11 +195,11 @@ export class TakeoverRunner {
     const { version, unsure, atMs } = this.#lookedAt
     const isSame = picture.version === version && picture.unsure === unsure && picture.links.claimLinks === this.#links
     const isUncertain = picture.lastExchangeAgeMs > this.#silentMs / 2
-    if (isSame && !isUncertain && nowMs < this.#takeover.wakeMs && nowMs - atMs < LOOK_ANYWAY_MS) return
-    this.look()
+    if (isSame && !isUncertain && nowMs < this.#takeover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
+    this.evaluate()
   }
 
-  look(): void {
+  evaluate(): void {
     if (!this.#running) return
     const { control, handoff } = this.#options
     const picture = control.latest()
@@ -217,7 +217,7 @@ export class TakeoverRunner {
       isHooked: this.#hooks.movesAddresses,
       isPulled: (address: string) => handoff.isPulled(address),
     }
-    const actions = this.#takeover.look(input, nowMs)
+    const actions = this.#takeover.evaluate(input, nowMs)
     const isChanged = this.#takeover.version !== this.#lookedAt.takeover
     this.#lookedAt = { version, takeover: this.#takeover.version, unsure, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
@@ -246,14 +246,14 @@ export class TakeoverRunner {
     clearTimeout(this.#timer)
     const { urgentMs } = this.#takeover
     if (urgentMs === Infinity) return
-    this.#timer = setTimeout(() => this.look(), Math.max(1, urgentMs - nowMs))
+    this.#timer = setTimeout(() => this.evaluate(), Math.max(1, urgentMs - nowMs))
   }
 
-  #lookSoon(): void {
+  #evaluateSoon(): void {
     if (!this.#running) return
     this.#soon ??= setImmediate(() => {
       this.#soon = undefined
-      this.look()
+      this.evaluate()
     })
   }
 
@@ -293,19 +293,19 @@ export class TakeoverRunner {
 
   async #probe({ address, segment, waitMs }: TakeoverAction & { do: 'probe' }): Promise<void> {
     this.#takeover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), boottimeMs())
-    this.#lookSoon()
+    this.#evaluateSoon()
   }
 
   async #question(question: TakeoverAction & { do: 'question' }): Promise<void> {
     const answer = await this.#ask(question.segment, question.target, true, question.waitMs)
-    if (this.#takeover.questionAnswered(question, outcomeOf(answer), boottimeMs())) this.#lookSoon()
+    if (this.#takeover.questionAnswered(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
   }
 
   async #askNeighbour({ target, segment }: TakeoverAction & { do: 'ask' }): Promise<void> {
     const answer = await this.#ask(segment, target, false, NEIGHBOUR_WAIT_MS)
     if (answer === undefined || answer === 'failed') return
     this.#takeover.neighbourAnswered(segment, boottimeMs())
-    this.#lookSoon()
+    this.#evaluateSoon()
   }
 
   /**
@@ -347,7 +347,7 @@ export class TakeoverRunner {
         'the VIP owner did not respond to the release request',
       )
     }
-    this.#lookSoon()
+    this.#evaluateSoon()
   }
 
   /** Handles a peer's release request. The peer is not trusted to be entitled to the VIP. */
@@ -355,8 +355,8 @@ export class TakeoverRunner {
     const { control } = this.#options
     const { version } = this.#takeover
     const why = this.#takeover.release(address, epoch, from)
-    const isOld = boottimeMs() - this.#lookedAt.atMs >= ASKED_LOOK_MS
-    if (isOld || this.#takeover.version !== version) this.look()
+    const isOld = boottimeMs() - this.#lookedAt.atMs >= REQUEST_EVALUATION_GAP_MS
+    if (isOld || this.#takeover.version !== version) this.evaluate()
     if (why !== undefined) return packValue({ stopped: false, why })
     const untilMs = boottimeMs() + DATAPATH_WAIT_MS
     while (!control.isInForce() && boottimeMs() < untilMs && !signal.aborted) {
@@ -374,7 +374,7 @@ export class TakeoverRunner {
     }
     if (run.hook !== 'announce') return
     this.#takeover.hookDone(run.address, run.epoch, failure === undefined, boottimeMs())
-    if (failure !== undefined) this.#lookSoon()
+    if (failure !== undefined) this.#evaluateSoon()
   }
 }
 

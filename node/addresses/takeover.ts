@@ -170,11 +170,11 @@ export class Takeover {
    * checked.
    * @returns the actions to execute, in order
    */
-  look(input: TakeoverInput, nowMs: number): TakeoverAction[] {
+  evaluate(input: TakeoverInput, nowMs: number): TakeoverAction[] {
     this.#actions.wakeMs = Infinity
     this.#actions.routineMs = Infinity
     this.#claims.see(input)
-    this.#arp.look(input, nowMs)
+    this.#arp.update(input, nowMs)
     const isStill = input.unsure || this.#arp.lapsed
     const { version } = this
     if (!isStill && this.#settled?.version === version && isSameInput(this.#settled.input, input)) {
@@ -568,7 +568,7 @@ export class Takeover {
 
   /**
    * Records the result of a probe that verifies a peer's claim.
-   * @returns whether to call `look` soon; an expected reply changes nothing
+   * @returns whether to call `evaluate` soon; an expected reply changes nothing
    */
   questionAnswered(question: ClaimQuestion, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
     return this.#ignoredClaims.answered(question, outcome, nowMs)
@@ -579,7 +579,7 @@ export class Takeover {
     this.#arp.answered(segment, nowMs)
   }
 
-  /** Records the response to a release request. Timeouts are not reported here; `look` detects them. */
+  /** Records the response to a release request. Timeouts are not reported here; `evaluate` detects them. */
   releaseAnswered(address: string, epoch: number, stopped: boolean): void {
     this.#settled = undefined
     const transfer = this.#attempts.get(address)?.transfer
@@ -588,7 +588,7 @@ export class Takeover {
   }
 
   /**
-   * Releases a VIP if the requesting peer is entitled to it. Call `look` soon afterwards.
+   * Releases a VIP if the requesting peer is entitled to it. Call `evaluate` soon afterwards.
    * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
   release(address: string, epoch: number, from: string): string | undefined {
@@ -597,14 +597,14 @@ export class Takeover {
     return this.#claims.release(address, epoch, from)
   }
 
-  /** Records the result of the announce hook. Call `look` soon afterwards. */
+  /** Records the result of the announce hook. Call `evaluate` soon afterwards. */
   hookDone(address: string, epoch: number, ok: boolean, nowMs: number): void {
     this.#settled = undefined
     this.#claims.hookDone(address, epoch, ok, nowMs)
   }
 
   /**
-   * Clears the hook failures, so that this node may again claim the VIPs that it gave up. Call `look` soon afterwards.
+   * Clears the hook failures, so that this node may again claim the VIPs that it gave up. Call `evaluate` soon afterwards.
    */
   forgetFailures(): void {
     this.#settled = undefined
@@ -612,7 +612,7 @@ export class Takeover {
   }
 
   /**
-   * Releases the VIPs of a node that the operator has permanently removed, unless another node lists them. Call `look`
+   * Releases the VIPs of a node that the operator has permanently removed, unless another node lists them. Call `evaluate`
    * soon afterwards.
    */
   retire(home: string): void {
@@ -628,7 +628,7 @@ export class Takeover {
     return this.#claims.version + this.#withheldVersion + this.#ignoredClaims.version
   }
 
-  /** Deadline for the next call to `look`; Infinity if none is needed until the input changes. */
+  /** Deadline for the next call to `evaluate`; Infinity if none is needed until the input changes. */
   get wakeMs(): number {
     return Math.min(this.#actions.wakeMs, this.#actions.routineMs)
   }

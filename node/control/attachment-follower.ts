@@ -108,7 +108,7 @@ export class AttachmentFollower {
    * Checks for interface changes. Costs one system call, so it can be called often.
    * @returns the interfaces in use; the same array as long as nothing has changed
    */
-  look(nowMs: number): readonly HostAttachment[] {
+  poll(nowMs: number): readonly HostAttachment[] {
     const { config, table, log, warnings } = this.#options
     const isNews = table.changed()
     if (isNews) this.news++

@@ -293,7 +293,7 @@ export class ControlPlane {
       own: this.#record.standing,
       wanted: this.#wanted,
       links: this.#links,
-      routers: this.#routers.look(this.#links.claimLinks, nowMs),
+      routers: this.#routers.poll(this.#links.claimLinks, nowMs),
       claims: this.#claims,
       absent: this.#meetings.absent,
       existing: this.#hosts.existing,

@@ -15,7 +15,7 @@ import { commonSegment } from '../addresses/claims.ts'
 import { memberAddress } from '../config/stand-in.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HostAttachment } from './host-facts.ts'
-import { HostWatch, type WatchLook, type HostFinding } from './host-watch.ts'
+import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
 import { sharesOwnAddress, type WayTerms } from './path-choice.ts'
 import type { ClusterPicture } from './picture.ts'
 
@@ -62,7 +62,7 @@ export class DeadHosts {
    */
   judge(
     picture: Pick<ClusterPicture, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
-    waiting: Pick<WatchLook, 'orphansWait' | 'isRestarting'>,
+    waiting: Pick<HostWatchInput, 'orphansWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
     const { known, engine: datapath, unsure, nowMs, config } = picture
@@ -73,11 +73,11 @@ export class DeadHosts {
     }
     const { version } = this
     const seen = { ...waiting, unsure, nowMs, members, flowsAt }
-    for (const id of this.#watch.look(seen)) {
+    for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, attachments, config)
     }
-    for (const event of this.#news.look(members, { existing: this.existing, flowsAt }, version !== this.version))
+    for (const event of this.#news.update(members, { existing: this.existing, flowsAt }, version !== this.version))
       this.#tell(event)
     return version !== this.version
   }
@@ -85,7 +85,7 @@ export class DeadHosts {
   /** Probes a peer's host and records the result. Never rejects. */
   async #ask(
     member: Member,
-    { members, nowMs }: WatchLook,
+    { members, nowMs }: HostWatchInput,
     attachments: readonly HostAttachment[],
     terms: OwnTerms,
   ): Promise<void> {
@@ -266,7 +266,7 @@ export class DeadFlowNews {
    * Returns the new events for the current membership.
    * @param isChanged whether the result of `existing` may have changed for any node since the last call
    */
-  look(members: readonly Member[], there: FlowsThere, isChanged: boolean): RecordedEvent[] {
+  update(members: readonly Member[], there: FlowsThere, isChanged: boolean): RecordedEvent[] {
     const news: RecordedEvent[] = []
     for (const { record, self, status } of members) {
       if (self) continue

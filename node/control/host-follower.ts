@@ -30,7 +30,7 @@ const RETRY_MS = 1_000
 /** Retry delay after the host plan failed because an interface was deleted. */
 const GONE_RETRY_MS = 200
 /** Interval between checks for external changes that netlink does not report. */
-const LOOK_MS = 30_000
+const CHECK_INTERVAL_MS = 30_000
 /** Interval between full comparisons of the host with the plan, even if no external change was detected. */
 const COMPARE_MS = 600_000
 /** Minimum interval between comparisons triggered by netlink, since unrelated containers also cause notifications. */
@@ -125,7 +125,7 @@ export class HostFollower {
     this.#noteAnnounced(attachments)
     if (plan === this.#plan && attachments === this.#attachments) {
       const isNews = news !== this.#news
-      if (nowMs - this.#lookedMs < (isNews ? NEWS_PAUSE_MS : LOOK_MS)) return
+      if (nowMs - this.#lookedMs < (isNews ? NEWS_PAUSE_MS : CHECK_INTERVAL_MS)) return
       // Skip the first check: the host has just been set up.
       const isFirst = this.#lookedMs === -Infinity
       if (isFirst) this.#comparedMs = nowMs

@@ -82,7 +82,7 @@ interface Watched {
   existing: SnapshotMember['existing']
 }
 
-export interface WatchLook {
+export interface HostWatchInput {
   members: readonly Member[]
   /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
@@ -123,7 +123,7 @@ export class HostWatch {
    * Updates the state of every peer.
    * @returns ids of the peers whose hosts must be probed now
    */
-  look(look: WatchLook): string[] {
+  update(look: HostWatchInput): string[] {
     const ids = new Set<string>()
     for (const member of look.members) {
       if (member.self || member.status === 'left') continue
@@ -148,8 +148,8 @@ export class HostWatch {
   }
 
   /**
-   * Records the result of a probe that `look` requested.
-   * @param askedMs time at which `look` requested the probe
+   * Records the result of a probe that `update` requested.
+   * @param askedMs time at which `update` requested the probe
    */
   found(id: string, finding: HostFinding, askedMs: number, nowMs: number): void {
     const watched = this.#byId.get(id)
@@ -173,7 +173,7 @@ export class HostWatch {
     if (finding !== 'unknown') watched.isGone = false
   }
 
-  #note(member: Member, { nowMs, unsure }: WatchLook): void {
+  #note(member: Member, { nowMs, unsure }: HostWatchInput): void {
     const { record, status, deadReason, reportVersion } = member
     const known = this.#byId.get(record.id)
     const watched = known ?? newcomer(member, nowMs)
@@ -208,7 +208,7 @@ export class HostWatch {
     watched.silentRounds = 0
   }
 
-  #conclude(id: string, watched: Watched, look: WatchLook): void {
+  #conclude(id: string, watched: Watched, look: HostWatchInput): void {
     const mayReset = !look.unsure && !look.isRestarting(id)
     if (watched.status === 'dead' && mayReset && !watched.isGone) watched.isGone = this.#isProven(watched, look)
     const existing = watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched)
@@ -216,7 +216,7 @@ export class HostWatch {
     watched.existing = existing
   }
 
-  #isProven(watched: Watched, { nowMs }: WatchLook): boolean {
+  #isProven(watched: Watched, { nowMs }: HostWatchInput): boolean {
     const { silentRounds, finding, foundMs, heldUntilMs, lastSignMs } = watched
     if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < SILENT_ROUNDS_MIN) return false
     if (nowMs < heldUntilMs) return false

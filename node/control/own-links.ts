@@ -76,7 +76,7 @@ export class RouterWatch {
   }
 
   /** Returns the routers; the same object as long as nothing has changed. */
-  look(links: readonly NamedLink[], nowMs: number): Routers {
+  poll(links: readonly NamedLink[], nowMs: number): Routers {
     if (links === this.#links && nowMs - this.#readMs < ROUTERS_MS) return this.#found
     this.#links = links
     this.#readMs = nowMs

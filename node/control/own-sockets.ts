@@ -40,10 +40,10 @@ export class OwnSockets {
     if (scope === undefined) return
     // Use the active flow count, because entries of closed flows stay in the table for minutes.
     const { activeFlows } = datapath.state()
-    if (!(await this.#quiet.shouldLook(activeFlows === 0))) return
+    if (!(await this.#quiet.shouldScan(activeFlows === 0))) return
     const begunMs = boottimeMs()
     const found = await sockets.list(scope, activeFlows)
-    this.#quiet.looked(found.established, boottimeMs() - begunMs, areFlowsLoad)
+    this.#quiet.scanned(found.established, boottimeMs() - begunMs, areFlowsLoad)
     datapath.reconcileLocal(found)
   }
 

@@ -189,7 +189,7 @@ export class PathLog {
   }
 
   /** Logs the path changes since the last call. Call it whenever a path may have changed. */
-  look(paths: readonly PathJson[]): void {
+  update(paths: readonly PathJson[]): void {
     const before = this.#known
     this.#known = new Map(paths.map((path) => [path.name, wayOf(path)]))
     for (const path of paths) {

@@ -13,7 +13,7 @@ const UNCHANGED_ROUNDS = 60
  * Number of further scans after the last flow was seen in a scan or in the datapath. A flow entry is removed only after
  * two scans have missed its socket.
  */
-const LOOKS_AFTER = 3
+const SCANS_AFTER = 3
 /**
  * For every `SLOW_SCAN_MS` that a scan takes, one of the following calls (one per second) is skipped. Scans thus take at
  * most a fifth of the time.
@@ -41,10 +41,10 @@ export class QuietTable {
    * Whether a scan is due.
    * @param quiet whether the datapath has no active local flows
    */
-  async shouldLook(quiet: boolean): Promise<boolean> {
+  async shouldScan(quiet: boolean): Promise<boolean> {
     this.#rounds++
     if (this.#rounds <= this.#restRounds) return false
-    if (!quiet) this.#looksLeft = LOOKS_AFTER + 1
+    if (!quiet) this.#looksLeft = SCANS_AFTER + 1
     if (this.#looksLeft > 0 || this.#rounds >= UNCHANGED_ROUNDS) return true
     if (this.#rounds % CHANGED_ROUNDS !== 0) return false
     const sockets = await this.#countSockets()
@@ -57,10 +57,10 @@ export class QuietTable {
    * Records the result and duration of a scan.
    * @param areFlowsLoad whether placement depends on the flow count
    */
-  looked(established: number, tookMs: number, areFlowsLoad = true): void {
+  scanned(established: number, tookMs: number, areFlowsLoad = true): void {
     const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
     this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
-    this.#looksLeft = established > 0 ? LOOKS_AFTER : Math.max(0, this.#looksLeft - 1)
+    this.#looksLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#looksLeft - 1)
     this.#rounds = 0
   }
 }

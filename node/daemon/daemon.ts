@@ -176,8 +176,8 @@ class Daemon {
       if (this.#reloader.config.anycast.length === 0 || hasRoutingDaemon()) this.#warnings.clear('anycast')
       else this.#warnings.raise('anycast', UNANNOUNCED)
     })
-    this.#rounds.every(OWNERS_MS, () => this.#owners.look(this.#reloader.config))
-    this.#rounds.every(REACH_MS, () => joined.reach.look(() => passedOn(parts.control.picture)))
+    this.#rounds.every(OWNERS_MS, () => this.#owners.check(this.#reloader.config))
+    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => passedOn(parts.control.picture)))
     this.#greet(joined)
     const { aliveEveryMs } = this.#supervisor
     if (aliveEveryMs !== undefined) this.#rounds.every(aliveEveryMs, () => this.#supervisor.alive())
@@ -241,7 +241,7 @@ class Daemon {
     }
     const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => book.note(event) })
     // Untrusted files have been quarantined by now, so the check can report them.
-    this.#owners.look(config)
+    this.#owners.check(config)
     // Only a new node waits to learn its public IP. A known node must not withdraw its node IP, because peers still
     // serve its clients.
     const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned

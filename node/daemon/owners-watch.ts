@@ -14,7 +14,7 @@ export class OwnersWatch {
     this.#log = log
   }
 
-  look(config: Config): void {
+  check(config: Config): void {
     const texts = new Set(judgeOwners(config).map(({ found, remedy }) => `${found}; ${remedy}`))
     for (const text of texts) {
       if (this.#warnings.raise(text, text)) this.#log.warn({ event: 'owners' }, text)

@@ -75,7 +75,7 @@ export class ReachWatch {
    * Queries the peers again if a query is due. Call it every second.
    * @param passedOn returns the number of this node's connections that are redirected to peers
    */
-  look(passedOn: () => number): void {
+  poll(passedOn: () => number): void {
     const { membership, now } = this.#options
     if (!this.#isOpen || this.#isAsking || now() < this.#nextMs) return
     const ids = membersToAsk(membership)

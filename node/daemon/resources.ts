@@ -11,7 +11,7 @@ import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 
 /** Check interval. */
-export const LOOK_EVERY_MS = 1_000
+export const CHECK_EVERY_MS = 1_000
 /**
  * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections
  * and pending requests.
@@ -82,7 +82,7 @@ export class ResourceWatch {
 
   /** Checks the resources if a check is due. Call it every second. Resolves after the check, for use in tests. */
   async tick(nowMs: number): Promise<void> {
-    if (this.#isReading || nowMs - this.#readMs < LOOK_EVERY_MS) return
+    if (this.#isReading || nowMs - this.#readMs < CHECK_EVERY_MS) return
     this.#isReading = true
     this.#readMs = nowMs
     try {

@@ -49,7 +49,7 @@ export interface RoundsParts {
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<Names, 'tick'>
   follower: Pick<HostFollower, 'follow'>
-  interfaces: Pick<AttachmentFollower, 'look' | 'news'>
+  interfaces: Pick<AttachmentFollower, 'poll' | 'news'>
   reloader: Pick<Reloader, 'finishWithdrawals'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
@@ -110,12 +110,12 @@ export class Rounds {
       if (silentMs !== undefined) this.#die('engine-hung', datapathHung(silentMs))
       void resources.tick(boottimeMs())
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
-      groups.look(counters.events['groupsMissed'] ?? 0, boottimeMs())
+      groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { picture } = control
       const addressOf = (number: number) => new MemberDirectory(picture).addressOf(number)
       conflicts.check({ conflict, members: picture.members, addressOf }, boottimeMs())
       const version = `${paths?.version} ${cluster.membership.version()}`
-      if (version !== pathsVersion) pathLog.look(pathsJson(picture))
+      if (version !== pathsVersion) pathLog.update(pathsJson(picture))
       pathsVersion = version
       reloader
         .finishWithdrawals()
@@ -147,7 +147,7 @@ function controlRound(parts: RoundsParts): () => void {
     const nowMs = boottimeMs()
     metrics.observeLate((nowMs - dueMs) / 1_000)
     dueMs = nowMs + LOAD_SAMPLE_MS
-    const attachments = interfaces.look(nowMs)
+    const attachments = interfaces.poll(nowMs)
     if (attachments !== control.picture.wanted) {
       control.want(attachments)
       cluster.setAttachments(attachments)

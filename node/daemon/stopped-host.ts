@@ -24,7 +24,7 @@ const JOURNAL = 'host.json'
 const JOURNAL_BYTES_MAX = 16_777_216
 /** Default TUN device name. The actual name does not matter here, because the journal identifies the filters. */
 const DEVICE_USUAL = 'dpr0'
-const BUSY_LOOK_MS = 100
+const BUSY_POLL_MS = 100
 /**
  * Maximum wait for a response. A starting daemon probes its seeds and joins the cluster before it opens the control
  * socket.
@@ -56,7 +56,7 @@ export async function answerUnlessGone<T>(
       if (!alive) return undefined
       if (performance.now() >= deadlineMs) throw error
     }
-    await sleep(BUSY_LOOK_MS)
+    await sleep(BUSY_POLL_MS)
   }
 }
 
@@ -82,7 +82,7 @@ export async function waitForConnections(
       const left = openSockets(await sockets.list(ending.scope))
       if (left > 0) onLook(left)
       if (left === 0 || performance.now() >= endMs || (await isInstanceAlive())) return left
-      await sleep(BUSY_LOOK_MS)
+      await sleep(BUSY_POLL_MS)
     }
   } finally {
     sockets.close()
@@ -140,7 +140,7 @@ async function whenFree(
       return true
     } catch (error) {
       if (!BUSY.includes(errnoOf(error)) || performance.now() >= deadlineMs) throw error
-      await sleep(BUSY_LOOK_MS)
+      await sleep(BUSY_POLL_MS)
     }
   }
 }

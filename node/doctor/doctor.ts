@@ -14,11 +14,11 @@ import { HostTable, type HostAttachment } from '../control/host-facts.ts'
 import { judgeAnycast, readAnycast } from './anycast.ts'
 import { judgeHealthChecks, judgeLoadSource } from './balancing.ts'
 import { judgeClusterKey, judgeInterfaces, judgeReach, readConfiguration } from './configuration.ts'
-import { lookAtEncryption } from './encryption.ts'
+import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
 import { judgeBridges, judgeFirewall } from './firewall.ts'
 import type { FirewallTable } from '../firewall/rules.ts'
-import { lookAtNames } from './names.ts'
+import { checkDnsUpdates } from './names.ts'
 import { judgeNodeRelease, readReleaseDay } from './node-release.ts'
 import { judgeSelinux, readSelinux } from './selinux.ts'
 import {
@@ -32,7 +32,7 @@ import {
   judgeAddresses,
   judgeInnerRoutes,
   readAliasRoutes,
-  lookAtIpv6,
+  checkIpv6Routing,
   readAddresses,
   judgeLoopback,
   readLoopback,
@@ -41,21 +41,21 @@ import {
   type LinkKind,
 } from './interfaces.ts'
 import {
-  lookAtKernel,
+  checkKernel,
   datapathHere,
-  lookAtBpfEngine,
+  checkBpfDatapath,
   refusalOfPrograms,
   wantedDatapath,
-  lookAtRights,
+  checkPrivileges,
 } from './kernel.ts'
-import { judgeServers, lookAtGossipPort, readListeningProcesses } from './listeners.ts'
+import { judgeServers, checkGossipPort, readListeningProcesses } from './listeners.ts'
 import { judgementOf, orOk, warning, type Finding, type Judgement, attachmentsOf, type ExaminedHost } from './check.ts'
 import { LinkTable, type KernelLink } from '../../datapath/linux/links.ts'
 
 const DEVICE_USUAL = 'dpr0'
 
-type Look = () => readonly Judgement[] | Promise<readonly Judgement[]>
-type Check = (name: string, look: Look) => Promise<void>
+type CheckFunction = () => readonly Judgement[] | Promise<readonly Judgement[]>
+type Check = (name: string, look: CheckFunction) => Promise<void>
 
 /** @param file the configuration path given on the command line, if any */
 export async function examineHost(file: string | undefined, env: NodeJS.ProcessEnv): Promise<Finding[]> {
@@ -71,7 +71,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   const commands = createCommands()
   const missing = await commands.missing()
   await check('rights', async () =>
-    orOk(await lookAtRights(wantedDatapath(config)), 'all required privileges are present'),
+    orOk(await checkPrivileges(wantedDatapath(config)), 'all required privileges are present'),
   )
   const lacks = missing.flatMap((lack) => judgementOf(lack))
   await check('tools', () => orOk(lacks, 'ip, tc and nft are installed'))
@@ -100,8 +100,8 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
 /** @param refusal the error from loading the eBPF programs, if they failed to load */
 async function examineKernel(subject: ExaminedHost, refusal: DatapathError | undefined, check: Check): Promise<void> {
   const lack = await lackOfTun()
-  await check('kernel', () => (lack === undefined ? lookAtKernel(subject, refusal) : judgementOf(lack)))
-  await check('bpf engine', () => lookAtBpfEngine(subject.config, refusal))
+  await check('kernel', () => (lack === undefined ? checkKernel(subject, refusal) : judgementOf(lack)))
+  await check('bpf engine', () => checkBpfDatapath(subject.config, refusal))
 }
 
 async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void> {
@@ -141,9 +141,9 @@ async function examineServices(
       ...judgeReach(config),
     ])
   }
-  await check('IPv6', () => lookAtIpv6(subject.attachments, config))
-  await check('gossip port', () => lookAtGossipPort(config))
-  await check('encryption', () => lookAtEncryption(commands, config))
+  await check('IPv6', () => checkIpv6Routing(subject.attachments, config))
+  await check('gossip port', () => checkGossipPort(config))
+  await check('encryption', () => checkEncryption(commands, config))
   await check('firewall', async () => {
     tables = await readFirewall(commands)
     return judgeFirewall({ tables, attachments, device, isTransparent, config })
@@ -159,11 +159,11 @@ async function examineServices(
   await check('load source', () => judgeLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => judgeHealthChecks(config))
   const { names } = config
-  if (names !== undefined) await check('names', () => lookAtNames(names))
+  if (names !== undefined) await check('names', () => checkDnsUpdates(names))
 }
 
 /** Runs one check. An operational error becomes a finding; any other error is a bug and is rethrown. */
-async function judged(look: Look): Promise<readonly Judgement[]> {
+async function judged(look: CheckFunction): Promise<readonly Judgement[]> {
   try {
     return await look()
   } catch (error) {

@@ -17,7 +17,7 @@ const MTU = 1_420
 /** Documentation address from RFC 5737. */
 const PEER_ADDRESS = '192.0.2.1'
 
-export async function lookAtEncryption(commands: Commands, config: Config): Promise<readonly Judgement[]> {
+export async function checkEncryption(commands: Commands, config: Config): Promise<readonly Judgement[]> {
   const { encryption, stateDirectory, wireguard } = config
   if (encryption === 'none') return [ok('disabled (encryption: none)')]
   const findings: Judgement[] = []

@@ -26,7 +26,7 @@ import { someOf } from '../warnings.ts'
  * Checks that this host can serve IPv6 clients, if any service address is IPv6.
  * @throws DatapathError E_NO_IPV6
  */
-export async function lookAtIpv6(
+export async function checkIpv6Routing(
   attachments: ExaminedHost['attachments'],
   config: Config,
 ): Promise<readonly Judgement[]> {

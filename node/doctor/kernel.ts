@@ -28,7 +28,7 @@ const OPTIONAL: readonly Capability[] = ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMI
  * Checks the capabilities of this process, and reports which features are lost without the optional ones. A systemd
  * unit may give the daemon fewer capabilities than this process has.
  */
-export async function lookAtRights(datapath: Rights['engine']): Promise<readonly Judgement[]> {
+export async function checkPrivileges(datapath: Rights['engine']): Promise<readonly Judgement[]> {
   const lack = await lackOfRights()
   if (lack !== undefined) return judgementOf(lack)
   const missing = missingCapabilities(await readOwnStatus(), process.geteuid?.() === 0, OPTIONAL)
@@ -80,7 +80,7 @@ export function judgeRights({ missing, sysctlsWritable, engine: datapath }: Righ
  * Tests the required kernel features in a temporary network namespace.
  * @param cause the error from loading the eBPF programs, if they failed to load
  */
-export async function lookAtKernel(
+export async function checkKernel(
   { commands, config, engine: datapath }: ExaminedHost,
   cause: DatapathError | undefined,
 ): Promise<readonly Judgement[]> {
@@ -150,7 +150,7 @@ export function datapathHere(config: Wanted, refusal: DatapathError | undefined)
 const wishOf = (config: Wanted): string | undefined => (config === undefined ? undefined : wishForTun(config))
 
 /** Checks the eBPF datapath. If the TUN datapath is configured, the result is informational. */
-export async function lookAtBpfEngine(
+export async function checkBpfDatapath(
   config: Wanted,
   refusal: DatapathError | undefined,
 ): Promise<readonly Judgement[]> {

@@ -50,7 +50,7 @@ export function listenersIn(text: string, protocol: Listener['protocol']): Liste
   })
 }
 
-export async function lookAtGossipPort(config: Config): Promise<readonly Judgement[]> {
+export async function checkGossipPort(config: Config): Promise<readonly Judgement[]> {
   return judgeGossipPort(await readListeningProcesses(), config, await isInstanceAlive())
 }
 

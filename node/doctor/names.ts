@@ -5,7 +5,7 @@ import { accessOf } from '../names/names.ts'
 import { judgementOf, ok, type Judgement } from './check.ts'
 
 /** A failure is only a warning: the daemon starts without the DNS server, and another node may be able to reach it. */
-export async function lookAtNames(names: NonNullable<Config['names']>): Promise<readonly Judgement[]> {
+export async function checkDnsUpdates(names: NonNullable<Config['names']>): Promise<readonly Judgement[]> {
   try {
     const access = accessOf(names)
     await checkZone(access)

@@ -132,7 +132,7 @@ const LIST_MS = 15_000
 /** Memory limit for the socket data of all open lists: enough for almost five times `SOCKETS_MAX` sockets. */
 export const LISTED_BYTES_MAX = 2 ** 26
 /** Maximum number of sockets examined per page, because the scan blocks the main thread. */
-const PAGE_LOOKS_MAX = 131_072
+const PAGE_SOCKETS_MAX = 131_072
 /**
  * Time limit for reading one page of flow entries from the datapath, ms. The page is then sent even if it is not full.
  */
@@ -334,7 +334,7 @@ function bytesOf(lists: readonly List[]): number {
 }
 
 function socketsOf(list: List, { client, published, ports, state }: LocalSockets): HandedFlow[] {
-  const end = Math.min(client.length, list.nextSocket + PAGE_LOOKS_MAX)
+  const end = Math.min(client.length, list.nextSocket + PAGE_SOCKETS_MAX)
   const flows: HandedFlow[] = []
   let at = list.nextSocket
   for (; at < end && flows.length < PAGE_FLOWS_MAX; at++) {

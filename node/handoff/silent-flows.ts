@@ -18,7 +18,7 @@ import { decodeFlowsAnswer, encodeFlows, QUESTION_FLOWS_MAX, TOPIC_WHO } from '.
 
 const SILENT_MS = 60_000
 /** Interval between flow table scans. */
-const LOOK_EVERY_MS = 60_000
+const SCAN_EVERY_MS = 60_000
 const ANSWER_MS = 1_500
 /** Share of this node's lookup quota for idle flows. The rest is reserved for flow misses. */
 const ASKED_SHARE = 0.1
@@ -48,7 +48,7 @@ export class SilentFlows {
   /** Scans for idle flows if a scan is due. Call it about once a second. Rejects on a datapath error. */
   async tick(): Promise<void> {
     const { datapath, now } = this.#options
-    if (this.#isLooking || now() - this.#lookedMs < LOOK_EVERY_MS) return
+    if (this.#isLooking || now() - this.#lookedMs < SCAN_EVERY_MS) return
     this.#lookedMs = now()
     if (datapath.state().flowsByMember.every((count) => count === 0)) return
     this.#isLooking = true

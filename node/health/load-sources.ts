@@ -52,7 +52,7 @@ const CGROUP = '/sys/fs/cgroup'
 /** Accepted number format, with limited length. */
 const NUMBER = /^[+-]?\d{1,20}(?:\.\d{1,20})?(?:[eE][+-]?\d{1,3})?$/u
 /** Minimum interval between samples. Shorter intervals would mostly measure clock granularity. */
-const LOOKS_APART_MS_MIN = 20
+const SAMPLE_GAP_MS_MIN = 20
 
 /** @returns undefined for the load sources `flows` and `requests` */
 export function sourceReader(load: Load): ReadSource | undefined {
@@ -122,7 +122,7 @@ export class QuotaMeter {
   read(stat: string, cores: number, nowMs: number): LoadReading | undefined {
     const micros = Number(/^usage_usec (\d+)$/mu.exec(stat)?.[1])
     if (!Number.isFinite(micros)) return { problem: 'no usage_usec in cpu.stat' }
-    const rate = this.#meter.rate(micros / 1_000, nowMs, LOOKS_APART_MS_MIN)
+    const rate = this.#meter.rate(micros / 1_000, nowMs, SAMPLE_GAP_MS_MIN)
     return rate === undefined ? undefined : { value: rate / cores }
   }
 }
@@ -141,7 +141,7 @@ export class PressureMeter {
   read(text: string, nowMs: number): LoadReading | undefined {
     const micros = Number(/^some .*\btotal=(\d+)$/mu.exec(text)?.[1])
     if (!Number.isFinite(micros)) return { problem: '/proc/pressure/cpu has no "some" total' }
-    const rate = this.#meter.rate(micros / 1_000, nowMs, LOOKS_APART_MS_MIN)
+    const rate = this.#meter.rate(micros / 1_000, nowMs, SAMPLE_GAP_MS_MIN)
     return rate === undefined ? undefined : { value: rate }
   }
 }

@@ -64,13 +64,13 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
           `check that the host is running and that peers can reach ${address}; ` +
             `if it was removed permanently, run \`dpr peers forget ${name}\``,
         ],
-  refusing: ({ states }) => [`all services refuse connections: ${detailsOf(states, 'refusing')}`, LOOK_AT_SERVER],
+  refusing: ({ states }) => [`all services refuse connections: ${detailsOf(states, 'refusing')}`, CHECK_SERVER],
   'partly refusing': ({ states }) => [
     `some services refuse connections: ${detailsOf(states, 'partly refusing')}`,
-    LOOK_AT_SERVER,
+    CHECK_SERVER,
   ],
-  failing: (host) => [`all services are unhealthy: ${failureOf(host, 'failing')}`, LOOK_AT_SERVER],
-  'partly failing': (host) => [`some services are unhealthy: ${failureOf(host, 'partly failing')}`, LOOK_AT_SERVER],
+  failing: (host) => [`all services are unhealthy: ${failureOf(host, 'failing')}`, CHECK_SERVER],
+  'partly failing': (host) => [`some services are unhealthy: ${failureOf(host, 'partly failing')}`, CHECK_SERVER],
   'fail-open': () => [
     'load balancing is off, so all incoming traffic goes to the local servers',
     'run `dpr doctor` on that node',
@@ -100,7 +100,7 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
     'to return it to service, run `dpr node undrain` on that node',
   ],
 }
-const LOOK_AT_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
+const CHECK_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
 
 function detailsOf(states: ToldHost['states'], word: StateWord): string {
   return states.find((state) => state.word === word)!.details

@@ -75,7 +75,7 @@ export class RunningTask {
    * Publishes the addresses if an update is due. Call it often.
    * @param isOurs whether this node is the DNS updater
    */
-  look(addresses: readonly string[], isOurs: boolean): void {
+  tick(addresses: readonly string[], isOurs: boolean): void {
     // On becoming the updater, skip any back-off: all other candidates have failed or are gone.
     if (isOurs && !this.#isOurs) this.#pauseMs = 0
     this.#isOurs = isOurs

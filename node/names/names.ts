@@ -105,7 +105,7 @@ export class Names {
     for (const [about, task] of this.#tasks) {
       const isOurs = tellerOf(task.state.task, picture)?.self === true
       if (isOurs) ours.add(about)
-      if (list.length > 0) task.look(list, isOurs)
+      if (list.length > 0) task.tick(list, isOurs)
     }
     this.#ours = ours
   }

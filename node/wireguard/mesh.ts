@@ -220,7 +220,7 @@ export class WireguardMesh {
       })
     } else if (nowMs - this.#handshakesMs > HANDSHAKES_EVERY_MS) {
       this.#handshakesMs = nowMs
-      this.#do(() => this.#lookAtPeers(members(), nowMs))
+      this.#do(() => this.#checkHandshakes(members(), nowMs))
     }
   }
 
@@ -329,13 +329,13 @@ export class WireguardMesh {
    * Its clock may also have been set back: WireGuard rejects handshakes older than the last one (section 5.1) until the
    * peer is re-added. Or the member advertises another member's key, in which case the other member is tried next.
    */
-  async #lookAtPeers(members: readonly Member[], nowMs: number): Promise<void> {
+  async #checkHandshakes(members: readonly Member[], nowMs: number): Promise<void> {
     const { commands, log, warnings } = this.#options
     const peers = this.#peersOf(members)
     const [device] = this.devices as [string]
     this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
-    const missing = this.#handshakes.look(seen)
+    const missing = this.#handshakes.check(seen)
     const silent = [...peers.values()].filter(
       ({ publicKey, aliveSinceMs }) =>
         aliveSinceMs !== undefined && nowMs - aliveSinceMs > ACQUAINTANCE_MS && missing.has(publicKey),

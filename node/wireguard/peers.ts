@@ -115,7 +115,7 @@ export class Handshakes {
   }
 
   /** @returns the public keys of peers whose last handshake is too old or that never had one */
-  look(peers: ReadonlyMap<string, PeerState>): ReadonlySet<string> {
+  check(peers: ReadonlyMap<string, PeerState>): ReadonlySet<string> {
     this.#last = new Map(
       Array.from(peers, ([key, { handshakeAt: at }]) => {
         const last = this.#last.get(key)

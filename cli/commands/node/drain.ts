@@ -8,7 +8,7 @@ import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
-const LOOK_MS = 500
+const POLL_MS = 500
 /** Minimum wait, because peers keep sending new connections until they learn of the drain. */
 const PROPAGATION_MS = 1_000
 /** Maximum wait for peers to take over this node's VIPs. A VIP that no peer takes stays on this node. */
@@ -43,7 +43,7 @@ export default class NodeDrain extends Command {
       const isGivenAway = left.untaken.length === 0 || forMs >= HANDOVER_MS
       const isOver = left.local + left.redirected === 0 && isGivenAway && forMs >= PROPAGATION_MS
       if (isOver || performance.now() >= endMs) break
-      await sleep(Math.min(LOOK_MS, endMs - performance.now()))
+      await sleep(Math.min(POLL_MS, endMs - performance.now()))
       left = await controlGet<DrainJson>(flags.socket, '/v1/drain')
       // Another command canceled the drain.
       if (!left.draining) break

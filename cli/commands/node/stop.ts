@@ -10,7 +10,7 @@ import { socketFlags } from '../../socket-flags.ts'
 import { drainText, progressOn } from './drain.ts'
 import { jsonText } from '../../output.ts'
 
-const LOOK_MS = 200
+const POLL_MS = 200
 /** Time allowed after the drain for the daemon to hand over its VIPs and revert its host changes. */
 const UNDO_MS = 45_000
 
@@ -67,7 +67,7 @@ export default class NodeStop extends Command {
         if (!['E_SOCKET_UNREACHABLE', 'E_CONTROL_FAILED'].includes(errnoOf(error) ?? '')) throw error
         if (errnoOf(error) === 'E_SOCKET_UNREACHABLE') break
       }
-      await sleep(LOOK_MS)
+      await sleep(POLL_MS)
     }
     progress?.end()
     return last

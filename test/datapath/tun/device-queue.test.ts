@@ -112,13 +112,13 @@ describe('a stalled worker', () => {
   it('drops only the new flows that were queued during the stall', () => {
     const workers = new Workers()
     const queue = workers.queues[0]!
-    queue.look(true, 0)
-    queue.look(true, LATE_MS)
+    queue.notePoll(true, 0)
+    queue.notePoll(true, LATE_MS)
     expect(admits(workers)).toBe(true)
-    queue.look(true, 2 * LATE_MS + 1)
+    queue.notePoll(true, 2 * LATE_MS + 1)
     expect(admits(workers)).toBe(false)
     queue.read(BATCH_FRAMES)
-    queue.look(true, 2 * LATE_MS + 2)
+    queue.notePoll(true, 2 * LATE_MS + 2)
     expect(admits(workers)).toBe(false)
     queue.read(BATCH_FRAMES - 1)
     expect(admits(workers)).toBe(true)
@@ -126,8 +126,8 @@ describe('a stalled worker', () => {
 
   it('drops nothing if the queue was empty', () => {
     const workers = new Workers()
-    workers.queues[0]!.look(false, 0)
-    workers.queues[0]!.look(false, 60_000)
+    workers.queues[0]!.notePoll(false, 0)
+    workers.queues[0]!.notePoll(false, 60_000)
     expect(admits(workers)).toBe(true)
   })
 })

@@ -7,7 +7,7 @@ it('a failed multicast join raises a warning until it succeeds, with an event fo
   const events: string[] = []
   const watch = new GroupWatch(warnings, { record: ({ why }) => void events.push(why) })
   const after = (seconds: number, missed: number): number => {
-    watch.look(missed, seconds * 1_000)
+    watch.update(missed, seconds * 1_000)
     return warnings.texts.length
   }
   expect([after(0, 0), after(1, 3), after(6, 6), after(20, 6)]).toEqual([0, 1, 1, 1])

@@ -298,7 +298,7 @@ export class TakeoverNetwork {
     if (!this.isUp(host.index)) return
     const input = this.#input(host)
     host.leases.note(input.members, this.nowMs)
-    for (const action of host.takeover.look(input, this.nowMs)) this.#do(host, action)
+    for (const action of host.takeover.evaluate(input, this.nowMs)) this.#do(host, action)
     this.#pull(host, input.members)
     const { takeover } = host
     host.lookedMs = this.nowMs

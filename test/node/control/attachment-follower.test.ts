@@ -121,41 +121,41 @@ describe('the interface tracker', () => {
 
   test('reads the table at startup, on every notification, and otherwise every ten seconds', () => {
     const { table, following } = follower()
-    for (let ms = 0; ms < 9_999; ms += 100) following.look(ms)
+    for (let ms = 0; ms < 9_999; ms += 100) following.poll(ms)
     expect(table.reads).toBe(1)
     table.news = true
-    expect(following.look(9_999)).toBe(BEFORE)
+    expect(following.poll(9_999)).toBe(BEFORE)
     expect(table.reads).toBe(2)
-    following.look(19_998)
+    following.poll(19_998)
     expect(table.reads).toBe(2)
-    following.look(19_999)
+    following.poll(19_999)
     expect(table.reads).toBe(3)
   })
 
   test('uses an interface again that returns with a new index, and clears the warning', () => {
     const { table, warnings, following } = follower()
-    following.look(0)
+    following.poll(0)
     table.links = [ETH0]
     table.news = true
-    expect(following.look(100)).toEqual([A])
+    expect(following.poll(100)).toEqual([A])
     expect(warnings.texts).toEqual(['interface eth1 does not exist'])
     table.links = [ETH0, link('eth1', 9, ['10.2.0.1/24'])]
     table.news = true
-    const again = following.look(200)
+    const again = following.poll(200)
     expect(again).toMatchObject([{ ifindex: 2 }, { ifindex: 9, segment: 'lan-b' }])
-    expect(following.look(300)).toBe(again)
+    expect(following.poll(300)).toBe(again)
     expect(warnings.texts).toEqual([])
   })
 
   test('keeps its state if the table cannot be read, warns, and retries after a second', () => {
     const { table, warnings, following } = follower()
     table.failure = new Error('no buffer space')
-    expect(following.look(0)).toBe(BEFORE)
+    expect(following.poll(0)).toBe(BEFORE)
     expect(warnings.texts).toHaveLength(1)
     table.failure = undefined
-    following.look(999)
+    following.poll(999)
     expect(table.reads).toBe(1)
-    following.look(1_000)
+    following.poll(1_000)
     expect(table.reads).toBe(2)
     expect(warnings.texts).toEqual([])
   })

@@ -17,7 +17,7 @@ function story() {
     last = existing
     const there = { existing: () => existing, flowsAt: () => state.flows }
     const member = memberOf('h2', { bootId: state.bootId }, { status })
-    return news.look([self, member], there, isChanged).map(({ type, member: name, why }) => `${type} ${name} ${why}`)
+    return news.update([self, member], there, isChanged).map(({ type, member: name, why }) => `${type} ${name} ${why}`)
   }
   look('alive', 'forward')
   return { state, look }

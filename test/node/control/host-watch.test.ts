@@ -75,7 +75,7 @@ class Scene {
       const isHeard = (state.status ?? 'alive') === 'alive' && this.findings.get(`id-${name}`) !== 'silent'
       return memberOf(name, {}, { self: i === 0, ...(isHeard && { reportVersion: this.nowMs }), ...state })
     })
-    return this.watch.look({
+    return this.watch.update({
       members,
       flowsAt: (id) => this.flows.get(id) ?? 0,
       orphansWait: this.orphansWait,

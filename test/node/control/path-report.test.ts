@@ -16,7 +16,7 @@ function logged(looks: readonly (readonly PathJson[])[]): string[][] {
   const log = new PathLog({ info: write('info'), warn: write('warn') })
   return looks.map((paths) => {
     lines = []
-    log.look(paths)
+    log.update(paths)
     return lines
   })
 }

@@ -19,9 +19,9 @@ async function looks(
   const looked: number[] = []
   for (let call = 0; call < calls; call++) {
     if (changes.includes(call)) sockets++
-    if (!(await table.shouldLook(quiet))) continue
+    if (!(await table.shouldScan(quiet))) continue
     looked.push(call)
-    table.looked(established, tookMs)
+    table.scanned(established, tookMs)
   }
   return { looked, asked }
 }
@@ -48,9 +48,9 @@ describe('the socket table', () => {
       const table = new QuietTable(async () => 'the same')
       const looked: number[] = []
       for (let call = 0; call < 40; call++) {
-        if (!(await table.shouldLook(call > 0 || isQuiet))) continue
+        if (!(await table.shouldScan(call > 0 || isQuiet))) continue
         looked.push(call)
-        table.looked(call === 0 ? established : 0, 5)
+        table.scanned(call === 0 ? established : 0, 5)
       }
       expect(looked).toEqual([0, 1, 2, 3, 13])
     },
@@ -68,10 +68,10 @@ describe('the socket table', () => {
 
   test('uses the system socket count by default', async () => {
     const table = new QuietTable()
-    expect(await table.shouldLook(true)).toBe(true)
-    table.looked(0, 5)
-    for (let call = 0; call < 9; call++) expect(await table.shouldLook(true)).toBe(false)
-    expect(await table.shouldLook(true)).toBe(true)
+    expect(await table.shouldScan(true)).toBe(true)
+    table.scanned(0, 5)
+    for (let call = 0; call < 9; call++) expect(await table.shouldScan(true)).toBe(false)
+    expect(await table.shouldScan(true)).toBe(true)
   })
 })
 
@@ -80,8 +80,8 @@ test.each([
   [false, 26],
 ])('with 100,000 sockets, load measured in flows: %s; is scanned every %i s', async (areFlowsLoad, seconds) => {
   const table = new QuietTable()
-  table.looked(100_000, 60, areFlowsLoad)
+  table.scanned(100_000, 60, areFlowsLoad)
   let calls = 1
-  while (!(await table.shouldLook(false))) calls++
+  while (!(await table.shouldScan(false))) calls++
   expect(calls).toBe(seconds)
 })

@@ -55,7 +55,7 @@ function others(seen: Record<string, string>): void {
 /** Passes time, and looks once a second, as the daemon does. */
 async function pass(watch: ReachWatch, seconds: number): Promise<void> {
   for (let i = 0; i < seconds; i++) {
-    watch.look(() => passedOn)
+    watch.poll(() => passedOn)
     await vi.advanceTimersByTimeAsync(1_000)
   }
 }

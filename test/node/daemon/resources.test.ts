@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import {
   FREE_BYTES_MIN,
-  LOOK_EVERY_MS,
+  CHECK_EVERY_MS,
   readResources,
   ResourceWatch,
   WELL_AFTER_MS,
@@ -48,7 +48,7 @@ describe('a shortage of', () => {
     // The shortage is told once, however long it lasts.
     expect(events).toEqual([`warn resources ${warnings.texts[0]}`])
     state.now = WELL
-    await run(WELL_AFTER_MS + LOOK_EVERY_MS)
+    await run(WELL_AFTER_MS + CHECK_EVERY_MS)
     expect(warnings.texts).toEqual([])
     expect(events.slice(1)).toEqual([expect.stringMatching(/^info resources enough .* again$/u)])
   }) // prettier-ignore
@@ -69,7 +69,7 @@ it('a flapping shortage is reported once', async () => {
   const { state, events, run } = watch()
   for (let i = 0; i < 20; i++) {
     state.now = { ...WELL, ...(i % 2 === 0 && { descriptors: { open: 999, max: 1_000 } }) }
-    await run(LOOK_EVERY_MS)
+    await run(CHECK_EVERY_MS)
   }
   expect(events).toHaveLength(1)
 })

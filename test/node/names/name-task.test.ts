@@ -23,7 +23,7 @@ function taskOf(
   })
   const pass = async (ms: number, addresses: readonly string[], isOurs = true): Promise<void> => {
     for (const endMs = nowMs + ms; nowMs < endMs; nowMs += 100) {
-      task.look(addresses, isOurs)
+      task.tick(addresses, isOurs)
       // Work that was begun ends before the next look.
       for (let turn = 0; turn < 5; turn++) await Promise.resolve()
     }
@@ -102,13 +102,13 @@ describe('a DNS update task', () => {
       succeeded: () => undefined,
       failed: () => undefined,
     })
-    task.look(['a'], true)
-    task.look(['b'], true)
-    task.look(['c'], true)
+    task.tick(['a'], true)
+    task.tick(['b'], true)
+    task.tick(['c'], true)
     expect(lists).toEqual(['a'])
     end({ changes: [], againMs: Infinity })
     for (let turn = 0; turn < 5; turn++) await Promise.resolve()
-    task.look(['c'], true)
+    task.tick(['c'], true)
     expect(lists).toEqual(['a', 'c'])
   })
 })

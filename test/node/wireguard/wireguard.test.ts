@@ -150,13 +150,13 @@ describe('handshakes', () => {
 
   test('are missing if there was none, or no new one in 200 s of checks', () => {
     const handshakes = new Handshakes(EVERY_MS)
-    const missing = Array.from({ length: 6 }, (_, i) => [...handshakes.look(seen({ a: 5, b: 5 + i, c: 0 }))].join(''))
+    const missing = Array.from({ length: 6 }, (_, i) => [...handshakes.check(seen({ a: 5, b: 5 + i, c: 0 }))].join(''))
     expect(missing).toEqual(['c', 'c', 'c', 'c', 'ac', 'ac'])
-    expect([...handshakes.look(seen({ a: 6, b: 10 }))]).toEqual([])
+    expect([...handshakes.check(seen({ a: 6, b: 10 }))]).toEqual([])
   })
 
   test('do not depend on the wall clock, whether it shows tomorrow or last year', () => {
     const handshakes = new Handshakes(EVERY_MS)
-    for (const at of [1, 4e9, 2, 3e9]) expect([...handshakes.look(seen({ a: at }))]).toEqual([])
+    for (const at of [1, 4e9, 2, 3e9]) expect([...handshakes.check(seen({ a: at }))]).toEqual([])
   })
 })
