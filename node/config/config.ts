@@ -14,7 +14,7 @@ import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rul
 import { serviceWord, remedyForService } from './service-words.ts'
 import { withStandIn } from './stand-in.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
-import { asWritten, nameSlips, type Mended, type Verdict } from './slips.ts'
+import { asWritten, nameSlips, type RepairedText, type Verdict } from './slips.ts'
 
 /** Maximum file size. A configuration has a few dozen lines, so a larger file is the wrong file. */
 const CONFIG_BYTES_MAX = 1_048_576
@@ -59,7 +59,7 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
     const before = text.slice(0, offset)
     return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
   }
-  const look = (written: Mended): Examined => examine(written, at, env, flags)
+  const look = (written: RepairedText): Examined => examine(written, at, env, flags)
   const found = look(asWritten(text))
   if (found.config !== undefined) return found.config
   // A crash during a write can leave a file full of NUL bytes.
@@ -76,7 +76,7 @@ interface Examined extends Verdict {
 
 type At = (offset: number) => string
 
-function examine({ text, origin }: Mended, at: At, env: Environment, flags: FlagValues): Examined {
+function examine({ text, origin }: RepairedText, at: At, env: Environment, flags: FlagValues): Examined {
   const file = parseYaml(text, (offset) => at(origin(offset)))
   if ('problems' in file) return { ...file, isYaml: false }
   const { value, place, unread } = applyOverrides(file.value, file.place, env, flags)

@@ -27,7 +27,7 @@ interface Slip extends Problem {
   cuts: readonly Cut[]
 }
 
-export interface Mended {
+export interface RepairedText {
   text: string
   /** Maps an offset in the repaired text to the offset in the original text. */
   origin: (offset: number) => number
@@ -93,8 +93,8 @@ const KINDS: readonly Kind[] = [
 const ANY = new RegExp(KINDS.map(({ characters }) => characters.source).join('|'), 'gu')
 const FENCE = /^[ \t]*(?:`{3,}|~{3,}).*$/gmu
 
-export function asWritten(text: string): Mended {
-  return mend(text, [])
+export function asWritten(text: string): RepairedText {
+  return repair(text, [])
 }
 
 export interface Verdict {
@@ -112,24 +112,24 @@ export interface Verdict {
 export function nameSlips(
   text: string,
   before: Verdict,
-  look: (mended: Mended) => Verdict,
+  look: (repaired: RepairedText) => Verdict,
   at: (offset: number) => string,
 ): readonly Problem[] {
   const found = text.length > TEXT_CHARACTERS_MAX ? [] : slipsOf(text, at)
   if (found.length === 0) return before.problems
   let slips: readonly Slip[] = found
-  let after = look(mend(text, slips))
+  let after = look(repair(text, slips))
   if (before.isYaml && !after.isYaml) {
     // A curly quote inside straight quotes is part of the value. Replacing it would end the string early.
-    slips = found.filter((slip, index) => index < SLIPS_MAX && look(mend(text, [slip])).isYaml)
-    after = look(mend(text, slips))
+    slips = found.filter((slip, index) => index < SLIPS_MAX && look(repair(text, [slip])).isYaml)
+    after = look(repair(text, slips))
   }
   const left = after.problems
   const differs = ({ problems }: Verdict): boolean => identity(problems) !== identity(left)
   if (!differs(before) || (before.isYaml && !after.isYaml)) return before.problems
   const without = (slip: Slip): Slip[] => slips.filter((other) => other !== slip)
   const first = slips.slice(0, SLIPS_MAX)
-  const guilty = first.filter((slip) => differs(look(mend(text, without(slip)))))
+  const guilty = first.filter((slip) => differs(look(repair(text, without(slip)))))
   const named = (guilty.length > 0 ? guilty : first).map(({ message, remedy }) => ({ message, remedy }))
   // Show the original values in the remaining errors.
   const written = (problem: Problem): Problem =>
@@ -196,14 +196,14 @@ function nameOf(found: string): string {
   return found.length > 1 ? found : `U+${found.charCodeAt(0).toString(16).toUpperCase().padStart(4, '0')}`
 }
 
-function mend(text: string, slips: readonly Slip[]): Mended {
+function repair(text: string, slips: readonly Slip[]): RepairedText {
   const cuts = slips.flatMap((slip) => slip.cuts).toSorted((one, other) => one.from - other.from)
   const parts: string[] = []
   /** Start offset of each part in the repaired text and in the original text. */
-  const begins: { mended: number; written: number }[] = []
+  const begins: { repaired: number; written: number }[] = []
   let length = 0
   const add = (part: string, written: number): void => {
-    begins.push({ mended: length, written })
+    begins.push({ repaired: length, written })
     parts.push(part)
     length += part.length
   }
@@ -217,8 +217,8 @@ function mend(text: string, slips: readonly Slip[]): Mended {
   return {
     text: parts.join(''),
     origin: (offset) => {
-      const { mended, written } = begins.findLast((begin) => begin.mended <= offset)!
-      return written + offset - mended
+      const { repaired, written } = begins.findLast((begin) => begin.repaired <= offset)!
+      return written + offset - repaired
     },
   }
 }

@@ -78,12 +78,12 @@ export async function chaos(
       const bad: string[] = []
       try {
         await carryOut(cluster, step)
-        const mendedMs = Date.now()
+        const repairedMs = Date.now()
         await cluster.untilWhole()
-        if (step.kind === 'power') lostPower.set(step.host, mendedMs)
-        for (const [host, atMs] of lostPower) if (mendedMs - atMs > FORGOTTEN_MS) lostPower.delete(host)
+        if (step.kind === 'power') lostPower.set(step.host, repairedMs)
+        for (const [host, atMs] of lostPower) if (repairedMs - atMs > FORGOTTEN_MS) lostPower.delete(host)
         await client.untilMoving([...lostPower.keys()])
-        say(`   recovered after ${((Date.now() - mendedMs) / 1_000).toFixed(1)} s`)
+        say(`   recovered after ${((Date.now() - repairedMs) / 1_000).toFixed(1)} s`)
       } catch (error) {
         if (stop.aborted) break
         bad.push(wordsOf(error))

@@ -226,16 +226,16 @@ const FAULTS: readonly Fault[] = [
 
 it.each(FAULTS)('$name', async ({ name, said, begin, isKept }) => {
   const begunMs = performance.now()
-  const mend = await begin()
+  const repair = await begin()
   const beganMs = performance.now()
   await untilPasses(async () => expect((await troubles()).join('\n')).toMatch(said))
   const seenMs = performance.now()
   expect(await page.title()).toMatch(/^\(\d+\) Cluster/u)
-  await mend()
-  const mendedMs = performance.now()
+  await repair()
+  const repairedMs = performance.now()
   if (isKept !== true) await untilSilent()
   const seconds = (ms: number): string => `${(ms / 1_000).toFixed(1)} s`
-  const [until, after] = [seenMs - beganMs, performance.now() - mendedMs].map(seconds)
+  const [until, after] = [seenMs - beganMs, performance.now() - repairedMs].map(seconds)
   took.push(`${name}: ${until}, ${after} (made in ${seconds(beganMs - begunMs)})`)
 })
 

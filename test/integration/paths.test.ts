@@ -106,7 +106,7 @@ describe('on one segment', () => {
       () => lab.peers('h1'),
       (peers) => peers.some(({ flows, self }) => !self && flows > 0),
     )
-    const mend = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`)
+    const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`)
     const path = await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true })
     expect(path.why).toMatch(/^no probe reply over mac for \d+ s$/u)
     await eventually(
@@ -119,12 +119,12 @@ describe('on one segment', () => {
     const { stdout, stderr } = await running
     expect([stdout, stderr]).toEqual(['201', ''])
     expect(sha256(serverFile(lab, 'h2', 'slow'))).toBe(sha256(readFileSync(file)))
-    await mend()
+    await repair()
     await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true, why: 'same L2 segment' })
   })
 
   it('all paths from h1 to h2 fail in one direction: h1 serves locally, and h2 still redirects', async () => {
-    const mend = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`, `${toH2} ip protocol 4`)
+    const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`, `${toH2} ip protocol 4`)
     const path = await becomes(lab, 'h1', 'h2', { open: false })
     expect(path).toMatchObject({ mac: { state: 'down' }, ipip: { state: 'down' } })
     await served(lab, p1, 'h1')
@@ -140,7 +140,7 @@ describe('on one segment', () => {
       ['alive', false],
     ])
     expect((await lab.exec('h1', ['dpr', 'peers'])).stdout).toMatch(/^h2 +unreachable /mu)
-    await mend()
+    await repair()
     await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await served(lab, p1, 'h2')
   })
@@ -168,7 +168,7 @@ describe('across a router', () => {
 
   it('IP protocol 4 is filtered: the peer leaves the ring, and returns when the filter is removed', async () => {
     await served(lab, p1, 'h2')
-    const mend = await dropAtRouter(lab, 'forward', 'ip protocol 4')
+    const repair = await dropAtRouter(lab, 'forward', 'ip protocol 4')
     await becomes(lab, 'h1', 'h2', { open: false, mac: null })
     await becomes(lab, 'h2', 'h1', { open: false, mac: null })
     expect((await lab.peers('h1')).map(({ status }) => status)).toEqual(['alive', 'alive'])
@@ -176,7 +176,7 @@ describe('across a router', () => {
     expect((await lab.exec('h1', ['dpr', 'status'])).stdout).toMatch(
       /path to h2 +closed \(no probe reply over ipip for \d+ s\)/u,
     )
-    await mend()
+    await repair()
     await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true, why: 'no shared L2 segment' })
     await served(lab, p1, 'h2')
   })
@@ -194,7 +194,7 @@ describe('across a router', () => {
 
   it('an intermediate link with MTU 1400 that sends no ICMP is detected by probes, and an upload succeeds', async () => {
     expect((await pathFrom(lab, 'h2', 'h1')).tunnelMtu).toBe(1_500)
-    const mend = await dropAtRouter(lab, 'output', 'icmp type destination-unreachable')
+    const repair = await dropAtRouter(lab, 'output', 'icmp type destination-unreachable')
     await sh(lab, 'router', 'ip link set lan-a mtu 1400')
     const file = randomFile('hole', 1_000_000)
     // A flow that begins while the smaller size is being found may stay here.
@@ -207,7 +207,7 @@ describe('across a router', () => {
     expect((await pathFrom(lab, 'h2', 'h1')).tunnelMtu).toBe(1_400)
     expect((await lab.status('h2')).events['pathTooBig']).toBe(0)
     expect((await lab.exec('h2', ['dpr', 'status'])).stdout).toMatch(/path to h1 +ipip, .*, MTU 1400/u)
-    await mend()
+    await repair()
     await sh(lab, 'router', 'ip link set lan-a mtu 1500')
   })
 })

@@ -47,7 +47,7 @@ interface Fault {
   /** Reason for the death that an observer should find. */
   reason: DeadReason
   make(lab: Lab, victim: string): Promise<void>
-  mend(lab: Lab, victim: string): Promise<void>
+  repair(lab: Lab, victim: string): Promise<void>
 }
 
 const FAULTS: readonly Fault[] = [
@@ -57,7 +57,7 @@ const FAULTS: readonly Fault[] = [
     targetUnderLoss: { median: 3 },
     reason: 'daemon-only',
     make: (lab, victim) => lab.killDaemon(victim, 'SIGKILL'),
-    mend: (lab, victim) => lab.startDaemon(victim),
+    repair: (lab, victim) => lab.startDaemon(victim),
   },
   {
     name: 'host silently cut',
@@ -65,7 +65,7 @@ const FAULTS: readonly Fault[] = [
     targetUnderLoss: { median: 3 },
     reason: 'silent',
     make: (lab, victim) => lab.killHost(victim),
-    mend: (lab, victim) => lab.restoreHost(victim),
+    repair: (lab, victim) => lab.restoreHost(victim),
   },
 ]
 
@@ -133,7 +133,7 @@ async function runRound(context: RunContext, lab: Lab, fault: Fault, lossy: bool
   } finally {
     for (const poll of polls) poll.close()
     if (!context.signal.aborted) {
-      await fault.mend(lab, victim)
+      await fault.repair(lab, victim)
       await untilWhole(context, lab)
       await pauseRun(context, SETTLE_MS)
     }

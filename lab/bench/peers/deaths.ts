@@ -91,7 +91,7 @@ interface Course {
   /** Host whose connections are lost with its server, whatever stands in front of it. */
   readonly gone: string | undefined
   readonly act: () => Promise<void>
-  readonly mend?: () => Promise<void>
+  readonly repair?: () => Promise<void>
 }
 
 /** Host whose server dies: not the one that new connections to the first address meet first. */
@@ -102,14 +102,14 @@ const COURSES: Readonly<Record<DeathKind, (setup: Setup) => Course | undefined>>
   'forwarder-killed': ({ crash }) => (crash === null ? undefined : { gone: undefined, act: crash }),
   'server-killed': ({ lab }) => {
     const gone = victimOf(lab)
-    return { gone, act: () => lab.killServer(gone), mend: () => lab.startServer(gone) }
+    return { gone, act: () => lab.killServer(gone), repair: () => lab.startServer(gone) }
   },
   'server-cut': ({ lab }) => cutOff(lab, victimOf(lab)),
   'forwarder-cut': ({ lab, forwarder }) => (forwarder === undefined ? undefined : cutOff(lab, forwarder)),
 }
 
 function cutOff(lab: Lab, gone: string): Course {
-  return { gone, act: () => lab.killHost(gone), mend: () => lab.restoreHost(gone) }
+  return { gone, act: () => lab.killHost(gone), repair: () => lab.restoreHost(gone) }
 }
 
 /** @throws Error that says how many connections are open, and what became of the others */
@@ -154,7 +154,7 @@ async function die(
     }
   } finally {
     await endClients()
-    await course.mend?.()
+    await course.repair?.()
     await setup.stop()
   }
 }

@@ -445,7 +445,7 @@ export class BothDeciders {
   #decided(harness: Harness, packet: Uint8Array, fromMember: boolean, isLeaving: boolean): Outcome {
     const buffer = new Uint8Array(HEADROOM + packet.length)
     buffer.set(packet, HEADROOM)
-    const isSumWrong = mend(buffer)
+    const isSumWrong = repair(buffer)
     const { core: rules, nowMs } = harness
     const verdict = rules.decide(buffer, HEADROOM, packet.length, fromMember, true, nowMs)
     const view = rules.packet
@@ -503,7 +503,7 @@ function knownFlow(
  * Corrects a checksum that the destination's stack would find wrong: the header's, in a tunnel that of the inner one.
  * @returns whether it was wrong
  */
-function mend(buffer: Uint8Array): boolean {
+function repair(buffer: Uint8Array): boolean {
   const at = HEADROOM + innerOffset(buffer.subarray(HEADROOM))
   if (buffer[at] !== 0x45 || buffer.length < at + IPV4_BYTES || ipv4HeaderValid(buffer, at, IPV4_BYTES)) return false
   setIpv4Checksum(buffer, at, IPV4_BYTES)
@@ -513,7 +513,7 @@ function mend(buffer: Uint8Array): boolean {
 function summedUp(packet: Uint8Array): Uint8Array {
   const buffer = new Uint8Array(HEADROOM + packet.length)
   buffer.set(packet, HEADROOM)
-  mend(buffer)
+  repair(buffer)
   return buffer.subarray(HEADROOM)
 }
 

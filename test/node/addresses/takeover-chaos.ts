@@ -32,7 +32,7 @@ export async function live(seed: number, size: number, acts: number): Promise<Li
 }
 
 /** Mends everything, and runs long enough for every address to be home again. */
-export function mend({ net, story }: Life): void {
+export function repair({ net, story }: Life): void {
   story.push('all is mended')
   net.heal()
   for (const { index } of net.hosts) {

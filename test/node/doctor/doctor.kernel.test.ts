@@ -106,9 +106,9 @@ it('reports every fault, and none after they are fixed', () => {
   expect(broken.exitCode).toBe(47)
 
   for (const { mends } of FAULTS) host.run(mends)
-  const mended = examine()
-  expect(complaints(mended)).toEqual([])
-  expect(mended.exitCode).toBe(0)
+  const repaired = examine()
+  expect(complaints(repaired)).toEqual([])
+  expect(repaired.exitCode).toBe(0)
 })
 
 it('reports whether the host supports encryption, and why not', async () => {
