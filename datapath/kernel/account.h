@@ -106,7 +106,7 @@ inline_always int has_event_space(void)
 }
 
 /* Reserves the next event slot. A global sequence number keeps each flow's events in order across CPUs. */
-inline_always struct event *next_event(const struct packet *packet, enum news kind, __u32 *stamp)
+inline_always struct event *next_event(const struct packet *packet, enum event_type kind, __u32 *stamp)
 {
 	__u32 number = __sync_fetch_and_add(&shared.written, 1);
 	struct event *event = &shared.events[number & (EVENTS - 1)];
@@ -123,7 +123,7 @@ inline_always void publish(struct event *event, __u32 stamp)
 	__sync_lock_test_and_set(&event->stamp, stamp);
 }
 
-inline_always void tell(const struct packet *packet, const struct flow *flow, enum news kind)
+inline_always void tell(const struct packet *packet, const struct flow *flow, enum event_type kind)
 {
 	__u32 stamp;
 	struct event *event = next_event(packet, kind, &stamp);
@@ -143,7 +143,7 @@ inline_always void tell(const struct packet *packet, const struct flow *flow, en
 inline_always void tell_client(const struct packet *packet)
 {
 	__u32 stamp;
-	struct event *event = next_event(packet, NEWS_CLIENT, &stamp);
+	struct event *event = next_event(packet, EVENT_CLIENT, &stamp);
 
 	*(struct in6_addr *)&event->sequence = packet->client;
 	publish(event, stamp);

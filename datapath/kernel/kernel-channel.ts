@@ -25,7 +25,7 @@ import {
   KNOWN,
   PER_CPU,
   LAYOUT,
-  NEWS,
+  EVENT_TYPES,
   PLACES,
   SHARED,
   SPAN,
@@ -46,7 +46,7 @@ import type { SipKey } from '../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { HostLoad } from '../rules/active-flows.ts'
 import { HANDSHAKES_BYTES } from '../rules/handshakes.ts'
-import type { KernelNews } from '../rules/kernel-flow-table.ts'
+import type { KernelFlowEvent } from '../rules/kernel-flow-table.ts'
 import * as libc from '../linux/libc.ts'
 
 /** Next hop refresh interval. Routes and neighbor entries change without notification. */
@@ -196,7 +196,7 @@ export class KernelChannel {
   readonly #images: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
   readonly #counted: Float64Array
-  readonly #news: KernelNews = {
+  readonly #event: KernelFlowEvent = {
     kind: 'packet',
     client: 0,
     published: 0,
@@ -331,9 +331,9 @@ export class KernelChannel {
   }
 
   #follow(view: DataView, at: number, nowMs: number): void {
-    const news = this.#news
+    const news = this.#event
     const { flows, core } = this.#options
-    const kind = NEWS[view.getUint8(at + EVENT.kind)]!
+    const kind = EVENT_TYPES[view.getUint8(at + EVENT.kind)]!
     if (kind === 'client') {
       core.addresses.meet(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
       return

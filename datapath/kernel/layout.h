@@ -271,11 +271,11 @@ struct span {
 };
 
 /* Types of flow events sent to the worker. */
-enum news {
-	NEWS_SYN, /* a SYN has replaced an existing flow */
-	NEWS_OPENED, /* the handshake has completed and the flow was added to the map */
-	NEWS_PACKET,
-	NEWS_CLIENT, /* the IPv6 address for a client number, in the four words starting at `sequence` */
+enum event_type {
+	EVENT_SYN, /* a SYN has replaced an existing flow */
+	EVENT_OPENED, /* the handshake has completed and the flow was added to the map */
+	EVENT_PACKET,
+	EVENT_CLIENT, /* the IPv6 address for a client number, in the four words starting at `sequence` */
 };
 
 struct event {
@@ -288,7 +288,7 @@ struct event {
 	__u16 payload; /* payload length in bytes, at most 65,535 */
 	__u8 kind;
 	__u8 tcp_flags;
-	__u16 is_apart; /* NEWS_OPENED: the flow is in the overflow map `flows` */
+	__u16 is_apart; /* EVENT_OPENED: the flow is in the overflow map `flows` */
 	__u32 stamp; /* event number + 1; written last to publish the event */
 	__u32 unused_too;
 };

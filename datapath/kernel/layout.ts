@@ -46,7 +46,7 @@ export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
 
 /** Values of `enum news`, in order. */
-export const NEWS = ['syn', 'opened', 'packet', 'client'] as const
+export const EVENT_TYPES = ['syn', 'opened', 'packet', 'client'] as const
 
 /** Offsets in `struct flow_key`. All fields except the protocol are in network byte order. */
 export const KEY = { client: 0, published: 4, clientPort: 8, publishedPort: 10, protocol: 12, bytes: 16 } as const

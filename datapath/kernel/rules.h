@@ -296,7 +296,7 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		if (flow->state == STATE_OPENED || flow->state == STATE_LASTED)
 			add_active(flow, -1);
 		write_known(flow->known, &fresh, flow->what & KNOWN_UDP);
-		tell(packet, &fresh, NEWS_SYN);
+		tell(packet, &fresh, EVENT_SYN);
 	} else {
 		if (flow->opening)
 			flow->opening->hash = 0;
@@ -346,7 +346,7 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 		add_active(&opened, 1);
 	if (packet->is_ipv6)
 		tell_client(packet);
-	tell(packet, &opened, NEWS_OPENED);
+	tell(packet, &opened, EVENT_OPENED);
 	if (flow->opening)
 		flow->opening->hash = 0;
 	return 0;
@@ -372,7 +372,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 	int ends = packet->tcp_flags & (FIN | RST);
 	struct known *known = flow->known;
 	int was_over = is_over(flow->state);
-	int is_news = 0;
+	int is_event = 0;
 	__u8 state = flow->state;
 	__u32 next = packet->sequence + packet->payload;
 	/* Data that is retransmitted or reordered after the FIN. */
@@ -382,21 +382,21 @@ inline_always int follow(const struct address *published, const struct packet *p
 		if (is_blind(packet, flow))
 			return 0;
 		state = packet->tcp_flags & RST ? STATE_RESET : STATE_ENDED;
-		is_news = state != flow->state;
+		is_event = state != flow->state;
 	} else if (was_over && ((packet->payload > 0 && !is_repeated) || state == STATE_RESET)) {
 		/* The connection is still open. A blind RST must not evict a flow. */
 		state = STATE_OPENED;
-		is_news = 1;
+		is_event = 1;
 	} else if (is_report_due(published, packet, flow) && has_event_space()) {
 		/* Skip a periodic event if the ring is full. Without a daemon, punting would lose the packet. */
 		if (state == STATE_OPENED)
 			state = STATE_LASTED;
-		is_news = 1;
+		is_event = 1;
 	}
-	if (is_news) {
+	if (is_event) {
 		if (!has_event_space() || (state != flow->state && !change_state(flow, state)))
 			return 1;
-		tell(packet, flow, NEWS_PACKET);
+		tell(packet, flow, EVENT_PACKET);
 		known->report = (packet->now >> UNIT_SHIFT) + (state == STATE_LASTED ? REPORT_LIVING :
 							       state == flow->state  ? REPORT_ENDED :
 										       LASTED);
@@ -506,7 +506,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 			flow->known->report = at + LASTED;
 		if (packet->quic == QUIC_SHORT && is_quic_spoken(packet))
 			return 1;
-		tell(packet, flow, NEWS_PACKET);
+		tell(packet, flow, EVENT_PACKET);
 		return 0;
 	}
 	/* The event ring is full, so retry with the next packet. */
@@ -523,7 +523,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		return 1;
 	if (packet->is_ipv6)
 		tell_client(packet);
-	tell(packet, &opened, NEWS_OPENED);
+	tell(packet, &opened, EVENT_OPENED);
 	flow->opening->hash = 0;
 	return 0;
 }

@@ -57,7 +57,7 @@ import {
   VERDICT_WAIT,
   REASON,
 } from './packet.ts'
-import type { LocalBypass, KernelFlowTable, KernelNews } from './kernel-flow-table.ts'
+import type { LocalBypass, KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
 import { LoopGuard } from './loop-guard.ts'
 import { NewFlowQueue } from './handed-flows.ts'
 import { DestinationChoice } from './destination-choice.ts'
@@ -298,7 +298,7 @@ export class RewritingCore {
   }
 
   /** Updates the flow table for a packet that the eBPF datapath has already handled. */
-  follow(news: KernelNews, nowMs: number): void {
+  follow(news: KernelFlowEvent, nowMs: number): void {
     if (news.protocol === PROTOCOL_UDP) this.#udp.follow(news, nowMs)
     else this.#tcp.follow(news, nowMs)
   }

@@ -18,7 +18,7 @@ export interface LocalBypass {
 /**
  * An event from the eBPF datapath: a packet it has handled changed a flow's state. The object is reused for each event.
  */
-export interface KernelNews {
+export interface KernelFlowEvent {
   /**
    * `syn`: a SYN replaced a known flow. `opened`: a TCP handshake completed, or a UDP flow got its second packet.
    * `packet`: any other packet of a known flow.

@@ -16,7 +16,7 @@ import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
 import type { NewFlowQueue } from './handed-flows.ts'
 import type { Handshakes } from './handshakes.ts'
-import type { KernelFlowTable, KernelNews, LocalBypass } from './kernel-flow-table.ts'
+import type { KernelFlowTable, KernelFlowEvent, LocalBypass } from './kernel-flow-table.ts'
 import type { Orphans } from './orphans.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
@@ -493,7 +493,7 @@ export class TcpFlows {
   }
 
   /** Updates the flow table for a TCP packet that the eBPF datapath has handled, and adds flows that it has opened. */
-  follow(news: KernelNews, nowMs: number): void {
+  follow(news: KernelFlowEvent, nowMs: number): void {
     const flows = this.#flows
     const packet = this.#packet
     const { client, published, ports, destination } = news

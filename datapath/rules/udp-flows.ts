@@ -14,7 +14,7 @@ import { COUNTER, DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
 import type { Handshakes } from './handshakes.ts'
-import type { KernelFlowTable, KernelNews } from './kernel-flow-table.ts'
+import type { KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
 import { type Packet, REASON, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -211,7 +211,7 @@ export class UdpFlows {
   }
 
   /** Updates the flow table for a UDP packet that the eBPF datapath has handled. */
-  follow({ kind, ageMs, client, published, ports, destination, generation }: KernelNews, nowMs: number): void {
+  follow({ kind, ageMs, client, published, ports, destination, generation }: KernelFlowEvent, nowMs: number): void {
     const flows = this.#flows
     const hash = flows.hashOf(client, published, ports, PROTOCOL_UDP)
     const entry = flows.find(hash, client, published, ports, PROTOCOL_UDP)

@@ -345,7 +345,7 @@ export class WorkerFlowTransfer {
   }
 
   /** Reports flow misses that need a lookup, new flows on watched VIPs, and local flows that have ended. */
-  news(tell: FlowsListener, nowMs: number): void {
+  drainEvents(tell: FlowsListener, nowMs: number): void {
     const orphans = this.#core.orphans.asked.drain()
     if (orphans !== undefined) tell('orphans', orphans, nowMs)
     const back = this.#core.back.drain()

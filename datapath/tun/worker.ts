@@ -286,7 +286,7 @@ function runUntilClosed(opened: Opened): void {
     if (bypass !== undefined && lead !== undefined) countBypassed(bypass)
     loop.replay(nowMs)
     loop.tick(nowMs)
-    transfer.news((kind, flows) => reply({ type: 'flows', kind, flows, nowMs }, [flows.buffer]), nowMs)
+    transfer.drainEvents((kind, flows) => reply({ type: 'flows', kind, flows, nowMs }, [flows.buffer]), nowMs)
     if (nowMs - reportedMs >= HANDSHAKES_EVERY_MS) {
       reportedMs = nowMs
       const counts = core.handshakes.takeCounts()

@@ -12,13 +12,13 @@
 import type { MemberState } from './member-table.ts'
 import type { Owed } from './exchange.ts'
 
-interface NewsConfig {
+interface BroadcastConfig {
   urgentDelayMs: number
   newsPerMemberMax: number
   newsMax: number
 }
 
-interface News {
+interface Broadcast {
   owed: Owed
   fanout: number
   /**
@@ -29,14 +29,14 @@ interface News {
 }
 
 export class Broadcasts {
-  readonly #config: NewsConfig
-  readonly #pending = new Map<MemberState, News>()
+  readonly #config: BroadcastConfig
+  readonly #pending = new Map<MemberState, Broadcast>()
   readonly #perMember = new Map<MemberState, number>()
   #second = -Infinity
   #count = 0
   #dueMs = Infinity
 
-  constructor(config: NewsConfig) {
+  constructor(config: BroadcastConfig) {
     this.#config = config
   }
 
@@ -57,7 +57,7 @@ export class Broadcasts {
   }
 
   /** Removes and returns all queued updates, highest fanout first. */
-  take(): News[] {
+  take(): Broadcast[] {
     const news = [...this.#pending.values()].sort((a, b) => b.fanout - a.fanout)
     this.#pending.clear()
     this.#dueMs = Infinity

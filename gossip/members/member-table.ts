@@ -98,7 +98,7 @@ export class MemberTable {
   }
 
   /** Whether a record is newer than the stored one. Does not verify the signature. */
-  isNews({ record, version }: ParsedRecord): boolean {
+  isNewerRecord({ record, version }: ParsedRecord): boolean {
     const state = this.#byId.get(record.id)
     if (state === undefined) return true
     return isNewer(record.incarnation, version, state.record.incarnation, state.recordVersion)
@@ -106,7 +106,7 @@ export class MemberTable {
 
   /** Stores a record if it is newer. The signature is verified only then, so once per (id, incarnation, version). */
   admit(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): AdmitVerdict {
-    if (!this.isNews(parsed)) return { change: 'none' }
+    if (!this.isNewerRecord(parsed)) return { change: 'none' }
     const { record, version } = parsed
     const state = this.#byId.get(record.id)
     if (state === undefined) {

@@ -17,7 +17,7 @@ import { ACCUSATION_COUNTERS, type CoreCounters } from '../counters.ts'
 import { SignatureLimits } from '../rate-limit.ts'
 
 /** A message with more records than this is treated as bulk reconciliation, and its records are not rebroadcast. */
-const NEWS_RECORDS_MAX = 16
+const BROADCAST_RECORDS_MAX = 16
 
 /** Callbacks for the roster's side effects. */
 interface RosterActions extends Pick<StatusActions, 'news' | 'warn'> {
@@ -215,7 +215,7 @@ export class Roster {
   // -- records --------------------------------------------------------------------------------------------------
 
   merge(delta: Delta, from: string, nowMs: number): void {
-    const isNews = delta.records.length <= NEWS_RECORDS_MAX
+    const isNews = delta.records.length <= BROADCAST_RECORDS_MAX
     const held = delta.records.length === 0 ? undefined : this.table.get(from)?.signed
     for (const signed of delta.records) {
       // The initial ping on each connection repeats the sender's record. Skip it if it is unchanged.
@@ -248,7 +248,7 @@ export class Roster {
       if (!this.#mayCheck(from, nowMs)) return false
       return this.refutation.meetOurselves(parsed, reading.signed, nowMs) || this.#isForged(from)
     }
-    if (!this.#parts.admits(id) || !this.table.isNews(parsed)) return true
+    if (!this.#parts.admits(id) || !this.table.isNewerRecord(parsed)) return true
     const before = this.table.get(id)?.record
     const rumour = before === undefined ? rumours.find(({ key }) => key === shortId(id)) : undefined
     const dismissed = this.#dismissed.get(id)

@@ -32,8 +32,8 @@ export const SETTINGS_MAX = 8
  * continuously must not flood disks and logs. A skipped update is sent again in the next exchange, so the latest
  * version always arrives.
  */
-const NEWS_PER_SECOND_MAX = 10
-const NEWS_BURST = 20
+const UPDATES_PER_SECOND_MAX = 10
+const UPDATES_BURST = 20
 const OWN_NAMES: ReadonlySet<string> = new Set(['policy', 'forgotten'])
 const OTHERS_MAX = SETTINGS_MAX - OWN_NAMES.size
 const NAME = /^[a-z][a-z0-9-]{0,31}$/
@@ -88,7 +88,7 @@ export class Settings {
     if (setting === undefined || !this.#hasRoom(setting)) return 'refused'
     const before = this.#held.get(setting.name)
     if (before !== undefined && !this.#isAfter(setting, before)) return 'older'
-    const rate = this.#rates.get(setting.name) ?? new TokenBucket(NEWS_PER_SECOND_MAX, NEWS_BURST, nowMs)
+    const rate = this.#rates.get(setting.name) ?? new TokenBucket(UPDATES_PER_SECOND_MAX, UPDATES_BURST, nowMs)
     if (rate.readyAtMs(nowMs) > nowMs) return 'limited'
     if (!this.#verify(setting.writer, Buffer.concat([DOMAIN, signed.bytes]), signed.signature)) return 'forged'
     // Charge the rate limit only after verification, so that forged settings cannot exhaust it.

@@ -96,7 +96,7 @@ export class AttachmentFollower {
   #known: readonly HostAttachment[]
   #dueMs = -Infinity
   /** Incremented on every netlink notification about interfaces, addresses, tc filters or their settings. */
-  news = 0
+  changeCount = 0
 
   constructor(options: AttachmentFollowerOptions) {
     this.#options = options
@@ -111,7 +111,7 @@ export class AttachmentFollower {
   poll(nowMs: number): readonly HostAttachment[] {
     const { config, table, log, warnings } = this.#options
     const isNews = table.changed()
-    if (isNews) this.news++
+    if (isNews) this.changeCount++
     else if (nowMs < this.#dueMs) return this.#attachments
     this.#dueMs = nowMs + READ_ANYWAY_MS
     let interfaces: KernelLink[]

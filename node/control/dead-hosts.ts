@@ -33,7 +33,7 @@ export interface HostAsker {
 export class DeadHosts {
   readonly #asker: HostAsker
   readonly #watch: HostWatch
-  readonly #news = new DeadFlowNews()
+  readonly #news = new DeadFlowEvents()
   readonly #tell: (event: RecordedEvent) => void
 
   /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
@@ -241,12 +241,12 @@ function isVouched(
   return beside.length === 0 ? others.some(hasReported) : others.some((other) => isBeside(other) && hasReported(other))
 }
 
-type NewsType = 'flows-held' | 'flows-reset'
+type DeadFlowEventType = 'flows-held' | 'flows-reset'
 
 interface Known {
   bootId: string
   /** Event types already recorded for the current failure. */
-  told: Set<NewsType>
+  told: Set<DeadFlowEventType>
 }
 
 export interface FlowsThere {
@@ -259,7 +259,7 @@ export interface FlowsThere {
  * Produces the `flows-held` and `flows-reset` events for the event log: at most one of each per node failure, with the
  * reason.
  */
-export class DeadFlowNews {
+export class DeadFlowEvents {
   readonly #byId = new Map<string, Known>()
 
   /**
@@ -289,7 +289,7 @@ export class DeadFlowNews {
   #newsOf(id: string, member: string, { told }: Known, { existing, flowsAt }: FlowsThere): RecordedEvent[] {
     const now = existing(id)
     if (now === 'forward') return []
-    const type: NewsType = now === 'hold' ? 'flows-held' : 'flows-reset'
+    const type: DeadFlowEventType = now === 'hold' ? 'flows-held' : 'flows-reset'
     if (told.has(type)) return []
     const flows = flowsAt(id)
     if (flows === 0) return []

@@ -34,7 +34,7 @@ const CHECK_INTERVAL_MS = 30_000
 /** Interval between full comparisons of the host with the plan, even if no external change was detected. */
 const COMPARE_MS = 600_000
 /** Minimum interval between comparisons triggered by netlink, since unrelated containers also cause notifications. */
-const NEWS_PAUSE_MS = 5_000
+const NOTIFIED_CHECK_INTERVAL_MS = 5_000
 
 export interface HostFollowerOptions {
   host: Pick<HostSetup, 'announced' | 'mayBeTouched' | 'update'>
@@ -125,7 +125,7 @@ export class HostFollower {
     this.#noteAnnounced(attachments)
     if (plan === this.#plan && attachments === this.#attachments) {
       const isNews = news !== this.#news
-      if (nowMs - this.#lookedMs < (isNews ? NEWS_PAUSE_MS : CHECK_INTERVAL_MS)) return
+      if (nowMs - this.#lookedMs < (isNews ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
       // Skip the first check: the host has just been set up.
       const isFirst = this.#lookedMs === -Infinity
       if (isFirst) this.#comparedMs = nowMs

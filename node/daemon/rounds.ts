@@ -49,7 +49,7 @@ export interface RoundsParts {
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<Names, 'tick'>
   follower: Pick<HostFollower, 'follow'>
-  interfaces: Pick<AttachmentFollower, 'poll' | 'news'>
+  interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
   reloader: Pick<Reloader, 'finishWithdrawals'>
   resources: Pick<ResourceWatch, 'tick'>
   warnings: Warnings
@@ -172,7 +172,7 @@ function controlRound(parts: RoundsParts): () => void {
     }
     handoff.tick()
     takeover.tick()
-    follower.follow(interfaces.news, nowMs)
+    follower.follow(interfaces.changeCount, nowMs)
   }
 }
 

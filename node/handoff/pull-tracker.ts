@@ -18,7 +18,7 @@ import { STARTUP_HOLD_MS } from '../constants.ts'
 /** Maximum time that flow misses are held during the flow sync of their address, ms. */
 export const HOLD_MS = 3_000
 /** Time for a gossip round to complete and for an outranked claim to be dropped, ms. */
-const NEWS_MS = 500
+const GOSSIP_SETTLE_MS = 500
 /**
  * Time after startup in which a previously known peer that has not been seen may still have flows, like a dead peer,
  * ms.
@@ -124,7 +124,7 @@ export class PullTracker {
         const life = self ? 0 : this.#livingLife(record.id)
         if (life === undefined || begun.asked.get(record.id)?.pull.life === life) continue
         const backMs = this.#lives.get(record.id)?.backMs ?? -Infinity
-        if (backMs > begun.sinceMs && nowMs - backMs < NEWS_MS) continue
+        if (backMs > begun.sinceMs && nowMs - backMs < GOSSIP_SETTLE_MS) continue
         const pull: Pull = {
           address,
           epoch: begun.epoch,

@@ -90,7 +90,7 @@ class DnsConnection {
   #bytes: Buffer = Buffer.alloc(0)
   #failure: NodeError | undefined
   /** Wakes the reader when data arrives or the connection fails. */
-  #news: () => void = () => undefined
+  #wake: () => void = () => undefined
 
   constructor(access: ZoneAccess) {
     this.#access = access
@@ -106,7 +106,7 @@ class DnsConnection {
         return
       }
       this.#bytes = Buffer.concat([this.#bytes, bytes])
-      this.#news()
+      this.#wake()
     })
     this.#socket.on('error', (error) => this.#fail(`cannot be reached (${errnoOf(error) ?? error.message})`))
     this.#socket.on('close', () => this.#fail('closed the connection without a response'))
@@ -210,13 +210,13 @@ class DnsConnection {
         return message
       }
       if (this.#failure !== undefined) throw this.#failure
-      await new Promise<void>((resolve) => (this.#news = resolve))
+      await new Promise<void>((resolve) => (this.#wake = resolve))
     }
   }
 
   #fail(what: string): void {
     this.#failure ??= this.fault(what, 'check that the name server is running and that this host can reach it over TCP')
-    this.#news()
+    this.#wake()
   }
 }
 

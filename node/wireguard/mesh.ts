@@ -41,7 +41,7 @@ const HANDSHAKES_EVERY_MS = 15_000
 /** Time allowed for a newly alive member to add this node as a WireGuard peer. */
 const ACQUAINTANCE_MS = 30_000
 /** Time allowed for a new public key to reach all members. */
-const NEWS_MS = 500
+const KEY_PROPAGATION_MS = 500
 /** Name suffix of the WireGuard ingress device. */
 const WG_INGRESS = '-in'
 
@@ -240,7 +240,7 @@ export class WireguardMesh {
     this.#key = key
     const change = async (): Promise<void> => {
       tell(key.publicKey)
-      await sleep(NEWS_MS)
+      await sleep(KEY_PROPAGATION_MS)
       await setPrivateKey(commands, device, key.privateKey)
       // Remove and re-add all peers. A new peer gets a handshake immediately, but an existing one would wait for its
       // timer.

@@ -48,7 +48,7 @@ export class FakeDatapath implements Datapath {
   }
 
   tellNews(): void {
-    this.#transfer?.news((kind, flows, nowMs) => {
+    this.#transfer?.drainEvents((kind, flows, nowMs) => {
       for (const listener of this.#listeners) listener(kind, structuredClone(flows), nowMs)
     }, boottimeMs())
   }

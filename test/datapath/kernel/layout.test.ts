@@ -50,7 +50,7 @@ function assertions(): string[] {
       ),
     ),
     same('sizeof(struct handshakes)', HANDSHAKES_BYTES),
-    ...layout.NEWS.map((name, i) => same(`NEWS_${name.toUpperCase()}`, i)),
+    ...layout.EVENT_TYPES.map((name, i) => same(`NEWS_${name.toUpperCase()}`, i)),
   ]
 }
 

@@ -2,13 +2,13 @@ import { describe, expect, it } from 'vitest'
 import type { SnapshotMember } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { memberOf } from '../members.ts'
-import { DeadFlowNews } from '../../../node/control/dead-hosts.ts'
+import { DeadFlowEvents } from '../../../node/control/dead-hosts.ts'
 
 type Existing = SnapshotMember['existing']
 
 /** Simulates h1's view of host h2 and returns the events of each update. */
 function story() {
-  const news = new DeadFlowNews()
+  const news = new DeadFlowEvents()
   const self = memberOf('h1', {}, { self: true })
   const state = { flows: 7, bootId: 'boot-1' }
   let last: Existing = 'forward'
