@@ -33,23 +33,23 @@ inline_always int pass(struct per_cpu *per_cpu, enum counter reason)
 inline_always __s32 active_here(const struct table *table, __u32 at)
 {
 	__u32 span = at >> SPAN_SHIFT;
-	__s32 opening = 0, asked = 0;
+	__s32 half_open = 0, asked = 0;
 
 #pragma unroll
 	for (int i = 0; i < SPANS; i++) {
 		if (span - shared.spans[i].number < SPANS) {
-			opening += shared.spans[i].here;
+			half_open += shared.spans[i].here;
 			asked += shared.spans[i].asked;
 		}
 	}
-	if (opening < 0)
-		opening = 0;
-	if (opening > (__s32)table->opening_max)
-		opening = table->opening_max;
-	return shared.active + shared.correction + opening + asked;
+	if (half_open < 0)
+		half_open = 0;
+	if (half_open > (__s32)table->opening_max)
+		half_open = table->opening_max;
+	return shared.active + shared.correction + half_open + asked;
 }
 
-inline_always void note_opening(__u32 at, int is_here, int is_udp)
+inline_always void note_half_open(__u32 at, int is_here, int is_udp)
 {
 	__u32 number = at >> SPAN_SHIFT;
 	struct span *span = &shared.spans[number & (SPANS - 1)];

@@ -26,7 +26,7 @@ import type { NextHop } from '../linux/routes.ts'
 import * as at from './layout.ts'
 
 /** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
-const OPENING_SHARE = 0.1
+const HALF_OPEN_SHARE = 0.1
 /** Maximum number of additional source addresses. A fuller hash table would slow down the lookup for every packet. */
 const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
 const HASH = 0x9e37_79b1
@@ -256,7 +256,7 @@ export class ConfigWriter {
     view.setUint32(slot + at.TABLE.limit, isBounded ? Math.ceil(table.localLimit) : at.NO_LIMIT, true)
     view.setUint32(
       slot + at.TABLE.opening_max,
-      isBounded ? Math.ceil(table.localLimit * OPENING_SHARE) : at.NO_LIMIT >>> 1,
+      isBounded ? Math.ceil(table.localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1,
       true,
     )
     view.setUint32(slot + at.TABLE.stateless, table.stateless ? 1 : 0, true)

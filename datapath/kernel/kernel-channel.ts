@@ -128,7 +128,7 @@ export class KernelMemory {
   readonly maps: KernelMaps
   readonly shared: Mapping
   readonly perCpu: Mapping
-  readonly openings: Mapping
+  readonly halfOpenFlows: Mapping
   readonly known: Mapping
   readonly handshakes: Mapping
   /** True if these maps were inherited from the previous daemon and may already contain flows. */
@@ -141,7 +141,7 @@ export class KernelMemory {
     this.maps = maps
     this.shared = new Mapping(maps.shared, SHARED.bytes)
     this.perCpu = new Mapping(maps.lanes, PER_CPU.bytes * maps.processors)
-    this.openings = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
+    this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
     this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
     const { view } = this.shared
@@ -161,7 +161,7 @@ export class KernelMemory {
   /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.forgetPredecessor()
-    for (const mapping of [this.shared, this.perCpu, this.openings, this.known, this.handshakes]) mapping.close()
+    for (const mapping of [this.shared, this.perCpu, this.halfOpenFlows, this.known, this.handshakes]) mapping.close()
   }
 
   forgetPredecessor(): void {
@@ -223,7 +223,7 @@ export class KernelChannel {
   /** `ConfigSource.offloadsTunnels` as last written. */
   #isOffloading = false
   /** Local half-open TCP flows from the last second. `#asked` is the same count for new UDP flows. */
-  #opening = 0
+  #halfOpen = 0
   #asked = 0
   #quicMs = -Infinity
   #crowded: number
@@ -296,9 +296,9 @@ export class KernelChannel {
     // On a CPU-starved host, comparing the clocks may take several attempts.
     for (let tries = 0; tries < CLOCK_TRIES && !this.#setClock(); tries++);
     view.setUint32(SHARED.lease, ticksOf(values[COUNTER.leaseUntilMs]!, nowMs), true)
-    const opening = this.#recent(SPAN.here, nowMs)
-    load.addYoung(opening - this.#opening)
-    this.#opening = opening
+    const halfOpen = this.#recent(SPAN.here, nowMs)
+    load.addYoung(halfOpen - this.#halfOpen)
+    this.#halfOpen = halfOpen
     const asked = this.#recent(SPAN.asked, nowMs)
     load.addActive(asked - this.#asked)
     this.#asked = asked

@@ -29,13 +29,13 @@ import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration,
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-channel.ts'
 import type { HandshakeMemory } from '../rules/handshakes.ts'
-import { FlowHash, Openings } from './openings.ts'
+import { FlowHash, HalfOpenFlows } from './half-open.ts'
 import type { KernelFlowTable, KernelOpening } from '../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
 /** Flows whose last-seen time is copied in one step between packets. */
 const NOTED_AT_ONCE = 256
-/** Flow removals after which the presence bits (openings.ts) are rebuilt. This many flows set about 3 % of the bits. */
+/** Flow removals after which the presence bits (half-open.ts) are rebuilt. This many flows set about 3 % of the bits. */
 const TIDY_AFTER = 65_536
 /**
  * Presence bits are not rebuilt above this many flows, because that would block packets for milliseconds. Stale bits
@@ -59,7 +59,7 @@ export class KernelFlows implements KernelFlowTable {
   /** Overflow map for flows whose bucket in `#known` is full. */
   readonly #apart: FlowMirror
   readonly #flows: HashMap
-  readonly #openings: Openings
+  readonly #halfOpenFlows: HalfOpenFlows
   readonly #memory: Pick<KernelMemory, 'predecessor' | 'forgetPredecessor'>
   readonly #nowMs: () => number
   readonly #state: Uint8Array
@@ -85,7 +85,7 @@ export class KernelFlows implements KernelFlowTable {
 
   /** @param capacity flow table capacity */
   constructor(memory: KernelMemory, capacity: number, nowMs: () => number) {
-    const { maps, known, openings, shared } = memory
+    const { maps, known, halfOpenFlows, shared } = memory
     const shape = {
       keyBytes: KEY.bytes,
       valueBytes: KNOWN.bytes,
@@ -108,7 +108,7 @@ export class KernelFlows implements KernelFlowTable {
     this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
     this.#apart = new FlowMirror(maps.flows, shape, capacity)
     this.#flows = new HashMap(maps.flows)
-    this.#openings = new Openings(openings, shared)
+    this.#halfOpenFlows = new HalfOpenFlows(halfOpenFlows, shared)
     this.#memory = memory
     this.#nowMs = nowMs
     this.#state = new Uint8Array(capacity)
@@ -140,7 +140,7 @@ export class KernelFlows implements KernelFlowTable {
       // The entry may have been removed, or reused for a flow that the eBPF programs reported.
       if ((this.#state[entry]! & PENDING) === 0) continue
       // Serialize the entry only now, because it may have changed since it was queued.
-      this.#openings.notePresent(...tupleOf(flows, entry))
+      this.#halfOpenFlows.notePresent(...tupleOf(flows, entry))
       const hasRoom = this.#known.put(flows, entry, this.#nowMs())
       this.#state[entry] = hasRoom ? KNOWN_THERE : 0
       if (!hasRoom) this.#apart.admit(flows, entry)
@@ -220,7 +220,7 @@ export class KernelFlows implements KernelFlowTable {
     if (from !== FREE) return
     this.#apart.know(entry, this.#isToldApart)
     // The eBPF program has set the presence bit, but a rebuild may have cleared it since.
-    this.#openings.notePresent(...this.#told)
+    this.#halfOpenFlows.notePresent(...this.#told)
   }
 
   /** Frees the slots and presence bits of removed flows, so that SYNs can skip the lookup. Call periodically. */
@@ -228,17 +228,17 @@ export class KernelFlows implements KernelFlowTable {
     this.#known.free(this.#nowMs())
     if (this.#gone < TIDY_AFTER || flows.entries > TIDY_ENTRIES_MAX) return
     this.#gone = 0
-    this.#openings.beginTidying()
+    this.#halfOpenFlows.beginTidying()
     for (const entry of flows.used()) {
-      if (this.has(entry)) this.#openings.keepPresent(...tupleOf(flows, entry))
+      if (this.has(entry)) this.#halfOpenFlows.keepPresent(...tupleOf(flows, entry))
     }
-    this.#openings.endTidying()
+    this.#halfOpenFlows.endTidying()
   }
 
   opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined {
     const nowMs = this.#nowMs()
     return (
-      this.#openings.find(client, published, ports, protocol, nowMs) ??
+      this.#halfOpenFlows.find(client, published, ports, protocol, nowMs) ??
       this.#memory.predecessor?.find(client, published, ports, protocol, nowMs)
     )
   }

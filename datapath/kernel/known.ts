@@ -34,13 +34,13 @@ import {
   STATE_ENDED,
   STATE_LASTED,
   STATE_OPENED,
-  STATE_OPENING,
+  STATE_HALF_OPEN,
   STATE_RESET,
   TAKEN,
   ticksOf,
   UNIT_SHIFT,
 } from './layout.ts'
-import { FlowHash, swap } from './openings.ts'
+import { FlowHash, swap } from './half-open.ts'
 
 /** Grace period before a removed flow's slot is reused. A running eBPF program may still point to the slot. */
 const KEPT_BACK_MS = 1_000
@@ -210,7 +210,7 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
   // Request an event for the next packet, which a handed-off entry needs. Subtract 1 because the eBPF clock may lag.
   const due =
     isUdp && inKernel === STATE_OPENED ? dueOf(flows.initialSequence[entry]!, nowMs) : (now >>> UNIT_SHIFT) - 1
-  const report = inKernel === STATE_OPENING ? now >>> SPAN_SHIFT : due
+  const report = inKernel === STATE_HALF_OPEN ? now >>> SPAN_SHIFT : due
   view.setUint32(at + KNOWN.clientPort, flows.ports[entry]!)
   view.setUint32(at + KNOWN.published, flows.published[entry]!)
   if (isUdp) writeId(view, at, flows, entry)
@@ -287,6 +287,6 @@ function stateOf(state: number): number {
   if (state >= UDP_YOUNG) return state >= UDP_CONFIRMED ? STATE_LASTED : STATE_OPENED
   if (state === RST) return STATE_RESET
   if (state === FIN || state === ENDED) return STATE_ENDED
-  if (state <= HALF_OPEN) return STATE_OPENING
+  if (state <= HALF_OPEN) return STATE_HALF_OPEN
   return state === ESTABLISHED || state === STRAYED ? STATE_LASTED : STATE_OPENED
 }

@@ -37,7 +37,7 @@ struct flow_key {
 };
 
 enum state {
-	STATE_OPENING, /* SYN seen */
+	STATE_HALF_OPEN, /* SYN seen */
 	STATE_OPENED, /* SYN and ACK seen, but both could be spoofed */
 	STATE_LASTED, /* the client was still sending two seconds later */
 	STATE_ENDED, /* valid client FIN seen */
@@ -101,7 +101,7 @@ struct places {
  * lookup in the large flow maps, which would miss the CPU cache. Each bit covers all flows with the same hash prefix.
  * It is set when such a flow is added, and the worker rebuilds the bitmap after many removals.
  */
-struct opening {
+struct half_open {
 	__u64 hash; /* 0 if the slot is free */
 	__u32 generation;
 	__u32 initial;
@@ -110,10 +110,10 @@ struct opening {
 	__u16 unused;
 };
 
-#define BUCKET_OPENINGS 2
+#define BUCKET_HALF_OPEN_FLOWS 2
 
 struct bucket {
-	struct opening openings[BUCKET_OPENINGS];
+	struct half_open openings[BUCKET_HALF_OPEN_FLOWS];
 	__u64 present[2];
 };
 

@@ -23,7 +23,7 @@ export const SPAN_SHIFT = 7
 
 export const NO_LIMIT = 0xffff_ffff
 
-export const STATE_OPENING = 0
+export const STATE_HALF_OPEN = 0
 export const STATE_OPENED = 1
 export const STATE_LASTED = 2
 export const STATE_ENDED = 3
@@ -75,9 +75,9 @@ export const KNOWN = {
   bytes: 32,
 } as const
 
-/** Offsets in `struct opening`. */
-export const OPENING = { hash: 0, generation: 8, initial: 12, created: 16, destination: 20, bytes: 24 } as const
-export const BUCKET_OPENINGS = 2
+/** Offsets in `struct half_open`. */
+export const HALF_OPEN = { hash: 0, generation: 8, initial: 12, created: 16, destination: 20, bytes: 24 } as const
+export const BUCKET_HALF_OPEN_FLOWS = 2
 /** Offsets in `struct bucket`. */
 export const BUCKET = { openings: 0, present: 48, bytes: 64 } as const
 

@@ -16,7 +16,7 @@
 /* After the flow table was full, UDP flows without an entry are routed by Maglev hash for this long: 5 min. */
 #define PRESSURE 286102
 /* Half-open flow timeout: 60 s. */
-#define OPENING_TICKS 57220
+#define HALF_OPEN_TICKS 57220
 /*
  * Minimum idle time before a new SYN is taken as port reuse: 5.1 s. This and the next four constants are in units of
  * 268 ms.
@@ -115,7 +115,7 @@ struct packet {
 /* A private copy of a flow's state, because other CPUs may change the map entry concurrently. */
 struct flow {
 	struct known *known; /* the map entry; NULL if the flow is in `openings` or does not exist */
-	struct opening *opening;
+	struct half_open *half_open;
 	__u32 what; /* 0 if the flow does not exist */
 	__u32 generation; /* the backend node's generation; only the low bits if read from `known` */
 	__u16 destination;

@@ -16,7 +16,7 @@ import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { Entries, HashMap, Mapping } from './bpf-maps.ts'
 import { type Layout, ticksOf } from './layout.ts'
 import { type FoundFlow, KnownFlows, readKnown } from './known.ts'
-import { FlowHash } from './openings.ts'
+import { FlowHash } from './half-open.ts'
 import { type FilterPlace, filterProgram } from './tc-filter.ts'
 import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 
@@ -26,7 +26,7 @@ const WALK_ENTRIES = 4_096
 const WALK_PLACES = 2 * WALK_ENTRIES
 const CHECK_EVERY_MS = 100
 /** Half-open flow timeout. */
-const OPENING_MS = 60_000
+const HALF_OPEN_MS = 60_000
 
 /** File descriptors of the previous daemon's maps. The receiver must close them. */
 export interface PredecessorMaps {
@@ -43,8 +43,8 @@ export interface PredecessorMaps {
   program: number
 }
 
-export function descriptorsOf({ flows, known, openings, shared }: PredecessorMaps): number[] {
-  return [flows, openings, shared, ...(known === undefined ? [] : [known])]
+export function descriptorsOf({ flows, known, openings: halfOpenFlows, shared }: PredecessorMaps): number[] {
+  return [flows, halfOpenFlows, shared, ...(known === undefined ? [] : [known])]
 }
 
 /** A node from the previous daemon's snapshot. Field values are as in layout.h. */
@@ -122,7 +122,7 @@ export class Predecessor {
   readonly layout: Layout
   readonly shared: Mapping
   readonly #maps: PredecessorMaps
-  readonly #openings: Mapping
+  readonly #halfOpenFlows: Mapping
   readonly #flows: HashMap
   readonly #known: KnownFlows | undefined
   readonly #hash: FlowHash
@@ -141,7 +141,7 @@ export class Predecessor {
     this.layout = layout
     this.#maps = maps
     this.shared = new Mapping(maps.shared, layout.shared.bytes)
-    this.#openings = new Mapping(maps.openings, layout.bucket.bytes * maps.sizes.openings)
+    this.#halfOpenFlows = new Mapping(maps.openings, layout.bucket.bytes * maps.sizes.openings)
     this.#flows = new HashMap(maps.flows)
     if (maps.known !== undefined) {
       const memory = new Mapping(maps.known, layout.places! * layout.flow.bytes * maps.sizes.known!)
@@ -190,38 +190,38 @@ export class Predecessor {
     const known = this.#known?.find(client, published, ports, protocol) ?? -1
     if (known >= 0) return this.#known!.read(known, nowMs)
     if (this.#flows.find(this.#one, 0)) return this.#read(this.#one, 0, nowMs)
-    return this.#opening(client, published, ports, protocol, nowMs)
+    return this.#halfOpen(client, published, ports, protocol, nowMs)
   }
 
   /** Closes the maps after the migration. They must not be read afterward. */
   close(): void {
     this.shared.close()
-    this.#openings.close()
+    this.#halfOpenFlows.close()
     this.#known?.close()
     for (const fd of descriptorsOf(this.#maps)) close(fd)
   }
 
-  #opening(
+  #halfOpen(
     client: number,
     published: number,
     ports: number,
     protocol: number,
     nowMs: number,
   ): KernelOpening | undefined {
-    const { opening, bucket } = this.layout
-    const { view } = this.#openings
+    const { opening: halfOpen, bucket } = this.layout
+    const { view } = this.#halfOpenFlows
     const low = this.#hash.of(client, published, ports, protocol)
     const { high } = this.#hash
     const base = (high & (this.#buckets - 1)) * bucket.bytes + bucket.openings
-    for (let at = base; at < base + bucket.count * opening.bytes; at += opening.bytes) {
+    for (let at = base; at < base + bucket.count * halfOpen.bytes; at += halfOpen.bytes) {
       const isIt =
-        view.getUint32(at + opening.hash, true) === low && view.getUint32(at + opening.hash + 4, true) === high
-      const age = (ticksOf(nowMs, nowMs) - view.getUint32(at + opening.created, true)) | 0
-      if (!isIt || age > ticksOf(OPENING_MS, OPENING_MS)) continue
+        view.getUint32(at + halfOpen.hash, true) === low && view.getUint32(at + halfOpen.hash + 4, true) === high
+      const age = (ticksOf(nowMs, nowMs) - view.getUint32(at + halfOpen.created, true)) | 0
+      if (!isIt || age > ticksOf(HALF_OPEN_MS, HALF_OPEN_MS)) continue
       return {
-        initialSequence: view.getUint32(at + opening.initial, true),
-        destination: view.getUint16(at + opening.destination, true),
-        generation: view.getUint32(at + opening.generation, true),
+        initialSequence: view.getUint32(at + halfOpen.initial, true),
+        destination: view.getUint16(at + halfOpen.destination, true),
+        generation: view.getUint32(at + halfOpen.generation, true),
       }
     }
     return undefined

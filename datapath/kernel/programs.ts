@@ -14,7 +14,7 @@ import { Classifier, type ClassifierLog, replyPlace } from './classifier.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../linux/libc.ts'
 import type { KernelMaps } from './kernel-channel.ts'
-import { BUCKET, BUCKET_OPENINGS, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED, LAYOUTS } from './layout.ts'
+import { BUCKET, BUCKET_HALF_OPEN_FLOWS, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED, LAYOUTS } from './layout.ts'
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './libbpf.ts'
 import { Mapping } from './bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './predecessor.ts'
@@ -44,7 +44,7 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
  * Maximum number of half-open flows (1 MB). A larger table would not fit in the CPU cache and would double the cost of
  * a new flow. Within a second of a SYN flood, new flows are placed by Maglev hash, which needs no entry.
  */
-const OPENINGS_MAX = 32_768
+const HALF_OPEN_FLOWS_MAX = 32_768
 /**
  * Flow table entries per 128-byte, four-slot bucket. With a full table, one flow in ten finds its bucket full and goes
  * to the overflow map `flows`, which is sized for a quarter of all flows.
@@ -99,8 +99,8 @@ export class Programs extends Classifier {
    */
   open(interfaces: readonly number[] = []): { kernel: KernelMaps } {
     const { flowTableEntries, unprovenShare = UNPROVEN_SHARE, hook = 'tc', awaitsMembersMs = 10_000 } = this.#options
-    const handshakes = Math.min(OPENINGS_MAX, flowTableEntries * unprovenShare)
-    const buckets = 2 ** Math.max(1, Math.round(Math.log2(handshakes / BUCKET_OPENINGS)))
+    const handshakes = Math.min(HALF_OPEN_FLOWS_MAX, flowTableEntries * unprovenShare)
+    const buckets = 2 ** Math.max(1, Math.round(Math.log2(handshakes / BUCKET_HALF_OPEN_FLOWS)))
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
     const flowsApart = Math.ceil(flowTableEntries * APART_SHARE)
     const processors = processorsOf(readPossible())
@@ -246,7 +246,7 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
     const close = (needed: readonly (AttachedMap | undefined)[]): void => {
       for (const map of found) if (!needed.includes(map)) libc.close(map.fd)
     }
-    const [flows, known, openings, , shared] = named
+    const [flows, known, halfOpenFlows, , shared] = named
     const layout = shared === undefined ? 0 : layoutOf(shared.fd)
     const fits = MAPS.every((name, i) => named[i]?.entriesMax === entries[name] && named[i]?.valueBytes === sizes[name])
     if (fits && layout === LAYOUT) {
@@ -254,16 +254,16 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
       return { kept: Object.fromEntries(MAPS.map((name, i) => [name, named[i]!.fd])) as Record<MapName, number> }
     }
     const before = LAYOUTS[layout]
-    if (program === undefined || before === undefined || flows === undefined || openings === undefined) {
+    if (program === undefined || before === undefined || flows === undefined || halfOpenFlows === undefined) {
       close([])
       continue
     }
-    close([flows, known, openings, shared])
+    close([flows, known, halfOpenFlows, shared])
     const places = interfaces.map((index) => ({ ...place, ifindex: index }))
-    const fds = { flows: flows.fd, openings: openings.fd, shared: shared!.fd, ...(known && { known: known.fd }) }
+    const fds = { flows: flows.fd, openings: halfOpenFlows.fd, shared: shared!.fd, ...(known && { known: known.fd }) }
     const counts = {
       flows: flows.entriesMax,
-      openings: openings.entriesMax,
+      openings: halfOpenFlows.entriesMax,
       ...(known && { known: known.entriesMax }),
     }
     return { predecessor: { ...fds, layout: before, sizes: counts, places, program } }

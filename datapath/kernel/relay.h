@@ -23,8 +23,8 @@ inline_always const struct address *find_alias_ipv6(const struct config *config,
 inline_always int refuse_reply(const struct config *config, struct per_cpu *per_cpu, const struct iphdr *outer,
 			       const struct flow_key *key, __u8 tcp_flags, int *is_in_udp)
 {
-	__u64 hash = opening_hash(key);
-	struct bucket *bucket = opening_bucket(hash);
+	__u64 hash = flow_hash(key);
+	struct bucket *bucket = half_open_bucket(hash);
 	const struct member *member;
 	struct flow flow = {};
 	__u32 at = now(per_cpu);
@@ -44,7 +44,7 @@ inline_always int refuse_reply(const struct config *config, struct per_cpu *per_
 	if (is_allowed && flow.state != STATE_LASTED) {
 		if (key->protocol == IPPROTO_UDP)
 			complete_handshake(HANDSHAKE(key, hash, 0), at);
-		else if (flow.state == STATE_OPENING)
+		else if (flow.state == STATE_HALF_OPEN)
 			is_allowed = answer_handshake(HANDSHAKE(key, hash, flow.initial),
 						      flow.destination | (tcp_flags & RST ? HANDSHAKE_REFUSED : 0), at);
 	}

@@ -11,7 +11,7 @@
 #include "config.h"
 #include "known.h"
 #include "live-choice.h"
-#include "openings.h"
+#include "half-open.h"
 
 /*
  * Looks up a flow in the established and half-open maps. The established maps are large and usually miss the CPU cache,
@@ -22,7 +22,7 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 {
 	struct places *places = is_syn && !may_be_known(bucket, hash) ? NULL : places_of(hash);
 	struct known *known = places ? find_known(places, key, hash) : NULL;
-	struct opening *opening;
+	struct half_open *half_open;
 
 	if (!known && may_be_known(bucket, hash))
 		known = bpf_map_lookup_elem(&flows, key);
@@ -30,9 +30,9 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 		read_known(known, at, flow);
 	if (flow->what)
 		return;
-	opening = find_opening(bucket, hash, at);
-	if (opening)
-		read_opening(opening, flow);
+	half_open = find_half_open(bucket, hash, at);
+	if (half_open)
+		read_half_open(half_open, flow);
 }
 
 /* True if the flow's backend node is still the same generation and is accepting packets. */
@@ -157,7 +157,7 @@ inline_always int is_stray(const struct address *published, const struct packet 
 	if ((packet->tcp_flags & (SYN | ACK)) == SYN)
 		return is_open && packet->sequence != flow->initial;
 	/* The client is resetting an old socket on the backend node. */
-	if (flow->state == STATE_OPENING && (packet->tcp_flags & (RST | ACK)) == RST)
+	if (flow->state == STATE_HALF_OPEN && (packet->tcp_flags & (RST | ACK)) == RST)
 		return 0;
 	if (flow->next != 0 && is_far(packet->sequence, flow->next))
 		return 1;
@@ -176,14 +176,14 @@ inline_always int opens_new_connection(const struct config *config, const struct
 		return 1;
 	if (is_over(flow->state))
 		return 1;
-	if (flow->state == STATE_OPENING && flow->initial != 0 && flow->initial != packet->sequence)
+	if (flow->state == STATE_HALF_OPEN && flow->initial != 0 && flow->initial != packet->sequence)
 		return 1;
 	if (flow->destination == HERE)
 		return 0;
 	if (!is_member(member, flow))
 		return 1;
 	/* In node-IP mode, only `move_handshake` may take a flow away from a backend node that may have replied. */
-	if (flow->state == STATE_OPENING)
+	if (flow->state == STATE_HALF_OPEN)
 		return !(member->flags & (is_relayed(published) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
@@ -202,7 +202,7 @@ inline_always int move_syn(const struct config *config, const struct table *tabl
 {
 	if (packet->from_member || !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
 		return 0;
-	if (!flow->what || flow->state != STATE_OPENING || flow->initial != packet->sequence)
+	if (!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence)
 		return 0;
 	if (!(is_relayed(published) && flow->destination != HERE) && !is_refusing(config, table, flow->destination))
 		return 0;
@@ -234,10 +234,10 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 			     struct bucket *bucket, __u64 hash)
 {
 	/* A retransmitted SYN was already counted, even if it now goes to another backend node. */
-	int is_new = opaque(!flow->what || flow->state != STATE_OPENING || flow->initial != packet->sequence, hash);
+	int is_new = opaque(!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence, hash);
 	struct flow fresh = {
 		.destination = HERE,
-		.state = STATE_OPENING,
+		.state = STATE_HALF_OPEN,
 		.initial = packet->sequence,
 		.next = packet->sequence + 1,
 		.seen = packet->now,
@@ -248,10 +248,10 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 	if (moved < 0)
 		return pass(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
 	if (!moved && flow->what && !opens_new_connection(config, published, flow, packet)) {
-		if (flow->opening) {
-			flow->opening->created = packet->now;
+		if (flow->half_open) {
+			flow->half_open->created = packet->now;
 		} else {
-			if (flow->state == STATE_OPENING)
+			if (flow->state == STATE_HALF_OPEN)
 				flow->known->initial = packet->sequence;
 			flow->known->seen = packet->now >> UNIT_SHIFT;
 		}
@@ -277,8 +277,8 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 					destination = UNPLACED;
 			} else if (slot != config->self) {
 				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
-				if (flow->opening)
-					flow->opening->hash = 0;
+				if (flow->half_open)
+					flow->half_open->hash = 0;
 				return pass(per_cpu, PASS_STALE);
 			}
 		}
@@ -298,11 +298,11 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		write_known(flow->known, &fresh, flow->what & KNOWN_UDP);
 		tell(packet, &fresh, EVENT_SYN);
 	} else {
-		if (flow->opening)
-			flow->opening->hash = 0;
-		put_opening(bucket, hash, &fresh);
+		if (flow->half_open)
+			flow->half_open->hash = 0;
+		put_half_open(bucket, hash, &fresh);
 	}
-	note_opening(packet->now, fresh.destination == HERE, 0);
+	note_half_open(packet->now, fresh.destination == HERE, 0);
 	return towards(config, per_cpu, packet, fresh.destination);
 }
 
@@ -347,8 +347,8 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	if (packet->is_ipv6)
 		tell_client(packet);
 	tell(packet, &opened, EVENT_OPENED);
-	if (flow->opening)
-		flow->opening->hash = 0;
+	if (flow->half_open)
+		flow->half_open->hash = 0;
 	return 0;
 }
 
@@ -435,12 +435,12 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	 * Punt if the flow was closed or half-open when this node took over the VIP (see orphans.ts). Node IPs never
 	 * move.
 	 */
-	if ((is_over(flow->state) || flow->state == STATE_OPENING) && !packet->from_member &&
+	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&
 	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
 		return pass(per_cpu, PASS_STALE);
 	if (is_stray(published, packet, flow))
 		return pass(per_cpu, PASS_STALE);
-	if (flow->state == STATE_OPENING ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
+	if (flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
 		return pass(per_cpu, PASS_NEWS);
 	return towards(config, per_cpu, packet, flow->destination);
 }
@@ -524,7 +524,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 	if (packet->is_ipv6)
 		tell_client(packet);
 	tell(packet, &opened, EVENT_OPENED);
-	flow->opening->hash = 0;
+	flow->half_open->hash = 0;
 	return 0;
 }
 
@@ -538,7 +538,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 {
 	struct flow fresh = {
 		.destination = HERE,
-		.state = STATE_OPENING,
+		.state = STATE_HALF_OPEN,
 		.seen = packet->now,
 		.report = packet->now >> SPAN_SHIFT,
 	};
@@ -579,8 +579,8 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 		}
 		count(per_cpu, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
 	}
-	put_opening(bucket, hash, &fresh);
-	note_opening(packet->now, fresh.destination == HERE, 1);
+	put_half_open(bucket, hash, &fresh);
+	note_half_open(packet->now, fresh.destination == HERE, 1);
 	return towards(config, per_cpu, packet, fresh.destination);
 }
 
@@ -609,8 +609,8 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 	__u32 number = table_of(config, &packet->key);
 	const struct table *table = &config->tables[(number - 1) & (TABLES - 1)];
 	int is_syn = (packet->tcp_flags & (SYN | ACK)) == SYN, is_udp = packet->key.protocol == IPPROTO_UDP;
-	__u64 hash = opening_hash(&packet->key);
-	struct bucket *bucket = opening_bucket(hash);
+	__u64 hash = flow_hash(&packet->key);
+	struct bucket *bucket = half_open_bucket(hash);
 	struct flow flow = {};
 
 	if (number == 0)

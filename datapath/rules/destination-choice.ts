@@ -25,7 +25,7 @@ import type { LivePlacement } from '../requests/live-placement.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
 /** Size of the cache of recent flows without an entry. It lets each such flow be counted once instead of per packet. */
-const RECENT_OPENINGS = 4_096
+const RECENT_FLOWS = 4_096
 /** How long new flows are placed by Maglev hash after a half-open entry was evicted early. */
 const CROWDED_MS = 1_000
 /** Maximum ring slots searched for an alternative backend node. Limits the work per packet. */
@@ -42,7 +42,7 @@ export class DestinationChoice {
   readonly #key: SipKey
   readonly #packet: Packet
   readonly #live: LivePlacement | undefined
-  readonly #recent = new Int32Array(RECENT_OPENINGS)
+  readonly #recent = new Int32Array(RECENT_FLOWS)
 
   constructor(
     routing: Routing,
@@ -203,7 +203,7 @@ export class DestinationChoice {
    * @param hash the flow table hash
    */
   countOnce(mark: number, hash: number, local: boolean): void {
-    const slot = (hash >>> 0) % RECENT_OPENINGS
+    const slot = (hash >>> 0) % RECENT_FLOWS
     if (this.#recent[slot] === mark) return
     this.#recent[slot] = mark
     this.#values[local ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++

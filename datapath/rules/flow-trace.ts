@@ -229,12 +229,12 @@ export class FlowTracer {
       entry: entry < 0 ? undefined : this.#entry(entry),
       packet: this.#ask(asked, TCP_ACK, 0, false),
       packetFromMember: this.#ask(asked, TCP_ACK, 0, true),
-      ...(protocol === PROTOCOL_TCP && this.#openings(asked)),
+      ...(protocol === PROTOCOL_TCP && this.#synVerdicts(asked)),
     }
     return { ...traced, members: this.#membersOf(traced) }
   }
 
-  #openings(asked: Case): Pick<FlowTrace, 'opening' | 'repeated'> {
+  #synVerdicts(asked: Case): Pick<FlowTrace, 'opening' | 'repeated'> {
     const { flows } = this.#parts.active
     const { entry } = asked
     const sequence = entry < 0 ? 0 : flows.initialSequence[entry]!

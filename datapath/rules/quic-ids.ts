@@ -46,11 +46,11 @@ const NONE = -1
 /** ID state: the flow has no known connection ID. */
 const NO_ID = 0
 /** ID state: chosen by the client and used until the server responds. */
-const OPENING = 1
+const CLIENT_CHOSEN = 1
 /** ID state: read from a short header, assuming the most common length. */
 const GUESSED = 2
 /** ID state: chosen by the server. */
-const SHOWN = 3
+const SERVER_CHOSEN = 3
 
 /** The flow table columns that ID tracking needs. */
 interface Flows {
@@ -102,7 +102,7 @@ export class QuicIds {
 
   /** True if the client uses a server-chosen ID, so that no other server could continue the connection. */
   isOpen(entry: number): boolean {
-    return this.#known.length > 0 && this.#known[entry] === SHOWN
+    return this.#known.length > 0 && this.#known[entry] === SERVER_CHOSEN
   }
 
   /** Initializes a new flow entry, which has no ID yet. */
@@ -112,7 +112,7 @@ export class QuicIds {
 
   /** Increases the weight of a flow's ID length when the flow is confirmed. */
   prove(entry: number): void {
-    if (this.#known.length > 0 && this.#known[entry] === SHOWN) this.#weigh(entry, PROVEN_WEIGHT - 1)
+    if (this.#known.length > 0 && this.#known[entry] === SERVER_CHOSEN) this.#weigh(entry, PROVEN_WEIGHT - 1)
   }
 
   /** Removes the ID of an entry that is being deleted. Call before the entry's state changes. */
@@ -128,16 +128,16 @@ export class QuicIds {
    */
   learn(entry: number, bytes: Uint8Array, at: number, end: number): boolean {
     if (isLong(bytes, at, end)) {
-      const known = isOfHandshake(bytes, at, end) ? SHOWN : OPENING
+      const known = isOfHandshake(bytes, at, end) ? SERVER_CHOSEN : CLIENT_CHOSEN
       this.#name(entry, bytes, at + LONG_ID_AT, bytes[at + LONG_ID_AT - 1]!, known)
     } else if (this.#known.length > 0 && at < end && bytes[at]! < LONG) {
       const known = this.#known[entry]!
       // In a new flow, this packet has overtaken the handshake. In an older flow, the handshake took another path.
-      if (known === OPENING && isUnproven(this.#flows.state[entry]!)) return false
-      const isShown = known === SHOWN || this.#inherits(entry, bytes, at, end)
+      if (known === CLIENT_CHOSEN && isUnproven(this.#flows.state[entry]!)) return false
+      const isShown = known === SERVER_CHOSEN || this.#inherits(entry, bytes, at, end)
       const length = isShown ? this.#bytes[entry]! : this.#likeliest(entry)
       if (length > 0 && at + SHORT_ID_AT + length <= end) {
-        this.#name(entry, bytes, at + SHORT_ID_AT, length, isShown ? SHOWN : GUESSED)
+        this.#name(entry, bytes, at + SHORT_ID_AT, length, isShown ? SERVER_CHOSEN : GUESSED)
       }
     }
     if (this.#settled[entry] === 1 || !this.#isSettling(entry)) return false
@@ -176,10 +176,10 @@ export class QuicIds {
    * for the packet's connection ID if it has a different backend node than `entry`, otherwise −1.
    */
   findBetter(entry: number, bytes: Uint8Array, at: number, end: number): number {
-    if (this.#known.length === 0 || this.#known[entry] === SHOWN) return NONE
+    if (this.#known.length === 0 || this.#known[entry] === SERVER_CHOSEN) return NONE
     const { published, ports } = this.#flows
     const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
-    return holder === NONE || this.#known[holder] !== SHOWN || this.#goSameWay(holder, entry) ? NONE : holder
+    return holder === NONE || this.#known[holder] !== SERVER_CHOSEN || this.#goSameWay(holder, entry) ? NONE : holder
   }
 
   /** True if any QUIC connections are known for this service. */
@@ -189,7 +189,7 @@ export class QuicIds {
 
   /** Serializes a flow's ID for handoff as `ID_WORDS` words at offset `at`. Returns false if the flow has no ID. */
   write(entry: number, words: Uint32Array, at: number): boolean {
-    if (this.#known.length === 0 || this.#known[entry] !== SHOWN || this.#bytes[entry] === 0) return false
+    if (this.#known.length === 0 || this.#known[entry] !== SERVER_CHOSEN || this.#bytes[entry] === 0) return false
     words[at] = this.#low[entry]!
     words[at + 1] = this.#high[entry]!
     words[at + 2] = this.#bytes[entry]!
@@ -202,24 +202,24 @@ export class QuicIds {
     if (bytes === 0 || bytes > ID_BYTES_MAX) return
     this.#readLow = words[at]! | 0
     this.#readHigh = words[at + 1]! | 0
-    this.#keep(entry, bytes, SHOWN)
+    this.#keep(entry, bytes, SERVER_CHOSEN)
   }
 
   /** If the connection has migrated from another flow, copies that flow's ID and ID length and returns true. */
   #inherits(entry: number, bytes: Uint8Array, at: number, end: number): boolean {
     const { published, ports } = this.#flows
     const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
-    if (holder === NONE || holder === entry || this.#known[holder] !== SHOWN) return false
+    if (holder === NONE || holder === entry || this.#known[holder] !== SERVER_CHOSEN) return false
     if (!this.#goSameWay(holder, entry)) return false
     this.#readLow = this.#low[holder]!
     this.#readHigh = this.#high[holder]!
-    this.#keep(entry, this.#bytes[holder]!, SHOWN)
+    this.#keep(entry, this.#bytes[holder]!, SERVER_CHOSEN)
     return true
   }
 
   #isSettling(entry: number): boolean {
     if (this.#known.length === 0 || this.#known[entry] === NO_ID) return true
-    if (this.#known[entry] === OPENING) return false
+    if (this.#known[entry] === CLIENT_CHOSEN) return false
     if (this.#isHolder[entry] === 1 || this.#bytes[entry] === 0) return true
     // Keep inspecting while the ID maps to an older flow of this connection. Otherwise the ID would expire with that
     // flow.
@@ -240,13 +240,13 @@ export class QuicIds {
     const isSame = before !== NO_ID && this.#low[entry] === this.#readLow && this.#high[entry] === this.#readHigh
     if (!isSame || before !== known) {
       // Ignore a delayed packet from the start of the handshake.
-      if (known === OPENING && before > OPENING) return
+      if (known === CLIENT_CHOSEN && before > CLIENT_CHOSEN) return
       if (before !== NO_ID) this.#release(entry)
       this.#low[entry] = this.#readLow
       this.#high[entry] = this.#readHigh
       this.#bytes[entry] = length
       this.#known[entry] = known
-      if (known === SHOWN) this.#weigh(entry, this.#weightOf(entry))
+      if (known === SERVER_CHOSEN) this.#weigh(entry, this.#weightOf(entry))
     }
     if (this.#isHolder[entry] === 0 && length > 0) this.#hold(entry)
   }
@@ -258,7 +258,7 @@ export class QuicIds {
   #hold(entry: number): void {
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
     if (holder !== NONE) {
-      const isGuess = this.#known[holder]! < SHOWN && this.#known[entry] === SHOWN
+      const isGuess = this.#known[holder]! < SERVER_CHOSEN && this.#known[entry] === SERVER_CHOSEN
       const isOver = this.#flows.state[holder] === UDP_IDLE && this.#goSameWay(holder, entry)
       if (!isGuess && !isOver) return
       this.#unchain(holder)
@@ -270,7 +270,7 @@ export class QuicIds {
   }
 
   #release(entry: number): void {
-    if (this.#known[entry] === SHOWN) this.#weigh(entry, -this.#weightOf(entry))
+    if (this.#known[entry] === SERVER_CHOSEN) this.#weigh(entry, -this.#weightOf(entry))
     if (this.#isHolder[entry] === 1) this.#unchain(entry)
   }
 

@@ -134,15 +134,15 @@ export class TcpFlows {
     const { source, destination, ports } = packet
     const hash = this.#flows.hashOf(source, destination, ports, ip.PROTOCOL_TCP)
     const known = this.#active.find(hash, source, destination, ports, ip.PROTOCOL_TCP, nowMs)
-    const entry = !isOpening(packet) && this.#isStray(known, sentByMember) ? NO_ENTRY : known
+    const entry = !isSyn(packet) && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)
-    if (!sentByMember && !isOpening(packet)) this.#acknowledged(entry, nowMs)
+    if (!sentByMember && !isSyn(packet)) this.#acknowledged(entry, nowMs)
     else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
       return this.#moved(hash, entry, nowMs)
     }
     const verdict = this.judge(tableIndex, hash, entry, sentByMember, treatment, false, nowMs)
     if (packet.why === REASON.entry) {
-      if (isOpening(packet)) this.#repeated(entry, nowMs)
+      if (isSyn(packet)) this.#repeated(entry, nowMs)
       else this.#followed(entry, nowMs)
       return verdict
     }
@@ -173,7 +173,7 @@ export class TcpFlows {
    * @returns true if the flow was moved; `packet.member` is then its new backend node
    */
   #move(tableIndex: number, entry: number): boolean {
-    if (entry < 0 || !this.#repeatsOpening(entry)) return false
+    if (entry < 0 || !this.#isRetransmittedSyn(entry)) return false
     const choice = this.#choice
     const table = this.#routing.tables[tableIndex]!
     const from = this.#flows.destination[entry]!
@@ -211,7 +211,7 @@ export class TcpFlows {
     const flows = this.#flows
     const choice = this.#choice
     const table = this.#routing.tables[tableIndex]!
-    const opens = isOpening(packet)
+    const opens = isSyn(packet)
     if (!sentByMember && this.#routing.isStateless(table, packet.destination))
       return this.#bySlot(table, entry, opens, nowMs)
     const disagrees = this.#disagrees(entry, sentByMember)
@@ -266,7 +266,7 @@ export class TcpFlows {
     // The backend node may have an old socket. The client resets it with the old sequence numbers and then resends its
     // SYN.
     if (state <= flow.HALF_OPEN && (flags & (ip.TCP_RST | ip.TCP_ACK)) === ip.TCP_RST) return false
-    if (isOpening(packet)) return isOpen && sequence !== this.#flows.initialSequence[entry]
+    if (isSyn(packet)) return isOpen && sequence !== this.#flows.initialSequence[entry]
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
     // The eBPF map returns 0 for an unknown value, for example if the handshake has only just completed.
     const next = kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
@@ -334,7 +334,7 @@ export class TcpFlows {
     // Entries from a handoff or the socket list have no initial sequence number, so their SYNs count as
     // retransmissions.
     const isKnown = this.#flows.initialSequence[entry] !== 0
-    if (halfOpen && isKnown && !this.#repeatsOpening(entry)) return true
+    if (halfOpen && isKnown && !this.#isRetransmittedSyn(entry)) return true
     if (destination === flow.LOCAL) return false
     // A retransmitted SYN keeps its backend node while that node accepts new flows. An established flow keeps its
     // backend node unless that node is gone or unresponsive.
@@ -352,7 +352,7 @@ export class TcpFlows {
   }
 
   /** True if the SYN is a retransmission of the SYN that created this half-open entry. */
-  #repeatsOpening(entry: number): boolean {
+  #isRetransmittedSyn(entry: number): boolean {
     const { state, initialSequence } = this.#flows
     return state[entry]! <= flow.HALF_OPEN && initialSequence[entry] === this.#packet.sequence
   }
@@ -400,7 +400,7 @@ export class TcpFlows {
       case REASON.refused:
         return verdict
     }
-    const opens = isOpening(packet)
+    const opens = isSyn(packet)
     const destination = verdict === VERDICT_LOCAL ? flow.LOCAL : packet.member
     const isStateless = this.#routing.isStateless(this.#routing.tables[tableIndex]!, packet.destination)
     const isUntracked = isStateless && packet.why === REASON['ring-empty']
@@ -414,7 +414,7 @@ export class TcpFlows {
       return verdict
     }
     // A retransmitted SYN was already counted when it went to the previous backend node.
-    const isCounted = opens && entry >= 0 && !this.#disagrees(entry, sentByMember) && this.#repeatsOpening(entry)
+    const isCounted = opens && entry >= 0 && !this.#disagrees(entry, sentByMember) && this.#isRetransmittedSyn(entry)
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (opens) this.#opened(tableIndex, hash, destination, sentByMember, isCounted, nowMs)
@@ -600,6 +600,6 @@ function isEnding({ flags }: Packet): boolean {
 }
 
 /** True for a SYN without ACK, the only packet that opens a flow. */
-function isOpening({ flags }: Packet): boolean {
+function isSyn({ flags }: Packet): boolean {
   return (flags & (ip.TCP_SYN | ip.TCP_ACK)) === ip.TCP_SYN
 }

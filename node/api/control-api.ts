@@ -301,7 +301,7 @@ export interface TraceJson {
   entry: (Pick<FlowJson, 'state' | 'to' | 'here' | 'seenMs' | 'ageMs'> & { bypasses: boolean }) | null
   /** Verdict for a mid-stream TCP packet from the client, or for any UDP packet. */
   packet: VerdictJson
-  /** TCP only: verdicts for a new SYN (`opening`) and for a retransmitted SYN of this half-open flow (`repeated`). */
+  /** TCP only: verdicts for a new SYN (`half_open`) and for a retransmitted SYN of this half-open flow (`repeated`). */
   opening: VerdictJson | null
   repeated: VerdictJson | null
   /** Verdict for the same packet if a peer forwarded it to this node. */

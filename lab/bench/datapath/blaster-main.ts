@@ -24,7 +24,7 @@ const FIRST_PORT = 1_024
 const PORTS_MAX = 65_536 - FIRST_PORT
 const CLIENTS_MAX = 256
 /** Pause after each batch of frames that open flows: none must be opened by half because a queue was full. */
-const OPENING_PAUSE_MS = 2
+const HALF_OPEN_PAUSE_MS = 2
 
 class Blaster {
   readonly #fd: number
@@ -55,7 +55,7 @@ class Blaster {
       for (let flow = 0; flow < this.#flows;) {
         for (; flow < this.#flows && !this.#batch.full; flow++) this.#add(memory, flow)
         this.#batch.flush(this.#fd)
-        await sleep(OPENING_PAUSE_MS)
+        await sleep(HALF_OPEN_PAUSE_MS)
       }
     }
     if (this.#batch.queueFull + this.#batch.failed > 0)

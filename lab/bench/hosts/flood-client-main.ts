@@ -74,14 +74,14 @@ async function run(order: LoadOrder): Promise<LoadOutcome> {
   await begun.promise
   process.stdout.write('ready\n')
   const outcome: LoadOutcome = { flows: [], openedMs: [], failures: [] }
-  const opening: Promise<void>[] = []
+  const halfOpen: Promise<void>[] = []
   const untilMs = performance.now() + order.seconds * 1_000
   while (order.openEveryMs > 0 && performance.now() < untilMs) {
-    opening.push(open(order, outcome))
+    halfOpen.push(open(order, outcome))
     await sleep(order.openEveryMs)
   }
   outcome.flows = await Promise.all(flows)
-  await Promise.all(opening)
+  await Promise.all(halfOpen)
   return outcome
 }
 

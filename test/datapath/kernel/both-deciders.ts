@@ -260,7 +260,7 @@ export class BothDeciders {
   }
 
   /** Number of handshakes of the last second that the programs have kept here. */
-  #openingHere(): number {
+  #halfOpenHere(): number {
     const { view } = this.#behind.memory.shared
     const now = ticksOf(this.#behind.nowMs, this.#behind.nowMs) >>> SPAN_SHIFT
     const spans = Array.from({ length: SPANS }, (_, i) => SHARED.spans + i * SPAN.bytes)
@@ -279,7 +279,7 @@ export class BothDeciders {
     for (const key of keys) this.#copy(key)
     this.#alone.core.routing.cursors[0] = behind.core.routing.cursors[0]!
     this.#load[0] = behind.core.activeFlows(0)
-    this.#load[1] = this.#openingHere()
+    this.#load[1] = this.#halfOpenHere()
     const outcome = this.#program(packet, fromMember, isLeaving)
     const isLate = libc.monotonicMs() - sinceMs > LATE_MS
     const kind = outcome?.verdict ?? 'passed on'
@@ -366,9 +366,9 @@ export class BothDeciders {
       if (protocol === TCP) return { ...found, state: STATES[state] ?? HALF_OPEN, initial, seenMs }
       return { ...UNNUMBERED, state: STATES_OF_UDP[state]!, destination, generation, seenMs }
     }
-    const opening = kernelFlows.opening(client, published, ports, protocol)
-    if (opening === undefined) return undefined
-    const { destination, generation, initialSequence: initial } = opening
+    const halfOpen = kernelFlows.opening(client, published, ports, protocol)
+    if (halfOpen === undefined) return undefined
+    const { destination, generation, initialSequence: initial } = halfOpen
     if (protocol !== TCP) return { ...UNNUMBERED, state: UDP_UNCONFIRMED, destination, generation, seenMs: nowMs }
     return {
       state: HALF_OPEN,

@@ -1,7 +1,7 @@
 /** Tests the eBPF datapath's startup with maps inherited from a previous daemon, and on older kernels. */
 import { afterEach, describe, expect, it } from 'vitest'
 import { BUCKET } from '../../../datapath/kernel/layout.ts'
-import { Openings } from '../../../datapath/kernel/openings.ts'
+import { HalfOpenFlows } from '../../../datapath/kernel/half-open.ts'
 import { loadWithXdp, type ProgramName } from '../../../datapath/kernel/programs.ts'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { FIN } from '../../../datapath/rules/flow-table.ts'
@@ -82,21 +82,21 @@ it('known flows are still forwarded while no worker reads events', () => {
 
 it('a SYN finds the existing flow on its port while the presence bits are rebuilt', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
-  const openings = new Openings(h.memory.openings, h.memory.shared)
+  const halfOpenFlows = new HalfOpenFlows(h.memory.halfOpenFlows, h.memory.shared)
   const bits = (): number => {
     let count = 0
-    for (let at = BUCKET.present; at < h.memory.openings.bytes.length; at += BUCKET.bytes) {
-      for (let i = at; i < at - BUCKET.present + BUCKET.bytes; i++) if (h.memory.openings.bytes[i] !== 0) count++
+    for (let at = BUCKET.present; at < h.memory.halfOpenFlows.bytes.length; at += BUCKET.bytes) {
+      for (let i = at; i < at - BUCKET.present + BUCKET.bytes; i++) if (h.memory.halfOpenFlows.bytes[i] !== 0) count++
     }
     return count
   }
   for (const port of [1, 2, 3]) open(h, port)
   expect(bits()).toBe(3)
   h.change({ tables: [tableOf({ ring: Uint16Array.of(C) })] })
-  openings.beginTidying()
+  halfOpenFlows.beginTidying()
   expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
-  openings.keepPresent(parseIpv4('10.9.0.9'), parseIpv4(P1), ((1 << 16) | 80) >>> 0, 6)
-  openings.endTidying()
+  halfOpenFlows.keepPresent(parseIpv4('10.9.0.9'), parseIpv4(P1), ((1 << 16) | 80) >>> 0, 6)
+  halfOpenFlows.endTidying()
   expect(bits()).toBe(1)
   expect(h.send(tcpPacket({ sourcePort: 1 }))).toBe('mac b')
   expect(h.send(tcpPacket({ sourcePort: 4 }))).toMatch(/^ipip c/)

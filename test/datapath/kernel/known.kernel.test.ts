@@ -119,10 +119,10 @@ describe('two CPUs that add a flow concurrently', () => {
     h.keepUp()
     expect(h.sendUnread(syn(1))).toBe('mac b')
     const { words } = h.memory.known
-    const before = h.memory.openings.bytes.slice()
+    const before = h.memory.halfOpenFlows.bytes.slice()
     const written = new Map<number, number>()
     for (const hasRoom of rooms) {
-      h.memory.openings.bytes.set(before)
+      h.memory.halfOpenFlows.bytes.set(before)
       const release = hasRoom ? () => undefined : fill(h)
       expect(h.sendUnread(ack(1))).toBe('mac b')
       release()

@@ -15,7 +15,7 @@ const MACHINE = arch() === 'arm64' ? 'aarch64' : 'x86_64'
 const STRUCTURES: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   flow_key: layout.KEY,
   known: layout.KNOWN,
-  opening: layout.OPENING,
+  opening: layout.HALF_OPEN,
   bucket: layout.BUCKET,
   member: layout.MEMBER,
   address: layout.ADDRESS,

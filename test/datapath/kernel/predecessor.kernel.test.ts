@@ -99,7 +99,7 @@ function putFlows(
 
 /** Maps with what a harness has in its own, as the other version would lay it out. */
 function laidOutAs(layout: FlatLayout, before: KernelHarness): PredecessorMaps {
-  const { key, flow, opening, bucket, shared, image, member, address, counts } = layout
+  const { key, flow, opening: halfOpen, bucket, shared, image, member, address, counts } = layout
   const { buckets } = before.memory.maps
   const maps = {
     flows: makeHashMap(key.bytes, flow.bytes, FLOWS),
@@ -108,14 +108,14 @@ function laidOutAs(layout: FlatLayout, before: KernelHarness): PredecessorMaps {
     layout,
   }
   putFlows(before, maps)
-  const openings = new Mapping(maps.openings, bucket.bytes * buckets)
-  for (let i = 0; i < buckets * now.BUCKET_OPENINGS; i++) {
-    const [number, place] = [Math.floor(i / now.BUCKET_OPENINGS), i % now.BUCKET_OPENINGS]
-    const at = number * now.BUCKET.bytes + place * now.OPENING.bytes
-    const to = number * bucket.bytes + bucket.openings + place * opening.bytes
-    copy(before.memory.openings.bytes, at, now.OPENING, openings.bytes, to, opening)
+  const halfOpenFlows = new Mapping(maps.openings, bucket.bytes * buckets)
+  for (let i = 0; i < buckets * now.BUCKET_HALF_OPEN_FLOWS; i++) {
+    const [number, place] = [Math.floor(i / now.BUCKET_HALF_OPEN_FLOWS), i % now.BUCKET_HALF_OPEN_FLOWS]
+    const at = number * now.BUCKET.bytes + place * now.HALF_OPEN.bytes
+    const to = number * bucket.bytes + bucket.openings + place * halfOpen.bytes
+    copy(before.memory.halfOpenFlows.bytes, at, now.HALF_OPEN, halfOpenFlows.bytes, to, halfOpen)
   }
-  openings.close()
+  halfOpenFlows.close()
   const common = new Mapping(maps.shared, shared.bytes)
   const { bytes, view } = before.memory.shared
   copy(bytes, 0, now.SHARED, common.bytes, 0, shared)
@@ -144,13 +144,13 @@ const ack = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, ack
 const data = (port: number) => tcpPacket({ sourcePort: port, sequence: 1_001, flags: 'PA', payload: pattern(9) })
 
 it('the current layout is recorded for later versions', () => {
-  const { KEY, KNOWN, OPENING, BUCKET, BUCKET_OPENINGS, SHARED, CONFIG, MEMBER, ADDRESS } = now
+  const { KEY, KNOWN, HALF_OPEN, BUCKET, BUCKET_HALF_OPEN_FLOWS, SHARED, CONFIG, MEMBER, ADDRESS } = now
   expect({
     key: KEY,
     flow: KNOWN,
     places: now.PLACES,
-    opening: OPENING,
-    bucket: { ...BUCKET, count: BUCKET_OPENINGS },
+    opening: HALF_OPEN,
+    bucket: { ...BUCKET, count: BUCKET_HALF_OPEN_FLOWS },
     shared: SHARED,
     image: CONFIG,
     member: MEMBER,
@@ -162,14 +162,14 @@ it('the current layout is recorded for later versions', () => {
 /** Maps of the harness itself, as if of programs of this version whose table has another size. */
 function ownMaps({ programs }: KernelHarness): PredecessorMaps {
   const maps = Object.fromEntries(mapsOf(programId(programs.fd('dpr_tc')!)).map((map) => [map.name, map]))
-  const [flows, known, openings, shared] = ['flows', 'known', 'openings', 'dpr.bss'].map((name) => maps[name]!)
-  for (const map of Object.values(maps)) if (![flows, known, openings, shared].includes(map)) libc.close(map.fd)
+  const [flows, known, halfOpenFlows, shared] = ['flows', 'known', 'openings', 'dpr.bss'].map((name) => maps[name]!)
+  for (const map of Object.values(maps)) if (![flows, known, halfOpenFlows, shared].includes(map)) libc.close(map.fd)
   return {
     flows: flows!.fd,
     known: known!.fd,
-    openings: openings!.fd,
+    openings: halfOpenFlows!.fd,
     shared: shared!.fd,
-    sizes: { flows: flows!.entriesMax, known: known!.entriesMax, openings: openings!.entriesMax },
+    sizes: { flows: flows!.entriesMax, known: known!.entriesMax, openings: halfOpenFlows!.entriesMax },
     layout: LAYOUTS[now.LAYOUT]!,
     places: [NOWHERE],
     program: 0,

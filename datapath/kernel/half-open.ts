@@ -2,48 +2,48 @@
  * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
  * bits that let a SYN skip the flow lookup.
  */
-import { BUCKET, BUCKET_OPENINGS, OPENING, SHARED, ticksOf } from './layout.ts'
+import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf } from './layout.ts'
 import type { Mapping } from './bpf-maps.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 
 /** Half-open flow timeout. */
-const OPENING_MS = 60_000
+const HALF_OPEN_MS = 60_000
 /** Tolerance for half-open flows with a future timestamp, which a clock correction can cause. */
 const AHEAD_MS = 1_000
 const PRESENT_WORDS = (BUCKET.bytes - BUCKET.present) / 4
 /** Shift that selects the presence bit from the top bits of the hash. The low bits do not depend on the client port. */
 const PLACE_SHIFT = 32 - Math.log2(PRESENT_WORDS * 32)
 
-export class Openings {
-  readonly #openings: Mapping
+export class HalfOpenFlows {
+  readonly #halfOpenFlows: Mapping
   readonly #hash: FlowHash
   readonly #buckets: number
   /** The new `present` bitmaps of all buckets, during a rebuild. */
   readonly #kept: Int32Array
 
-  constructor(openings: Mapping, shared: Mapping) {
-    this.#openings = openings
+  constructor(halfOpenFlows: Mapping, shared: Mapping) {
+    this.#halfOpenFlows = halfOpenFlows
     this.#hash = new FlowHash(shared.view, SHARED.factors)
     this.#buckets = shared.view.getUint32(SHARED.buckets, true)
     this.#kept = new Int32Array(this.#buckets * PRESENT_WORDS)
   }
 
   find(client: number, published: number, ports: number, protocol: number, nowMs: number): KernelOpening | undefined {
-    const { view } = this.#openings
+    const { view } = this.#halfOpenFlows
     const low = this.#hash.of(client, published, ports, protocol)
     const high = this.#hash.high
-    for (let i = 0; i < BUCKET_OPENINGS; i++) {
-      const at = this.#bucket(high) + i * OPENING.bytes
-      if (view.getUint32(at + OPENING.hash, true) !== low || view.getUint32(at + OPENING.hash + 4, true) !== high)
+    for (let i = 0; i < BUCKET_HALF_OPEN_FLOWS; i++) {
+      const at = this.#bucket(high) + i * HALF_OPEN.bytes
+      if (view.getUint32(at + HALF_OPEN.hash, true) !== low || view.getUint32(at + HALF_OPEN.hash + 4, true) !== high)
         continue
       // Use unsigned arithmetic, because a stale entry may be a month old.
-      const age = (ticksOf(nowMs + AHEAD_MS, nowMs) - view.getUint32(at + OPENING.created, true)) >>> 0
-      if (age > ticksOf(OPENING_MS + AHEAD_MS, OPENING_MS)) continue
+      const age = (ticksOf(nowMs + AHEAD_MS, nowMs) - view.getUint32(at + HALF_OPEN.created, true)) >>> 0
+      if (age > ticksOf(HALF_OPEN_MS + AHEAD_MS, HALF_OPEN_MS)) continue
       return {
-        initialSequence: view.getUint32(at + OPENING.initial, true),
-        destination: view.getUint16(at + OPENING.destination, true),
-        generation: view.getUint32(at + OPENING.generation, true),
+        initialSequence: view.getUint32(at + HALF_OPEN.initial, true),
+        destination: view.getUint16(at + HALF_OPEN.destination, true),
+        generation: view.getUint32(at + HALF_OPEN.generation, true),
       }
     }
     return undefined
@@ -54,7 +54,7 @@ export class Openings {
     this.#hash.of(client, published, ports, protocol)
     const place = this.#hash.high >>> PLACE_SHIFT
     const word = (this.#bucket(this.#hash.high) + BUCKET.present) / 4 + (place >>> 5)
-    Atomics.or(this.#openings.words, word, 1 << (place & 31))
+    Atomics.or(this.#halfOpenFlows.words, word, 1 << (place & 31))
   }
 
   /**
@@ -74,7 +74,7 @@ export class Openings {
   }
 
   endTidying(): void {
-    const { words } = this.#openings
+    const { words } = this.#halfOpenFlows
     for (const [word, kept] of this.#kept.entries()) {
       const bucket = Math.floor(word / PRESENT_WORDS)
       Atomics.and(words, (bucket * BUCKET.bytes + BUCKET.present) / 4 + (word % PRESENT_WORDS), kept)
@@ -87,7 +87,7 @@ export class Openings {
   }
 }
 
-/** Computes the same hash as `opening_hash` in openings.h, which reads the key in network byte order. */
+/** Computes the same hash as `flow_hash` in half-open.h, which reads the key in network byte order. */
 export class FlowHash {
   /** Upper 32 bits of the last computed hash. */
   high = 0
