@@ -129,7 +129,7 @@ export interface SnapshotAddress {
    * unreachable peer may have the socket. `elsewhere` means that another node owns the VIP and this node is not taking
    * it over.
    */
-  orphans:
+  flowMisses:
     | { do: 'hold'; elsewhere?: true }
     | { do: 'ask' }
     | { do: 'wait' }

@@ -37,7 +37,7 @@ import {
   encodePage,
   encodePullQuestion,
 } from '../node/handoff/flow-messages.ts'
-import { decodeFlowsAnswer, decodeFlows, encodeFlows, QUESTION_FLOWS_MAX } from '../node/handoff/orphan-search.ts'
+import { decodeFlowsAnswer, decodeFlows, encodeFlows, QUESTION_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
 import { readStand } from '../node/members/cluster-policy.ts'
 import { readSighting } from '../node/members/reached-at.ts'
 import { filterDatagrams } from '../node/members/mdns.ts'

@@ -366,13 +366,13 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       inTurn(async () => {
         const journal = await context.journal()
         await renewLease(context)
-        const { guard: orphan, filters, fallbacks, tables } = journal.entries
-        if (orphan === undefined && filters.length === 0) {
+        const { guard: flowMiss, filters, fallbacks, tables } = journal.entries
+        if (flowMiss === undefined && filters.length === 0) {
           for (const { interface: name } of fallbacks) judged.add(name)
           if (starting && tables.length > 0) await holdResets(context, [...judged])
           return
         }
-        if (orphan !== undefined) await endForeignGuard(orphan)
+        if (flowMiss !== undefined) await endForeignGuard(flowMiss)
         await openSteering({ holdResets: true })
         log.warn(
           { interfaces: filters.map((entry) => entry.interface) },

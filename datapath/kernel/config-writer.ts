@@ -11,7 +11,7 @@ import {
   MODE_MAC as BY_MAC,
   EXISTING_FORWARD,
   EXISTING_RESET,
-  ORPHANS_HOLD,
+  FLOW_MISSES_HOLD,
   type Routing,
 } from '../rules/routing.ts'
 import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
@@ -168,7 +168,7 @@ export class ConfigWriter {
       const { address, isAnycast } = published
       const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
       const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
-      const taken = routing.orphansOf(address) === ORPHANS_HOLD ? at.ADDRESS_TAKEN_OVER : 0
+      const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
       const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken)
       if (slot < 0) continue
       view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)

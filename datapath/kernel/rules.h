@@ -432,7 +432,7 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 			return pass(per_cpu, PASS_DESTINATION);
 	}
 	/*
-	 * Punt if the flow was closed or half-open when this node took over the VIP (see orphans.ts). Node IPs never
+	 * Punt if the flow was closed or half-open when this node took over the VIP (see flow-misses.ts). Node IPs never
 	 * move.
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&

@@ -27,7 +27,7 @@ import { type HandshakeMemory, Handshakes, HANDSHAKES_BYTES } from './handshakes
 import { IcmpErrors } from './icmp-errors.ts'
 import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from './local-sockets.ts'
-import { asksPerSecond, Orphans } from './orphans.ts'
+import { asksPerSecond, FlowMisses } from './flow-misses.ts'
 import {
   PROTOCOL_ICMP,
   PROTOCOL_ICMPV6,
@@ -37,7 +37,7 @@ import {
   TCP_ACK,
   TCP_SYN,
 } from '../packet/ip-view.ts'
-import { ORPHANS_LOCAL, Routing } from './routing.ts'
+import { FLOW_MISSES_LOCAL, Routing } from './routing.ts'
 import { Shedding } from './shedding.ts'
 import type { SipKey } from '../packet/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
@@ -103,7 +103,7 @@ export class RewritingCore {
   readonly watch: FlowWatch
   /** Resets flows whose backend node is dead. */
   readonly dead: DeadFlows
-  readonly orphans: Orphans
+  readonly flowMisses: FlowMisses
   readonly handshakes: Handshakes
   readonly newFlows = new NewFlowQueue()
   /** Chooses which packets to drop when the TUN device queue overflows. */
@@ -148,7 +148,7 @@ export class RewritingCore {
     const { flows } = active
     const choice = new DestinationChoice(routing, active, values, key, packet, options.live)
     const dead = new DeadFlows(flows, routing, choice, values, packet, options.resetsPerSecond, kernel)
-    const orphans = new Orphans(flows, routing, choice, values, packet)
+    const flowMisses = new FlowMisses(flows, routing, choice, values, packet)
     const handshakes = new Handshakes(
       options.handshakes ??
         kernel?.handshakes ?? { words: new Int32Array(HANDSHAKES_BYTES / 4), hashOf: flows.hashOf.bind(flows) },
@@ -162,7 +162,7 @@ export class RewritingCore {
       packet,
       bypass,
       dead,
-      orphans,
+      flowMisses,
       newFlows,
       kernel,
       handshakes,
@@ -172,7 +172,7 @@ export class RewritingCore {
     this.routing = routing
     this.flows = flows
     this.dead = dead
-    this.orphans = orphans
+    this.flowMisses = flowMisses
     this.#values = values
     this.#asksShare = options.asksShare ?? 1
     this.#kernel = kernel
@@ -184,7 +184,7 @@ export class RewritingCore {
     const whereabouts = new Whereabouts(active, routing, choice, packet, (protocol) =>
       protocol === PROTOCOL_TCP ? this.#tcp.pressureUntilMs : this.#udp.pressureUntilMs,
     )
-    this.#icmp = new IcmpErrors(flows, routing, choice, packet, orphans, addresses, whereabouts)
+    this.#icmp = new IcmpErrors(flows, routing, choice, packet, flowMisses, addresses, whereabouts)
     this.#decapsulation = new Decapsulation(routing, this.#icmp, packet, ownAddresses)
     this.#fragments = new Fragments(key, routing, choice, values, packet)
     this.#own = new OwnAddresses(routing, choice, packet, this.#icmp, this.#fragments, whereabouts, flows, handshakes)
@@ -221,7 +221,7 @@ export class RewritingCore {
     this.addresses.publish(snapshot.addresses)
     this.routing.load(snapshot, nowMs)
     if (this.routing.haveClientsMoved) this.#active.clientsMoved(nowMs)
-    this.orphans.asked.setRate(asksPerSecond(snapshot.members.filter(Boolean).length) * this.#asksShare)
+    this.flowMisses.asked.setRate(asksPerSecond(snapshot.members.filter(Boolean).length) * this.#asksShare)
     this.dead.update(nowMs)
     this.#values[COUNTER.snapshotVersion] = snapshot.version
   }
@@ -412,7 +412,7 @@ export class RewritingCore {
     if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.namesNode()) {
       return this.#atNodeAddress(bytes, fromMember, checksumKnown, nowMs)
     }
-    const treatment = this.routing.orphansOf(packet.destination)
+    const treatment = this.routing.flowMissPolicyOf(packet.destination)
     if (packet.protocol === PROTOCOL_PROBE && (treatment !== undefined || packet.stripped > 0)) {
       return this.#probe(sentByMember)
     }
@@ -463,7 +463,7 @@ export class RewritingCore {
       if (this.#decapsulation.isOwnSource()) verdict = packet.drop(DROP['nat-source'])
       else {
         packet.destination = routing.restores!
-        verdict = this.#transport(bytes, true, checksumKnown, ORPHANS_LOCAL, nowMs)
+        verdict = this.#transport(bytes, true, checksumKnown, FLOW_MISSES_LOCAL, nowMs)
         packet.isRestored = verdict === VERDICT_LOCAL
       }
     }

@@ -75,7 +75,7 @@ export class Decapsulation {
     if (routing.ownOf(packet.source) !== undefined) return 0
     // Path probes travel between two datapaths, so the client and VIP checks do not apply.
     if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
-    if (routing.orphansOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
+    if (routing.flowMissPolicyOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
     if (!packet.isOfClient || this.isFromHost(nowMs)) return DROP['ipip-inner-source']
     const carried =
       packet.fragmentOffset > 0 ||
@@ -89,7 +89,9 @@ export class Decapsulation {
   isFromHost(nowMs: number): boolean {
     const { source } = this.#packet
     return (
-      this.#own.has(source) || this.#routing.orphansOf(source) !== undefined || this.#routing.isNoClient(source, nowMs)
+      this.#own.has(source) ||
+      this.#routing.flowMissPolicyOf(source) !== undefined ||
+      this.#routing.isNoClient(source, nowMs)
     )
   }
 
@@ -128,6 +130,6 @@ export class Decapsulation {
    */
   isOwnSource(): boolean {
     const { protocol, source } = this.#packet
-    return protocol !== PROTOCOL_ICMP && (this.#own.has(source) || this.#routing.orphansOf(source) !== undefined)
+    return protocol !== PROTOCOL_ICMP && (this.#own.has(source) || this.#routing.flowMissPolicyOf(source) !== undefined)
   }
 }

@@ -196,7 +196,7 @@ export class FlowTracer {
     const ports = portsOfTuple(tuple)
     const hash = flows.hashOf(clientAddress, publishedAddress, ports, protocol)
     const entry = active.find(hash, clientAddress, publishedAddress, ports, protocol, nowMs)
-    const treatment = routing.orphansOf(publishedAddress)
+    const treatment = routing.flowMissPolicyOf(publishedAddress)
     const tableIndex = routing.tableOf(protocol, tuple.publishedPort, publishedAddress)
     const base = {
       atMs: nowMs,

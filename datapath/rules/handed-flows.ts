@@ -8,7 +8,7 @@
  *   this node's own sockets         authoritative
  *
  * An entry created by a SYN after the flow sync began is newer than all of these and is kept. If two peers both claim a
- * connection, the entry is removed, and the next packet triggers a flow lookup (node/handoff/orphan-search.ts).
+ * connection, the entry is removed, and the next packet triggers a flow lookup (node/handoff/flow-lookup.ts).
  */
 import * as flow from './flow-table.ts'
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -225,7 +225,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
   // The fields may come from the network, so validate all of them.
   if (state === undefined || state >= flow.UDP_YOUNG !== (protocol === PROTOCOL_UDP)) return false
   if (protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP) return false
-  if (!mayBeClientOf(client, published) || routing.orphansOf(published) === undefined) return false
+  if (!mayBeClientOf(client, published) || routing.flowMissPolicyOf(published) === undefined) return false
   const tableIndex = routing.tableOf(protocol, ports & 0xffff, published)
   if (tableIndex === NO_TABLE) return false
   const destination = flows.destination[i] === routing.self ? flow.LOCAL : flows.destination[i]!
@@ -285,7 +285,7 @@ function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: num
   if (state === flow.ESTABLISHED && (known <= flow.OPENED || known === flow.FIN || known === flow.ENDED)) {
     table.setState(entry, state, nowMs)
   } else if (known === flow.OPENED || known === flow.ESTABLISHED || known >= flow.UDP_YOUNG) {
-    // In other states, only a real packet may refresh the entry after a failover (see `isStale` in orphans.ts).
+    // In other states, only a real packet may refresh the entry after a failover (see `isStale` in flow-misses.ts).
     table.touch(entry, nowMs)
   }
 }
@@ -370,7 +370,7 @@ export function importFlows(table: flow.FlowTable, routing: Routing, flows: Flow
 /**
  * Queues new local flows of VIPs that a peer has just taken over. The new VIP owner is notified immediately, because it
  * may receive a flow's next packet at any moment. If the queue overflows, the new owner finds the remaining flows by
- * flow lookup (orphans.ts).
+ * flow lookup (flow-misses.ts).
  */
 export class NewFlowQueue {
   /** Number of flows dropped because the queue was full. */

@@ -10,7 +10,7 @@ import { IcmpQuote } from '../packet/icmp.ts'
 import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../packet/ip-view.ts'
 import { ipv6Number } from '../packet/ipv6-number.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
-import type { Orphans } from './orphans.ts'
+import type { FlowMisses } from './flow-misses.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import { GONE, UNKNOWN, type Whereabouts } from './whereabouts.ts'
 
@@ -24,7 +24,7 @@ export class IcmpErrors {
   readonly #routing: Routing
   readonly #choice: DestinationChoice
   readonly #packet: Packet
-  readonly #orphans: Orphans
+  readonly #flowMisses: FlowMisses
   readonly #addresses: Ipv6Addresses
   readonly #whereabouts: Whereabouts
   readonly #quote = new IcmpQuote()
@@ -34,7 +34,7 @@ export class IcmpErrors {
     routing: Routing,
     choice: DestinationChoice,
     packet: Packet,
-    orphans: Orphans,
+    flowMisses: FlowMisses,
     addresses: Ipv6Addresses,
     whereabouts: Whereabouts,
   ) {
@@ -43,7 +43,7 @@ export class IcmpErrors {
     this.#routing = routing
     this.#choice = choice
     this.#packet = packet
-    this.#orphans = orphans
+    this.#flowMisses = flowMisses
     this.#whereabouts = whereabouts
   }
 
@@ -58,7 +58,7 @@ export class IcmpErrors {
     if (destination === GONE) return packet.drop(DROP['destination-gone'], REASON['entry-gone'])
     if (destination !== UNKNOWN) return this.#choice.towards(destination, packet.why)
     if (!this.#routing.isAnycast(published)) return packet.local(REASON['no-flow'])
-    return this.#orphans.quoted(this.#flows.hashOf(client, published, ports, protocol), client, ports, nowMs)
+    return this.#flowMisses.quoted(this.#flows.hashOf(client, published, ports, protocol), client, ports, nowMs)
   }
 
   /**

@@ -66,7 +66,7 @@ export class OwnAddresses {
     const own = routing.ownAt(packet.destination)
     if (routing.isAlias(packet.source)) {
       // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
-      const isLeaving = !fromMember && own === undefined && routing.orphansOf(packet.destination) === undefined
+      const isLeaving = !fromMember && own === undefined && routing.flowMissPolicyOf(packet.destination) === undefined
       return isLeaving
         ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source))
         : packet.drop(DROP['inner-outside'])

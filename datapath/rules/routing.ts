@@ -18,12 +18,12 @@ export const MODE_NAT = 4
 export const EXISTING_FORWARD = 0
 export const EXISTING_HOLD = 1
 export const EXISTING_RESET = 2
-export const ORPHANS_LOCAL = 0
-export const ORPHANS_HOLD = 1
-export const ORPHANS_ASK = 2
-export const ORPHANS_WAIT = 3
+export const FLOW_MISSES_LOCAL = 0
+export const FLOW_MISSES_HOLD = 1
+export const FLOW_MISSES_ASK = 2
+export const FLOW_MISSES_WAIT = 3
 /** Flow miss policy: forward to the previous VIP owner. That node's index is added to this value. */
-export const ORPHANS_PREVIOUS = 4
+export const FLOW_MISSES_PREVIOUS = 4
 export const NO_TABLE = -1
 const PORTS = 65_536
 
@@ -40,7 +40,12 @@ const STALE_STATE_GRACE_MS = 3_000
 const MTU_MIN = 576
 
 const MODES = { self: MODE_SELF, mac: MODE_MAC, ipip: MODE_IPIP, nat: MODE_NAT } as const
-const ORPHANS = { local: ORPHANS_LOCAL, hold: ORPHANS_HOLD, ask: ORPHANS_ASK, wait: ORPHANS_WAIT } as const
+const FLOW_MISSES = {
+  local: FLOW_MISSES_LOCAL,
+  hold: FLOW_MISSES_HOLD,
+  ask: FLOW_MISSES_ASK,
+  wait: FLOW_MISSES_WAIT,
+} as const
 const EXISTING = { forward: EXISTING_FORWARD, hold: EXISTING_HOLD, reset: EXISTING_RESET } as const
 
 /** Packs a 6-byte MAC into a number, for use as a Map key without allocating a string. */
@@ -206,14 +211,14 @@ export class Routing {
     this.#clearAddresses = clear
     this.#wgIngress = snapshot.wireguard === undefined ? -1 : macKey(snapshot.wireguard.wgIngress.mac, 0)
     this.#published = new Map(
-      snapshot.addresses.map(({ address, orphans }) => [
+      snapshot.addresses.map(({ address, flowMisses }) => [
         address,
-        orphans.do === 'previous' ? ORPHANS_PREVIOUS + orphans.member : ORPHANS[orphans.do],
+        flowMisses.do === 'previous' ? FLOW_MISSES_PREVIOUS + flowMisses.member : FLOW_MISSES[flowMisses.do],
       ]),
     )
     const oursSince = new Map<number, number>()
-    for (const { address, role, orphans } of snapshot.addresses) {
-      const isOurs = role === 'announcer' || (orphans.do === 'hold' && orphans.elsewhere !== true)
+    for (const { address, role, flowMisses } of snapshot.addresses) {
+      const isOurs = role === 'announcer' || (flowMisses.do === 'hold' && flowMisses.elsewhere !== true)
       if (isOurs) oursSince.set(address, this.#oursSince.get(address) ?? nowMs)
     }
     this.#oursSince = oursSince
@@ -297,7 +302,7 @@ export class Routing {
   }
 
   /** Returns a VIP's flow miss policy, or undefined if the address is not a VIP. */
-  orphansOf(address: number): number | undefined {
+  flowMissPolicyOf(address: number): number | undefined {
     return this.#published.get(address)
   }
 

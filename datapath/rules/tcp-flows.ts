@@ -5,7 +5,7 @@
  *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts)
  *   SYN ────────────────────────────────────▶ local if below the local limit, otherwise the next ring slot
  *   known flow, backend node dead ──────────▶ RST (dead-flows.ts)
- *   flow miss ──────────────────────────────▶ orphans.ts
+ *   flow miss ──────────────────────────────▶ flow-misses.ts
  *
  * `judge` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
  */
@@ -17,12 +17,12 @@ import * as flow from './flow-table.ts'
 import type { NewFlowQueue } from './handed-flows.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent, LocalBypass } from './kernel-flow-table.ts'
-import type { Orphans } from './orphans.ts'
+import type { FlowMisses } from './flow-misses.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import * as ip from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
-import { EXISTING_FORWARD, NO_TABLE, ORPHANS_HOLD, ORPHANS_WAIT, type Routing } from './routing.ts'
+import { EXISTING_FORWARD, NO_TABLE, FLOW_MISSES_HOLD, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
@@ -49,7 +49,7 @@ const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.ESTABLISHED]!
 const CROWDED_MS = flow.FLOW_TIMEOUT_MS[flow.HALF_OPEN]!
 /** Minimum idle time of a connection before a new SYN on the same port is taken as port reuse. */
 const SILENT_MS = 5_000
-const ORPHANS: ReadonlySet<number> = new Set([
+const FLOW_MISSES: ReadonlySet<number> = new Set([
   REASON['orphan-held'],
   REASON['orphan-asked'],
   REASON['orphan-unasked'],
@@ -67,7 +67,7 @@ export interface TcpParts {
   packet: Packet
   bypass: LocalBypass | undefined
   dead: DeadFlows
-  orphans: Orphans
+  flowMisses: FlowMisses
   newFlows: NewFlowQueue
   kernel: KernelFlowTable | undefined
   handshakes: Handshakes
@@ -83,7 +83,7 @@ export class TcpFlows {
   readonly #packet: Packet
   readonly #bypass: LocalBypass | undefined
   readonly #dead: DeadFlows
-  readonly #orphans: Orphans
+  readonly #flowMisses: FlowMisses
   readonly #newFlows: NewFlowQueue
   readonly #kernel: KernelFlowTable | undefined
   readonly #handshakes: Handshakes
@@ -99,7 +99,7 @@ export class TcpFlows {
     this.#packet = parts.packet
     this.#bypass = parts.bypass
     this.#dead = parts.dead
-    this.#orphans = parts.orphans
+    this.#flowMisses = parts.flowMisses
     this.#newFlows = parts.newFlows
     this.#kernel = parts.kernel
     this.#handshakes = parts.handshakes
@@ -226,7 +226,7 @@ export class TcpFlows {
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
-    if (entry >= 0 && (sentByMember || !this.#orphans.isStale(entry))) return this.#known(entry)
+    if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) return this.#known(entry)
     if (sentByMember) {
       // All local connections have entries, including those older than this daemon. Hold the packet, because the local
       // kernel would reset a connection that is open on another node.
@@ -234,22 +234,22 @@ export class TcpFlows {
       if (mayWait && nowMs < this.#routing.guessesUntilMs) return packet.hold(REASON['orphan-guessed'])
       // The peer's entry may be left from an earlier connection on the same port, which closed through another entry
       // node.
-      if (mayWait && this.#routing.isAnycast(packet.destination)) return this.#orphans.judge(hash, treatment, nowMs)
+      if (mayWait && this.#routing.isAnycast(packet.destination)) return this.#flowMisses.judge(hash, treatment, nowMs)
       // Either the local entry was lost, for example in a daemon restart, or the entry node has no entry either and
       // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
       return packet.local(REASON['from-member'])
     }
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
-    if (treatment !== ORPHANS_HOLD) {
+    if (treatment !== FLOW_MISSES_HOLD) {
       if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
       if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
       // If a peer that has not responded yet may have the socket, do not guess by hash, even during a SYN flood.
-      if (treatment < ORPHANS_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
+      if (treatment < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
         return choice.towards(choice.stableSlot(table), REASON.crowded)
       }
     }
-    return this.#orphans.judge(hash, treatment, nowMs)
+    return this.#flowMisses.judge(hash, treatment, nowMs)
   }
 
   /**
@@ -418,7 +418,7 @@ export class TcpFlows {
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (opens) this.#opened(tableIndex, hash, destination, sentByMember, isCounted, nowMs)
-    else if (!sentByMember || isOrphan(packet.why)) this.#orphaned(hash, destination, treatment, nowMs)
+    else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(hash, destination, treatment, nowMs)
     else if (verdict === VERDICT_LOCAL) {
       this.#insert(hash, (packet.flags & ip.TCP_RST) !== 0 ? flow.RST : flow.HALF_OPEN, flow.LOCAL, nowMs)
     }
@@ -451,23 +451,23 @@ export class TcpFlows {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
     }
     this.#insert(hash, flow.YOUNG, destination, nowMs)
-    this.#orphans.begun(hash)
+    this.#flowMisses.begun(hash)
     this.#sentTo(destination, nowMs)
   }
 
   /** Updates the flow table and the lookup state after the verdict for a flow miss. */
-  #orphaned(hash: number, destination: number, treatment: number, nowMs: number): void {
+  #afterFlowMiss(hash: number, destination: number, treatment: number, nowMs: number): void {
     const { why, flags, destinationPort } = this.#packet
     if (why === REASON['table-full'] || why === REASON['after-table-full']) return
     if (why === REASON.crowded) {
       if ((flags & (ip.TCP_FIN | ip.TCP_RST)) === 0) this.#insert(hash, flow.HALF_OPEN, destination, nowMs)
       return
     }
-    this.#orphans.learn(hash, treatment, nowMs)
+    this.#flowMisses.learn(hash, treatment, nowMs)
     // The server's sockets are hidden behind NAT and cannot be listed. Create an entry to avoid repeating the flow
     // lookup.
     const isHere =
-      destination === flow.LOCAL && treatment < ORPHANS_WAIT && this.#active.local.isHidden(destinationPort)
+      destination === flow.LOCAL && treatment < FLOW_MISSES_WAIT && this.#active.local.isHidden(destinationPort)
     if (isHere && (flags & ip.TCP_RST) === 0) this.#insert(hash, flow.HALF_OPEN, flow.LOCAL, nowMs)
   }
 
@@ -507,7 +507,7 @@ export class TcpFlows {
       return
     }
     if (entry >= 0) flows.remove(entry)
-    if (news.kind !== 'packet') this.#orphans.begun(hash)
+    if (news.kind !== 'packet') this.#flowMisses.begun(hash)
     if (destination === flow.LOCAL && news.kind === 'opened') this.#newFlows.add(client, published, ports)
     const ends = (packet.flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
     const state = news.kind === 'syn' ? flow.YOUNG : ends ? flow.ENDED : flow.OPENED
@@ -591,8 +591,8 @@ function isFar(number: number, from: number): boolean {
 }
 
 /** True for verdict reasons that involve a past, current or upcoming flow lookup. */
-function isOrphan(why: number): boolean {
-  return ORPHANS.has(why)
+function isFlowMiss(why: number): boolean {
+  return FLOW_MISSES.has(why)
 }
 
 function isEnding({ flags }: Packet): boolean {

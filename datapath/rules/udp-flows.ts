@@ -19,7 +19,7 @@ import { type Packet, REASON, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { ID_WORDS } from './quic-ids.ts'
-import { EXISTING_FORWARD, NO_TABLE, ORPHANS_HOLD, type Routing } from './routing.ts'
+import { EXISTING_FORWARD, NO_TABLE, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
 import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 import type { TcpParts } from './tcp-flows.ts'
@@ -172,7 +172,7 @@ export class UdpFlows {
     if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.stableSlot(table), REASON.slot)
-    if (treatment === ORPHANS_HOLD) return choice.towards(choice.stableSlot(table), REASON.takeover)
+    if (treatment === FLOW_MISSES_HOLD) return choice.towards(choice.stableSlot(table), REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 

@@ -215,11 +215,11 @@ export class WorkerFlowTransfer {
   }
 
   #takePart(handed: HandedFlows, from: number, to: number, sum: Taken, nowMs: number): void {
-    const { flows, routing, orphans } = this.#core
+    const { flows, routing, flowMisses } = this.#core
     const taken = this.#core.handOver(() => takeHanded(flows, routing, handed, nowMs, from, to))
     for (let i = from; i < to; i++) {
       const [client, published, ports] = [handed.client[i]!, handed.published[i]!, handed.ports[i]!]
-      orphans.asked.answered(this.#hashOf(client, published, ports), client, published, ports)
+      flowMisses.asked.answered(this.#hashOf(client, published, ports), client, published, ports)
     }
     this.#values[COUNTER.flowsTaken]! += taken.taken
     this.#values[COUNTER.flowsRefused]! += taken.refused
@@ -297,7 +297,7 @@ export class WorkerFlowTransfer {
   }
 
   nextSequences(asked: FlowTuples, where: FlowsPlace): FlowSequences {
-    const { flows, orphans } = this.#core
+    const { flows, flowMisses } = this.#core
     const nowMs = this.#clock()
     return Uint32Array.from({ length: tupleCount(asked) }, (_, i) => {
       const [client, published, ports] = [clientOf(asked, i), publishedOf(asked, i), portsOf(asked, i)]
@@ -306,7 +306,7 @@ export class WorkerFlowTransfer {
       if (isHere !== (where === 'here')) return 0
       const next = entry >= 0 ? this.#core.nextSequenceOf(entry) : 0
       if (next !== 0 || isHere) return next
-      return orphans.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
+      return flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
     })
   }
 
@@ -337,7 +337,7 @@ export class WorkerFlowTransfer {
   }
 
   deny(flows: FlowTuples, nowMs: number): void {
-    this.#core.orphans.asked.deny(flows, this.#hashOf, nowMs)
+    this.#core.flowMisses.asked.deny(flows, this.#hashOf, nowMs)
   }
 
   watch(addresses: readonly number[]): void {
@@ -346,8 +346,8 @@ export class WorkerFlowTransfer {
 
   /** Reports flow misses that need a lookup, new flows on watched VIPs, and local flows that have ended. */
   drainEvents(tell: FlowsListener, nowMs: number): void {
-    const orphans = this.#core.orphans.asked.drain()
-    if (orphans !== undefined) tell('orphans', orphans, nowMs)
+    const flowMisses = this.#core.flowMisses.asked.drain()
+    if (flowMisses !== undefined) tell('orphans', flowMisses, nowMs)
     const back = this.#core.back.drain()
     if (back !== undefined) tell('orphans', back, nowMs)
     const begun = this.#core.newFlows.drain()

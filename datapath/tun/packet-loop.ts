@@ -26,7 +26,7 @@ import { COUNTER, DROP } from '../counters.ts'
 import * as libc from '../linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { EARLY_PACKETS_MAX, EarlyFragments } from '../rules/fragments.ts'
-import { HeldPackets, PER_FLOW } from '../rules/orphans.ts'
+import { HeldPackets, PER_FLOW } from '../rules/flow-misses.ts'
 import type { KernelChannel } from '../kernel/kernel-channel.ts'
 import {
   Transmitter,
@@ -197,7 +197,7 @@ export class PacketLoop {
       if (this.#released + PER_FLOW > RELEASE_SLOTS) this.#departFromRelease()
       const from = this.#released
       const taken = this.#held.release(
-        (hash, client, published, ports) => this.#core.orphans.mayGo(hash, client, published, ports, nowMs),
+        (hash, client, published, ports) => this.#core.flowMisses.mayGo(hash, client, published, ports, nowMs),
         (bytes, index) => {
           this.#releaseSlots[from + index]!.set(bytes, VNET_AT)
           copied[index] = bytes.length

@@ -117,7 +117,7 @@ const FLAGS: Readonly<Record<'syn' | 'handshake' | 'fin' | 'rst' | 'orphan', str
   handshake: 'A',
   fin: 'FA',
   rst: 'R',
-  orphan: 'A',
+  flowMiss: 'A',
 }
 
 /** The kinds in the order in which a turn sends them. */
@@ -152,7 +152,7 @@ export class Churn {
       handshake: tcp('handshake'),
       fin: tcp('fin'),
       rst: tcp('rst'),
-      orphan: tcp('orphan'),
+      flowMiss: tcp('orphan'),
       head,
       tail,
       // Host unreachable (RFC 792): no stack learns anything from it.

@@ -130,8 +130,8 @@ export class Harness {
         member('c', '10.2.0.1', { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] }),
       ].map((one, index) => (index === without ? undefined : one)),
       addresses: [
-        { ...publishedAddress(P1), role: 'announcer', orphans: { do: 'local' } },
-        { ...publishedAddress(P2), role: 'other', orphans: { do: 'hold' } },
+        { ...publishedAddress(P1), role: 'announcer', flowMisses: { do: 'local' } },
+        { ...publishedAddress(P2), role: 'other', flowMisses: { do: 'hold' } },
       ],
       services: [
         { protocol: 6, port: 80, table: 0 },

@@ -11,7 +11,7 @@ import {
   TOPIC_LATE,
   TOPIC_PULL,
 } from '../../node/handoff/flow-messages.ts'
-import { encodeFlows, TOPIC_WHO } from '../../node/handoff/orphan-search.ts'
+import { encodeFlows, TOPIC_WHO } from '../../node/handoff/flow-lookup.ts'
 import { TOPIC_POLICY } from '../../node/members/cluster-policy.ts'
 import { TOPIC_REACH } from '../../node/members/reached-at.ts'
 import * as survey from '../../node/survey/messages.ts'

@@ -57,7 +57,7 @@ const QUIET_ROUND_MS = 5 * LOAD_SAMPLE_MS
 /** Maximum age of the cluster state used for an API response, so that concurrent requests share one round. */
 const ANSWER_MS = 5
 /** The part of the flow handoff that decides how flow misses are handled. */
-type Orphanage = Pick<FlowHandoff, 'version' | 'orphansOf' | 'isWaiting'>
+type Orphanage = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting'>
 
 const NO_CLAIMS: ClaimState = {
   claims: [],
@@ -236,7 +236,7 @@ export class ControlPlane {
       this.#wanted === last.wanted &&
       this.#mesh?.snapshot === last.wireguard &&
       this.#handoff?.isWaiting !== true &&
-      (this.#handoff?.version ?? 0) === this.published.orphansVersion
+      (this.#handoff?.version ?? 0) === this.published.flowMissVersion
     )
   }
 
@@ -317,9 +317,9 @@ export class ControlPlane {
   #act(picture: ClusterPicture): void {
     const { nowMs } = picture
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
-    const orphansWait = this.#handoff?.isWaiting ?? false
+    const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.#record.attachments.filter(({ up }) => up)
-    if (this.#hosts.judge(picture, { orphansWait, isRestarting }, linksUp)) {
+    if (this.#hosts.judge(picture, { flowMissesWait, isRestarting }, linksUp)) {
       // The handling of flows to a dead node has changed. Run another round immediately to apply it.
       this.#wish()
       return
@@ -330,8 +330,8 @@ export class ControlPlane {
     }
     this.published.publish(picture, {
       hostsVersion: this.#hosts.version,
-      orphansVersion: this.#handoff?.version ?? 0,
-      orphansOf: (address) => this.#handoff?.orphansOf(address) ?? { do: 'local' as const },
+      flowMissVersion: this.#handoff?.version ?? 0,
+      flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
     })
     this.#meetings.arrange(picture.unmet, nowMs)
   }

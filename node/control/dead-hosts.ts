@@ -62,7 +62,7 @@ export class DeadHosts {
    */
   judge(
     picture: Pick<ClusterPicture, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
-    waiting: Pick<HostWatchInput, 'orphansWait' | 'isRestarting'>,
+    waiting: Pick<HostWatchInput, 'flowMissesWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
     const { known, engine: datapath, unsure, nowMs, config } = picture

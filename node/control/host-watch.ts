@@ -87,7 +87,7 @@ export interface HostWatchInput {
   /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
   /** Whether flow misses are pending that may belong to any dead peer. */
-  orphansWait: boolean
+  flowMissesWait: boolean
   isRestarting: (id: string) => boolean
   unsure: boolean
   nowMs: number
@@ -136,7 +136,7 @@ export class HostWatch {
     for (const [id, watched] of this.#byId) {
       this.#conclude(id, watched, look)
       free -= watched.asked
-      if (isDue(watched, () => look.orphansWait || look.flowsAt(id) > 0, look.nowMs)) due.push([id, watched])
+      if (isDue(watched, () => look.flowMissesWait || look.flowsAt(id) > 0, look.nowMs)) due.push([id, watched])
     }
     // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)

@@ -23,11 +23,11 @@ export interface SnapshotInputs {
   tables: readonly RoutingTable[]
   leaseUntilMs: number
   /** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
-  orphansOf: (address: string) => SnapshotAddress['orphans']
+  flowMissesOf: (address: string) => SnapshotAddress['flowMisses']
 }
 
 export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
-  const { version, picture, tables, leaseUntilMs, orphansOf } = inputs
+  const { version, picture, tables, leaseUntilMs, flowMissesOf } = inputs
   const placement: Placement = inputs.placement ?? picture
   const { known, addresses, config, claims, unsure, wireguard } = picture
   const { groupOf, ipv6GroupOf = groupOf } = placement.services
@@ -52,7 +52,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...(published.isAnycast && { isAnycast: true as const }),
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
       ...innerOf(published, picture, indices),
-      orphans: orphansOf(published.address),
+      flowMisses: flowMissesOf(published.address),
     })),
     services: config.services.map(({ protocol, port }, service) => ({
       protocol: protocol === 'tcp' ? 6 : 17,
@@ -209,7 +209,7 @@ export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
     address,
     ...(ipv6 !== undefined && { ipv6 }),
     role: 'other',
-    orphans: { do: 'hold', elsewhere: true },
+    flowMisses: { do: 'hold', elsewhere: true },
   }))
   return { ...snapshot, members, addresses: [...snapshot.addresses, ...addresses] }
 }

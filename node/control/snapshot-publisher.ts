@@ -20,8 +20,8 @@ import { buildSnapshot, sameRouting, withBefore, type SnapshotInputs } from './s
 export interface Concluded {
   /** Version of the dead host tracker's state. */
   hostsVersion: number
-  orphansVersion: number
-  orphansOf: SnapshotInputs['orphansOf']
+  flowMissVersion: number
+  flowMissesOf: SnapshotInputs['flowMissesOf']
 }
 
 export class SnapshotPublisher {
@@ -34,7 +34,7 @@ export class SnapshotPublisher {
   #last: { snapshot: Snapshot; unsure: boolean; madeOf: readonly unknown[] } | undefined
   readonly #before: Snapshot | undefined
   /** Version of the flow miss handling at the last `publish`. */
-  orphansVersion = 0
+  flowMissVersion = 0
   /** Balancing policy for new flows. */
   policy: Config['policy']
 
@@ -55,9 +55,12 @@ export class SnapshotPublisher {
   }
 
   /** Publishes a snapshot of the cluster state to the datapath. If the snapshot is unchanged, only renews the lease. */
-  publish(picture: ClusterPicture, { hostsVersion, orphansVersion, orphansOf }: Concluded): void {
+  publish(
+    picture: ClusterPicture,
+    { hostsVersion, flowMissVersion: flowMissesVersion, flowMissesOf }: Concluded,
+  ): void {
     const last = this.#last
-    this.orphansVersion = orphansVersion
+    this.flowMissVersion = flowMissesVersion
     const version = this.version + 1
     const { unsure, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = picture
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
@@ -65,13 +68,13 @@ export class SnapshotPublisher {
     const placement = restrictViews(picture, picture.config.services, restrictions)
     const tables = this.#tablesOf(picture, placement, version)
     const paths = datapath.paths?.version ?? 0
-    const versions = [paths, hostsVersion, orphansVersion]
+    const versions = [paths, hostsVersion, flowMissesVersion]
     const madeOf = [lasting, tables, restrictions, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#datapath.renewLease(leaseUntilMs)
       return
     }
-    const built = buildSnapshot({ version, picture, placement, tables, leaseUntilMs, orphansOf })
+    const built = buildSnapshot({ version, picture, placement, tables, leaseUntilMs, flowMissesOf })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
       this.#last = { snapshot: last.snapshot, unsure, madeOf }

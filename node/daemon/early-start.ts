@@ -99,7 +99,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     const { addresses, services, self } = left.snapshot
     const leaseUntilMs = boottimeMs() + exits.restartLeaseMs
     // Hold flow misses until the rest of the daemon is up and can do flow lookups.
-    const held = addresses.map((one) => ({ ...one, orphans: { do: 'hold' as const } }))
+    const held = addresses.map((one) => ({ ...one, flowMisses: { do: 'hold' as const } }))
     activeDatapath.publish({ ...left.snapshot, addresses: held, leaseUntilMs })
     // Import the connections that the kernel accepted while no daemon was running.
     const ports = services.flatMap(({ protocol, port }) => (protocol === PROTOCOL_TCP ? [port] : []))

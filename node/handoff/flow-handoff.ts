@@ -8,8 +8,8 @@
  *
  * A mid-stream packet that still has no flow entry is a flow miss. It is handled by:
  *
- *   rules/orphans.ts        holds the packet as orphan-treatment.ts specifies for its address, and reports the flow here
- *   orphan-search.ts        asks all peers which one has the connection, and answers such lookups
+ *   rules/flow-misses.ts        holds the packet as flow-miss-action.ts specifies for its address, and reports the flow here
+ *   flow-lookup.ts        asks all peers which one has the connection, and answers such lookups
  *   rules/handed-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
  *
  * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
@@ -45,9 +45,9 @@ import type { Dispute } from './flow-disputes.ts'
 import { FlowLists, pullFrom } from './flow-pull.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { TELLING_MS, NewFlowTeller } from './new-flow-teller.ts'
-import { type AskedFlows, OrphanSearch, TOPIC_WHO } from './orphan-search.ts'
+import { type AskedFlows, FlowLookup, TOPIC_WHO } from './flow-lookup.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
-import { orphanTreatment, PreviousVipOwners, type Neighbourly } from './orphan-treatment.ts'
+import { flowMissAction, PreviousVipOwners, type Neighbourly } from './flow-miss-action.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { SilentFlows } from './silent-flows.ts'
@@ -105,7 +105,7 @@ export interface FlowHandoffOptions {
 }
 
 export class FlowHandoff {
-  /** Incremented whenever the result of `orphansOf` may have changed. */
+  /** Incremented whenever the result of `flowMissesOf` may have changed. */
   version = 0
   readonly counters = { pulls: 0, pullsAnswered: 0, pullsGivenUp: 0, flowsPulled: 0, flowsRefused: 0, lateHeard: 0 }
   readonly #options: FlowHandoffOptions
@@ -117,7 +117,7 @@ export class FlowHandoff {
   readonly #ends: EndTeller
   readonly #heardEnds: FlowEndReceiver
   readonly #silent: SilentFlows
-  readonly #search: OrphanSearch
+  readonly #search: FlowLookup
   readonly #previous: PreviousVipOwners
   readonly #vanished: VanishedClients
   readonly #endings: (() => void)[]
@@ -172,7 +172,7 @@ export class FlowHandoff {
       now,
     })
     this.#silent = new SilentFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
-    this.#search = new OrphanSearch({
+    this.#search = new FlowLookup({
       asking,
       handoff: datapath.transfer,
       living: () => {
@@ -251,11 +251,11 @@ export class FlowHandoff {
   }
 
   /** Returns how the datapath handles flow misses for an address. */
-  orphansOf(address: string): SnapshotAddress['orphans'] {
+  flowMissesOf(address: string): SnapshotAddress['flowMisses'] {
     // The membership must be as fresh as `isAnyUndecided`. Otherwise a peer that has just returned counts as neither
     // dead nor live.
     this.#seeMembers()
-    return orphanTreatment(address, {
+    return flowMissAction(address, {
       nowMs: this.#options.now(),
       view: this.#options.view(),
       pulls: this.#pulls,
@@ -403,7 +403,7 @@ export class FlowHandoff {
   #noticeChanges(nowMs: number): void {
     this.#recordEnds(nowMs)
     const held = this.#pulls.addresses.map((address) => {
-      const { do: what, ...to } = this.orphansOf(address)
+      const { do: what, ...to } = this.flowMissesOf(address)
       return [address, what, ...Object.values(to)].join(' ')
     })
     // The handling of addresses without a flow sync depends on these values.

@@ -4,7 +4,7 @@
  * would reset them. The sync therefore waits briefly for the first page from every peer, and then decides:
  *
  *   one peer claims a connection ──▶ that peer gets it
- *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (orphan-search.ts)
+ *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (flow-lookup.ts)
  *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handed-flows.ts), once
  */
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'

@@ -2,7 +2,7 @@
  * Polls backend nodes about redirected connections that have been idle for a minute, and closes the flows that no
  * longer exist. A backend node normally reports such flows itself (end-teller.ts), but not during a daemon restart or
  * if it runs an older version. With anycast, the client's last packet may also have gone to another entry node. The
- * poll uses the flow lookup request of orphan-search.ts, which all versions support. Flows that still exist are polled
+ * poll uses the flow lookup request of flow-lookup.ts, which all versions support. Flows that still exist are polled
  * again later.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -11,10 +11,10 @@ import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowPage, pagesOf } from '../../datapath/rules/flow-query.ts'
 import { FLOW_IS_HERE, FLOW_OPENS_HERE, type MemberNumber, TUPLE_WORDS } from '../../datapath/rules/handed-flows.ts'
-import { asksPerSecond } from '../../datapath/rules/orphans.ts'
+import { asksPerSecond } from '../../datapath/rules/flow-misses.ts'
 import type { Asking } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
-import { decodeFlowsAnswer, encodeFlows, QUESTION_FLOWS_MAX, TOPIC_WHO } from './orphan-search.ts'
+import { decodeFlowsAnswer, encodeFlows, QUESTION_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
 
 const SILENT_MS = 60_000
 /** Interval between flow table scans. */

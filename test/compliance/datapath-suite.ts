@@ -21,7 +21,7 @@ export function complianceSnapshot(version: number, changes: Partial<Snapshot> =
       member('b', '10.1.0.2'),
       member('c', '10.2.0.1', { mode: 'ipip', ifindex: 0 }),
     ],
-    addresses: [{ address: parseIpv4(P1), role: 'other', orphans: { do: 'local' } }],
+    addresses: [{ address: parseIpv4(P1), role: 'other', flowMisses: { do: 'local' } }],
     services: [{ protocol: 6, port: 80, table: 0 }],
     tables: [tableOf()],
     leaseUntilMs: boottimeMs() + 60_000,

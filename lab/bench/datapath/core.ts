@@ -189,7 +189,7 @@ class CoreBench {
         member('b', '10.1.0.2'),
         member('c', '10.2.0.1', { mode: 'ipip' as const, ifindex: 0, mac: new Uint8Array(6), macs: [] }),
       ],
-      addresses: [{ address: parseIpv4(P1), role: 'announcer' as const, orphans: { do: 'local' as const } }],
+      addresses: [{ address: parseIpv4(P1), role: 'announcer' as const, flowMisses: { do: 'local' as const } }],
       services: [{ protocol: 6 as const, port: 80, table: 0 }],
       tables: [tableOf({ ring: Uint16Array.from(spec.ring) })],
       leaseUntilMs: Infinity,

@@ -56,7 +56,7 @@ function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
     version: 1,
     self: SELF,
     members: [member('a', DATAPATH_ADDRESS, { mode: 'self', macs: [] }), peer],
-    addresses: [{ address: parseIpv4(PUBLISHED_ADDRESS), role: 'other', orphans: { do: 'local' } }],
+    addresses: [{ address: parseIpv4(PUBLISHED_ADDRESS), role: 'other', flowMisses: { do: 'local' } }],
     services: [{ protocol: 6, port: SERVICE_PORT, table: 0 }],
     tables: [tableOf({ ring: mode === 'local' ? new Uint16Array(0) : Uint16Array.of(PEER) })],
     leaseUntilMs: boottimeMs() + LEASE_MS,

@@ -235,23 +235,23 @@ export class BothDeciders {
     const random = this.#random
     useFamily(family)
     try {
-      const orphans = random.one([{ do: 'local' }, { do: 'hold' }] as const)
+      const flowMisses = random.one([{ do: 'local' }, { do: 'hold' }] as const)
       const anycast = random.chance(0.2) ? { isAnycast: true as const } : {}
       const inner: SnapshotAddress[] = [
         {
           ...publishedAddress(INNER),
           role: 'other',
           isRouted: true,
-          orphans: { do: 'local' },
+          flowMisses: { do: 'local' },
           own: publishedAddress(OWN),
         },
-        { ...publishedAddress(ALIAS_OF_C), role: 'other', orphans: { do: 'local' }, home: C },
+        { ...publishedAddress(ALIAS_OF_C), role: 'other', flowMisses: { do: 'local' }, home: C },
       ]
       return [
-        { ...publishedAddress(P1), role: 'announcer', orphans, ...anycast },
+        { ...publishedAddress(P1), role: 'announcer', flowMisses, ...anycast },
         random.chance(0.7)
-          ? { ...publishedAddress(P2), role: 'other', orphans }
-          : { ...publishedAddress(P2), role: 'former', newVipOwner: random.one([B, C]), orphans },
+          ? { ...publishedAddress(P2), role: 'other', flowMisses }
+          : { ...publishedAddress(P2), role: 'former', newVipOwner: random.one([B, C]), flowMisses },
         ...inner,
       ]
     } finally {

@@ -101,12 +101,12 @@ beforeAll(() => {
     'h2',
     `ip address add ${ALIAS_OF_H1}/32 dev lo; ip address add ${ALIAS_IPV6_OF_H1}/128 dev lo nodad; sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0`,
   )
-  const orphans = { do: 'local' } as const
+  const flowMisses = { do: 'local' } as const
   const inner = [{ address: parseIpv4(ALIAS_OF_H1) }, numbered(ALIAS_IPV6_OF_H1)]
   const own = [{ address: parseIpv4(H1) }, numbered(H1_IPV6)]
-  const atHome = inner.map((address, i) => ({ ...address, role: 'announcer', own: own[i]!, orphans }) as const)
+  const atHome = inner.map((address, i) => ({ ...address, role: 'announcer', own: own[i]!, flowMisses }) as const)
   h1 = begin('h1', H1, H2, atHome)
-  const elsewhere = inner.map((address) => ({ ...address, role: 'other', home: B, orphans }) as const)
+  const elsewhere = inner.map((address) => ({ ...address, role: 'other', home: B, flowMisses }) as const)
   h2 = begin('h2', H2, H1, elsewhere)
   keepUp()
   timer = setInterval(keepUp, TICK_MS)

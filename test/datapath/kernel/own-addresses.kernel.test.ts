@@ -42,9 +42,9 @@ const CLIENT = '10.9.0.9'
 const BY_TUNNEL: Partial<SnapshotMember> = { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] }
 
 const ADDRESSES: SnapshotAddress[] = [
-  { ...publishedAddress(P1), role: 'announcer', orphans: { do: 'local' } },
-  { address: parseIpv4(INNER), own: { address: parseIpv4(OWN) }, role: 'announcer', orphans: { do: 'local' } },
-  { address: parseIpv4(ALIAS_OF_B), home: B, role: 'other', orphans: { do: 'local' } },
+  { ...publishedAddress(P1), role: 'announcer', flowMisses: { do: 'local' } },
+  { address: parseIpv4(INNER), own: { address: parseIpv4(OWN) }, role: 'announcer', flowMisses: { do: 'local' } },
+  { address: parseIpv4(ALIAS_OF_B), home: B, role: 'other', flowMisses: { do: 'local' } },
 ]
 
 /** Makes host a, of a cluster on a rented network. */
@@ -312,12 +312,12 @@ describe('node-IP mode with IPv6', () => {
   beforeAll(() => {
     useFamily(6)
     h = host({ ring: Uint16Array.of(B) })
-    const orphans = { do: 'local' } as const
+    const flowMisses = { do: 'local' } as const
     h.change({
       addresses: [
-        { ...publishedAddress(P1), role: 'announcer', orphans },
-        { ...numbered(inner), own: numbered(own), role: 'announcer', orphans },
-        { ...numbered(innerOfB), home: B, role: 'other', orphans },
+        { ...publishedAddress(P1), role: 'announcer', flowMisses },
+        { ...numbered(inner), own: numbered(own), role: 'announcer', flowMisses },
+        { ...numbered(innerOfB), home: B, role: 'other', flowMisses },
       ],
     })
   })

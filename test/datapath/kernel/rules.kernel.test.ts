@@ -78,7 +78,7 @@ it.each([
   const h = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { offloadsTunnels })
   const [nodeIp, alias] = ['10.1.0.1', '250.1.0.1']
   const own = { address: parseIpv4(alias), own: { address: parseIpv4(nodeIp) } }
-  h.change({ addresses: [{ ...own, role: 'other', isRouted: true, orphans: { do: 'local' } }] })
+  h.change({ addresses: [{ ...own, role: 'other', isRouted: true, flowMisses: { do: 'local' } }] })
   expect(h.send(tcpPacket({ destination: nodeIp, sourcePort: 1 }))).toBe('ipip c')
   const reply = tcpPacket({ source: alias, destination: '10.9.0.9', sourcePort: 80, destinationPort: 1, flags: 'A' })
   const sent = frameOf(ipipPacket({ source: '10.2.0.1' }, reply))

@@ -75,7 +75,7 @@ export class Host {
         {
           address: parseIpv4(P1),
           role: 'announcer',
-          orphans: { do: 'local' },
+          flowMisses: { do: 'local' },
           ...(this.#isNodeIp && { own: { address: this.address } }),
         },
       ],

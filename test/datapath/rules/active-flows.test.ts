@@ -44,7 +44,7 @@ describe('redirected flows', () => {
       h.change({ addresses: h.snapshot.addresses.map((one) => (isMoved(one.address) ? { ...one, ...to } : one)) })
       h.core.tick(h.nowMs)
     }
-    change({ orphans: { do: 'wait' }, ...changes })
+    change({ flowMisses: { do: 'wait' }, ...changes })
     return { h, change }
   }
 

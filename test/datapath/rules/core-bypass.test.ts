@@ -307,7 +307,7 @@ describe('random histories', () => {
       const addresses = [P1, P2].map((address) => ({
         address: parseIpv4(address),
         role: 'announcer' as const,
-        orphans: { do: 'hold' as const },
+        flowMisses: { do: 'hold' as const },
       }))
       h.change({ addresses: now.there ? addresses : addresses.slice(1) })
     } else if (now.do === 'import') {

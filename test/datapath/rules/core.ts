@@ -65,9 +65,9 @@ export function coreRules(Kind: typeof Harness): void {
     it('starts a flow lookup if a peer wrongly forwards an anycast connection here', () => {
       const h = new Kind()
       const { addresses } = h.snapshot
-      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, orphans: { do: 'wait' } })) })
+      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
       expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A' }), { fromMember: true })).toBe('hold')
-      expect(h.core.orphans.asked.drain()).toHaveLength(3)
+      expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
       // A connection that begins here stays.
       expect(h.send(tcpPacket({ sourcePort: 2 }), { fromMember: true })).toBe('local')
       expect(h.send(tcpPacket({ sourcePort: 2, flags: 'A' }), { fromMember: true })).toBe('local')
@@ -77,7 +77,7 @@ export function coreRules(Kind: typeof Harness): void {
       const anycast = (): Harness => {
         const h = new Kind()
         const { addresses } = h.snapshot
-        h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, orphans: { do: 'wait' } })) })
+        h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
         return h
       }
 
@@ -87,7 +87,7 @@ export function coreRules(Kind: typeof Harness): void {
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'R', sequence: 3_000_000_000 }))).toBe('mac b')
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
-        expect(h.core.orphans.asked.drain()).toBeUndefined()
+        expect(h.core.flowMisses.asked.drain()).toBeUndefined()
       })
 
       it('triggers a flow lookup after resetting a socket that predates the daemon', () => {
@@ -106,7 +106,7 @@ export function coreRules(Kind: typeof Harness): void {
         )
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'R', sequence: 3_000_000_000 }))).toBe('local')
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'AP', sequence: 7 }))).toBe('hold')
-        expect(h.core.orphans.asked.drain()).toHaveLength(3)
+        expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
       })
 
       it('triggers a flow lookup after a bare handshake, or if the answered SYN was not its own', () => {
@@ -124,7 +124,7 @@ export function coreRules(Kind: typeof Harness): void {
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 9 }))).toBe('hold')
         expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
         expect(h.send(tcpPacket({ sourcePort: 1, flags: 'A', sequence: 8 }))).toBe('mac b')
-        expect(h.core.orphans.asked.drain()).toBeUndefined()
+        expect(h.core.flowMisses.asked.drain()).toBeUndefined()
       })
 
       const used = (last: string): Harness => {
@@ -145,7 +145,7 @@ export function coreRules(Kind: typeof Harness): void {
           const h = used(last)
           const packet = { sourcePort: 1, flags: 'AP', sequence, acknowledgement }
           expect(h.send(tcpPacket(packet))).toBe('hold')
-          expect(h.core.orphans.asked.drain()).toHaveLength(3)
+          expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
           expect(h.core.flows.entries).toBe(0)
         }
       })
@@ -516,13 +516,13 @@ export function coreRules(Kind: typeof Harness): void {
     it('starts a flow lookup for an ICMP error that quotes an unknown anycast flow', () => {
       const h = new Kind()
       const { addresses } = h.snapshot
-      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, orphans: { do: 'wait' } })) })
+      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
       const quoted = tcpPacket({ source: P1, destination: '200.0.0.9', sourcePort: 80, destinationPort: 7 })
       const error = icmpError({ source: '10.9.0.254', destination: P1 }, 3, 4, quoted)
       expect(h.send(error)).toBe('hold')
-      const asked = h.core.orphans.asked.drain()!
+      const asked = h.core.flowMisses.asked.drain()!
       expect([asked[0], asked[2]! >>> 16]).toEqual([h.clientNumber('200.0.0.9'), 7])
-      h.core.orphans.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
+      h.core.flowMisses.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
       expect(h.send(error)).toBe('local')
     })
 

@@ -88,7 +88,7 @@ beforeAll(async () => {
     version: 1,
     self: 0,
     members: [member('a', HOST, { mode: 'self', macs: [] }), member('b', '10.77.9.2')],
-    addresses: [{ address: parseIpv4(P), role: 'other', orphans: { do: 'local' } }],
+    addresses: [{ address: parseIpv4(P), role: 'other', flowMisses: { do: 'local' } }],
     services: [{ protocol: 6, port: 80, table: 0 }],
     tables: [tableOf({ localLimit: Infinity, ring: new Uint16Array(0) })],
     leaseUntilMs: boottimeMs() + 3_600_000,

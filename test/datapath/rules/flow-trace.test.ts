@@ -63,7 +63,7 @@ type Step =
   | { do: 'lease'; fresh: boolean }
   | { do: 'role'; newVipOwner: number | undefined }
   | { do: 'import'; clientPort: number; destination: number }
-  | { do: 'orphans'; orphans: SnapshotAddress['orphans'] }
+  | { do: 'orphans'; flowMisses: SnapshotAddress['flowMisses'] }
   | { do: 'deny'; clientPort: number }
   | { do: 'guess'; ms: number }
 
@@ -109,7 +109,7 @@ const other: fc.Arbitrary<Step> = fc.oneof(
   }),
   fc.record({
     do: fc.constant('orphans' as const),
-    orphans: fc.constantFrom<SnapshotAddress['orphans'][]>(
+    flowMisses: fc.constantFrom<SnapshotAddress['flowMisses'][]>(
       { do: 'local' },
       { do: 'hold' },
       { do: 'ask' },
@@ -170,13 +170,13 @@ function run(h: Harness, step: Step): void {
       break
     case 'orphans': {
       const [p1, p2] = h.snapshot.addresses
-      h.change({ addresses: [{ ...p1!, orphans: step.orphans }, p2!] })
+      h.change({ addresses: [{ ...p1!, flowMisses: step.flowMisses }, p2!] })
       break
     }
     case 'deny': {
-      const { flows, orphans } = h.core
+      const { flows, flowMisses } = h.core
       const nobodys = Uint32Array.of(parseIpv4(CLIENT), parseIpv4(P1), ((step.clientPort << 16) | 80) >>> 0)
-      orphans.asked.deny(nobodys, (client, published, ports) => flows.hashOf(client, published, ports, 6), h.nowMs)
+      flowMisses.asked.deny(nobodys, (client, published, ports) => flows.hashOf(client, published, ports, 6), h.nowMs)
       break
     }
     case 'guess':
@@ -190,7 +190,7 @@ function run(h: Harness, step: Step): void {
       const { newVipOwner } = step
       const role =
         newVipOwner === undefined ? ({ role: 'announcer' } as const) : { role: 'former' as const, newVipOwner }
-      h.change({ addresses: [{ address: first!.address, orphans: first!.orphans, ...role }, ...others] })
+      h.change({ addresses: [{ address: first!.address, flowMisses: first!.flowMisses, ...role }, ...others] })
       break
     }
     case 'import': {

@@ -18,7 +18,7 @@ export function formerVipOwnerRules(Kind: typeof Harness): void {
         ...publishedAddress(P1),
         role: 'former',
         ...(newVipOwner === undefined ? {} : { newVipOwner }),
-        orphans: { do: 'local' },
+        flowMisses: { do: 'local' },
       },
       h.snapshot.addresses[1]!,
     ]

@@ -6,15 +6,15 @@ import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
 import {
-  AskedOrphans,
+  FlowLookups,
   ABSENT_MS,
   ASKING_MS,
-  ORPHAN_ABSENT,
-  ORPHAN_UNANSWERED,
-  ORPHAN_UNASKED,
-  ORPHAN_WAITS,
+  LOOKUP_NOT_FOUND,
+  LOOKUP_TIMED_OUT,
+  LOOKUP_RATE_LIMITED,
+  LOOKUP_PENDING,
   HeldPackets,
-} from '../../../datapath/rules/orphans.ts'
+} from '../../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
 import { handedFlows, takeHanded, type HandedFlows } from '../../../datapath/rules/handed-flows.ts'
 
@@ -196,19 +196,19 @@ describe.each([
   ['half-open', [syn]],
 ])('an entry of a flow that was %s before this node took over the VIP', (_standing, packets) => {
   const rows: [string, Partial<SnapshotAddress>, string][] = [
-    ['during flow sync', { role: 'other', orphans: { do: 'hold' } }, 'hold'],
+    ['during flow sync', { role: 'other', flowMisses: { do: 'hold' } }, 'hold'],
     [
       "while the previous owner's host is still up",
-      { role: 'announcer', orphans: { do: 'previous', member: B } },
+      { role: 'announcer', flowMisses: { do: 'previous', member: B } },
       'mac b',
     ],
-    ['from then on', { role: 'announcer', orphans: { do: 'ask' } }, 'hold'],
+    ['from then on', { role: 'announcer', flowMisses: { do: 'ask' } }, 'hold'],
   ]
   it.each(rows)('is ignored %s, until the flow is handed off', (_name, now, then) => {
     const h = new Harness({ localLimit: 9 })
     for (const packet of packets) h.send(packet)
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, role: 'other', orphans: { do: 'hold', elsewhere: true } }, p2!] })
+    h.change({ addresses: [{ ...p1!, role: 'other', flowMisses: { do: 'hold', elsewhere: true } }, p2!] })
     h.nowMs += 1_000
     h.change({ addresses: [{ ...p1!, ...now }, p2!] })
     // The own kernel's list still has what is left of a handshake.
@@ -221,21 +221,21 @@ describe.each([
   it('is ignored if it comes from a half-open socket whose SYN the datapath did not see', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'ask' } }, p2!] })
     hand(h, { destination: SELF, state: 'half-open' })
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))).toBe('hold')
     const nobodys = Uint32Array.of(parseIpv4(CLIENT), parseIpv4(P1), PORTS)
-    h.core.orphans.asked.deny(nobodys, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
+    h.core.flowMisses.asked.deny(nobodys, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 10 }))).toBe('local')
   })
 
   it('is not routed by hash during a flood while a peer has yet to respond', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'wait' } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'wait' } }, p2!] })
     h.core.flows.crowdedMs = h.nowMs
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))).toBe('hold')
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'previous', member: B } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'previous', member: B } }, p2!] })
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))).toBe('mac b')
   })
 
@@ -247,7 +247,7 @@ describe.each([
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
     const members = h.snapshot.members.map((one, i) => (i === B ? { ...one!, ...changes } : one))
-    h.change({ members, addresses: [{ ...p1!, orphans: { do: 'previous', member: B } }, p2!] })
+    h.change({ members, addresses: [{ ...p1!, flowMisses: { do: 'previous', member: B } }, p2!] })
     const send = () => h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))
     expect(send()).toBe(then)
     // The flow stays there however long it takes: the host lives.
@@ -258,9 +258,9 @@ describe.each([
   it('triggers a flow lookup while it is forwarded to the previous owner', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'previous', member: B } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'previous', member: B } }, p2!] })
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))).toBe('mac b')
-    expect([...h.core.orphans.asked.drain()!]).toEqual([parseIpv4(CLIENT), parseIpv4(P1), PORTS])
+    expect([...h.core.flowMisses.asked.drain()!]).toEqual([parseIpv4(CLIENT), parseIpv4(P1), PORTS])
     hand(h)
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 10 }))).toBe('ipip c')
   })
@@ -268,18 +268,18 @@ describe.each([
   it('is held indefinitely while this node cannot run lookups', () => {
     const h = new Harness({ localLimit: 9 })
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'ask' } }, p2!] })
     const send = () => h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))
     expect(send()).toBe('hold')
-    h.core.orphans.asked.drain()
+    h.core.flowMisses.asked.drain()
     h.core.leaseFresh = false
     h.nowMs += ASKING_MS + 1
     expect(send()).toBe('hold')
     h.core.leaseFresh = true
-    h.core.orphans.asked.drain()
+    h.core.flowMisses.asked.drain()
     h.nowMs += ASKING_MS
-    expect([send(), h.core.orphans.asked.wanted], 'asked about once more').toEqual(['hold', 1])
-    h.core.orphans.asked.drain()
+    expect([send(), h.core.flowMisses.asked.wanted], 'asked about once more').toEqual(['hold', 1])
+    h.core.flowMisses.asked.drain()
     h.nowMs += ASKING_MS
     expect(send()).toBe('local')
   })
@@ -289,59 +289,59 @@ describe.each([
     for (const packet of [syn, ack, fin]) h.send(packet)
     h.nowMs += 1_000
     const [p1, p2] = h.snapshot.addresses
-    h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
+    h.change({ addresses: [{ ...p1!, flowMisses: { do: 'ask' } }, p2!] })
     expect(h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))).toBe('local')
   })
 })
 
 describe('a flow lookup', () => {
-  const treat = (asked: AskedOrphans, nowMs: number, port = 1, isPatient = false): number =>
+  const treat = (asked: FlowLookups, nowMs: number, port = 1, isPatient = false): number =>
     asked.treat(port, 1, 2, port, nowMs, isPatient)
   it('is sent once, and a negative result is cached for ten seconds', () => {
-    const asked = new AskedOrphans()
-    expect([treat(asked, 0), treat(asked, 1)]).toEqual([ORPHAN_WAITS, ORPHAN_WAITS])
+    const asked = new FlowLookups()
+    expect([treat(asked, 0), treat(asked, 1)]).toEqual([LOOKUP_PENDING, LOOKUP_PENDING])
     const flows = asked.drain()!
     expect([[...flows], asked.drain()]).toEqual([[1, 2, 1], undefined])
     asked.deny(flows, () => 1, 5)
-    expect([treat(asked, 6), treat(asked, 4 + ABSENT_MS)]).toEqual([ORPHAN_ABSENT, ORPHAN_ABSENT])
-    expect([treat(asked, 5 + ABSENT_MS), asked.wanted]).toEqual([ORPHAN_WAITS, 1])
+    expect([treat(asked, 6), treat(asked, 4 + ABSENT_MS)]).toEqual([LOOKUP_NOT_FOUND, LOOKUP_NOT_FOUND])
+    expect([treat(asked, 5 + ABSENT_MS), asked.wanted]).toEqual([LOOKUP_PENDING, 1])
   })
 
   it('times out after three seconds, and restarts if the flow is found and lost again', () => {
-    const asked = new AskedOrphans()
+    const asked = new FlowLookups()
     treat(asked, 0)
-    expect([treat(asked, ASKING_MS - 1), treat(asked, ASKING_MS)]).toEqual([ORPHAN_WAITS, ORPHAN_UNANSWERED])
+    expect([treat(asked, ASKING_MS - 1), treat(asked, ASKING_MS)]).toEqual([LOOKUP_PENDING, LOOKUP_TIMED_OUT])
     treat(asked, 0, 2)
     asked.answered(2, 1, 2, 2)
-    expect(treat(asked, 60_000, 2)).toBe(ORPHAN_WAITS)
+    expect(treat(asked, 60_000, 2)).toBe(LOOKUP_PENDING)
   })
 
   it('does not time out while an unreachable peer may have the flow, and finishes afterward', () => {
-    const asked = new AskedOrphans()
+    const asked = new FlowLookups()
     const waits = [0, ASKING_MS - 1, ASKING_MS, 20_000].map((nowMs) => {
       const treatment = treat(asked, nowMs, 1, true)
       return [treatment, asked.drain() !== undefined]
     })
-    expect(waits).toEqual([true, false, true, true].map((isAsked) => [ORPHAN_WAITS, isAsked]))
+    expect(waits).toEqual([true, false, true, true].map((isAsked) => [LOOKUP_PENDING, isAsked]))
     const laterMs = 20_000 + ASKING_MS
     // A packet that was kept is decided again when it is time to ask once more.
     expect([laterMs - 1, laterMs].map((nowMs) => asked.mayDecide(1, 1, 2, 1, nowMs, true))).toEqual([false, true])
     // The last question could not settle it: there is one more.
-    expect([treat(asked, laterMs), asked.drain() !== undefined]).toEqual([ORPHAN_WAITS, true])
+    expect([treat(asked, laterMs), asked.drain() !== undefined]).toEqual([LOOKUP_PENDING, true])
     expect(asked.mayDecide(1, 1, 2, 1, laterMs + ASKING_MS, false)).toBe(true)
-    expect(treat(asked, laterMs + ASKING_MS)).toBe(ORPHAN_UNANSWERED)
+    expect(treat(asked, laterMs + ASKING_MS)).toBe(LOOKUP_TIMED_OUT)
   })
 
   it('is limited to a thousand per second', () => {
-    const asked = new AskedOrphans(1_000)
+    const asked = new FlowLookups(1_000)
     let waits = 0
     for (let i = 0; i < 20_000; i++) {
-      if (treat(asked, i / 10, 1_000 + i) === ORPHAN_WAITS) waits++
+      if (treat(asked, i / 10, 1_000 + i) === LOOKUP_PENDING) waits++
       asked.drain()
     }
     expect(waits).toBeGreaterThan(2_000)
     expect(waits).toBeLessThanOrEqual(2_250)
-    expect(treat(asked, 2_000, 5)).toBe(ORPHAN_UNASKED)
+    expect(treat(asked, 2_000, 5)).toBe(LOOKUP_RATE_LIMITED)
   })
 })
 
@@ -375,12 +375,12 @@ test('the last two packets of a flow are buffered, the oldest flows are evicted,
 it('a flow of a server with hidden sockets is looked up only once', () => {
   const h = new Harness({ ring: Uint16Array.of(B) })
   const [p1, p2] = h.snapshot.addresses
-  h.change({ addresses: [{ ...p1!, orphans: { do: 'ask' } }, p2!] })
+  h.change({ addresses: [{ ...p1!, flowMisses: { do: 'ask' } }, p2!] })
   const data = tcpPacket({ sourcePort: 7, flags: 'PA', sequence: 5, payload: pattern(9) })
   const decideAfterNobody = (): string => {
     expect(h.send(data)).toBe('hold')
-    const asked = h.core.orphans.asked.drain()!
-    h.core.orphans.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
+    const asked = h.core.flowMisses.asked.drain()!
+    h.core.flowMisses.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
     const verdict = h.send(data)
     h.nowMs += 11_000
     return verdict

@@ -62,7 +62,7 @@ export function handshakeRules(Kind: typeof Harness): void {
     const h = new Kind({ ring: Uint16Array.of(B), ...table })
     const alias = { ...publishedAddress(ALIAS), own: publishedAddress(NODE_IP) }
     h.change({
-      addresses: [...h.snapshot.addresses, { ...alias, role: 'other', isRouted: true, orphans: { do: 'local' } }],
+      addresses: [...h.snapshot.addresses, { ...alias, role: 'other', isRouted: true, flowMisses: { do: 'local' } }],
     })
     return h
   }

@@ -197,7 +197,7 @@ export function limitRules(Kind: typeof Harness): void {
     it('during a VIP failover: flow misses are still held, because they may belong to the previous owner', () => {
       const h = new Kind({ localLimit: 0 }, 64)
       const address = h.snapshot.addresses[0]!
-      h.change({ addresses: [{ ...address, orphans: { do: 'hold' } }] })
+      h.change({ addresses: [{ ...address, flowMisses: { do: 'hold' } }] })
       for (let n = 0; n < 200; n++) h.send(tcpPacket({ source: forged(n), sourcePort: 7 }))
       expect(h.count('halfOpenEvicted')).toBe(0)
       h.core.tick(h.nowMs)

@@ -93,7 +93,7 @@ class Cluster {
       stateless: dice.chance(0.4),
       fallback: slots(dice.below(7)),
     })
-    const orphans = () => dice.one([{ do: 'local' }, { do: 'hold' }, { do: 'ask' }] as const)
+    const flowMisses = () => dice.one([{ do: 'local' }, { do: 'hold' }, { do: 'ask' }] as const)
     return {
       version: ++this.#version,
       self,
@@ -101,7 +101,7 @@ class Cluster {
       addresses: [P1, P2].map((address) => ({
         address: parseIpv4(address),
         role: dice.one(['announcer', 'other']),
-        orphans: orphans(),
+        flowMisses: flowMisses(),
       })),
       services: [
         { protocol: 6, port: 80, table: 0 },
@@ -244,7 +244,7 @@ describe('loop safety', () => {
         version: 1,
         self: 0,
         members,
-        addresses: [{ address: parseIpv4(P1), role: 'announcer', orphans: { do: 'local' } }],
+        addresses: [{ address: parseIpv4(P1), role: 'announcer', flowMisses: { do: 'local' } }],
         services: [{ protocol: 6, port: 80, table: 0 }],
         tables: [{ localLimit: 0, ring: Uint16Array.of(1), stateless: false, fallback: Uint16Array.of(1) }],
         leaseUntilMs: Infinity,

@@ -25,12 +25,12 @@ export function ownAddressRules(Kind: typeof Harness): void {
 
   function cluster(table: Partial<SnapshotTable> = {}): Harness {
     const h = new Kind(table)
-    const orphans = { do: 'local' } as const
+    const flowMisses = { do: 'local' } as const
     h.change({
       addresses: [
         ...h.snapshot.addresses,
-        { ...publishedAddress(INNER), role: 'other', isRouted: true, orphans, own: publishedAddress(OWN) },
-        { ...publishedAddress(THEIRS), role: 'other', orphans, home: C },
+        { ...publishedAddress(INNER), role: 'other', isRouted: true, flowMisses, own: publishedAddress(OWN) },
+        { ...publishedAddress(THEIRS), role: 'other', flowMisses, home: C },
       ],
     })
     return h

@@ -83,9 +83,9 @@ class Wire {
     this.loop.tick(this.h.nowMs)
   }
 
-  treatOrphans(what: SnapshotAddress['orphans']['do']): void {
-    const orphans: SnapshotAddress['orphans'] = what === 'previous' ? { do: what, member: B } : { do: what }
-    this.h.change({ addresses: this.h.snapshot.addresses.map((address) => ({ ...address, orphans })) })
+  treatFlowMisses(what: SnapshotAddress['flowMisses']['do']): void {
+    const flowMisses: SnapshotAddress['flowMisses'] = what === 'previous' ? { do: what, member: B } : { do: what }
+    this.h.change({ addresses: this.h.snapshot.addresses.map((address) => ({ ...address, flowMisses })) })
   }
 
   drain(end: number): void {
@@ -183,7 +183,7 @@ const frame: fc.Arbitrary<Frame> = fc.record({
 })
 type Step =
   | Frame
-  | { orphans: SnapshotAddress['orphans']['do'] }
+  | { flowMisses: SnapshotAddress['flowMisses']['do'] }
   | { wait: number }
   | { drain: number }
   | { close: number }
@@ -195,7 +195,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 2, arbitrary: fc.record({ drain: fc.nat(2) }) },
   { weight: 1, arbitrary: fc.record({ wait: fc.constantFrom(5, 2_500, 20_000) }) },
   { weight: 1, arbitrary: fc.record({ gone: fc.boolean() }) },
-  { weight: 2, arbitrary: fc.record({ orphans: fc.constantFrom('local', 'hold', 'ask', 'previous') }) },
+  { weight: 2, arbitrary: fc.record({ flowMisses: fc.constantFrom('local', 'hold', 'ask', 'previous') }) },
   { weight: 1, arbitrary: fc.record({ close: fc.constantFrom(1, 2) }) },
 )
 
@@ -209,7 +209,7 @@ test('frames in = verdicts + drops + queued, for any input and any output failur
         else if ('drain' in each) wire.drain(wire.sinks[each.drain]!)
         else if ('wait' in each) wire.h.nowMs += each.wait
         else if ('close' in each && closes && isOpen(wire.sinks[each.close]!)) closeEnd(wire.sinks[each.close]!)
-        else if ('orphans' in each) wire.treatOrphans(each.orphans)
+        else if ('orphans' in each) wire.treatFlowMisses(each.flowMisses)
         else if ('gone' in each) wire.h.changeMember(B, { ifindex: each.gone ? 9 : 2 })
         if (!('packet' in each)) {
           wire.run()

@@ -144,11 +144,11 @@ export class PacketFuzzer {
             mtu: this.#one([576, 1_400, 1_500]),
             ...(this.#chance(0.3) && { encrypted: true }),
           })
-    const orphans = this.#one([{ do: 'local' }, { do: 'hold' }, { do: 'ask' }] as const)
+    const flowMisses = this.#one([{ do: 'local' }, { do: 'hold' }, { do: 'ask' }] as const)
     const own = { address: parseIpv4(SELF_ADDRESS) }
     const inner: Snapshot['addresses'] = [
-      { address: parseIpv4(INNER[0]), role: 'other', isRouted: true, orphans, own },
-      { address: parseIpv4(INNER[1]), role: 'other', orphans, home: 2 },
+      { address: parseIpv4(INNER[0]), role: 'other', isRouted: true, flowMisses, own },
+      { address: parseIpv4(INNER[1]), role: 'other', flowMisses, home: 2 },
     ]
     return {
       version,
@@ -159,7 +159,7 @@ export class PacketFuzzer {
         ...(byNat ? [P1] : [P1, P2]).map((address) => ({
           address: parseIpv4(address),
           role: 'announcer' as const,
-          orphans,
+          flowMisses,
         })),
         ...(!byNat && this.#chance(0.7) ? inner : []),
       ],

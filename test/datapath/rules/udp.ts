@@ -150,7 +150,7 @@ export function udpRules(Kind: typeof Harness): void {
         ports.map((port) => other.send(query(port, { destination: P2 }))),
         'on any host',
       ).toEqual(first)
-      h.change({ addresses: h.snapshot.addresses.map((a) => ({ ...a, orphans: { do: 'local' as const } })) })
+      h.change({ addresses: h.snapshot.addresses.map((a) => ({ ...a, flowMisses: { do: 'local' as const } })) })
       expect(ports.map((port) => h.send(query(port, { destination: P2 })))).toEqual(first)
       expect(h.send(query(99, { destination: P2 }))).toBe('mac b')
     })

@@ -42,10 +42,10 @@ class Host {
           ...publishedAddress(INNER),
           role: 'other',
           isRouted: true,
-          orphans: { do: 'local' },
+          flowMisses: { do: 'local' },
           own: publishedAddress(OWN),
         },
-        { ...publishedAddress(THEIRS), role: 'other', orphans: { do: 'local' }, home: C },
+        { ...publishedAddress(THEIRS), role: 'other', flowMisses: { do: 'local' }, home: C },
       ],
     })
     this.#loop = new PacketLoop({
@@ -238,7 +238,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     const there = new Harness({}, 1_024, { own: '10.2.0.1' })
     there.change({
       self: C,
-      addresses: [{ ...publishedAddress(INNER), role: 'other', orphans: { do: 'local' }, home: 0 }],
+      addresses: [{ ...publishedAddress(INNER), role: 'other', flowMisses: { do: 'local' }, home: 0 }],
     })
     expect(there.send(ipipPacket({ source: OWN, destination: '10.2.0.1' }, told!))).toBe('local')
   })

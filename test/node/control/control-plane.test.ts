@@ -213,7 +213,7 @@ describe('rounds', () => {
     control.setHandoff({
       version: 1,
       isWaiting: false,
-      orphansOf() {
+      flowMissesOf() {
         if (told++ === 0) control.setPolicy({ ...control.published.policy, name: 'local' })
         expect(() => control.turn()).toThrow('must not nest')
         return { do: 'local' }

@@ -23,7 +23,7 @@ class Scene {
   readonly names: string[]
   nowMs = 100_000
   unsure = false
-  orphansWait = false
+  flowMissesWait = false
   restarting = new Set<string>()
   /** Findings about hosts that are asked; undefined: the answer is still out. */
   findings = new Map<string, HostFinding | undefined>()
@@ -78,7 +78,7 @@ class Scene {
     return this.watch.update({
       members,
       flowsAt: (id) => this.flows.get(id) ?? 0,
-      orphansWait: this.orphansWait,
+      flowMissesWait: this.flowMissesWait,
       isRestarting: (id) => this.restarting.has(id),
       unsure: this.unsure,
       nowMs: this.nowMs,
@@ -108,7 +108,7 @@ describe('flow misses that may belong to a dead node', () => {
     scene.cut('h3')
     scene.run(10_000)
     expect([scene.asked.length, scene.watch.isAnyUndecided(scene.nowMs)]).toEqual([0, true])
-    scene.orphansWait = true
+    scene.flowMissesWait = true
     scene.run(3_000)
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
     expect(new Set(scene.asked.map(({ id }) => id))).toEqual(new Set(['id-h3']))

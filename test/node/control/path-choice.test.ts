@@ -120,7 +120,7 @@ class Cluster {
       picture: this.look(changes),
       tables: [{ localLimit: 0, ring: [1], stateless: false, fallback: [] }],
       leaseUntilMs: 0,
-      orphansOf: () => ({ do: 'local' }),
+      flowMissesOf: () => ({ do: 'local' }),
     }).members[1]!
   }
 

@@ -50,7 +50,7 @@ class Cluster {
       picture,
       tables: picture.policyViews.map((policyView) => policies.ring(policyView, settings, 1)),
       leaseUntilMs: 99,
-      orphansOf: () => ({ do: 'local' }),
+      flowMissesOf: () => ({ do: 'local' }),
     })
   }
 

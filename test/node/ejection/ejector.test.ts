@@ -73,7 +73,11 @@ class Cluster {
       const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
       this.picture = { ...pictureOf(chosen, this.#memory), unsure }
     } while (this.ejector.judge(this.picture))
-    this.#publisher.publish(this.picture, { hostsVersion: 0, orphansVersion: 0, orphansOf: () => ({ do: 'local' }) })
+    this.#publisher.publish(this.picture, {
+      hostsVersion: 0,
+      flowMissVersion: 0,
+      flowMissesOf: () => ({ do: 'local' }),
+    })
   }
 
   table(port: number): Snapshot['tables'][number] {

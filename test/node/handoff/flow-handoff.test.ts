@@ -133,7 +133,7 @@ class Side {
           address: numberOf(P),
           ...(familyInUse() === 6 && { ipv6: ipv6Of(P) }),
           role: 'announcer',
-          orphans: { do: 'hold' },
+          flowMisses: { do: 'hold' },
         },
       ],
       services: [{ protocol: 6, port: 80, table: 0 }],
@@ -293,12 +293,12 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
   })
 
   it('flow misses on a VIP that a peer owns are looked up and never reset', async () => {
-    expect(a.handoff.orphansOf('10.1.0.109')).toEqual({ do: 'wait' })
+    expect(a.handoff.flowMissesOf('10.1.0.109')).toEqual({ do: 'wait' })
   })
 
   it('flow misses on an anycast address are looked up without a time limit', async () => {
     a.isAnycast = true
-    expect(a.handoff.orphansOf('10.1.0.109')).toEqual({ do: 'wait' })
+    expect(a.handoff.flowMissesOf('10.1.0.109')).toEqual({ do: 'wait' })
   })
 
   it('a peer is not notified of flows that it did not request', async () => {

@@ -15,7 +15,7 @@ import { tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { FlowHandoff } from '../../../node/handoff/flow-handoff.ts'
 import { encodePage, LAST_PAGE, TOPIC_PULL } from '../../../node/handoff/flow-messages.ts'
-import { encodeFlows, TOPIC_WHO } from '../../../node/handoff/orphan-search.ts'
+import { encodeFlows, TOPIC_WHO } from '../../../node/handoff/flow-lookup.ts'
 import { createLogger } from '../../../node/log.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { socketsOn } from '../../datapath/linux/socket-lists.ts'
@@ -85,7 +85,7 @@ class Host {
         const one = member(`h${i}`, address)
         return i === this.#self ? { ...one, mode: 'self' as const } : { ...one, generation: 1 }
       }),
-      addresses: [{ address: ipNumber(P), role: 'announcer', orphans: { do: 'ask' } }],
+      addresses: [{ address: ipNumber(P), role: 'announcer', flowMisses: { do: 'ask' } }],
       services: [{ protocol: 6, port: 80, table: 0 }],
       tables: [tableOf({ localLimit: 1_000 })],
       leaseUntilMs: boottimeMs() + 600_000,

@@ -6,7 +6,7 @@ import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 import { handedFlows, portsOf, tupleCount } from '../../../datapath/rules/handed-flows.ts'
 import { member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
-import { decodeFlows } from '../../../node/handoff/orphan-search.ts'
+import { decodeFlows } from '../../../node/handoff/flow-lookup.ts'
 import { SilentFlows } from '../../../node/handoff/silent-flows.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 
@@ -49,7 +49,7 @@ class Scene {
       version: 1,
       self: SELF,
       members: [member('a', '10.1.0.1', { mode: 'self' }), member('b', '10.1.0.2'), member('c', '10.1.0.3')],
-      addresses: [{ address: parseIpv4(P1), role: 'announcer', orphans: { do: 'ask' } }],
+      addresses: [{ address: parseIpv4(P1), role: 'announcer', flowMisses: { do: 'ask' } }],
       services: [{ protocol: 6, port: 80, table: 0 }],
       tables: [tableOf()],
       leaseUntilMs: Infinity,

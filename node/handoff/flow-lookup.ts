@@ -1,6 +1,6 @@
 /**
  * Flow lookup: finds the backend node of a connection that has no flow entry. The datapath holds the packets and
- * reports the flows (rules/orphans.ts). This module asks all live peers in batches, and the peer with the socket claims
+ * reports the flows (rules/flow-misses.ts). This module asks all live peers in batches, and the peer with the socket claims
  * the flow. Results go into the flow table (rules/handed-flows.ts), which releases the held packets. If exactly one
  * peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered from
  * the flow table, which mirrors the kernel's sockets.
@@ -35,7 +35,7 @@ import {
   handedFlows,
   type HandedFlows,
 } from '../../datapath/rules/handed-flows.ts'
-import { asksPerSecond } from '../../datapath/rules/orphans.ts'
+import { asksPerSecond } from '../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 const VERSION = 1
@@ -62,7 +62,7 @@ const LATE_MS_MAX = 30_000
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 
-export interface OrphanCounters {
+export interface FlowLookupCounters {
   /**
    * Flow counts: looked up, claimed by a peer, denied by all peers, and unresolved because a peer could not respond.
    */
@@ -78,7 +78,7 @@ export interface OrphanCounters {
   heard: number
 }
 
-export interface OrphanSearchOptions {
+export interface FlowLookupOptions {
   asking: Asking
   handoff: FlowTransfer
   /** Returns the ids of the live peers. */
@@ -120,8 +120,8 @@ interface Asked {
   sinceMs: number
 }
 
-export class OrphanSearch {
-  readonly counters: OrphanCounters = {
+export class FlowLookup {
+  readonly counters: FlowLookupCounters = {
     asked: 0,
     found: 0,
     denied: 0,
@@ -136,7 +136,7 @@ export class OrphanSearch {
   #lateSinceMs = Infinity
   /** Time at which a peer last failed to respond. */
   #lateMs = -Infinity
-  readonly #options: OrphanSearchOptions
+  readonly #options: FlowLookupOptions
   /** Remaining per-second lookup quota of each peer, in flows. */
   readonly #allowances = new Map<string, { left: number; untilMs: number }>()
   readonly #waiting: Asked[] = []
@@ -145,7 +145,7 @@ export class OrphanSearch {
   readonly #slots = new Set<() => void>()
   readonly #disputes: FlowDisputes
 
-  constructor(options: OrphanSearchOptions) {
+  constructor(options: FlowLookupOptions) {
     const { now, random, tellDispute } = options
     this.#options = options
     this.#disputes = new FlowDisputes({ tell: tellDispute, now, random })

@@ -1,8 +1,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { asksPerSecond } from '../../../datapath/rules/orphans.ts'
+import { asksPerSecond } from '../../../datapath/rules/flow-misses.ts'
 import type { Dispute } from '../../../node/handoff/flow-disputes.ts'
-import { type AskedFlows, decodeFlows, OrphanSearch, QUESTION_FLOWS_MAX } from '../../../node/handoff/orphan-search.ts'
+import { type AskedFlows, decodeFlows, FlowLookup, QUESTION_FLOWS_MAX } from '../../../node/handoff/flow-lookup.ts'
 import {
   type FlowTransfer,
   tupleCount,
@@ -49,7 +49,7 @@ class Scene {
   asked = 0
   nowMs = 1_000
   readonly #stuck: ((error: Error) => void)[] = []
-  readonly questions = new OrphanSearch({
+  readonly questions = new FlowLookup({
     asking: {
       ask: (id, _topic, question) => this.#answer(id, question),
       onAsk: () => () => undefined,

@@ -1,11 +1,11 @@
 /**
  * Decides for each service address how the datapath handles flow misses (mid-stream packets without a flow entry). The
- * decision is part of the snapshot, and rules/orphans.ts applies it.
+ * decision is part of the snapshot, and rules/flow-misses.ts applies it.
  *
  *   flow sync is in progress ─────────────────────────────▶ hold
  *   previous owner's daemon is dead, but its host is up ──▶ previous: its kernel may have the socket
  *   a peer that may have the flow cannot respond yet ─────▶ wait: look the flow up, and hold until it is resolved
- *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 3 s (orphan-search.ts)
+ *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 3 s (flow-lookup.ts)
  *   there are no peers ───────────────────────────────────▶ local
  */
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
@@ -25,7 +25,7 @@ export interface TreatmentFacts {
   isAnybodyOut: boolean
 }
 
-export function orphanTreatment(address: string, facts: TreatmentFacts): SnapshotAddress['orphans'] {
+export function flowMissAction(address: string, facts: TreatmentFacts): SnapshotAddress['flowMisses'] {
   const { nowMs, view, pulls, isAnyLiving, isAlone, isAnybodyOut } = facts
   if (view.isAnycast(address)) {
     // Anycast flow misses come in bursts, so a lookup timeout proves nothing. Reset only flows that all peers have

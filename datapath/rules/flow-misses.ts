@@ -2,14 +2,14 @@
  * Flow miss handling: mid-stream TCP packets that match no flow entry. Another node may have the socket, and a RST from
  * the wrong node would kill the connection. Such a packet is therefore delivered locally only if no peer has the flow.
  *
- *   1  tcp-flows.ts finds no entry and calls `Orphans.judge`, which applies the VIP's flow miss policy from the
- *      snapshot (node/handoff/orphan-treatment.ts):
+ *   1  tcp-flows.ts finds no entry and calls `FlowMisses.judge`, which applies the VIP's flow miss policy from the
+ *      snapshot (node/handoff/flow-miss-action.ts):
  *        flow sync in progress ────────────▶ hold, and buffer the last two packets per flow (`HeldPackets`)
  *        previous VIP owner's host is up ──▶ MAC-forward to it: its daemon is dead, but it may have the socket
  *        steady state ─────────────────────▶ hold, and start a flow lookup
- *   2  `AskedOrphans` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
- *   3  node/handoff/orphan-search.ts asks all peers whether they have the socket.
- *   4  A positive response creates an entry (`takeHanded` in handed-flows.ts). Otherwise `AskedOrphans.deny` caches
+ *   2  `FlowLookups` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
+ *   3  node/handoff/flow-lookup.ts asks all peers whether they have the socket.
+ *   4  A positive response creates an entry (`takeHanded` in handed-flows.ts). Otherwise `FlowLookups.deny` caches
  *      the negative result.
  *   5  `replay` in ../tun/packet-loop.ts reprocesses the held packets, which are now forwarded or delivered locally.
  *
@@ -18,7 +18,7 @@
 import { COUNTER } from '../counters.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import { ORPHANS_ASK, ORPHANS_HOLD, ORPHANS_PREVIOUS, ORPHANS_WAIT, type Routing } from './routing.ts'
+import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import { type Packet, REASON } from './packet.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handed-flows.ts'
@@ -55,13 +55,13 @@ const ASKED = 2
 const ABSENT = 3
 
 /** Lookup status: pending, so the packet is held. */
-export const ORPHAN_WAITS = 0
+export const LOOKUP_PENDING = 0
 /** Lookup status: no peer has the flow. */
-export const ORPHAN_ABSENT = 1
+export const LOOKUP_NOT_FOUND = 1
 /** Lookup status: timed out. */
-export const ORPHAN_UNANSWERED = 2
+export const LOOKUP_TIMED_OUT = 2
 /** Lookup status: not started because of the rate limit. */
-export const ORPHAN_UNASKED = 3
+export const LOOKUP_RATE_LIMITED = 3
 
 /** Maximum flows with buffered packets. The buffers take 16 MiB in total. */
 export const HELD_FLOWS_MAX = 4_096
@@ -71,8 +71,8 @@ export const PER_FLOW = 2
 const BUCKETS = 8_192
 const NONE = -1
 
-export class Orphans {
-  readonly asked: AskedOrphans
+export class FlowMisses {
+  readonly asked: FlowLookups
   readonly #flows: FlowTable
   readonly #routing: Routing
   readonly #choice: DestinationChoice
@@ -80,7 +80,7 @@ export class Orphans {
   readonly #packet: Packet
 
   constructor(flows: FlowTable, routing: Routing, choice: DestinationChoice, values: Float64Array, packet: Packet) {
-    this.asked = new AskedOrphans()
+    this.asked = new FlowLookups()
     this.#flows = flows
     this.#routing = routing
     this.#choice = choice
@@ -91,17 +91,17 @@ export class Orphans {
   /** Returns the verdict for a flow miss, without side effects. `treatment` is the VIP's flow miss policy. */
   judge(hash: number, treatment: number, nowMs: number): number {
     const packet = this.#packet
-    if (treatment === ORPHANS_HOLD) return packet.hold(REASON['orphan-held'])
+    if (treatment === FLOW_MISSES_HOLD) return packet.hold(REASON['orphan-held'])
     const previous = this.#previousOf(treatment)
     if (previous >= 0) return this.#choice.byLink(previous, REASON['orphan-previous'])
-    if (treatment < ORPHANS_ASK) return packet.local(REASON['orphan-local'])
+    if (treatment < FLOW_MISSES_ASK) return packet.local(REASON['orphan-local'])
     const { source, destination, ports } = packet
     switch (this.asked.foresee(hash, source, destination, ports, nowMs, this.#isPatient(treatment))) {
-      case ORPHAN_WAITS:
+      case LOOKUP_PENDING:
         return packet.hold(REASON['orphan-asked'])
-      case ORPHAN_UNASKED:
+      case LOOKUP_RATE_LIMITED:
         return packet.hold(REASON['orphan-unasked'])
-      case ORPHAN_ABSENT:
+      case LOOKUP_NOT_FOUND:
         return packet.local(REASON['orphan-absent'])
       default:
         return packet.local(REASON['orphan-unanswered'])
@@ -135,9 +135,9 @@ export class Orphans {
   quoted(hash: number, client: number, ports: number, nowMs: number): number {
     const packet = this.#packet
     const { destination } = packet
-    const treatment = this.#routing.orphansOf(destination)!
-    const isAsked = treatment === ORPHANS_ASK || treatment === ORPHANS_WAIT
-    const isHeld = isAsked && this.asked.treat(hash, client, destination, ports, nowMs, false) === ORPHAN_WAITS
+    const treatment = this.#routing.flowMissPolicyOf(destination)!
+    const isAsked = treatment === FLOW_MISSES_ASK || treatment === FLOW_MISSES_WAIT
+    const isHeld = isAsked && this.asked.treat(hash, client, destination, ports, nowMs, false) === LOOKUP_PENDING
     if (!isHeld) return packet.local(REASON['no-flow'])
     this.#keep(hash, client, ports)
     return packet.hold(REASON['orphan-asked'])
@@ -169,14 +169,14 @@ export class Orphans {
    * True if lookups must not time out, because an unreachable peer may have the flow or the control plane is stalled.
    */
   #isPatient(treatment: number): boolean {
-    return treatment >= ORPHANS_WAIT || !this.#choice.leaseFresh
+    return treatment >= FLOW_MISSES_WAIT || !this.#choice.leaseFresh
   }
 
   /**
    * Returns the previous VIP owner to forward flow misses to, or −1. Without its daemon it is reachable only over L2.
    */
   #previousOf(treatment: number): number {
-    const member = treatment - ORPHANS_PREVIOUS
+    const member = treatment - FLOW_MISSES_PREVIOUS
     return member >= 0 && this.#routing.present[member] === 1 && this.#routing.ifindex[member] !== 0 ? member : -1
   }
 
@@ -184,9 +184,9 @@ export class Orphans {
   mayGo(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry >= 0 && !this.isStale(entry)) return true
-    const treatment = this.#routing.orphansOf(published)
-    if (treatment === ORPHANS_HOLD) return false
-    if (treatment === undefined || treatment < ORPHANS_ASK || this.#previousOf(treatment) >= 0) return true
+    const treatment = this.#routing.flowMissPolicyOf(published)
+    if (treatment === FLOW_MISSES_HOLD) return false
+    if (treatment === undefined || treatment < FLOW_MISSES_ASK || this.#previousOf(treatment) >= 0) return true
     return this.asked.mayDecide(hash, client, published, ports, nowMs, this.#isPatient(treatment))
   }
 }
@@ -203,7 +203,7 @@ export class Orphans {
  * clients retransmit. Packets above the rate limit are held rather than reset, because a RST could kill a live
  * connection on another node and an ACK flood should get no response.
  */
-export class AskedOrphans {
+export class FlowLookups {
   readonly #client = new Uint32Array(SETS * WAYS)
   readonly #published = new Uint32Array(SETS * WAYS)
   readonly #ports = new Uint32Array(SETS * WAYS)
@@ -256,11 +256,11 @@ export class AskedOrphans {
   ): number {
     const treatment = this.foresee(hash, client, published, ports, nowMs, isPatient)
     let at = this.#find(hash, client, published, ports)
-    if (treatment === ORPHAN_UNANSWERED) {
+    if (treatment === LOOKUP_TIMED_OUT) {
       this.#state[at] = ABSENT
       this.#sinceMs[at] = nowMs
     }
-    if (treatment !== ORPHAN_WAITS || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
+    if (treatment !== LOOKUP_PENDING || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
       return treatment
     }
     this.#spend(nowMs)
@@ -273,7 +273,7 @@ export class AskedOrphans {
     this.#sinceMs[at] = nowMs
     this.#sequence[at] = sequence
     this.#queue[this.#queued++] = at
-    return ORPHAN_WAITS
+    return LOOKUP_PENDING
   }
 
   /** Like `treat`, but without side effects. */
@@ -282,12 +282,12 @@ export class AskedOrphans {
     if (at >= 0) {
       const ageMs = nowMs - this.#sinceMs[at]!
       if (this.#state[at] === ABSENT) {
-        if (ageMs < ABSENT_MS) return ORPHAN_ABSENT
+        if (ageMs < ABSENT_MS) return LOOKUP_NOT_FOUND
       } else {
-        return isPatient || this.#isOpen[at] === 1 || ageMs < ASKING_MS ? ORPHAN_WAITS : ORPHAN_UNANSWERED
+        return isPatient || this.#isOpen[at] === 1 || ageMs < ASKING_MS ? LOOKUP_PENDING : LOOKUP_TIMED_OUT
       }
     }
-    return this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1 ? ORPHAN_WAITS : ORPHAN_UNASKED
+    return this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1 ? LOOKUP_PENDING : LOOKUP_RATE_LIMITED
   }
 
   /**
@@ -305,7 +305,7 @@ export class AskedOrphans {
     const at = this.#find(hash, client, published, ports)
     const isKnown = at >= 0
     if (isKnown && this.#isDueAgain(at, nowMs)) return true
-    return (this.foresee(hash, client, published, ports, nowMs, isPatient) === ORPHAN_WAITS) !== isKnown
+    return (this.foresee(hash, client, published, ports, nowMs, isPatient) === LOOKUP_PENDING) !== isKnown
   }
 
   /** Dequeues the flows to look up. Returns undefined if there are none. */
