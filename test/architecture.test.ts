@@ -186,7 +186,7 @@ const WORKS_OUT_VIP_OWNERS = [
   'node/addresses/claims.ts',
   'node/addresses/own-claims.ts',
   'node/addresses/takeover.ts',
-  'node/control/picture-maker.ts',
+  'node/control/cluster-state-builder.ts',
 ]
 /** Claims and routes as records have them; anybody else reads the rows of the picture. */
 const RECORDED_CLAIMS = /\brecord\.(announces|anycast)\b/

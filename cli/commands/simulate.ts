@@ -80,7 +80,7 @@ export default class Simulate extends Command {
     const spec = await checked(options)
     if (flags.plot !== undefined) checkWritable(flags.plot)
     // Load the charting package before the simulation, so that a clone without it fails early.
-    const pictures = flags.plot === undefined ? undefined : await import('../../lab/simulate/plot.ts')
+    const clusterStates = flags.plot === undefined ? undefined : await import('../../lab/simulate/plot.ts')
     const { writeFileAtomic } = await import('../../node/files/atomic-file.ts')
     const { simulate } = await import('../../lab/simulate/simulate.ts')
     const { renderSimulation } = await import('../render-simulation.ts')
@@ -89,8 +89,8 @@ export default class Simulate extends Command {
     const report = await simulate(spec, (done) => this.#progress(done))
     this.#progress(1)
     this.log(flags.json ? JSON.stringify(report) : renderSimulation(report))
-    if (flags.plot !== undefined && pictures !== undefined) {
-      writeFileAtomic(flags.plot, pictures.plot(report), { mode: 0o644 })
+    if (flags.plot !== undefined && clusterStates !== undefined) {
+      writeFileAtomic(flags.plot, clusterStates.plot(report), { mode: 0o644 })
     }
     // The elapsed time goes to stderr, which keeps the report deterministic.
     this.logToStderr(`took ${((performance.now() - startMs) / 1_000).toFixed(1)} s`)

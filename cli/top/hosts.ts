@@ -12,7 +12,7 @@ import { troubles, troubleText } from '../../node/hosts/troubles.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
-import type { TopPicture, Sort, TopState } from './state.ts'
+import type { TopData, Sort, TopState } from './state.ts'
 import { vipOwnerSpan, timeText } from './words.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
@@ -28,21 +28,21 @@ const HALF = 5
 /** Number of events printed when the output is a file or pipe. */
 const EVENTS_PRINTED = 10
 
-export function hostsSheet(state: TopState, picture: TopPicture, filter: string): Sheet {
+export function hostsSheet(state: TopState, clusterState: TopData, filter: string): Sheet {
   const { sort, isReversed, columns } = state
   const hosts = sorted(
-    toldHosts(picture.cluster.hosts).filter((host) => matches(host, filter)),
+    toldHosts(clusterState.cluster.hosts).filter((host) => matches(host, filter)),
     sort,
     isReversed,
   )
-  const shown = columnsFor(COLUMNS, picture.cluster.hosts)
+  const shown = columnsFor(COLUMNS, clusterState.cluster.hosts)
   const titled = shown.map((name): LineColumn => {
     const column = name === 'balance' ? BALANCE : terminalColumn(name)
     return name === sort ? { ...column, style: 'strong' } : column
   })
   const { head, rows, left } = table(
     titled,
-    hosts.map((host) => shown.map((name) => cell(name, host, picture))),
+    hosts.map((host) => shown.map((name) => cell(name, host, clusterState))),
     columns - MARK_WIDTH,
   )
   return {
@@ -50,12 +50,12 @@ export function hostsSheet(state: TopState, picture: TopPicture, filter: string)
     rows: rows.map((line, at) => ({ key: hosts[at]!.id, line })),
     chooses: true,
     left,
-    below: (room) => panels(picture, columns, room),
+    below: (room) => panels(clusterState, columns, room),
     none: filter === '' ? 'no nodes known yet' : `no node matches ${JSON.stringify(filter)}`,
   }
 }
 
-function cell(name: HostColumnName | 'balance', host: ToldHost, { cluster }: TopPicture): Span {
+function cell(name: HostColumnName | 'balance', host: ToldHost, { cluster }: TopData): Span {
   if (name === 'balance') return { text: isGone(host) ? '' : balance(host.load, cluster.clusterLoad) }
   const { words, tone }: HostColumn = HOST_COLUMNS[name]
   const style = name === 'host' ? 'strong' : tone?.(host)
@@ -98,17 +98,17 @@ const NAMES = 9
 /**
  * Renders the panels for warnings, VIPs and recent events. A truncated panel names the key that opens the full list.
  */
-function panels(picture: TopPicture, columns: number, room: number): ScreenLine[] {
-  const wrong = troubles(picture.cluster).map((one): ScreenLine => [{ text: troubleText(one), style: one.tone }])
+function panels(clusterState: TopData, columns: number, room: number): ScreenLine[] {
+  const wrong = troubles(clusterState.cluster).map((one): ScreenLine => [{ text: troubleText(one), style: one.tone }])
   // `room` is Infinity when the output is not a terminal.
   const third = Math.floor(room / 3)
   const above = [
     ...panel('warnings', wrong, third, 'w'),
-    ...panel('addresses', addressLines(picture, columns - NAMES - 2), third, 'a'),
+    ...panel('addresses', addressLines(clusterState, columns - NAMES - 2), third, 'a'),
   ]
   const left = room === Infinity ? EVENTS_PRINTED : room - above.length
-  const events = (left > 0 ? storiesOf(picture.events).slice(-left) : []).map(({ at, text, tone }): ScreenLine => [
-    { text: `${timeText(at, picture.cluster.at)} `, style: 'quiet' },
+  const events = (left > 0 ? storiesOf(clusterState.events).slice(-left) : []).map(({ at, text, tone }): ScreenLine => [
+    { text: `${timeText(at, clusterState.cluster.at)} `, style: 'quiet' },
     { text, ...(tone && { style: tone }) },
   ])
   const lines = [...above, ...panel('events', events, Infinity, 'e')]
@@ -127,7 +127,7 @@ function panel(name: string, lines: readonly ScreenLine[], most: number, key: st
 }
 
 /** Lists VIPs with their owners: `10.1.0.102 h3, preferred owner h2 10.1.0.101 h1`. Abnormal ones come first. */
-function addressLines({ cluster }: TopPicture, width: number): ScreenLine[] {
+function addressLines({ cluster }: TopData, width: number): ScreenLine[] {
   const each = cluster.addresses
     .map((one) => ({ address: one.address, by: vipOwnerSpan(one) }))
     .toSorted((a, b) => Number(b.by.style !== undefined) - Number(a.by.style !== undefined))

@@ -11,7 +11,7 @@ import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
-import type { FlowRow, FlowsPageState, Opened, Page, TopPicture, Told, TopState } from './state.ts'
+import type { FlowRow, FlowsPageState, Opened, Page, TopData, Told, TopState } from './state.ts'
 import { eventText, timeText } from './words.ts'
 
 /** Maximum number of peers listed under "redirects to" and "receives from". */
@@ -20,23 +20,23 @@ const CHART_HEIGHT = 5
 const CHART_WIDTH_MAX = 150
 
 export function sheetOf(state: TopState, { page, filter }: Opened): Sheet {
-  const { shown: picture, columns } = state
-  if (picture === undefined) return { ...text([]), none: 'querying the cluster …' }
+  const { shown: clusterState, columns } = state
+  if (clusterState === undefined) return { ...text([]), none: 'querying the cluster …' }
   switch (page.kind) {
     case 'hosts':
-      return hostsSheet(state, picture, filter)
+      return hostsSheet(state, clusterState, filter)
     case 'host':
-      return text(hostLines(page, picture, columns))
+      return text(hostLines(page, clusterState, columns))
     case 'flows':
       return flowsSheet(page, filter, columns)
     case 'flow':
       return text(flowLines(page, columns))
     case 'events':
-      return { ...text(eventLines(picture, filter, columns)), none: 'no matching events' }
+      return { ...text(eventLines(clusterState, filter, columns)), none: 'no matching events' }
     case 'addresses':
-      return { ...text(addressLines(picture, filter, columns)), none: 'no matching addresses' }
+      return { ...text(addressLines(clusterState, filter, columns)), none: 'no matching addresses' }
     case 'warnings':
-      return { ...text(warningLines(picture, filter, columns)), none: 'no warnings' }
+      return { ...text(warningLines(clusterState, filter, columns)), none: 'no warnings' }
     case 'help':
       break
   }
@@ -71,17 +71,17 @@ const has = (filter: string, line: string): boolean => line.toLowerCase().includ
 
 // -- node details -----------------------------------------------------------------------------------------------------
 
-function hostLines(page: Page & { kind: 'host' }, picture: TopPicture, columns: number): ScreenLine[] {
-  const host = toldHosts(picture.cluster.hosts).find(({ id }) => id === page.id)
+function hostLines(page: Page & { kind: 'host' }, clusterState: TopData, columns: number): ScreenLine[] {
+  const host = toldHosts(clusterState.cluster.hosts).find(({ id }) => id === page.id)
   if (host === undefined) return [[{ text: `${page.name} is no longer in the cluster`, style: 'bad' }]]
-  const told = picture.events.filter(
+  const told = clusterState.events.filter(
     ({ host: by, member, also }) => member === page.name || by === page.name || also.includes(page.name),
   )
   const events = told
     .toReversed()
-    .flatMap((event) => factLines([[timeText(event.at, picture.cluster.at), eventText(event)]], columns))
+    .flatMap((event) => factLines([[timeText(event.at, clusterState.cluster.at), eventText(event)]], columns))
   return [
-    ...factLines(hostFacts(host, picture), columns),
+    ...factLines(hostFacts(host, clusterState), columns),
     [],
     ...historyLines(page.told, columns),
     [],
@@ -90,7 +90,7 @@ function hostLines(page: Page & { kind: 'host' }, picture: TopPicture, columns: 
   ]
 }
 
-function hostFacts(host: ToldHost, { cluster }: TopPicture): Fact[] {
+function hostFacts(host: ToldHost, { cluster }: TopData): Fact[] {
   const { own, perSecond, states } = host
   const from = cluster.hosts.flatMap(({ name, own: other }) =>
     (other?.sent ?? []).filter(({ to }) => to === host.name).map(({ flows }) => ({ to: name, flows })),
@@ -221,7 +221,7 @@ function waiting(told: Told<unknown> | undefined): ScreenLine[] {
 // -- lists ------------------------------------------------------------------------------------------------------------
 
 /** Lists events without summarizing them, newest first. */
-function eventLines({ cluster, events }: TopPicture, filter: string, columns: number): ScreenLine[] {
+function eventLines({ cluster, events }: TopData, filter: string, columns: number): ScreenLine[] {
   return events
     .toReversed()
     .map((event): Fact => [timeText(event.at, cluster.at), eventText(event)])
@@ -229,7 +229,7 @@ function eventLines({ cluster, events }: TopPicture, filter: string, columns: nu
     .flatMap((fact) => factLines([fact], columns))
 }
 
-function addressLines({ cluster }: TopPicture, filter: string, columns: number): ScreenLine[] {
+function addressLines({ cluster }: TopData, filter: string, columns: number): ScreenLine[] {
   const facts = cluster.addresses.map((one): Fact => {
     const { wrong } = announcing(one)
     return [one.address, announcingText(one), ...(wrong === undefined ? ([] as const) : ([wrong.tone] as const))]
@@ -240,8 +240,8 @@ function addressLines({ cluster }: TopPicture, filter: string, columns: number):
   )
 }
 
-function warningLines(picture: TopPicture, filter: string, columns: number): ScreenLine[] {
-  return troubles(picture.cluster)
+function warningLines(clusterState: TopData, filter: string, columns: number): ScreenLine[] {
+  return troubles(clusterState.cluster)
     .map((one) => ({ style: one.tone, text: troubleText(one) }))
     .filter(({ text }) => has(filter, text))
     .flatMap(({ style, text }) => wrapped(text, columns).map((line): ScreenLine => [{ text: line, style }]))

@@ -7,7 +7,7 @@ import { shortCount } from '../../node/words.ts'
 import { apart, cutLine, ELLIPSIS, flowing, lineWidth, textOf, wrapped, type ScreenLine, type Span } from './lines.ts'
 import { sheetOf, titleOf } from './pages.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
-import { pageOf, selfOf, type Opened, type TopPicture, type TopState } from './state.ts'
+import { pageOf, selfOf, type Opened, type TopData, type TopState } from './state.ts'
 import { timeText } from './words.ts'
 
 const COLUMNS_USUAL = 80
@@ -89,7 +89,7 @@ function sheetLines(sheet: Sheet, { top, height, at }: Pick<ScreenView, 'top' | 
 // -- header and footer ------------------------------------------------------------------------------------------------
 
 /** Renders the header: health summary, cluster totals and the queried node. */
-function titleLines(state: TopState, { cluster }: TopPicture): ScreenLine[] {
+function titleLines(state: TopState, { cluster }: TopData): ScreenLine[] {
   const { hosts, by, at, clusterLoad } = cluster
   const { flows, newPerSecond, packetsPerSecond, inFlight } = clusterFigures(hosts)
   const mark: Span =
@@ -106,7 +106,7 @@ function titleLines(state: TopState, { cluster }: TopPicture): ScreenLine[] {
 }
 
 /** Renders the health summary in at most two lines, or one in a short terminal. */
-function headlineLines({ columns, rows }: TopState, hosts: TopPicture['cluster']['hosts']): ScreenLine[] {
+function headlineLines({ columns, rows }: TopState, hosts: TopData['cluster']['hosts']): ScreenLine[] {
   const phrases = headline(hosts).map(({ text, tone }): ScreenLine => [{ text, style: tone }])
   const all = flowing(phrases, '; ', columns)
   const shown = rows === Infinity ? all : all.slice(0, rows < ROWS_FOR_TWO ? 1 : 2)

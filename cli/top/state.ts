@@ -11,7 +11,7 @@ import type {
 import type { SortKey } from '../../node/api/flow-request.ts'
 import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
 
-export interface TopPicture {
+export interface TopData {
   cluster: ClusterJson
   /** Events, oldest first. */
   events: readonly HappeningJson[]
@@ -58,9 +58,9 @@ export type Sort = (typeof MAIN_COLUMNS)[number]
 export const SORTS: readonly Sort[] = ['load', ...MAIN_COLUMNS.filter((name) => name !== 'load' && name !== 'p50')]
 
 export interface TopState {
-  latest?: TopPicture
+  latest?: TopData
   /** The cluster state on screen. It is frozen while `isPaused` is set. */
-  shown?: TopPicture
+  shown?: TopData
   isPaused: boolean
   /** Why the connection to the daemon was lost, if it was. */
   lost?: string
@@ -113,6 +113,6 @@ export function withTold(state: TopState, serial: number, told: Told<unknown>): 
   return { ...state, open }
 }
 
-export function selfOf(picture: TopPicture | undefined): ClusterHostJson | undefined {
-  return picture?.cluster.hosts.find(({ self }) => self)
+export function selfOf(clusterState: TopData | undefined): ClusterHostJson | undefined {
+  return clusterState?.cluster.hosts.find(({ self }) => self)
 }

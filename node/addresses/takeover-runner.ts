@@ -16,7 +16,7 @@ import { isIpAddress } from '../../gossip/members/member-record.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Claim, Membership } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
@@ -79,20 +79,20 @@ export interface ClaimState {
 }
 
 /** The parts of the cluster state that VIP failover needs. */
-export type ClaimPicture = Pick<
-  ClusterPicture,
+export type ClaimClusterState = Pick<
+  ClusterState,
   'version' | 'members' | 'addresses' | 'unsure' | 'lastExchangeAgeMs'
 > & {
   links: { claimLinks: readonly ClaimLink[] }
-  own: Pick<ClusterPicture['own'], 'serves' | 'isHeldBack' | 'withheld'>
+  own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
 }
 
 /** The part of the control plane that VIP failover needs. */
 export interface ClaimControl {
   /** Cluster state of the latest round. */
-  readonly picture: ClaimPicture
+  readonly clusterState: ClaimClusterState
   /** Returns the cluster state, after a new round if the membership has changed. */
-  latest(): ClaimPicture
+  latest(): ClaimClusterState
   setClaims(state: ClaimState): void
   /** Whether the datapath has applied the latest set of announced VIPs. */
   isInForce(): boolean
@@ -190,11 +190,14 @@ export class TakeoverRunner {
 
   /** Runs an evaluation if anything may have changed. Call it every control loop round. */
   tick(): void {
-    const { picture } = this.#options.control
+    const { clusterState } = this.#options.control
     const nowMs = boottimeMs()
     const { version, unsure, atMs } = this.#lookedAt
-    const isSame = picture.version === version && picture.unsure === unsure && picture.links.claimLinks === this.#links
-    const isUncertain = picture.lastExchangeAgeMs > this.#silentMs / 2
+    const isSame =
+      clusterState.version === version &&
+      clusterState.unsure === unsure &&
+      clusterState.links.claimLinks === this.#links
+    const isUncertain = clusterState.lastExchangeAgeMs > this.#silentMs / 2
     if (isSame && !isUncertain && nowMs < this.#takeover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
   }
@@ -202,9 +205,9 @@ export class TakeoverRunner {
   evaluate(): void {
     if (!this.#running) return
     const { control, handoff } = this.#options
-    const picture = control.latest()
+    const clusterState = control.latest()
     const nowMs = boottimeMs()
-    const { members, addresses, own, links, version, unsure, lastExchangeAgeMs } = picture
+    const { members, addresses, own, links, version, unsure, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
       members,

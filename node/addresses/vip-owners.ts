@@ -1,6 +1,6 @@
 /**
  * Determines the owner of each service address, since when it has been the owner, and why. The result is part of the
- * cluster state (node/control/picture.ts), where all other code reads it. Pure.
+ * cluster state (node/control/cluster-state.ts), where all other code reads it. Pure.
  *
  *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts). Claims
  *                   that failed ARP verification are ignored (claim-verifier.ts).

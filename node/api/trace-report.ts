@@ -7,7 +7,7 @@ import type { FlowTrace, PacketSighting, TracedMember, TracedVerdict } from '../
 import type { PathJson, SightingJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { FlowEnd, TraceRequest } from './flow-request.ts'
 
 const OUTER_HEADER_BYTES = 20
@@ -18,13 +18,13 @@ const FLAG_LETTERS = ['F', 'S', 'R', 'P', 'A', 'U']
 
 export interface TraceContext {
   steering: TraceJson['steering']
-  picture: ClusterPicture
+  clusterState: ClusterState
   book: MemberDirectory
   paths: readonly PathJson[]
 }
 
 export function traceJson(request: TraceRequest, trace: FlowTrace, context: TraceContext): TraceJson {
-  const { book, steering, picture, paths } = context
+  const { book, steering, clusterState, paths } = context
   const address = request.published.ipv6 ?? formatAddress(request.published.address)
   const row = book.rowOf(address)
   const vipOwners = row?.vipOwners.map(({ record }) => record.name) ?? []
@@ -42,14 +42,14 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     published: endpointOf(request.published),
     steering,
     isPublished: trace.isPublished,
-    picture: picture.number,
+    picture: clusterState.number,
     announcer: row?.isAnycast === true ? null : (vipOwners[0] ?? null),
     ...(row?.isAnycast && { anycast: vipOwners }),
     ...(row?.own !== undefined && { inner: row.address }),
     isService: trace.isService,
     leaseFresh: trace.leaseFresh,
     snapshotVersion: trace.snapshotVersion,
-    mssClamp: picture.plan.clamps.find((clamp) => clamp.address === row?.address)?.mss ?? null,
+    mssClamp: clusterState.plan.clamps.find((clamp) => clamp.address === row?.address)?.mss ?? null,
     entry:
       entry === undefined
         ? null
@@ -89,7 +89,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
       const found = book.at(traced.index, traced.generation)
       return found === undefined || found.self
         ? []
-        : [memberJson(traced, found, picture, paths, request.published.ipv6 !== undefined)]
+        : [memberJson(traced, found, clusterState, paths, request.published.ipv6 !== undefined)]
     }),
   }
 }
@@ -106,7 +106,7 @@ export function flowEndText(address: string, port: number): string {
 function memberJson(
   traced: TracedMember,
   found: DirectoryEntry,
-  { engine: { flowsByMember } }: ClusterPicture,
+  { engine: { flowsByMember } }: ClusterState,
   paths: readonly PathJson[],
   isIpv6: boolean,
 ): TracedMemberJson {

@@ -3,7 +3,7 @@
  * Between rounds, all readers see the cluster state of the last round.
  *
  *     inputs: membership, datapath state, interfaces and routes, VIP claims, health checks, configuration, time
- *        │  pure function, once per round: picture.ts
+ *        │  pure function, once per round: cluster-state.ts
  *        ▼
  *     cluster state ──▶ status.ts, member-directory.ts, …: control socket responses, metrics, responses to peers
  *        ├────────────▶ failover, flow handoff, drain: read the state and request changes
@@ -43,8 +43,8 @@ import type { HostAttachment, Left } from './host-facts.ts'
 import type { MemberIndexFile } from './member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
 import { RecordPublisher } from './own-record.ts'
-import type { RoundFacts, ClusterPicture } from './picture.ts'
-import { hashesOf, PictureMaker } from './picture-maker.ts'
+import type { RoundFacts, ClusterState } from './cluster-state.ts'
+import { hashesOf, ClusterStateBuilder } from './cluster-state-builder.ts'
 import { SnapshotPublisher } from './snapshot-publisher.ts'
 
 /**
@@ -110,7 +110,7 @@ export class ControlPlane {
   readonly #routesIpv6: NonNullable<ControlPlaneOptions['routesIpv6']>
   readonly #leases: RestartLeases
   readonly #record: RecordPublisher
-  readonly #maker: PictureMaker
+  readonly #maker: ClusterStateBuilder
   readonly #hosts: DeadHosts
   readonly #ejector: Ejector
   readonly #meetings: Meetings
@@ -130,9 +130,9 @@ export class ControlPlane {
    */
   #guessesUntilMs = Infinity
   /** Cluster state of the latest round; undefined before the first round. */
-  #picture: ClusterPicture | undefined
+  #clusterState: ClusterState | undefined
   /** Cluster state computed for an API request that arrived before the first round. */
-  #early: ClusterPicture | undefined
+  #early: ClusterState | undefined
   /** Time of the latest tick, ms. Infinity before the first tick, so that startup is not mistaken for a stall. */
   #tickedMs = Infinity
   #isTurning = false
@@ -158,7 +158,7 @@ export class ControlPlane {
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#meetings = new Meetings(membership.ask.bind(membership))
     this.#hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => tell(event, 'warn'))
-    this.#maker = new PictureMaker({
+    this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,
       leases,
@@ -184,8 +184,8 @@ export class ControlPlane {
   /**
    * Cluster state of the latest round. Before the first round it is computed on demand, at most once per tick interval.
    */
-  get picture(): ClusterPicture {
-    if (this.#picture !== undefined) return this.#picture
+  get clusterState(): ClusterState {
+    if (this.#clusterState !== undefined) return this.#clusterState
     const isOld = boottimeMs() - (this.#early?.nowMs ?? -Infinity) >= LOAD_SAMPLE_MS
     return isOld ? this.latest() : this.#early!
   }
@@ -194,16 +194,16 @@ export class ControlPlane {
    * Returns a fresh cluster state for an API request. Runs a round unless one has just run, so that the response
    * reflects all earlier changes. Must not be called during a round.
    */
-  now(): ClusterPicture {
-    if (this.#picture !== undefined && boottimeMs() - this.#picture.nowMs >= ANSWER_MS) this.turn()
-    return this.picture
+  now(): ClusterState {
+    if (this.#clusterState !== undefined && boottimeMs() - this.#clusterState.nowMs >= ANSWER_MS) this.turn()
+    return this.clusterState
   }
 
   /** Returns the cluster state, after a new round if the membership has changed. Must not be called during a round. */
-  latest(): ClusterPicture {
-    if (this.#picture === undefined) return (this.#early = this.#see())
-    if (this.#picture.version !== this.#membership.version()) this.turn()
-    return this.#picture
+  latest(): ClusterState {
+    if (this.#clusterState === undefined) return (this.#early = this.#see())
+    if (this.#clusterState.version !== this.#membership.version()) this.turn()
+    return this.#clusterState
   }
 
   /**
@@ -213,7 +213,7 @@ export class ControlPlane {
   tick(): void {
     const nowMs = boottimeMs()
     const datapath = this.#datapath.state()
-    if (this.#picture === undefined || !this.#isQuiet(this.#picture, datapath, nowMs)) {
+    if (this.#clusterState === undefined || !this.#isQuiet(this.#clusterState, datapath, nowMs)) {
       this.turn()
       return
     }
@@ -223,7 +223,7 @@ export class ControlPlane {
   }
 
   /** Whether the round can be skipped: only loads can have changed, and they do not matter without traffic. */
-  #isQuiet(last: ClusterPicture, datapath: RoundFacts['engine'], nowMs: number): boolean {
+  #isQuiet(last: ClusterState, datapath: RoundFacts['engine'], nowMs: number): boolean {
     return (
       nowMs - last.nowMs < QUIET_ROUND_MS &&
       datapath.flowEntries + datapath.activeFlows === 0 &&
@@ -247,8 +247,8 @@ export class ControlPlane {
     try {
       do {
         this.#isWishing = false
-        this.#picture = this.#see()
-        this.#act(this.#picture)
+        this.#clusterState = this.#see()
+        this.#act(this.#clusterState)
       } while (this.#isWishing)
     } finally {
       this.#isTurning = false
@@ -258,10 +258,10 @@ export class ControlPlane {
   /** Triggers an immediate round to push a change to the datapath. Does nothing before the first round. */
   #wish(): void {
     if (this.#isTurning) this.#isWishing = true
-    else if (this.#picture !== undefined) this.turn()
+    else if (this.#clusterState !== undefined) this.turn()
   }
 
-  #see(): ClusterPicture {
+  #see(): ClusterState {
     const nowMs = boottimeMs()
     const datapath = this.#datapath.state()
     this.#reportLoad(datapath, nowMs)
@@ -279,7 +279,7 @@ export class ControlPlane {
   #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
     const unsure = this.#isUnsure(nowMs)
     // While this node was stalled, peers may have started to forward flow misses to its kernel.
-    if (this.#picture?.unsure === true && !unsure) this.#guessesUntilMs = nowMs + GUESSES_MS
+    if (this.#clusterState?.unsure === true && !unsure) this.#guessesUntilMs = nowMs + GUESSES_MS
     return {
       nowMs,
       // Read the version before the members, so that the next round sees any change in between.
@@ -314,26 +314,26 @@ export class ControlPlane {
     return this.#membership.isUnsure() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
   }
 
-  #act(picture: ClusterPicture): void {
-    const { nowMs } = picture
+  #act(clusterState: ClusterState): void {
+    const { nowMs } = clusterState
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.#record.attachments.filter(({ up }) => up)
-    if (this.#hosts.judge(picture, { flowMissesWait, isRestarting }, linksUp)) {
+    if (this.#hosts.judge(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
       // The handling of flows to a dead node has changed. Run another round immediately to apply it.
       this.#wish()
       return
     }
-    if (this.#ejector.judge(picture)) {
+    if (this.#ejector.judge(clusterState)) {
       this.#wish()
       return
     }
-    this.published.publish(picture, {
+    this.published.publish(clusterState, {
       hostsVersion: this.#hosts.version,
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
     })
-    this.#meetings.arrange(picture.unmet, nowMs)
+    this.#meetings.arrange(clusterState.unmet, nowMs)
   }
 
   // ---- inputs for the next round

@@ -17,7 +17,7 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
 import { sharesOwnAddress, type WayTerms } from './path-choice.ts'
-import type { ClusterPicture } from './picture.ts'
+import type { ClusterState } from './cluster-state.ts'
 
 /** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
 const LINK_ANSWER_MS = 400
@@ -61,11 +61,11 @@ export class DeadHosts {
    * @returns whether the result of `existing` has changed for any node
    */
   judge(
-    picture: Pick<ClusterPicture, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
+    clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
     waiting: Pick<HostWatchInput, 'flowMissesWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
-    const { known, engine: datapath, unsure, nowMs, config } = picture
+    const { known, engine: datapath, unsure, nowMs, config } = clusterState
     const members = known.map(({ member }) => member)
     const flowsAt = (id: string): number => {
       const index = known.find((one) => one.id === id)?.index ?? MEMBERS_MAX

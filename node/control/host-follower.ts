@@ -22,7 +22,7 @@ import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 import { sameAttachments } from './attachment-follower.ts'
 import type { ControlPlane } from './control-plane.ts'
-import type { ClusterPicture } from './picture.ts'
+import type { ClusterState } from './cluster-state.ts'
 import { datapathLink, type HostAttachment } from './host-facts.ts'
 
 /** Retry delay after the host plan could not be applied. */
@@ -40,7 +40,7 @@ export interface HostFollowerOptions {
   host: Pick<HostSetup, 'announced' | 'mayBeTouched' | 'update'>
   datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
-    readonly picture: Pick<ClusterPicture, 'plan' | 'wanted' | 'announced' | 'addresses'>
+    readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
   }
   membership: Pick<Membership, 'members' | 'version'>
   decap: Pick<FallbackDecap, 'attach' | 'isMissing' | 'setMembers' | 'setPublished'>
@@ -116,7 +116,7 @@ export class HostFollower {
    * @param news counter that increases on any change to the host's network configuration, by DPR or by other software
    */
   follow(news: number, nowMs: number): void {
-    const { plan, wanted: attachments } = this.#control.picture
+    const { plan, wanted: attachments } = this.#control.clusterState
     const version = this.#membership.version()
     if (this.#fallbackFor?.plan !== plan || this.#fallbackFor.version !== version) {
       this.#fallback(plan, this.#peers())
@@ -145,7 +145,7 @@ export class HostFollower {
   }
 
   #noteAnnounced(attachments: readonly HostAttachment[]): void {
-    const addresses = this.#control.picture.announced
+    const addresses = this.#control.clusterState.announced
     const interfaces = attachments.filter(({ up }) => up).map((link) => ({ name: link.interface, mac: link.mac }))
     const announced = `${addresses.join(' ')} on ${interfaces.map(({ name, mac }) => `${name} ${mac}`).join(' ')}`
     if (announced === this.#announced) return
@@ -241,7 +241,7 @@ export class HostFollower {
       this.#datapathHas = attachments
       this.#control.setAccepted(plan.publishedAddresses, attachments, plan.routes?.addresses)
       this.#warnings.clear('host')
-      const published = plan.publishedAddresses.map(shownBy(this.#control.picture.addresses))
+      const published = plan.publishedAddresses.map(shownBy(this.#control.clusterState.addresses))
       this.#log.info({ event: 'host-updated', published }, 'service addresses and steering filters updated')
     } catch (error) {
       this.#failed(error)

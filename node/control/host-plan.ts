@@ -12,7 +12,7 @@ import type { HostAttachment } from './host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
 import { arrivingOwn } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
-import type { LastingPicture } from './picture.ts'
+import type { MembershipState } from './cluster-state.ts'
 
 const IPV4_TCP_HEADERS_BYTES = 40
 const IPV6_TCP_HEADERS_BYTES = 60
@@ -45,7 +45,7 @@ export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'a
  * @param routes routes for the anycast addresses that this node announces
  */
 export function hostPlan(
-  view: Pick<LastingPicture, 'addresses' | 'mtus'>,
+  view: Pick<MembershipState, 'addresses' | 'mtus'>,
   attachments: readonly HostAttachment[],
   config: Pick<
     Config,
@@ -104,7 +104,7 @@ export function hostPlan(
 }
 
 function clamps(
-  { addresses, mtus }: Pick<LastingPicture, 'addresses' | 'mtus'>,
+  { addresses, mtus }: Pick<MembershipState, 'addresses' | 'mtus'>,
   attachments: readonly HostAttachment[],
   { addressing, encryption, tunnels }: Pick<Config, 'addressing' | 'encryption' | 'tunnels'>,
   kept: readonly string[],

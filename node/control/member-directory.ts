@@ -8,7 +8,7 @@ import { nearest } from '../config/did-you-mean.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import { NodeError } from '../errors.ts'
-import type { KnownMember, ClusterPicture } from './picture.ts'
+import type { KnownMember, ClusterState } from './cluster-state.ts'
 
 /** Name shown for this node as the destination of a flow. */
 export const OWN_DESTINATION = 'here'
@@ -26,11 +26,11 @@ export interface DirectoryEntry {
 export class MemberDirectory {
   readonly self: DirectoryEntry
   readonly #byIndex = new Map<number, DirectoryEntry>()
-  readonly #addresses: ClusterPicture['addresses']
+  readonly #addresses: ClusterState['addresses']
   /** Display text of IPv6 and alias addresses, by address number. Built lazily. */
   #shown: ReadonlyMap<number, string> | undefined
 
-  constructor({ addresses, known, self }: Pick<ClusterPicture, 'addresses' | 'known' | 'self'>) {
+  constructor({ addresses, known, self }: Pick<ClusterState, 'addresses' | 'known' | 'self'>) {
     this.#addresses = addresses
     for (const one of known) this.#byIndex.set(one.index, directoryEntry(one))
     this.self = directoryEntry(self)
@@ -47,7 +47,7 @@ export class MemberDirectory {
   }
 
   /** Finds a service address by its display text. */
-  rowOf(named: string): ClusterPicture['addresses'][number] | undefined {
+  rowOf(named: string): ClusterState['addresses'][number] | undefined {
     return this.#addresses.find((one) => shownAddress(one) === named)
   }
 

@@ -6,7 +6,7 @@ import type { Logger } from '../log.ts'
 import { someOf } from '../warnings.ts'
 import type { Paint } from '../words.ts'
 import type { ProbedMode, Ways } from './path-choice.ts'
-import type { KnownMember, ClusterPicture } from './picture.ts'
+import type { KnownMember, ClusterState } from './cluster-state.ts'
 
 /** Path counts and round-trip times for the live peers. */
 export interface PathCounts {
@@ -42,8 +42,8 @@ export function pathText(path: PathJson, paint: Paint): string {
 }
 
 /** Returns the paths to the live peers. */
-export function pathsJson(picture: Pick<ClusterPicture, 'known' | 'nowMs'>): PathJson[] {
-  return living(picture).map((known) => pathJson(known, picture.nowMs))
+export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): PathJson[] {
+  return living(clusterState).map((known) => pathJson(known, clusterState.nowMs))
 }
 
 function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
@@ -151,14 +151,14 @@ function isUnknown(way: WayJson | null): boolean {
   return way?.state === 'unknown'
 }
 
-export function countPaths(picture: Pick<ClusterPicture, 'known'>): PathCounts {
+export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCounts {
   const none = () => ({ up: 0, down: 0, unknown: 0 })
   const counts: PathCounts = {
     ways: { mac: none(), ipip: none(), nat: none() },
     peers: { mac: 0, ipip: 0, nat: 0, closed: 0 },
     rttMicros: [],
   }
-  for (const { path, ways } of living(picture)) {
+  for (const { path, ways } of living(clusterState)) {
     if (path?.mode === undefined || !path.open) counts.peers.closed++
     else counts.peers[path.mode]++
     if (path?.probed === undefined) continue
@@ -169,7 +169,7 @@ export function countPaths(picture: Pick<ClusterPicture, 'known'>): PathCounts {
   return counts
 }
 
-function living({ known }: Pick<ClusterPicture, 'known'>): KnownMember[] {
+function living({ known }: Pick<ClusterState, 'known'>): KnownMember[] {
   return known.filter(({ member }) => !member.self && (member.status === 'alive' || member.status === 'suspect'))
 }
 

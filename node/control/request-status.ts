@@ -6,20 +6,20 @@ import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
 import type { NodeRequestsJson, RequestsJson, StatusJson } from '../api/control-api.ts'
 import { valueFullAt } from '../health/own-load.ts'
 import { RESPONSE_BUCKETS_MS, type ServiceFigures } from '../requests/service-times.ts'
-import type { ClusterPicture, KnownMember } from './picture.ts'
+import type { ClusterState, KnownMember } from './cluster-state.ts'
 
 /** Returns a node's utilization; 1.0 = full. */
-export function loadOf({ id, member }: KnownMember, { requests, config }: ClusterPicture): number {
+export function loadOf({ id, member }: KnownMember, { requests, config }: ClusterState): number {
   const node = requests?.nodes.get(id)
   return node === undefined ? member.report.load : node.load / node.capacity / valueFullAt(config.load)
 }
 
-export function loadSourceOf({ self, requests }: ClusterPicture): string {
+export function loadSourceOf({ self, requests }: ClusterState): string {
   return requests === undefined ? self.member.report.source : 'requests'
 }
 
 /** Returns the capacity-weighted mean load of the live nodes, which the policy uses as the cluster average. */
-export function clusterLoad({ known, requests, config }: ClusterPicture): number {
+export function clusterLoad({ known, requests, config }: ClusterState): number {
   if (requests !== undefined) return requests.average / valueFullAt(config.load)
   let weighted = 0
   let capacity = 0
@@ -35,7 +35,7 @@ export function clusterLoad({ known, requests, config }: ClusterPicture): number
 /** Returns a node's request statistics; undefined unless both that node and this node measure requests. */
 export function nodeRequestsJson(
   { id, member }: KnownMember,
-  { requests }: ClusterPicture,
+  { requests }: ClusterState,
 ): NodeRequestsJson | undefined {
   const node: LearnedNode | undefined = requests?.nodes.get(id)
   const reported = member.report.requests
@@ -49,12 +49,15 @@ export function nodeRequestsJson(
   }
 }
 
-export function requestsJson(picture: ClusterPicture, services: readonly ServiceFigures[]): RequestsJson | undefined {
-  const own = nodeRequestsJson(picture.self, picture)
+export function requestsJson(
+  clusterState: ClusterState,
+  services: readonly ServiceFigures[],
+): RequestsJson | undefined {
+  const own = nodeRequestsJson(clusterState.self, clusterState)
   return (
     own && {
       ...own,
-      refusing: picture.requests!.isRefusing,
+      refusing: clusterState.requests!.isRefusing,
       services: services.map(({ service, inFlight, responses, p50Ms, p99Ms }) => ({
         service,
         inFlight: round(inFlight),
@@ -77,7 +80,7 @@ export interface RequestMetrics {
 
 /** Returns the request metrics; undefined while this node is not balancing by requests. */
 export function requestMetrics(
-  { self, requests }: ClusterPicture,
+  { self, requests }: ClusterState,
   services: readonly ServiceFigures[],
 ): RequestMetrics | undefined {
   const node = requests?.nodes.get(self.id)

@@ -10,13 +10,13 @@ import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
 import { hasStopped } from './own-record.ts'
 import { snapshotProbe, tunnelPortOf } from './path-choice.ts'
-import { mayServe, type KnownMember, type ClusterPicture } from './picture.ts'
+import { mayServe, type KnownMember, type ClusterState } from './cluster-state.ts'
 
 const NO_MAC = new Uint8Array(6)
 
 export interface SnapshotInputs {
   version: number
-  picture: ClusterPicture
+  clusterState: ClusterState
   /** Service groups and policy views with ejections applied. Defaults to those in the cluster state. */
   placement?: Placement
   /** Routing table for each service group. */
@@ -27,23 +27,23 @@ export interface SnapshotInputs {
 }
 
 export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
-  const { version, picture, tables, leaseUntilMs, flowMissesOf } = inputs
-  const placement: Placement = inputs.placement ?? picture
-  const { known, addresses, config, claims, unsure, wireguard } = picture
+  const { version, clusterState, tables, leaseUntilMs, flowMissesOf } = inputs
+  const placement: Placement = inputs.placement ?? clusterState
+  const { known, addresses, config, claims, unsure, wireguard } = clusterState
   const { groupOf, ipv6GroupOf = groupOf } = placement.services
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
   const probed = new Set(probedAt(known).values())
-  for (const one of known) members[one.index] = snapshotMember(one, probed.has(one), picture)
+  for (const one of known) members[one.index] = snapshotMember(one, probed.has(one), clusterState)
   const stopped = known
     .filter(({ member }) => hasStopped(member))
     .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))
-  const announced = new Set(unsure ? [] : picture.announced)
+  const announced = new Set(unsure ? [] : clusterState.announced)
   const indices = new Map(known.map(({ id, index }) => [id, index]))
   const restores = restoredAddress(config)
   return {
     version,
-    self: picture.self.index,
+    self: clusterState.self.index,
     members,
     ...(stopped.length > 0 && { stopped }),
     addresses: addresses.map((published): SnapshotAddress => ({
@@ -51,7 +51,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
       ...(published.isAnycast && { isAnycast: true as const }),
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
-      ...innerOf(published, picture, indices),
+      ...innerOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
     services: config.services.map(({ protocol, port }, service) => ({
@@ -67,7 +67,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
     leaseUntilMs,
     ...(wireguard !== undefined && { wireguard }),
     ...(restores !== undefined && { restores: parseIpv4(restores) }),
-    guessesUntilMs: picture.guessesUntilMs,
+    guessesUntilMs: clusterState.guessesUntilMs,
   }
 }
 
@@ -77,7 +77,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
  */
 function innerOf(
   { own, homes: [home] }: PublishedAddress,
-  { config }: ClusterPicture,
+  { config }: ClusterState,
   indices: ReadonlyMap<string, number>,
 ): Pick<SnapshotAddress, 'own' | 'home'> {
   if (own === undefined || home === undefined) return {}
@@ -126,7 +126,7 @@ function probedAt(members: readonly KnownMember[]): Map<string, KnownMember> {
 function snapshotMember(
   known: KnownMember,
   isProbed: boolean,
-  { config, routers, links, wireguard }: ClusterPicture,
+  { config, routers, links, wireguard }: ClusterState,
 ): SnapshotMember | undefined {
   const { member, ways, mode, probe } = known
   if (mode === undefined) return undefined

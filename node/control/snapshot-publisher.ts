@@ -13,7 +13,7 @@ import { restrictViews, type Placement } from '../ejection/restricted-views.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import type { RequestBalancer } from '../requests/request-balancer.ts'
 import { ServiceTables } from './service-tables.ts'
-import type { ClusterPicture } from './picture.ts'
+import type { ClusterState } from './cluster-state.ts'
 import { buildSnapshot, sameRouting, withBefore, type SnapshotInputs } from './snapshot-builder.ts'
 
 /** Snapshot inputs that are not part of the cluster state, with version counters for change detection. */
@@ -56,17 +56,17 @@ export class SnapshotPublisher {
 
   /** Publishes a snapshot of the cluster state to the datapath. If the snapshot is unchanged, only renews the lease. */
   publish(
-    picture: ClusterPicture,
+    clusterState: ClusterState,
     { hostsVersion, flowMissVersion: flowMissesVersion, flowMissesOf }: Concluded,
   ): void {
     const last = this.#last
     this.flowMissVersion = flowMissesVersion
     const version = this.version + 1
-    const { unsure, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = picture
+    const { unsure, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = clusterState
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
-    const { restrictions } = picture.ejections
-    const placement = restrictViews(picture, picture.config.services, restrictions)
-    const tables = this.#tablesOf(picture, placement, version)
+    const { restrictions } = clusterState.ejections
+    const placement = restrictViews(clusterState, clusterState.config.services, restrictions)
+    const tables = this.#tablesOf(clusterState, placement, version)
     const paths = datapath.paths?.version ?? 0
     const versions = [paths, hostsVersion, flowMissesVersion]
     const madeOf = [lasting, tables, restrictions, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
@@ -74,7 +74,7 @@ export class SnapshotPublisher {
       this.#datapath.renewLease(leaseUntilMs)
       return
     }
-    const built = buildSnapshot({ version, picture, placement, tables, leaseUntilMs, flowMissesOf })
+    const built = buildSnapshot({ version, clusterState, placement, tables, leaseUntilMs, flowMissesOf })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
       this.#last = { snapshot: last.snapshot, unsure, madeOf }
@@ -106,11 +106,15 @@ export class SnapshotPublisher {
     return limit > 0 && limit < Infinity ? (this.#requests.state?.localLimit ?? limit) : limit
   }
 
-  #tablesOf(picture: ClusterPicture, { services, policyViews }: Placement, version: number): readonly RoutingTable[] {
-    const settings = policySettings(this.policy, picture.config.load)
-    const views = this.#limited(this.#requests.balance(picture, policyViews, this.policy), picture, settings)
+  #tablesOf(
+    clusterState: ClusterState,
+    { services, policyViews }: Placement,
+    version: number,
+  ): readonly RoutingTable[] {
+    const settings = policySettings(this.policy, clusterState.config.load)
+    const views = this.#limited(this.#requests.balance(clusterState, policyViews, this.policy), clusterState, settings)
     // With request-based balancing the seed is fixed, so that the ring keeps its order and causes no new snapshot.
-    return this.#tables.get(picture.lasting, services, views, settings, (policyView) =>
+    return this.#tables.get(clusterState.lasting, services, views, settings, (policyView) =>
       policies[settings.name](policyView, settings, policyView.isLive ? this.#seed : this.#seed ^ version),
     )
   }
@@ -118,7 +122,7 @@ export class SnapshotPublisher {
   /** Adds the local limit to the policy views if the load source requires a feedback loop to find that limit. */
   #limited(
     policyViews: readonly PolicyView[],
-    { engine: datapath, nowMs }: ClusterPicture,
+    { engine: datapath, nowMs }: ClusterState,
     settings: PolicySettings,
   ): readonly PolicyView[] {
     const localLimit = this.#load.limit(datapath.activeFlows, nowMs, () => targetOf(policyViews[0]!, settings))

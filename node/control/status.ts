@@ -20,7 +20,7 @@ import { VERSION } from '../version.ts'
 import { differences } from './differences.ts'
 import { publishedOwn } from './own-record.ts'
 import { clearWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
-import { mayServe, type KnownMember, type ClusterPicture } from './picture.ts'
+import { mayServe, type KnownMember, type ClusterState } from './cluster-state.ts'
 import {
   clusterLoad,
   loadOf,
@@ -56,24 +56,24 @@ export type HostStatus = Pick<
 }
 
 /** Lists the nodes for `dpr peers`. */
-export function peersJson(picture: ClusterPicture): PeerJson[] {
-  const services = picture.config.services.map(serviceName)
-  return picture.known.map((known) => peerJson(known, services, picture))
+export function peersJson(clusterState: ClusterState): PeerJson[] {
+  const services = clusterState.config.services.map(serviceName)
+  return clusterState.known.map((known) => peerJson(known, services, clusterState))
 }
 
-function peerJson(known: KnownMember, services: readonly string[], picture: ClusterPicture): PeerJson {
-  const { engine: datapath, nowMs } = picture
-  const ejections = ejectionsJson(picture).filter(({ id }) => id === known.id)
+function peerJson(known: KnownMember, services: readonly string[], clusterState: ClusterState): PeerJson {
+  const { engine: datapath, nowMs } = clusterState
+  const ejections = ejectionsJson(clusterState).filter(({ id }) => id === known.id)
   const { member, mode, ways, index, health, healthSinceMs, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
-  const requests = nodeRequestsJson(known, picture)
+  const requests = nodeRequestsJson(known, clusterState)
   return {
     name: record.name,
     id: record.id,
     status,
     ...(deadReason === undefined ? {} : { deadReason }),
     address: memberAddress(record),
-    load: round(loadOf(known, picture)),
+    load: round(loadOf(known, clusterState)),
     ...(requests && { requests }),
     ...(report.requests !== undefined && { measuresRequests: true as const }),
     draining: drains,
@@ -95,7 +95,7 @@ function peerJson(known: KnownMember, services: readonly string[], picture: Clus
     mode: mode ?? null,
     encrypted: mode === 'ipip' && ways.encryption !== 'none',
     ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
-    eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, picture),
+    eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, clusterState),
     ...(ejections.length > 0 && { ejections }),
     statusForMs: Math.max(0, Math.round(nowMs - member.statusSinceMs)),
     version: record.software,
@@ -104,12 +104,12 @@ function peerJson(known: KnownMember, services: readonly string[], picture: Clus
   }
 }
 
-function ejectionsJson({ ejections, nowMs }: ClusterPicture): EjectionJson[] {
+function ejectionsJson({ ejections, nowMs }: ClusterState): EjectionJson[] {
   return ejections.ejected.map(({ sinceMs, ...ejection }) => ({ ...ejection, forMs: Math.round(nowMs - sinceMs) }))
 }
 
 /** Whether one node's ejections cover every service in every address family that is in use. */
-function isFullyEjected(ejections: readonly EjectionJson[], { config, addresses }: ClusterPicture): boolean {
+function isFullyEjected(ejections: readonly EjectionJson[], { config, addresses }: ClusterState): boolean {
   if (ejections.length === 0) return false
   const families = new Set(addresses.map(({ address }) => isIpv6Text(address)))
   return ejections.length >= config.services.length * families.size
@@ -133,16 +133,16 @@ export interface EngineHas {
  * @param startedMs start time of this daemon
  */
 export function statusJson(
-  picture: ClusterPicture,
+  clusterState: ClusterState,
   { policy, localLimit }: EngineHas,
   host: HostStatus,
   startedMs: number,
 ): StatusJson {
-  const { number, config, engine: datapath, self, known, unsure, lastExchangeAgeMs, nowMs } = picture
+  const { number, config, engine: datapath, self, known, unsure, lastExchangeAgeMs, nowMs } = clusterState
   const { counters } = datapath
   const { record } = self.member
-  const requests = requestsJson(picture, host.requests ?? [])
-  const paths = pathsJson(picture)
+  const requests = requestsJson(clusterState, host.requests ?? [])
+  const paths = pathsJson(clusterState)
   return {
     picture: number,
     name: record.name,
@@ -151,14 +151,14 @@ export function statusJson(
     datapath: host.datapath,
     datapathReason: host.datapathReason,
     hook: host.hook,
-    announces: [...(unsure ? [] : picture.announced), ...routesOut(record), ...ownAnnounced(picture)],
+    announces: [...(unsure ? [] : clusterState.announced), ...routesOut(record), ...ownAnnounced(clusterState)],
     homes: [...config.published, ...config.anycast, ...publishedOwn(config).map(({ address }) => address)],
     ...reachJson(config, host),
-    addresses: picture.addresses.map((row) => addressJson(row, nowMs)),
-    load: round(loadOf(self, picture)),
-    loadSource: loadSourceOf(picture),
+    addresses: clusterState.addresses.map((row) => addressJson(row, nowMs)),
+    load: round(loadOf(self, clusterState)),
+    loadSource: loadSourceOf(clusterState),
     ...(requests && { requests }),
-    clusterLoad: round(clusterLoad(picture)),
+    clusterLoad: round(clusterLoad(clusterState)),
     activeFlows: datapath.activeFlows,
     localLimit: Number.isFinite(localLimit) ? localLimit : null,
     snapshotVersion: datapath.snapshotVersion,
@@ -179,7 +179,7 @@ export function statusJson(
       sinceMs: age(self.healthSinceMs[place], nowMs),
       checked: service.check !== undefined,
     })),
-    ejections: ejectionsJson(picture),
+    ejections: ejectionsJson(clusterState),
     checks: host.checks,
     uptimeMs: Math.round(nowMs - startedMs),
     pid: process.pid,
@@ -203,14 +203,14 @@ export function statusJson(
     drops: counters.drops,
     events: counters.events,
     warnings: [
-      ...Object.values(clusterWarnings(picture, paths, host.encryption?.scope, host.isPolicySet)),
+      ...Object.values(clusterWarnings(clusterState, paths, host.encryption?.scope, host.isPolicySet)),
       host.warnings,
     ].flat(),
   }
 }
 
 function reachJson(
-  { nodeAddress, reachedAt = nodeAddress }: ClusterPicture['config'],
+  { nodeAddress, reachedAt = nodeAddress }: ClusterState['config'],
   { isReachLearned }: Pick<HostStatus, 'isReachLearned'>,
 ): Pick<StatusJson, 'reachedAt'> {
   if (reachedAt === nodeAddress) return {}
@@ -221,7 +221,7 @@ function reachJson(
 type ClusterWarnings = Record<'cluster' | 'paths' | 'ejections' | 'differences', string[]>
 
 function clusterWarnings(
-  { members, warnings, ejections }: ClusterPicture,
+  { members, warnings, ejections }: ClusterState,
   paths: readonly PathJson[],
   encryption: EncryptionJson['scope'] | undefined,
   isPolicySet: boolean,
@@ -273,41 +273,41 @@ export interface ControlFigures {
 
 /** Collects the control plane values for metrics. */
 export function controlFigures(
-  picture: ClusterPicture,
+  clusterState: ClusterState,
   { localLimit }: EngineHas,
   { encryption, isPolicySet, requests = [] }: Pick<HostStatus, 'encryption' | 'isPolicySet' | 'requests'>,
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
-  const { number, engine: datapath, self, addresses, announced, unsure, nowMs } = picture
+  const { number, engine: datapath, self, addresses, announced, unsure, nowMs } = clusterState
   return {
     rounds: number,
     engine: datapath,
-    load: loadOf(self, picture),
-    clusterLoad: clusterLoad(picture),
+    load: loadOf(self, clusterState),
+    clusterLoad: clusterLoad(clusterState),
     localLimit,
-    requests: requestMetrics(picture, requests),
+    requests: requestMetrics(clusterState, requests),
     unsure,
     draining: self.drains,
     published: addresses.length,
     announced: unsure ? 0 : announced.length,
     anycast: addresses.filter(({ isAnycast }) => isAnycast).length,
     unannounced: addresses.filter(({ vipOwners }) => vipOwners.length === 0).length,
-    warnings: clusterWarnings(picture, pathsJson(picture), encryption?.scope, isPolicySet),
+    warnings: clusterWarnings(clusterState, pathsJson(clusterState), encryption?.scope, isPolicySet),
     sockets,
     uptimeMs: nowMs - startedMs,
-    paths: countPaths(picture),
-    ejections: picture.ejections,
+    paths: countPaths(clusterState),
+    ejections: clusterState.ejections,
   }
 }
 
 /** Takes a sample for this node's load history. */
-export function sample(picture: ClusterPicture): HistorySample {
-  const { engine: datapath, self } = picture
+export function sample(clusterState: ClusterState): HistorySample {
+  const { engine: datapath, self } = clusterState
   const { counters } = datapath
   return {
-    load: loadOf(self, picture),
-    clusterLoad: clusterLoad(picture),
+    load: loadOf(self, clusterState),
+    clusterLoad: clusterLoad(clusterState),
     activeFlows: datapath.activeFlows,
     totals: {
       local: counters.flowsLocal,
@@ -326,7 +326,7 @@ export function sample(picture: ClusterPicture): HistorySample {
 }
 
 /** Returns this node's IPs that clients connect to in node-IP mode. */
-function ownAnnounced({ addresses }: ClusterPicture): string[] {
+function ownAnnounced({ addresses }: ClusterState): string[] {
   return addresses.flatMap(({ own, vipOwners }) => (own !== undefined && vipOwners.some(({ self }) => self) ? own : []))
 }
 

@@ -8,16 +8,16 @@ import type { DrainParts } from '../daemon/drain.ts'
 import type { Served } from '../daemon/leave.ts'
 import type { ControlPlane } from './control-plane.ts'
 import type { OwnSockets } from './own-sockets.ts'
-import { mayServe, type ClusterPicture } from './picture.ts'
-import { rendezvous } from './picture-maker.ts'
+import { mayServe, type ClusterState } from './cluster-state.ts'
+import { rendezvous } from './cluster-state-builder.ts'
 
 /** Returns the names of the peers to which this node may redirect new flows. */
-export function takersOf({ known }: ClusterPicture): string[] {
+export function takersOf({ known }: ClusterState): string[] {
   return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
 }
 
 /** Returns the names of the peers in a planned restart, which can accept new flows once they are back. */
-export function returningOf({ known }: ClusterPicture): string[] {
+export function returningOf({ known }: ClusterState): string[] {
   return known.filter(({ isReturning }) => isReturning).map(({ member }) => member.record.name)
 }
 
@@ -25,7 +25,7 @@ export function returningOf({ known }: ClusterPicture): string[] {
  * Returns the VIPs that this node still claims although a peer on the same L2 segment could take them over, now or
  * after its restart.
  */
-export function untakenOf({ addresses, claims, known, members, self }: ClusterPicture): string[] {
+export function untakenOf({ addresses, claims, known, members, self }: ClusterState): string[] {
   const ours = new Set(claims.claims.map(({ address }) => address))
   const back = known.filter(({ isReturning }) => isReturning).map(({ member }) => member)
   const returning = new Set(sharedAddresses(addresses, [self.member, ...back]))
@@ -37,12 +37,12 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterPi
 }
 
 /** Returns the number of flows that this node redirects to peers. */
-export function passedOn({ known, engine: datapath }: ClusterPicture): number {
+export function passedOn({ known, engine: datapath }: ClusterState): number {
   return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (datapath.flowsByMember[index] ?? 0)), 0)
 }
 
 /** Returns the state needed to stop this node later, when the daemon is no longer running. */
-export function servedOf({ config, shared }: ClusterPicture): Served {
+export function servedOf({ config, shared }: ClusterState): Served {
   const ports = config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
   return { ports: [...new Set(ports)], shared, drainMs: config.exits.drainTimeoutMs }
 }
@@ -51,29 +51,29 @@ export function servedOf({ config, shared }: ClusterPicture): Served {
 export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'list'>): DrainParts['control'] {
   return {
     drain: (drained) => control.drain(drained),
-    isDrained: () => control.picture.own.drained,
+    isDrained: () => control.clusterState.own.drained,
     sockets: () => sockets.list(),
     announced() {
-      const { self, announced, addresses } = control.picture
+      const { self, announced, addresses } = control.clusterState
       // A node IP cannot fail over, so flows redirected from it break when this node stops.
       const own = addresses.filter((one) => one.own !== undefined && one.homes.some((home) => home.self))
       const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
       return { self: self.index, addresses: numbers, texts: announced }
     },
-    takers: () => takersOf(control.picture),
-    returning: () => returningOf(control.picture),
-    untaken: () => untakenOf(control.picture),
-    anycast: () => new Set(control.picture.config.anycast.map(ipNumber)),
+    takers: () => takersOf(control.clusterState),
+    returning: () => returningOf(control.clusterState),
+    untaken: () => untakenOf(control.clusterState),
+    anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),
   }
 }
 
 /** Whether a peer owns this address, in which case this node does not track its connections. */
-export function isAnnouncedElsewhere({ addresses }: Pick<ClusterPicture, 'addresses'>, address: string): boolean {
+export function isAnnouncedElsewhere({ addresses }: Pick<ClusterState, 'addresses'>, address: string): boolean {
   const row = addresses.find((one) => one.address === address)
   return row?.isAnycast !== true && row?.vipOwners[0]?.self === false
 }
 
 /** Whether a live peer also has this address configured. */
-export function isPublishedElsewhere({ members }: Pick<ClusterPicture, 'members'>, address: string): boolean {
+export function isPublishedElsewhere({ members }: Pick<ClusterState, 'members'>, address: string): boolean {
   return members.some(({ self, status, record }) => !self && status === 'alive' && record.homes.includes(address))
 }

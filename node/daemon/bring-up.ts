@@ -123,7 +123,7 @@ export class BringUp {
       async () => {
         // Reset clients only on a requested stop. After a failed start, the next daemon can continue their connections.
         if (asked.aborted) {
-          clients.note(servedOf(control.picture))
+          clients.note(servedOf(control.clusterState))
           await clients.send()
         }
         await clients.forget()
@@ -152,7 +152,7 @@ export class BringUp {
     await host.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
-    await deliveryWatch?.begin(datapath, control.picture.self.index, plan.publishedAddresses)
+    await deliveryWatch?.begin(datapath, control.clusterState.self.index, plan.publishedAddresses)
   }
 
   #follow(plan: HostPlan): HostFollower {
@@ -205,7 +205,7 @@ export class BringUp {
       async () => {
         control.withdraw()
         if (left.answered.length > 0) await this.#endStandIn(left.answered)
-        await Promise.all([takeover.stop(true), waitForPropagation(control.picture.members)])
+        await Promise.all([takeover.stop(true), waitForPropagation(control.clusterState.members)])
       },
       () => takeover.stop(false),
     )
@@ -221,16 +221,16 @@ export class BringUp {
     const { control, datapath } = parts
     const { restartLeaseMs } = reloader.config.exits
     datapath.renewLease(boottimeMs() + restartLeaseMs)
-    const links = control.picture.wanted
+    const links = control.clusterState.wanted
     const { snapshot } = control.published
     const macs = links.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
     // Omit the anycast routes: the next daemon must be ready before it announces them. The existing routes last until
     // their lease expires.
-    const { routes: _routes, ...plan } = control.picture.plan
+    const { routes: _routes, ...plan } = control.clusterState.plan
     if (snapshot !== undefined) this.#alone = { snapshot, plan, macs }
     const names = links.filter(({ up }) => up).map((link) => link.interface)
     await this.#standIn
-      .begin(names, control.picture.announced, Math.floor(restartLeaseMs / 1_000))
+      .begin(names, control.clusterState.announced, Math.floor(restartLeaseMs / 1_000))
       .catch((error: unknown) =>
         log.warn(
           { event: 'arp', error },
@@ -262,7 +262,7 @@ export class BringUp {
     let answered = left.answered
     while (answered.length > 0 && !asked.aborted) {
       const isOver = (address: string): boolean =>
-        control.picture.announced.includes(address) || isAnnouncedElsewhere(control.picture, address)
+        control.clusterState.announced.includes(address) || isAnnouncedElsewhere(control.clusterState, address)
       const over = answered.filter(isOver)
       if (over.length > 0) await this.#endStandIn(over)
       answered = answered.filter((address) => !over.includes(address))

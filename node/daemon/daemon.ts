@@ -171,13 +171,13 @@ class Daemon {
     this.#exits.asked.throwIfAborted()
     this.#follower = await bringUp.run()
     this.#follow(joined, parts, metrics, this.#follower)
-    this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.picture)))
+    this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))
     this.#rounds.every(ANNOUNCED_MS, () => {
       if (this.#reloader.config.anycast.length === 0 || hasRoutingDaemon()) this.#warnings.clear('anycast')
       else this.#warnings.raise('anycast', UNANNOUNCED)
     })
     this.#rounds.every(OWNERS_MS, () => this.#owners.check(this.#reloader.config))
-    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => passedOn(parts.control.picture)))
+    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => passedOn(parts.control.clusterState)))
     this.#greet(joined)
     const { aliveEveryMs } = this.#supervisor
     if (aliveEveryMs !== undefined) this.#rounds.every(aliveEveryMs, () => this.#supervisor.alive())
@@ -389,7 +389,10 @@ class Daemon {
     if (exit === 'restart') {
       this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
       this.#parts?.control.restart()
-      await Promise.all([this.#bringUp?.goOnAlone(), waitForPropagation(this.#parts?.control.picture.members ?? [])])
+      await Promise.all([
+        this.#bringUp?.goOnAlone(),
+        waitForPropagation(this.#parts?.control.clusterState.members ?? []),
+      ])
     } else {
       this.#log.info({ event: 'stopping', by }, 'stopping; draining connections, then reverting all host changes')
       await this.#drain()

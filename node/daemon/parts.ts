@@ -42,7 +42,7 @@ import { type DatapathChoice, createDatapath } from './datapath-choice.ts'
 import type { ExitRequests } from './exits.ts'
 import type { Reloader } from './reload.ts'
 import { MemberIndexFile } from '../control/member-index.ts'
-import { rendezvous } from '../control/picture-maker.ts'
+import { rendezvous } from '../control/cluster-state-builder.ts'
 
 export interface PartsSetup {
   reloader: Reloader
@@ -126,7 +126,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.socketScope() })
   cluster.policy.follow(control)
   const keep = (since: number | undefined) => {
-    const was = control.picture.own.drained
+    const was = control.clusterState.own.drained
     drained.write(since)
     if (since !== undefined) book.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
     else if (was) book.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
@@ -139,7 +139,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     delivery &&
     new DeliveryWatch({
       delivery,
-      subject: () => ({ config: reloader.config, accepted: control.picture.plan.publishedAddresses }),
+      subject: () => ({ config: reloader.config, accepted: control.clusterState.plan.publishedAddresses }),
       setFaults: (faults) => health.setFaults('delivery', faults),
       observeUdp: (port, isIpv6, isAnswered) => control.observeLocalUdp(port, isIpv6, isAnswered),
       note: (event) => book.note(event),
@@ -152,7 +152,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     control,
     id: membership.id,
     log,
-    shownBy: () => shownBy(control.picture.addresses),
+    shownBy: () => shownBy(control.clusterState.addresses),
     ownOf: (by) => new Map(arrivingOwn(by).map(({ address, inner }) => [inner, address])),
     note: (event) => book.note(event),
   })
@@ -235,8 +235,8 @@ function makeHandoff(
   const handoff = new FlowHandoff({
     membership: {
       id: membership.id,
-      members: () => control.picture.members,
-      version: () => control.picture.version,
+      members: () => control.clusterState.members,
+      version: () => control.clusterState.version,
     },
     asking: membership,
     datapath,
@@ -251,7 +251,7 @@ function makeHandoff(
         (service) => service.port === port && (service.protocol === 'tcp' ? 6 : 17) === number,
       ),
     speaksUdp: () => reloader.config.services.some(({ protocol }) => protocol === 'udp'),
-    view: handoffViews(() => control.picture),
+    view: handoffViews(() => control.clusterState),
     isAnyUndecided: () => control.isAnyUndecided(),
     log,
     record: (event) => book.record(event),

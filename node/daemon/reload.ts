@@ -14,7 +14,7 @@ import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
 import type { ReloadJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../control/successors.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import { errorLines } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
@@ -27,7 +27,7 @@ export interface ReloaderParts {
   takeover: Pick<TakeoverRunner, 'setHooks'>
   names: Pick<Names, 'update'>
   cluster: Pick<Cluster, 'adopt'>
-  control: Pick<ControlPlane, 'adopt'> & { readonly picture: Pick<ClusterPicture, 'addresses' | 'members'> }
+  control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
   datapath: Pick<WorkerDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
@@ -138,11 +138,15 @@ export class Reloader {
     try {
       const here = await parts.drain.live()
       const at = (address: string): number =>
-        isAnnouncedElsewhere(parts.control.picture, address) ? Infinity : here.at(address)
+        isAnnouncedElsewhere(parts.control.clusterState, address) ? Infinity : here.at(address)
       const live = { ...here, at }
       const before = this.#withdrawals.names()
       if (
-        !this.#withdrawals.finish(live, (address) => isPublishedElsewhere(parts.control.picture, address), boottimeMs())
+        !this.#withdrawals.finish(
+          live,
+          (address) => isPublishedElsewhere(parts.control.clusterState, address),
+          boottimeMs(),
+        )
       )
         return
       this.#adopt(parts, this.#withdrawals.over(this.#config), this.#config)

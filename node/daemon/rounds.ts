@@ -29,7 +29,7 @@ import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../constants.ts'
 import type { Reloader } from './reload.ts'
 import { MemberDirectory } from '../control/member-directory.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { OwnSockets } from '../control/own-sockets.ts'
 import { PathLog, pathsJson } from '../control/path-report.ts'
 
@@ -111,11 +111,11 @@ export class Rounds {
       void resources.tick(boottimeMs())
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
-      const { picture } = control
-      const addressOf = (number: number) => new MemberDirectory(picture).addressOf(number)
-      conflicts.check({ conflict, members: picture.members, addressOf }, boottimeMs())
+      const { clusterState } = control
+      const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
+      conflicts.check({ conflict, members: clusterState.members, addressOf }, boottimeMs())
       const version = `${paths?.version} ${cluster.membership.version()}`
-      if (version !== pathsVersion) pathLog.update(pathsJson(picture))
+      if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))
       pathsVersion = version
       reloader
         .finishWithdrawals()
@@ -127,7 +127,7 @@ export class Rounds {
       isReconciling = true
       control.followRoutes()
       sockets
-        .correct(picture.requests === undefined)
+        .correct(clusterState.requests === undefined)
         .catch((error: unknown) =>
           log.warn({ event: 'socket-table', error }, 'failed to read the socket table; the local flow count may drift'),
         )
@@ -141,14 +141,14 @@ function controlRound(parts: RoundsParts): () => void {
   const { membership } = cluster
   const members = (): Member[] => membership.members()
   let dueMs = Infinity
-  let { unsure } = control.picture
-  let followed: ClusterPicture | undefined
+  let { unsure } = control.clusterState
+  let followed: ClusterState | undefined
   return () => {
     const nowMs = boottimeMs()
     metrics.observeLate((nowMs - dueMs) / 1_000)
     dueMs = nowMs + LOAD_SAMPLE_MS
     const attachments = interfaces.poll(nowMs)
-    if (attachments !== control.picture.wanted) {
+    if (attachments !== control.clusterState.wanted) {
       control.want(attachments)
       cluster.setAttachments(attachments)
     }
@@ -156,13 +156,13 @@ function controlRound(parts: RoundsParts): () => void {
     parts.deliveryWatch?.tick(nowMs)
     health.tick()
     control.tick()
-    const { picture } = control
-    names.tick(picture)
+    const { clusterState } = control
+    names.tick(clusterState)
     // Skip the rest if the cluster state is unchanged, which is usual on an idle node.
-    if (picture === followed) return
-    followed = picture
-    if (picture.unsure !== unsure) {
-      unsure = picture.unsure
+    if (clusterState === followed) return
+    followed = clusterState
+    if (clusterState.unsure !== unsure) {
+      unsure = clusterState.unsure
       book.note({
         type: 'unsure',
         why: unsure

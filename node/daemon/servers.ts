@@ -122,10 +122,15 @@ function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
   const { datapath, control } = parts
   return new FlowInquiry({
     datapath,
-    book: () => new MemberDirectory(control.picture),
+    book: () => new MemberDirectory(control.clusterState),
     context() {
-      const picture = control.now()
-      return { steering: steering(), picture, book: new MemberDirectory(picture), paths: pathsJson(picture) }
+      const clusterState = control.now()
+      return {
+        steering: steering(),
+        clusterState,
+        book: new MemberDirectory(clusterState),
+        paths: pathsJson(clusterState),
+      }
     },
   })
 }
@@ -137,7 +142,7 @@ function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
   const { control } = parts
   const history = new HostHistory()
   const sampling = setInterval(() => {
-    history.note(sample(control.picture), boottimeMs())
+    history.note(sample(control.clusterState), boottimeMs())
     // Compute the status periodically, so that a warning's start time is recorded even without status requests.
     statusOf(sources)
   }, SAMPLE_MS)
@@ -145,7 +150,7 @@ function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
   const told = { membership, status: () => statusOf(sources), peers: () => peersJson(control.now()), now: boottimeMs }
   const answering = new ClusterQueryResponder({
     ...told,
-    packets: () => sample(control.picture).totals.packets,
+    packets: () => sample(control.clusterState).totals.packets,
     events: book,
     flows: flowInquiry(sources),
     history: () => history.json(boottimeMs()),

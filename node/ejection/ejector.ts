@@ -5,7 +5,7 @@
 import type { HandshakeCounts } from '../../datapath/datapath.ts'
 import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Diagnosis } from './diagnosis.ts'
 import { ejectedText, restoredText } from './ejection-text.ts'
@@ -46,7 +46,7 @@ export class Ejector {
   readonly #diagnosis: Pick<Diagnosis, 'stageOf'>
   readonly #tell: (event: RecordedEvent, level: 'info' | 'warn') => void
   readonly #pools = new Map<string, Pool>()
-  #picture: ClusterPicture | undefined
+  #clusterState: ClusterState | undefined
   #state = NO_EJECTIONS
   #stateText = ''
   #total = 0
@@ -66,13 +66,13 @@ export class Ejector {
    * @returns whether to call `judge` immediately, so that a node on trial gets only a few flows
    */
   observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
-    const picture = this.#picture
-    if (picture === undefined) return false
-    const ids = new Map(picture.known.map(({ index, id }) => [index, id]))
+    const clusterState = this.#clusterState
+    if (clusterState === undefined) return false
+    const ids = new Map(clusterState.known.map(({ index, id }) => [index, id]))
     let isUrgent = false
     for (const row of rows) {
       const id = ids.get(row.member)
-      const pool = this.#poolOf(picture, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
+      const pool = this.#poolOf(clusterState, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
       if (id === undefined || pool === undefined) continue
       pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
       keepSample(pool, id, row)
@@ -82,39 +82,39 @@ export class Ejector {
   }
 
   observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean, nowMs: number): void {
-    const picture = this.#picture
-    if (picture === undefined) return
+    const clusterState = this.#clusterState
+    if (clusterState === undefined) return
     const counts = { ...NO_COUNTS, started: 1, completed: isAnswered ? 1 : 0 }
-    this.#poolOf(picture, 'udp', port, isIpv6)?.detector.observe(picture.self.id, counts, nowMs)
+    this.#poolOf(clusterState, 'udp', port, isIpv6)?.detector.observe(clusterState.self.id, counts, nowMs)
   }
 
   /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
-  judge(picture: ClusterPicture): boolean {
-    this.#picture = picture
+  judge(clusterState: ClusterState): boolean {
+    this.#clusterState = clusterState
     for (const [key, pool] of this.#pools) {
-      const candidates = candidatesOf(picture, pool)
+      const candidates = candidatesOf(clusterState, pool)
       if (candidates === undefined) {
         this.#pools.delete(key)
         continue
       }
       const { detector, samples } = pool
-      if (picture.unsure) detector.discardEvidence()
-      const changes = [...detector.setCandidates(candidates), ...detector.judge(picture.nowMs)]
-      for (const change of changes) this.#apply(pool, change, picture)
+      if (clusterState.unsure) detector.discardEvidence()
+      const changes = [...detector.setCandidates(candidates), ...detector.judge(clusterState.nowMs)]
+      for (const change of changes) this.#apply(pool, change, clusterState)
       if (samples.size > candidates.length) samples.clear()
     }
     this.#updateState()
-    return this.#state !== picture.ejections
+    return this.#state !== clusterState.ejections
   }
 
   /**
    * Returns undefined for a service that is not configured. Pools are created on demand, so idle services cost nothing.
    */
-  #poolOf(picture: ClusterPicture, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
+  #poolOf(clusterState: ClusterState, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
     const key = poolKey(protocol, port, isIpv6)
     const known = this.#pools.get(key)
     if (known !== undefined) return known
-    const candidates = candidatesOf(picture, { protocol, port, isIpv6 })
+    const candidates = candidatesOf(clusterState, { protocol, port, isIpv6 })
     if (candidates === undefined) return undefined
     const detector = new OutlierDetector(protocol)
     detector.setCandidates(candidates)
@@ -123,7 +123,7 @@ export class Ejector {
     return pool
   }
 
-  #apply(pool: Pool, change: Change, { known, nowMs }: ClusterPicture): void {
+  #apply(pool: Pool, change: Change, { known, nowMs }: ClusterState): void {
     const { id } = change
     if (change.type === 'restored') {
       const { ejection } = pool.ejected.get(id)!
@@ -172,7 +172,7 @@ export class Ejector {
 
 /** Returns the live nodes, or undefined if the service is not configured. */
 function candidatesOf(
-  { config, services, policyViews, known, nowMs }: ClusterPicture,
+  { config, services, policyViews, known, nowMs }: ClusterState,
   { protocol, port, isIpv6 }: Pick<Pool, 'protocol' | 'port' | 'isIpv6'>,
 ): Candidate[] | undefined {
   const service = config.services.findIndex((one) => one.protocol === protocol && one.port === port)

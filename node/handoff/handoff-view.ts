@@ -2,7 +2,7 @@
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
 
 export interface HandoffView {
@@ -31,16 +31,16 @@ export interface HandoffView {
 }
 
 /** Returns a getter for the current view. The view is cached until the membership or the links change. */
-export function handoffViews(picture: () => ClusterPicture): () => HandoffView {
-  let last: { lasting: ClusterPicture['lasting']; view: HandoffView } | undefined
+export function handoffViews(clusterState: () => ClusterState): () => HandoffView {
+  let last: { lasting: ClusterState['lasting']; view: HandoffView } | undefined
   return () => {
-    const now = picture()
+    const now = clusterState()
     if (last?.lasting !== now.lasting) last = { lasting: now.lasting, view: handoffView(now) }
     return last.view
   }
 }
 
-function handoffView({ known, addresses, self, links }: ClusterPicture): HandoffView {
+function handoffView({ known, addresses, self, links }: ClusterState): HandoffView {
   const byId = new Map(known.map((one) => [one.id, one]))
   const byIndex = new Map(known.map((one) => [one.index, one]))
   const ours = new Set(addresses.map(({ address }) => ipNumber(address)))

@@ -9,7 +9,7 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OutsideView } from '../../datapath/tun/outside-view.ts'
 import type { CheckJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
@@ -29,7 +29,7 @@ const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions {
   config: Config
-  control: Pick<ControlPlane, 'setHealth'> & { readonly picture: Pick<ClusterPicture, 'own' | 'announced'> }
+  control: Pick<ControlPlane, 'setHealth'> & { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
   /** Id of this node. */
   id: string
   log: Pick<Logger, 'info' | 'warn'>
@@ -115,8 +115,8 @@ export class HealthWatch {
 
   /** Runs the checks that are due and advertises any change. Called every control loop round. */
   tick(): void {
-    this.#accepted = this.#control.picture.own.accepts
-    this.#checks.tick(boottimeMs(), this.#arrivingAt(this.#control.picture.announced), this.#accepted)
+    this.#accepted = this.#control.clusterState.own.accepts
+    this.#checks.tick(boottimeMs(), this.#arrivingAt(this.#control.clusterState.announced), this.#accepted)
     this.#listen()
     this.#tell()
   }

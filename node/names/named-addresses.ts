@@ -1,6 +1,6 @@
 /**
  * Selects the addresses to publish in DNS: those that currently serve clients. Pure; reads the cluster state
- * (node/control/picture.ts).
+ * (node/control/cluster-state.ts).
  *
  *   VIP        included if a node announces it or a failover is in progress
  *   node IP    included if the node is responsive, healthy and not draining
@@ -58,12 +58,12 @@ export function isAnswering(
  * Returns the addresses to publish in DNS, in the order of `picture.addresses`.
  * @param before the addresses published so far
  */
-export function namedAddresses(picture: Nameable, before: ReadonlySet<string>): string[] {
-  const { nowMs, addresses, known, members } = picture
+export function namedAddresses(clusterState: Nameable, before: ReadonlySet<string>): string[] {
+  const { nowMs, addresses, known, members } = clusterState
   const hosts = new Map(known.map((host) => [host.member.record.id, host]))
   const hostOf = ({ record }: Member): NameableHost | undefined => hosts.get(record.id)
   // Use the current member state, because the cached address rows may have an older count of accusers.
-  const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, picture)
+  const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, clusterState)
   const serves = (home: Member): boolean =>
     isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true
   const answers = (row: NameableAddress): boolean => {

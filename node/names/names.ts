@@ -12,7 +12,7 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { NameTask } from '../../gossip/types.ts'
 import { parseNameServer } from '../config/values.ts'
 import type { Config } from '../config/keys.ts'
-import type { ClusterPicture } from '../control/picture.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import { sentenceOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import { runHookProgram } from '../hook-program.ts'
@@ -68,7 +68,7 @@ export class Names {
   #tasks: ReadonlyMap<About, RunningTask>
   #ours: ReadonlySet<About> = new Set()
   #firstMs: number | undefined
-  #seen: ClusterPicture | undefined
+  #seen: ClusterState | undefined
   /** The currently healthy addresses, each with the time since which it has been healthy, ms. */
   #sinceMs: ReadonlyMap<string, number> = new Map()
 
@@ -92,29 +92,29 @@ export class Names {
   }
 
   /** Starts any update that is due. Call it every round. */
-  tick(picture: ClusterPicture): void {
+  tick(clusterState: ClusterState): void {
     if (this.#ended.signal.aborted) return
     const nowMs = this.#options.now()
     this.#firstMs ??= nowMs
-    if (this.#tasks.size === 0 || picture.unsure) return
-    this.#see(picture, nowMs)
-    if (nowMs - this.#firstMs < LEARNT_MS || picture.isAwaiting) return
+    if (this.#tasks.size === 0 || clusterState.unsure) return
+    this.#see(clusterState, nowMs)
+    if (nowMs - this.#firstMs < LEARNT_MS || clusterState.isAwaiting) return
     const list = [...this.#sinceMs].flatMap(([address, sinceMs]) => (nowMs - sinceMs >= SETTLED_MS ? [address] : []))
     this.#options.control.setNames([...this.#tasks.values()].map(({ state }) => state))
     const ours = new Set<About>()
     for (const [about, task] of this.#tasks) {
-      const isOurs = tellerOf(task.state.task, picture)?.self === true
+      const isOurs = tellerOf(task.state.task, clusterState)?.self === true
       if (isOurs) ours.add(about)
       if (list.length > 0) task.tick(list, isOurs)
     }
     this.#ours = ours
   }
 
-  #see(picture: ClusterPicture, nowMs: number): void {
-    if (picture === this.#seen) return
-    this.#seen = picture
+  #see(clusterState: ClusterState, nowMs: number): void {
+    if (clusterState === this.#seen) return
+    this.#seen = clusterState
     const before = this.#sinceMs
-    const named = namedAddresses(picture, new Set(before.keys()))
+    const named = namedAddresses(clusterState, new Set(before.keys()))
     this.#sinceMs = new Map(named.map((address) => [address, before.get(address) ?? nowMs]))
   }
 

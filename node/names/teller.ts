@@ -7,10 +7,13 @@ import type { Member } from '../../gossip/types.ts'
 import { isAnswering, type Nameable } from './named-addresses.ts'
 
 /** @returns the elected node; undefined if no responsive node advertises the task */
-export function tellerOf(task: string, picture: Pick<Nameable, 'members' | 'nowMs' | 'config'>): Member | undefined {
+export function tellerOf(
+  task: string,
+  clusterState: Pick<Nameable, 'members' | 'nowMs' | 'config'>,
+): Member | undefined {
   let chosen: { member: Member; works: boolean } | undefined
-  for (const member of picture.members) {
-    if (!isAnswering(member, picture)) continue
+  for (const member of clusterState.members) {
+    if (!isAnswering(member, clusterState)) continue
     const own = member.record.names?.find((one) => one.task === task)
     if (own === undefined) continue
     const isFirst =

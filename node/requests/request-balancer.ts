@@ -10,7 +10,7 @@ import type { RequestLoad } from '../../policy/requests/request-load.ts'
 import type { PolicyView } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
 import { REPORT_STALE_MS } from '../constants.ts'
-import type { ClusterPicture, KnownMember } from '../control/picture.ts'
+import type { ClusterState, KnownMember } from '../control/cluster-state.ts'
 import { type MeterAccess, OwnRequests } from './own-requests.ts'
 import type { ServiceFigures } from './service-times.ts'
 import { ShareHistory } from './share-history.ts'
@@ -76,8 +76,8 @@ export class RequestBalancer {
    * a ring needs them.
    * @returns the policy's views, adapted to placement by in-flight request counts
    */
-  balance(picture: ClusterPicture, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
-    const { known, self, config, engine: datapath, nowMs } = picture
+  balance(clusterState: ClusterState, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
+    const { known, self, config, engine: datapath, nowMs } = clusterState
     if (this.#meter?.isClosed === true) return views
     this.#meter?.setSelf(self.index)
     if (this.#meter === undefined || this.#load === undefined) {

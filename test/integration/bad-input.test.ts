@@ -17,7 +17,7 @@ import { ERROR_CODES, type ErrorCode } from '../../node/error-codes.ts'
 import { loadOrCreateIdentity } from '../../node/members/identity-file.ts'
 import {
   filesIn,
-  hostPicture,
+  hostState,
   logLines,
   serversAnswer,
   startedNode,
@@ -489,7 +489,7 @@ describe.each([
     const back = await prepare?.()
     if (back !== undefined) onTestFinished(async () => void (await back()))
 
-    const before = await hostPicture(lab, 'h1', runtime)
+    const before = await hostState(lab, 'h1', runtime)
     const daemon = startNode(lab, 'h1', options)
     // A daemon that runs after all must not spoil the cases after it.
     const overdue = setTimeout(() => daemon.kill('SIGTERM'), END_MS)
@@ -499,7 +499,7 @@ describe.each([
     expect(daemon.stderr()).toMatch(new RegExp(`^dpr: ${code}: `))
     expect(daemon.stderr()).toMatch(says)
     expect(ERROR_CODES[code].exitCode).toBe(exitCode)
-    expect(await hostPicture(lab, 'h1', runtime)).toEqual(before)
+    expect(await hostState(lab, 'h1', runtime)).toEqual(before)
   })
 })
 

@@ -9,7 +9,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import {
   agreed,
   answerFrom,
-  hostPicture,
+  hostState,
   serversAnswer,
   startedNode,
   steeringFilters,
@@ -26,7 +26,7 @@ const CONNECTIONS = 30
 const GETS = 5
 
 let lab: Lab
-let before: Awaited<ReturnType<typeof hostPicture>>
+let before: Awaited<ReturnType<typeof hostState>>
 const daemons = new Map<string, TestDaemon>()
 
 beforeAll(async () => {
@@ -37,7 +37,7 @@ beforeAll(async () => {
   }
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, daemons: false, datapath: 'tun', overrides })
   await serversAnswer(lab)
-  before = await hostPicture(lab, 'h2')
+  before = await hostState(lab, 'h2')
   for (const host of HOSTS) daemons.set(host, await startedNode(lab, host))
   await agreed(lab, HOSTS)
   const p1 = lab.host('h1').published[0]!
@@ -167,5 +167,5 @@ it('kill -9 and a restart lose no connection and leave no stale tc classifier', 
     await load.stop(5_000)
   }
   await stopNode(daemons.get('h2')!)
-  expect(await hostPicture(lab, 'h2')).toEqual(before)
+  expect(await hostState(lab, 'h2')).toEqual(before)
 })

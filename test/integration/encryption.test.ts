@@ -16,7 +16,7 @@ import {
   agreed,
   answerFrom,
   dprJson,
-  hostPicture,
+  hostState,
   serversAnswer,
   settledStatus,
   startedNode,
@@ -41,7 +41,7 @@ const directory = temporaryDirectory('encryption')
 const daemons: Record<string, TestDaemon> = {}
 let lab: Lab
 let p1: string
-let before: Awaited<ReturnType<typeof hostPicture>>
+let before: Awaited<ReturnType<typeof hostState>>
 
 beforeAll(async () => {
   const overrides = { h1: { policy: { name: 'router', slowStartMs: 0 } }, h2: { policy: { name: 'local' } } }
@@ -49,7 +49,7 @@ beforeAll(async () => {
   lab = await labUp({ name: NAME, hostsPerSegment: 1, encryption: 'all', daemons: false, overrides })
   p1 = lab.host('h1').published[0]!
   await serversAnswer(lab)
-  before = await hostPicture(lab, 'h2')
+  before = await hostState(lab, 'h2')
   for (const host of HOSTS) await start(host, 'none')
   await agreed(lab, HOSTS)
   await pathIs((path) => path.open && !path.encrypted)
@@ -201,6 +201,6 @@ describe('encryption', () => {
     await daemons['h2']!.ended
     const peers = async () => (await lab.exec('h1', ['wg', 'show', device, 'peers'])).stdout.trim()
     await eventually('the peers of h1', peers, (now) => now === '')
-    expect(await hostPicture(lab, 'h2')).toEqual(before)
+    expect(await hostState(lab, 'h2')).toEqual(before)
   })
 })

@@ -16,7 +16,7 @@ import { goOn, openFlows } from './held-flows.ts'
 import {
   agreed,
   answerFrom,
-  hostPicture,
+  hostState,
   logLines,
   seen,
   serversAnswer,
@@ -34,7 +34,7 @@ const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 
 let lab: Lab
 let p1: string
-let before: Awaited<ReturnType<typeof hostPicture>>
+let before: Awaited<ReturnType<typeof hostState>>
 const daemons: Record<string, TestDaemon> = {}
 
 beforeAll(async () => {
@@ -46,7 +46,7 @@ beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 2, daemons: false, overrides })
   p1 = lab.host('h1').published[0]!
   await serversAnswer(lab)
-  before = await hostPicture(lab, 'h1')
+  before = await hostState(lab, 'h1')
   for (const host of ['h1', 'h2']) daemons[host] = await started(host)
   await agreed(lab, ['h1', 'h2'])
 })
@@ -70,10 +70,10 @@ describe('a restart', () => {
     const flows = openFlows(lab, p1)
     await goOn(flows)
     const since = logLines(lab, 'h2').length
-    const running = await hostPicture(lab, 'h1')
+    const running = await hostState(lab, 'h1')
     expect(await stopNode(daemons['h1']!)).toEqual({ code: 0, signal: null })
     expect(daemons['h1']!.stderr()).toBe('')
-    const between = await hostPicture(lab, 'h1')
+    const between = await hostState(lab, 'h1')
     expect(await steeringFilters(lab, 'h1')).toBe(0)
     expect(between.addresses.replaceAll(/\d+: dpr0[^]*$/gu, '')).toContain(`${p1}/32`)
     expect(between.sysctls).toContain('net.ipv4.conf.all.arp_ignore = 1')
@@ -82,7 +82,7 @@ describe('a restart', () => {
     daemons['h1'] = await started('h1')
     await agreed(lab, ['h1', 'h2'])
     await goOn(flows)
-    const after = await hostPicture(lab, 'h1')
+    const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
     const story = logLines(lab, 'h2').slice(since)
     expect(story.filter(({ member, to }) => member === 'h1' && to === 'left')).toEqual([])
@@ -122,7 +122,7 @@ describe('a restart while the peer is down', () => {
     daemons['h1'] = await started('h1')
     await announcesIt()
     await goOn(flows)
-    expect((await hostPicture(lab, 'h1')).addresses).toContain(`${p2}/32`)
+    expect((await hostState(lab, 'h1')).addresses).toContain(`${p2}/32`)
     await lab.restoreHost('h2')
     await agreed(lab, ['h1', 'h2'])
     await flows.stop()
@@ -204,7 +204,7 @@ describe('a reload', () => {
     })
     await eventually(
       'addresses of h1',
-      async () => (await hostPicture(lab, 'h1')).addresses,
+      async () => (await hostState(lab, 'h1')).addresses,
       (addresses) => !addresses.includes(added) && addresses.includes(p1),
     )
     await goOn(flows)
@@ -245,7 +245,7 @@ describe('a stop', () => {
     const { addresses } = await lab.status('h2')
     expect(addresses.find(({ address }) => address === p1)?.why).toBe('taken over from h1, which is draining')
     expect(await daemons['h1']!.ended).toEqual({ code: 80, signal: null })
-    expect(await hostPicture(lab, 'h1')).toEqual(before)
+    expect(await hostState(lab, 'h1')).toEqual(before)
     await eventually(
       'h1 as seen by h2',
       () => seen(lab, 'h2', 'h1'),
@@ -259,7 +259,7 @@ describe('a stop', () => {
     expect(forgotten).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('h1 removed;') as string })
     await eventually(
       'nobody publishes the address',
-      async () => (await hostPicture(lab, 'h2')).addresses,
+      async () => (await hostState(lab, 'h2')).addresses,
       (addresses) => !addresses.includes(`${p1}/32`),
     )
     const undone = await startDpr(['peers', 'forget', 'h1', '--undo', '--socket', socketOf('h2')])
@@ -280,7 +280,7 @@ describe('a stop', () => {
     expect(outside.stderr[0]).toContain('E_JOURNAL')
     const cleaned = await lab.exec('h1', [DPR, 'node', 'stop', '--socket', socketOf('h1')])
     expect(cleaned.stdout).toBe('no daemon was running; its leftover changes to the host were reverted\n')
-    expect((await hostPicture(lab, 'h1')).addresses).toBe(before.addresses)
+    expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
   })
 
   it('by command during a restart after a crash stops the new daemon without cleaning up while it runs', async () => {
@@ -297,6 +297,6 @@ describe('a stop', () => {
     const stop = await stopping
     expect(stop.stdout).toContain('daemon stopped; all changes to the host were reverted\n')
     expect(await daemon.ended).toEqual({ code: 80, signal: null })
-    expect((await hostPicture(lab, 'h1')).addresses).toBe(before.addresses)
+    expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
   })
 })

@@ -28,11 +28,7 @@ const SECTIONS = {
 type Picture = Record<keyof typeof SECTIONS | 'processes' | 'runtimeFiles', string>
 
 /** Everything on a host that a daemon may change, as text: two of them are equal or the host is not as it was. */
-export async function hostPicture(
-  lab: Lab,
-  host: string,
-  runtimeDirectory = lab.paths(host).runtime,
-): Promise<Picture> {
+export async function hostState(lab: Lab, host: string, runtimeDirectory = lab.paths(host).runtime): Promise<Picture> {
   const script = Object.values(SECTIONS)
     .map((command) => `{ ${command}; } 2>/dev/null; echo "$end"`)
     .join('\n')

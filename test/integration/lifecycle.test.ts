@@ -15,7 +15,7 @@ import {
   answerFrom,
   filesIn,
   guardsOn,
-  hostPicture,
+  hostState,
   logLines,
   seen,
   serversAnswer,
@@ -39,7 +39,7 @@ const KILL_MOMENTS_MS = [0, 300, 450, 550, 650, 750, 850, 950, 1_050, 1_150, 1_3
 let lab: Lab
 let p1: string
 let p2: string
-let before: Awaited<ReturnType<typeof hostPicture>>
+let before: Awaited<ReturnType<typeof hostState>>
 /** Daemon that runs on h2 from the beginning to the end, except where a test says otherwise. */
 let other: TestDaemon
 
@@ -54,7 +54,7 @@ beforeAll(async () => {
   p1 = lab.host('h1').published[0]!
   p2 = lab.host('h2').published[0]!
   await serversAnswer(lab)
-  before = await hostPicture(lab, 'h1')
+  before = await hostState(lab, 'h1')
   other = await startedNode(lab, 'h2')
 })
 afterAll(() => labDown(NAME))
@@ -84,7 +84,7 @@ async function acceptsAll(): Promise<void> {
 }
 
 async function expectAsFound(): Promise<void> {
-  expect(await hostPicture(lab, 'h1')).toEqual(before)
+  expect(await hostState(lab, 'h1')).toEqual(before)
 }
 
 /** Warnings of a host, without those for the policies, which differ in this cluster. */
@@ -169,7 +169,7 @@ describe('a graceful stop reverts every change to the host', () => {
   ]
   it.each(rows)('$name', async ({ end }) => {
     const daemon = await daemonOnH1()
-    const during = await hostPicture(lab, 'h1')
+    const during = await hostState(lab, 'h1')
     for (const key of ['addresses', 'qdiscs', 'filters', 'nft', 'sysctls', 'sockets', 'processes'] as const) {
       expect(during[key], `${key} while it runs`).not.toBe(before[key])
     }
@@ -202,10 +202,10 @@ describe('a graceful stop reverts every change to the host', () => {
   it('keeps a VIP that the operator had already added to lo', async () => {
     await lab.exec('h1', ['ip', 'address', 'add', `${p2}/32`, 'dev', 'lo'])
     onTestFinished(async () => void (await lab.exec('h1', ['ip', 'address', 'del', `${p2}/32`, 'dev', 'lo'])))
-    const own = await hostPicture(lab, 'h1')
+    const own = await hostState(lab, 'h1')
     const daemon = await daemonOnH1()
     await stopNode(daemon)
-    expect(await hostPicture(lab, 'h1')).toEqual(own)
+    expect(await hostState(lab, 'h1')).toEqual(own)
   })
 })
 
@@ -308,7 +308,7 @@ describe('in the cluster', () => {
       () => filesIn(lab.paths('h1').runtime),
       (files) => files.includes('served.json'),
     )
-    const running = await hostPicture(lab, 'h1')
+    const running = await hostState(lab, 'h1')
     const elsewhere = join(tmpdir(), `${NAME}-second`)
     onTestFinished(() => rmSync(elsewhere, { recursive: true, force: true }))
     const config = writeConfig(lab, 'h1', join(lab.paths('h1').directory, 'second.yaml'), {
@@ -319,7 +319,7 @@ describe('in the cluster', () => {
       const second = startNode(lab, 'h1', options)
       expect(await second.ended).toEqual({ code: 19, signal: null })
       expect(second.stderr()).toMatch(/^dpr: E_ALREADY_RUNNING: [^\n]+; [^\n]+\n$/)
-      expect(await hostPicture(lab, 'h1')).toEqual(running)
+      expect(await hostState(lab, 'h1')).toEqual(running)
     }
     expect(filesIn(elsewhere)).toEqual([])
     await load.stop(10_000)

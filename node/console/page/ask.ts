@@ -53,7 +53,7 @@ function inWords(error: unknown): unknown {
 }
 
 /** Yields the cluster state once per second until the stream ends. */
-export async function* pictures(token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {
+export async function* clusterStates(token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {
   const { body } = await askDaemon('/live', token, { signal })
   const reader = body!.pipeThrough(new TextDecoderStream()).getReader()
   let rest = ''

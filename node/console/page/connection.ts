@@ -5,7 +5,7 @@
 import type { ClusterJson, ConsoleJson, HappeningJson } from '../../api/control-api.ts'
 import { withoutNamesakes } from '../../hosts/states.ts'
 import { askDaemon, Refused, type AskOptions } from './ask.ts'
-import { livePictures } from './live.ts'
+import { liveClusterStates } from './live.ts'
 
 const TOKEN_KEY = 'dpr-token'
 /** Reconnect after this long without an update. The daemon sends one every second. */
@@ -131,7 +131,7 @@ export class Connection {
     listen()
     try {
       const token = localStorage.getItem(TOKEN_KEY)
-      for await (const { cluster, events } of livePictures(about.version, token, this.#stop.signal)) {
+      for await (const { cluster, events } of liveClusterStates(about.version, token, this.#stop.signal)) {
         listen()
         this.#set({
           cluster: { ...cluster, hosts: withoutNamesakes(cluster.hosts) },

@@ -3,7 +3,7 @@
  * connections per host. live.ts is the tab's side.
  */
 import type { LiveJson } from '../../api/control-api.ts'
-import { pictures, Refused } from './ask.ts'
+import { clusterStates, Refused } from './ask.ts'
 
 /**
  * Messages from a tab. `listen` subscribes with a valid token. `here` is a periodic heartbeat, because the worker is
@@ -38,7 +38,7 @@ async function read(token: string | null): Promise<void> {
   latestMs = Date.now()
   let ended: FromLiveWorker = { type: 'ended', status: 0, message: 'the daemon closed the connection' }
   try {
-    for await (const live of pictures(token, mine.stop.signal)) {
+    for await (const live of clusterStates(token, mine.stop.signal)) {
       latest = { ...live, events: live.events ?? latest?.events ?? [] }
       latestMs = Date.now()
       tell({ type: 'live', live })

@@ -1,6 +1,6 @@
 /** Provides cluster state updates to one tab, from the shared worker (live-worker.ts) or from a direct stream. */
 import type { LiveJson } from '../../api/control-api.ts'
-import { pictures, Refused } from './ask.ts'
+import { clusterStates, Refused } from './ask.ts'
 import type { FromLiveWorker, ToLiveWorker } from './live-worker.ts'
 
 const HERE_MS = 15_000
@@ -13,7 +13,7 @@ let isAlone = typeof SharedWorker === 'undefined'
  * @param version the daemon's version, so that tabs from before an upgrade use a separate worker
  * @throws Refused, or Error with a user-facing message
  */
-export async function* livePictures(
+export async function* liveClusterStates(
   version: string,
   token: string | null,
   signal: AbortSignal,
@@ -27,7 +27,7 @@ export async function* livePictures(
       isAlone = true
     }
   }
-  yield* pictures(token, signal)
+  yield* clusterStates(token, signal)
 }
 
 async function* shared(version: string, token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {

@@ -14,7 +14,7 @@ import { EventsPage, Timeline } from './events.ts'
 import { FlowsPage } from './flows.ts'
 import { History, HostPage, HostsPage } from './hosts.ts'
 import { Advice, formWords, type View } from './parts.ts'
-import { Picture } from './picture.ts'
+import { Topology } from './topology.ts'
 import { TracePage } from './trace.ts'
 import { Troubles } from './troubles.ts'
 
@@ -158,7 +158,7 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
       { class: 'figures' },
       figures.map(([figure, of]) => h('li', { key: of }, h('b', null, figure), ` ${of}`)),
     ),
-    h(Picture, { cluster }),
+    h(Topology, { cluster }),
     h(Legend, null),
     h(
       'div',

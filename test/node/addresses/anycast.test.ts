@@ -5,7 +5,7 @@ import { announcedByRoutes, type AnnouncingHost } from '../../../node/addresses/
 import { floatingVips, publishedView, sharedAddresses } from '../../../node/addresses/claims.ts'
 import { parseIpBlock } from '../../../node/config/ip.ts'
 import { memberOf } from '../members.ts'
-import { pictureOf } from '../pictures.ts'
+import { clusterStateOf } from '../cluster-states.ts'
 
 const A = '203.0.113.10'
 const RANGES = [parseIpBlock('203.0.113.0/24')!]
@@ -55,7 +55,7 @@ describe('an anycast address', () => {
   ]
   it.each(rows)('route decision %s', (_what, host, record, status, isThere) => {
     const members = [self, memberOf('h2', record, { status })]
-    const { addresses } = pictureOf({ members, ranges: RANGES })
+    const { addresses } = clusterStateOf({ members, ranges: RANGES })
     expect(announcedByRoutes(addresses, [A], host)).toEqual(isThere ? [A] : [])
   })
 

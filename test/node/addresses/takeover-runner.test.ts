@@ -7,7 +7,7 @@ import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
 import {
   TakeoverRunner,
   type ClaimLink,
-  type ClaimPicture,
+  type ClaimClusterState,
   type TakeoverRunnerOptions,
 } from '../../../node/addresses/takeover-runner.ts'
 import { createLogger } from '../../../node/log.ts'
@@ -28,7 +28,7 @@ const LINK: ClaimLink = {
 /** Starts a runner that sees this picture until the test ends. */
 function run(
   membership: FakeMembership,
-  picture: ClaimPicture,
+  clusterState: ClaimClusterState,
   ask: TakeoverRunnerOptions['neighbours']['ask'],
   looked: () => void = () => undefined,
 ): void {
@@ -36,8 +36,8 @@ function run(
     config: { name: 'h1', gossip: { seeds: [], preset: 'lan' }, hooks: {} } as never,
     membership,
     control: {
-      picture,
-      latest: () => (looked(), picture),
+      clusterState,
+      latest: () => (looked(), clusterState),
       setClaims: () => undefined,
       isInForce: () => true,
     },
@@ -56,7 +56,7 @@ it('a flood of release requests does not trigger an evaluation per request', asy
   const self = memberOf('h1', {}, { self: true })
   const membership = new FakeMembership([self, memberOf('h2')])
   let looks = 0
-  const picture: ClaimPicture = {
+  const clusterState: ClaimClusterState = {
     version: 1,
     members: membership.list,
     addresses: [],
@@ -67,7 +67,7 @@ it('a flood of release requests does not trigger an evaluation per request', asy
   }
   run(
     membership,
-    picture,
+    clusterState,
     () => Promise.resolve(undefined),
     () => looks++,
   )
@@ -84,7 +84,7 @@ it('a connectivity test needs a real ARP reply, while any ARP packet shows that 
   const self = memberOf('h1', { accepts: [address] }, { self: true })
   const home = memberOf('h2', { homes: [address] }, { status: 'dead' })
   const membership = new FakeMembership([self, home])
-  const picture: ClaimPicture = {
+  const clusterState: ClaimClusterState = {
     version: 1,
     members: membership.list,
     addresses: [{ address, homes: [home], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
@@ -94,7 +94,7 @@ it('a connectivity test needs a real ARP reply, while any ARP packet shows that 
     own: { serves: true, isHeldBack: false, withheld: new Set() },
   }
   const asked = new Map<unknown, boolean | undefined>()
-  run(membership, picture, ({ target, mustHearUs }) => {
+  run(membership, clusterState, ({ target, mustHearUs }) => {
     asked.set(target, mustHearUs)
     return Promise.resolve(parseMac('02:00:00:00:00:0e'))
   })

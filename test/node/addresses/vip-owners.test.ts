@@ -4,7 +4,7 @@ import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { VipOwners, type VipOwnerSources } from '../../../node/addresses/vip-owners.ts'
 import { publishedView } from '../../../node/addresses/claims.ts'
 import { memberOf } from '../members.ts'
-import { RANGES } from '../pictures.ts'
+import { RANGES } from '../cluster-states.ts'
 
 const P = '10.1.0.101'
 const byId = (_address: string, id: string): number => id.charCodeAt(id.length - 1)

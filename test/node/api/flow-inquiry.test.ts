@@ -10,24 +10,24 @@ import { FlowInquiry } from '../../../node/api/flow-inquiry.ts'
 import { flowsRequest, traceRequest, type Words } from '../../../node/api/flow-request.ts'
 import { MemberDirectory } from '../../../node/control/member-directory.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
-import type { ClusterPicture } from '../../../node/control/picture.ts'
+import type { ClusterState } from '../../../node/control/cluster-state.ts'
 import { complianceSnapshot } from '../../compliance/datapath-suite.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { untilPasses } from '../../patience.ts'
 import { memberOf } from '../members.ts'
-import { pictureOf } from '../pictures.ts'
+import { clusterStateOf } from '../cluster-states.ts'
 
 const P = '10.1.0.101'
 let datapath: FakeDatapath
 let inquiry: FlowInquiry
-let picture: ClusterPicture
+let clusterState: ClusterState
 const streams: Readable[] = []
 
 beforeEach(async () => {
   datapath = new FakeDatapath()
   await datapath.open()
   datapath.publish(complianceSnapshot(1))
-  picture = pictureOf({
+  clusterState = clusterStateOf({
     members: [
       memberOf(
         'h1',
@@ -40,15 +40,15 @@ beforeEach(async () => {
     engine: datapath.state(),
     existing: (id) => (id === 'id-h3' ? 'hold' : 'forward'),
   })
-  const book = (): MemberDirectory => new MemberDirectory(picture)
+  const book = (): MemberDirectory => new MemberDirectory(clusterState)
   inquiry = new FlowInquiry({
     datapath,
     book,
     context: () => ({
       steering: 'on',
-      picture,
+      clusterState,
       book: book(),
-      paths: pathsJson(picture),
+      paths: pathsJson(clusterState),
     }),
   })
 })
@@ -93,7 +93,10 @@ describe('lists', () => {
     ]
     expect(await names()).toEqual(three)
     // Another member has the index by now.
-    picture = { ...picture, known: picture.known.with(1, { ...picture.known[1]!, generation: 2, firstGeneration: 2 }) }
+    clusterState = {
+      ...clusterState,
+      known: clusterState.known.with(1, { ...clusterState.known[1]!, generation: 2, firstGeneration: 2 }),
+    }
     expect(await names()).toEqual([three[0], [null, false, null, false], three[2]])
   })
 
@@ -228,7 +231,10 @@ describe('traces', () => {
     const why = 'the node has no route to IPv6 clients'
     expect(await ask()).toMatchObject({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' })
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: false, why, mss: 1_440 })
-    picture = { ...picture, known: picture.known.with(1, { ...picture.known[1]!, ipv6Health: ['healthy'] }) }
+    clusterState = {
+      ...clusterState,
+      known: clusterState.known.with(1, { ...clusterState.known[1]!, ipv6Health: ['healthy'] }),
+    }
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: true, why: '' })
   })
 

@@ -141,27 +141,27 @@ function ticks(control: ControlPlane, count: number): void {
   for (let i = 0; i < count; i++) control.turn()
 }
 
-const figuresOf = ({ picture, published }: ControlPlane) =>
-  controlFigures(picture, published, HOST, new FakeSockets().counters(), 0)
-const statusOf = ({ picture, published }: ControlPlane) => statusJson(picture, published, HOST, 0)
+const figuresOf = ({ clusterState, published }: ControlPlane) =>
+  controlFigures(clusterState, published, HOST, new FakeSockets().counters(), 0)
+const statusOf = ({ clusterState, published }: ControlPlane) => statusJson(clusterState, published, HOST, 0)
 
 describe('rounds', () => {
   it('each produce one immutable cluster state', () => {
     const { control, membership, datapath } = node()
-    const { picture } = control
+    const { clusterState } = control
     datapath.shared.values[COUNTER.activeFlows] = 7
     datapath.shared.flowsByMember[1] = 7
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'dead' } : m)))
-    expect(control.picture).toBe(picture)
-    expect([picture.known[1]!.status, picture.engine.activeFlows, picture.engine.flowsByMember[1]]).toEqual([
-      'alive',
-      0,
-      0,
-    ])
+    expect(control.clusterState).toBe(clusterState)
+    expect([
+      clusterState.known[1]!.status,
+      clusterState.engine.activeFlows,
+      clusterState.engine.flowsByMember[1],
+    ]).toEqual(['alive', 0, 0])
     control.turn()
-    expect(control.picture.number).toBeGreaterThan(picture.number)
-    expect([control.picture.known[1]!.status, control.picture.engine.activeFlows]).toEqual(['dead', 7])
-    expect(() => Object.assign(picture, { number: 0 })).toThrow(TypeError)
+    expect(control.clusterState.number).toBeGreaterThan(clusterState.number)
+    expect([control.clusterState.known[1]!.status, control.clusterState.engine.activeFlows]).toEqual(['dead', 7])
+    expect(() => Object.assign(clusterState, { number: 0 })).toThrow(TypeError)
   })
 
   it('are not needed for API requests: a starting daemon responds without publishing a snapshot', () => {
@@ -183,9 +183,9 @@ describe('rounds', () => {
     const { control, datapath, membership } = node()
     /** Counts the pictures and leases that some calls of `tick` make. */
     const call = (times: number) => {
-      const before = [control.picture.number, datapath.leases.length] as const
+      const before = [control.clusterState.number, datapath.leases.length] as const
       for (let i = 0; i < times; i++) control.tick()
-      return { pictures: control.picture.number - before[0], leases: datapath.leases.length - before[1] }
+      return { pictures: control.clusterState.number - before[0], leases: datapath.leases.length - before[1] }
     }
     const quiet = call(1_000)
     expect(quiet.leases).toBe(1_000)
@@ -199,16 +199,16 @@ describe('rounds', () => {
 
   it('run immediately when a caller needs a changed membership', () => {
     const { control, membership } = node()
-    const { picture } = control
-    expect(control.latest()).toBe(picture)
+    const { clusterState } = control
+    expect(control.latest()).toBe(clusterState)
     membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'dead' } : m)))
     expect(control.latest().known[1]!.status).toBe('dead')
-    expect(control.picture).toBe(control.latest())
+    expect(control.clusterState).toBe(control.latest())
   })
 
   it('never nest: a change during a round triggers the next round', () => {
     const { control, datapath } = node()
-    const before = control.picture.number
+    const before = control.clusterState.number
     let told = 0
     control.setHandoff({
       version: 1,
@@ -220,7 +220,7 @@ describe('rounds', () => {
       },
     })
     control.turn()
-    expect(control.picture.number).toBe(before + 2)
+    expect(control.clusterState.number).toBe(before + 2)
     expect(datapath.latest.tables[0]!.localLimit).toBe(Infinity)
   })
 })
@@ -284,13 +284,13 @@ describe('the state needed for a stop', () => {
   it('lists the restarting peers that can take over VIPs shortly', () => {
     const { control, membership } = node()
     const [self, h2] = membership.list
-    expect([untakenOf(control.picture), returningOf(control.picture)]).toEqual([[P], []])
+    expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[P], []])
     membership.change([self!, { ...h2!, record: { ...h2!.record, draining: true } }])
     control.turn()
-    expect([untakenOf(control.picture), returningOf(control.picture)]).toEqual([[], []])
+    expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[], []])
     membership.change([self!, { ...h2!, record: { ...h2!.record, draining: true, restartLeaseMs: 10_000 } }])
     control.turn()
-    expect([untakenOf(control.picture), returningOf(control.picture)]).toEqual([[P], ['h2']])
+    expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[P], ['h2']])
   })
 })
 
@@ -309,13 +309,13 @@ describe('a round without changes', () => {
 
   it('returns the same host plan object', () => {
     const { control, membership } = node()
-    const { plan } = control.picture
+    const { plan } = control.clusterState
     ticks(control, 3)
-    expect(control.picture.plan).toBe(plan)
+    expect(control.clusterState.plan).toBe(plan)
     membership.change(membership.list.map((member) => (member.self ? member : { ...member, status: 'dead' })))
     control.turn()
-    expect(control.picture.plan).not.toBe(plan)
-    expect(control.picture.plan).toEqual(plan)
+    expect(control.clusterState.plan).not.toBe(plan)
+    expect(control.clusterState.plan).toEqual(plan)
   })
 
   it.each(['above-average', 'ring', 'router'])('sends no new flows to a suspect node: %s', (policy) => {

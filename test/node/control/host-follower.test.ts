@@ -59,7 +59,7 @@ beforeEach(() => {
         ),
     },
     control: {
-      get picture() {
+      get clusterState() {
         return { plan, wanted: attachments, announced: [], addresses: [] }
       },
       setAccepted: (addresses) => tell('accepts', addresses),

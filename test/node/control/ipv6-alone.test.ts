@@ -8,8 +8,8 @@ import { resolveAttachments, addStandIn } from '../../../node/control/host-facts
 import { ownRecord, STARTING } from '../../../node/control/own-record.ts'
 import { isApart, waysTo } from '../../../node/control/path-choice.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
-import type { KnownMember } from '../../../node/control/picture.ts'
-import { memberWarnings } from '../../../node/control/picture-warnings.ts'
+import type { KnownMember } from '../../../node/control/cluster-state.ts'
+import { memberWarnings } from '../../../node/control/cluster-state-warnings.ts'
 import { peersOf } from '../../../node/wireguard/peers.ts'
 import { memberOf } from '../members.ts'
 

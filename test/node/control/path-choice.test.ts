@@ -8,7 +8,7 @@ import { clearWarnings, countPaths, pathsJson, pathWarnings } from '../../../nod
 import { buildSnapshot } from '../../../node/control/snapshot-builder.ts'
 import { path, way } from '../api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
-import { found, memoryOf, pictureOf, type Chosen } from '../pictures.ts'
+import { found, memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
 import type { Addressing, Config } from '../../../node/config/keys.ts'
 
 const P = '10.1.0.101'
@@ -111,13 +111,13 @@ class Cluster {
     const { members, nowMs, paths } = this
     const state = readDatapathState(this.counters)
     const datapath = paths === undefined ? state : { ...state, paths }
-    return pictureOf({ members, engine: datapath, nowMs, ...changes }, this.#memory)
+    return clusterStateOf({ members, engine: datapath, nowMs, ...changes }, this.#memory)
   }
 
   member(changes: Partial<Chosen> = {}) {
     return buildSnapshot({
       version: 1,
-      picture: this.look(changes),
+      clusterState: this.look(changes),
       tables: [{ localLimit: 0, ring: [1], stateless: false, fallback: [] }],
       leaseUntilMs: 0,
       flowMissesOf: () => ({ do: 'local' }),

@@ -4,21 +4,21 @@ import { isNodeOverloaded, requestMetrics } from '../../../node/control/request-
 import { peersJson } from '../../../node/control/status.ts'
 import { requests, status } from '../api/control-fixtures.ts'
 import { memberOf } from '../members.ts'
-import { pictureOf } from '../pictures.ts'
+import { clusterStateOf } from '../cluster-states.ts'
 
 const report = { requests: { inFlight: 3, responseMs: 20, rate: 150, precision: 30 } }
-const picture = pictureOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', {}, { report })] })
+const clusterState = clusterStateOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', {}, { report })] })
 
 test('a node that counts flows knows which peers measure requests', () => {
-  expect(peersJson(picture).map(({ measuresRequests }) => measuresRequests)).toEqual([undefined, true])
+  expect(peersJson(clusterState).map(({ measuresRequests }) => measuresRequests)).toEqual([undefined, true])
 })
 
 test('request metrics exist only while this node measures requests', () => {
-  expect(requestMetrics(picture, [])).toBeUndefined()
+  expect(requestMetrics(clusterState, [])).toBeUndefined()
   const nodes = new Map([
-    [picture.self.id, { inService: true, load: 3, padding: 0, configured: 1, capacity: 0.5, responseMs: 20 }],
+    [clusterState.self.id, { inService: true, load: 3, padding: 0, configured: 1, capacity: 0.5, responseMs: 20 }],
   ])
-  const measuring = { ...picture, requests: { nodes, average: 3, localLimit: 4, isRefusing: true } }
+  const measuring = { ...clusterState, requests: { nodes, average: 3, localLimit: 4, isRefusing: true } }
   expect(requestMetrics(measuring, [])).toMatchObject({ capacity: 0.5, isRefusing: true })
 })
 

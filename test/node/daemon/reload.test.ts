@@ -10,7 +10,7 @@ import { reread, Reloader, type ReloaderParts, Withdrawals, type LiveFlows } fro
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { Config } from '../../../node/config/keys.ts'
 import { memberOf } from '../members.ts'
-import { pictureOf } from '../pictures.ts'
+import { clusterStateOf } from '../cluster-states.ts'
 
 const ID = '12D3KooWLqLxEfJ9nDdEe8Kh8PFvNPQRYDQBwyL7CMM7HhVd5LsX'
 let dir: string
@@ -52,9 +52,9 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
     control: {
       adopt: ({ capacity, published }) =>
         heard.push(`control ${capacity}${published.map((one) => ` ${one}`).join('')}`),
-      get picture() {
+      get clusterState() {
         const announces = announcedElsewhere.map((address) => ({ address, epoch: 1 }))
-        return pictureOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', { announces })] })
+        return clusterStateOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', { announces })] })
       },
     },
     drain: { live: async () => ({ at: () => 0, of: () => 0 }) },

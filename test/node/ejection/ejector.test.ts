@@ -5,7 +5,7 @@ import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { DEFAULTS, type Config } from '../../../node/config/keys.ts'
-import type { ClusterPicture } from '../../../node/control/picture.ts'
+import type { ClusterState } from '../../../node/control/cluster-state.ts'
 import { SnapshotPublisher } from '../../../node/control/snapshot-publisher.ts'
 import { peersJson } from '../../../node/control/status.ts'
 import { Ejector } from '../../../node/ejection/ejector.ts'
@@ -15,7 +15,7 @@ import { OwnLoad } from '../../../node/health/own-load.ts'
 import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
 import { statesText, toldHosts } from '../../../node/hosts/states.ts'
 import { memberOf } from '../members.ts'
-import { memoryOf, pictureOf } from '../pictures.ts'
+import { memoryOf, clusterStateOf } from '../cluster-states.ts'
 
 const VIP = '10.1.0.101'
 const CONFIG = parseConfig(
@@ -35,7 +35,7 @@ class Cluster {
   members: Member[]
   unsure = false
   nowMs = 0
-  picture!: ClusterPicture
+  clusterState!: ClusterState
 
   constructor(policy: Config['policy']['name'] = 'above-average') {
     const services = CONFIG.services.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
@@ -71,9 +71,9 @@ class Cluster {
     do {
       const { members, nowMs, unsure } = this
       const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
-      this.picture = { ...pictureOf(chosen, this.#memory), unsure }
-    } while (this.ejector.judge(this.picture))
-    this.#publisher.publish(this.picture, {
+      this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure }
+    } while (this.ejector.judge(this.clusterState))
+    this.#publisher.publish(this.clusterState, {
       hostsVersion: 0,
       flowMissVersion: 0,
       flowMissesOf: () => ({ do: 'local' }),
@@ -108,7 +108,7 @@ describe('an ejection', () => {
     expect([cluster.table(53).ring.includes(H2), cluster.table(53).refusing]).toEqual([true, undefined])
     expect(cluster.events).toMatchObject([{ type: 'ejected', member: 'h2' }])
     expect(cluster.events[0]!.why).toMatch(/^h2 is ejected for tcp\/80 \(IPv4\).*no reply sent/u)
-    expect(toldHosts(peersJson(cluster.picture)).map(statesText)).toEqual([
+    expect(toldHosts(peersJson(cluster.clusterState)).map(statesText)).toEqual([
       'alive',
       'ejected (tcp/80 ipv4: no-reply)',
       'alive',

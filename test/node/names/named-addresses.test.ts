@@ -4,8 +4,8 @@ import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { namedAddresses, type NameableAddress } from '../../../node/names/named-addresses.ts'
 import { tellerOf } from '../../../node/names/teller.ts'
 import { memberOf } from '../members.ts'
-import { memoryOf, pictureOf } from '../pictures.ts'
-import type { Memory } from '../../../node/control/picture.ts'
+import { memoryOf, clusterStateOf } from '../cluster-states.ts'
+import type { Memory } from '../../../node/control/cluster-state.ts'
 
 const P1 = '10.1.0.101'
 const P2 = '10.1.0.102'
@@ -25,7 +25,7 @@ function named(
   { before = [] as string[], returning = [] as string[], announced = [P1], nowMs = NOW_MS } = {},
   memory = memoryOf({ leases: { isReturning: ({ record }) => returning.includes(record.name) } }),
 ) {
-  return namedAddresses(pictureOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
+  return namedAddresses(clusterStateOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
 }
 
 describe('a floating VIP', () => {
@@ -96,7 +96,7 @@ describe('a node IP', () => {
   })
   const fixed = (h3: Member) => {
     const members = [h1, h2, h3]
-    return namedAddresses({ ...pictureOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }, new Set([P3]))
+    return namedAddresses({ ...clusterStateOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }, new Set([P3]))
   }
 
   it.each<[string, Member, boolean]>([
@@ -132,7 +132,7 @@ describe('the DNS updater', () => {
     ['the lowest id if all nodes have failed', [able('h3', false), able('h2', false)], 'h2'],
     ['no node without the same task', [memberOf('h1', { names: [{ task: 'hook', works: true }] })], undefined],
   ])('%s', (_name, members, expected) => {
-    const { config } = pictureOf({ members: [h1] })
+    const { config } = clusterStateOf({ members: [h1] })
     for (const one of [members, members.toReversed()])
       expect(tellerOf('zone', { members: one, config, nowMs: NOW_MS })?.record.name).toBe(expected)
   })

@@ -7,7 +7,7 @@ import { Names } from '../../../node/names/names.ts'
 import { eventually } from '../../patience.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 import { memberOf } from '../members.ts'
-import { pictureOf } from '../pictures.ts'
+import { clusterStateOf } from '../cluster-states.ts'
 
 const directory = temporaryDirectory('names')
 
@@ -19,7 +19,7 @@ it('a removed address is published immediately, and a new address after a short 
   let nowMs = 0
   let ours: readonly NameTask[] = []
   const names = new Names({
-    config: { ...pictureOf({ members: [memberOf('h1', {}, { self: true })] }).config, hooks: { names: hook } },
+    config: { ...clusterStateOf({ members: [memberOf('h1', {}, { self: true })] }).config, hooks: { names: hook } },
     control: { setNames: (tasks) => (ours = tasks) },
     warnings: { raise: () => true, clear: () => true },
     book: { record: () => undefined },
@@ -34,7 +34,7 @@ it('a removed address is published immediately, and a new address after a short 
       const status = dead.includes(name) ? 'dead' : 'alive'
       return memberOf(name, { ...record, names: [...ours] }, { self: i === 0, status })
     })
-    names.tick(pictureOf({ members, nowMs }))
+    names.tick(clusterStateOf({ members, nowMs }))
   }
   const lines = (): string[] => readFileSync(told, 'utf8').trimEnd().split('\n')
   const expected: string[] = []

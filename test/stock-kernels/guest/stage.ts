@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { labUp } from '../../../lab/up.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { hostPicture, startNode, stopNode, writeConfig, type End, type TestDaemon } from '../../integration/hosts.ts'
+import { hostState, startNode, stopNode, writeConfig, type End, type TestDaemon } from '../../integration/hosts.ts'
 import { untilPasses } from '../../patience.ts'
 import { connectByNics } from './nics.ts'
 import { Connection, serve } from './traffic.ts'
@@ -46,7 +46,7 @@ export class Stage {
     await connectByNics(lab)
     serve(lab)
     const pictures = new Map<string, object>()
-    for (const { name } of lab.hosts) pictures.set(name, await hostPicture(lab, name))
+    for (const { name } of lab.hosts) pictures.set(name, await hostState(lab, name))
     return new Stage(lab, pictures)
   }
 
@@ -117,7 +117,7 @@ export class Stage {
     const ends = await Promise.all(daemons.map(([, daemon]) => stopNode(daemon, 'SIGINT')))
     assert.deepEqual(new Set(ends.map(({ code }) => code)), new Set([STOPPED]))
     for (const [host] of daemons) {
-      const [before, now] = [linesOf(this.#pictures.get(host)!), linesOf(await hostPicture(this.lab, host))]
+      const [before, now] = [linesOf(this.#pictures.get(host)!), linesOf(await hostState(this.lab, host))]
       const added = now.filter((line) => !before.includes(line))
       const removed = before.filter((line) => !now.includes(line))
       assert.deepEqual({ added, removed }, { added: [], removed: [] }, host)

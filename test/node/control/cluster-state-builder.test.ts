@@ -2,15 +2,15 @@
 import { expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
-import { PictureMaker } from '../../../node/control/picture-maker.ts'
+import { ClusterStateBuilder } from '../../../node/control/cluster-state-builder.ts'
 import { memberOf } from '../members.ts'
-import { factsOf, found } from '../pictures.ts'
+import { factsOf, found } from '../cluster-states.ts'
 
 const SPREAD = '10.1.0.102'
 const STARTED_MS = 50_000
 
 function joining(left: string[] = []) {
-  const maker = new PictureMaker({
+  const maker = new ClusterStateBuilder({
     startedMs: STARTED_MS,
     slowStartMs: 0,
     leases: { isReturning: () => false, note: () => undefined } as never,

@@ -7,7 +7,7 @@
  *        └─▶ the part that changes only with the membership: addresses and their owners, service groups
  *             └─▶ the full cluster state, with the current loads, flow counts and paths
  *
- * Pure, except for the data that carries over between rounds (`Memory`, kept by picture-maker.ts).
+ * Pure, except for the data that carries over between rounds (`Memory`, kept by cluster-state-builder.ts).
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { DatapathState } from '../../datapath/datapath.ts'
@@ -33,7 +33,7 @@ import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
 import type { OwnLinks, Routers } from './own-links.ts'
 import type { OwnStanding } from './own-record.ts'
-import { memberWarnings } from './picture-warnings.ts'
+import { memberWarnings } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, waysTo, type PathChoice, type Ways } from './path-choice.ts'
 
@@ -110,7 +110,7 @@ export interface KnownMember extends MemberBasis {
   readonly policy: PolicyMember
 }
 
-export interface ClusterPicture extends RoundFacts, LastingPicture {
+export interface ClusterState extends RoundFacts, MembershipState {
   /** Round number. API responses with the same number describe the same moment. */
   readonly number: number
   readonly self: KnownMember
@@ -120,7 +120,7 @@ export interface ClusterPicture extends RoundFacts, LastingPicture {
   /** Desired network configuration of this host; the same object as long as it does not change. */
   readonly plan: HostPlan
   /** The membership-dependent part of the cluster state; the same object as long as the membership does not change. */
-  readonly lasting: LastingPicture
+  readonly lasting: MembershipState
 }
 
 /**
@@ -132,7 +132,7 @@ function isDraining({ draining, restartLeaseMs, accepts }: MemberRecord): boolea
 }
 
 /** The part of the cluster state that depends on the membership and the member records, but not on loads or flows. */
-export interface LastingPicture {
+export interface MembershipState {
   readonly bases: readonly MemberBasis[]
   /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
@@ -194,7 +194,10 @@ const NOTHING: ReadonlySet<string> = new Set()
 /** Empty path set, used for this node and for nodes that have left. */
 const NO_WAYS: Ways = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
 
-export function makeLasting(facts: RoundFacts, memory: Memory): { lasting: LastingPicture; changes: VipOwnerChange[] } {
+export function makeLasting(
+  facts: RoundFacts,
+  memory: Memory,
+): { lasting: MembershipState; changes: VipOwnerChange[] } {
   const { members, config, claims, nowMs } = facts
   const { index, history } = memory
   const ids = new Set(members.map(({ record }) => record.id))
@@ -317,9 +320,9 @@ function basisOf(
 /** Derives the current state of every node. */
 export function concludeMembers(
   facts: RoundFacts,
-  lasting: LastingPicture,
+  lasting: MembershipState,
   memory: Memory,
-): Pick<ClusterPicture, 'self' | 'known' | 'policyViews'> {
+): Pick<ClusterState, 'self' | 'known' | 'policyViews'> {
   // Nodes that got no index are missing from `bases`, so `bases` needs its own cursor.
   let next = 0
   const known: KnownMember[] = []
@@ -339,7 +342,7 @@ function conclude(
   member: Member,
   basis: MemberBasis,
   place: number,
-  { services: { groups }, isAnycast }: LastingPicture,
+  { services: { groups }, isAnycast }: MembershipState,
   { engine: datapath, existing, own, nowMs }: RoundFacts,
   { history, leases }: Memory,
 ): KnownMember {

@@ -8,7 +8,7 @@ import { buildSnapshot, sameRouting } from '../../../node/control/snapshot-build
 import { peersJson } from '../../../node/control/status.ts'
 import { policies } from '../../../policy/policies.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
-import { memoryOf, pictureOf, type Chosen } from '../pictures.ts'
+import { memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
 import { configSchema, type Addressing, type Config } from '../../../node/config/keys.ts'
 
 const P = '10.1.0.101'
@@ -26,14 +26,14 @@ class Cluster {
 
   look(changes: Partial<Chosen> = {}, history = this.history) {
     const { members, nowMs } = this
-    return pictureOf(
+    return clusterStateOf(
       { members, engine: readDatapathState(this.shared), nowMs, ...changes },
       { ...this.#memory, history },
     )
   }
 
   snapshot(changes: Partial<Chosen> = {}, version = 1) {
-    const picture = this.look(changes)
+    const clusterState = this.look(changes)
     const settings = {
       name: 'ring',
       tolerance: 0,
@@ -47,8 +47,8 @@ class Cluster {
     } as const
     return buildSnapshot({
       version,
-      picture,
-      tables: picture.policyViews.map((policyView) => policies.ring(policyView, settings, 1)),
+      clusterState,
+      tables: clusterState.policyViews.map((policyView) => policies.ring(policyView, settings, 1)),
       leaseUntilMs: 99,
       flowMissesOf: () => ({ do: 'local' }),
     })

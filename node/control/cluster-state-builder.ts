@@ -1,5 +1,5 @@
 /**
- * Builds the cluster state for each round (picture.ts) and keeps the data that carries over between rounds: node
+ * Builds the cluster state for each round (cluster-state.ts) and keeps the data that carries over between rounds: node
  * indices and histories, VIP owners, and the cached part that changes only with the membership.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
@@ -18,11 +18,11 @@ import {
   makeLasting,
   mayServe,
   type RoundFacts,
-  type LastingPicture,
+  type MembershipState,
   type Memory,
-  type ClusterPicture,
+  type ClusterState,
   type KnownMember,
-} from './picture.ts'
+} from './cluster-state.ts'
 
 /**
  * Fixed key for hashing node ids and addresses. Outsiders cannot choose these inputs, so the key need not be secret. It
@@ -43,7 +43,7 @@ export function rendezvous(address: string, id: string): number {
 /** Maximum time to wait for path probes before announcing anycast routes, ms. Three probes take 1.5 s. */
 const MEETING_MS = 10_000
 
-export interface PictureMakerOptions {
+export interface ClusterStateBuilderOptions {
   startedMs: number
   slowStartMs: number
   leases: RestartLeases
@@ -57,10 +57,10 @@ export interface PictureMakerOptions {
   tell: (change: VipOwnerChange) => void
 }
 
-export class PictureMaker {
-  readonly #options: PictureMakerOptions
+export class ClusterStateBuilder {
+  readonly #options: ClusterStateBuilderOptions
   readonly #memory: Memory & { index: MemberIndex }
-  #lasting: { madeOf: readonly unknown[]; ways: number; picture: LastingPicture } | undefined
+  #lasting: { madeOf: readonly unknown[]; ways: number; clusterState: MembershipState } | undefined
   #plan: { madeOf: readonly unknown[]; plan: HostPlan } | undefined
   /** Whether there may be anycast routes to withdraw. */
   #hadAnycast: boolean
@@ -69,7 +69,7 @@ export class PictureMaker {
   #hasMet = false
   #number = 0
 
-  constructor(options: PictureMakerOptions) {
+  constructor(options: ClusterStateBuilderOptions) {
     const { startedMs, slowStartMs, leases, indexFile, left } = options
     const kept = indexFile?.read()
     this.#options = options
@@ -88,7 +88,7 @@ export class PictureMaker {
     this.#memory.history.setSlowStart(slowStartMs)
   }
 
-  make(facts: RoundFacts): ClusterPicture {
+  make(facts: RoundFacts): ClusterState {
     const { index } = this.#memory
     if (!facts.isAwaiting) index.giveUp()
     const lasting = this.#lastingOf(facts)
@@ -98,23 +98,23 @@ export class PictureMaker {
     return Object.freeze({ number: ++this.#number, ...facts, ...lasting, ...members, plan, lasting })
   }
 
-  #lastingOf(facts: RoundFacts): LastingPicture {
+  #lastingOf(facts: RoundFacts): MembershipState {
     const { version, config, claims, links, routers, absent, nowMs, members } = facts
     const madeOf = [version, config, claims, links, routers, absent]
     const ways = facts.engine.paths?.version ?? 0
     const known = this.#lasting
     const isSame = known !== undefined && isMadeOf(known.madeOf, madeOf)
     // The tunnel MTU affects a peer's eligibility only for IPv6, so path changes matter only with IPv6 addresses.
-    const haveMoved = known?.picture.services.ipv6GroupOf !== undefined && known.ways !== ways
-    if (isSame && !haveMoved && nowMs < known.picture.services.staleMs) return known.picture
+    const haveMoved = known?.clusterState.services.ipv6GroupOf !== undefined && known.ways !== ways
+    if (isSame && !haveMoved && nowMs < known.clusterState.services.staleMs) return known.clusterState
     this.#options.leases.note(members, nowMs)
     const { lasting, changes } = makeLasting(facts, this.#memory)
-    this.#lasting = { madeOf, ways, picture: lasting }
+    this.#lasting = { madeOf, ways, clusterState: lasting }
     for (const change of changes) this.#options.tell(change)
     return lasting
   }
 
-  #planOf(facts: RoundFacts, lasting: LastingPicture, members: Pick<ClusterPicture, 'self' | 'known'>): HostPlan {
+  #planOf(facts: RoundFacts, lasting: MembershipState, members: Pick<ClusterState, 'self' | 'known'>): HostPlan {
     const { wanted, wgIngress, isAwaiting, config } = facts
     const routes = this.#routes(facts, lasting, members)
     const madeOf = [lasting, wanted, wgIngress, isAwaiting, config, routes?.addresses.join(' ')]
@@ -133,8 +133,8 @@ export class PictureMaker {
    */
   #routes(
     { own, config, nowMs }: RoundFacts,
-    { addresses }: LastingPicture,
-    { self, known }: Pick<ClusterPicture, 'self' | 'known'>,
+    { addresses }: MembershipState,
+    { self, known }: Pick<ClusterState, 'self' | 'known'>,
   ): RoutePlan | undefined {
     // The previous daemon may have announced addresses that have since been removed from the configuration.
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined

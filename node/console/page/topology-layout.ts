@@ -20,7 +20,7 @@ export interface Group {
   hosts: readonly string[]
 }
 
-export interface PictureLayout {
+export interface TopologyLayout {
   isCompact: boolean
   height: number
   segments: (PlacedHost & { segment: string })[]
@@ -38,13 +38,13 @@ const TITLE = 30
 const BETWEEN = 16
 
 /** Places segments from left to right, and wraps to a new row when the width is used up. */
-export function layOut(groups: readonly Group[], width: number): PictureLayout {
+export function layOut(groups: readonly Group[], width: number): TopologyLayout {
   const isCompact = groups.reduce((sum, { hosts }) => sum + hosts.length, 0) > LARGE_MAX
   const { least, most, height, gap, above } = isCompact ? SMALL : LARGE
   const room = width - 2 * PADDING + gap
   const columnsMax = Math.max(1, Math.floor(room / (least + gap)))
   const tile = { width: Math.max(least, Math.min(most, Math.floor(room / columnsMax) - gap)), height, gap }
-  const segments: PictureLayout['segments'] = []
+  const segments: TopologyLayout['segments'] = []
   const hosts = new Map<string, PlacedHost>()
   let [left, top, rowHeight] = [0, 0, 0]
   for (const { segment, hosts: names } of groups) {
@@ -104,7 +104,7 @@ const CLEARANCE = 5
 const LETTER = { width: 7, height: 13 }
 
 /** Returns one arrow per redirect. If flow counts compete for space, earlier redirects win. */
-export function routeArrows(layout: PictureLayout, redirects: readonly Redirect[]): Arrow[] {
+export function routeArrows(layout: TopologyLayout, redirects: readonly Redirect[]): Arrow[] {
   const lines = routeLines(layout, redirects)
   const taken = lines.flatMap((points) => points.slice(1).map((end, i) => boxAround(points[i]!, end, CLEARANCE)))
   return lines.map((points, at) => {
@@ -117,7 +117,7 @@ export function routeArrows(layout: PictureLayout, redirects: readonly Redirect[
   })
 }
 
-function routeLines({ isCompact, segments, hosts }: PictureLayout, redirects: readonly Redirect[]): Point[][] {
+function routeLines({ isCompact, segments, hosts }: TopologyLayout, redirects: readonly Redirect[]): Point[][] {
   const [nearest, farthest] = (isCompact ? SMALL : LARGE).tracks
   const tiles = [...hosts.values()]
   const titles = segments.map(({ x, y, width }) => ({ x: x + PADDING, y, width: width - 2 * PADDING, height: TITLE }))

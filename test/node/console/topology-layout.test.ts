@@ -5,7 +5,7 @@ import {
   type Arrow,
   type PlacedHost,
   type Redirect,
-} from '../../../node/console/page/picture-layout.ts'
+} from '../../../node/console/page/topology-layout.ts'
 
 function groupsOf(counts: readonly number[]): { segment: string; hosts: string[] }[] {
   return counts.map((count, place) => ({

@@ -7,13 +7,13 @@ import { isGone, statesText, toldHosts, type ToldHost } from '../../hosts/states
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount } from '../../words.ts'
 import { compareNames, fullest, LoadBar, place, type View } from './parts.ts'
-import { layOut, routeArrows, type Group, type PictureLayout, type PlacedHost } from './picture-layout.ts'
+import { layOut, routeArrows, type Group, type TopologyLayout, type PlacedHost } from './topology-layout.ts'
 
 /** Maximum number of arrows. Those with the most flows are drawn. */
 const ARROWS_MAX = 60
 const WIDTH_FIRST = 960
 
-export function Picture({ cluster }: { cluster: ClusterJson }): View {
+export function Topology({ cluster }: { cluster: ClusterJson }): View {
   const frame = useRef<HTMLDivElement>(null)
   const [width, setWidth] = useState(WIDTH_FIRST)
   useEffect(() => {
@@ -111,7 +111,7 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
 
 interface ArrowsProps {
   hosts: readonly ToldHost[]
-  layout: PictureLayout
+  layout: TopologyLayout
   width: number
 }
 

@@ -15,8 +15,8 @@ import {
   makeLasting,
   type RoundFacts,
   type Memory,
-  type ClusterPicture,
-} from '../../node/control/picture.ts'
+  type ClusterState,
+} from '../../node/control/cluster-state.ts'
 import { NO_EJECTIONS } from '../../node/ejection/ejector.ts'
 import { HOST_ATTACHMENT } from './members.ts'
 
@@ -114,7 +114,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
   }
 }
 
-export function pictureOf(chosen: Chosen, memory = memoryOf()): ClusterPicture {
+export function clusterStateOf(chosen: Chosen, memory = memoryOf()): ClusterState {
   const facts = factsOf(chosen)
   const { lasting } = makeLasting(facts, memory)
   const plan = hostPlan(lasting, facts.wanted, facts.config)
