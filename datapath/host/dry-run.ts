@@ -20,7 +20,7 @@ const DEVICE = 'dpr0'
 const LOOPBACK = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00' }
 /** Documentation addresses (RFC 5737). */
 const NODE_ADDRESS = '192.0.2.1'
-const PUBLISHED_ADDRESS = '192.0.2.101'
+const VIP = '192.0.2.101'
 
 export interface DryRun {
   /** Error that would prevent the daemon from starting. */
@@ -40,13 +40,13 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
     try {
       devices.push(...openDevice(workers))
       await commands.run('ip', ['link', 'set', 'dev', LOOPBACK.name, 'up'])
-      const filters = wantedFilters(LOOPBACK, [NODE_ADDRESS], [PUBLISHED_ADDRESS])
+      const filters = wantedFilters(LOOPBACK, [NODE_ADDRESS], [VIP])
       await runBatch(commands, [
         `qdisc add dev ${LOOPBACK.name} clsact`,
         ...filters.map((steered) => addLine(LOOPBACK.name, steered, DEVICE)),
       ])
-      const guarding = { addresses: [PUBLISHED_ADDRESS], interfaces: [LOOPBACK.name] }
-      const clamps = [{ address: PUBLISHED_ADDRESS, mss: 1_400 }]
+      const guarding = { addresses: [VIP], interfaces: [LOOPBACK.name] }
+      const clamps = [{ address: VIP, mss: 1_400 }]
       await commands.run('nft', ['-f', '-'], clampTables(clamps) + resetTables(guarding))
       const refusal = refusalOfClassifiers()
       return refusal === undefined ? {} : { refusal }

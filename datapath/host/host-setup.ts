@@ -126,7 +126,7 @@ export interface HostSetup {
   undo(): Promise<void>
 }
 
-const NOTHING = { interfaces: [], publishedAddresses: [], anycast: [], clamps: [] } as const
+const NOTHING = { interfaces: [], vips: [], anycast: [], clamps: [] } as const
 
 export function createHostSetup(options: HostSetupOptions): HostSetup {
   const { runtimeDirectory, device, log, classifier, delivery, path } = options
@@ -290,7 +290,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   async function follow(plan: HostPlan, links: ReadonlyMap<string, AddressedInterface>): Promise<void> {
     interfaceNames = plan.interfaces.map(({ name }) => name)
     for (const name of interfaceNames) judged.add(name)
-    hasIpv6 = plan.publishedAddresses.some(isIpv6Text)
+    hasIpv6 = plan.vips.some(isIpv6Text)
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
     const uplink = plan.interfaces.find(({ isWgIngress }) => isWgIngress !== true)?.name
     routes = plan.routes === undefined ? undefined : { ...plan.routes, device: uplink }
@@ -318,7 +318,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     await releaseFilters(context, plan)
     if (steering) {
       const journal = await context.journal()
-      const steered = [...new Set(plan.publishedAddresses)]
+      const steered = [...new Set(plan.vips)]
       if (journal.entries.steered.length > steered.length) {
         await journal.record((draft) => {
           draft.steered = steered
@@ -404,10 +404,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         steering = true
         try {
           await goTo(plan)
-          log.info(
-            { interfaces: interfaceNames, addresses: plan.publishedAddresses.length },
-            'steering filters installed',
-          )
+          log.info({ interfaces: interfaceNames, addresses: plan.vips.length }, 'steering filters installed')
         } catch (error) {
           await openSteering({ holdResets: true }).catch((failure: unknown) =>
             log.warn(

@@ -41,12 +41,12 @@ const DEPRECATED = 'preferred_lft 0 noprefixroute'
  * VIPs that belong on `lo`. Anycast VIPs that are not announced are excluded, so that routing daemons do not advertise
  * them.
  */
-export function loopbackAddresses({ publishedAddresses, anycast = [], routes }: AddressPlan): string[] {
+export function loopbackAddresses({ vips, anycast = [], routes }: AddressPlan): string[] {
   const isThere = (address: string) => !anycast.includes(address) || routes?.addresses.includes(address) === true
-  return [...new Set(publishedAddresses)].filter(isThere)
+  return [...new Set(vips)].filter(isThere)
 }
 
-export type AddressPlan = Pick<HostPlan, 'publishedAddresses' | 'anycast' | 'routes'>
+export type AddressPlan = Pick<HostPlan, 'vips' | 'anycast' | 'routes'>
 
 /**
  * Sets the sysctls that stop the kernel from answering ARP for the VIPs. Call it before adding VIPs to `lo`.
@@ -59,7 +59,7 @@ export async function prepareInterfaces(
   present: ReadonlyMap<string, AddressedInterface>,
 ): Promise<string[]> {
   const journal = await context.journal()
-  if (plan.publishedAddresses.some(isIpv6Text)) await checkIpv6()
+  if (plan.vips.some(isIpv6Text)) await checkIpv6()
   const sysctls = [
     ...(await neededChanges(plan.interfaces)),
     ...(await neededSettings(wantedIpv6Settings(plan, present))),
@@ -81,12 +81,12 @@ export async function prepareInterfaces(
 
 /** IPv6 sysctls that the plan requires. There are none if it has no IPv6 VIP. */
 function wantedIpv6Settings(
-  { interfaces, publishedAddresses }: Pick<HostPlan, 'interfaces' | 'publishedAddresses'>,
+  { interfaces, vips }: Pick<HostPlan, 'interfaces' | 'vips'>,
   present: ReadonlyMap<string, AddressedInterface>,
 ): ReturnType<typeof ipv6Settings> {
-  if (!publishedAddresses.some(isIpv6Text)) return []
+  if (!vips.some(isIpv6Text)) return []
   const sources = [...present.values()].flatMap(({ ipv6Sources }) => ipv6Sources)
-  return sources.every((address) => publishedAddresses.includes(address)) ? ipv6Settings(interfaces) : []
+  return sources.every((address) => vips.includes(address)) ? ipv6Settings(interfaces) : []
 }
 
 export async function releaseAddresses(context: HostContext, plan: AddressPlan): Promise<void> {
@@ -112,14 +112,12 @@ export async function releaseAddresses(context: HostContext, plan: AddressPlan):
  */
 export async function releaseInterfaces(
   context: HostContext,
-  { interfaces, publishedAddresses }: Pick<HostPlan, 'interfaces' | 'publishedAddresses'>,
+  { interfaces, vips }: Pick<HostPlan, 'interfaces' | 'vips'>,
 ): Promise<void> {
   const journal = await context.journal()
   const kept = (entry: { interface: string; ifindex: number }) => interfaces.some(isThe(entry))
   const keptSysctl = (owner: { name: string; ifindex: number } | undefined) =>
-    owner === undefined
-      ? interfaces.length + publishedAddresses.length > 0
-      : kept({ interface: owner.name, ifindex: owner.ifindex })
+    owner === undefined ? interfaces.length + vips.length > 0 : kept({ interface: owner.name, ifindex: owner.ifindex })
   const { sysctls, qdiscs, fallbacks, reflection } = journal.entries
   const stale = sysctls.filter((change) => !isOfIpv6(change) && !keptSysctl(change.owner))
   if (reflection === undefined && stale.length === 0 && [...qdiscs, ...fallbacks].every(kept)) return
@@ -149,7 +147,7 @@ export async function releaseInterfaces(
  */
 export async function releaseIpv6Settings(
   context: HostContext,
-  plan: Pick<HostPlan, 'interfaces' | 'publishedAddresses'>,
+  plan: Pick<HostPlan, 'interfaces' | 'vips'>,
   present: ReadonlyMap<string, AddressedInterface>,
 ): Promise<void> {
   const journal = await context.journal()

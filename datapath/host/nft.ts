@@ -275,16 +275,12 @@ function resetTable(
  */
 export async function setTables(
   context: HostContext,
-  {
-    clamps,
-    publishedAddresses,
-    ...plan
-  }: Pick<HostPlan, 'clamps' | 'publishedAddresses' | 'ownAddresses' | 'nodePorts'>,
+  { clamps, vips, ...plan }: Pick<HostPlan, 'clamps' | 'vips' | 'ownAddresses' | 'nodePorts'>,
   interfaces: readonly string[],
 ): Promise<void> {
   const journal = await context.journal()
   const { tables, steered } = journal.entries
-  const addresses = [...new Set([...steered, ...publishedAddresses])]
+  const addresses = [...new Set([...steered, ...vips])]
   const wanted = FAMILIES.flatMap((family) => [
     ...(clamps.some(({ address }) => family.has(address)) ? [family.clamps] : []),
     ...(addresses.some(family.has) ? [family.resets] : []),

@@ -34,7 +34,7 @@ export interface HostPlan {
    * All service addresses, whether or not this node announces them. They are added to `lo` and steered. IPv6 addresses
    * must be in canonical form (RFC 5952).
    */
-  publishedAddresses: readonly string[]
+  vips: readonly string[]
   /** Anycast VIPs. Those that this node announces are also listed in `routes`. */
   anycast?: readonly string[]
   /** MSS clamps by VIP. */
@@ -53,7 +53,7 @@ export interface HostPlan {
 }
 
 /** Maximum number of VIPs. Each VIP adds one comparison for every ingress frame; see tc.ts. */
-const PUBLISHED_ADDRESSES_MAX = 1_024
+const VIPS_MAX = 1_024
 const INTERFACES_MAX = 64
 const NODE_PORTS_MAX = 64
 /** Minimum MSS that every host must accept (RFC 9293, section 3.7.1). A lower clamp is an error. */
@@ -62,26 +62,26 @@ const MSS_MAX = 65_495
 
 /** Validates a plan. @throws DatapathError E_HOST_PLAN with the reason. */
 export function checkPlan(plan: HostPlan, device: string): void {
-  const { interfaces, publishedAddresses, anycast = [], clamps, routes, nodePorts = [], ownAddresses = [] } = plan
+  const { interfaces, vips, anycast = [], clamps, routes, nodePorts = [], ownAddresses = [] } = plan
   if (plan.device !== device) refuse(`the plan's device ${plan.device} is not ${device}`)
   if (!isInterfaceName(device)) refuse(`${device} is not a valid device name`)
   if (interfaces.length > INTERFACES_MAX)
     refuse(`too many interfaces: ${interfaces.length} (maximum ${INTERFACES_MAX})`)
-  if (publishedAddresses.length > PUBLISHED_ADDRESSES_MAX) {
-    refuse(`too many service addresses: ${publishedAddresses.length} (maximum ${PUBLISHED_ADDRESSES_MAX})`)
+  if (vips.length > VIPS_MAX) {
+    refuse(`too many service addresses: ${vips.length} (maximum ${VIPS_MAX})`)
   }
   for (const { name, mac, address } of interfaces) {
     if (!isInterfaceName(name)) refuse(`${name} is not a valid interface name`)
     if (!isMacText(mac)) refuse(`${mac} on ${name} is not a valid MAC address`)
     if (!isAddress(address)) refuse(`${address} on ${name} is not a valid IPv4 address`)
   }
-  for (const address of publishedAddresses) {
+  for (const address of vips) {
     if (!isPublishable(address))
       refuse(`VIP ${address} is not a valid IPv4 address or canonical IPv6 address (RFC 5952)`)
     if (interfaces.some((own) => own.address === address)) refuse(`${address} is both a VIP and a node IP`)
   }
   for (const address of anycast) {
-    if (!publishedAddresses.includes(address)) refuse(`anycast address ${address} is not in the list of VIPs`)
+    if (!vips.includes(address)) refuse(`anycast address ${address} is not in the list of VIPs`)
   }
   for (const address of routes?.addresses ?? []) {
     if (!anycast.includes(address)) refuse(`a route is requested for ${address}, which is not an anycast VIP`)

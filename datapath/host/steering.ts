@@ -100,7 +100,7 @@ export async function addFilters(
     return here === 'bypass' || classifier?.name !== PROGRAMS_NAME
   })
   // Outgoing packets from an alias address are steered too, because they may only leave through a tunnel.
-  const inner = plan.publishedAddresses.filter(isAliasAddress)
+  const inner = plan.vips.filter(isAliasAddress)
   const leaving = await leavingChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),
@@ -116,7 +116,7 @@ export async function addFilters(
     else if (!isThere) await classifier?.attach(own)
     // Do not replace a program with itself. That would send a netlink event to all tc watchers, including this daemon.
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
-    if (!hasIpv6Program && plan.publishedAddresses.some(isIpv6Text)) classifier?.attachIpv6(own)
+    if (!hasIpv6Program && plan.vips.some(isIpv6Text)) classifier?.attachIpv6(own)
     if (plan.hasUdpTunnels !== true || own.isWgIngress) removeUdpTunnels(own)
     // Without an egress hook, attaching the reply programs would overwrite the ingress programs.
     if (withoutEgressHook.includes(own.name)) continue
@@ -213,19 +213,19 @@ export async function steeringChanges(
   commands: Commands,
   {
     interfaces,
-    publishedAddresses,
+    vips,
     nodePorts,
     ownAddresses = [],
-  }: Pick<HostPlan, 'interfaces' | 'publishedAddresses' | 'nodePorts' | 'ownAddresses'>,
+  }: Pick<HostPlan, 'interfaces' | 'vips' | 'nodePorts' | 'ownAddresses'>,
   device: string,
 ): Promise<SteeringChanges> {
   const changes: SteeringChanges = { add: [], remove: [], classifiers: new Map(), ipv6Programs: new Map() }
   const tunnelAddresses = interfaces.map(({ address }) => address)
-  const hasIpv6 = publishedAddresses.some(isIpv6Text)
+  const hasIpv6 = vips.some(isIpv6Text)
   const ownIpv6 = ownAddresses.filter(isIpv6Text)
   const preferences = hasIpv6 ? [...PREFERENCES, ...IPV6_PREFERENCES] : PREFERENCES
   for (const own of interfaces) {
-    const wanted = wantedFilters(own, tunnelAddresses, publishedAddresses, nodePorts, ownIpv6)
+    const wanted = wantedFilters(own, tunnelAddresses, vips, nodePorts, ownIpv6)
     const listing = await commands.run('tc', ['filter', 'show', 'dev', own.name, 'ingress'])
     const listed = parseFilters(listing).filter(({ preference }) => preferences.includes(preference))
     if (mentionsBypass(listing)) changes.classifiers.set(own.name, 'bypass')

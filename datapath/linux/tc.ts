@@ -128,12 +128,12 @@ export interface ListedFilter {
 export function wantedFilters(
   own: { mac: string },
   tunnelAddresses: readonly string[],
-  publishedAddresses: readonly string[],
+  vips: readonly string[],
   nodePorts: readonly NodePort[] = [],
   ownIpv6: readonly string[] = [],
 ): Steered[] {
   const mac = own.mac.toLowerCase()
-  const hasIpv6 = publishedAddresses.some(isIpv6Text)
+  const hasIpv6 = vips.some(isIpv6Text)
   const tunnels = [IPIP_PROTOCOL, ...(hasIpv6 ? [IPV6_PROTOCOL] : [])].map(protocolKey)
   const atNodes = [
     ...[...tunnels, ...headerKeys(nodePorts)].map((keys) => ({ preference: HEADER_PREFERENCE, keys })),
@@ -141,7 +141,7 @@ export function wantedFilters(
   ]
   return [
     ...(hasIpv6 ? [{ preference: NEIGHBOUR_PREFERENCE, mac, address: '', keys: SOLICITATION_KEYS }] : []),
-    ...[...new Set(publishedAddresses)].map((address) => {
+    ...[...new Set(vips)].map((address) => {
       const preference = isIpv6Text(address) ? IPV6_PREFERENCE : ADDRESS_PREFERENCE
       return { preference, mac, address, keys: '' }
     }),

@@ -88,7 +88,7 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
     protocol: page.protocol[i] === 17 ? 17 : 6,
     clientAddress: page.client[i]!,
     clientPort: ports >>> 16,
-    publishedAddress: page.published[i]!,
+    vip: page.published[i]!,
     publishedPort: ports & 0xffff,
     destination: page.destination[i]!,
     state: FLOW_STATES[page.state[i]!]!,

@@ -33,7 +33,7 @@ export interface FlowTuple {
   protocol: 6 | 17
   clientAddress: number
   clientPort: number
-  publishedAddress: number
+  vip: number
   publishedPort: number
 }
 
@@ -42,7 +42,7 @@ export function isSameFlow(a: FlowTuple, b: FlowTuple): boolean {
     a.protocol === b.protocol &&
     a.clientAddress === b.clientAddress &&
     a.clientPort === b.clientPort &&
-    a.publishedAddress === b.publishedAddress &&
+    a.vip === b.vip &&
     a.publishedPort === b.publishedPort
   )
 }
@@ -192,19 +192,19 @@ export class FlowTracer {
   trace(tuple: FlowTuple, nowMs: number): FlowTrace {
     const { active, routing, choice } = this.#parts
     const { flows } = active
-    const { protocol, clientAddress, publishedAddress } = tuple
+    const { protocol, clientAddress, vip } = tuple
     const ports = portsOfTuple(tuple)
-    const hash = flows.hashOf(clientAddress, publishedAddress, ports, protocol)
-    const entry = active.find(hash, clientAddress, publishedAddress, ports, protocol, nowMs)
-    const treatment = routing.flowMissPolicyOf(publishedAddress)
-    const tableIndex = routing.tableOf(protocol, tuple.publishedPort, publishedAddress)
+    const hash = flows.hashOf(clientAddress, vip, ports, protocol)
+    const entry = active.find(hash, clientAddress, vip, ports, protocol, nowMs)
+    const treatment = routing.flowMissPolicyOf(vip)
+    const tableIndex = routing.tableOf(protocol, tuple.publishedPort, vip)
     const base = {
       atMs: nowMs,
       snapshotVersion: routing.version,
       self: routing.self,
       leaseFresh: choice.leaseFresh,
       isPublished: treatment !== undefined,
-      isAnnounced: routing.announces(publishedAddress),
+      isAnnounced: routing.announces(vip),
       isService: treatment !== undefined && tableIndex !== NO_TABLE,
       flowEntries: flows.entries,
       flowCapacity: flows.capacity,
@@ -219,7 +219,7 @@ export class FlowTracer {
       packetFromMember: packet,
       members: [],
     })
-    if (!mayBeClientOf(clientAddress, publishedAddress)) return plain({ verdict: 'drop', reason: 'no-client' })
+    if (!mayBeClientOf(clientAddress, vip)) return plain({ verdict: 'drop', reason: 'no-client' })
     if (treatment === undefined) return plain({ verdict: 'local', reason: 'not-published' })
     if (tableIndex === NO_TABLE) return plain({ verdict: 'local', reason: 'no-service' })
     const asked = { flow: tuple, tableIndex, entry, hash, treatment, nowMs }
@@ -254,9 +254,9 @@ export class FlowTracer {
     sentByMember: boolean,
   ): TracedVerdict {
     const { packet, tcp, udp } = this.#parts
-    packet.assume(isIpv6Number(flow.publishedAddress), flow.protocol, {
+    packet.assume(isIpv6Number(flow.vip), flow.protocol, {
       client: flow.clientAddress,
-      published: flow.publishedAddress,
+      published: flow.vip,
       ports: portsOfTuple(flow),
       flags,
       sequence,
@@ -293,7 +293,7 @@ export class FlowTracer {
 
   #table({ tableIndex, flow }: Case): TracedTable {
     const { active, routing, choice } = this.#parts
-    const { clientAddress, clientPort, publishedAddress, protocol } = flow
+    const { clientAddress, clientPort, vip, protocol } = flow
     const table = routing.tables[tableIndex]!
     const { ring, stateless, localLimit, fallback } = table
     const counts = new Map<number, number>()
@@ -319,7 +319,7 @@ export class FlowTracer {
       stable:
         fallback.length === 0
           ? undefined
-          : choice.stableSlotOf(table, clientAddress, publishedAddress, portsOfTuple(flow), protocol),
+          : choice.stableSlotOf(table, clientAddress, vip, portsOfTuple(flow), protocol),
     }
   }
 
@@ -392,7 +392,7 @@ export class FlowWatch {
       packet.source !== flow.clientAddress ||
       packet.sourcePort !== flow.clientPort ||
       packet.destinationPort !== flow.publishedPort ||
-      packet.destination !== flow.publishedAddress ||
+      packet.destination !== flow.vip ||
       packet.protocol !== flow.protocol ||
       (verdict === VERDICT_DROP && UNPARSED.has(dropReason))
     ) {
@@ -422,7 +422,7 @@ export class FlowWatch {
   }
 
   #show(flow: FlowTuple, isWatched: boolean): void {
-    this.#kernel?.watch(flow.clientAddress, flow.publishedAddress, portsOfTuple(flow), flow.protocol, isWatched)
+    this.#kernel?.watch(flow.clientAddress, flow.vip, portsOfTuple(flow), flow.protocol, isWatched)
   }
 }
 

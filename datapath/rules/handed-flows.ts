@@ -343,23 +343,13 @@ export function importFlows(table: flow.FlowTable, routing: Routing, flows: Flow
     const local = item.destination === routing.self
     if (!local && routing.present[item.destination] !== 1) continue
     const ports = ((item.clientPort << 16) | item.publishedPort) >>> 0
-    const { clientAddress, publishedAddress, protocol } = item
-    const hash = table.hashOf(clientAddress, publishedAddress, ports, protocol)
-    const known = table.find(hash, clientAddress, publishedAddress, ports, protocol)
+    const { clientAddress, vip, protocol } = item
+    const hash = table.hashOf(clientAddress, vip, ports, protocol)
+    const known = table.find(hash, clientAddress, vip, ports, protocol)
     if (known >= 0) table.remove(known)
     const destination = local ? flow.LOCAL : item.destination
     const generation = local ? 0 : routing.generation[item.destination]!
-    const entry = table.insert(
-      hash,
-      clientAddress,
-      publishedAddress,
-      ports,
-      protocol,
-      state,
-      destination,
-      generation,
-      nowMs,
-    )
+    const entry = table.insert(hash, clientAddress, vip, ports, protocol, state, destination, generation, nowMs)
     if (entry < 0) continue
     if (protocol === 17) table.initialSequence[entry] = nowMs
     taken++

@@ -94,7 +94,7 @@ export class HandshakeCounters {
       protocol,
       clientAddress: words[at]! >>> 0,
       clientPort: words[at + 2]!,
-      publishedAddress: words[at + 1]! >>> 0,
+      vip: words[at + 1]! >>> 0,
       publishedPort: port,
     }
   }

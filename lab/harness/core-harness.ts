@@ -39,7 +39,7 @@ const NAMES: Readonly<Record<number, string>> = {
 }
 
 /** A VIP as it appears in a snapshot. */
-export function publishedAddress(address: string): Pick<SnapshotAddress, 'address' | 'ipv6'> {
+export function vip(address: string): Pick<SnapshotAddress, 'address' | 'ipv6'> {
   const value = parseIpv4(address)
   return familyInUse() === 4 ? { address: value } : { address: ipv6Number(ipv6Of(address), 0), ipv6: ipv6Of(address) }
 }
@@ -130,8 +130,8 @@ export class Harness {
         member('c', '10.2.0.1', { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] }),
       ].map((one, index) => (index === without ? undefined : one)),
       addresses: [
-        { ...publishedAddress(P1), role: 'announcer', flowMisses: { do: 'local' } },
-        { ...publishedAddress(P2), role: 'other', flowMisses: { do: 'hold' } },
+        { ...vip(P1), role: 'announcer', flowMisses: { do: 'local' } },
+        { ...vip(P2), role: 'other', flowMisses: { do: 'hold' } },
       ],
       services: [
         { protocol: 6, port: 80, table: 0 },

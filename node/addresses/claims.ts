@@ -133,7 +133,7 @@ export function segmentOf(address: string, attachments: readonly Pick<Attachment
  * @param withDraining whether to append draining nodes as a last resort
  */
 export function successors(
-  { address, homes }: PublishedAddress,
+  { address, homes }: Vip,
   segments: ReadonlySet<string>,
   members: readonly Member[],
   rendezvous: Rendezvous,
@@ -158,7 +158,7 @@ export function successors(
  * @param but node to leave out
  */
 export function isNearFront(
-  { address, homes }: PublishedAddress,
+  { address, homes }: Vip,
   segment: string,
   members: readonly Member[],
   rendezvous: Rendezvous,
@@ -183,7 +183,7 @@ export function isNearFront(
  * Returns the segments on which a VIP can be announced: those of its preferred owners or, if it has none, of its
  * current owner.
  */
-export function segmentsFor({ address, homes }: PublishedAddress, holder: Member | undefined): Set<string> {
+export function segmentsFor({ address, homes }: Vip, holder: Member | undefined): Set<string> {
   const owners = homes.length > 0 || holder === undefined ? homes : [holder]
   return new Set(owners.flatMap(({ record }) => segmentOf(address, record.attachments) ?? []))
 }
@@ -192,7 +192,7 @@ export function segmentsFor({ address, homes }: PublishedAddress, holder: Member
  * Returns the service addresses that a peer announces or could take over. Peers that are restarting, draining or dead
  * are included, because they may take over later.
  */
-export function sharedAddresses(published: readonly PublishedAddress[], members: readonly Member[]): string[] {
+export function sharedAddresses(published: readonly Vip[], members: readonly Member[]): string[] {
   const self = members.find((member) => member.self)
   const others = members.filter(({ self: isSelf, status }) => !isSelf && status !== 'left')
   const reached = new Set(others.flatMap(({ record }) => record.attachments.map(({ segment }) => segment)))
@@ -205,7 +205,7 @@ export function sharedAddresses(published: readonly PublishedAddress[], members:
     .map(({ address }) => address)
 }
 
-export interface PublishedAddress {
+export interface Vip {
   address: string
   /**
    * Set if all nodes that configure the address announce it by routing. It then has no single owner, and no node
@@ -223,7 +223,7 @@ export interface PublishedAddress {
 }
 
 export interface PublishedView {
-  addresses: PublishedAddress[]
+  addresses: Vip[]
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
   /** Peers whose unverified node IP conflicts with a VIP and must be verified (meetings.ts). */
@@ -289,24 +289,24 @@ export function publishedView(
 }
 
 /** Whether the address is a floating VIP, which nodes claim and which can fail over. */
-export function isClaimed({ isAnycast: isSpread, own }: Pick<PublishedAddress, 'isAnycast' | 'own'>): boolean {
+export function isClaimed({ isAnycast: isSpread, own }: Pick<Vip, 'isAnycast' | 'own'>): boolean {
   return isSpread !== true && own === undefined
 }
 
 /** Returns only the floating VIPs. */
-export function floatingVips(published: readonly PublishedAddress[]): readonly PublishedAddress[] {
+export function floatingVips(published: readonly Vip[]): readonly Vip[] {
   return published.every(isClaimed) ? published : published.filter(isClaimed)
 }
 
 /**
  * Returns the address that clients and operators see: the node IP for an alias address, otherwise the address itself.
  */
-export function shownAddress({ address, own }: Pick<PublishedAddress, 'address' | 'own'>): string {
+export function shownAddress({ address, own }: Pick<Vip, 'address' | 'own'>): string {
   return own ?? address
 }
 
 /** Returns a function that applies `shownAddress` to an address string. */
-export function shownBy(published: readonly PublishedAddress[]): (address: string) => string {
+export function shownBy(published: readonly Vip[]): (address: string) => string {
   const own = new Map(published.map((one) => [one.address, shownAddress(one)]))
   return (address) => own.get(address) ?? address
 }
@@ -316,7 +316,7 @@ function ownBehind(address: string, { record }: Member): OwnAddress | undefined 
   return record.own?.find(({ inner }) => inner === address)
 }
 
-function ownOf(address: string, [home]: readonly Member[]): Pick<PublishedAddress, 'own'> {
+function ownOf(address: string, [home]: readonly Member[]): Pick<Vip, 'own'> {
   const own = home && ownBehind(address, home)
   return own === undefined ? {} : { own: own.address }
 }
@@ -343,7 +343,7 @@ function routesOf({ anycast = [] }: Member['record']): readonly Anycast[] {
   return anycast
 }
 
-interface Listed extends PublishedAddress {
+interface Listed extends Vip {
   value: Ip
   /** Position of the address in its node's list; the lowest position if several nodes list it. */
   place: number
@@ -426,10 +426,10 @@ export function memberPlace({ record: { id, gossipAddress, gossipPort } }: Membe
 
 /** Adds this node's withheld VIPs to the list, as if its member record contained them. */
 export function withWithheld(
-  published: readonly PublishedAddress[],
+  published: readonly Vip[],
   withheld: ReadonlySet<string>,
   members: readonly Member[],
-): readonly PublishedAddress[] {
+): readonly Vip[] {
   const self = members.find((member) => member.self)
   if (withheld.size === 0 || self === undefined) return published
   const others = published.filter(({ address }) => !withheld.has(address))

@@ -14,7 +14,7 @@ import {
   type ClaimBoard,
   type Claimants,
   type PreviousVipOwner,
-  type PublishedAddress,
+  type Vip,
   type Rendezvous,
 } from './claims.ts'
 import type { TakeoverActions, TakeoverEvent, TakeoverInput } from './takeover-actions.ts'
@@ -160,7 +160,7 @@ export class OwnClaims {
 
   /** Claims a VIP, starts its flow sync and runs the announce hook. */
   make(
-    { address, homes }: PublishedAddress,
+    { address, homes }: Vip,
     segment: string,
     epoch: number,
     reason: ClaimReason,
@@ -202,7 +202,7 @@ export class OwnClaims {
   }
 
   /** Re-evaluates this node's claim to a VIP, if it has one, and keeps, resumes or drops it. */
-  keep(published: PublishedAddress, claimants: Claimants, isStill: boolean, input: TakeoverInput, nowMs: number): void {
+  keep(published: Vip, claimants: Claimants, isStill: boolean, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     const { first } = claimants
     const mine = this.#held.get(address)
@@ -261,7 +261,7 @@ export class OwnClaims {
    * Whether the VIP should stay in service. It is removed if its preferred owner is alive and no longer lists it. It
    * stays if the preferred owner is dead or forgotten, because clients still use it.
    */
-  #isWanted({ address, homes }: PublishedAddress, mine: Claimed): boolean {
+  #isWanted({ address, homes }: Vip, mine: Claimed): boolean {
     if (homes.length > 0) {
       this.#retired.delete(address)
       return true

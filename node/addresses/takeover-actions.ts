@@ -1,11 +1,11 @@
 /** Inputs and output actions of the VIP failover state machine in takeover.ts. */
 import type { Member } from '../../gossip/types.ts'
 import type { ClaimQuestion } from './claim-verifier.ts'
-import type { PreviousVipOwner, PublishedAddress } from './claims.ts'
+import type { PreviousVipOwner, Vip } from './claims.ts'
 
 export interface TakeoverInput {
   members: readonly Member[]
-  published: readonly PublishedAddress[]
+  published: readonly Vip[]
   links: readonly SegmentLink[]
   /** Whether this node may claim VIPs: its host is set up and it is not draining. */
   serving: boolean

@@ -34,7 +34,7 @@ import {
   type Claimants,
   type IgnoredClaims,
   type PreviousVipOwner,
-  type PublishedAddress,
+  type Vip,
   type Rendezvous,
 } from './claims.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
@@ -111,7 +111,7 @@ interface Transfer {
 
 /** The inputs for the decision about one VIP. */
 interface Situation {
-  published: PublishedAddress
+  published: Vip
   claimants: Claimants
   /** L2 segment on which this node would announce the VIP. */
   segment: string
@@ -223,7 +223,7 @@ export class Takeover {
   // --------------------------------------------------------------------------------------------------
 
   /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
-  #consider(published: PublishedAddress, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
+  #consider(published: Vip, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     const segment = this.#segment(published, claimants, input)
     const waitMs = this.#claims.givenUpUntilMs(address)
@@ -402,11 +402,7 @@ export class Takeover {
   }
 
   /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
-  #segment(
-    published: PublishedAddress,
-    { first, gone, unverified }: Claimants,
-    { links }: TakeoverInput,
-  ): string | undefined {
+  #segment(published: Vip, { first, gone, unverified }: Claimants, { links }: TakeoverInput): string | undefined {
     const segments = segmentsFor(published, first?.member ?? gone?.member ?? unverified[0]?.member)
     return links.find((link) => link.up && segments.has(link.segment))?.segment
   }
@@ -451,7 +447,7 @@ export class Takeover {
   /**
    * Verifies the claims to a VIP by ARP: that of the current owner, and ignored claims, whose nodes may have recovered.
    */
-  #watch(published: PublishedAddress, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
+  #watch(published: Vip, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
     const { address, homes } = published
     // Verify claims even while this node outranks them: a correct peer drops its claim when it learns of a higher one.
     const { first, unverified } = claimants

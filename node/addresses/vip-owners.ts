@@ -19,12 +19,12 @@ import {
   present,
   shownAddress,
   type IgnoredClaims,
-  type PublishedAddress,
+  type Vip,
   type Rendezvous,
 } from './claims.ts'
 
 /** A service address and the nodes that announce it. */
-export interface AnnouncedAddress extends PublishedAddress {
+export interface AnnouncedAddress extends Vip {
   /** At most one node, except for an anycast address, which lists every node that announces a route. */
   readonly vipOwners: readonly Member[]
   /** The most recent owner among the nodes that are dead or have left. */
@@ -44,7 +44,7 @@ export interface VipOwnerChange {
 }
 
 export interface VipOwnerSources {
-  published: readonly PublishedAddress[]
+  published: readonly Vip[]
   members: readonly Member[]
   /** Reason for each of this node's claims, by VIP. */
   reasons: ReadonlyMap<string, string>
@@ -95,12 +95,7 @@ export class VipOwners {
     return { rows, changes }
   }
 
-  #byClaim(
-    { address }: PublishedAddress,
-    board: ClaimBoard,
-    own: ReadonlyMap<string, number>,
-    members: readonly Member[],
-  ) {
+  #byClaim({ address }: Vip, board: ClaimBoard, own: ReadonlyMap<string, number>, members: readonly Member[]) {
     const { first, gone } = board.of(address)
     const self = members.find((member) => member.self)
     const epoch = own.get(address)
@@ -121,7 +116,7 @@ export class VipOwners {
 
 type Found = Pick<AnnouncedAddress, 'vipOwners' | 'gone' | 'epoch'>
 
-function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Found {
+function byRoutes({ address }: Vip, members: readonly Member[]): Found {
   const isOut = ({ record }: Member): boolean =>
     record.anycast?.some((route) => route.address === address && route.announced) === true
   return { vipOwners: members.filter((member) => present(member) && isOut(member)), gone: undefined, epoch: 0 }
@@ -131,7 +126,7 @@ function byRoutes({ address }: PublishedAddress, members: readonly Member[]): Fo
  * The owner of an alias address is always its own node, even while that node drains, because clients still connect to
  * its IP.
  */
-function byNodeIp({ homes }: PublishedAddress): Found {
+function byNodeIp({ homes }: Vip): Found {
   const [home] = homes
   const isThere = home !== undefined && present(home) && home.record.accepts.length > 0
   return { vipOwners: isThere ? [home] : [], gone: isThere ? undefined : home, epoch: 0 }
@@ -159,7 +154,7 @@ function changeOf(row: AnnouncedAddress): VipOwnerChange {
 }
 
 function whyNow(
-  { address, homes, isAnycast, own: ownAddress }: PublishedAddress,
+  { address, homes, isAnycast, own: ownAddress }: Vip,
   { vipOwners }: Found,
   before: AnnouncedAddress | undefined,
   { members, reasons }: VipOwnerSources,

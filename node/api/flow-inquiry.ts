@@ -150,7 +150,7 @@ function tupleOf({ protocol, client, published }: TraceRequest, book: MemberDire
     protocol,
     clientAddress: client.address,
     clientPort: client.port,
-    publishedAddress: book.numberOf(published.address),
+    vip: book.numberOf(published.address),
     publishedPort: published.port,
   }
 }

@@ -171,13 +171,13 @@ export class HostFollower {
    * Updates the fallback decapsulator and the UDP tunnels with the plan and the peers. A host without eBPF runs without
    * both.
    */
-  #fallback({ interfaces, publishedAddresses }: HostPlan, peers: readonly MemberRecord[]): void {
+  #fallback({ interfaces, vips }: HostPlan, peers: readonly MemberRecord[]): void {
     const address = knownAs(this.#membership)
     if (address !== this.#knownAs) this.#isUnattached = true
     const clear = this.#encrypts ? peers.filter(({ encryption }) => encryption === undefined) : peers
     try {
       this.#decap.setMembers(addressesOf(peers), addressesOf(clear))
-      this.#decap.setPublished([...publishedAddresses])
+      this.#decap.setPublished([...vips])
       this.#udp?.setMembers(tunnelPortsOf(clear))
       if (this.#isUnattached) {
         this.#udp?.attach(
@@ -239,9 +239,9 @@ export class HostFollower {
         this.#fallback(plan, this.#peers())
       }
       this.#datapathHas = attachments
-      this.#control.setAccepted(plan.publishedAddresses, attachments, plan.routes?.addresses)
+      this.#control.setAccepted(plan.vips, attachments, plan.routes?.addresses)
       this.#warnings.clear('host')
-      const published = plan.publishedAddresses.map(shownBy(this.#control.clusterState.addresses))
+      const published = plan.vips.map(shownBy(this.#control.clusterState.addresses))
       this.#log.info({ event: 'host-updated', published }, 'service addresses and steering filters updated')
     } catch (error) {
       this.#failed(error)

@@ -5,7 +5,7 @@ import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.t
 import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
-import { commonSegment, PUBLISHED_MAX, type PublishedAddress } from '../addresses/claims.ts'
+import { commonSegment, PUBLISHED_MAX, type Vip } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { isStandIn } from '../config/stand-in.ts'
 import type { HostAttachment } from './host-facts.ts'
@@ -76,7 +76,7 @@ export function hostPlan(
   // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version
   // redirect only to nodes that accept their alias address.
   const ownAliases = arrivingOwn(config).map(({ inner }) => inner)
-  const publishedAddresses = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
+  const vips = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
     ? answerable.filter((address) => !isAliasAddress(address) || ownAliases.includes(address))
     : answerable
   const spread = new Set([
@@ -84,7 +84,7 @@ export function hostPlan(
     ...config.anycast,
     ...keptApart,
   ])
-  const anycast = publishedAddresses.filter((address) => spread.has(address))
+  const anycast = vips.filter((address) => spread.has(address))
   return {
     device: datapath.device,
     interfaces: [
@@ -93,9 +93,9 @@ export function hostPlan(
         ? []
         : [{ ...wgIngress, address: config.reachedAt ?? config.nodeAddress, isWgIngress: true as const }]),
     ],
-    publishedAddresses,
+    vips,
     ...(anycast.length > 0 && { anycast }),
-    clamps: clamps(view, attachments, config, stillKept).filter(({ address }) => publishedAddresses.includes(address)),
+    clamps: clamps(view, attachments, config, stillKept).filter(({ address }) => vips.includes(address)),
     ...(routes !== undefined && { routes }),
     ...(own.length > 0 && { ownAddresses: own }),
     ...(config.tunnels === 'udp' && { hasUdpTunnels: true as const }),
@@ -116,7 +116,7 @@ function clamps(
   const carrierBytes = encryption === 'none' ? (tunnels === 'udp' ? UDP_HEADER_BYTES : 0) : WIREGUARD_BYTES
   const addedBytes = addressing === 'nat' ? 0 : OUTER_HEADER_BYTES + carrierBytes
   const innerSize = (arriving: number): number => Math.min(arriving, INTERNET_MTU) - addedBytes
-  const isTunnelled = ({ homes }: PublishedAddress): boolean =>
+  const isTunnelled = ({ homes }: Vip): boolean =>
     addressing !== 'nat' &&
     homes.some(
       ({ self, record }) =>

@@ -5,7 +5,7 @@
  * their MSS across a failover. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
-import { isClaimed, present, segmentsFor, type PublishedAddress } from '../addresses/claims.ts'
+import { isClaimed, present, segmentsFor, type Vip } from '../addresses/claims.ts'
 import { someOf } from '../warnings.ts'
 
 /** Smallest MTU on each L2 segment, in bytes, including nodes that are dead or have left. */
@@ -24,7 +24,7 @@ export function segmentMtus(members: readonly Member[]): SegmentMtus {
 /**
  * Returns the largest packet size, in bytes, that every possible owner of the address can receive; Infinity if unknown.
  */
-export function arrivingMtu(published: PublishedAddress, mtus: SegmentMtus): number {
+export function arrivingMtu(published: Vip, mtus: SegmentMtus): number {
   // Packets for an anycast address or node IP can arrive on any interface of the nodes that have the address.
   if (!isClaimed(published)) {
     return Math.min(...published.homes.flatMap(({ record }) => record.attachments.map(({ mtu }) => mtu)))

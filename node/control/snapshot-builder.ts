@@ -4,7 +4,7 @@ import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import type { Attachment } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
-import { isClaimed, type PublishedAddress } from '../addresses/claims.ts'
+import { isClaimed, type Vip } from '../addresses/claims.ts'
 import { isMetElsewhere, isPreferred } from '../../gossip/preferred.ts'
 import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
@@ -76,7 +76,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
  * tunneled.
  */
 function innerOf(
-  { own, homes: [home] }: PublishedAddress,
+  { own, homes: [home] }: Vip,
   { config }: ClusterState,
   indices: ReadonlyMap<string, number>,
 ): Pick<SnapshotAddress, 'own' | 'home'> {
@@ -92,9 +92,9 @@ function innerOf(
 }
 
 /** Cache of parsed service addresses, which rarely change between snapshots. */
-const numbers = new WeakMap<PublishedAddress, Pick<SnapshotAddress, 'address' | 'ipv6'>>()
+const numbers = new WeakMap<Vip, Pick<SnapshotAddress, 'address' | 'ipv6'>>()
 
-function numberOf(published: PublishedAddress): Pick<SnapshotAddress, 'address' | 'ipv6'> {
+function numberOf(published: Vip): Pick<SnapshotAddress, 'address' | 'ipv6'> {
   const known = numbers.get(published)
   if (known !== undefined) return known
   const ipv6 = parseIpv6(published.address)

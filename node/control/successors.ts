@@ -3,7 +3,7 @@
  * Pure.
  */
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
-import { floatingVips, segmentsFor, sharedAddresses, successors, type PublishedAddress } from '../addresses/claims.ts'
+import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from '../addresses/claims.ts'
 import type { DrainParts } from '../daemon/drain.ts'
 import type { Served } from '../daemon/leave.ts'
 import type { ControlPlane } from './control-plane.ts'
@@ -29,7 +29,7 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterSt
   const ours = new Set(claims.claims.map(({ address }) => address))
   const back = known.filter(({ isReturning }) => isReturning).map(({ member }) => member)
   const returning = new Set(sharedAddresses(addresses, [self.member, ...back]))
-  const hasHeir = (one: PublishedAddress): boolean =>
+  const hasHeir = (one: Vip): boolean =>
     successors(one, segmentsFor(one, self.member), members, rendezvous).some((member) => !member.self)
   return floatingVips(addresses)
     .filter((one) => ours.has(one.address) && (returning.has(one.address) || hasHeir(one)))

@@ -138,10 +138,10 @@ export class BringUp {
   async #steer(plan: HostPlan): Promise<void> {
     const { parts, host, membership, log, asked } = this.#options
     const { datapath, control, deliveryWatch, handoff, mesh } = parts
-    deliveryWatch?.configure(plan.publishedAddresses)
+    deliveryWatch?.configure(plan.vips)
     control.turn()
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
-    const scope = control.socketScope(plan.publishedAddresses)!
+    const scope = control.socketScope(plan.vips)!
     const flows = await handoff.recover(scope)
     if (flows > 0) log.info({ event: 'recovered', flows }, 'recovered local flows')
     asked.throwIfAborted()
@@ -152,7 +152,7 @@ export class BringUp {
     await host.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
-    await deliveryWatch?.begin(datapath, control.clusterState.self.index, plan.publishedAddresses)
+    await deliveryWatch?.begin(datapath, control.clusterState.self.index, plan.vips)
   }
 
   #follow(plan: HostPlan): HostFollower {
@@ -195,8 +195,8 @@ export class BringUp {
   async #serve(plan: HostPlan): Promise<void> {
     const { parts, reloader, left, undo } = this.#options
     const { control, takeover, health } = parts
-    await health.first(reloader.config.published, plan.publishedAddresses)
-    control.setAccepted(plan.publishedAddresses)
+    await health.first(reloader.config.published, plan.vips)
+    control.setAccepted(plan.vips)
     takeover.start()
     this.#isServing = true
     void this.#answerAgain(control)

@@ -139,7 +139,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     delivery &&
     new DeliveryWatch({
       delivery,
-      subject: () => ({ config: reloader.config, accepted: control.clusterState.plan.publishedAddresses }),
+      subject: () => ({ config: reloader.config, accepted: control.clusterState.plan.vips }),
       setFaults: (faults) => health.setFaults('delivery', faults),
       observeUdp: (port, isIpv6, isAnswered) => control.observeLocalUdp(port, isIpv6, isAnswered),
       note: (event) => book.note(event),

@@ -37,7 +37,7 @@ export const TOPIC_HANDSHAKE: Topic<FlowTuple> = {
       protocol,
       clientAddress: view.getUint32(1),
       clientPort: view.getUint16(5),
-      publishedAddress: view.getUint32(7),
+      vip: view.getUint32(7),
       publishedPort: view.getUint16(11),
     }
   },
@@ -48,7 +48,7 @@ function encodeRequest(flow: FlowTuple): Uint8Array {
   view.setUint8(0, flow.protocol)
   view.setUint32(1, flow.clientAddress)
   view.setUint16(5, flow.clientPort)
-  view.setUint32(7, flow.publishedAddress)
+  view.setUint32(7, flow.vip)
   view.setUint16(11, flow.publishedPort)
   return new Uint8Array(view.buffer)
 }

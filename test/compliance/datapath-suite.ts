@@ -42,7 +42,7 @@ export function flowOf(clientPort: number, destination: number, state: FlowEntry
     protocol: 6,
     clientAddress: parseIpv4(clientOf(clientPort)),
     clientPort,
-    publishedAddress: parseIpv4(P1),
+    vip: parseIpv4(P1),
     publishedPort: 80,
     destination,
     state,

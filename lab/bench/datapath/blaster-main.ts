@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import * as libc from '../../../datapath/linux/libc.ts'
 import { formatIpv4, parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import type { SendBatch } from '../../../datapath/tun/send-batch.ts'
-import { type BlastCount, type FromBlaster, PUBLISHED_ADDRESS, SERVICE_PORT, type ToBlaster } from './datapath-alone.ts'
+import { type BlastCount, type FromBlaster, VIP, SERVICE_PORT, type ToBlaster } from './datapath-alone.ts'
 import { Churn, CHURN_SLOT_BYTES, ethernetFrame, FRAME_BYTES_MIN, frameSender, orderOfTurn } from '../frames.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
 import { tcpPacket } from '../../harness/packets.ts'
@@ -46,7 +46,7 @@ class Blaster {
     this.#batch = sender.batch
     this.#syns = framesOf('S', from, to, flows, clients)
     this.#acks = framesOf('A', from, to, flows, clients)
-    this.#churn = new Churn(from, to, PUBLISHED_ADDRESS, SERVICE_PORT)
+    this.#churn = new Churn(from, to, VIP, SERVICE_PORT)
   }
 
   /** Opens every flow: SYN, then ACK. */
@@ -122,7 +122,7 @@ function framesOf(flags: string, from: Uint8Array, to: Uint8Array, flows: number
     const packet = tcpPacket({
       source: formatIpv4(FIRST_CLIENT + (flow % clients)),
       sourcePort: FIRST_PORT + Math.floor(flow / clients),
-      destination: PUBLISHED_ADDRESS,
+      destination: VIP,
       destinationPort: SERVICE_PORT,
       sequence: flags === 'S' ? 1_000 : 1_001,
       flags,

@@ -25,7 +25,7 @@ import {
   type FromDatapath,
   type HeapSample,
   type PacketMode,
-  PUBLISHED_ADDRESS,
+  VIP,
   SERVICE_PORT,
   type ToDatapath,
 } from './datapath-alone.ts'
@@ -56,7 +56,7 @@ function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
     version: 1,
     self: SELF,
     members: [member('a', DATAPATH_ADDRESS, { mode: 'self', macs: [] }), peer],
-    addresses: [{ address: parseIpv4(PUBLISHED_ADDRESS), role: 'other', flowMisses: { do: 'local' } }],
+    addresses: [{ address: parseIpv4(VIP), role: 'other', flowMisses: { do: 'local' } }],
     services: [{ protocol: 6, port: SERVICE_PORT, table: 0 }],
     tables: [tableOf({ ring: mode === 'local' ? new Uint16Array(0) : Uint16Array.of(PEER) })],
     leaseUntilMs: boottimeMs() + LEASE_MS,
@@ -134,7 +134,7 @@ function writtenPackets(): number {
 /** Does what a daemon does meanwhile: reads the counters ten times a second, lists sockets and publishes once a second. */
 function govern(datapath: WorkerDatapath, snapshot: Snapshot): void {
   const reader = new SocketReader()
-  const scope = new SocketScope([parseIpv4(PUBLISHED_ADDRESS)], [SERVICE_PORT])
+  const scope = new SocketScope([parseIpv4(VIP)], [SERVICE_PORT])
   let { version } = snapshot
   setInterval(() => {
     if (datapath.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
@@ -211,13 +211,13 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
     'link set lo up',
     `link add eth0 type veth peer name peer0 netns ${blasterPid}`,
     `addr add ${DATAPATH_ADDRESS}/24 dev eth0`,
-    `addr add ${PUBLISHED_ADDRESS}/32 dev lo`,
+    `addr add ${VIP}/32 dev lo`,
     'link set eth0 up',
     `neigh add ${GATEWAY} lladdr ${NOBODYS_MAC} dev eth0 nud permanent`,
     `route add default via ${GATEWAY}`,
   ]
   command('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
-  const rule = `ip daddr ${PUBLISHED_ADDRESS} tcp dport ${SERVICE_PORT} counter drop`
+  const rule = `ip daddr ${VIP} tcp dport ${SERVICE_PORT} counter drop`
   const chain = `chain input {\ntype filter hook input priority 0;\n${rule}\n}`
   command('nft', ['-f', '-'], `table ip bench {\n${chain}\n}\n`)
   const listed = JSON.parse(command('ip', ['-j', 'link', 'show', 'eth0'])) as { ifindex: number; address: string }[]
@@ -226,7 +226,7 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
 
 /** Steers packets for the VIP to the device, which must exist. */
 function steer(mac: string): void {
-  const filters = wantedFilters({ mac }, [DATAPATH_ADDRESS], [PUBLISHED_ADDRESS])
+  const filters = wantedFilters({ mac }, [DATAPATH_ADDRESS], [VIP])
   const lines = ['qdisc add dev eth0 clsact', ...filters.map((filter) => addLine('eth0', filter, DATAPATH_DEVICE))]
   command('tc', ['-batch', '-'], `${lines.join('\n')}\n`)
 }

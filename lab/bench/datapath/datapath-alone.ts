@@ -78,7 +78,7 @@ export interface BlastCount {
 
 export const DATAPATH_DEVICE = 'dpr0'
 export const DATAPATH_ADDRESS = '10.1.0.1'
-export const PUBLISHED_ADDRESS = '10.1.0.101'
+export const VIP = '10.1.0.101'
 export const SERVICE_PORT = 80
 
 /** Times before the window, for caches and the compiler, and after it, so that the blaster outlasts the window. */

@@ -35,7 +35,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   const plan: HostPlan = {
     device: 'dpr0',
     interfaces: [LOOPBACK],
-    publishedAddresses: [text(ALIAS)],
+    vips: [text(ALIAS)],
     clamps: [{ address: text(ALIAS), mss: MSS, isBothWays: true }],
   }
   let delivery: Delivery

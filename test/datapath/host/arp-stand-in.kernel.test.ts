@@ -69,7 +69,7 @@ it('stops answering when another host announces the VIP, until this node announc
   // The host is compared with its plan now and then: announcements that were heard still count.
   await program.must({
     do: 'update',
-    plan: { device: DEVICE, interfaces: [], publishedAddresses: [P1, P2], clamps: [] },
+    plan: { device: DEVICE, interfaces: [], vips: [P1, P2], clamps: [] },
   })
   expect(isFound(P1)).toBe(false)
   await announce()

@@ -24,7 +24,7 @@ function newHost(): TestHost {
 const planFor = (host: TestHost, changes: Partial<HostPlan> = {}): HostPlan => ({
   device: DEVICE,
   interfaces: [host.eth0],
-  publishedAddresses: [P1],
+  vips: [P1],
   clamps: [],
   ...changes,
 })

@@ -34,7 +34,7 @@ function planFor(host: TestHost): HostPlan {
   return {
     device: DEVICE,
     interfaces: [host.eth0, { name: 'eth1', ifindex: link!.ifindex, mac: link!.address, address: '10.78.0.1' }],
-    publishedAddresses: ['10.77.0.101', '10.77.0.102', '10.77.0.103'],
+    vips: ['10.77.0.101', '10.77.0.102', '10.77.0.103'],
     clamps: [{ address: '10.77.0.102', mss: 1_440 }],
   }
 }
@@ -51,7 +51,7 @@ function life(plan: HostPlan): HostRequest[] {
     { do: 'prepare', plan },
     { do: 'deviceReady' },
     { do: 'steer', plan },
-    { do: 'update', plan: { ...plan, publishedAddresses: ['10.77.0.102', '10.77.0.104'], clamps: [] } },
+    { do: 'update', plan: { ...plan, vips: ['10.77.0.102', '10.77.0.104'], clamps: [] } },
     { do: 'open', holdResets: true },
     { do: 'undo' },
   ]

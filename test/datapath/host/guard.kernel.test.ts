@@ -15,7 +15,7 @@ let host: TestHost
 let plan: HostPlan
 beforeEach(() => {
   host = createTestHost()
-  plan = { device: DEVICE, interfaces: [host.eth0], publishedAddresses: [P1], clamps: [] }
+  plan = { device: DEVICE, interfaces: [host.eth0], vips: [P1], clamps: [] }
 })
 afterEach(() => host.destroy())
 
@@ -74,8 +74,8 @@ describe('when the daemon is killed', () => {
 
   it('the guard uses the latest plan', async () => {
     const program = await steering()
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P1, P2] } })
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P2] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [P1, P2] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [P2] } })
     const guard = guardPid(host)
     await program.kill()
     await guardIsGone(guard)
@@ -176,7 +176,7 @@ describe('while the daemon is running', () => {
       const guard = guardPid(host)
       process.kill(guard, signal)
       process.kill(-guard, signal)
-      await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P1, P2] } })
+      await program.must({ do: 'update', plan: { ...plan, vips: [P1, P2] } })
       expect(guardPid(host)).toBe(guard)
       await program.kill()
       await guardIsGone(guard)

@@ -81,7 +81,7 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
     case 'fallback': {
       const decap = createFallbackDecap()
       decap.setMembers(['10.77.0.2'])
-      decap.setPublished([...request.plan.publishedAddresses])
+      decap.setPublished([...request.plan.vips])
       decap.attach([...request.plan.interfaces])
       return undefined
     }

@@ -16,7 +16,7 @@ beforeEach(() => {
   plan = {
     device: DEVICE,
     interfaces: [host.eth0],
-    publishedAddresses: [P1, P2],
+    vips: [P1, P2],
     clamps: [{ address: P2, mss: 1_440 }],
   }
 })
@@ -175,12 +175,12 @@ describe('update', () => {
     const program = await steering()
     await program.must({
       do: 'update',
-      plan: { ...plan, publishedAddresses: [P2, P3], clamps: [{ address: P3, mss: 1_400 }] },
+      plan: { ...plan, vips: [P2, P3], clamps: [{ address: P3, mss: 1_400 }] },
     })
     expect(steered().toSorted((a, b) => a - b)).toEqual([1, 102, 103])
     expect(onLoopback().toSorted()).toEqual([P2, P3])
     expect(host.run('nft list table ip dpr')).toMatch(/10\.77\.0\.103 .* set 1400/)
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [], clamps: [] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [], clamps: [] } })
     expect(steered()).toEqual([1])
     expect(host.run('nft list tables')).toBe('table ip dpr_guard\n')
     await program.kill()
@@ -189,7 +189,7 @@ describe('update', () => {
   it('does not remove a preexisting address from lo', async () => {
     host.run(`ip address add ${P1}/32 dev lo`)
     const program = await steering()
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P2] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [P2] } })
     expect(onLoopback()).toEqual([P1, P2])
     await program.kill()
   })

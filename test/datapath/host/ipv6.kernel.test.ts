@@ -35,7 +35,7 @@ beforeEach(() => {
   plan = {
     device: DEVICE,
     interfaces: [host.eth0],
-    publishedAddresses: [P4, P6],
+    vips: [P4, P6],
     clamps: [
       { address: P4, mss: 1_440 },
       { address: P6, mss: 1_420 },
@@ -122,7 +122,7 @@ describe('a full cycle', () => {
 
   it('makes no IPv6 changes without an IPv6 VIP', async () => {
     const settled = await settledState()
-    const program = await steering({ ...plan, publishedAddresses: [P4], clamps: [] })
+    const program = await steering({ ...plan, vips: [P4], clamps: [] })
     const only4 = host.state()
     const ofIpv6 = (text: string) =>
       text
@@ -133,9 +133,9 @@ describe('a full cycle', () => {
     expect(settings(`conf/${DEVICE}/disable_ipv6`)).toBe('1')
     expect(readFileSync(join(host.runtimeDirectory, 'host.json'), 'utf8')).not.toContain('ipv6')
     await program.must({ do: 'update', plan })
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P4], clamps: [] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [P4], clamps: [] } })
     // The next update finds no address left whose refusals are held back.
-    await program.must({ do: 'update', plan: { ...plan, publishedAddresses: [P4], clamps: [] } })
+    await program.must({ do: 'update', plan: { ...plan, vips: [P4], clamps: [] } })
     expect(ofIpv6(host.state()), 'nor once it is gone').toBe(ofIpv6(settled))
     expect(settings(`conf/${DEVICE}/disable_ipv6`)).toBe('1')
     await program.kill()
@@ -272,7 +272,7 @@ it.each([
   host.run('sysctl -qw net.ipv6.conf.all.disable_ipv6=1')
   const before = host.state()
   const program = host.program()
-  expect(await program.ask({ do: 'prepare', plan: { ...plan, publishedAddresses: [address] } })).toMatchObject({ code })
+  expect(await program.ask({ do: 'prepare', plan: { ...plan, vips: [address] } })).toMatchObject({ code })
   expect(host.state()).toBe(before)
   await program.kill()
 })

@@ -7,7 +7,7 @@ import { isSysctlKey } from '../../../datapath/linux/sysctl.ts'
 const PLAN: HostPlan = {
   device: 'dpr0',
   interfaces: [{ name: 'eth0', ifindex: 2, mac: '02:00:00:00:77:01', address: '10.1.0.1' }],
-  publishedAddresses: ['10.1.0.101'],
+  vips: ['10.1.0.101'],
   clamps: [{ address: '10.1.0.101', mss: 1_440 }],
 }
 const own = PLAN.interfaces[0]!
@@ -19,22 +19,22 @@ describe('a plan is rejected if', () => {
     ['an interface name is a path', { interfaces: [{ ...own, name: '../all' }] }, /\.\.\/all/],
     ['a MAC is too short', { interfaces: [{ ...own, mac: '02:00:00:00:77' }] }, /not a valid MAC/],
     ['a node IP is invalid', { interfaces: [{ ...own, address: '10.1.0' }] }, /10\.1\.0 on eth0/],
-    ['a VIP has a prefix length', { publishedAddresses: ['10.1.0.101/24'] }, /10\.1\.0\.101\/24/],
+    ['a VIP has a prefix length', { vips: ['10.1.0.101/24'] }, /10\.1\.0\.101\/24/],
     ['a node IP is IPv6', { interfaces: [{ ...own, address: 'fd00::1' }] }, /fd00::1 on eth0/],
-    ['an IPv6 VIP is in upper case', { publishedAddresses: ['FD00::1'] }, /FD00::1/],
-    ['an IPv6 VIP is not compressed', { publishedAddresses: ['fd00:0::1'] }, /fd00:0::1/],
-    ['an IPv6 VIP has a zone ID', { publishedAddresses: ['fe80::1%eth0'] }, /eth0/],
-    ['an IPv6 VIP is IPv4-mapped', { publishedAddresses: ['::ffff:10.1.0.1'] }, /::ffff/],
-    ['a node IP is also a VIP', { publishedAddresses: ['10.1.0.1'] }, /both a VIP and a node IP/],
+    ['an IPv6 VIP is in upper case', { vips: ['FD00::1'] }, /FD00::1/],
+    ['an IPv6 VIP is not compressed', { vips: ['fd00:0::1'] }, /fd00:0::1/],
+    ['an IPv6 VIP has a zone ID', { vips: ['fe80::1%eth0'] }, /eth0/],
+    ['an IPv6 VIP is IPv4-mapped', { vips: ['::ffff:10.1.0.1'] }, /::ffff/],
+    ['a node IP is also a VIP', { vips: ['10.1.0.1'] }, /both a VIP and a node IP/],
     ['an MSS is too small', { clamps: [{ address: '10.1.0.101', mss: 40 }] }, /MSS 40 /],
     ['an MSS is not an integer', { clamps: [{ address: '10.1.0.101', mss: 1_440.5 }] }, /1440\.5/],
     [
       'there are too many addresses',
-      { publishedAddresses: Array.from({ length: 1_025 }, (_, i) => `10.2.${i >> 8}.${i & 255}`) },
+      { vips: Array.from({ length: 1_025 }, (_, i) => `10.2.${i >> 8}.${i & 255}`) },
       /1025/,
     ],
   ])('%s', (_name, change, message) => {
-    expect(() => checkPlan({ ...PLAN, publishedAddresses: ['10.1.0.101', 'fd00::1'] }, 'dpr0')).not.toThrow()
+    expect(() => checkPlan({ ...PLAN, vips: ['10.1.0.101', 'fd00::1'] }, 'dpr0')).not.toThrow()
     expect(() => checkPlan({ ...PLAN, ...change }, 'dpr0')).toThrow(
       expect.objectContaining({ code: 'E_HOST_PLAN', message: expect.stringMatching(message) as string }),
     )

@@ -49,7 +49,7 @@ beforeAll(async () => {
   const plan = {
     device: DEVICE,
     interfaces: [host.eth0],
-    publishedAddresses: [P1],
+    vips: [P1],
     clamps: [{ address: P1, mss: 1_000 }],
   }
   // The host is prepared but not steered, as before the steering is in place, and after somebody has removed it.
@@ -163,7 +163,7 @@ describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs br_n
       sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.back1.rp_filter=0`)
     const [link] = JSON.parse(host.run('ip -j link show br0')) as { ifindex: number }[]
     const br0 = { ...host.eth0, name: 'br0', ifindex: link!.ifindex }
-    const plan = { device: DEVICE, interfaces: [br0], publishedAddresses: [P1], clamps: [] }
+    const plan = { device: DEVICE, interfaces: [br0], vips: [P1], clamps: [] }
     await program.must({ do: 'prepare', plan })
   })
 

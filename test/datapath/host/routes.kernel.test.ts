@@ -16,7 +16,7 @@ let program: HostProgram
 const plan = (...addresses: string[]): HostPlan => ({
   device: DEVICE,
   interfaces: [host.eth0],
-  publishedAddresses: ANYCAST,
+  vips: ANYCAST,
   anycast: ANYCAST,
   clamps: [],
   routes: { addresses, leaseSeconds: 2 },

@@ -24,7 +24,7 @@ beforeAll(async () => {
   plan = {
     device: DEVICE,
     interfaces: [host.eth0],
-    publishedAddresses: [P1, P2],
+    vips: [P1, P2],
     clamps: [{ address: P1, mss: 1_000 }],
   }
   program = host.program()

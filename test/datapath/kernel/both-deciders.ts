@@ -49,7 +49,7 @@ import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handsha
 import { spendHop } from '../../../datapath/rules/loop-guard.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
-import { B, C, Harness, member, P1, P2, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { B, C, Harness, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
 import { useFamily } from '../../../lab/harness/packets.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
@@ -239,19 +239,19 @@ export class BothDeciders {
       const anycast = random.chance(0.2) ? { isAnycast: true as const } : {}
       const inner: SnapshotAddress[] = [
         {
-          ...publishedAddress(INNER),
+          ...vip(INNER),
           role: 'other',
           isRouted: true,
           flowMisses: { do: 'local' },
-          own: publishedAddress(OWN),
+          own: vip(OWN),
         },
-        { ...publishedAddress(ALIAS_OF_C), role: 'other', flowMisses: { do: 'local' }, home: C },
+        { ...vip(ALIAS_OF_C), role: 'other', flowMisses: { do: 'local' }, home: C },
       ]
       return [
-        { ...publishedAddress(P1), role: 'announcer', flowMisses, ...anycast },
+        { ...vip(P1), role: 'announcer', flowMisses, ...anycast },
         random.chance(0.7)
-          ? { ...publishedAddress(P2), role: 'other', flowMisses }
-          : { ...publishedAddress(P2), role: 'former', newVipOwner: random.one([B, C]), flowMisses },
+          ? { ...vip(P2), role: 'other', flowMisses }
+          : { ...vip(P2), role: 'former', newVipOwner: random.one([B, C]), flowMisses },
         ...inner,
       ]
     } finally {

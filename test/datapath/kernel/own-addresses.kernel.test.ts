@@ -9,7 +9,7 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
 import type { SnapshotAddress, SnapshotMember, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
-import { B, C, member, P1, publishedAddress } from '../../../lab/harness/core-harness.ts'
+import { B, C, member, P1, vip } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
 import {
   fixTcpChecksum,
@@ -42,7 +42,7 @@ const CLIENT = '10.9.0.9'
 const BY_TUNNEL: Partial<SnapshotMember> = { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] }
 
 const ADDRESSES: SnapshotAddress[] = [
-  { ...publishedAddress(P1), role: 'announcer', flowMisses: { do: 'local' } },
+  { ...vip(P1), role: 'announcer', flowMisses: { do: 'local' } },
   { address: parseIpv4(INNER), own: { address: parseIpv4(OWN) }, role: 'announcer', flowMisses: { do: 'local' } },
   { address: parseIpv4(ALIAS_OF_B), home: B, role: 'other', flowMisses: { do: 'local' } },
 ]
@@ -315,7 +315,7 @@ describe('node-IP mode with IPv6', () => {
     const flowMisses = { do: 'local' } as const
     h.change({
       addresses: [
-        { ...publishedAddress(P1), role: 'announcer', flowMisses },
+        { ...vip(P1), role: 'announcer', flowMisses },
         { ...numbered(inner), own: numbered(own), role: 'announcer', flowMisses },
         { ...numbered(innerOfB), home: B, role: 'other', flowMisses },
       ],

@@ -15,7 +15,7 @@ const flowOf = (clientPort: number) => ({
   protocol: 6 as const,
   clientAddress: parseIpv4('10.9.0.9'),
   clientPort,
-  publishedAddress: parseIpv4(P1),
+  vip: parseIpv4(P1),
   publishedPort: 80,
 })
 

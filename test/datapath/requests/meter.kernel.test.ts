@@ -30,7 +30,7 @@ beforeAll(() => {
   execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
   delivery = new Delivery([], 0)
   delivery.setServices(SERVICES)
-  delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], publishedAddresses: [], clamps: [] })
+  delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], vips: [], clamps: [] })
   memory = new Mapping(delivery.maps.meter, METER.bytes)
   live = new LivePlacement(memory.words, monotonicMs)
 })

@@ -217,7 +217,7 @@ describe('a reused client port whose new flow is redirected', () => {
       protocol: 6 as const,
       clientAddress: parseIpv4('10.9.0.9'),
       clientPort: 40_000,
-      publishedAddress: parseIpv4(P1),
+      vip: parseIpv4(P1),
       publishedPort: 80,
       state: 'established' as const,
     }
@@ -319,7 +319,7 @@ describe('random histories', () => {
         publishedPort: 80,
         state: 'established',
       } as const
-      const flows = [{ ...item, publishedAddress: parseIpv4(P1), destination: now.destination }]
+      const flows = [{ ...item, vip: parseIpv4(P1), destination: now.destination }]
       importFlows(h.core.flows, h.core.routing, flows, h.nowMs)
     } else if (now.do === 'lease') {
       h.core.leaseFresh = now.fresh

@@ -4,7 +4,7 @@ import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { importFlows } from '../../../datapath/rules/handed-flows.ts'
-import { type Harness, B, C, member, P1, P2, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { type Harness, B, C, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,
   fixTcpChecksum,
@@ -95,7 +95,7 @@ export function coreRules(Kind: typeof Harness): void {
         const socket = {
           clientAddress: h.clientNumber('10.9.0.9'),
           clientPort: 1,
-          publishedAddress: publishedAddress(P1).address,
+          vip: vip(P1).address,
           publishedPort: 80,
         }
         importFlows(

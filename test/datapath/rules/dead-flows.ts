@@ -7,7 +7,7 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipv4HeaderValid, transportValid } from '../../../datapath/packet/checksum.ts'
 import { IpView, PROTOCOL_TCP, TCP_ACK, TCP_RST } from '../../../datapath/packet/ip-view.ts'
 import { RESET_BYTES, writeReset } from '../../../datapath/packet/reset.ts'
-import { type Harness, B, C, member, P1, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { type Harness, B, C, member, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { importFlows } from '../../../datapath/rules/handed-flows.ts'
 
@@ -157,7 +157,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       const flow = {
         clientAddress: h.clientNumber(CLIENT),
         clientPort: 1,
-        publishedAddress: publishedAddress(P1).address,
+        vip: vip(P1).address,
         publishedPort: 80,
       }
       importFlows(
@@ -181,7 +181,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       const flow = {
         clientAddress: h.clientNumber(CLIENT),
         clientPort: 1,
-        publishedAddress: publishedAddress(P1).address,
+        vip: vip(P1).address,
         publishedPort: 80,
       }
       importFlows(

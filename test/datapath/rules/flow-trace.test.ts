@@ -24,7 +24,7 @@ function tuple({ protocol, client, clientPort, published, port }: Place): FlowTu
     protocol,
     clientAddress: parseIpv4(client),
     clientPort,
-    publishedAddress: parseIpv4(published),
+    vip: parseIpv4(published),
     publishedPort: port,
   }
 }

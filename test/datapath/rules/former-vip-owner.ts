@@ -1,7 +1,7 @@
 /** Tests packets that still reach the previous VIP owner because a router has a stale ARP cache. */
 import { describe, expect, it } from 'vitest'
 import type { SnapshotAddress, SnapshotTable } from '../../../datapath/snapshot.ts'
-import { type Harness, B, C, P1, P2, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { type Harness, B, C, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
@@ -15,7 +15,7 @@ export function formerVipOwnerRules(Kind: typeof Harness): void {
   function addressesWith(h: Harness, newVipOwner: number | undefined): SnapshotAddress[] {
     return [
       {
-        ...publishedAddress(P1),
+        ...vip(P1),
         role: 'former',
         ...(newVipOwner === undefined ? {} : { newVipOwner }),
         flowMisses: { do: 'local' },

@@ -1,7 +1,7 @@
 /** Tests handshake counters, and retransmitted SYNs that move to another backend node. */
 import { describe, expect, it } from 'vitest'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import { B, C, type Harness, P1, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { B, C, type Harness, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, icmpError, ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 
 const [NODE_IP, ALIAS, CLIENT] = ['10.1.0.1', '250.1.0.1', '10.9.0.9']
@@ -60,7 +60,7 @@ function portUnreachable(quoted: Uint8Array): Uint8Array {
 export function handshakeRules(Kind: typeof Harness): void {
   function nodeIpCluster(table: Partial<SnapshotTable> = {}): Harness {
     const h = new Kind({ ring: Uint16Array.of(B), ...table })
-    const alias = { ...publishedAddress(ALIAS), own: publishedAddress(NODE_IP) }
+    const alias = { ...vip(ALIAS), own: vip(NODE_IP) }
     h.change({
       addresses: [...h.snapshot.addresses, { ...alias, role: 'other', isRouted: true, flowMisses: { do: 'local' } }],
     })
@@ -108,7 +108,7 @@ export function handshakeRules(Kind: typeof Harness): void {
     const flow = {
       protocol: 6,
       clientAddress: h.clientNumber(CLIENT),
-      publishedAddress: publishedAddress(ALIAS).address,
+      vip: vip(ALIAS).address,
       publishedPort: 80,
     }
     expect(h.core.handshakes.takeCounts()).toMatchObject([

@@ -5,7 +5,7 @@
 import { describe, expect, it } from 'vitest'
 import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
-import { type Harness, B, C, P1, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { type Harness, B, C, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { icmpError, pattern, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
 import { importFlows } from '../../../datapath/rules/handed-flows.ts'
@@ -237,7 +237,7 @@ export function limitRules(Kind: typeof Harness): void {
         protocol: 6 as const,
         clientAddress: h.clientNumber('10.9.0.9'),
         clientPort,
-        publishedAddress: publishedAddress(P1).address,
+        vip: vip(P1).address,
         publishedPort: 80,
         destination: B,
         state: 'established' as const,
@@ -253,7 +253,7 @@ export function limitRules(Kind: typeof Harness): void {
         protocol: 6,
         clientAddress: 1,
         clientPort: 2,
-        publishedAddress: publishedAddress(P1).address,
+        vip: vip(P1).address,
         publishedPort: 80,
       }
       const flows = [{ ...entry, destination: B, state }] as unknown as Parameters<typeof importFlows>[2]
@@ -266,7 +266,7 @@ export function limitRules(Kind: typeof Harness): void {
         protocol: 6 as const,
         clientAddress: h.clientNumber('10.9.0.9'),
         clientPort: 40_000,
-        publishedAddress: publishedAddress(P1).address,
+        vip: vip(P1).address,
         publishedPort: 80,
         destination: B,
         state: 'half-open' as const,

@@ -3,7 +3,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import { B, C, type Harness, P1, publishedAddress, SELF } from '../../../lab/harness/core-harness.ts'
+import { B, C, type Harness, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,
   icmpError,
@@ -29,8 +29,8 @@ export function ownAddressRules(Kind: typeof Harness): void {
     h.change({
       addresses: [
         ...h.snapshot.addresses,
-        { ...publishedAddress(INNER), role: 'other', isRouted: true, flowMisses, own: publishedAddress(OWN) },
-        { ...publishedAddress(THEIRS), role: 'other', flowMisses, home: C },
+        { ...vip(INNER), role: 'other', isRouted: true, flowMisses, own: vip(OWN) },
+        { ...vip(THEIRS), role: 'other', flowMisses, home: C },
       ],
     })
     return h
@@ -59,7 +59,7 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 5 }))).toBe('mac b')
       h.keepUp()
       const { published } = h.core.flows
-      const ofInner = [...h.core.flows.used()].filter((i) => published[i] === publishedAddress(INNER).address)
+      const ofInner = [...h.core.flows.used()].filter((i) => published[i] === vip(INNER).address)
       expect(ofInner).toHaveLength(3)
     })
 
@@ -275,6 +275,6 @@ export function ownAddressRules(Kind: typeof Harness): void {
     h.changeMember(B, { existing: 'reset' })
     const data = tcpPacket({ ...packet, flags: 'A', sequence: 1_001, acknowledgement: 77, payload: pattern(5) })
     expect(h.send(data)).toBe('reset 77')
-    expect(h.core.packet.destination).toBe(publishedAddress(INNER).address)
+    expect(h.core.packet.destination).toBe(vip(INNER).address)
   })
 }

@@ -9,7 +9,7 @@ import { parseIpv4, parseMac, put16, u32 } from '../../../datapath/packet/bytes.
 import { fold, isIpv6Packet, pseudoHeaderSum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PacketLoop } from '../../../datapath/tun/packet-loop.ts'
-import { C, Harness, publishedAddress } from '../../../lab/harness/core-harness.ts'
+import { C, Harness, vip } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipipPacket, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { slowParse, slowTransportValid } from '../packet/slow-parser.ts'
 import { closePairs, pair } from './socket-pairs.ts'
@@ -39,13 +39,13 @@ class Host {
     this.h.change({
       addresses: [
         {
-          ...publishedAddress(INNER),
+          ...vip(INNER),
           role: 'other',
           isRouted: true,
           flowMisses: { do: 'local' },
-          own: publishedAddress(OWN),
+          own: vip(OWN),
         },
-        { ...publishedAddress(THEIRS), role: 'other', flowMisses: { do: 'local' }, home: C },
+        { ...vip(THEIRS), role: 'other', flowMisses: { do: 'local' }, home: C },
       ],
     })
     this.#loop = new PacketLoop({
@@ -238,7 +238,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     const there = new Harness({}, 1_024, { own: '10.2.0.1' })
     there.change({
       self: C,
-      addresses: [{ ...publishedAddress(INNER), role: 'other', flowMisses: { do: 'local' }, home: 0 }],
+      addresses: [{ ...vip(INNER), role: 'other', flowMisses: { do: 'local' }, home: 0 }],
     })
     expect(there.send(ipipPacket({ source: OWN, destination: '10.2.0.1' }, told!))).toBe('local')
   })

@@ -68,7 +68,7 @@ function flowOfClient(i: number): FlowTuple {
     protocol: 17,
     clientAddress: parseIpv4(clientOf(i)),
     clientPort: 40_000,
-    publishedAddress: parseIpv4(P1),
+    vip: parseIpv4(P1),
     publishedPort: 53,
   }
 }
@@ -280,16 +280,16 @@ describe.each([1, 3])('%i workers', (workers) => {
         protocol: 6,
         clientAddress: parseIpv4(clientOf(i % CLIENTS)),
         clientPort: 1_024 + i,
-        publishedAddress: parseIpv4(P1),
+        vip: parseIpv4(P1),
         publishedPort: 80,
         destination,
         state: 'established',
       }))
     const inKernel = (): number =>
-      flows(SELF).filter(({ clientAddress, clientPort, publishedAddress }) => {
+      flows(SELF).filter(({ clientAddress, clientPort, vip }) => {
         const key = Buffer.alloc(FLOW_KEY_BYTES)
         key.writeUInt32BE(clientAddress, 0)
-        key.writeUInt32BE(publishedAddress, 4)
+        key.writeUInt32BE(vip, 4)
         key.writeUInt16BE(clientPort, 8)
         key.writeUInt16BE(80, 10)
         return readFromMap(flowsMap, key, FLOW_VALUE_BYTES) !== undefined

@@ -62,7 +62,7 @@ function flow(clientPort: number, destination: number, changes: Partial<FlowEntr
     protocol: 6,
     clientAddress: parseIpv4('10.9.0.9'),
     clientPort,
-    publishedAddress: parseIpv4(P),
+    vip: parseIpv4(P),
     publishedPort: 80,
     destination,
     state: 'established',
@@ -138,7 +138,7 @@ describe('lists', () => {
   })
 
   it('show IPv6 VIPs while they are configured', async () => {
-    const to = (port: number, text: string) => flow(port, 1, { publishedAddress: ipNumber(text) })
+    const to = (port: number, text: string) => flow(port, 1, { vip: ipNumber(text) })
     await datapath.importFlows([to(1, '2001:db8::101'), to(2, '2001:db8::102'), to(3, P)])
     const published = (await listed()).flows.map((one) => one.published)
     expect(published.toSorted()).toEqual([`${P}:80`, '[2001:db8::101]:80', '[::]:80'])
@@ -224,9 +224,7 @@ describe('traces', () => {
     const [address] = snapshot.addresses
     const ipv6 = parseIpv6('2001:db8::101')!
     datapath.publish({ ...snapshot, addresses: [{ ...address!, address: ipNumber('2001:db8::101'), ipv6 }] })
-    await datapath.importFlows([
-      flow(2, 1, { clientAddress: ipNumber('2001:db8::9'), publishedAddress: ipNumber('2001:db8::101') }),
-    ])
+    await datapath.importFlows([flow(2, 1, { clientAddress: ipNumber('2001:db8::9'), vip: ipNumber('2001:db8::101') })])
     const ask = () => inquiry.trace(traceRequest({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' }))
     const why = 'the node has no route to IPv6 clients'
     expect(await ask()).toMatchObject({ client: '[2001:db8::9]:2', published: '[2001:db8::101]:80' })

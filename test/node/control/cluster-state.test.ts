@@ -462,7 +462,7 @@ describe('host plan', () => {
     const homes = ['10.1.0.103', '2001:db8::103']
     cluster.replace(2, { record: { ...cluster.members[2]!.record, homes } })
     const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'))
-    expect(plan.publishedAddresses).toEqual([P, ...homes])
+    expect(plan.vips).toEqual([P, ...homes])
     expect(plan.clamps).toEqual([
       { address: '10.1.0.103', mss: 1_440 },
       { address: '2001:db8::103', mss: 1_420 },
@@ -478,7 +478,7 @@ describe('host plan', () => {
     cluster.replace(2, { record: { ...record, homes: [spread, ordinary, ours], anycast } })
     const config = { ...planned('auto'), anycast: [ours] }
     const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, undefined, [before], [before])
-    expect(plan.publishedAddresses).toEqual([P, spread, ordinary, ours, before])
+    expect(plan.vips).toEqual([P, spread, ordinary, ours, before])
     expect(plan.anycast).toEqual([spread, ours, before])
   })
 
@@ -489,9 +489,7 @@ describe('host plan', () => {
       memberOf(`h${i + 1}`, { homes: homes.slice(i * 256, (i + 1) * 256) }, { self: i === 0 }),
     )
     const kept = ['2001:db8::ffff']
-    expect(
-      hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), undefined, kept).publishedAddresses,
-    ).toHaveLength(1_024)
+    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), undefined, kept).vips).toHaveLength(1_024)
   })
 
   it('clamps an IPv6 address by 20 more bytes for the longer header', () => {

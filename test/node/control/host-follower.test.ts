@@ -7,10 +7,10 @@ import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
-const planOf = (...publishedAddresses: string[]): HostPlan => ({
+const planOf = (...vips: string[]): HostPlan => ({
   device: 'dpr0',
   interfaces: ['eth0', 'eth1'].map((name) => ({ name, ifindex: 7, mac: '02:00:00:00:00:01', address: '10.1.0.1' })),
-  publishedAddresses,
+  vips,
   clamps: [],
 })
 
@@ -49,7 +49,7 @@ beforeEach(() => {
     host: {
       announced: async () => undefined,
       mayBeTouched: () => isTouched,
-      update: async ({ publishedAddresses }) => tell('host', publishedAddresses),
+      update: async ({ vips }) => tell('host', vips),
     },
     datapath: {
       setLinks: (links) =>

@@ -14,7 +14,7 @@ const directory = temporaryDirectory('datapath')
 const { snapshot } = new Harness()
 const left: LeftDatapath = {
   snapshot,
-  plan: { device: 'dpr0', interfaces: [], publishedAddresses: [P1], clamps: [] },
+  plan: { device: 'dpr0', interfaces: [], vips: [P1], clamps: [] },
   macs: ['2 02:00:00:00:00:0a'],
   flows: [handedFlows(3, 'rewriter', 7)],
 }

@@ -157,7 +157,7 @@ it('reports whether the host supports encryption, and why not', async () => {
 
 it('detects outside changes while the daemon is steering traffic', async () => {
   const program = host.program()
-  const plan = { device: 'dpr0', interfaces: [host.eth0], publishedAddresses: PUBLISHED, clamps: [] }
+  const plan = { device: 'dpr0', interfaces: [host.eth0], vips: PUBLISHED, clamps: [] }
   await program.must({ do: 'tap' })
   await program.must({ do: 'deviceReady' })
   await program.must({ do: 'steer', plan })

@@ -11,7 +11,7 @@ const FLOW: FlowTuple = {
   protocol: 6,
   clientAddress: 0xc000_0209,
   clientPort: 50_000,
-  publishedAddress: 0xfa01_0001,
+  vip: 0xfa01_0001,
   publishedPort: 80,
 }
 
@@ -30,8 +30,8 @@ function node(name: string, { createdMs, socketPort }: Backend) {
   }
   let nowMs = 0
   const listSockets = async () => {
-    const list = new SocketList(new SocketScope([FLOW.publishedAddress], [80]), (nowMs += 1_000))
-    if (socketPort !== undefined) list.add(FLOW.clientAddress, socketPort, FLOW.publishedAddress, 80, TCP_SYN_RECV)
+    const list = new SocketList(new SocketScope([FLOW.vip], [80]), (nowMs += 1_000))
+    if (socketPort !== undefined) list.add(FLOW.clientAddress, socketPort, FLOW.vip, 80, TCP_SYN_RECV)
     return list.finish()
   }
   return {

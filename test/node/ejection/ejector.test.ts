@@ -166,7 +166,7 @@ describe('an ejection', () => {
       protocol: 6,
       clientAddress: 1,
       clientPort: 2,
-      publishedAddress: 3,
+      vip: 3,
       publishedPort: 80,
     } as const
     await cluster.run(5_000, [

@@ -42,7 +42,7 @@ export async function publishIpv6(): Promise<void> {
   )
   try {
     const own = { name: 'eth6', ifindex: interfaceIndex('eth6'), mac: MAC, address: '192.0.2.1' }
-    const plan = { device: DEVICE, interfaces: [own], publishedAddresses: [P], clamps: [{ address: P, mss: 1_420 }] }
+    const plan = { device: DEVICE, interfaces: [own], vips: [P], clamps: [{ address: P, mss: 1_420 }] }
     await setup.prepare(plan)
     await setup.deviceReady()
     await setup.steer(plan)
