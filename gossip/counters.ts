@@ -115,12 +115,12 @@ const ASKS = {
 export type CoreCounters = typeof CORE
 type DialCounters = typeof DIALS
 export type LinkCounters = typeof TRAFFIC & DialCounters
-export type AskCounters = typeof ASKS
+export type RpcCounters = typeof ASKS
 
 export const zeroCounters = (): CoreCounters => ({ ...CORE })
 export const zeroTrafficCounters = (): typeof TRAFFIC => ({ ...TRAFFIC })
 export const zeroDialCounters = (): DialCounters => ({ ...DIALS })
-export const zeroAskCounters = (): AskCounters => ({ ...ASKS })
+export const zeroRpcCounters = (): RpcCounters => ({ ...ASKS })
 
 export const RECEIVED: Readonly<Record<Message['type'], keyof CoreCounters>> = {
   ping: 'pingsReceived',

@@ -13,10 +13,10 @@ export type GossipErrorCode =
   | 'E_GOSSIP_FACTS'
   | 'E_GOSSIP_CONFIG'
   | 'E_GOSSIP_SETTING'
-  | AskErrorCode
+  | RpcErrorCode
 
 /** Reason why an RPC to a member failed. */
-export type AskErrorCode =
+export type RpcErrorCode =
   'E_ASK_UNREACHABLE' | 'E_ASK_NO_HANDLER' | 'E_ASK_TOO_LATE' | 'E_ASK_REFUSED' | 'E_ASK_FAILED'
 
 export class GossipError extends Error {

@@ -4,8 +4,8 @@
  * inputs, and core outputs into frames and events. All calls are synchronous, so the daemon and the simulator run the
  * same code.
  */
-import { decodeAsk } from './links/ask-codec.ts'
-import { Asks, type Answerer } from './links/asks.ts'
+import { decodeRpc } from './links/rpc-codec.ts'
+import { RpcEndpoint, type RpcCallback } from './links/rpc.ts'
 import type { GossipConfig } from './config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from './members/core.ts'
 import type { SignedRecord } from './members/member-record.ts'
@@ -14,7 +14,7 @@ import { endpointOf, endpointText, hostOf, isDialable, type Place } from './endp
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
-import type { CoreCounters, AskCounters, LinkCounters } from './counters.ts'
+import type { CoreCounters, RpcCounters, LinkCounters } from './counters.ts'
 import { INCOMPLETE_REASON, Strangers, TWIN_REASON } from './rate-limit.ts'
 
 export interface PeerOptions {
@@ -36,7 +36,7 @@ export interface PeerOptions {
 /** Counters for metrics. The last three are gauges. */
 export type PeerCounters = CoreCounters &
   LinkCounters &
-  AskCounters & { links: number; connections: number; addresses: number }
+  RpcCounters & { links: number; connections: number; addresses: number }
 
 /**
  * A timer that would fire at least this much too early is rescheduled. That happens when an awaited response has
@@ -52,7 +52,7 @@ export class Peer {
   readonly #config: GossipConfig
   readonly #clock: Clock
   readonly #links: Links
-  readonly #asks: Asks
+  readonly #asks: RpcEndpoint
   readonly #strangers: Strangers
   readonly #twins: Strangers
   readonly #onEvent: (event: MembershipEvent) => void
@@ -104,7 +104,7 @@ export class Peer {
         twin: (address) => this.#twin(address),
       },
     })
-    this.#asks = new Asks({
+    this.#asks = new RpcEndpoint({
       ownId: this.core.id,
       now: () => clock.now(),
       transmit: (to, frame) => this.#links.offer(to, 'ask', frame),
@@ -155,7 +155,7 @@ export class Peer {
   /**
    * Sends an RPC request to a member, which may be this node. `done` is called once, with the response or the error.
    */
-  ask(...[to, topic, content, timeoutMs, done, bytesMax]: Parameters<Asks['ask']>): void {
+  ask(...[to, topic, content, timeoutMs, done, bytesMax]: Parameters<RpcEndpoint['ask']>): void {
     if (!this.#running) return done({ ok: false, failure: 'unreachable', text: 'gossip is not running on this node' })
     this.#guarded(() => this.#asks.ask(to, topic, content, timeoutMs, done, bytesMax))
   }
@@ -164,8 +164,8 @@ export class Peer {
    * Registers the RPC handler for a topic and returns a function that removes it. Throws if the topic already has a
    * handler.
    */
-  serve(topic: string, answerer: Answerer, bytesMax?: number): () => void {
-    const guarded: Answerer = (from, content, reply, signal, cpuAccount) =>
+  serve(topic: string, answerer: RpcCallback, bytesMax?: number): () => void {
+    const guarded: RpcCallback = (from, content, reply, signal, cpuAccount) =>
       answerer(from, content, (answer) => this.#guarded(() => reply(answer)), signal, cpuAccount)
     return this.#asks.serve(topic, guarded, bytesMax)
   }
@@ -292,7 +292,7 @@ export class Peer {
   }
 
   #ask(connection: PeerConnection, frame: Uint8Array, isLimited: boolean): void {
-    const verdict = decodeAsk(frame)
+    const verdict = decodeRpc(frame)
     if (!verdict.ok) {
       if (verdict.reason === 'version') this.#asks.counters.asksOfOtherVersions++
       else this.#links.refuse(connection, `invalid RPC message (${verdict.reason})`)

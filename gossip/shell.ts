@@ -1,8 +1,8 @@
 /** The `Membership` implementation used by the daemon: a Peer (peer.ts) with the real clock and the libp2p network. */
-import type { Answerer, AskFailure, AskOutcome } from './links/asks.ts'
+import type { RpcCallback, RpcFailure, RpcOutcome } from './links/rpc.ts'
 import { isIpv4 } from './checks.ts'
 import { lanConfig, type GossipConfig } from './config.ts'
-import { GossipError, type AskErrorCode } from './errors.ts'
+import { GossipError, type RpcErrorCode } from './errors.ts'
 import { createSigner, parseIdentity, verifySignature, type Verifier } from './members/identity.ts'
 import { Libp2pNetwork } from './links/libp2p-network.ts'
 import { decodeMessage, encodeMessage, isEmptyDelta } from './members/messages.ts'
@@ -11,7 +11,7 @@ import { Peer, type PeerCounters } from './peer.ts'
 import { type Endpoint, endpointText, readEndpoint } from './endpoint.ts'
 import { parseSeed } from './links/seeds.ts'
 import type {
-  AskHandler,
+  RpcHandler,
   ForgottenMember,
   LoadReport,
   Member,
@@ -69,7 +69,7 @@ export interface MembershipOptions {
   processorMs?: () => number
 }
 
-const ASK_ERRORS: Readonly<Record<AskFailure, readonly [code: AskErrorCode, remedy: string]>> = {
+const ASK_ERRORS: Readonly<Record<RpcFailure, readonly [code: RpcErrorCode, remedy: string]>> = {
   unreachable: ['E_ASK_UNREACHABLE', 'Check the status of the peer with `dpr peers`, and retry when it is alive.'],
   'no handler': ['E_ASK_NO_HANDLER', 'Upgrade the peer to the same version as this node.'],
   'too late': ['E_ASK_TOO_LATE', "Retry. If the peer stays slow, check its host's load."],
@@ -272,7 +272,7 @@ class Shell implements Membership {
 
   ask(id: string, { name, answerBytes }: Topic<unknown>, question: Uint8Array, timeoutMs: number): Promise<Uint8Array> {
     return new Promise((resolve, reject) => {
-      const done = (outcome: AskOutcome): void => {
+      const done = (outcome: RpcOutcome): void => {
         if (outcome.ok) return resolve(outcome.content)
         const [code, remedy] = ASK_ERRORS[outcome.failure]
         reject(new GossipError(code, `${id} does not answer about ${name}: ${outcome.text}`, remedy))
@@ -281,8 +281,8 @@ class Shell implements Membership {
     })
   }
 
-  onAsk<Question>({ name, questionBytes, read }: Topic<Question>, handler: AskHandler<Question>): () => void {
-    const answerer: Answerer = (from, bytes, reply, signal, cpuAccount) => {
+  onAsk<Question>({ name, questionBytes, read }: Topic<Question>, handler: RpcHandler<Question>): () => void {
+    const answerer: RpcCallback = (from, bytes, reply, signal, cpuAccount) => {
       const question = read(bytes)
       if (question === undefined) return reply({ ok: false, text: NOT_UNDERSTOOD })
       Promise.resolve(handler(from, question, signal, cpuAccount)).then(

@@ -247,7 +247,7 @@ export interface Sighting {
  * @param signal aborted when the caller stops waiting; the handler should then stop working
  * @param bill CPU accounting; each member's requests may use 5 % of a core
  */
-export type AskHandler<Question> = (
+export type RpcHandler<Question> = (
   from: string,
   question: Question,
   signal: AbortSignal,
@@ -382,7 +382,7 @@ export interface Membership {
    * handler sees only well-formed requests. Throws if the topic already has a handler. If a handler throws or exceeds
    * the caller's timeout, only that request fails.
    */
-  onAsk<Question>(topic: Topic<Question>, handler: AskHandler<Question>): () => void
+  onAsk<Question>(topic: Topic<Question>, handler: RpcHandler<Question>): () => void
   /**
    * Returns the member's observed address, or undefined if it is not connected. For an inbound connection, this node
    * dials back for up to 2 s to test whether the member is reachable there. No other address is ever dialed.

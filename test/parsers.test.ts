@@ -1,7 +1,7 @@
 /**
  * Fuzzes every parser of untrusted bytes or text with thousands of malformed inputs. A parser may throw only its
  * documented exception, and accepted values must be valid. Gossip messages and RPCs have additional fuzz tests
- * (gossip/members/fuzz.test.ts, gossip/links/asks.test.ts), as do packets (datapath/rules/fuzz.test.ts). The seed is
+ * (gossip/members/fuzz.test.ts, gossip/links/rpc.test.ts), as do packets (datapath/rules/fuzz.test.ts). The seed is
  * fixed. To use another seed or more inputs:
  *
  *     FUZZ_SEED=7 FUZZ_COUNT=1000000 npx vitest run --testTimeout 600000 test/parsers.test.ts
@@ -33,11 +33,11 @@ import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/end
 import {
   acceptedFlows,
   decodePage,
-  decodePullQuestion,
+  decodePullRequest,
   encodePage,
-  encodePullQuestion,
+  encodePullRequest,
 } from '../node/handoff/flow-messages.ts'
-import { decodeFlowsAnswer, decodeFlows, encodeFlows, QUESTION_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
+import { decodeFlowsAnswer, decodeFlows, encodeFlows, LOOKUP_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
 import { readStand } from '../node/members/cluster-policy.ts'
 import { readSighting } from '../node/members/reached-at.ts'
 import { filterDatagrams } from '../node/members/mdns.ts'
@@ -259,12 +259,10 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     parse: (bytes) => readIcmpSign(bytes, 7) !== undefined,
   },
   'a flow sync request': {
-    valid: [
-      encodePullQuestion({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 }),
-    ],
+    valid: [encodePullRequest({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 })],
     parse: (bytes) => {
-      const question = decodePullQuestion(bytes)
-      if (question !== undefined) expect(decodePullQuestion(encodePullQuestion(question))).toEqual(question)
+      const question = decodePullRequest(bytes)
+      if (question !== undefined) expect(decodePullRequest(encodePullRequest(question))).toEqual(question)
       return question !== undefined
     },
   },
@@ -311,7 +309,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
     valid: [encodeFlows(new Uint32Array([CLIENT, PUBLISHED, 80, CLIENT, PUBLISHED, 81]))],
     parse: (bytes) => {
       const question = decodeFlows(bytes)
-      if (question !== undefined) expect(tupleCount(question.flows)).toBeLessThanOrEqual(QUESTION_FLOWS_MAX)
+      if (question !== undefined) expect(tupleCount(question.flows)).toBeLessThanOrEqual(LOOKUP_FLOWS_MAX)
       return question !== undefined
     },
   },
@@ -341,14 +339,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   },
   'a cluster query': {
     valid: [
-      survey.encodeSurveyQuestion('host', {}),
-      survey.encodeSurveyQuestion('events', { after: '7', latest: '100' }),
-      survey.encodeSurveyQuestion('flows', { client: '10.9.0.0/16', limit: '5' }),
-      survey.encodeSurveyQuestion('trace', { client: '10.9.0.9:40000', published: '10.1.0.101:80' }),
+      survey.encodeClusterQueryRequest('host', {}),
+      survey.encodeClusterQueryRequest('events', { after: '7', latest: '100' }),
+      survey.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '5' }),
+      survey.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: '10.1.0.101:80' }),
     ],
     parse: (bytes) => {
       try {
-        const question = survey.decodeSurveyQuestion(bytes)
+        const question = survey.decodeClusterQueryRequest(bytes)
         if (question?.about === 'events') {
           for (const number of Object.values(question.asked)) expect(number).toBeGreaterThanOrEqual(0)
         }

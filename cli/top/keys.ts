@@ -96,9 +96,9 @@ function commanded(state: TopState, text: string): Pressed {
     case 'g':
       return { state, ...asked(page, pageOf(state).serial) }
     case 'd':
-      return { state: questioned(state, 'drain') }
+      return { state: withConfirmation(state, 'drain') }
     case 'u':
-      return { state: questioned(state, 'undrain') }
+      return { state: withConfirmation(state, 'undrain') }
     default:
       return {
         state: {
@@ -234,7 +234,7 @@ function chosenHost(state: TopState): { id: string; name: string; self: boolean 
 }
 
 /** Prompts for confirmation of a drain or undrain. A daemon can only drain its own node. */
-function questioned(state: TopState, question: 'drain' | 'undrain'): TopState {
+function withConfirmation(state: TopState, question: 'drain' | 'undrain'): TopState {
   const host = chosenHost(state) ?? selfOf(state.shown)
   if (host === undefined) return state
   if (host.self) return { ...state, question }

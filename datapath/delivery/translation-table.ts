@@ -6,7 +6,7 @@
 import { networkInterfaces } from 'node:os'
 import { Mapping } from '../kernel/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
-import type { AskedConnection } from '../linux/client-asker.ts'
+import type { ProbedConnection } from '../linux/client-prober.ts'
 import { type SocketScope, type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
 import { attachedMaps } from './filters.ts'
 import {
@@ -178,10 +178,10 @@ export class TranslationTable implements SocketTranslations {
 
 /** Translates a flow table connection to the local address and client port that its socket uses. */
 export function atSocket(
-  connection: AskedConnection,
+  connection: ProbedConnection,
   table: TranslationTable | undefined,
   scope: SocketScope | undefined,
-): AskedConnection {
+): ProbedConnection {
   if (table === undefined || table.addresses.length === 0) return connection
   const { client, published, ports, ipv6 } = connection
   const [direct] = [...(scope?.own ?? [])].find(([, alias]) => alias === published) ?? []

@@ -1,6 +1,6 @@
 /**
  * Sends ARP (RFC 826) and NDP (RFC 4861) queries from the main thread, to find out whether an address is in use and by
- * which MAC. `Neighbours` does the I/O, and `NeighbourQuestions` matches replies to pending queries. A packet socket is
+ * which MAC. `Neighbours` does the I/O, and `PendingQueries` matches replies to pending queries. A packet socket is
  * open only while a query is pending, so it always has the current interface index and MAC, and nothing is polled when
  * idle.
  *
@@ -19,7 +19,7 @@ const POLL_INTERVAL_MS = 5
 /** Maximum frames read per poll, so that an ARP flood cannot monopolize the main thread. */
 const FRAMES_PER_POLL_MAX = 256
 
-export interface NeighbourQuestion extends ArpQuestion {
+export interface NeighbourQuery extends ArpQuery {
   /** Index of the interface on which to send the query. */
   ifindex: number
 }
@@ -37,7 +37,7 @@ export interface NeighbourCounters {
 interface OpenLink {
   /** Sockets by IP version. */
   sockets: Map<4 | 6, NeighbourSocket>
-  questions: NeighbourQuestions
+  questions: PendingQueries
   timer: NodeJS.Timeout
 }
 
@@ -52,7 +52,7 @@ export class Neighbours {
    * @throws DatapathError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
    * E_ENGINE if too many queries are pending
    */
-  async ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> {
+  async ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
     this.#counters.asked++
     try {
       const answer = await this.#ask(question, timeoutMs)
@@ -77,7 +77,7 @@ export class Neighbours {
     }
   }
 
-  #ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> {
+  #ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
     const { ifindex, mac, sender, target } = question
     const isIpv6 = typeof target !== 'number'
     const { questions, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
@@ -101,7 +101,7 @@ export class Neighbours {
     })
   }
 
-  #open(ifindex: number, family: 4 | 6): { questions: NeighbourQuestions; socket: NeighbourSocket } {
+  #open(ifindex: number, family: 4 | 6): { questions: PendingQueries; socket: NeighbourSocket } {
     const link = this.#links.get(ifindex)
     const known = link?.sockets.get(family)
     if (link !== undefined && known !== undefined) return { questions: link.questions, socket: known }
@@ -116,7 +116,7 @@ export class Neighbours {
       link.sockets.set(family, socket)
       return { questions: link.questions, socket }
     }
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const timer = setInterval(() => this.#poll(ifindex), POLL_INTERVAL_MS)
     this.#links.set(ifindex, { sockets: new Map([[family, socket]]), questions, timer })
     return { questions, socket }
@@ -159,7 +159,7 @@ function linkGone(ifindex: number, what: string, cause?: unknown): DatapathError
 export type Unanswered = 'silent' | 'deaf'
 
 /** An ARP or NDP query for an address. */
-export interface ArpQuestion {
+export interface ArpQuery {
   /** MAC of the sending interface, 6 bytes. */
   mac: Uint8Array
   /**
@@ -181,11 +181,11 @@ export interface ArpQuestion {
 }
 
 /** Maximum pending queries per interface: two for each of the maximum number of VIPs. */
-export const QUESTIONS_MAX = 2_048
+export const QUERIES_MAX = 2_048
 
 type Settle = (answer: Uint8Array | Unanswered) => void
 
-interface Open extends ArpQuestion {
+interface Open extends ArpQuery {
   untilMs: number
   settle: Settle
 }
@@ -203,7 +203,7 @@ interface Open extends ArpQuestion {
  *   or solicitation from the target                multicast group that this host has not joined
  *   frame from our own MAC or an invalid MAC       nothing
  */
-export class NeighbourQuestions {
+export class PendingQueries {
   readonly #open = new Map<Key, Open[]>()
   #count = 0
   /** Frames that were not ARP or NDP, had an invalid sender MAC, or matched no query. */
@@ -216,8 +216,8 @@ export class NeighbourQuestions {
   /**
    * Adds a query. `settle` is called exactly once. @returns false, without calling `settle`, if too many are pending
    */
-  ask(question: ArpQuestion, untilMs: number, settle: Settle): boolean {
-    if (this.#count >= QUESTIONS_MAX) return false
+  ask(question: ArpQuery, untilMs: number, settle: Settle): boolean {
+    if (this.#count >= QUERIES_MAX) return false
     const target = keyOf(question.target)
     const same = this.#open.get(target)
     if (same === undefined) this.#open.set(target, [{ ...question, untilMs, settle }])

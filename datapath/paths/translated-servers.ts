@@ -14,7 +14,7 @@
 import { DatapathError } from '../errors.ts'
 import { boottimeMs } from '../linux/libc.ts'
 import { formatIpv4, parseMac } from '../packet/bytes.ts'
-import type { NeighbourQuestion } from './neighbours.ts'
+import type { NeighbourQuery } from './neighbours.ts'
 import { LinkTable, type KernelLink } from '../linux/links.ts'
 import { routeTo, type KernelRoute } from '../linux/routes.ts'
 
@@ -49,7 +49,7 @@ interface Server {
 }
 
 export interface TranslatedServersOptions {
-  ask: (question: NeighbourQuestion, timeoutMs: number) => Promise<Uint8Array | undefined>
+  ask: (question: NeighbourQuery, timeoutMs: number) => Promise<Uint8Array | undefined>
   tables?: () => HostTables
   now?: () => number
 }
@@ -101,7 +101,7 @@ export class TranslatedServers {
   }
 
   async #find(address: number, server: Server, tables: HostTables): Promise<void> {
-    const question = questionTo(address, tables)
+    const question = arpQueryFor(address, tables)
     server.dueMs = this.#now() + ASK_EVERY_MS
     if (question === undefined) {
       server.isGone = server.wasBeside
@@ -123,7 +123,7 @@ export class TranslatedServers {
 }
 
 /** Builds the ARP query for a server. Returns undefined if the address is local or is not on an Ethernet link. */
-function questionTo(address: number, { links, routeTo }: HostTables): NeighbourQuestion | undefined {
+function arpQueryFor(address: number, { links, routeTo }: HostTables): NeighbourQuery | undefined {
   const dotted = formatIpv4(address)
   if (links.some(({ addresses }) => addresses.some((own) => own.address === dotted))) return undefined
   const route = routeTo(address)

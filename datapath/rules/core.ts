@@ -27,7 +27,7 @@ import { type HandshakeMemory, Handshakes, HANDSHAKES_BYTES } from './handshakes
 import { IcmpErrors } from './icmp-errors.ts'
 import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from './local-sockets.ts'
-import { asksPerSecond, FlowMisses } from './flow-misses.ts'
+import { lookupsPerSecond, FlowMisses } from './flow-misses.ts'
 import {
   PROTOCOL_ICMP,
   PROTOCOL_ICMPV6,
@@ -221,7 +221,7 @@ export class RewritingCore {
     this.addresses.publish(snapshot.addresses)
     this.routing.load(snapshot, nowMs)
     if (this.routing.haveClientsMoved) this.#active.clientsMoved(nowMs)
-    this.flowMisses.asked.setRate(asksPerSecond(snapshot.members.filter(Boolean).length) * this.#asksShare)
+    this.flowMisses.asked.setRate(lookupsPerSecond(snapshot.members.filter(Boolean).length) * this.#asksShare)
     this.dead.update(nowMs)
     this.#values[COUNTER.snapshotVersion] = snapshot.version
   }

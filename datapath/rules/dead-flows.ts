@@ -38,7 +38,7 @@ const PASSES_AT_MS = [0, 1_000, 3_000] as const
  * Sequence numbers of a flow's probe segments. They are more than a maximum TCP window apart (1 GiB, RFC 7323, 2.3), so
  * at most one is in the client's window.
  */
-const QUESTION_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
+const PROBE_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
 
 /** Sends the client a RST, or a probe segment that elicits an ACK. `ports` is packed as in the flow table. */
 export type SendReset = (
@@ -185,10 +185,10 @@ export class DeadFlows {
     }
     if (!this.#take(nowMs)) return false
     const isQuestion = sequence === 0
-    const first = isQuestion ? QUESTION_SEQUENCES[this.#pass]! : sequence
+    const first = isQuestion ? PROBE_SEQUENCES[this.#pass]! : sequence
     send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, first, isQuestion)
     if (isQuestion) {
-      this.#asked(entry, nowMs)
+      this.#probed(entry, nowMs)
       return true
     }
     // The state change rewrites the eBPF map entry, so preserve the newer ACK number that was read from it.
@@ -221,7 +221,7 @@ export class DeadFlows {
    * Records that a probe segment was sent. The client may be gone, or its ACK may reach another VIP owner, and its port
    * may soon be reused. The entry therefore expires in two minutes unless more packets arrive.
    */
-  #asked(entry: number, nowMs: number): void {
+  #probed(entry: number, nowMs: number): void {
     this.#values[COUNTER.clientsAsked]!++
     if (this.#flows.state[entry]! < FIN) this.#flows.setState(entry, FIN, nowMs)
   }

@@ -28,20 +28,20 @@ import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuple
  * all peers, so each node's share shrinks as the cluster grows, as does the number of flows it gets from an ECMP
  * rehash.
  */
-const ASKED_PER_SECOND_MAX = 200_000
-const ASKS_PER_SECOND_MIN = 1_000
+const CLUSTER_LOOKUPS_PER_SECOND_MAX = 200_000
+const LOOKUPS_PER_SECOND_MIN = 1_000
 /** Flow lookup burst size, as a fraction of the per-second rate. */
-const ASKS_AT_ONCE = 0.25
+const LOOKUP_BURST_SHARE = 0.25
 
 /** Returns one node's flow lookup rate limit. */
-export function asksPerSecond(members: number): number {
-  return Math.max(ASKS_PER_SECOND_MIN, ASKED_PER_SECOND_MAX / Math.max(1, members))
+export function lookupsPerSecond(members: number): number {
+  return Math.max(LOOKUPS_PER_SECOND_MIN, CLUSTER_LOOKUPS_PER_SECOND_MAX / Math.max(1, members))
 }
 
 /** How long a negative lookup result is cached. */
 export const ABSENT_MS = 10_000
 /** Flow lookup timeout. After it, the flow is treated as not found and its packets are no longer held. */
-export const ASKING_MS = 3_000
+export const LOOKUP_TIMEOUT_MS = 3_000
 /** Dimensions of the set-associative lookup table. Both are powers of two. */
 const SETS = 8_192
 const WAYS = 4
@@ -223,14 +223,14 @@ export class FlowLookups {
   #tokens = Infinity
   #filledMs = 0
 
-  constructor(perSecond = ASKS_PER_SECOND_MIN) {
+  constructor(perSecond = LOOKUPS_PER_SECOND_MIN) {
     this.setRate(perSecond)
   }
 
   /** Sets the lookup rate limit. `perSecond` is this worker's share of the node's limit. */
   setRate(perSecond: number): void {
     this.#perMs = perSecond / 1_000
-    this.#tokensMax = Math.max(1, perSecond * ASKS_AT_ONCE)
+    this.#tokensMax = Math.max(1, perSecond * LOOKUP_BURST_SHARE)
     this.#tokens = Math.min(this.#tokens, this.#tokensMax)
   }
 
@@ -284,7 +284,7 @@ export class FlowLookups {
       if (this.#state[at] === ABSENT) {
         if (ageMs < ABSENT_MS) return LOOKUP_NOT_FOUND
       } else {
-        return isPatient || this.#isOpen[at] === 1 || ageMs < ASKING_MS ? LOOKUP_PENDING : LOOKUP_TIMED_OUT
+        return isPatient || this.#isOpen[at] === 1 || ageMs < LOOKUP_TIMEOUT_MS ? LOOKUP_PENDING : LOOKUP_TIMED_OUT
       }
     }
     return this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1 ? LOOKUP_PENDING : LOOKUP_RATE_LIMITED
@@ -372,7 +372,7 @@ export class FlowLookups {
 
   /** True if a pending lookup is due for a retry. A peer may have the flow by now. */
   #isDueAgain(at: number, nowMs: number): boolean {
-    const isOld = this.#state[at] === ASKED && nowMs - this.#sinceMs[at]! >= ASKING_MS
+    const isOld = this.#state[at] === ASKED && nowMs - this.#sinceMs[at]! >= LOOKUP_TIMEOUT_MS
     return isOld && this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1
   }
 

@@ -43,7 +43,7 @@ const TAKE_SLICE = 8_192
 export const SLICE_MS = 0.5
 const TAKE_PIECE = 32
 /** Maximum age of a peer's flow lookup request on arrival, in ms. Requests can be queued and retransmitted. */
-const QUESTION_MS_MAX = 5_000
+const LOOKUP_AGE_MS_MAX = 5_000
 const FORGET_PIECE = 1_024
 
 export class TunFlowTransfer implements FlowTransfer {
@@ -283,7 +283,7 @@ export class WorkerFlowTransfer {
         const isAskers = flows.destination[entry] === asker?.index && flows.generation[entry] === asker?.generation
         // Anycast: the client has reused the port for a new connection that the routers sent to another node. The
         // exception is a flow that has just started here, because the lookup request may be older than the flow.
-        const isFresh = flows.initialSequence[entry] !== 0 && nowMs - flows.createdAtMs(entry) < QUESTION_MS_MAX
+        const isFresh = flows.initialSequence[entry] !== 0 && nowMs - flows.createdAtMs(entry) < LOOKUP_AGE_MS_MAX
         if (!routing.isAnycast(published)) continue
         if (!isAskers) this.#stray(entry, nowMs)
         else if (!isFresh) flows.remove(entry)

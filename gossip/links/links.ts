@@ -13,7 +13,7 @@ import { Dialler } from './dialler.ts'
 import { hostOf } from '../endpoint.ts'
 import type { DialFailure, Channel, Network, PeerConnection } from '../network.ts'
 import { PeerLink, Peering } from './peering.ts'
-import type { Offer } from './asks.ts'
+import type { Offer } from './rpc.ts'
 import { zeroTrafficCounters, type LinkCounters } from '../counters.ts'
 import { Flooders } from '../rate-limit.ts'
 

@@ -6,7 +6,7 @@ import { TOPIC_RELEASE } from '../../node/addresses/takeover-runner.ts'
 import { encodeEnded, TOPIC_OVER } from '../../node/handoff/end-teller.ts'
 import {
   encodePage,
-  encodePullQuestion,
+  encodePullRequest,
   type HandedFlow,
   TOPIC_LATE,
   TOPIC_PULL,
@@ -36,8 +36,8 @@ export function topicExamples(published: string): TopicExamples[] {
     {
       topic: TOPIC_PULL,
       questions: [
-        encodePullQuestion({ address, epoch: 3, rewritten: true, udpSessions: 'too', list: 0, page: 0 }),
-        encodePullQuestion({ address, epoch: 3, rewritten: false, udpSessions: 'none', list: 1, page: 2 }),
+        encodePullRequest({ address, epoch: 3, rewritten: true, udpSessions: 'too', list: 0, page: 0 }),
+        encodePullRequest({ address, epoch: 3, rewritten: false, udpSessions: 'none', list: 1, page: 2 }),
       ],
       answers: pages,
     },
@@ -55,12 +55,12 @@ export function topicExamples(published: string): TopicExamples[] {
     {
       topic: TOPIC_SURVEY,
       questions: [
-        survey.encodeSurveyQuestion('host', {}),
-        survey.encodeSurveyQuestion('events', { after: '0', latest: '1000' }),
-        survey.encodeSurveyQuestion('flows', { limit: '1000', sort: 'seen' }),
-        survey.encodeSurveyQuestion('flows', { client: '10.9.0.0/16', limit: '1000' }),
-        survey.encodeSurveyQuestion('history', {}),
-        survey.encodeSurveyQuestion('trace', { client: '10.9.0.9:40000', published: `${published}:80` }),
+        survey.encodeClusterQueryRequest('host', {}),
+        survey.encodeClusterQueryRequest('events', { after: '0', latest: '1000' }),
+        survey.encodeClusterQueryRequest('flows', { limit: '1000', sort: 'seen' }),
+        survey.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '1000' }),
+        survey.encodeClusterQueryRequest('history', {}),
+        survey.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: `${published}:80` }),
       ],
       answers: [Buffer.from('{}'), Buffer.from('[]')],
     },

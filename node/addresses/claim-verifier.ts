@@ -97,7 +97,7 @@ interface Caught {
 }
 
 /** An ARP probe that verifies a claim. `target` is the VIP or an address of the claimant's host. */
-export interface ClaimQuestion {
+export interface ClaimProbe {
   address: string
   claimant: string
   target: string
@@ -306,7 +306,7 @@ export class ClaimVerifier {
    * @returns whether to call `look` soon
    */
   answered(
-    { address, claimant, target }: ClaimQuestion,
+    { address, claimant, target }: ClaimProbe,
     outcome: { mac: string } | 'silent' | 'failed',
     nowMs: number,
   ): boolean {

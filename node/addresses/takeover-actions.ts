@@ -1,6 +1,6 @@
 /** Inputs and output actions of the VIP failover state machine in takeover.ts. */
 import type { Member } from '../../gossip/types.ts'
-import type { ClaimQuestion } from './claim-verifier.ts'
+import type { ClaimProbe } from './claim-verifier.ts'
 import type { PreviousVipOwner, Vip } from './claims.ts'
 
 export interface TakeoverInput {
@@ -33,7 +33,7 @@ export type TakeoverAction =
   /** Sends an ARP probe for a VIP, with sender address 0.0.0.0. */
   | { do: 'probe'; address: string; segment: string; waitMs: number }
   /** Sends an ARP probe to verify a peer's claim, for the VIP or for the claimant's own address. */
-  | ({ do: 'question'; segment: string; waitMs: number } & ClaimQuestion)
+  | ({ do: 'question'; segment: string; waitMs: number } & ClaimProbe)
   /** Sends an ARP request to a neighbor to test connectivity. */
   | { do: 'ask'; target: string; segment: string }
   | { do: 'pull'; address: string; epoch: number; previous: PreviousVipOwner | undefined }

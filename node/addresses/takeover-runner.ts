@@ -19,7 +19,7 @@ import type { Config } from '../config/keys.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
-import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
 import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from './claims.ts'
@@ -105,7 +105,7 @@ export interface TakeoverRunnerOptions {
   /** Rendezvous hash, identical on all nodes. */
   rendezvous: Rendezvous
   leases: RestartLeases
-  neighbours: { ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined> }
+  neighbours: { ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
   handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'end'>
   book: Pick<EventLog, 'record'>
   log: Logger
@@ -301,7 +301,7 @@ export class TakeoverRunner {
 
   async #question(question: TakeoverAction & { do: 'question' }): Promise<void> {
     const answer = await this.#ask(question.segment, question.target, true, question.waitMs)
-    if (this.#takeover.questionAnswered(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
+    if (this.#takeover.claimProbed(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
   }
 
   async #askNeighbour({ target, segment }: TakeoverAction & { do: 'ask' }): Promise<void> {

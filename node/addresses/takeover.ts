@@ -24,7 +24,7 @@ import { VERSION_MAX } from '../../gossip/checks.ts'
 import { CLAIMS_MAX } from '../../gossip/members/member-record.ts'
 import type { Claim, Member } from '../../gossip/types.ts'
 import { AddressProbes, ArpChecks, PROBE_WAIT_MS } from './arp-checks.ts'
-import { ClaimVerifier, type ClaimQuestion, type Concern } from './claim-verifier.ts'
+import { ClaimVerifier, type ClaimProbe, type Concern } from './claim-verifier.ts'
 import {
   ClaimBoard,
   isNearFront,
@@ -566,7 +566,7 @@ export class Takeover {
    * Records the result of a probe that verifies a peer's claim.
    * @returns whether to call `evaluate` soon; an expected reply changes nothing
    */
-  questionAnswered(question: ClaimQuestion, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
+  claimProbed(question: ClaimProbe, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
     return this.#ignoredClaims.answered(question, outcome, nowMs)
   }
 

@@ -26,7 +26,7 @@ const SILENT_MS_MAX = 10_000
  * request
  */
 export async function controlGet<T>(socketPath: string, path: string, timeoutMs = TIMEOUT_MS_DEFAULT): Promise<T> {
-  return answerTo<T>({ socketPath, method: 'GET', path, timeoutMs })
+  return requestJson<T>({ socketPath, method: 'GET', path, timeoutMs })
 }
 
 /**
@@ -39,10 +39,10 @@ export async function controlPost<T>(
   words: Readonly<Record<string, unknown>> = {},
   timeoutMs = TIMEOUT_MS_DEFAULT,
 ): Promise<T> {
-  return answerTo<T>({ socketPath, method: 'POST', path, timeoutMs, sent: JSON.stringify(words) })
+  return requestJson<T>({ socketPath, method: 'POST', path, timeoutMs, sent: JSON.stringify(words) })
 }
 
-interface Question {
+interface ControlRequest {
   socketPath: string
   method: 'GET' | 'POST'
   path: string
@@ -50,7 +50,7 @@ interface Question {
   sent?: string
 }
 
-async function answerTo<T>(question: Question): Promise<T> {
+async function requestJson<T>(question: ControlRequest): Promise<T> {
   const { statusCode, body } = await ask(question)
   const { socketPath, method, path } = question
   let value: unknown
@@ -145,7 +145,7 @@ function ask({
   path,
   timeoutMs,
   sent: text,
-}: Question): Promise<{ statusCode: number; body: string }> {
+}: ControlRequest): Promise<{ statusCode: number; body: string }> {
   return new Promise((resolve, reject) => {
     const signal = AbortSignal.timeout(timeoutMs)
     const fail = (error: Error): void =>

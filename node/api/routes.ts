@@ -24,7 +24,7 @@ const policyWords = z.strictObject({ change: z.record(z.string(), z.unknown()), 
 const forgetWords = z.strictObject({ name: z.string().max(128) })
 const noWords = z.strictObject({})
 
-export interface Questions {
+export interface QueryHandlers {
   peers: () => PeerJson[]
   status: () => StatusJson
   flows: Pick<FlowInquiry, 'flows' | 'trace' | 'follow'>
@@ -33,7 +33,7 @@ export interface Questions {
 }
 
 /** Builds the read-only routes, in the order in which a 404 response lists them. An omitted handler gets no route. */
-export function questionRoutes({ peers, status, flows, events, metrics }: Partial<Questions>): Routes {
+export function queryRoutes({ peers, status, flows, events, metrics }: Partial<QueryHandlers>): Routes {
   return {
     ...(peers && { '/v1/peers': { get: () => peers() } }),
     ...(status && { '/v1/status': { get: () => status() } }),

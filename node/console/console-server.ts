@@ -15,7 +15,7 @@ import { Gate } from './gate.ts'
 /** Connection limit. A browser opens up to six connections per host. */
 const CONNECTIONS_MAX = 128
 /** Control API routes that the page may query. */
-const QUESTIONS = ['/v1/cluster/flows', '/v1/cluster/history', '/v1/cluster/trace', '/v1/cluster/events']
+const QUERY_ROUTES = ['/v1/cluster/flows', '/v1/cluster/history', '/v1/cluster/trace', '/v1/cluster/events']
 const READING = ['GET', 'HEAD']
 const ACTIONS = ['/v1/drain', '/v1/undrain']
 
@@ -71,7 +71,7 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
       },
     }
   }
-  for (const path of [...QUESTIONS, ...(control ? ACTIONS : [])]) {
+  for (const path of [...QUERY_ROUTES, ...(control ? ACTIONS : [])]) {
     const route = routes[path]
     if (route !== undefined) served[path] = route
   }

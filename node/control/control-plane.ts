@@ -38,7 +38,7 @@ import { awaitsMembersMs } from '../members/members-file.ts'
 import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
-import { DeadHosts, type HostAsker } from './dead-hosts.ts'
+import { DeadHosts, type HostProber } from './dead-hosts.ts'
 import type { HostAttachment, Left } from './host-facts.ts'
 import type { MemberIndexFile } from './member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
@@ -93,7 +93,7 @@ export interface ControlPlaneOptions {
   /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Probes whether the hosts of peers are up. */
-  asker: HostAsker
+  asker: HostProber
   /** Lists this host's sockets, so that peers can ask whether this host answered a handshake that failed. */
   sockets?: Pick<SocketSource, 'list'>
   /** Records events: VIP owner changes, flows held or reset after a node failure, and ejections. */

@@ -25,19 +25,19 @@ const LINK_ANSWER_MS = 400
 const ACROSS_ANSWER_MS = 900
 
 /** Host liveness probes. Tests substitute fakes. */
-export interface HostAsker {
+export interface HostProber {
   neighbours: Pick<Neighbours, 'ask'>
   ping: Pick<HostPing, 'ask'>
 }
 
 export class DeadHosts {
-  readonly #asker: HostAsker
+  readonly #asker: HostProber
   readonly #watch: HostWatch
   readonly #news = new DeadFlowEvents()
   readonly #tell: (event: RecordedEvent) => void
 
   /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
-  constructor(asker: HostAsker, resetAfterMs: number, tell: (event: RecordedEvent) => void = () => undefined) {
+  constructor(asker: HostProber, resetAfterMs: number, tell: (event: RecordedEvent) => void = () => undefined) {
     this.#asker = asker
     this.#watch = new HostWatch(resetAfterMs)
     this.#tell = tell
@@ -91,13 +91,13 @@ export class DeadHosts {
   ): Promise<void> {
     const linkAt = (address: string): HostAttachment => attachments.find((own) => own.address === address)!
     const routers = (address: string): string[] => gatewaysOf(linkAt(address).interface).map(formatIpv4)
-    const question = questionTo(member, members, attachments, routers, terms)
+    const question = planHostProbe(member, members, attachments, routers, terms)
     const [link, across] = await Promise.all([this.#byLink(question, linkAt), this.#across(question)])
     this.#watch.found(question.id, findingOf(question, link.target, link.witnessed, across), nowMs, boottimeMs())
   }
 
   async #byLink(
-    { link }: HostQuestion,
+    { link }: HostProbePlan,
     linkAt: (address: string) => HostAttachment,
   ): Promise<{ target: 'answers' | 'silent' | 'failed' | undefined; witnessed: boolean }> {
     if (link === undefined) return { target: undefined, witnessed: false }
@@ -122,7 +122,7 @@ export class DeadHosts {
     return { target, witnessed: witnesses.includes('answers') }
   }
 
-  async #across({ across }: HostQuestion): Promise<'answers' | 'refuses' | 'silent' | 'failed' | undefined> {
+  async #across({ across }: HostProbePlan): Promise<'answers' | 'refuses' | 'silent' | 'failed' | undefined> {
     if (across === undefined) return undefined
     return this.#asker.ping.ask(across, ACROSS_ANSWER_MS)
   }
@@ -135,7 +135,7 @@ const WITNESS_REPORT_MS = 2_000
 
 type OwnTerms = Pick<WayTerms, 'publishNodeAddress'>
 
-export interface HostQuestion {
+export interface HostProbePlan {
   id: string
   /**
    * ARP probe: the local interface, the target address, and the witnesses to probe at the same time. Without a target,
@@ -163,13 +163,13 @@ export interface HostQuestion {
  *                       In a two-node cluster a local router is a weak witness: flows cannot continue without the tunnel.
  * @param routers returns the routers on a local interface, given this host's address on that interface
  */
-export function questionTo(
+export function planHostProbe(
   { record }: Member,
   members: readonly Member[],
   ours: readonly Attachment[],
   routers: (address: string) => readonly string[],
   terms: OwnTerms,
-): HostQuestion {
+): HostProbePlan {
   const isTunnelled = sharesOwnAddress(terms, record)
   const known = isTunnelled ? [] : record.attachments
   const common = commonSegment(ours, known)
@@ -197,7 +197,7 @@ export function questionTo(
  * @param witnessed whether a witness on the L2 segment replied
  */
 export function findingOf(
-  question: HostQuestion,
+  question: HostProbePlan,
   link: 'answers' | 'silent' | 'failed' | undefined,
   witnessed: boolean,
   across: 'answers' | 'refuses' | 'silent' | 'failed' | undefined,
@@ -210,7 +210,7 @@ export function findingOf(
 }
 
 /** Returns an ARP probe of only the routers on the first local interface that has any. */
-function uplinkOf(ours: readonly Attachment[], routers: (address: string) => readonly string[]): HostQuestion['link'] {
+function uplinkOf(ours: readonly Attachment[], routers: (address: string) => readonly string[]): HostProbePlan['link'] {
   for (const one of ours) {
     const witnesses = routers(one.address)
     if (witnesses.length > 0) return { ours: one, target: undefined, witnesses }

@@ -234,7 +234,13 @@ export class ClientResets {
   readonly #saver: Saver
   #text = ''
 
-  constructor({ runtimeDirectory, log, warnings, end = endSockets, isHostEnding = asksManager }: ClientResetsOptions) {
+  constructor({
+    runtimeDirectory,
+    log,
+    warnings,
+    end = endSockets,
+    isHostEnding = isHostShuttingDown,
+  }: ClientResetsOptions) {
     this.#saver = new Saver({
       write: () => replaceFileAtomic(join(runtimeDirectory, FILE), this.#text, 0o600),
       about: 'served-file',
@@ -325,7 +331,7 @@ async function endSockets(scope: SocketScope): Promise<Ended> {
 }
 
 /** Whether systemd is shutting down the host, in which case no later daemon can resume connections. */
-export async function asksManager(ask = systemctl): Promise<boolean> {
+export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
   if ((await ask('is-system-running')).trim() === 'stopping') return true
   // Until the boot has finished, systemd reports `starting` even during a shutdown.
   return (await ask('list-jobs', '--no-legend', 'shutdown.target')).includes(' start ')

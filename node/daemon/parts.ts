@@ -5,7 +5,7 @@
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { atSocket, type TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { ClientAsker } from '../../datapath/linux/client-asker.ts'
+import { ClientProber } from '../../datapath/linux/client-prober.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
 import { boottimeMs, monotonicMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
@@ -231,7 +231,7 @@ function makeHandoff(
 ): FlowHandoff {
   const { datapath, control, neighbours, servers, resumed, translations } = parts
   const sockets = new SocketReader({ connections: new Conntrack(servers), translations })
-  const clients = new ClientAsker()
+  const clients = new ClientProber()
   const handoff = new FlowHandoff({
     membership: {
       id: membership.id,

@@ -6,7 +6,7 @@ import { createControlServer, type Routes } from '../api/control-server.ts'
 import { EventInquiry } from '../api/event-inquiry.ts'
 import { FlowInquiry } from '../api/flow-inquiry.ts'
 import { createMetricsServer, Metrics, processFigures } from '../api/metrics.ts'
-import { questionRoutes, actionRoutes } from '../api/routes.ts'
+import { queryRoutes, actionRoutes } from '../api/routes.ts'
 import type { StatusJson } from '../api/control-api.ts'
 import { MemberDirectory } from '../control/member-directory.ts'
 import { pathsJson } from '../control/path-report.ts'
@@ -55,7 +55,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
   const metrics = makeMetrics(sources)
   const socketPath = `${reloader.config.runtimeDirectory}/${CONTROL_SOCKET}`
   const { survey, watch } = surveyOf(sources)
-  const routes = { ...questionsOf(sources, metrics), ...surveyRoutes(survey, watch), ...actionsOf(sources) }
+  const routes = { ...queryRoutesOf(sources, metrics), ...surveyRoutes(survey, watch), ...actionsOf(sources) }
   const console = new DaemonConsole(reloader.config)
   const server = createControlServer(socketPath, { ...routes, ...console.routes })
   await server.start()
@@ -70,9 +70,9 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
   return metrics
 }
 
-function questionsOf(sources: Sources, metrics: Metrics): Routes {
+function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   const { control } = sources.parts
-  return questionRoutes({
+  return queryRoutes({
     peers: () => peersJson(control.now()),
     status: () => statusOf(sources),
     flows: flowInquiry(sources),

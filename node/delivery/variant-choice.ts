@@ -5,7 +5,7 @@
  */
 import { type Outcome, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
 
-export interface VariantQuestion {
+export interface VariantInput {
   protocol: 'tcp' | 'udp'
   /** Address of the sampled client. */
   client: Uint8Array
@@ -43,7 +43,7 @@ export function isAccepted(protocol: 'tcp' | 'udp', { isReached, isAnswered, isR
   return isAnswered || (isReached && (protocol === 'udp' || !isRefused))
 }
 
-export async function chooseVariant(question: VariantQuestion, probes: VariantProbes): Promise<VariantChoice> {
+export async function chooseVariant(question: VariantInput, probes: VariantProbes): Promise<VariantChoice> {
   const { protocol, client, served, fallbacks, failsReversePath } = question
   const [transparent, ...others] = await probes.probe(client, [TRANSPARENT, ...fallbacks])
   if (isAccepted(protocol, transparent!)) return { is: 'chosen', variant: TRANSPARENT }

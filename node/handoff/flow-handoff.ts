@@ -17,7 +17,7 @@
  * nodes about redirected flows that have been idle for long.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { AskedConnection } from '../../datapath/linux/client-asker.ts'
+import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
@@ -29,7 +29,7 @@ import type { Member } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
-import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 import {
   acceptedFlows,
   CannotAnswer,
@@ -38,7 +38,7 @@ import {
   type Asking,
   type Belief,
   type PulledFlows,
-  type PullQuestion,
+  type PullRequest,
 } from './flow-messages.ts'
 import { FlowEndReceiver, EndTeller, TOPIC_OVER } from './end-teller.ts'
 import type { Dispute } from './flow-disputes.ts'
@@ -47,7 +47,7 @@ import type { HandoffView } from './handoff-view.ts'
 import { TELLING_MS, NewFlowTeller } from './new-flow-teller.ts'
 import { type AskedFlows, FlowLookup, TOPIC_WHO } from './flow-lookup.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
-import { flowMissAction, PreviousVipOwners, type Neighbourly } from './flow-miss-action.ts'
+import { flowMissAction, PreviousVipOwners, type NeighborProber } from './flow-miss-action.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { SilentFlows } from './silent-flows.ts'
@@ -82,9 +82,9 @@ export interface FlowHandoffOptions {
   datapath: Datapath
   /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
-  neighbours: Neighbourly
+  neighbours: NeighborProber
   /** Makes the kernel probe whether a client still has its connection. */
-  askClient: (connection: AskedConnection) => void
+  askClient: (connection: ProbedConnection) => void
   /** Ids of the peers known before this daemon started. */
   known: Iterable<string>
   /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
@@ -349,7 +349,7 @@ export class FlowHandoff {
     const { now } = this.#options
     this.#seeMembers()
     for (const pull of this.#pulls.due(this.#members, nowMs)) void this.#run(pull)
-    const wanted = new Map<string, NeighbourQuestion>()
+    const wanted = new Map<string, NeighbourQuery>()
     for (const address of this.#pulls.addresses) {
       const id = this.#pulls.previousOf(address)?.id
       // Probe a previous owner's host until the flow sync from its daemon has ended. After that, its kernel would reset
@@ -524,7 +524,7 @@ export class FlowHandoff {
 
   async #answerPull(
     from: string,
-    question: PullQuestion,
+    question: PullRequest,
     signal: AbortSignal,
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {

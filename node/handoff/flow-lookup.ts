@@ -35,13 +35,13 @@ import {
   handedFlows,
   type HandedFlows,
 } from '../../datapath/rules/handed-flows.ts'
-import { asksPerSecond } from '../../datapath/rules/flow-misses.ts'
+import { lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4
 /** Maximum number of flows per lookup request. */
-export const QUESTION_FLOWS_MAX = 1_024
+export const LOOKUP_FLOWS_MAX = 1_024
 /**
  * Maximum number of lookups started per `SLOT_MS`. Further flows are queued and batched, but a full batch is sent
  * immediately. A lookup costs a millisecond on each side, even for a single flow.
@@ -171,8 +171,8 @@ export class FlowLookup {
    * @param sinceMs time at which the datapath reported the flows
    */
   async search(all: FlowTuples, sinceMs: number): Promise<void> {
-    for (let from = 0; from < all.length; from += QUESTION_FLOWS_MAX * TUPLE_WORDS) {
-      const flows = all.slice(from, from + QUESTION_FLOWS_MAX * TUPLE_WORDS)
+    for (let from = 0; from < all.length; from += LOOKUP_FLOWS_MAX * TUPLE_WORDS) {
+      const flows = all.slice(from, from + LOOKUP_FLOWS_MAX * TUPLE_WORDS)
       const count = tupleCount(flows)
       if (this.#waitingFlows + count > WAITING_SECONDS * this.#perSecond()) {
         this.counters.dropped += count
@@ -198,7 +198,7 @@ export class FlowLookup {
   async #use(asked: Asked): Promise<void> {
     let isAnswered = false
     const freeIfFull = (): void => {
-      if (isAnswered && this.#waitingFlows >= QUESTION_FLOWS_MAX) this.#slots.delete(freeIfFull)
+      if (isAnswered && this.#waitingFlows >= LOOKUP_FLOWS_MAX) this.#slots.delete(freeIfFull)
     }
     this.#slots.add(freeIfFull)
     setTimeout(() => {
@@ -220,7 +220,7 @@ export class FlowLookup {
     const parts: FlowTuples[] = []
     let count = 0
     let oldestMs = Infinity
-    while (this.#waiting.length > 0 && count + tupleCount(this.#waiting[0]!.flows) <= QUESTION_FLOWS_MAX) {
+    while (this.#waiting.length > 0 && count + tupleCount(this.#waiting[0]!.flows) <= LOOKUP_FLOWS_MAX) {
       const { flows: part, sinceMs } = this.#waiting.shift()!
       count += tupleCount(part)
       oldestMs = Math.min(oldestMs, sinceMs)
@@ -378,7 +378,7 @@ export class FlowLookup {
 
   /** Per-node lookup limit, in flows per second. */
   #perSecond(): number {
-    return asksPerSecond(this.#options.living().length + 1)
+    return lookupsPerSecond(this.#options.living().length + 1)
   }
 
   #allows(from: string, count: number): boolean {
@@ -426,7 +426,7 @@ export function decodeFlowsAnswer(bytes: Uint8Array, count: number): FlowsAnswer
 export function decodeFlows(bytes: Uint8Array): AskedFlows | undefined {
   const words = (bytes.length - HEADER_BYTES) / 4
   if (bytes[0] !== VERSION || !Number.isInteger(words / TUPLE_WORDS) || words <= 0) return undefined
-  if (words > QUESTION_FLOWS_MAX * TUPLE_WORDS) return undefined
+  if (words > LOOKUP_FLOWS_MAX * TUPLE_WORDS) return undefined
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const flows = new Uint32Array(words)
   for (let i = 0; i < words; i++) flows[i] = view.getUint32(HEADER_BYTES + i * 4)
@@ -436,7 +436,7 @@ export function decodeFlows(bytes: Uint8Array): AskedFlows | undefined {
 /** Request type for flow lookups. */
 export const TOPIC_WHO: Topic<AskedFlows> = {
   name: 'who',
-  questionBytes: HEADER_BYTES + QUESTION_FLOWS_MAX * TUPLE_WORDS * 4,
-  answerBytes: HEADER_BYTES + QUESTION_FLOWS_MAX * (1 + 4),
+  questionBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * TUPLE_WORDS * 4,
+  answerBytes: HEADER_BYTES + LOOKUP_FLOWS_MAX * (1 + 4),
   read: decodeFlows,
 }

@@ -1,6 +1,6 @@
 /**
  * Request types, wire format and validation of the flow sync messages. Pure. A peer's message is first parsed
- * (`decodePullQuestion` and `decodePage` return undefined for malformed input and never throw) and then checked for
+ * (`decodePullRequest` and `decodePage` return undefined for malformed input and never throw) and then checked for
  * plausibility (`acceptedFlows`). Field sizes are in bytes:
  *
  *   request   | 1 version | 1 flags | 2 zero | 4 address | 4 epoch | 4 list | 4 page |
@@ -32,7 +32,7 @@ export class CannotAnswer extends Error {}
 // -- wire format -----------------------------------------------------------------------------------------------------
 
 const VERSION = 1
-const QUESTION_BYTES = 20
+const REQUEST_BYTES = 20
 const HEADER_BYTES = 20
 const FLOW_BYTES = 8
 const REWRITTEN_BYTES = 10
@@ -52,7 +52,7 @@ const WORD_REWRITTEN = 1
 const WORD_IDS = 2
 const ID_BYTES = 11
 
-export interface PullQuestion {
+export interface PullRequest {
   /** Service address as an unsigned integer. */
   address: number
   epoch: number
@@ -94,17 +94,17 @@ export interface PulledFlows {
 
 const FLAGS_OF = { none: 0, too: FLAG_UDP_SESSIONS, only: FLAG_UDP_SESSIONS | FLAG_NO_SOCKETS } as const
 
-export function encodePullQuestion(question: PullQuestion): Uint8Array {
+export function encodePullRequest(question: PullRequest): Uint8Array {
   const { address, epoch, rewritten, udpSessions, list, page } = question
-  const view = new DataView(new ArrayBuffer(QUESTION_BYTES))
+  const view = new DataView(new ArrayBuffer(REQUEST_BYTES))
   view.setUint8(0, VERSION)
   view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[udpSessions])
   for (const [i, value] of [address, epoch, list, page].entries()) view.setUint32(4 + i * 4, value)
   return new Uint8Array(view.buffer)
 }
 
-export function decodePullQuestion(bytes: Uint8Array): PullQuestion | undefined {
-  if (bytes.length !== QUESTION_BYTES || bytes[0] !== VERSION) return undefined
+export function decodePullRequest(bytes: Uint8Array): PullRequest | undefined {
+  if (bytes.length !== REQUEST_BYTES || bytes[0] !== VERSION) return undefined
   const view = viewOf(bytes)
   return {
     address: view.getUint32(4),
@@ -116,17 +116,17 @@ export function decodePullQuestion(bytes: Uint8Array): PullQuestion | undefined 
   }
 }
 
-function udpSessionsOf(flags: number): PullQuestion['udpSessions'] {
+function udpSessionsOf(flags: number): PullRequest['udpSessions'] {
   if ((flags & FLAG_UDP_SESSIONS) === 0) return 'none'
   return (flags & FLAG_NO_SOCKETS) === 0 ? 'too' : 'only'
 }
 
 /** Request type for pulling the flows of a VIP page by page. */
-export const TOPIC_PULL: Topic<PullQuestion> = {
+export const TOPIC_PULL: Topic<PullRequest> = {
   name: 'pull',
   questionBytes: 64,
   answerBytes: MESSAGE_BYTES_MAX,
-  read: decodePullQuestion,
+  read: decodePullRequest,
 }
 
 /** Request type for reporting flows that started after the pull. */

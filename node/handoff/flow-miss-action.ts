@@ -8,7 +8,7 @@
  *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 3 s (flow-lookup.ts)
  *   there are no peers ───────────────────────────────────▶ local
  */
-import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { HandoffView } from './handoff-view.ts'
 import type { PullTracker } from './pull-tracker.ts'
@@ -62,8 +62,8 @@ const ANSWER_MS = 400
 /** Consecutive probe timeouts after which a host counts as unresponsive. A single reply may get lost. */
 const SILENT_MAX = 2
 
-export interface Neighbourly {
-  ask(question: NeighbourQuestion, timeoutMs: number): Promise<Uint8Array | undefined>
+export interface NeighborProber {
+  ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined>
 }
 
 type HostState = 'unknown' | 'answers' | 'silent'
@@ -81,10 +81,10 @@ interface Watched {
  * this node owns its VIP.
  */
 export class PreviousVipOwners {
-  readonly #neighbours: Neighbourly
+  readonly #neighbours: NeighborProber
   readonly #byMember = new Map<string, Watched>()
 
-  constructor(neighbours: Neighbourly) {
+  constructor(neighbours: NeighborProber) {
     this.#neighbours = neighbours
   }
 
@@ -93,7 +93,7 @@ export class PreviousVipOwners {
    * @param wanted the ARP request for each node to probe, by node id
    * @param changed called when a host's state changes
    */
-  watch(wanted: ReadonlyMap<string, NeighbourQuestion>, changed: () => void, nowMs: number): void {
+  watch(wanted: ReadonlyMap<string, NeighbourQuery>, changed: () => void, nowMs: number): void {
     for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
     for (const [id, question] of wanted) {
       const watched = this.#byMember.get(id) ?? { state: 'unknown', silences: 0, askedMs: -Infinity, isOpen: false }
@@ -110,7 +110,7 @@ export class PreviousVipOwners {
     return this.#byMember.get(id)?.state
   }
 
-  async #ask(watched: Watched, question: NeighbourQuestion, changed: () => void): Promise<void> {
+  async #ask(watched: Watched, question: NeighbourQuery, changed: () => void): Promise<void> {
     const before = watched.state
     try {
       const isThere = (await this.#neighbours.ask(question, ANSWER_MS)) !== undefined

@@ -19,7 +19,7 @@ import {
   acceptedFlows,
   decodePage,
   encodePage,
-  encodePullQuestion,
+  encodePullRequest,
   fitPage,
   LAST_PAGE,
   PAGE_FLOWS_MAX,
@@ -29,7 +29,7 @@ import {
   type Belief,
   type PulledFlows,
   type HandedFlow,
-  type PullQuestion,
+  type PullRequest,
 } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { stateOfSocket } from './own-flows.ts'
@@ -67,7 +67,7 @@ export interface MemberPullOptions {
   asking: Asking
   handoff: FlowTransfer
   belief: Belief
-  question: Pick<PullQuestion, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
+  question: Pick<PullRequest, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandedFlows) => Promise<HandedFlows>
   /** Whether the flows are still needed. */
@@ -97,7 +97,7 @@ export async function pullFrom(options: MemberPullOptions): Promise<PullResult> 
 async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs: number): Promise<void> {
   const { admit, asking, handoff, belief, question, isWanted, now } = options
   const ask = (list: number, page: number): Promise<Uint8Array> => {
-    const asked = asking.ask(belief.from, TOPIC_PULL, encodePullQuestion({ ...question, list, page }), ANSWER_MS)
+    const asked = asking.ask(belief.from, TOPIC_PULL, encodePullRequest({ ...question, list, page }), ANSWER_MS)
     // Avoid an unhandled rejection if the pull ends before this response is awaited.
     asked.catch(() => undefined)
     return asked
@@ -189,7 +189,7 @@ export class FlowLists {
    * Returns the requested page.
    * @throws CannotAnswer
    */
-  async answer(asker: string, question: PullQuestion, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
+  async answer(asker: string, question: PullRequest, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
     const number = question.list === 0 ? await this.#begin(asker, question, cpuAccount) : question.list
     const list = this.#lists.get(number)
     if (list === undefined || list.asker !== asker || list.address !== question.address) {
@@ -204,7 +204,7 @@ export class FlowLists {
     return given
   }
 
-  async #begin(asker: string, question: PullQuestion, cpuAccount: CpuAccount): Promise<number> {
+  async #begin(asker: string, question: PullRequest, cpuAccount: CpuAccount): Promise<number> {
     const { address, rewritten, page } = question
     const udpSessions = question.udpSessions !== 'none'
     const wantsEntries = rewritten || udpSessions

@@ -3,7 +3,7 @@ import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
-import type { NeighbourQuestion } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 
 export interface HandoffView {
   self: { id: string; index: number }
@@ -27,7 +27,7 @@ export interface HandoffView {
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
   /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
-  wayTo: (id: string) => NeighbourQuestion | undefined
+  wayTo: (id: string) => NeighbourQuery | undefined
 }
 
 /** Returns a getter for the current view. The view is cached until the membership or the links change. */

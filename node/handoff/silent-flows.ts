@@ -11,10 +11,10 @@ import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowPage, pagesOf } from '../../datapath/rules/flow-query.ts'
 import { FLOW_IS_HERE, FLOW_OPENS_HERE, type MemberNumber, TUPLE_WORDS } from '../../datapath/rules/handed-flows.ts'
-import { asksPerSecond } from '../../datapath/rules/flow-misses.ts'
+import { lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
 import type { Asking } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
-import { decodeFlowsAnswer, encodeFlows, QUESTION_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
+import { decodeFlowsAnswer, encodeFlows, LOOKUP_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
 
 const SILENT_MS = 60_000
 /** Interval between flow table scans. */
@@ -63,7 +63,7 @@ export class SilentFlows {
   async #look(): Promise<void> {
     const { datapath, now } = this.#options
     const beforeMs = now() - SILENT_MS
-    for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => QUESTION_FLOWS_MAX)) {
+    for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => LOOKUP_FLOWS_MAX)) {
       const silent = Array.from(page.client.keys()).filter((i) => page.seenMs[i]! < beforeMs)
       const byMember = Map.groupBy(silent, (i) => this.#memberOf(page, i))
       for (const [member, places] of byMember) if (member !== undefined) await this.#ask(member, page, places)
@@ -101,7 +101,7 @@ export class SilentFlows {
       }
       this.ended += await datapath.transfer.end(ended, member, sinceMs)
     }
-    const perSecond = ASKED_SHARE * asksPerSecond(living().length + 1)
+    const perSecond = ASKED_SHARE * lookupsPerSecond(living().length + 1)
     await sleep((places.length / perSecond) * 1_000, undefined, { ref: false })
   }
 }

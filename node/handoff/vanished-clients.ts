@@ -2,14 +2,14 @@
  * Finds dead local connections after a network partition. While this host was unreachable, peers may have reset its
  * clients' connections, or the clients may have timed out, and this host saw neither. An idle server socket would stay
  * open forever, count as load and block a drain. When unresponsive peers return, this module therefore probes the
- * client of every local connection twice (client-asker.ts). Live clients are not affected.
+ * client of every local connection twice (client-prober.ts). Live clients are not affected.
  *
  * Peers may have declared this node dead while it only suspected them, so a long enough suspicion also triggers the
  * probes.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { AskedConnection } from '../../datapath/linux/client-asker.ts'
+import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
 import { pagesOf, type FlowPage } from '../../datapath/rules/flow-query.ts'
@@ -47,7 +47,7 @@ export interface VanishedClientsOptions {
   self: () => number
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
-  ask: (connection: AskedConnection) => void
+  ask: (connection: ProbedConnection) => void
   now: () => number
 }
 

@@ -25,7 +25,7 @@ export type Subject = (typeof SUBJECTS)[number]
 // -- requests ---------------------------------------------------------------------------------------------------------
 
 /** Request size limits. DPR's own requests have about ten parameters. */
-const QUESTION_BOUNDS: JsonLimits = { bytes: 2_048, values: 256 }
+const REQUEST_LIMITS: JsonLimits = { bytes: 2_048, values: 256 }
 
 /** Maximum numbers of events and flows in one node's response. */
 const EVENTS_EACH_MAX = 1_024
@@ -49,7 +49,7 @@ interface Asked {
 }
 
 /** A decoded request: its subject and parsed parameters. */
-export type SurveyQuestion = { [About in Subject]: { about: About; asked: Asked[About] } }[Subject]
+export type ClusterQueryRequest = { [About in Subject]: { about: About; asked: Asked[About] } }[Subject]
 
 /** Parameter parser for each subject. Each throws NodeError E_USAGE for an invalid parameter. */
 const READERS: { readonly [About in Subject]: (words: Words) => Asked[About] } = {
@@ -90,7 +90,7 @@ export function readWhole(words: Words, name: string): number | undefined {
 
 const questionSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
 
-export function encodeSurveyQuestion(about: Subject, words: Words): Uint8Array {
+export function encodeClusterQueryRequest(about: Subject, words: Words): Uint8Array {
   return Buffer.from(JSON.stringify({ about, words }))
 }
 
@@ -98,8 +98,8 @@ export function encodeSurveyQuestion(about: Subject, words: Words): Uint8Array {
  * Decodes a request. Returns undefined if this version does not understand it.
  * @throws NodeError E_USAGE for an invalid parameter
  */
-export function decodeSurveyQuestion(bytes: Uint8Array): SurveyQuestion | undefined {
-  const question = questionSchema.safeParse(parseJson(bytes, QUESTION_BOUNDS)).data
+export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryRequest | undefined {
+  const question = questionSchema.safeParse(parseJson(bytes, REQUEST_LIMITS)).data
   if (question === undefined) return undefined
   const { about } = question
   const words: Record<string, string> = {}
@@ -109,15 +109,15 @@ export function decodeSurveyQuestion(bytes: Uint8Array): SurveyQuestion | undefi
     if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)
     words[name] = word
   }
-  return { about, asked: READERS[about](words) } as SurveyQuestion
+  return { about, asked: READERS[about](words) } as ClusterQueryRequest
 }
 
 /** RPC topic for cluster queries. */
-export const TOPIC_SURVEY: Topic<SurveyQuestion> = {
+export const TOPIC_SURVEY: Topic<ClusterQueryRequest> = {
   name: 'survey',
-  questionBytes: QUESTION_BOUNDS.bytes,
+  questionBytes: REQUEST_LIMITS.bytes,
   answerBytes: 65_536,
-  read: decodeSurveyQuestion,
+  read: decodeClusterQueryRequest,
 }
 
 // -- responses --------------------------------------------------------------------------------------------------------

@@ -16,14 +16,14 @@ import {
   TEXT_CHARACTERS_MAX,
   TOPIC_SURVEY,
   type EventsRequest,
-  type SurveyQuestion,
+  type ClusterQueryRequest,
 } from './messages.ts'
 
 /**
  * Rate limit per peer. An open live view sends one request per second, plus a few for each page that the user opens.
  */
-const QUESTIONS_PER_SECOND_MAX = 10
-const QUESTIONS_BURST = 40
+const REQUESTS_PER_SECOND_MAX = 10
+const REQUESTS_BURST = 40
 /** Maximum number of peers with a rate limiter. The oldest limiter is evicted first. */
 const RATES_MAX = 1_024
 /** How long this node's status report is cached, since several peers may request it at once. */
@@ -61,7 +61,7 @@ export class ClusterQueryResponder {
 
   async #answer(
     from: string,
-    question: SurveyQuestion,
+    question: ClusterQueryRequest,
     signal: AbortSignal,
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {
@@ -74,12 +74,12 @@ export class ClusterQueryResponder {
     if (known !== undefined) return known
     const oldest = this.#rates.size >= RATES_MAX ? this.#rates.keys().next().value : undefined
     if (oldest !== undefined) this.#rates.delete(oldest)
-    const rate = new TokenBucket(QUESTIONS_PER_SECOND_MAX, QUESTIONS_BURST, this.#of.now())
+    const rate = new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, this.#of.now())
     this.#rates.set(from, rate)
     return rate
   }
 
-  async #tell({ about, asked }: SurveyQuestion, signal: AbortSignal, cpuAccount: CpuAccount): Promise<Uint8Array> {
+  async #tell({ about, asked }: ClusterQueryRequest, signal: AbortSignal, cpuAccount: CpuAccount): Promise<Uint8Array> {
     switch (about) {
       case 'host':
         return encodeResponse(this.#hostText(), cpuAccount)

@@ -24,7 +24,7 @@ import { TOO_OLD } from '../words.ts'
 import { HistorySum } from './history.ts'
 import {
   decodeResponse,
-  encodeSurveyQuestion,
+  encodeClusterQueryRequest,
   FLOWS_EACH_MAX,
   TOPIC_SURVEY,
   type Responses,
@@ -210,7 +210,7 @@ export class Survey {
     if (status === 'dead') return { ok: false, why: 'node is dead' }
     if (status === 'left') return { ok: false, why: 'node has left the cluster' }
     try {
-      const bytes = await this.#of.membership.ask(id, TOPIC_SURVEY, encodeSurveyQuestion(about, words), timeoutMs)
+      const bytes = await this.#of.membership.ask(id, TOPIC_SURVEY, encodeClusterQueryRequest(about, words), timeoutMs)
       const value = await decodeResponse(about, bytes)
       return value === undefined ? { ok: false, why: 'invalid response' } : { ok: true, value }
     } catch (error) {

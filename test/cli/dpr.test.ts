@@ -9,7 +9,7 @@ import { ERROR_CODES } from '../../node/error-codes.ts'
 import { VERSION } from '../../node/version.ts'
 import { peer, status } from '../node/api/control-fixtures.ts'
 import { runDpr, runScript, startDpr } from './run-dpr.ts'
-import { questionRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/api/routes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 
@@ -22,7 +22,7 @@ const PEERS = [peer('h1', { self: true, mode: 'self' }), peer('h2', { status: 's
 beforeAll(async () => {
   dir = mkdtempSync(join(tmpdir(), 'dpr-cli-'))
   socketPath = join(dir, 'control.sock')
-  server = createControlServer(socketPath, questionRoutes({ peers: () => PEERS, status: () => status() }))
+  server = createControlServer(socketPath, queryRoutes({ peers: () => PEERS, status: () => status() }))
   await server.start()
 })
 afterAll(async () => {

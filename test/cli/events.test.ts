@@ -9,7 +9,7 @@ import { EventLog } from '../../node/event-log.ts'
 import { EventInquiry } from '../../node/api/event-inquiry.ts'
 import { status } from '../node/api/control-fixtures.ts'
 import { runDpr } from './run-dpr.ts'
-import { questionRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/api/routes.ts'
 import { renderEvent, renderEvents } from '../../cli/commands/events.ts'
 
 const AT = new Date(2026, 10, 23, 4, 2, 24, 123).getTime()
@@ -44,10 +44,7 @@ describe('the command', () => {
   beforeAll(async () => {
     dir = mkdtempSync(join(tmpdir(), 'dpr-events-'))
     const socketPath = join(dir, 'control.sock')
-    server = createControlServer(
-      socketPath,
-      questionRoutes({ peers: () => [], status, events: new EventInquiry(book) }),
-    )
+    server = createControlServer(socketPath, queryRoutes({ peers: () => [], status, events: new EventInquiry(book) }))
     await server.start()
     book.note({ type: 'path', member: 'h3', why: 'mac: it answers' })
   })

@@ -10,7 +10,7 @@ import { NodeError } from '../../node/errors.ts'
 import type { FlowsRequest, TraceRequest } from '../../node/api/flow-request.ts'
 import { path, status } from '../node/api/control-fixtures.ts'
 import { runDpr } from './run-dpr.ts'
-import { questionRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/api/routes.ts'
 import { renderClusterFlows, renderCount, renderFlows } from '../../cli/commands/flows.ts'
 import { renderSighting, renderTrace } from '../../cli/commands/trace.ts'
 
@@ -269,7 +269,7 @@ describe('querying a daemon', () => {
     socketPath = join(dir, 'control.sock')
     server = createControlServer(
       socketPath,
-      questionRoutes({
+      queryRoutes({
         peers: () => [],
         status: () => status(),
         flows: {

@@ -5,7 +5,7 @@ import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
 import { COMMANDS } from '../../cli/commands.ts'
 import type { Routes } from '../../node/api/control-server.ts'
-import { actionRoutes, questionRoutes } from '../../node/api/routes.ts'
+import { actionRoutes, queryRoutes } from '../../node/api/routes.ts'
 import { parseConfig } from '../../node/config/config.ts'
 import { DaemonConsole } from '../../node/daemon/console.ts'
 import { EVENT_TYPES } from '../../node/event-log.ts'
@@ -148,7 +148,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
   // Building the route tables calls no handler, so any object can replace a dependency.
   const stub = new Proxy({}, { get: () => ({}) }) as never
   const routes: Routes = {
-    ...questionRoutes(stub),
+    ...queryRoutes(stub),
     ...actionRoutes(stub),
     ...surveyRoutes(stub, stub),
     ...new DaemonConsole(stub).routes,

@@ -1,7 +1,7 @@
 /** Fake RPC between nodes: handlers in this process, and canned responses for peers. */
 import { GossipError } from '../../gossip/errors.ts'
 import { NO_CPU_ACCOUNT, type Topic } from '../../gossip/topic.ts'
-import type { AskHandler } from '../../gossip/types.ts'
+import type { RpcHandler } from '../../gossip/types.ts'
 
 /** Handler of questions as they came, in bytes. */
 export type BytesHandler = (from: string, question: Uint8Array) => Uint8Array | Promise<Uint8Array>
@@ -9,7 +9,7 @@ export type BytesHandler = (from: string, question: Uint8Array) => Uint8Array | 
 /** Reads a question for its handler, as gossip does. The asker never gives up waiting. */
 export function reading<Question>(
   { read }: Pick<Topic<Question>, 'read'>,
-  handler: AskHandler<Question>,
+  handler: RpcHandler<Question>,
   signal = new AbortController().signal,
 ): BytesHandler {
   return async (from, bytes) => {

@@ -1,6 +1,6 @@
 /** A fake `Membership` that a test controls and that records its calls. */
 import type {
-  AskHandler,
+  RpcHandler,
   ForgottenMember,
   LoadReport,
   Member,
@@ -135,7 +135,7 @@ export class FakeMembership implements Membership {
     return this.asks.askOf(id, topic.name, question)
   }
 
-  onAsk<Question>(topic: Topic<Question>, handler: AskHandler<Question>): () => void {
+  onAsk<Question>(topic: Topic<Question>, handler: RpcHandler<Question>): () => void {
     return this.asks.serve(topic.name, reading(topic, handler))
   }
 

@@ -8,7 +8,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { lanConfig } from '../../../gossip/config.ts'
-import { ASK_BYTES_MAX, decodeAsk, encodeAsk } from '../../../gossip/links/ask-codec.ts'
+import { RPC_BYTES_MAX, decodeRpc, encodeRpc } from '../../../gossip/links/rpc-codec.ts'
 import { Libp2pNetwork } from '../../../gossip/links/libp2p-network.ts'
 import { createSigner, generateIdentity, parseIdentity, verifySignature } from '../../../gossip/members/identity.ts'
 import { decodeMessage } from '../../../gossip/members/messages.ts'
@@ -133,11 +133,11 @@ class LyingMember {
     this.#links.add(connection)
     const send = connection.send.bind(connection)
     connection.send = (lane, frame) => {
-      const verdict = lane === 'ask' && this.#isChangingAnswers ? decodeAsk(frame) : undefined
+      const verdict = lane === 'ask' && this.#isChangingAnswers ? decodeRpc(frame) : undefined
       if (verdict?.ok !== true || verdict.message.kind !== 'answer' || this.#random() > CHANGED_SHARE) {
         return send(lane, frame)
       }
-      return send(lane, encodeAsk({ ...verdict.message, content: this.#changed(verdict.message.content) }))
+      return send(lane, encodeRpc({ ...verdict.message, content: this.#changed(verdict.message.content) }))
     }
   }
 
@@ -185,13 +185,13 @@ class LyingMember {
     this.#seq = (this.#seq + 1) >>> 0
     // The number is far from those of the peer's own questions.
     const seq = (this.#seq + 2 ** 31) >>> 0
-    link.send('ask', encodeAsk({ kind: 'question', seq, timeoutMs: 2_000, topic, content }))
+    link.send('ask', encodeRpc({ kind: 'question', seq, timeoutMs: 2_000, topic, content }))
     this.#said++
   }
 
   #changed(content: Uint8Array): Uint8Array {
     const original = content.length === 0 ? Uint8Array.of(0) : content
-    return pick(this.#random, MUTATIONS)(original, this.#random, [original]).subarray(0, ASK_BYTES_MAX)
+    return pick(this.#random, MUTATIONS)(original, this.#random, [original]).subarray(0, RPC_BYTES_MAX)
   }
 }
 

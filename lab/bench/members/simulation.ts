@@ -32,7 +32,7 @@ interface Job {
 
 export async function benchSimulation(context: RunContext): Promise<BenchResult> {
   const effort = context.options
-  const jobs = QUESTIONS.flatMap((question) =>
+  const jobs = EXPERIMENTS.flatMap((question) =>
     question
       .specs(effort)
       .filter(({ members = 0 }) => members <= effort.members)
@@ -79,7 +79,7 @@ async function runOne(child: Child<ToSimulator, FromSimulator>, job: Job): Promi
 }
 
 export function simulationSection(jobs: readonly Job[], effort: { seeds: number; minutes: number }): ResultTable {
-  const rows = QUESTIONS.toReversed().flatMap((question) =>
+  const rows = EXPERIMENTS.toReversed().flatMap((question) =>
     MODELS.map((model): Row => {
       const name = `${question.name} [${model}]`
       const own = jobs.filter((job) => job.question === question && job.model === model)
@@ -108,7 +108,7 @@ export function simulationSection(jobs: readonly Job[], effort: { seeds: number;
 /** Draws the first run of each question, in each model. */
 function writePlots(directory: string, jobs: readonly Job[]): void {
   mkdirSync(directory, { recursive: true })
-  for (const question of QUESTIONS) {
+  for (const question of EXPERIMENTS) {
     for (const model of MODELS) {
       const first = jobs.find((job) => job.question === question && job.model === model)?.report
       if (first === undefined) continue
@@ -216,7 +216,7 @@ const AGE_P99_MS_MAX = 2_000
 const NOTICED_P99_MS_MAX = 4_000
 const AWAKE_DEATHS_MAX = 0.01
 
-export const QUESTIONS: readonly Question[] = [
+export const EXPERIMENTS: readonly Question[] = [
   {
     name: '1,000 nodes, 2 % loss, 1 % of nodes in a 5 s stall at any time: responsive nodes declared dead',
     target: `≤ ${AWAKE_DEATHS_MAX} per node-hour`,

@@ -4,7 +4,7 @@
  */
 import type { ClusterJson, ConsoleJson, HappeningJson } from '../../api/control-api.ts'
 import { withoutNamesakes } from '../../hosts/states.ts'
-import { askDaemon, Refused, type AskOptions } from './ask.ts'
+import { fetchFromDaemon, Refused, type FetchOptions } from './api-client.ts'
 import { liveClusterStates } from './live.ts'
 
 const TOKEN_KEY = 'dpr-token'
@@ -73,7 +73,7 @@ export class Connection {
     const offered = this.#offered
     if (offered === undefined) return
     try {
-      await askDaemon('/about', offered)
+      await fetchFromDaemon('/about', offered)
       localStorage.setItem(TOKEN_KEY, offered)
     } catch (error) {
       const isRefused = error instanceof Refused && error.status === 401
@@ -148,8 +148,8 @@ export class Connection {
     }
   }
 
-  #fetch(path: string, options?: AskOptions): Promise<Response> {
-    return askDaemon(path, localStorage.getItem(TOKEN_KEY), options)
+  #fetch(path: string, options?: FetchOptions): Promise<Response> {
+    return fetchFromDaemon(path, localStorage.getItem(TOKEN_KEY), options)
   }
 }
 

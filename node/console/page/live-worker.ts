@@ -3,7 +3,7 @@
  * connections per host. live.ts is the tab's side.
  */
 import type { LiveJson } from '../../api/control-api.ts'
-import { clusterStates, Refused } from './ask.ts'
+import { clusterStates, Refused } from './api-client.ts'
 
 /**
  * Messages from a tab. `listen` subscribes with a valid token. `here` is a periodic heartbeat, because the worker is

@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks'
 import type { ClusterJson, ClusterTraceJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
 import { formWords, Facts, HostLink, type View } from './parts.ts'
-import { useQuery, type Question } from './use-query.ts'
+import { useQuery, type Query } from './use-query.ts'
 
 const TRACE = '/v1/cluster/trace'
 
@@ -18,7 +18,7 @@ interface TracePageProps {
 export function TracePage({ asked, cluster, connection }: TracePageProps): View {
   const [client = '', published = '', protocol = 'tcp'] = asked
   const isAsked = client !== '' && published !== ''
-  const [question, setQuestion] = useState<Question | undefined>(
+  const [question, setQuestion] = useState<Query | undefined>(
     isAsked ? { path: TRACE, words: { client, published, protocol } } : undefined,
   )
   const answer = useQuery<ClusterTraceJson>(connection, question)

@@ -5,7 +5,7 @@
 import { useEffect, useState } from 'preact/hooks'
 import type { Connection } from './connection.ts'
 
-export interface Question {
+export interface Query {
   path: string
   words: Record<string, string>
   /** Refresh interval. Without it, the request is sent once. */
@@ -17,10 +17,7 @@ export interface Question {
 /** The response, an error message, or undefined while loading or without a request. */
 export type Fetched<Answer> = Answer | string | undefined
 
-export function useQuery<Answer extends object>(
-  connection: Connection,
-  question: Question | undefined,
-): Fetched<Answer> {
+export function useQuery<Answer extends object>(connection: Connection, question: Query | undefined): Fetched<Answer> {
   const [answer, setAnswer] = useState<Fetched<Answer>>(undefined)
   useEffect(() => {
     setAnswer(undefined)

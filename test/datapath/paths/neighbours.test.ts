@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { NeighbourQuestions, QUESTIONS_MAX, type Unanswered } from '../../../datapath/paths/neighbours.ts'
+import { PendingQueries, QUERIES_MAX, type Unanswered } from '../../../datapath/paths/neighbours.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp, whoHas } from '../../../datapath/packet/arp.ts'
 import { formatIpv4, parseIpv4, parseMac, put16, put32 } from '../../../datapath/packet/bytes.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
@@ -42,7 +42,7 @@ function arp(change: Frame): Uint8Array {
 
 /** Asks an ordinary question and a probe for the same address, and tells which of them the frame answers. */
 function answeredBy(frame: Uint8Array): { question: boolean; probe: boolean; ignored: number } {
-  const questions = new NeighbourQuestions()
+  const questions = new PendingQueries()
   const answered = { question: false, probe: false }
   const ask = (sender: string, what: 'question' | 'probe'): void => {
     const question = { mac: OURS, sender: parseIpv4(sender), target: parseIpv4(TARGET) }
@@ -59,7 +59,7 @@ function answeredBy(frame: Uint8Array): { question: boolean; probe: boolean; ign
 }
 
 it("a query that ignores other hosts' probes is still answered by their announcements", () => {
-  const questions = new NeighbourQuestions()
+  const questions = new PendingQueries()
   const answers: unknown[] = []
   const probe = { mac: OURS, sender: 0, target: parseIpv4(TARGET), heedless: true }
   questions.ask(probe, 1_000, (answer) => answers.push(answer))
@@ -79,7 +79,7 @@ describe('that a neighbor receives our frames is proven', () => {
     ['not by its request for another host', { to: everybody, operation: ARP_REQUEST, target: '10.1.0.9' }, false],
     ['not by its request for our address', { operation: ARP_REQUEST }, false],
   ])('%s', (_name, frame, isProof) => {
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const answers: unknown[] = []
     const question = { mac: OURS, sender: parseIpv4(OWN), target: parseIpv4(TARGET), mustHearUs: true }
     questions.ask(question, 1_000, (answer) => answers.push(answer))
@@ -100,7 +100,7 @@ describe('an IPv6 probe is answered by', () => {
     ['an advertisement with our own MAC', unsolicitedAdvertisement(OURS, has), false],
     ['an advertisement with a multicast MAC', unsolicitedAdvertisement(parseMac('33:33:00:00:00:01'), has), false],
   ])('%s: %3$s', (_name, frame, isAnswer) => {
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const heard: unknown[] = []
     questions.ask({ mac: OURS, sender: 0, target: has }, 1_000, (answer) => heard.push(answer))
     questions.receive(frame)
@@ -144,7 +144,7 @@ describe('a frame', () => {
 
 describe('queries', () => {
   it('are settled once each, and only by their own target', () => {
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const heard: string[] = []
     for (const [i, target] of [TARGET, TARGET, '10.1.0.3'].entries()) {
       const asked = { mac: OURS, sender: parseIpv4(OWN), target: parseIpv4(target) }
@@ -158,7 +158,7 @@ describe('queries', () => {
   })
 
   it('time out individually, or all fail if the link was down', () => {
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const heard: (Uint8Array | Unanswered)[] = []
     const asked = { mac: OURS, sender: 0, target: parseIpv4(TARGET) }
     for (const untilMs of [100, 200, 300]) questions.ask(asked, untilMs, (answer) => heard.push(answer))
@@ -172,9 +172,9 @@ describe('queries', () => {
   })
 
   it('are limited in number', () => {
-    const questions = new NeighbourQuestions()
+    const questions = new PendingQueries()
     const ask = (i: number): boolean => questions.ask({ mac: OURS, sender: 0, target: i }, 1_000, () => undefined)
-    for (let i = 1; i <= QUESTIONS_MAX; i++) expect(ask(i)).toBe(true)
+    for (let i = 1; i <= QUERIES_MAX; i++) expect(ask(i)).toBe(true)
     expect(ask(1)).toBe(false)
     questions.expire(1_000)
     expect([questions.count, ask(1)]).toEqual([0, true])

@@ -1,6 +1,6 @@
 /** Liveness tracking of servers behind DNAT, with fake routing tables and ARP replies. */
 import { describe, expect, it } from 'vitest'
-import type { NeighbourQuestion } from '../../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers, type HostTables } from '../../../datapath/paths/translated-servers.ts'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -23,7 +23,7 @@ class Bench {
   nowMs = 1_000
   tables: HostTables = BRIDGE
   answer: 'answers' | 'silent' | 'deaf' = 'answers'
-  asked: NeighbourQuestion[] = []
+  asked: NeighbourQuery[] = []
   readonly servers = new TranslatedServers({
     ask: async (question) => {
       this.asked.push(question)

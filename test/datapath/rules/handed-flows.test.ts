@@ -8,7 +8,7 @@ import { socketsOn } from '../linux/socket-lists.ts'
 import {
   FlowLookups,
   ABSENT_MS,
-  ASKING_MS,
+  LOOKUP_TIMEOUT_MS,
   LOOKUP_NOT_FOUND,
   LOOKUP_TIMED_OUT,
   LOOKUP_RATE_LIMITED,
@@ -251,7 +251,7 @@ describe.each([
     const send = () => h.send(tcpPacket({ ...fields, flags: 'A', id: 9 }))
     expect(send()).toBe(then)
     // The flow stays there however long it takes: the host lives.
-    h.nowMs += ASKING_MS
+    h.nowMs += LOOKUP_TIMEOUT_MS
     expect(send()).toBe(then)
   })
 
@@ -273,14 +273,14 @@ describe.each([
     expect(send()).toBe('hold')
     h.core.flowMisses.asked.drain()
     h.core.leaseFresh = false
-    h.nowMs += ASKING_MS + 1
+    h.nowMs += LOOKUP_TIMEOUT_MS + 1
     expect(send()).toBe('hold')
     h.core.leaseFresh = true
     h.core.flowMisses.asked.drain()
-    h.nowMs += ASKING_MS
+    h.nowMs += LOOKUP_TIMEOUT_MS
     expect([send(), h.core.flowMisses.asked.wanted], 'asked about once more').toEqual(['hold', 1])
     h.core.flowMisses.asked.drain()
-    h.nowMs += ASKING_MS
+    h.nowMs += LOOKUP_TIMEOUT_MS
     expect(send()).toBe('local')
   })
 
@@ -310,7 +310,10 @@ describe('a flow lookup', () => {
   it('times out after three seconds, and restarts if the flow is found and lost again', () => {
     const asked = new FlowLookups()
     treat(asked, 0)
-    expect([treat(asked, ASKING_MS - 1), treat(asked, ASKING_MS)]).toEqual([LOOKUP_PENDING, LOOKUP_TIMED_OUT])
+    expect([treat(asked, LOOKUP_TIMEOUT_MS - 1), treat(asked, LOOKUP_TIMEOUT_MS)]).toEqual([
+      LOOKUP_PENDING,
+      LOOKUP_TIMED_OUT,
+    ])
     treat(asked, 0, 2)
     asked.answered(2, 1, 2, 2)
     expect(treat(asked, 60_000, 2)).toBe(LOOKUP_PENDING)
@@ -318,18 +321,18 @@ describe('a flow lookup', () => {
 
   it('does not time out while an unreachable peer may have the flow, and finishes afterward', () => {
     const asked = new FlowLookups()
-    const waits = [0, ASKING_MS - 1, ASKING_MS, 20_000].map((nowMs) => {
+    const waits = [0, LOOKUP_TIMEOUT_MS - 1, LOOKUP_TIMEOUT_MS, 20_000].map((nowMs) => {
       const treatment = treat(asked, nowMs, 1, true)
       return [treatment, asked.drain() !== undefined]
     })
     expect(waits).toEqual([true, false, true, true].map((isAsked) => [LOOKUP_PENDING, isAsked]))
-    const laterMs = 20_000 + ASKING_MS
+    const laterMs = 20_000 + LOOKUP_TIMEOUT_MS
     // A packet that was kept is decided again when it is time to ask once more.
     expect([laterMs - 1, laterMs].map((nowMs) => asked.mayDecide(1, 1, 2, 1, nowMs, true))).toEqual([false, true])
     // The last question could not settle it: there is one more.
     expect([treat(asked, laterMs), asked.drain() !== undefined]).toEqual([LOOKUP_PENDING, true])
-    expect(asked.mayDecide(1, 1, 2, 1, laterMs + ASKING_MS, false)).toBe(true)
-    expect(treat(asked, laterMs + ASKING_MS)).toBe(LOOKUP_TIMED_OUT)
+    expect(asked.mayDecide(1, 1, 2, 1, laterMs + LOOKUP_TIMEOUT_MS, false)).toBe(true)
+    expect(treat(asked, laterMs + LOOKUP_TIMEOUT_MS)).toBe(LOOKUP_TIMED_OUT)
   })
 
   it('is limited to a thousand per second', () => {

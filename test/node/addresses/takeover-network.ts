@@ -369,7 +369,7 @@ export class TakeoverNetwork {
         const mac = this.#isHeard() ? found : undefined
         const outcome = !host.link ? 'failed' : mac === undefined ? 'silent' : { mac }
         this.#later(host, mac === undefined ? action.waitMs : ARP_MS, () =>
-          takeover.questionAnswered(action, outcome, this.nowMs),
+          takeover.claimProbed(action, outcome, this.nowMs),
         )
         return
       }

@@ -18,7 +18,7 @@ import { GossipError } from '../../../gossip/errors.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { createControlServer, type ControlServer, type Routes } from '../../../node/api/control-server.ts'
 import type { EventInquiry } from '../../../node/api/event-inquiry.ts'
-import { type Questions, questionRoutes } from '../../../node/api/routes.ts'
+import { type QueryHandlers, queryRoutes } from '../../../node/api/routes.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { untilPasses } from '../../patience.ts'
 import { peer, status } from './control-fixtures.ts'
@@ -37,9 +37,9 @@ afterEach(async () => {
   rmSync(dir, { recursive: true, force: true })
 })
 
-function server(questions: Partial<Questions> = {}, more: Routes = {}): ControlServer {
+function server(questions: Partial<QueryHandlers> = {}, more: Routes = {}): ControlServer {
   const usual = { peers: () => [peer('h1')], status: () => status() }
-  const made = createControlServer(socketPath, { ...questionRoutes({ ...usual, ...questions }), ...more })
+  const made = createControlServer(socketPath, { ...queryRoutes({ ...usual, ...questions }), ...more })
   endings.push(() => made.stop())
   return made
 }

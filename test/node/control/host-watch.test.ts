@@ -10,7 +10,7 @@ import {
   type HostFinding,
 } from '../../../node/control/host-watch.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
-import { findingOf, questionTo } from '../../../node/control/dead-hosts.ts'
+import { findingOf, planHostProbe } from '../../../node/control/dead-hosts.ts'
 
 const RESET_AFTER_MS = 5_000
 const LATEST_MS = RESET_AFTER_MS + 1_000
@@ -433,7 +433,7 @@ const LAN_B = (number: number) => ({
 describe('a host probe', () => {
   const self = memberOf('h1', {}, { self: true })
   const ask = (target: Member, others: Member[], publishNodeAddress = false) =>
-    questionTo(target, [self, target, ...others], [HOST_ATTACHMENT], () => ['10.1.0.254'], { publishNodeAddress })
+    planHostProbe(target, [self, target, ...others], [HOST_ATTACHMENT], () => ['10.1.0.254'], { publishNodeAddress })
 
   it('on a shared segment targets the address on that segment, with routers and live peers as witnesses', () => {
     const others = ['h3', 'h4', 'h5', 'h6', 'h7'].map((name) => memberOf(name))

@@ -1,8 +1,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { asksPerSecond } from '../../../datapath/rules/flow-misses.ts'
+import { lookupsPerSecond } from '../../../datapath/rules/flow-misses.ts'
 import type { Dispute } from '../../../node/handoff/flow-disputes.ts'
-import { type AskedFlows, decodeFlows, FlowLookup, QUESTION_FLOWS_MAX } from '../../../node/handoff/flow-lookup.ts'
+import { type AskedFlows, decodeFlows, FlowLookup, LOOKUP_FLOWS_MAX } from '../../../node/handoff/flow-lookup.ts'
 import {
   type FlowTransfer,
   tupleCount,
@@ -271,7 +271,7 @@ describe('flows without an entry', () => {
   })
 
   it('are looked up in requests within the size limit', async () => {
-    await scene.ask(flowsOf(QUESTION_FLOWS_MAX + 1))
+    await scene.ask(flowsOf(LOOKUP_FLOWS_MAX + 1))
     expect(scene.asked).toBe(4)
   })
 })
@@ -414,12 +414,12 @@ it('lookups for an address that is not loaded yet are rejected', async () => {
 })
 
 it('lookups from peers are answered up to the rate limit', async () => {
-  const question = asking(QUESTION_FLOWS_MAX)
+  const question = asking(LOOKUP_FLOWS_MAX)
   // The limit is twice what a host may ask in a cluster of three.
-  const most = Math.floor((2 * asksPerSecond(3)) / QUESTION_FLOWS_MAX)
+  const most = Math.floor((2 * lookupsPerSecond(3)) / LOOKUP_FLOWS_MAX)
   for (let i = 0; i < most; i++) {
     const answer = await scene.questions.answer('a', question)
-    expect([answer.length, answer[4]]).toEqual([4 + QUESTION_FLOWS_MAX, 1])
+    expect([answer.length, answer[4]]).toEqual([4 + LOOKUP_FLOWS_MAX, 1])
   }
   await expect(scene.questions.answer('a', question)).rejects.toThrow('lookup rate limit exceeded')
   await scene.questions.answer('b', question)

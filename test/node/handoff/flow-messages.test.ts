@@ -6,9 +6,9 @@ import {
   acceptedFlows,
   type Belief,
   decodePage,
-  decodePullQuestion,
+  decodePullRequest,
   encodePage,
-  encodePullQuestion,
+  encodePullRequest,
   fitPage,
   LAST_PAGE,
   MESSAGE_BYTES_MAX,
@@ -126,10 +126,10 @@ describe('pages', () => {
       [false, 'only'],
     ] as const) {
       const question = { address: P, epoch: 7, rewritten, udpSessions, list: 3, page: 9 }
-      expect(decodePullQuestion(encodePullQuestion(question))).toEqual(question)
+      expect(decodePullRequest(encodePullRequest(question))).toEqual(question)
     }
-    expect(decodePullQuestion(new Uint8Array(19))).toBeUndefined()
-    expect(decodePullQuestion(new Uint8Array(20))).toBeUndefined()
+    expect(decodePullRequest(new Uint8Array(19))).toBeUndefined()
+    expect(decodePullRequest(new Uint8Array(20))).toBeUndefined()
   })
 })
 

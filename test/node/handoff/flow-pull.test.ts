@@ -11,7 +11,7 @@ import {
   MESSAGE_BYTES_MAX,
   type PulledFlows,
   type HandedFlow,
-  type PullQuestion,
+  type PullRequest,
 } from '../../../node/handoff/flow-messages.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 
@@ -35,7 +35,7 @@ class Answering {
     now: () => this.nowMs,
   })
 
-  async ask(asker: string, address: number, question: Partial<PullQuestion> = {}): Promise<PulledFlows> {
+  async ask(asker: string, address: number, question: Partial<PullRequest> = {}): Promise<PulledFlows> {
     const usual = { list: 0, page: 0, rewritten: false, udpSessions: 'none' as const }
     const bytes = await this.lists.answer(asker, { address, epoch: 1, ...usual, ...question })
     expect(bytes.length).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)

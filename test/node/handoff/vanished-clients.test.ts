@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { B, Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import type { AskedConnection } from '../../../datapath/linux/client-asker.ts'
+import type { ProbedConnection } from '../../../datapath/linux/client-prober.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
 import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
@@ -42,7 +42,7 @@ function scene() {
 function crowd(pages: readonly FlowPage[]) {
   const clock = { nowMs: 0 }
   const lists: { limit: number; atMs: number }[] = []
-  const asked: AskedConnection[] = []
+  const asked: ProbedConnection[] = []
   const vanished = new VanishedClients({
     datapath: {
       async exportFlows({ from, limit }) {

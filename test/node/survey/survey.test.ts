@@ -1,13 +1,13 @@
 /** Cluster queries between nodes, over gossip RPC. */
 import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
-import { GossipError, type AskErrorCode } from '../../../gossip/errors.ts'
+import { GossipError, type RpcErrorCode } from '../../../gossip/errors.ts'
 import type { EventJson, FlowJson, FlowsJson, PeerJson } from '../../../node/api/control-api.ts'
 import { ClusterQueryResponder } from '../../../node/survey/responder.ts'
 import {
   decodeResponse,
   encodeResponse,
-  encodeSurveyQuestion,
+  encodeClusterQueryRequest,
   SUBJECTS,
   type Subject,
 } from '../../../node/survey/messages.ts'
@@ -99,7 +99,7 @@ function surveyOf(asked: Record<string, Asked | Error>, peers: PeerJson[]): Surv
   })
 }
 
-const fault = (code: AskErrorCode) => new GossipError(code, 'text', 'remedy')
+const fault = (code: RpcErrorCode) => new GossipError(code, 'text', 'remedy')
 
 describe('status of the whole cluster', () => {
   it("includes each node's status report, or the reason why it is missing", async () => {
@@ -308,7 +308,7 @@ describe('a queried node', () => {
   it.each(SUBJECTS)('validates the parameters for %s first, and ignores unknown ones', async (about) => {
     const { right, wrong } = WORDS[about]
     const asked = member('h1', { events: [event(1, 900), event(2, 100)], flows: [flow('10.9.0.9:1', 1)] })
-    const ask = (words: object) => asked.ask(encodeSurveyQuestion(about, words as Record<string, string>))
+    const ask = (words: object) => asked.ask(encodeClusterQueryRequest(about, words as Record<string, string>))
     const later = ask({ ...right, colour: 'red', shades: [1, { of: 'grey' }] })
     if (about === 'trace') await expect(later).rejects.toThrow('not here')
     else expect(await decodeResponse(about, await later)).toBeDefined()
@@ -322,9 +322,9 @@ it.each([
 ] as const)('stops working on an abandoned request for %s', async (about, words) => {
   const work = new AbortController()
   const asked = member('h1', { events: [event(1, 900)], flows: [flow('10.9.0.9:1', 1)], signal: work.signal })
-  await asked.ask(encodeSurveyQuestion(about, words))
+  await asked.ask(encodeClusterQueryRequest(about, words))
   work.abort()
-  await expect(asked.ask(encodeSurveyQuestion(about, words))).rejects.toMatchObject({ name: 'AbortError' })
+  await expect(asked.ask(encodeClusterQueryRequest(about, words))).rejects.toMatchObject({ name: 'AbortError' })
 })
 
 describe("a peer's response", () => {

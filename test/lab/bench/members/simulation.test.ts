@@ -1,18 +1,18 @@
 /** Tests the scenarios of the simulation benchmark, and how their results are evaluated. */
 import { describe, expect, it } from 'vitest'
-import { fileName, QUESTIONS, simulationSection, verdictOf } from '../../../../lab/bench/members/simulation.ts'
+import { fileName, EXPERIMENTS, simulationSection, verdictOf } from '../../../../lab/bench/members/simulation.ts'
 import { simulate } from '../../../../lab/simulate/simulate.ts'
 import { simulationSpec } from '../../../../lab/simulate/spec.ts'
 
 const FULL = { seeds: 100, minutes: 10 }
 
 function question(start: string) {
-  const found = QUESTIONS.find(({ name }) => name.startsWith(start))
+  const found = EXPERIMENTS.find(({ name }) => name.startsWith(start))
   if (found === undefined) throw new Error(`there is no question about ${start}`)
   return found
 }
 
-it.each(QUESTIONS)('$name: has a valid spec and distinct seeds', (asked) => {
+it.each(EXPERIMENTS)('$name: has a valid spec and distinct seeds', (asked) => {
   const all = asked.specs(FULL).map((spec) => simulationSpec(spec))
   expect(new Set(all.map(({ seed }) => seed)).size).toBe(all.length)
 })
@@ -45,13 +45,13 @@ describe('results', () => {
 
 it('a skipped scenario has no verdict, and a failed scenario has no result', () => {
   const { rows } = simulationSection([], FULL)
-  expect(rows.length).toBe(2 * QUESTIONS.length)
+  expect(rows.length).toBe(2 * EXPERIMENTS.length)
   expect(rows.every((row) => 'cells' in row && row.cells[2] === 'open')).toBe(true)
-  const failed = { question: QUESTIONS[0]!, model: 'streams', spec: {}, failure: 'the cluster never formed' } as const
+  const failed = { question: EXPERIMENTS[0]!, model: 'streams', spec: {}, failure: 'the cluster never formed' } as const
   expect(simulationSection([failed], FULL).rows.filter((row) => 'refused' in row)).toHaveLength(1)
 })
 
 it('chart files are named after their scenario', () => {
   expect(fileName('1,000 nodes, 2 % loss, 1 % of nodes')).toBe('1000-nodes-2-loss-1-of-nodes')
-  expect(new Set(QUESTIONS.map(({ name }) => fileName(name))).size).toBe(QUESTIONS.length)
+  expect(new Set(EXPERIMENTS.map(({ name }) => fileName(name))).size).toBe(EXPERIMENTS.length)
 })

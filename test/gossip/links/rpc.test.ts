@@ -1,16 +1,16 @@
 /** RPC between members: complete members on an in-memory network in virtual time, then over libp2p. */
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { ASK_BYTES_MAX, decodeAsk, encodeAsk, type AskMessage } from '../../../gossip/links/ask-codec.ts'
+import { RPC_BYTES_MAX, decodeRpc, encodeRpc, type RpcMessage } from '../../../gossip/links/rpc-codec.ts'
 import {
   PROCESSOR_MS_MAX,
   PROCESSOR_SHARE,
-  ANSWERS_PER_PEER_MAX,
-  ASKED_PER_PEER_MAX,
-  Asks,
+  RESPONSES_PER_PEER_MAX,
+  PENDING_PER_PEER_MAX,
+  RpcEndpoint,
   SERVED_PER_PEER_MAX,
-  type AskOutcome,
+  type RpcOutcome,
   type Reply,
-} from '../../../gossip/links/asks.ts'
+} from '../../../gossip/links/rpc.ts'
 import type { PeerConnection } from '../../../gossip/network.ts'
 import type { Topic } from '../../../gossip/topic.ts'
 import { MemoryNetwork } from '../../compliance/memory-network.ts'
@@ -34,8 +34,8 @@ describe('in virtual time', () => {
   })
 
   /** Asks, and lets time pass until there is an outcome. */
-  function ask(from: MemoryHost, to: string, topic: string, content: Uint8Array, timeoutMs = 1_000): AskOutcome {
-    const outcomes: AskOutcome[] = []
+  function ask(from: MemoryHost, to: string, topic: string, content: Uint8Array, timeoutMs = 1_000): RpcOutcome {
+    const outcomes: RpcOutcome[] = []
     from.peer.ask(to, topic, content, timeoutMs, (outcome) => outcomes.push(outcome))
     hosts.clock.until('an outcome', () => outcomes.length > 0, timeoutMs + 100)
     hosts.clock.pass(50)
@@ -43,7 +43,7 @@ describe('in virtual time', () => {
     return outcomes[0]!
   }
 
-  const failure = (outcome: AskOutcome): string => (outcome.ok ? 'answered' : outcome.failure)
+  const failure = (outcome: RpcOutcome): string => (outcome.ok ? 'answered' : outcome.failure)
 
   function serveEcho(host: MemoryHost): void {
     host.peer.serve('echo', (from, content, reply) => {
@@ -69,7 +69,7 @@ describe('in virtual time', () => {
     b.peer.serve('short', (_from, content, reply) => reply({ ok: true, content }), 4)
     expect(failure(ask(a, b.id, 'short', bytesOf('four')))).toBe('answered')
     expect(failure(ask(a, b.id, 'short', bytesOf('fives')))).toBe('unreachable')
-    const outcomes: AskOutcome[] = []
+    const outcomes: RpcOutcome[] = []
     a.peer.ask(b.id, 'short', bytesOf('four'), 5_000, (outcome) => outcomes.push(outcome), 3)
     hosts.clock.until('an outcome', () => outcomes.length > 0)
     expect(outcomes).toEqual([{ ok: false, failure: 'failed', text: 'the response is 4 bytes, over the limit of 3' }])
@@ -83,7 +83,7 @@ describe('in virtual time', () => {
 
   test('a request to the local node bypasses the network', () => {
     serveEcho(a)
-    const outcomes: AskOutcome[] = []
+    const outcomes: RpcOutcome[] = []
     const sent = a.peer.counters().framesSent
     a.peer.ask(a.id, 'echo', bytesOf('I'), 1_000, (outcome) => outcomes.push(outcome))
     expect(outcomes).toEqual([{ ok: true, content: bytesOf(`${a.id} said I`) }])
@@ -93,7 +93,7 @@ describe('in virtual time', () => {
 
   test.each([
     ['an empty request', 0],
-    ['the longest', ASK_BYTES_MAX],
+    ['the longest', RPC_BYTES_MAX],
   ])('%s arrives intact as a request and as a response', (_name, length) => {
     b.peer.serve('back', (_from, content, reply) => reply({ ok: true, content }))
     const content = new Uint8Array(length).map((_, i) => i % 251)
@@ -113,7 +113,7 @@ describe('in virtual time', () => {
     ['a handler that fails later', (reply) => reply({ ok: false, text: 'no luck' }), 'failed', /no luck/],
     [
       'an oversized response',
-      (reply) => reply({ ok: true, content: new Uint8Array(ASK_BYTES_MAX + 1) }),
+      (reply) => reply({ ok: true, content: new Uint8Array(RPC_BYTES_MAX + 1) }),
       'failed',
       /65537 bytes/,
     ],
@@ -136,7 +136,7 @@ describe('in virtual time', () => {
     for (const reply of replies) reply({ ok: true, content: bytesOf('at last') })
     hosts.clock.pass(100)
     expect(b.peer.counters().answersGiven, 'nobody waits any more').toBe(0)
-    b.peer.handlers.frame([...b.network.ends][0]!, 'ask', encodeAsk({ kind: 'answer', seq: 99, content: bytesOf('') }))
+    b.peer.handlers.frame([...b.network.ends][0]!, 'ask', encodeRpc({ kind: 'answer', seq: 99, content: bytesOf('') }))
     expect(b.peer.counters().answersUnmatched).toBe(1)
   })
 
@@ -171,8 +171,8 @@ describe('in virtual time', () => {
   test('a request that is oversized or has an invalid topic is not sent', () => {
     const sent = a.peer.counters().framesSent
     const outcomes: string[] = []
-    const note = (outcome: AskOutcome): void => void outcomes.push(failure(outcome))
-    a.peer.ask(b.id, 'echo', new Uint8Array(ASK_BYTES_MAX + 1), 1_000, note)
+    const note = (outcome: RpcOutcome): void => void outcomes.push(failure(outcome))
+    a.peer.ask(b.id, 'echo', new Uint8Array(RPC_BYTES_MAX + 1), 1_000, note)
     a.peer.ask(b.id, 'No Topic', bytesOf(''), 1_000, note)
     expect(outcomes).toEqual(['refused', 'refused'])
     expect(a.peer.counters().framesSent).toBe(sent)
@@ -181,12 +181,12 @@ describe('in virtual time', () => {
   test('outstanding requests per member are limited', () => {
     b.peer.serve('slow', () => undefined)
     const outcomes: string[] = []
-    for (let i = 0; i <= ASKED_PER_PEER_MAX; i++) {
+    for (let i = 0; i <= PENDING_PER_PEER_MAX; i++) {
       a.peer.ask(b.id, 'slow', bytesOf('?'), 500, (outcome) => outcomes.push(failure(outcome)))
     }
     expect(outcomes).toEqual(['refused'])
     hosts.clock.pass(600)
-    expect(outcomes).toHaveLength(ASKED_PER_PEER_MAX + 1)
+    expect(outcomes).toHaveLength(PENDING_PER_PEER_MAX + 1)
     serveEcho(b)
     expect(ask(a, b.id, 'echo', bytesOf('again')).ok, 'the places are free again').toBe(true)
   })
@@ -194,13 +194,13 @@ describe('in virtual time', () => {
   test('a malicious caller hits the concurrency and rate limits while others are served', () => {
     b.peer.serve('slow', () => undefined)
     serveEcho(b)
-    const errors: AskMessage[] = []
+    const errors: RpcMessage[] = []
     const hostile = dialled(new MemoryNetwork(hosts.world, 'hostile', '10.9.0.1:1'), b, (frame) => {
-      const verdict = decodeAsk(frame)
+      const verdict = decodeRpc(frame)
       if (verdict.ok) errors.push(verdict.message)
     })
     const question = (topic: string, seq: number): void => {
-      hostile.send('ask', encodeAsk({ kind: 'question', seq, timeoutMs: 10_000, topic, content: bytesOf('') }))
+      hostile.send('ask', encodeRpc({ kind: 'question', seq, timeoutMs: 10_000, topic, content: bytesOf('') }))
     }
     for (let seq = 0; seq < 2 * SERVED_PER_PEER_MAX; seq++) question('slow', seq)
     hosts.clock.pass(100)
@@ -256,7 +256,7 @@ describe('in virtual time', () => {
   test('unknown, dead and dying members are unreachable, immediately if that is known', async () => {
     expect(failure(ask(a, '12D3KooWnobody', 'echo', bytesOf('?')))).toBe('unreachable')
     b.peer.serve('slow', () => undefined)
-    const outcomes: AskOutcome[] = []
+    const outcomes: RpcOutcome[] = []
     a.peer.ask(b.id, 'slow', bytesOf('?'), 9_000, (outcome) => outcomes.push(outcome))
     hosts.clock.pass(100)
     await hosts.kill(b)
@@ -283,12 +283,12 @@ describe('callers that never read responses', () => {
   let offers = 0
   let delivered: { to: string; frame: Uint8Array }[] = []
 
-  function start(): Asks {
+  function start(): RpcEndpoint {
     nowMs = 0
     isRead = false
     offers = 0
     delivered = []
-    return new Asks({
+    return new RpcEndpoint({
       ownId: 'own',
       now: () => nowMs,
       transmit: (to, frame) => {
@@ -301,12 +301,12 @@ describe('callers that never read responses', () => {
     })
   }
 
-  const question = (seq: number, topic: string): AskMessage => {
+  const question = (seq: number, topic: string): RpcMessage => {
     return { kind: 'question', seq, timeoutMs: 10_000, topic, content: bytesOf('') }
   }
 
   /** Sends as many questions as each hostile member may send, with the timer that a peer sets for them. */
-  function flood(asks: Asks, topic: string, perMs: number, ms: number): void {
+  function flood(asks: RpcEndpoint, topic: string, perMs: number, ms: number): void {
     for (const untilMs = nowMs + ms; nowMs < untilMs; nowMs++) {
       for (const from of HOSTILE) for (let i = 0; i < perMs; i++) asks.received(from, question(seq++, topic))
       if (nowMs >= asks.dueMs) asks.sweep(nowMs)
@@ -322,7 +322,7 @@ describe('callers that never read responses', () => {
     nowMs += 5
     asks.sweep(nowMs)
     for (const id of HOSTILE) {
-      expect(delivered.filter(({ to }) => to === id).length).toBeLessThanOrEqual(ANSWERS_PER_PEER_MAX)
+      expect(delivered.filter(({ to }) => to === id).length).toBeLessThanOrEqual(RESPONSES_PER_PEER_MAX)
     }
     expect(asks.counters.questionsReceived).toBe(HOSTILE.length * 16_000)
     expect(asks.counters.questionsRefused).toBeGreaterThan(HOSTILE.length * 12_000)
@@ -333,29 +333,29 @@ describe('callers that never read responses', () => {
 
   test('maximum-size responses: this node can still send requests, and responds again once they expire', () => {
     const asks = start()
-    const page = new Uint8Array(ASK_BYTES_MAX)
+    const page = new Uint8Array(RPC_BYTES_MAX)
     asks.serve('page', (_from, _content, reply) => reply({ ok: true, content: page }))
     flood(asks, 'page', 1, 100)
-    const outcomes: AskOutcome[] = []
-    const note = (outcome: AskOutcome): void => void outcomes.push(outcome)
-    for (let i = 0; i < ASKED_PER_PEER_MAX; i++) asks.ask('honest', 'page', page, 1_000, note)
+    const outcomes: RpcOutcome[] = []
+    const note = (outcome: RpcOutcome): void => void outcomes.push(outcome)
+    for (let i = 0; i < PENDING_PER_PEER_MAX; i++) asks.ask('honest', 'page', page, 1_000, note)
     expect(outcomes, 'none is refused').toEqual([])
-    expect(delivered).toHaveLength(ASKED_PER_PEER_MAX)
+    expect(delivered).toHaveLength(PENDING_PER_PEER_MAX)
     nowMs += 10_000
     asks.sweep(nowMs)
     asks.received('honest', question(1, 'page'))
-    expect(delivered).toHaveLength(ASKED_PER_PEER_MAX + 1)
+    expect(delivered).toHaveLength(PENDING_PER_PEER_MAX + 1)
 
     flood(asks, 'page', 1, 100)
     for (const id of HOSTILE) asks.unreachable(id)
     asks.received('honest', question(2, 'page'))
-    expect(delivered).toHaveLength(ASKED_PER_PEER_MAX + 2)
+    expect(delivered).toHaveLength(PENDING_PER_PEER_MAX + 2)
   })
 })
 
 test("one member's requests share 5 % of a core, including asynchronous work", () => {
   let [nowMs, spentMs] = [0, 0]
-  const asks = new Asks({
+  const asks = new RpcEndpoint({
     ownId: 'own',
     now: () => nowMs,
     transmit: () => 'taken',
@@ -397,7 +397,7 @@ test.each([
   let nowMs = 0
   const sent: Uint8Array[] = []
   const transmit = (_to: string, frame: Uint8Array) => (sent.push(frame), 'taken' as const)
-  const asks = new Asks({ ownId: 'own', now: () => nowMs, transmit, released: () => undefined })
+  const asks = new RpcEndpoint({ ownId: 'own', now: () => nowMs, transmit, released: () => undefined })
   const work: { reply: Reply; signal: AbortSignal }[] = []
   asks.serve('slow', (_from, _content, reply, signal) => work.push({ reply, signal }))
   asks.received('other', { kind: 'question', seq: 1, timeoutMs: 5_000, topic: 'slow', content: bytesOf('') })
@@ -418,7 +418,7 @@ test('outside the full mesh, RPC opens a connection that closes when idle', { ta
   const asker = all[0]!
   const far = all.find(({ id }) => id !== asker.id && !asker.peer.isLinked(id))!
   far.peer.serve('echo', (_from, content, reply) => reply({ ok: true, content }))
-  const outcomes: AskOutcome[] = []
+  const outcomes: RpcOutcome[] = []
   asker.peer.ask(far.id, 'echo', bytesOf('far'), 1_000, (outcome) => outcomes.push(outcome))
   hosts.clock.until('answered', () => outcomes.length > 0, 1_000)
   expect(outcomes).toEqual([{ ok: true, content: bytesOf('far') }])
@@ -434,7 +434,7 @@ test('outside the full mesh, RPC opens a connection that closes when idle', { ta
 })
 
 describe('wire format', () => {
-  const MESSAGES: readonly (readonly [string, AskMessage])[] = [
+  const MESSAGES: readonly (readonly [string, RpcMessage])[] = [
     ['a request', { kind: 'question', seq: 7, timeoutMs: 250, topic: 'flows.page', content: bytesOf('abc') }],
     ['an empty request', { kind: 'question', seq: 0, timeoutMs: 0, topic: 'a', content: bytesOf('') }],
     ['a response', { kind: 'answer', seq: 0xffff_ffff, content: bytesOf('xyz') }],
@@ -442,37 +442,37 @@ describe('wire format', () => {
   ]
 
   test.each(MESSAGES)('%s round-trips', (_name, message) => {
-    expect(decodeAsk(encodeAsk(message))).toEqual({ ok: true, message })
+    expect(decodeRpc(encodeRpc(message))).toEqual({ ok: true, message })
   })
 
   test('error text is truncated and has no control characters', () => {
-    const verdict = decodeAsk(
-      encodeAsk({ kind: 'error', seq: 1, error: 'failed', text: `\u001b[1m${'ü'.repeat(500)}` }),
+    const verdict = decodeRpc(
+      encodeRpc({ kind: 'error', seq: 1, error: 'failed', text: `\u001b[1m${'ü'.repeat(500)}` }),
     )
     expect(verdict.ok && verdict.message.kind === 'error' && verdict.message.text).toMatch(/^ \[1mü{100,126}$/)
   })
 
   test('golden bytes', () => {
-    expect(Buffer.from(encodeAsk(MESSAGES[0]![1])).toString('hex')).toBe(
+    expect(Buffer.from(encodeRpc(MESSAGES[0]![1])).toString('hex')).toBe(
       '010000000007000000fa0a666c6f77732e70616765616263',
     )
-    expect(Buffer.from(encodeAsk(MESSAGES[2]![1])).toString('hex')).toBe('0101ffffffff78797a')
+    expect(Buffer.from(encodeRpc(MESSAGES[2]![1])).toString('hex')).toBe('0101ffffffff78797a')
   })
 
   test('100,000 mutated messages are decoded or rejected without throwing', { tags: 'long' }, () => {
     const random = seededRandom(20_261)
-    const corpus = MESSAGES.map(([, message]) => encodeAsk(message))
+    const corpus = MESSAGES.map(([, message]) => encodeRpc(message))
     const mutations = Object.values(BYTE_MUTATIONS)
     const seen = { ok: 0, version: 0, malformed: 0 }
     for (let i = 0; i < 100_000; i++) {
       const original = corpus[i % corpus.length]!
-      const verdict = decodeAsk(mutations[i % mutations.length]!(original, random, corpus))
+      const verdict = decodeRpc(mutations[i % mutations.length]!(original, random, corpus))
       seen[verdict.ok ? 'ok' : verdict.reason]++
       if (!verdict.ok) continue
       // Any message that is accepted can be encoded again, and means the same.
-      const bytes = encodeAsk(verdict.message)
-      const again = decodeAsk(bytes)
-      expect(again.ok && Buffer.compare(encodeAsk(again.message), bytes)).toBe(0)
+      const bytes = encodeRpc(verdict.message)
+      const again = decodeRpc(bytes)
+      expect(again.ok && Buffer.compare(encodeRpc(again.message), bytes)).toBe(0)
     }
     expect(Math.min(seen.ok, seen.version, seen.malformed)).toBeGreaterThan(1_000)
   })
@@ -487,18 +487,18 @@ describe('over libp2p', () => {
     const topic: Topic<number> = {
       name: 'page',
       questionBytes: 8,
-      answerBytes: ASK_BYTES_MAX,
+      answerBytes: RPC_BYTES_MAX,
       read: ([number]) => number,
     }
     const ask = (question: Uint8Array): Promise<Uint8Array> =>
       a!.membership.ask(b!.membership.id, topic, question, 60_000)
-    const page = new Uint8Array(ASK_BYTES_MAX).fill(7)
+    const page = new Uint8Array(RPC_BYTES_MAX).fill(7)
     const end = b!.membership.onAsk(topic, (from, number) => {
       expect(from).toBe(a!.membership.id)
       return number === 0 ? page : Promise.reject(new Error('no such page'))
     })
     for (let i = 0; i < 20; i++) expect(await ask(Uint8Array.of(0))).toEqual(page)
-    const pages = await Promise.all(Array.from({ length: ASKED_PER_PEER_MAX }, () => ask(Uint8Array.of(0))))
+    const pages = await Promise.all(Array.from({ length: PENDING_PER_PEER_MAX }, () => ask(Uint8Array.of(0))))
     expect(pages.every((one) => one.length === page.length)).toBe(true)
     await expect(ask(Uint8Array.of(1))).rejects.toMatchObject({
       code: 'E_ASK_FAILED',

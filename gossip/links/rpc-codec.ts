@@ -13,13 +13,13 @@ import { isText } from '../checks.ts'
 
 const ASK_VERSION = 1
 /** Maximum payload of a request or response. Topics must paginate larger data themselves. */
-export const ASK_BYTES_MAX = 65_536
+export const RPC_BYTES_MAX = 65_536
 const TOPIC_BYTES_MAX = 32
 /**
  * Maximum RPC timeout. After this time an unused connection may be closed (linkIdleMs), and a slow handler's slot is
  * freed.
  */
-export const ASK_TIMEOUT_MS_MAX = 10_000
+export const RPC_TIMEOUT_MS_MAX = 10_000
 const TEXT_BYTES_MAX = 256
 const HEAD_BYTES = 6
 const QUESTION_HEAD_BYTES = HEAD_BYTES + 5
@@ -29,10 +29,10 @@ const KIND_ANSWER = 1
 const KIND_ERROR = 2
 
 /** Error returned by the called member. */
-export type AskError = 'no handler' | 'refused' | 'failed'
-const ERRORS: readonly AskError[] = ['no handler', 'refused', 'failed']
+export type RpcError = 'no handler' | 'refused' | 'failed'
+const ERRORS: readonly RpcError[] = ['no handler', 'refused', 'failed']
 
-interface Question {
+interface RpcRequest {
   kind: 'question'
   seq: number
   timeoutMs: number
@@ -40,20 +40,20 @@ interface Question {
   content: Uint8Array
 }
 
-export type AskMessage =
-  | Question
+export type RpcMessage =
+  | RpcRequest
   | { kind: 'answer'; seq: number; content: Uint8Array }
-  | { kind: 'error'; seq: number; error: AskError; text: string }
+  | { kind: 'error'; seq: number; error: RpcError; text: string }
 
-type AskVerdict = { ok: true; message: AskMessage } | { ok: false; reason: 'version' | 'malformed' }
+type AskVerdict = { ok: true; message: RpcMessage } | { ok: false; reason: 'version' | 'malformed' }
 
 /** Whether a string is a valid topic name: lowercase letters, digits, dots and dashes. */
 export function isTopic(text: string): boolean {
   return text.length <= TOPIC_BYTES_MAX && /^[a-z][a-z0-9.-]*$/.test(text)
 }
 
-export function encodeAsk(message: AskMessage): Uint8Array {
-  if (message.kind === 'question') return encodeQuestion(message)
+export function encodeRpc(message: RpcMessage): Uint8Array {
+  if (message.kind === 'question') return encodeRequest(message)
   const isAnswer = message.kind === 'answer'
   const body = isAnswer ? message.content : [ERRORS.indexOf(message.error), ...encodeText(message.text)]
   const bytes = frame(isAnswer ? KIND_ANSWER : KIND_ERROR, message.seq, body.length)
@@ -61,7 +61,7 @@ export function encodeAsk(message: AskMessage): Uint8Array {
   return bytes
 }
 
-function encodeQuestion({ seq, timeoutMs, topic, content }: Question): Uint8Array {
+function encodeRequest({ seq, timeoutMs, topic, content }: RpcRequest): Uint8Array {
   const bytes = frame(KIND_QUESTION, seq, QUESTION_HEAD_BYTES - HEAD_BYTES + topic.length + content.length)
   new DataView(bytes.buffer).setUint32(HEAD_BYTES, timeoutMs)
   bytes[QUESTION_HEAD_BYTES - 1] = topic.length
@@ -74,19 +74,19 @@ function encodeQuestion({ seq, timeoutMs, topic, content }: Question): Uint8Arra
  * Decodes a message. The payload is copied because it may outlive the frame. (`slice` on a Buffer would only create a
  * view.)
  */
-export function decodeAsk(bytes: Uint8Array): AskVerdict {
+export function decodeRpc(bytes: Uint8Array): AskVerdict {
   if (bytes.length > 0 && bytes[0] !== ASK_VERSION) return { ok: false, reason: 'version' }
   const message = bytes.length < HEAD_BYTES ? undefined : read(bytes)
   return message === undefined ? { ok: false, reason: 'malformed' } : { ok: true, message }
 }
 
-function read(bytes: Uint8Array): AskMessage | undefined {
+function read(bytes: Uint8Array): RpcMessage | undefined {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const seq = view.getUint32(2)
   const kind = bytes[1]
-  if (kind === KIND_QUESTION) return readQuestion(bytes, view, seq)
+  if (kind === KIND_QUESTION) return readRequest(bytes, view, seq)
   if (kind === KIND_ANSWER) {
-    if (bytes.length - HEAD_BYTES > ASK_BYTES_MAX) return undefined
+    if (bytes.length - HEAD_BYTES > RPC_BYTES_MAX) return undefined
     return { kind: 'answer', seq, content: new Uint8Array(bytes.subarray(HEAD_BYTES)) }
   }
   if (kind !== KIND_ERROR) return undefined
@@ -95,11 +95,11 @@ function read(bytes: Uint8Array): AskMessage | undefined {
   return error === undefined || text === undefined ? undefined : { kind: 'error', seq, error, text }
 }
 
-function readQuestion(bytes: Uint8Array, view: DataView, seq: number): AskMessage | undefined {
+function readRequest(bytes: Uint8Array, view: DataView, seq: number): RpcMessage | undefined {
   if (bytes.length < QUESTION_HEAD_BYTES) return undefined
   const timeoutMs = view.getUint32(HEAD_BYTES)
   const topicEnd = QUESTION_HEAD_BYTES + bytes[QUESTION_HEAD_BYTES - 1]!
-  if (topicEnd > bytes.length || bytes.length - topicEnd > ASK_BYTES_MAX || timeoutMs > ASK_TIMEOUT_MS_MAX) {
+  if (topicEnd > bytes.length || bytes.length - topicEnd > RPC_BYTES_MAX || timeoutMs > RPC_TIMEOUT_MS_MAX) {
     return undefined
   }
   const topic = Buffer.from(bytes.subarray(QUESTION_HEAD_BYTES, topicEnd)).toString('latin1')

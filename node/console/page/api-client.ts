@@ -18,7 +18,7 @@ export class Refused extends Error {
   }
 }
 
-export interface AskOptions {
+export interface FetchOptions {
   method?: 'GET' | 'POST'
   body?: string
   signal?: AbortSignal
@@ -28,7 +28,11 @@ export interface AskOptions {
  * @param token null if a reverse proxy handles authentication
  * @throws Refused with the daemon's message, or Error with a user-facing message
  */
-export async function askDaemon(path: string, token: string | null, options: AskOptions = {}): Promise<Response> {
+export async function fetchFromDaemon(
+  path: string,
+  token: string | null,
+  options: FetchOptions = {},
+): Promise<Response> {
   const { signal = AbortSignal.timeout(ANSWER_MS), body, ...rest } = options
   const headers = {
     ...PAGE_HEADER,
@@ -54,7 +58,7 @@ function inWords(error: unknown): unknown {
 
 /** Yields the cluster state once per second until the stream ends. */
 export async function* clusterStates(token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {
-  const { body } = await askDaemon('/live', token, { signal })
+  const { body } = await fetchFromDaemon('/live', token, { signal })
   const reader = body!.pipeThrough(new TextDecoderStream()).getReader()
   let rest = ''
   for (let read = await reader.read(); !read.done; read = await reader.read()) {

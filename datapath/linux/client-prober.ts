@@ -18,7 +18,7 @@ const SOCKADDR_IN6_BYTES = 28
 const SOCKADDR_IN6_ADDRESS = 8
 const RAW = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
 
-export interface AskedConnection {
+export interface ProbedConnection {
   /** Addresses in the flow table's format. */
   client: number
   published: number
@@ -28,14 +28,14 @@ export interface AskedConnection {
   ipv6?: { client: Uint8Array; published: Uint8Array }
 }
 
-export class ClientAsker {
+export class ClientProber {
   readonly #memory = new libc.NativeMemory(PORT_PROBE_BYTES_MAX + SOCKADDR_IN6_BYTES)
   readonly #fd = libc.socket(libc.AF_INET, RAW, libc.IPPROTO_RAW)
   /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = libc.socket(libc.AF_INET6, RAW, libc.IPPROTO_RAW)
 
   /** Triggers a challenge ACK to the connection's client. @returns whether the kernel accepted the injected SYN */
-  ask({ client, published, ports, ipv6 }: AskedConnection): boolean {
+  ask({ client, published, ports, ipv6 }: ProbedConnection): boolean {
     const { bytes, address } = this.#memory
     const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
     const to = bytes.subarray(PORT_PROBE_BYTES_MAX)

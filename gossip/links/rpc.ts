@@ -10,20 +10,20 @@
  * A request is delivered at most once, and a retry is a new request. The response arrives on whichever connection is
  * active at that time.
  */
-import { ASK_BYTES_MAX, ASK_TIMEOUT_MS_MAX, encodeAsk, isTopic, type AskError, type AskMessage } from './ask-codec.ts'
-import { zeroAskCounters, type AskCounters } from '../counters.ts'
+import { RPC_BYTES_MAX, RPC_TIMEOUT_MS_MAX, encodeRpc, isTopic, type RpcError, type RpcMessage } from './rpc-codec.ts'
+import { zeroRpcCounters, type RpcCounters } from '../counters.ts'
 import { ProcessorAccount, TokenBucket } from '../rate-limit.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../topic.ts'
 
 /** Maximum outstanding requests from this node, per member and in total. */
-export const ASKED_PER_PEER_MAX = 16
-const ASKED_MAX = 2_048
+export const PENDING_PER_PEER_MAX = 16
+const PENDING_MAX = 2_048
 /** Maximum inbound requests handled concurrently, per member and in total. */
 export const SERVED_PER_PEER_MAX = 32
 const SERVED_MAX = 512
 /** Rate limit and burst for requests from one member. */
-const QUESTIONS_PER_SECOND_MAX = 500
-const QUESTIONS_BURST = 1_000
+const REQUESTS_PER_SECOND_MAX = 500
+const REQUESTS_BURST = 1_000
 /** Rate limit and burst for rejection responses to one member. Beyond this limit, its requests just time out. */
 const REFUSALS_PER_SECOND_MAX = 50
 const REFUSALS_BURST = 100
@@ -41,9 +41,9 @@ const RATES_MAX = 2_048
  */
 const GONE_MS = 250
 
-export type AskFailure = AskError | 'unreachable' | 'too late'
-export type AskOutcome = { ok: true; content: Uint8Array } | { ok: false; failure: AskFailure; text: string }
-type Done = (outcome: AskOutcome) => void
+export type RpcFailure = RpcError | 'unreachable' | 'too late'
+export type RpcOutcome = { ok: true; content: Uint8Array } | { ok: false; failure: RpcFailure; text: string }
+type Done = (outcome: RpcOutcome) => void
 
 /** Sends the response to a request. Call it once, at any time. Later calls are ignored. */
 export type Reply = (answer: { ok: true; content: Uint8Array } | { ok: false; text: string }) => void
@@ -51,7 +51,7 @@ export type Reply = (answer: { ok: true; content: Uint8Array } | { ok: false; te
  * Request handler for a topic. If it throws, the caller receives a `failed` error. `signal` is aborted when the caller
  * stops waiting. CPU time spent before the handler returns is charged to the caller automatically.
  */
-export type Answerer = (
+export type RpcCallback = (
   from: string,
   content: Uint8Array,
   reply: Reply,
@@ -59,7 +59,7 @@ export type Answerer = (
   cpuAccount: CpuAccount,
 ) => void
 
-interface AskOptions {
+interface RpcOptions {
   ownId: string
   now: () => number
   /** Sends a frame to the member, or starts a dial if there is no connection. */
@@ -70,13 +70,13 @@ interface AskOptions {
   processorMs?: (() => number) | undefined
 }
 
-interface Answered {
-  readonly answerer: Answerer
+interface Registration {
+  readonly answerer: RpcCallback
   /** Maximum request size. */
   readonly bytesMax: number
 }
 
-interface Asked {
+interface PendingRequest {
   readonly seq: number
   readonly to: string
   readonly deadlineMs: number
@@ -103,15 +103,15 @@ interface Rates {
   readonly processor: ProcessorAccount
 }
 
-export class Asks {
-  readonly counters: AskCounters = zeroAskCounters()
+export class RpcEndpoint {
+  readonly counters: RpcCounters = zeroRpcCounters()
   readonly #ownId: string
   readonly #now: () => number
   readonly #released: (id: string) => void
-  readonly #outbox: AskOutbox
+  readonly #outbox: RpcOutbox
   readonly #processorMs: () => number
-  readonly #answerers = new Map<string, Answered>()
-  readonly #asked = new Map<number, Asked>()
+  readonly #answerers = new Map<string, Registration>()
+  readonly #asked = new Map<number, PendingRequest>()
   readonly #askedOf = new Tally()
   readonly #served = new Map<string, Served>()
   readonly #servedFor = new Tally()
@@ -120,12 +120,12 @@ export class Asks {
   /** Earliest time at which a timeout can expire. */
   #dueMs = Infinity
 
-  constructor({ ownId, now, transmit, released, processorMs = () => 0 }: AskOptions) {
+  constructor({ ownId, now, transmit, released, processorMs = () => 0 }: RpcOptions) {
     this.#processorMs = processorMs
     this.#ownId = ownId
     this.#now = now
     this.#released = released
-    this.#outbox = new AskOutbox(transmit)
+    this.#outbox = new RpcOutbox(transmit)
   }
 
   // -- client side ----------------------------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ export class Asks {
     content: Uint8Array,
     timeoutMs: number,
     done: Done,
-    bytesMax: number = ASK_BYTES_MAX,
+    bytesMax: number = RPC_BYTES_MAX,
   ): void {
     this.counters.questionsAsked++
     const refusal = this.#refusal(to, topic, content)
@@ -151,14 +151,14 @@ export class Asks {
     }
     this.#seq = (this.#seq + 1) >>> 0
     const seq = this.#seq
-    const waitMs = Math.round(Math.min(ASK_TIMEOUT_MS_MAX, Math.max(1, timeoutMs)))
+    const waitMs = Math.round(Math.min(RPC_TIMEOUT_MS_MAX, Math.max(1, timeoutMs)))
     const untilMs = this.#now() + waitMs
     const work = to === this.#ownId ? new AbortController() : undefined
     this.#asked.set(seq, { seq, to, deadlineMs: untilMs, done, sent: false, work, bytesMax })
     this.#soon(untilMs)
     this.#askedOf.add(to)
     if (work !== undefined) return this.#askMyself(seq, topic, content, work.signal)
-    const frame = encodeAsk({ kind: 'question', seq, timeoutMs: waitMs, topic, content })
+    const frame = encodeRpc({ kind: 'question', seq, timeoutMs: waitMs, topic, content })
     if (!this.#outbox.add(to, { frame, untilMs, seq })) {
       return this.#settle(seq, { ok: false, failure: 'refused', text: 'the send queue is full' })
     }
@@ -167,10 +167,10 @@ export class Asks {
 
   #refusal(to: string, topic: string, content: Uint8Array): string | undefined {
     if (!isTopic(topic)) return `${topic} is not a valid topic name`
-    if (content.length > ASK_BYTES_MAX)
-      return `the request is ${content.length} bytes, over the limit of ${ASK_BYTES_MAX}`
-    if (this.#askedOf.of(to) >= ASKED_PER_PEER_MAX) return 'too many outstanding requests to this peer'
-    return this.#asked.size >= ASKED_MAX ? 'too many outstanding requests' : undefined
+    if (content.length > RPC_BYTES_MAX)
+      return `the request is ${content.length} bytes, over the limit of ${RPC_BYTES_MAX}`
+    if (this.#askedOf.of(to) >= PENDING_PER_PEER_MAX) return 'too many outstanding requests to this peer'
+    return this.#asked.size >= PENDING_MAX ? 'too many outstanding requests' : undefined
   }
 
   #askMyself(seq: number, topic: string, content: Uint8Array, signal: AbortSignal): void {
@@ -180,7 +180,7 @@ export class Asks {
     }
     const reply: Reply = (answer) => {
       if (this.#asked.get(seq)?.to !== this.#ownId) return
-      if (answer.ok && answer.content.length <= ASK_BYTES_MAX) return this.#settle(seq, answer)
+      if (answer.ok && answer.content.length <= RPC_BYTES_MAX) return this.#settle(seq, answer)
       this.counters.questionsFailed++
       this.#settle(seq, {
         ok: false,
@@ -191,7 +191,7 @@ export class Asks {
     call(answered.answerer, this.#ownId, new Uint8Array(content), reply, signal, NO_CPU_ACCOUNT)
   }
 
-  #settle(seq: number, outcome: AskOutcome): void {
+  #settle(seq: number, outcome: RpcOutcome): void {
     const asked = this.#asked.get(seq)
     if (asked === undefined) return
     this.#asked.delete(seq)
@@ -211,7 +211,7 @@ export class Asks {
    * handler.
    * @param bytesMax maximum request size; a member that exceeds it is disconnected
    */
-  serve(topic: string, answerer: Answerer, bytesMax: number = ASK_BYTES_MAX): () => void {
+  serve(topic: string, answerer: RpcCallback, bytesMax: number = RPC_BYTES_MAX): () => void {
     if (!isTopic(topic)) throw new Error(`${topic} is not a valid topic name`)
     if (this.#answerers.has(topic)) throw new Error(`topic ${topic} already has a handler`)
     const answered = { answerer, bytesMax }
@@ -224,7 +224,7 @@ export class Asks {
   /** @returns a reason to disconnect the member, if any */
   #serve(
     from: string,
-    { seq, topic, timeoutMs, content }: Extract<AskMessage, { kind: 'question' }>,
+    { seq, topic, timeoutMs, content }: Extract<RpcMessage, { kind: 'question' }>,
   ): string | undefined {
     this.counters.questionsReceived++
     const rates = this.#ratesOf(from)
@@ -253,7 +253,7 @@ export class Asks {
     this.#servedFor.add(from)
     const reply: Reply = (answer) => {
       if (this.#unserve(key) === undefined) return
-      if (answer.ok && answer.content.length <= ASK_BYTES_MAX) {
+      if (answer.ok && answer.content.length <= RPC_BYTES_MAX) {
         this.counters.answersGiven++
         return this.#tell(from, untilMs, { kind: 'answer', seq, content: answer.content })
       }
@@ -291,15 +291,15 @@ export class Asks {
     this.counters.questionsRefused++
     const nowMs = this.#now()
     if (!this.#ratesOf(from).refusals.take(nowMs)) return
-    this.#decline(from, seq, nowMs + ASK_TIMEOUT_MS_MAX, 'refused', 'too many requests')
+    this.#decline(from, seq, nowMs + RPC_TIMEOUT_MS_MAX, 'refused', 'too many requests')
   }
 
-  #decline(to: string, seq: number, untilMs: number, error: AskError, text: string): void {
+  #decline(to: string, seq: number, untilMs: number, error: RpcError, text: string): void {
     this.#tell(to, untilMs, { kind: 'error', seq, error, text })
   }
 
-  #tell(to: string, untilMs: number, message: AskMessage): void {
-    if (this.#outbox.add(to, { frame: encodeAsk(message), untilMs, seq: undefined })) this.#pump(to)
+  #tell(to: string, untilMs: number, message: RpcMessage): void {
+    if (this.#outbox.add(to, { frame: encodeRpc(message), untilMs, seq: undefined })) this.#pump(to)
     else this.counters.answersDropped++
   }
 
@@ -329,7 +329,7 @@ export class Asks {
     if (oldest !== undefined) this.#rates.delete(oldest)
     const nowMs = this.#now()
     const rates = {
-      questions: new TokenBucket(QUESTIONS_PER_SECOND_MAX, QUESTIONS_BURST, nowMs),
+      questions: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, nowMs),
       refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST, nowMs),
       processor: new ProcessorAccount(PROCESSOR_SHARE, PROCESSOR_MS_MAX, nowMs),
     }
@@ -340,7 +340,7 @@ export class Asks {
   // -- network events -------------------------------------------------------------------------------------------------
 
   /** @returns a reason to disconnect the member, if any */
-  received(from: string, message: AskMessage): string | undefined {
+  received(from: string, message: RpcMessage): string | undefined {
     if (message.kind === 'question') return this.#serve(from, message)
     const asked = this.#asked.get(message.seq)
     if (asked?.to !== from) {
@@ -385,7 +385,7 @@ export class Asks {
     this.#giveUp(id, () => true, 'no handler', 'the peer runs an older version without RPC support')
   }
 
-  #giveUp(id: string, which: (asked: Asked) => boolean, failure: AskFailure, text: string): void {
+  #giveUp(id: string, which: (asked: PendingRequest) => boolean, failure: RpcFailure, text: string): void {
     if (this.#askedOf.of(id) === 0) return
     const over = [...this.#asked.values()].filter((asked) => asked.to === id && which(asked))
     for (const { seq } of over) this.#settle(seq, { ok: false, failure, text })
@@ -446,7 +446,7 @@ export class Asks {
  * Calls a handler and turns exceptions into error responses, so that a peer cannot crash the daemon by triggering a
  * handler bug.
  */
-function call(answerer: Answerer, ...[from, content, reply, signal, cpuAccount]: Parameters<Answerer>): void {
+function call(answerer: RpcCallback, ...[from, content, reply, signal, cpuAccount]: Parameters<RpcCallback>): void {
   try {
     answerer(from, content, reply, signal, cpuAccount)
   } catch (error) {
@@ -454,7 +454,7 @@ function call(answerer: Answerer, ...[from, content, reply, signal, cpuAccount]:
   }
 }
 
-function tooLong(what: string, { length }: Uint8Array, most = ASK_BYTES_MAX): string {
+function tooLong(what: string, { length }: Uint8Array, most = RPC_BYTES_MAX): string {
   return `the ${what} is ${length} bytes, over the limit of ${most}`
 }
 
@@ -509,13 +509,13 @@ const ANSWER_BYTES_MAX = 12 * 1_048_576
 /**
  * Maximum queued responses per member, in case it sends requests and never reads. Exceeds its concurrent request limit.
  */
-export const ANSWERS_PER_PEER_MAX = 64
+export const RESPONSES_PER_PEER_MAX = 64
 
 /**
  * Queue of RPC frames that wait for a connection or for send buffer space. The RPC channel does not signal when space
  * is free, so a rejected frame is retried after a short delay.
  */
-class AskOutbox {
+class RpcOutbox {
   readonly #transmit: (to: string, frame: Uint8Array) => Offer
   readonly #queues = new Map<string, Queue>()
   #bytes = 0
@@ -537,7 +537,7 @@ class AskOutbox {
     const size = waiting.frame.length
     if (this.#bytes + size > BYTES_MAX || queue.bytes + size > BYTES_PER_PEER_MAX) return false
     if (waiting.seq === undefined) {
-      if (queue.answers >= ANSWERS_PER_PEER_MAX || this.#answerBytes + size > ANSWER_BYTES_MAX) return false
+      if (queue.answers >= RESPONSES_PER_PEER_MAX || this.#answerBytes + size > ANSWER_BYTES_MAX) return false
     }
     queue.frames.push(waiting)
     this.#count(queue, waiting, 1)
