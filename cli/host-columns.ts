@@ -5,7 +5,7 @@ import type { Paint } from '../node/words.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
 /** Minimum width and hiding order of each column. Node, status and load are never hidden. */
-const ROOM: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>> = {
+const COLUMN_LAYOUT: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>> = {
   host: { least: 17 },
   member: { least: 17 },
   status: {},
@@ -36,7 +36,7 @@ const ROOM: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 'align'>>
 
 export function terminalColumn(name: HostColumnName): TextColumn {
   const { title, isNumber }: HostColumn = HOST_COLUMNS[name]
-  return { title: title.toUpperCase(), ...(isNumber && { align: 'right' }), ...ROOM[name] }
+  return { title: title.toUpperCase(), ...(isNumber && { align: 'right' }), ...COLUMN_LAYOUT[name] }
 }
 
 /** Renders one row per node, in the given order. */

@@ -112,7 +112,7 @@ function sharesByNeed({ self, eligible }: Service, needOf: (peer: Reading) => nu
       return { index: peer.member.index, blind, need, room: SHARES_MAX * share - blind }
     })
   const left = 1 - peers.reduce((sum, { blind }) => sum + blind, 0)
-  const filled = fillWithinRoom(peers, left)
+  const filled = waterFill(peers, left)
   const weights = peers.map(({ index, blind }, p) => ({ index, weight: blind + filled[p]! }))
   const given = weights.reduce((sum, { weight }) => sum + weight, 0)
   return [...weights, { index: self.member.index, weight: Math.max(0, 1 - given) }]
@@ -123,7 +123,7 @@ function sharesByNeed({ self, eligible }: Service, needOf: (peer: Reading) => nu
  * λ·need), with λ chosen to distribute everything. If the caps sum to less, each taker gets its cap. Takers are
  * processed in the order in which they reach their caps as λ grows.
  */
-function fillWithinRoom(takers: readonly { need: number; room: number }[], amount: number): number[] {
+function waterFill(takers: readonly { need: number; room: number }[], amount: number): number[] {
   const filled = takers.map(() => 0)
   const order = [...takers.keys()]
     .filter((t) => takers[t]!.need > 0)

@@ -234,7 +234,7 @@ export class ConfigWriter {
 
   #services(base: number, { snapshot }: ConfigSource): void {
     const { view, bytes } = this.#shared
-    const room = new SlotRoom(view, base + at.CONFIG.slots)
+    const room = new SlotAllocator(view, base + at.CONFIG.slots)
     const known = snapshot.tables.map((table, index) => {
       if (index >= at.TABLES) return false
       const ringAt = room.put(table.ring)
@@ -276,7 +276,7 @@ export class ConfigWriter {
 /**
  * Allocates slot storage for all rings and Maglev tables. A Maglev table shared by several services is written once.
  */
-class SlotRoom {
+class SlotAllocator {
   readonly #view: DataView
   readonly #base: number
   readonly #placed = new Map<Uint16Array, number>()

@@ -264,7 +264,7 @@ export class FlowLookups {
       return treatment
     }
     this.#spend(nowMs)
-    if (at < 0) at = this.#room(hash)
+    if (at < 0) at = this.#slotToReuse(hash)
     this.#client[at] = client
     this.#published[at] = published
     this.#ports[at] = ports
@@ -360,7 +360,7 @@ export class FlowLookups {
   }
 
   /** Returns a free slot in the set, or else the oldest one. */
-  #room(hash: number): number {
+  #slotToReuse(hash: number): number {
     const from = (hash & (SETS - 1)) * WAYS
     let oldest = from
     for (let at = from; at < from + WAYS; at++) {

@@ -152,7 +152,7 @@ export class FlowTable {
 
   /** True if the table has no free entry and no entry that can be evicted. */
   isFull(nowMs: number): boolean {
-    return this.#free >= this.capacity && this.unproven === 0 && this.#dispensable(nowMs) === NONE
+    return this.#free >= this.capacity && this.unproven === 0 && this.#evictionCandidate(nowMs) === NONE
   }
 
   count(state: number): number {
@@ -228,7 +228,7 @@ export class FlowTable {
     nowMs: number,
   ): number {
     if (isUnproven(state) && this.unproven >= this.unprovenMax) this.#evictUnproven(nowMs)
-    if (this.#free >= this.capacity) this.#makeRoom(nowMs)
+    if (this.#free >= this.capacity) this.#evictOne(nowMs)
     const entry = this.#free
     if (entry >= this.capacity) return NONE
     this.#free = entry + 1 + this.#next[entry]!
@@ -342,8 +342,8 @@ export class FlowTable {
    * Evicts one entry from a full table. Closed flows go first, then flows idle since the handshake, then half-open and
    * unconfirmed flows.
    */
-  #makeRoom(nowMs: number): void {
-    const entry = this.#dispensable(nowMs)
+  #evictOne(nowMs: number): void {
+    const entry = this.#evictionCandidate(nowMs)
     if (entry === NONE) {
       this.#evictUnproven(nowMs)
       return
@@ -353,7 +353,7 @@ export class FlowTable {
     this.remove(entry)
   }
 
-  #dispensable(nowMs: number): number {
+  #evictionCandidate(nowMs: number): number {
     const over = this.#olderHead(RST, ENDED)
     if (over !== NONE) return over
     // Evicting a strayed flow is safe: its next packet triggers a flow lookup.

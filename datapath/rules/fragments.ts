@@ -196,8 +196,8 @@ export class EarlyFragments {
       this.dropped++
       return
     }
-    let start = this.#room(length)
-    for (; start < 0; start = this.#room(length)) this.#forgetOldest()
+    let start = this.#freeOffset(length)
+    for (; start < 0; start = this.#freeOffset(length)) this.#forgetOldest()
     const packet = (this.#oldest + this.#count) % this.#packetsMax
     this.#count++
     this.#source[packet] = view.source
@@ -248,7 +248,7 @@ export class EarlyFragments {
   }
 
   /** Returns the offset at which `length` bytes fit, or −1 if the oldest fragment must be evicted first. */
-  #room(length: number): number {
+  #freeOffset(length: number): number {
     if (this.#count === 0) return 0
     if (this.#count === this.#packetsMax) return -1
     const oldestAt = this.#start[this.#oldest]!

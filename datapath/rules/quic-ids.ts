@@ -235,7 +235,7 @@ export class QuicIds {
 
   /** Assigns the most recently parsed ID to a flow. */
   #keep(entry: number, length: number, known: number): void {
-    if (this.#known.length === 0) this.#makeRoom()
+    if (this.#known.length === 0) this.#allocate()
     const before = this.#known[entry]!
     const isSame = before !== NO_ID && this.#low[entry] === this.#readLow && this.#high[entry] === this.#readHigh
     if (!isSame || before !== known) {
@@ -355,7 +355,7 @@ export class QuicIds {
     return next
   }
 
-  #makeRoom(): void {
+  #allocate(): void {
     const { capacity } = this.#flows
     this.#low = new Int32Array(capacity)
     this.#high = new Int32Array(capacity)

@@ -212,7 +212,7 @@ export class MemberStatuses {
    * over keeping a dead member's node IPs.
    * @returns whether a member was evicted
    */
-  makeRoom(): boolean {
+  evictOldest(): boolean {
     const gone = [...this.#gone].toSorted((a, b) => a.statusSinceMs - b.statusSinceMs)
     const state = gone.find((one) => !this.isNeeded(one, Infinity))
     if (state !== undefined) this.#forget(state, 'long gone')

@@ -305,7 +305,7 @@ export class Roster {
     const isGone = parsed.left || rumour?.status === 'dead' || rumour?.status === 'left'
     if (isGone) return admitted
     if (!isSignedBy(parsed.record.id, signed, this.#parts.verify)) return { change: 'refused', reason: 'signature' }
-    if (!this.statuses.makeRoom()) return admitted
+    if (!this.statuses.evictOldest()) return admitted
     return this.table.admit(parsed, signed, nowMs)
   }
 

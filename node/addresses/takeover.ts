@@ -150,7 +150,7 @@ export class Takeover {
   #withheldVersion = 0
   #probesAnswered = 0
   /** Number of further VIPs of other nodes that this evaluation may claim within the claim limit. */
-  #room = 0
+  #freeClaims = 0
   /** Number of VIPs that the latest evaluation skipped because of the claim limit. */
   #crowdedOut = 0
   #accepts: ReadonlySet<string> = new Set()
@@ -193,7 +193,7 @@ export class Takeover {
     if (!input.unsure) {
       const board = new ClaimBoard(input.members, this.#rendezvous, this.#ignoredClaims.ignoredClaims)
       this.#keepOnly(input, board)
-      this.#makeRoom(input)
+      this.#enforceClaimLimit(input)
       for (const published of input.published) {
         const claimants = board.of(published.address)
         this.#noteEpoch(published.address, claimants)
@@ -242,7 +242,7 @@ export class Takeover {
       if (nowMs < waitMs) this.#actions.wake(waitMs)
       return
     }
-    if (!isHome && this.#room === 0) {
+    if (!isHome && this.#freeClaims === 0) {
       this.#crowdedOut++
       this.#forget(address)
       return
@@ -252,7 +252,7 @@ export class Takeover {
     if (ground === undefined || isWithheld) return
     this.#settle(address)
     this.#epochs.set(address, epoch)
-    if (!isHome) this.#room--
+    if (!isHome) this.#freeClaims--
     this.#claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
   }
 
@@ -533,10 +533,10 @@ export class Takeover {
    * Enforces the limit of `CLAIMS_MAX` claims per member record. Slots are reserved for this node's configured VIPs,
    * claimed or not. If their number has grown, the excess VIPs of other nodes are left to the next candidate.
    */
-  #makeRoom({ published }: TakeoverInput): void {
+  #enforceClaimLimit({ published }: TakeoverInput): void {
     const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
-    this.#room = Math.max(0, CLAIMS_MAX - own)
-    this.#room -= this.#claims.keepOthers(this.#room)
+    this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
+    this.#freeClaims -= this.#claims.keepOthers(this.#freeClaims)
     this.#crowdedOut = 0
   }
 

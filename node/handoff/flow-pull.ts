@@ -211,7 +211,7 @@ export class FlowLists {
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
     const sockets = question.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
     if (sockets === undefined && question.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
-    this.#makeRoom(asker, address)
+    this.#evictLists(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {
       asker,
@@ -230,7 +230,7 @@ export class FlowLists {
     return this.#lastList
   }
 
-  #makeRoom(asker: string, address: number): void {
+  #evictLists(asker: string, address: number): void {
     const nowMs = this.#options.now()
     for (const [number, list] of this.#lists) {
       // A new list for the same peer and address replaces the old one.
