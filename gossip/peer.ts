@@ -9,7 +9,7 @@ import { RpcEndpoint, type RpcCallback } from './links/rpc.ts'
 import type { GossipConfig } from './config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from './members/core.ts'
 import type { SignedRecord } from './members/member-record.ts'
-import { decodeMessage, encodeMessage, type Rumour } from './members/messages.ts'
+import { decodeMessage, encodeMessage, type StatusUpdate } from './members/messages.ts'
 import { endpointOf, endpointText, hostOf, isDialable, type Place } from './endpoint.ts'
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
@@ -252,8 +252,8 @@ export class Peer {
   }
 
   /** Merges records as if they had arrived by gossip. They are signed, so their source does not matter. */
-  learn(records: readonly SignedRecord[], rumours: readonly Rumour[] = []): void {
-    const delta = { records: [...records], rumours: [...rumours] }
+  learn(records: readonly SignedRecord[], statusUpdates: readonly StatusUpdate[] = []): void {
+    const delta = { records: [...records], statusUpdates: [...statusUpdates] }
     this.#drive((nowMs) => this.core.receive(nowMs, this.core.id, { type: 'push', delta, wants: [] }))
   }
 

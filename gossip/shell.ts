@@ -161,10 +161,10 @@ class Shell implements Membership {
   #recall({ record, ageMs }: { record: Uint8Array; ageMs: number }): void {
     const verdict = decodeMessage(record)
     if (!verdict.ok || verdict.message.type !== 'push') return
-    const { records, rumours } = verdict.message.delta
+    const { records, statusUpdates } = verdict.message.delta
     this.#peer.learn(
       records,
-      rumours.map((rumour) => ({ ...rumour, ageMs: rumour.ageMs + ageMs })),
+      statusUpdates.map((statusUpdate) => ({ ...statusUpdate, ageMs: statusUpdate.ageMs + ageMs })),
     )
   }
 

@@ -71,7 +71,7 @@ export class Broadcasts {
       owed: {
         state: owed.state,
         record: owed.record || known?.owed.record === true,
-        rumour: owed.rumour || known?.owed.rumour === true,
+        statusUpdate: owed.statusUpdate || known?.owed.statusUpdate === true,
       },
       fanout: Math.max(fanout, known?.fanout ?? 0),
       heardFrom: known === undefined || known.heardFrom === heardFrom ? heardFrom : undefined,

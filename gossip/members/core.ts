@@ -112,12 +112,16 @@ export class GossipCore {
         news: (owed, heardFrom, nowMs) => this.#noteNews(owed, heardFrom, nowMs),
         contradict: (id, incarnation, last) => {
           const said = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
-          const delta = { records: [last], rumours: [{ key: shortId(id), incarnation, ...said, accusations: [] }] }
+          const delta = {
+            records: [last],
+            statusUpdates: [{ key: shortId(id), incarnation, ...said, accusations: [] }],
+          }
           this.#send(id, 'probe', { type: 'push', delta, wants: [] })
         },
         probe: (id, nowMs) => this.#failureDetector.probeAtOnce(id, nowMs),
         forged: (from) => this.#outputs.push({ type: 'forged', from }),
-        warn: (state, nowMs) => this.#exchange.push(state.id, [{ state, record: false, rumour: true }], [], nowMs),
+        warn: (state, nowMs) =>
+          this.#exchange.push(state.id, [{ state, record: false, statusUpdate: true }], [], nowMs),
       },
     })
     this.#exchange = new Exchange(config, this.#roster, this.#settings, this.counters, random, (to, lane, message) => {

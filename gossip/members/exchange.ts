@@ -11,9 +11,9 @@ import {
   type DigestEntry,
   type Message,
   RECORDS_MAX,
-  RUMOURS_MAX,
+  STATUS_UPDATES_MAX,
   type Delta,
-  type Rumour,
+  type StatusUpdate,
   type ShortId,
 } from './messages.ts'
 import type { Channel } from '../network.ts'
@@ -69,7 +69,7 @@ export class Exchange {
     const target = this.#roster.table.get(to)
     const owed: Owed[] = greeting || this.#roster.hasLeft ? [owedInFull(this.#roster.own.state)] : []
     // Piggyback the suspicion on the probe, so that the suspect can refute it in the ack.
-    if (target?.status === 'suspect') owed.push({ state: target, record: false, rumour: true })
+    if (target?.status === 'suspect') owed.push({ state: target, record: false, statusUpdate: true })
     const { viewHash } = this.#roster.table
     const delta = owed.length > 0 ? fillDelta(owed, Infinity, nowMs).delta : EMPTY_DELTA
     const reports = this.#reports(nowMs, false)
@@ -181,7 +181,7 @@ function noDifference(): Difference {
 export interface Owed {
   state: MemberState
   record: boolean
-  rumour: boolean
+  statusUpdate: boolean
 }
 
 interface Difference {
@@ -217,7 +217,7 @@ export function difference(table: MemberTable, { complete, entries }: Digest): D
 }
 
 export function owedInFull(state: MemberState): Owed {
-  return { state, record: true, rumour: state.status !== 'alive' }
+  return { state, record: true, statusUpdate: state.status !== 'alive' }
 }
 
 function unknown(key: ShortId): DigestEntry {
@@ -226,11 +226,11 @@ function unknown(key: ShortId): DigestEntry {
 
 function owes(state: MemberState, mine: DigestEntry, theirs: DigestEntry): Owed | undefined {
   const record = isNewer(mine.incarnation, mine.recordVersion, theirs.incarnation, theirs.recordVersion)
-  const rumour =
+  const statusUpdate =
     mine.incarnation > theirs.incarnation
       ? mine.status !== 'alive'
       : mine.incarnation === theirs.incarnation && knowsWorse(mine, theirs)
-  return record || rumour ? { state, record, rumour } : undefined
+  return record || statusUpdate ? { state, record, statusUpdate } : undefined
 }
 
 function isBehind(mine: DigestEntry, theirs: DigestEntry): boolean {
@@ -284,22 +284,22 @@ export function fillDelta(
   bytesMax: number,
   nowMs: number,
 ): { delta: Delta; bytes: number; rest: Owed[] } {
-  const delta: Delta = { records: [], rumours: [] }
+  const delta: Delta = { records: [], statusUpdates: [] }
   const rest: Owed[] = []
   let bytes = 0
   for (const urgent of [true, false]) {
     for (const debt of owed) {
-      if (debt.rumour !== urgent) continue
+      if (debt.statusUpdate !== urgent) continue
       const size = estimateBytes(debt)
-      const isFull = delta.records.length >= RECORDS_MAX || delta.rumours.length >= RUMOURS_MAX
+      const isFull = delta.records.length >= RECORDS_MAX || delta.statusUpdates.length >= STATUS_UPDATES_MAX
       if (isFull || (bytes + size > bytesMax && bytes > 0)) {
         rest.push(debt)
         continue
       }
       bytes += size
       if (debt.record) delta.records.push(debt.state.signed)
-      const rumour = debt.rumour ? rumourOf(debt.state, nowMs) : undefined
-      if (rumour !== undefined) delta.rumours.push(rumour)
+      const statusUpdate = debt.statusUpdate ? statusUpdateOf(debt.state, nowMs) : undefined
+      if (statusUpdate !== undefined) delta.statusUpdates.push(statusUpdate)
     }
   }
   return { delta, bytes, rest }
@@ -307,17 +307,17 @@ export function fillDelta(
 
 /** Upper estimates of the encoded sizes, assuming headers and 9-byte numbers. */
 const NUMBERS_BYTES = 40
-const RUMOUR_BYTES = 2 * NUMBERS_BYTES + 54
+const STATUS_UPDATE_BYTES = 2 * NUMBERS_BYTES + 54
 const ACCUSATION_BYTES = 54 + SIGNATURE_BYTES + NUMBERS_BYTES
 
-function estimateBytes({ state, record, rumour }: Owed): number {
+function estimateBytes({ state, record, statusUpdate }: Owed): number {
   return (
     (record ? state.signed.bytes.length + SIGNATURE_BYTES + 10 : 0) +
-    (rumour ? RUMOUR_BYTES + state.accusations.length * ACCUSATION_BYTES : 0)
+    (statusUpdate ? STATUS_UPDATE_BYTES + state.accusations.length * ACCUSATION_BYTES : 0)
   )
 }
 
-function rumourOf(state: MemberState, nowMs: number): Rumour | undefined {
+function statusUpdateOf(state: MemberState, nowMs: number): StatusUpdate | undefined {
   if (state.status === 'alive') return undefined
   return {
     key: state.key,

@@ -111,7 +111,7 @@ export class MemberStatuses {
     this.#suspicions.keep(state, kept)
     this.suspect(state, 0, nowMs)
     this.#table.changed(state)
-    if (state.evidence !== evidence) this.#actions.news({ state, record: false, rumour: true }, undefined, nowMs)
+    if (state.evidence !== evidence) this.#actions.news({ state, record: false, statusUpdate: true }, undefined, nowMs)
     this.#actions.warn(state, nowMs)
     this.#judge(state, undefined, nowMs)
   }
@@ -141,7 +141,7 @@ export class MemberStatuses {
     if (reason === 'silent') this.#counters.deathsSilent++
     else this.#counters.deathsDaemonOnly++
     this.become(state, 'dead', reason, nowMs)
-    this.#actions.news({ state, record: false, rumour: true }, heardFrom, nowMs)
+    this.#actions.news({ state, record: false, statusUpdate: true }, heardFrom, nowMs)
   }
 
   // -- statuses -------------------------------------------------------------------------------------------------

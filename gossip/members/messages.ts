@@ -74,7 +74,7 @@ export interface DigestEntry {
 export const DIGEST_MAX = 1_024
 /** Maximum records and status updates per message. */
 export const RECORDS_MAX = 256
-export const RUMOURS_MAX = 256
+export const STATUS_UPDATES_MAX = 256
 
 export interface Digest {
   /**
@@ -89,7 +89,7 @@ export interface Digest {
  * Status update about a member that is not `alive`. For `left`, the signed record is the proof and the update only adds
  * the age. Without the age, new members would keep gossiping departed members forever.
  */
-export interface Rumour {
+export interface StatusUpdate {
   key: ShortId
   incarnation: number
   status: Exclude<MemberStatus, 'alive'>
@@ -102,7 +102,7 @@ export interface Rumour {
 
 export interface Delta {
   records: SignedRecord[]
-  rumours: Rumour[]
+  statusUpdates: StatusUpdate[]
 }
 
 /**
@@ -141,12 +141,12 @@ export type Message =
 
 export const EMPTY_DELTA: Delta = Object.freeze({
   records: Object.freeze<SignedRecord[]>([]) as SignedRecord[],
-  rumours: Object.freeze<Rumour[]>([]) as Rumour[],
+  statusUpdates: Object.freeze<StatusUpdate[]>([]) as StatusUpdate[],
 })
 export const NO_REPORTS: ReportBlock = new Uint8Array(0)
 
-export function isEmptyDelta({ records, rumours }: Delta): boolean {
-  return records.length === 0 && rumours.length === 0
+export function isEmptyDelta({ records, statusUpdates }: Delta): boolean {
+  return records.length === 0 && statusUpdates.length === 0
 }
 
 // -- wire format ------------------------------------------------------------------------------------------------------
@@ -199,9 +199,9 @@ function toWire(message: Message): Record<string, unknown> {
     map['w'] = message.wants.map(fromEntry)
   }
   if (message.type === 'ping' || message.type === 'ack' || message.type === 'push') {
-    const { records, rumours } = message.delta
+    const { records, statusUpdates } = message.delta
     if (records.length > 0) map['f'] = records.map((f) => [f.bytes, f.signature])
-    if (rumours.length > 0) map['u'] = rumours.map(fromRumour)
+    if (statusUpdates.length > 0) map['u'] = statusUpdates.map(fromStatusUpdate)
   }
   return map
 }
@@ -214,7 +214,7 @@ function wireAge(ageMs: number): number {
   return Math.round(Math.min(AGE_MS_MAX, Math.max(0, ageMs)))
 }
 
-function fromRumour(r: Rumour): unknown[] {
+function fromStatusUpdate(r: StatusUpdate): unknown[] {
   return [
     r.key,
     r.incarnation,
@@ -288,8 +288,8 @@ function toList<T>(value: unknown, max: number, parse: (item: unknown[]) => T | 
 function toDelta(map: Record<string, unknown>): Delta | undefined {
   if (map['f'] === undefined && map['u'] === undefined) return EMPTY_DELTA
   const records = toList(map['f'], RECORDS_MAX, toRecord)
-  const rumours = toList(map['u'], RUMOURS_MAX, toRumour)
-  return records && rumours && { records, rumours }
+  const statusUpdates = toList(map['u'], STATUS_UPDATES_MAX, toStatusUpdate)
+  return records && statusUpdates && { records, statusUpdates }
 }
 
 function isKey(value: unknown): value is number {
@@ -309,7 +309,8 @@ function toRecord([bytes, signature]: unknown[]): SignedRecord | undefined {
   return { bytes, signature }
 }
 
-function toRumour([key, incarnation, statusCode, reasonCode, ageMs, accused, list]: unknown[]): Rumour | undefined {
+function toStatusUpdate([key, incarnation, statusCode, reasonCode, ageMs, accused, list]: unknown[]):
+  StatusUpdate | undefined {
   const status = typeof statusCode === 'number' ? STATUSES[statusCode] : undefined
   const deadReason = typeof reasonCode === 'number' ? REASONS[reasonCode] : undefined
   if (!isKey(key) || !isVersion(incarnation) || !isAge(ageMs)) return undefined

@@ -6,7 +6,7 @@ import { isGenuine } from './accusations.ts'
 import type { GossipConfig } from '../config.ts'
 import { isSignedBy, type RecordReader, type ParsedRecord, type SignedRecord } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
-import { shortId, type Delta, type Rumour } from './messages.ts'
+import { shortId, type Delta, type StatusUpdate } from './messages.ts'
 import { Overlay } from './overlay.ts'
 import { type OwnMember, Refutation } from './own-member.ts'
 import { MemberTable, isPresent, toMember, type AdmitVerdict, type MemberState } from './member-table.ts'
@@ -207,8 +207,8 @@ export class Roster {
     this.#byName = undefined
     const { key, record } = admitted.state
     const death = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
-    const rumour = { key, incarnation: record.incarnation, ...death, accusations: [] }
-    this.#introduce(admitted.state, admitted.state.status === 'left' ? undefined : rumour, nowMs)
+    const statusUpdate = { key, incarnation: record.incarnation, ...death, accusations: [] }
+    this.#introduce(admitted.state, admitted.state.status === 'left' ? undefined : statusUpdate, nowMs)
     return true
   }
 
@@ -220,18 +220,18 @@ export class Roster {
     for (const signed of delta.records) {
       // The initial ping on each connection repeats the sender's record. Skip it if it is unchanged.
       if (held !== undefined && isSame(held, signed)) continue
-      if (!this.#mergeRecord(signed, delta.rumours, from, isNews, nowMs)) return
+      if (!this.#mergeRecord(signed, delta.statusUpdates, from, isNews, nowMs)) return
     }
     // Process only one status update per member. Verifying a thousand duplicates would take seconds.
-    for (const rumour of new Map(delta.rumours.map((one) => [one.key, one])).values()) {
-      if (!this.#mergeRumour(rumour, from, nowMs)) return
+    for (const statusUpdate of new Map(delta.statusUpdates.map((one) => [one.key, one])).values()) {
+      if (!this.#mergeStatusUpdate(statusUpdate, from, nowMs)) return
     }
   }
 
   /** Merges a record. Returns false if the rest of the message must be dropped. */
   #mergeRecord(
     signed: SignedRecord,
-    rumours: readonly Rumour[],
+    statusUpdates: readonly StatusUpdate[],
     from: string,
     isNews: boolean,
     nowMs: number,
@@ -250,7 +250,7 @@ export class Roster {
     }
     if (!this.#parts.admits(id) || !this.table.isNewerRecord(parsed)) return true
     const before = this.table.get(id)?.record
-    const rumour = before === undefined ? rumours.find(({ key }) => key === shortId(id)) : undefined
+    const statusUpdate = before === undefined ? statusUpdates.find(({ key }) => key === shortId(id)) : undefined
     const dismissed = this.#dismissed.get(id)
     if (dismissed !== undefined && parsed.record.incarnation <= dismissed.incarnation) {
       // The member was only partitioned. Make it raise its incarnation, so that members without a direct connection
@@ -258,12 +258,12 @@ export class Roster {
       if (from === id) this.#actions.contradict(id, parsed.record.incarnation, dismissed.signed)
       return true
     }
-    if (rumour !== undefined && rumour.ageMs >= this.#config.forgetAfterMs) {
-      const gone = { record: parsed.record, status: rumour.status, statusSinceMs: nowMs - rumour.ageMs }
+    if (statusUpdate !== undefined && statusUpdate.ageMs >= this.#config.forgetAfterMs) {
+      const gone = { record: parsed.record, status: statusUpdate.status, statusSinceMs: nowMs - statusUpdate.ageMs }
       if (!this.statuses.isNeeded(gone, nowMs)) return true
     }
     if (!this.#mayCheck(from, nowMs)) return false
-    const admitted = this.#admit(parsed, reading.signed, rumour, nowMs)
+    const admitted = this.#admit(parsed, reading.signed, statusUpdate, nowMs)
     if (admitted.change === 'none') return true
     if (admitted.change === 'refused') {
       this.#counters.factsRefused++
@@ -273,14 +273,14 @@ export class Roster {
     const { state, change } = admitted
     if (before?.name !== state.record.name) this.#byName = undefined
     if (before === undefined) {
-      this.#introduce(state, rumour, nowMs)
+      this.#introduce(state, statusUpdate, nowMs)
     } else {
       this.table.changed(state)
       if (parsed.left) this.#depart(state, nowMs)
       else if (change === 'incarnation') this.statuses.become(state, 'alive', undefined, nowMs)
       if (!sameButForIncarnation(before, state.record)) this.#emitRecord(state, nowMs)
     }
-    if (isNews) this.#actions.news({ state, record: true, rumour: state.status !== 'alive' }, from, nowMs)
+    if (isNews) this.#actions.news({ state, record: true, statusUpdate: state.status !== 'alive' }, from, nowMs)
     return true
   }
 
@@ -299,10 +299,15 @@ export class Roster {
   }
 
   /** Stores a record. If the table is full, a live member evicts a dead or departed one. */
-  #admit(parsed: ParsedRecord, signed: SignedRecord, rumour: Rumour | undefined, nowMs: number): AdmitVerdict {
+  #admit(
+    parsed: ParsedRecord,
+    signed: SignedRecord,
+    statusUpdate: StatusUpdate | undefined,
+    nowMs: number,
+  ): AdmitVerdict {
     const admitted = this.table.admit(parsed, signed, nowMs)
     if (admitted.change !== 'refused' || admitted.reason !== 'members') return admitted
-    const isGone = parsed.left || rumour?.status === 'dead' || rumour?.status === 'left'
+    const isGone = parsed.left || statusUpdate?.status === 'dead' || statusUpdate?.status === 'left'
     if (isGone) return admitted
     if (!isSignedBy(parsed.record.id, signed, this.#parts.verify)) return { change: 'refused', reason: 'signature' }
     if (!this.statuses.evictOldest()) return admitted
@@ -315,13 +320,13 @@ export class Roster {
   }
 
   /** Adds a previously unknown member, initially with the status that the sender reports. */
-  #introduce(state: MemberState, rumour: Rumour | undefined, nowMs: number): void {
-    if (rumour !== undefined && rumour.incarnation === state.record.incarnation) {
-      if (rumour.status === 'dead') {
+  #introduce(state: MemberState, statusUpdate: StatusUpdate | undefined, nowMs: number): void {
+    if (statusUpdate !== undefined && statusUpdate.incarnation === state.record.incarnation) {
+      if (statusUpdate.status === 'dead') {
         state.status = 'dead'
-        state.deadReason = rumour.deadReason ?? 'silent'
+        state.deadReason = statusUpdate.deadReason ?? 'silent'
       }
-      if (rumour.status !== 'suspect') state.statusSinceMs = nowMs - rumour.ageMs
+      if (statusUpdate.status !== 'suspect') state.statusSinceMs = nowMs - statusUpdate.ageMs
     }
     if (isPresent(state)) this.overlay.joined(state)
     this.statuses.settle(state)
@@ -329,17 +334,18 @@ export class Roster {
   }
 
   /** Merges a status update. Returns false if the rest of the message must be dropped. */
-  #mergeRumour(rumour: Rumour, from: string, nowMs: number): boolean {
+  #mergeStatusUpdate(statusUpdate: StatusUpdate, from: string, nowMs: number): boolean {
     const own = this.own.state
-    if (rumour.key === own.key) {
-      if (rumour.incarnation !== own.record.incarnation) return true
-      return this.#hearOfOurselves(rumour, from, nowMs)
+    if (statusUpdate.key === own.key) {
+      if (statusUpdate.incarnation !== own.record.incarnation) return true
+      return this.#hearOfOurselves(statusUpdate, from, nowMs)
     }
-    const state = this.table.byKey(rumour.key)
-    if (state === undefined || rumour.incarnation !== state.record.incarnation || rumour.status === 'left') return true
+    const state = this.table.byKey(statusUpdate.key)
+    if (state === undefined || statusUpdate.incarnation !== state.record.incarnation || statusUpdate.status === 'left')
+      return true
     if (!isPresent(state)) return true
     const evidence = state.evidence
-    for (const accusation of rumour.accusations) {
+    for (const accusation of statusUpdate.accusations) {
       if (accusation.accused !== state.id) continue
       const hearing = this.suspicions.receive(accusation, nowMs, () => this.#mayCheck(from, nowMs))
       if (hearing === 'unchecked') return false
@@ -347,13 +353,13 @@ export class Roster {
       if (hearing === 'forged') return this.#isForged(from)
     }
     if (state.accusations.length === 0) return true
-    this.statuses.suspect(state, rumour.ageMs, nowMs)
+    this.statuses.suspect(state, statusUpdate.ageMs, nowMs)
     const isNews = state.evidence !== evidence
     if (isNews) {
       this.table.changed(state)
-      this.#actions.news({ state, record: false, rumour: true }, from, nowMs)
+      this.#actions.news({ state, record: false, statusUpdate: true }, from, nowMs)
     }
-    if (rumour.status === 'dead') this.suspicions.hasten(state, nowMs)
+    if (statusUpdate.status === 'dead') this.suspicions.hasten(state, nowMs)
     this.statuses.judge(state, from, nowMs)
     if (isNews && state.status === 'suspect' && this.overlay.has(state.id)) this.#actions.probe(state.id, nowMs)
     return true
@@ -363,11 +369,13 @@ export class Roster {
    * Refutes a status update about this node. Only a verified accusation affects local health, because the other fields
    * are unsigned.
    */
-  #hearOfOurselves(rumour: Rumour, from: string, nowMs: number): boolean {
-    const accusation = rumour.accusations.find((a) => a.accused === this.own.state.id && this.table.get(a.accuser))
+  #hearOfOurselves(statusUpdate: StatusUpdate, from: string, nowMs: number): boolean {
+    const accusation = statusUpdate.accusations.find(
+      (a) => a.accused === this.own.state.id && this.table.get(a.accuser),
+    )
     const isChecked = accusation !== undefined && this.#mayCheck(from, nowMs)
     if (isChecked && !isGenuine(accusation, this.#parts.verify)) return this.#isForged(from)
-    this.refutation.refute(rumour.incarnation, isChecked, nowMs)
+    this.refutation.refute(statusUpdate.incarnation, isChecked, nowMs)
     return true
   }
 
@@ -376,7 +384,7 @@ export class Roster {
   #ownChanged(nowMs: number): void {
     this.#byName = undefined
     this.table.changed(this.own.state)
-    this.#actions.news({ state: this.own.state, record: true, rumour: false }, undefined, nowMs)
+    this.#actions.news({ state: this.own.state, record: true, statusUpdate: false }, undefined, nowMs)
   }
 
   #forget(state: MemberState, reason: ForgetReason): void {

@@ -225,7 +225,7 @@ class MaliciousNodeCluster {
       if (!this.#isPlain || this.#isAccuser || verdict?.ok !== true || !('delta' in verdict.message))
         return send(lane, frame)
       const { records } = verdict.message.delta
-      return send(lane, encodeMessage({ ...verdict.message, delta: { records, rumours: [] } }))
+      return send(lane, encodeMessage({ ...verdict.message, delta: { records, statusUpdates: [] } }))
     }
   }
 
@@ -267,14 +267,14 @@ class MaliciousNodeCluster {
     const { core } = this.#seats[0]!.peer
     const own = this.#signers[0]!
     const life = core.member(nowMs, own.id)!.record.incarnation
-    const rumours = this.#honest.flatMap(({ index }) => {
+    const statusUpdates = this.#honest.flatMap(({ index }) => {
       const accused = core.member(nowMs, this.#signers[index]!.id)?.record
       if (accused === undefined) return []
       const accusations = [accuse(accused, life, 'silent', nowMs, own)]
       const { id, incarnation } = accused
       return [{ key: shortId(id), incarnation, status: 'suspect' as const, deadReason: null, ageMs: 0, accusations }]
     })
-    this.#say({ type: 'push', delta: { records: [], rumours }, wants: [] })
+    this.#say({ type: 'push', delta: { records: [], statusUpdates }, wants: [] })
   }
 
   /** Record of the liar, in which everything that a record names is somebody else's. */
@@ -311,12 +311,12 @@ class MaliciousNodeCluster {
 
   #isAllGenuine(message: Message): boolean {
     if (!('delta' in message)) return true
-    const { records, rumours } = message.delta
+    const { records, statusUpdates } = message.delta
     return (
       records.every((signed) => {
         const verdict = parseRecord(signed.bytes)
         return !verdict.ok || isSignedBy(verdict.parsed.record.id, signed, this.#verify)
-      }) && rumours.every(({ accusations }) => accusations.every((one) => isGenuine(one, this.#verify)))
+      }) && statusUpdates.every(({ accusations }) => accusations.every((one) => isGenuine(one, this.#verify)))
     )
   }
 

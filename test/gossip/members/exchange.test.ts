@@ -6,7 +6,7 @@ import {
   type Delta,
   type DigestEntry,
   RECORDS_MAX,
-  RUMOURS_MAX,
+  STATUS_UPDATES_MAX,
 } from '../../../gossip/members/messages.ts'
 import { OwnMember } from '../../../gossip/members/own-member.ts'
 import { MemberTable, type MemberState } from '../../../gossip/members/member-table.ts'
@@ -47,13 +47,13 @@ const isReadable = (delta: Delta): boolean => decodeMessage(encodeMessage({ type
 
 describe('a single message', () => {
   test('stays decodable after hundreds of deaths, and the rest follows later', () => {
-    let owed = lastOne().all.map((state) => ({ state, record: false, rumour: true }))
+    let owed = lastOne().all.map((state) => ({ state, record: false, statusUpdate: true }))
     let [messages, told] = [0, 0]
     while (owed.length > 0) {
       const { delta, rest } = fillDelta(owed, Infinity, 0)
-      expect(delta.rumours.length).toBeLessThanOrEqual(RUMOURS_MAX)
+      expect(delta.statusUpdates.length).toBeLessThanOrEqual(STATUS_UPDATES_MAX)
       expect(isReadable(delta)).toBe(true)
-      told += delta.rumours.length
+      told += delta.statusUpdates.length
       messages++
       owed = rest
     }

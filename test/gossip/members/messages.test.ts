@@ -31,7 +31,7 @@ const FULL: Message = {
   reports: REPORTS,
   delta: {
     records: [{ bytes: Buffer.from('c0', 'hex'), signature: Buffer.alloc(64, 1) }],
-    rumours: [
+    statusUpdates: [
       {
         key: ENTRY.key,
         incarnation: 7,

@@ -465,8 +465,15 @@ describe('gossip about a third member', () => {
     deliver(core, { ...EMPTY_DELTA, records: [b, c, d].map((signer) => signRecord(parsedRecord(signer), signer)) })
     const tell = (at: number, status: 'suspect' | 'dead', accusations: Accusation[]): void => {
       const deadReason = status === 'dead' ? 'silent' : null
-      const rumour = { key: shortId(d.id), incarnation: 1, status, deadReason, ageMs: 5_000, accusations } as const
-      core.receive(at, b.id, { type: 'push', delta: { ...EMPTY_DELTA, rumours: [rumour] }, wants: [] })
+      const statusUpdate = {
+        key: shortId(d.id),
+        incarnation: 1,
+        status,
+        deadReason,
+        ageMs: 5_000,
+        accusations,
+      } as const
+      core.receive(at, b.id, { type: 'push', delta: { ...EMPTY_DELTA, statusUpdates: [statusUpdate] }, wants: [] })
     }
     return { core, tell }
   }
@@ -526,7 +533,7 @@ describe('a compromised member cannot cause a broadcast storm', () => {
     let count = 0
     for (let nowMs = 301; nowMs < 600; nowMs = Math.max(nowMs + 1, core.nextTickMs)) {
       for (const message of sends(core.tick(nowMs))) {
-        if (message.type === 'push') count += message.delta.records.length + message.delta.rumours.length
+        if (message.type === 'push') count += message.delta.records.length + message.delta.statusUpdates.length
       }
     }
     return { core, count }
@@ -565,11 +572,11 @@ describe('a compromised member cannot cause a broadcast storm', () => {
     ['a record of the recipient', () => records(signRecord(parsedRecord(a, { incarnation: 9 }), b))],
     [
       'an accusation of a third member',
-      (d) => rumours({ ...accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b), accuser: c.id }),
+      (d) => statusUpdates({ ...accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b), accuser: c.id }),
     ],
     [
       'an accusation of the recipient',
-      () => rumours({ ...accuse({ id: a.id, incarnation: 5 }, 1, 'silent', 0, b), accuser: c.id }),
+      () => statusUpdates({ ...accuse({ id: a.id, incarnation: 5 }, 1, 'silent', 0, b), accuser: c.id }),
     ],
     ['a setting', () => ({ settings: [forgedSetting()] })],
   ])('with %s that is forged: the sender is disconnected after one signature check', async (_name, lie) => {
@@ -578,7 +585,7 @@ describe('a compromised member cannot cause a broadcast storm', () => {
       const said = lie(d)
       const twice = {
         records: [...(said.delta?.records ?? []), ...(said.delta?.records ?? [])],
-        rumours: said.delta?.rumours ?? [],
+        statusUpdates: said.delta?.statusUpdates ?? [],
       }
       const outputs = core.receive(300, b.id, { type: 'push', wants: [], ...said, delta: twice })
       for (const output of outputs) if (output.type === 'forged') forgers.push(output.from)
@@ -605,9 +612,15 @@ describe('a compromised member cannot cause a broadcast storm', () => {
   test('with accusations in the name of others, or many of its own', async () => {
     const { core } = await told((core, d) => {
       const genuine = accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b)
-      const rumour = { key: shortId(d.id), incarnation: 1, status: 'suspect', deadReason: null, ageMs: 0 } as const
+      const statusUpdate = {
+        key: shortId(d.id),
+        incarnation: 1,
+        status: 'suspect',
+        deadReason: null,
+        ageMs: 0,
+      } as const
       for (const accusation of [{ ...genuine, accuser: c.id }, genuine, genuine, genuine]) {
-        push(core, { rumours: [{ ...rumour, accusations: [accusation] }] })
+        push(core, { statusUpdates: [{ ...statusUpdate, accusations: [accusation] }] })
       }
     })
     const { accusationsForged, accusationsTaken, accusationsKnown, newsForwarded } = core.counters
@@ -622,13 +635,13 @@ describe('a compromised member cannot cause a broadcast storm', () => {
   test('with a thousand forged accusations in one message: one check, not a thousand', async () => {
     const { core } = await told((core, d) => {
       const genuine = accuse({ id: d.id, incarnation: 1 }, 1, 'silent', 0, b)
-      const rumour = { incarnation: 1, status: 'suspect', deadReason: null, ageMs: 0 } as const
+      const statusUpdate = { incarnation: 1, status: 'suspect', deadReason: null, ageMs: 0 } as const
       const forged = Array.from({ length: 1_000 }, (_, bucket) => ({ ...genuine, accuser: c.id, bucket }))
       push(core, {
-        rumours: [
-          { ...rumour, key: shortId(d.id), accusations: forged },
-          { ...rumour, key: shortId(c.id), accusations: [{ ...genuine, accused: c.id }] },
-          { ...rumour, key: shortId(d.id), accusations: forged },
+        statusUpdates: [
+          { ...statusUpdate, key: shortId(d.id), accusations: forged },
+          { ...statusUpdate, key: shortId(c.id), accusations: [{ ...genuine, accused: c.id }] },
+          { ...statusUpdate, key: shortId(d.id), accusations: forged },
         ],
       })
     })
@@ -639,7 +652,7 @@ describe('a compromised member cannot cause a broadcast storm', () => {
     const { core } = await told((core) => {
       for (let i = 0; i < 1_000; i++) {
         const stallDetector = { key: shortId(a.id), status: 'suspect', deadReason: null, ageMs: 0 } as const
-        push(core, { rumours: [{ ...stallDetector, incarnation: incarnationOf(core), accusations: [] }] })
+        push(core, { statusUpdates: [{ ...stallDetector, incarnation: incarnationOf(core), accusations: [] }] })
       }
     })
     expect(core.counters.refutations).toBeLessThanOrEqual(10)
@@ -650,11 +663,14 @@ function records(...list: SignedRecord[]): Partial<Extract<Message, { type: 'pus
   return { delta: { ...EMPTY_DELTA, records: list } }
 }
 
-function rumours(accusation: Accusation): Partial<Extract<Message, { type: 'push' }>> {
+function statusUpdates(accusation: Accusation): Partial<Extract<Message, { type: 'push' }>> {
   const { accused, incarnation } = accusation
   const said = { status: 'suspect', deadReason: null, ageMs: 0, accusations: [accusation] } as const
   return {
-    delta: { ...EMPTY_DELTA, rumours: [{ ...said, accusations: [accusation], key: shortId(accused), incarnation }] },
+    delta: {
+      ...EMPTY_DELTA,
+      statusUpdates: [{ ...said, accusations: [accusation], key: shortId(accused), incarnation }],
+    },
   }
 }
 
@@ -699,7 +715,7 @@ describe('a node that receives gossip about itself', () => {
   test('refutes a suspicion immediately and broadcasts the refutation', () => {
     const core = coreOf(a)
     deliver(core, { ...EMPTY_DELTA, records: [signRecord(parsedRecord(b), b)] })
-    const rumour = {
+    const statusUpdate = {
       key: shortId(a.id),
       incarnation: 5,
       status: 'suspect',
@@ -707,7 +723,7 @@ describe('a node that receives gossip about itself', () => {
       ageMs: 0,
       accusations: [],
     }
-    deliver(core, { ...EMPTY_DELTA, rumours: [{ ...rumour, status: 'suspect' }] })
+    deliver(core, { ...EMPTY_DELTA, statusUpdates: [{ ...statusUpdate, status: 'suspect' }] })
     expect(incarnationOf(core)).toBe(6)
     const dueMs = 1 + lanConfig().urgentDelayMs
     expect(core.nextTickMs).toBeLessThanOrEqual(dueMs)

@@ -131,7 +131,11 @@ export class VirtualCluster {
     for (const host of this.hosts) {
       const others = records.filter((_, index) => index !== host.index)
       this.#input(host, (core) => {
-        return core.receive(this.nowMs, host.id, { type: 'push', delta: { records: others, rumours: [] }, wants: [] })
+        return core.receive(this.nowMs, host.id, {
+          type: 'push',
+          delta: { records: others, statusUpdates: [] },
+          wants: [],
+        })
       })
     }
   }
