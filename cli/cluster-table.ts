@@ -1,5 +1,5 @@
 /** Renders `dpr status --cluster`: the health summary, current problems and one row per node. */
-import type { ClusterJson, SilentJson } from '../node/api/control-api.ts'
+import type { ClusterJson, UnresponsiveNodeJson } from '../node/api/control-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
@@ -61,6 +61,6 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
 }
 
 /** Returns one line for each node that did not respond, to append to an incomplete list. */
-export function silentText(silent: readonly SilentJson[], paint: Paint): string {
+export function unresponsiveText(silent: readonly UnresponsiveNodeJson[], paint: Paint): string {
   return silent.map(({ name, why }) => `\n${paint('doubtful', `no response from ${name}: ${why}`)}`).join('')
 }

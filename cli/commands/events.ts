@@ -7,7 +7,7 @@ import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { happenings } from '../../node/survey/happenings.ts'
 import { seen } from '../../node/text.ts'
 import { milliseconds } from '../quantities.ts'
-import { silentText } from '../cluster-table.ts'
+import { unresponsiveText } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { terminalWidth, textTable, type TextColumn } from '../tables.ts'
 
@@ -39,7 +39,7 @@ export default class Events extends Command {
     if (cluster) {
       const answer = await controlGet<ClusterEventsJson>(socket, path, CLUSTER_MS)
       const render = ({ events, silent }: ClusterEventsJson): string =>
-        `${renderEvents(told(events), terminalWidth(), since)}${silentText(silent, paint)}`
+        `${renderEvents(told(events), terminalWidth(), since)}${unresponsiveText(silent, paint)}`
       this.log(responseText(answer, json, render))
       return
     }

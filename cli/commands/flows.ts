@@ -7,7 +7,7 @@ import { NodeError } from '../../node/errors.ts'
 import { seen } from '../../node/text.ts'
 import { duration, FLOW_STATES, goingOn, type Paint } from '../../node/words.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
-import { silentText } from '../cluster-table.ts'
+import { unresponsiveText } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { terminalWidth, textTable, type TextColumn } from '../tables.ts'
 
@@ -103,7 +103,7 @@ export function renderClusterFlows(answer: ClusterFlowsJson, paint: Paint, width
   const table = textTable([{ title: 'NODE' }, ...COLUMNS], rows, width)
   const found = flows.length === 0 ? matchText(tail.matched) : `${table}${moreText(tail)}`
   const active = goingOn(answer.active)
-  return `${found}${active === undefined ? '' : `\n${active}`}${silentText(silent, paint)}`
+  return `${found}${active === undefined ? '' : `\n${active}`}${unresponsiveText(silent, paint)}`
 }
 
 function cells(flow: FlowJson, paint: Paint): string[] {

@@ -21,7 +21,7 @@
  * Minimum idle time before a new SYN is taken as port reuse: 5.1 s. This and the next four constants are in units of
  * 268 ms.
  */
-#define SILENT 20
+#define PORT_REUSE_IDLE 20
 /* A flow still active after this time is established: at least 2.1 s, because the worker learns of it slightly late. */
 #define LASTED 9
 /* Event intervals, 1/16 of the flow timeouts: 8 min 26 s for established flows and 7.5 s for closed flows. */

@@ -189,7 +189,7 @@ inline_always int opens_new_connection(const struct config *config, const struct
 		return 1;
 	/* The old connection may have ended unnoticed, and its server may have died since. */
 	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != 0 && flow->initial != packet->sequence &&
-	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= SILENT;
+	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= PORT_REUSE_IDLE;
 }
 
 /*

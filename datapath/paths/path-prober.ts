@@ -56,8 +56,8 @@ const UNUSED_INTERVAL_MAX_MS = 10_000
 const ANSWERS_BURST = 16
 const ANSWERS_PER_SECOND = 8
 /** A peer is probed after this many redirected SYNs get no client ACK within this time. Client RTT is up to 300 ms. */
-const SILENT_SYNS = 3
-const SILENT_MS = 300
+const UNACKED_SYNS = 3
+const UNACKED_MS = 300
 /** Interval for checking whether an MTU probe is due. */
 const SIZES_LOOK_MS = 500
 const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
@@ -240,7 +240,7 @@ export class PathProber {
     this.#isUsed = false
     for (const peer of this.#peers.values()) {
       this.#isUsed ||= this.#hasFlows(peer)
-      if (silent.count[peer.index]! < SILENT_SYNS || nowMs - silent.sinceMs[peer.index]! < SILENT_MS) continue
+      if (silent.count[peer.index]! < UNACKED_SYNS || nowMs - silent.sinceMs[peer.index]! < UNACKED_MS) continue
       if (nowMs - peer.hintedMs < INTERVAL_MS) continue
       silent.acknowledged(peer.index)
       peer.hintedMs = nowMs

@@ -21,7 +21,7 @@ import { routeTo, type KernelRoute } from '../linux/routes.ts'
 /** Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next `look`. */
 const ASK_EVERY_MS = 10_000
 const ANSWER_MS = 500
-const SILENCES = 3
+const TIMEOUTS_MAX = 3
 /** Maximum number of probes per `look`. */
 const ASKED_MAX = 64
 /** Maximum number of tracked servers. Further servers are assumed to exist. */
@@ -112,7 +112,7 @@ export class TranslatedServers {
       const mac = await this.#ask(question, ANSWER_MS)
       server.wasBeside = true
       server.silences = mac === undefined ? server.silences + 1 : 0
-      server.isGone = server.silences >= SILENCES
+      server.isGone = server.silences >= TIMEOUTS_MAX
       if (mac === undefined) server.dueMs = 0
     } catch {
       // A local send or receive failure says nothing about the server.

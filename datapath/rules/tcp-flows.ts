@@ -48,7 +48,7 @@ const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.ESTABLISHED]!
  */
 const CROWDED_MS = flow.FLOW_TIMEOUT_MS[flow.HALF_OPEN]!
 /** Minimum idle time of a connection before a new SYN on the same port is taken as port reuse. */
-const SILENT_MS = 5_000
+const PORT_REUSE_IDLE_MS = 5_000
 const FLOW_MISSES: ReadonlySet<number> = new Set([
   REASON['orphan-held'],
   REASON['orphan-asked'],
@@ -348,7 +348,7 @@ export class TcpFlows {
     // The old connection may have ended unnoticed, for example by a server RST, and its server may have died since.
     const isOther = isKnown && this.#flows.initialSequence[entry] !== this.#packet.sequence
     if (mayServe || !isOther) return false
-    return nowMs - (this.#kernel?.seenAtMs(this.#flows, entry) ?? this.#flows.seenAtMs(entry)) >= SILENT_MS
+    return nowMs - (this.#kernel?.seenAtMs(this.#flows, entry) ?? this.#flows.seenAtMs(entry)) >= PORT_REUSE_IDLE_MS
   }
 
   /** True if the SYN is a retransmission of the SYN that created this half-open entry. */

@@ -629,7 +629,7 @@ export interface ClusterJson {
 }
 
 /** A node that did not respond to a cluster query, and why. */
-export interface SilentJson {
+export interface UnresponsiveNodeJson {
   name: string
   why: string
 }
@@ -644,7 +644,7 @@ export interface ClusterEventJson extends EventJson {
 /** Response to `GET /v1/cluster/events`, oldest first. With `follow`, one event per line. */
 export interface ClusterEventsJson {
   events: ClusterEventJson[]
-  silent: SilentJson[]
+  silent: UnresponsiveNodeJson[]
 }
 
 /**
@@ -661,7 +661,7 @@ export interface ClusterFlowsJson {
    * it.
    */
   active?: number | null
-  silent: SilentJson[]
+  silent: UnresponsiveNodeJson[]
 }
 
 /** An event merged from matching reports of several nodes. */
@@ -697,7 +697,7 @@ export interface HistoryJson {
 /** Response to `GET /v1/cluster/history?of=all`. Loads are averaged over all nodes; the other values are summed. */
 export interface ClusterHistoryJson extends Omit<HistoryJson, 'host'> {
   /** Nodes that did not respond and are missing from the totals. */
-  silent: SilentJson[]
+  silent: UnresponsiveNodeJson[]
 }
 
 /**

@@ -45,7 +45,7 @@ export const MASS_WINDOW_MS = 10_000
 /** Maximum time that flow misses are held while a dead peer may still own the flow. */
 const UNDECIDED_MAX_MS = HOLD_AFTER_REFUSAL_MS
 /** Number of probe timeouts required to confirm that a host is down. */
-export const SILENT_ROUNDS_MIN = 3
+export const PROBE_TIMEOUTS_MIN = 3
 /** Probe intervals for an unresponsive host and for a host that responds. */
 export const ASK_EVERY_MS = 500
 export const ASK_LIVING_EVERY_MS = 5_000
@@ -218,7 +218,7 @@ export class HostWatch {
 
   #isProven(watched: Watched, { nowMs }: HostWatchInput): boolean {
     const { silentRounds, finding, foundMs, heldUntilMs, lastSignMs } = watched
-    if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < SILENT_ROUNDS_MIN) return false
+    if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < PROBE_TIMEOUTS_MIN) return false
     if (nowMs < heldUntilMs) return false
     const silentMs = nowMs - lastSignMs
     if (silentMs < this.#resetAfterMs) return false

@@ -7,7 +7,7 @@
  *   message   | 4 version | 16 per flow: client, service address, ports, initial sequence number |      response: empty
  *
  * Limits: one outstanding message per peer, a pause between messages, and a maximum queue length. Peers that do not
- * support the message are skipped for a while. Dropped notifications are made up for by polling (silent-flows.ts).
+ * support the message are skipped for a while. Dropped notifications are made up for by polling (idle-flows.ts).
  */
 import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handed-flows.ts'

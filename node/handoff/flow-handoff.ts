@@ -13,7 +13,7 @@
  *   rules/handed-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
  *
  * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
- * partition. end-teller.ts notifies entry nodes of connections that the server has reset. silent-flows.ts polls backend
+ * partition. end-teller.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls backend
  * nodes about redirected flows that have been idle for long.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
@@ -50,7 +50,7 @@ import { OwnFlows, SocketLists } from './own-flows.ts'
 import { flowMissAction, PreviousVipOwners, type NeighborProber } from './flow-miss-action.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
-import { SilentFlows } from './silent-flows.ts'
+import { IdleFlows } from './idle-flows.ts'
 import { VanishedClients } from './vanished-clients.ts'
 
 /**
@@ -116,7 +116,7 @@ export class FlowHandoff {
   readonly #newFlows: NewFlowTeller
   readonly #ends: EndTeller
   readonly #heardEnds: FlowEndReceiver
-  readonly #silent: SilentFlows
+  readonly #silent: IdleFlows
   readonly #search: FlowLookup
   readonly #previous: PreviousVipOwners
   readonly #vanished: VanishedClients
@@ -171,7 +171,7 @@ export class FlowHandoff {
       indexOf: (id) => options.view().indexOf(id),
       now,
     })
-    this.#silent = new SilentFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
+    this.#silent = new IdleFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
     this.#search = new FlowLookup({
       asking,
       handoff: datapath.transfer,

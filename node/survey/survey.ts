@@ -13,7 +13,7 @@ import type {
   FlowJson,
   HistoryJson,
   PeerJson,
-  SilentJson,
+  UnresponsiveNodeJson,
   StatusJson,
 } from '../api/control-api.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type Words } from '../api/flow-request.ts'
@@ -182,9 +182,9 @@ export class Survey {
     about: About,
     words: Words,
     take: (host: string, value: Responses[About]) => void,
-  ): Promise<SilentJson[]> {
+  ): Promise<UnresponsiveNodeJson[]> {
     const waiting = [...peers]
-    const silent: SilentJson[] = []
+    const silent: UnresponsiveNodeJson[] = []
     const endMs = this.#of.now() + 2 * CLUSTER_QUERY_TIMEOUT_MS
     const worker = async (): Promise<void> => {
       for (let peer = waiting.shift(); peer !== undefined; peer = waiting.shift()) {

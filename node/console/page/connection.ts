@@ -9,7 +9,7 @@ import { liveClusterStates } from './live.ts'
 
 const TOKEN_KEY = 'dpr-token'
 /** Reconnect after this long without an update. The daemon sends one every second. */
-const SILENT_MS = 6_000
+const STREAM_TIMEOUT_MS = 6_000
 const RETRY_MS = 1_000
 /** A hidden tab closes its stream after this time, so that the daemon can stop polling the cluster. */
 const HIDDEN_MS = 30_000
@@ -126,7 +126,7 @@ export class Connection {
     let silence: ReturnType<typeof setTimeout> | undefined
     const listen = (): void => {
       clearTimeout(silence)
-      silence = setTimeout(() => this.#stop.abort(new Error('the daemon stopped sending updates')), SILENT_MS)
+      silence = setTimeout(() => this.#stop.abort(new Error('the daemon stopped sending updates')), STREAM_TIMEOUT_MS)
     }
     listen()
     try {

@@ -15,7 +15,7 @@ export type FromLiveWorker = { type: 'live'; live: LiveJson } | { type: 'ended';
 /** A tab counts as closed after this long without a heartbeat, which is three heartbeat intervals. */
 const GONE_MS = 45_000
 /** The stream counts as stale after this long without an update. The daemon sends one every second. */
-const SILENT_MS = 5_000
+const STREAM_TIMEOUT_MS = 5_000
 
 /** Time of each tab's last message. */
 const windows = new Map<MessagePort, number>()
@@ -66,7 +66,7 @@ function onMessage(port: MessagePort, message: ToLiveWorker): void {
   if (message.type === 'here' && !windows.has(port)) return
   windows.set(port, Date.now())
   if (message.type === 'here') return
-  const isAlive = reading?.token === message.token && Date.now() - latestMs < SILENT_MS
+  const isAlive = reading?.token === message.token && Date.now() - latestMs < STREAM_TIMEOUT_MS
   if (!isAlive) void read(message.token)
   else if (latest !== undefined) port.postMessage({ type: 'live', live: latest } satisfies FromLiveWorker)
 }

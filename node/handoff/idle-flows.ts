@@ -16,14 +16,14 @@ import type { Asking } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { decodeFlowsAnswer, encodeFlows, LOOKUP_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
 
-const SILENT_MS = 60_000
+const IDLE_MS = 60_000
 /** Interval between flow table scans. */
 const SCAN_EVERY_MS = 60_000
 const ANSWER_MS = 1_500
 /** Share of this node's lookup quota for idle flows. The rest is reserved for flow misses. */
 const ASKED_SHARE = 0.1
 
-export interface SilentFlowsOptions {
+export interface IdleFlowsOptions {
   datapath: Pick<Datapath, 'exportFlows' | 'state' | 'transfer'>
   asking: Pick<Asking, 'ask'>
   view: () => Pick<HandoffView, 'idOf' | 'self'>
@@ -32,15 +32,15 @@ export interface SilentFlowsOptions {
   now: () => number
 }
 
-export class SilentFlows {
+export class IdleFlows {
   /** Number of flows polled. `ended` counts those that no longer existed. */
   asked = 0
   ended = 0
-  readonly #options: SilentFlowsOptions
+  readonly #options: IdleFlowsOptions
   #lookedMs: number
   #isLooking = false
 
-  constructor(options: SilentFlowsOptions) {
+  constructor(options: IdleFlowsOptions) {
     this.#options = options
     this.#lookedMs = options.now()
   }
@@ -62,7 +62,7 @@ export class SilentFlows {
 
   async #look(): Promise<void> {
     const { datapath, now } = this.#options
-    const beforeMs = now() - SILENT_MS
+    const beforeMs = now() - IDLE_MS
     for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => LOOKUP_FLOWS_MAX)) {
       const silent = Array.from(page.client.keys()).filter((i) => page.seenMs[i]! < beforeMs)
       const byMember = Map.groupBy(silent, (i) => this.#memberOf(page, i))

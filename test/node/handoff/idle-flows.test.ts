@@ -7,7 +7,7 @@ import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 import { handedFlows, portsOf, tupleCount } from '../../../datapath/rules/handed-flows.ts'
 import { member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { decodeFlows } from '../../../node/handoff/flow-lookup.ts'
-import { SilentFlows } from '../../../node/handoff/silent-flows.ts'
+import { IdleFlows } from '../../../node/handoff/idle-flows.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 
 const IDS = ['a', 'b', 'c']
@@ -26,7 +26,7 @@ class Scene {
     ['b', []],
     ['c', []],
   ])
-  readonly flows = new SilentFlows({
+  readonly flows = new IdleFlows({
     datapath: this.datapath,
     asking: {
       ask: async (id, topic, question) => {
