@@ -27,7 +27,7 @@
  * A node that must not serve keeps nothing: localLimit 0 and the eligible peers by capacity, whatever their loads.
  */
 import { whoServes, type Service } from './eligibility.ts'
-import { stableTables } from './fallback.ts'
+import { maglevTables } from './fallback.ts'
 import { averageLoad, readView, totalCapacity, type Reading } from './readings.ts'
 import { candidates } from './requests/candidates.ts'
 import { weightedRing, type WeightedMember } from './weighted-ring.ts'
@@ -65,7 +65,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
       seed,
     )
     // In this mode, the limit only indicates whether this node is a candidate.
-    return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...stableTables(service, settings) }
+    return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...maglevTables(service, settings) }
   }
   const average = averageLoad(service.inService)
   const needOf =
@@ -77,7 +77,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
     localLimit: service.selfServes ? (view.localLimit ?? limitAt(average, service.self.capacityFlows, settings)) : 0,
     ring: weightedRing(weights, settings.ringSlotsMax, seed),
     stateless: false,
-    ...stableTables(service, settings),
+    ...maglevTables(service, settings),
   }
 }
 

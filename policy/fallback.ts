@@ -8,7 +8,7 @@ import type { Reading } from './readings.ts'
 import type { PolicySettings, RoutingTable } from './types.ts'
 
 /** Builds the Maglev tables for a policy's result. */
-export function stableTables(service: Service, settings: PolicySettings): Pick<RoutingTable, 'fallback' | 'settled'> {
+export function maglevTables(service: Service, settings: PolicySettings): Pick<RoutingTable, 'fallback' | 'settled'> {
   const { lasting, settled } = service
   const fallback = fallbackTable(service, settings)
   return { fallback, ...(settled !== lasting && { settled: tableOf(settled, settings) }) }

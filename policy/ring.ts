@@ -4,7 +4,7 @@
  * an extra hop.
  */
 import { whoServes } from './eligibility.ts'
-import { stableTables } from './fallback.ts'
+import { maglevTables } from './fallback.ts'
 import { readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'
@@ -16,6 +16,6 @@ export const ring: Policy = (view, settings, seed) => {
     localLimit: 0,
     ring: weightedRing(weights, settings.ringSlotsMax, seed),
     stateless: false,
-    ...stableTables(service, settings),
+    ...maglevTables(service, settings),
   }
 }

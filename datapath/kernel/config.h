@@ -116,7 +116,7 @@ inline_always __u32 client_slot(const struct config *config, const struct table 
 }
 
 /* Looks up a flow in the Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
-inline_always __u32 stable_slot(const struct config *config, const struct table *table, const struct flow_key *key)
+inline_always __u32 maglev_slot(const struct config *config, const struct table *table, const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
 	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);

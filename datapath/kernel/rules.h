@@ -101,7 +101,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 		return HERE;
 	}
 	if (is_crowded || table->stateless) {
-		destination = stable_slot(config, table, &packet->key);
+		destination = maglev_slot(config, table, &packet->key);
 		if (is_refusing(config, table, destination)) {
 			if (!is_fallback(config, table, packet))
 				return UNPLACED;
@@ -566,7 +566,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 		 */
 		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
-			destination = stable_slot(config, table, &packet->key);
+			destination = maglev_slot(config, table, &packet->key);
 		else if (!is_stateless(table, published))
 			destination = place(config, per_cpu, table, number, published, packet);
 		if (destination != HERE && destination != config->self) {

@@ -71,7 +71,7 @@ export class DestinationChoice {
     if (!this.leaseFresh) return packet.local(REASON['lease-expired'])
     const isCrowded = nowMs - this.#flows.crowdedMs < CROWDED_MS
     if (isCrowded || table.stateless) {
-      const slot = this.stableSlot(table)
+      const slot = this.maglevSlot(table)
       const isSilent = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
       const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isSilent ? LOCAL : slot
       return this.towards(destination, isCrowded ? REASON.crowded : REASON.slot)
@@ -174,9 +174,9 @@ export class DestinationChoice {
   }
 
   /** Returns the Maglev table's backend node for the current packet's flow. */
-  stableSlot(table: SnapshotTable): number {
+  maglevSlot(table: SnapshotTable): number {
     const { source, destination, ports, protocol } = this.#packet
-    return this.stableSlotOf(table, source, destination, ports, protocol)
+    return this.maglevSlotOf(table, source, destination, ports, protocol)
   }
 
   /**
@@ -184,7 +184,7 @@ export class DestinationChoice {
    * rehash ECMP when a node joins or leaves, so UDP flows to an anycast VIP use the table from before the change
    * (`settled`). With policy `hash`, the ring takes the place of the Maglev table.
    */
-  stableSlotOf(
+  maglevSlotOf(
     { fallback, settled, stateless, ring }: SnapshotTable,
     client: number,
     published: number,

@@ -319,7 +319,7 @@ export class FlowTracer {
       stable:
         fallback.length === 0
           ? undefined
-          : choice.stableSlotOf(table, clientAddress, vip, portsOfTuple(flow), protocol),
+          : choice.maglevSlotOf(table, clientAddress, vip, portsOfTuple(flow), protocol),
     }
   }
 

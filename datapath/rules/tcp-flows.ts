@@ -222,7 +222,7 @@ export class TcpFlows {
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
       if (sentByMember) return packet.local(REASON['from-member'])
       // Replacing an existing entry needs no free space.
-      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
+      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
@@ -242,11 +242,11 @@ export class TcpFlows {
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
     if (treatment !== FLOW_MISSES_HOLD) {
-      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
-      if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
+      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
+      if (nowMs < this.#pressureUntilMs) return choice.towards(choice.maglevSlot(table), REASON['after-table-full'])
       // If a peer that has not responded yet may have the socket, do not guess by hash, even during a SYN flood.
       if (treatment < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
-        return choice.towards(choice.stableSlot(table), REASON.crowded)
+        return choice.towards(choice.maglevSlot(table), REASON.crowded)
       }
     }
     return this.#flowMisses.judge(hash, treatment, nowMs)
@@ -317,7 +317,7 @@ export class TcpFlows {
     // capture existing flows.
     if (table.ring.length === 0) return packet.local(REASON['ring-empty'])
     if (opens && table.refusing !== undefined) {
-      const slot = this.#choice.stableSlot(table)
+      const slot = this.#choice.maglevSlot(table)
       if (this.#choice.isRefusing(table, slot)) {
         return this.#choice.towards(this.#choice.alternativeTo(table, slot), REASON['slot-refusing'])
       }

@@ -166,13 +166,13 @@ export class UdpFlows {
     if (this.#routing.isStateless(table, this.#packet.destination)) {
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.slotTowards(table.ring)
     }
-    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.towards(choice.stableSlot(table), REASON['table-full'])
+    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
     // Policy `hash` always selects by ring slot.
     if (table.stateless && this.#choice.leaseFresh) return choice.choose(table, tableIndex, entry, nowMs)
-    if (nowMs < this.#pressureUntilMs) return choice.towards(choice.stableSlot(table), REASON['after-table-full'])
+    if (nowMs < this.#pressureUntilMs) return choice.towards(choice.maglevSlot(table), REASON['after-table-full'])
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
-    if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.stableSlot(table), REASON.slot)
-    if (treatment === FLOW_MISSES_HOLD) return choice.towards(choice.stableSlot(table), REASON.takeover)
+    if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.maglevSlot(table), REASON.slot)
+    if (treatment === FLOW_MISSES_HOLD) return choice.towards(choice.maglevSlot(table), REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 

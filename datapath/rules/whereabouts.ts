@@ -69,6 +69,6 @@ export class Whereabouts {
     packet.why = REASON['no-flow']
     if (!isPlacedByHash) return UNKNOWN
     packet.why = REASON[isSpread ? 'slot' : isFull ? 'table-full' : 'after-table-full']
-    return choice.stableSlotOf(table, client, published, ports, protocol)
+    return choice.maglevSlotOf(table, client, published, ports, protocol)
   }
 }
