@@ -1,7 +1,7 @@
 /** Template of the configuration file that `dpr init` writes. It has the commonly used keys, each with a comment. */
 import { WEB_PORTS } from '../node/health/web-check.ts'
 import type { Config } from '../node/config/keys.ts'
-import { isStandIn, withoutStandIn } from '../node/config/stand-in.ts'
+import { isPlaceholder, withoutPlaceholder } from '../node/config/placeholder.ts'
 
 /** Documentation ranges (RFC 5737), which no real network uses. A cluster that keeps one has no usable VIPs. */
 export const PLACEHOLDER_RANGES: readonly string[] = ['192.0.2.0/24', '198.51.100.0/24', '203.0.113.0/24']
@@ -13,7 +13,7 @@ const PLACEHOLDER_NOTE = '\n# THIS IS A PLACEHOLDER (RFC 5737). Replace it with 
 
 /** @param hasPlaceholder whether the operator still has to fill in `publishedRanges` */
 export function renderConfig(settled: Config, hasPlaceholder = false): string {
-  const config = withoutStandIn(settled)
+  const config = withoutPlaceholder(settled)
   const { gossip, policy, load, datapath, log } = config
   return `# Configuration of this DPR node. Reference: docs/reference/config.md
 # Environment variables override this file, and flags of dpr node start override both.
@@ -102,7 +102,7 @@ stateDirectory: ${flow(config.stateDirectory)}
 runtimeDirectory: ${flow(config.runtimeDirectory)}
 
 # Prometheus metrics are always available on the control socket. Set this to serve them over TCP as well.
-# metrics: { listen: ${flow(`${isStandIn(settled.nodeAddress) ? '127.0.0.1' : config.nodeAddress}:9600`)} }
+# metrics: { listen: ${flow(`${isPlaceholder(settled.nodeAddress) ? '127.0.0.1' : config.nodeAddress}:9600`)} }
 
 # Web console for the whole cluster. Run "dpr console" to print its URL.
 # console: { listen: "127.0.0.1:9601" }

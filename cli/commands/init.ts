@@ -12,7 +12,7 @@ import { items, loadConfig, parseConfig, valueAt, type FlagValues } from '../../
 import { makeDirectory } from '../../node/files/directory.ts'
 import { NodeError, errnoOf, problemsOf } from '../../node/errors.ts'
 import { coveringBlocks, formatIpBlock, isIn, parseIp, parseIpBlock } from '../../node/config/ip.ts'
-import { hostAddress, isStandIn, withoutStandIn } from '../../node/config/stand-in.ts'
+import { hostAddress, isPlaceholder, withoutPlaceholder } from '../../node/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/files/atomic-file.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import {
@@ -134,7 +134,7 @@ function sameAnswers(file: string, answers: FlagValues, given: Config): Config {
   const differences = KEYS.flatMap(({ path, flag }) => {
     if (flag === undefined || answers[flag.name] === undefined) return []
     const [there, said] = [present, given].map((config) =>
-      inAnyOrder(valueAt(withoutStandIn(withoutChecks(config)), path)),
+      inAnyOrder(valueAt(withoutPlaceholder(withoutChecks(config)), path)),
     )
     return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
   })
@@ -217,7 +217,7 @@ function rangesOf(published: string | undefined, nodeAddress: string): string[] 
  * Chooses the default for `encryption`. In node-IP mode, replies are also tunneled, often across untrusted networks.
  */
 function encryptionFor(config: Config, remote: readonly string[]): Config['encryption'] {
-  if (config.publishNodeAddress === true || config.reachedAt !== undefined || isStandIn(config.nodeAddress))
+  if (config.publishNodeAddress === true || config.reachedAt !== undefined || isPlaceholder(config.nodeAddress))
     return 'all'
   return remote.length > 0 ? 'cross-segment' : config.encryption
 }

@@ -12,7 +12,7 @@ import { nearest } from './did-you-mean.ts'
 import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config, type KeyFlag } from './keys.ts'
 import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rules.ts'
 import { serviceWord, remedyForService } from './service-words.ts'
-import { withStandIn } from './stand-in.ts'
+import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, nameSlips, type RepairedText, type Verdict } from './slips.ts'
 
@@ -86,7 +86,7 @@ function examine({ text, origin }: RepairedText, at: At, env: Environment, flags
     ...firstAtEachPlace(whole.error?.issues ?? []).flatMap((issue) => issueProblems(issue, issue.path, value, place)),
     ...checkRules(wellFormedSections(value)).map((found) => ruleProblem(found, value, place)),
   ]
-  const config = problems.length === 0 && whole.data !== undefined ? withStandIn(whole.data) : undefined
+  const config = problems.length === 0 && whole.data !== undefined ? withPlaceholder(whole.data) : undefined
   return {
     ...(config !== undefined && { config: deepFreeze(withAdaptedDevice(config, value)) }),
     problems,

@@ -9,7 +9,7 @@
  */
 import { egressHookProblem } from './egress-hook.ts'
 import type { Config } from '../config/keys.ts'
-import { hostAddress } from '../config/stand-in.ts'
+import { hostAddress } from '../config/placeholder.ts'
 import { attachment, ownAddress, withSourceAddresses, type HostAttachment } from './host-facts.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'

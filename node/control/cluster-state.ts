@@ -24,7 +24,7 @@ import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { ClaimState } from '../addresses/takeover-runner.ts'
 import type { IpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
 import { groupServices, serviceName, type Health, type ServiceGroups } from '../health/service-groups.ts'
 import type { RequestState } from '../requests/request-balancer.ts'
@@ -288,7 +288,7 @@ function basisOf(
   const ways = isPeer ? waysTo(link, config, record) : NO_WAYS
   const isLiving = status === 'alive' || status === 'suspect'
   const refused = self ? [] : arriving.filter((address) => !record.accepts.includes(address))
-  const hasIpv4 = !isStandIn(record.gossipAddress)
+  const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
   const probe = isPeer && isLiving ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }

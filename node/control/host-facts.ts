@@ -18,7 +18,7 @@ import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { canonicalIp, isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import { blockOf, formatBlock, parsePrefix } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
-import { hostAddress, isStandIn } from '../config/stand-in.ts'
+import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { WORKERS_MAX } from '../config/values.ts'
 import { NodeError } from '../errors.ts'
 import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
@@ -69,7 +69,7 @@ export class HostTable extends LinkTable {
   }
 
   override read(): KernelLink[] {
-    const links = addStandIn(super.read(), this.#config)
+    const links = addPlaceholder(super.read(), this.#config)
     if (this.#config.publishNodeAddress !== true) return links
     this.#ipv6 = readIpv6Addresses()
     return addIpv6Addresses(links, this.#ipv6)
@@ -87,12 +87,12 @@ export class HostTable extends LinkTable {
  * On an IPv6-only host, adds the placeholder IPv4 address to the interface that has the IPv6 node IP.
  * @param known result of `networkInterfaces()`, needed because `interfaces` lists only IPv4 addresses
  */
-export function addStandIn(
+export function addPlaceholder(
   interfaces: KernelLink[],
   { nodeAddress, nodeAddressIpv6 }: OwnAddresses,
   known = networkInterfaces(),
 ): KernelLink[] {
-  if (!isStandIn(nodeAddress)) return interfaces
+  if (!isPlaceholder(nodeAddress)) return interfaces
   const isCarrier = ({ name }: KernelLink): boolean =>
     known[name]?.some(({ address }) => canonicalIp(address) === nodeAddressIpv6) === true
   const own = { address: nodeAddress, prefixLength: 32 }
@@ -112,7 +112,7 @@ export function resolveAttachments(
     throw new NodeError(
       'E_ADDRESS_NOT_LOCAL',
       `nodeAddress ${hostAddress(config)} is not assigned to any interface of this host; ` +
-        `assigned addresses: ${listed(interfaces, isStandIn(config.nodeAddress))}`,
+        `assigned addresses: ${listed(interfaces, isPlaceholder(config.nodeAddress))}`,
     )
   }
   if (config.attachments.length === 0) {

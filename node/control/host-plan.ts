@@ -7,7 +7,7 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, PUBLISHED_MAX, type Vip } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
 import { arrivingOwn } from './own-record.ts'
@@ -72,7 +72,7 @@ export function hostPlan(
   const own = arrivingOwn(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
   // An IPv6-only host cannot reply from an IPv4 address.
-  const answerable = isStandIn(config.nodeAddress) ? all.filter(isIpv6Text) : all
+  const answerable = isPlaceholder(config.nodeAddress) ? all.filter(isIpv6Text) : all
   // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version
   // redirect only to nodes that accept their alias address.
   const ownAliases = arrivingOwn(config).map(({ inner }) => inner)

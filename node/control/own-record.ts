@@ -14,7 +14,7 @@ import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Attachment, Claim, Member, Membership, NameTask, OwnAddress, OwnRecord } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import { flowsFullAt } from '../health/own-load.ts'
 import type { Serving } from '../health/faults.ts'
 import { serviceName, type Health } from '../health/service-groups.ts'
@@ -137,7 +137,7 @@ export function publishedOwn({
   reachedAt = nodeAddress,
 }: OwnKeys): OwnAddress[] {
   if (!publishNodeAddress) return []
-  const told = [isStandIn(nodeAddress) ? [] : reachedAt, nodeAddressIpv6 ?? []].flat()
+  const told = [isPlaceholder(nodeAddress) ? [] : reachedAt, nodeAddressIpv6 ?? []].flat()
   return told.map((address) => ({ address, inner: aliasAddressOf(address) }))
 }
 

@@ -18,7 +18,7 @@ import type { SnapshotProbe } from '../../datapath/snapshot.ts'
 import type { Place } from '../../gossip/endpoint.ts'
 import type { Attachment, MemberRecord } from '../../gossip/types.ts'
 import type { Addressing, Config } from '../config/keys.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 
 /** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2
@@ -126,7 +126,7 @@ export function isApart(
   { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<WayTerms, 'addressing'>,
   { gossipAddress = '', gossipIpv6, encryption: theirs }: Partial<Place> & Pick<MemberRecord, 'encryption'>,
 ): boolean {
-  if (!isStandIn(nodeAddress) && !isStandIn(gossipAddress)) return false
+  if (!isPlaceholder(nodeAddress) && !isPlaceholder(gossipAddress)) return false
   return nodeAddressIpv6 === undefined || gossipIpv6 === undefined || encryption === 'none' || theirs === undefined
 }
 
@@ -139,7 +139,7 @@ export function probeOf(record: MemberRecord, ways: Ways, candidates: readonly s
   const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
   // A tunneled probe can also target the node IP, whose placeholder is the only IPv4 address that an IPv6-only host
   // accepts.
-  return published ?? (isStandIn(record.gossipAddress) ? record.gossipAddress : undefined)
+  return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
 export function snapshotProbe({ modes }: Ways, address: number): SnapshotProbe {

@@ -51,7 +51,7 @@ export interface BringUpOptions {
 
 export class BringUp {
   readonly #options: BringUpOptions
-  readonly #standIn = createArpStandIn(createCommands())
+  readonly #placeholder = createArpStandIn(createCommands())
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #alone: Omit<LeftDatapath, 'flows'> | undefined
@@ -204,7 +204,7 @@ export class BringUp {
       'announcements',
       async () => {
         control.withdraw()
-        if (left.answered.length > 0) await this.#endStandIn(left.answered)
+        if (left.answered.length > 0) await this.#endPlaceholder(left.answered)
         await Promise.all([takeover.stop(true), waitForPropagation(control.clusterState.members)])
       },
       () => takeover.stop(false),
@@ -229,7 +229,7 @@ export class BringUp {
     const { routes: _routes, ...plan } = control.clusterState.plan
     if (snapshot !== undefined) this.#alone = { snapshot, plan, macs }
     const names = links.filter(({ up }) => up).map((link) => link.interface)
-    await this.#standIn
+    await this.#placeholder
       .begin(names, control.clusterState.announced, Math.floor(restartLeaseMs / 1_000))
       .catch((error: unknown) =>
         log.warn(
@@ -264,14 +264,14 @@ export class BringUp {
       const isOver = (address: string): boolean =>
         control.clusterState.announced.includes(address) || isAnnouncedElsewhere(control.clusterState, address)
       const over = answered.filter(isOver)
-      if (over.length > 0) await this.#endStandIn(over)
+      if (over.length > 0) await this.#endPlaceholder(over)
       answered = answered.filter((address) => !over.includes(address))
       await sleep(ANSWERS_POLL_MS)
     }
   }
 
-  async #endStandIn(addresses: readonly string[]): Promise<void> {
-    await this.#standIn
+  async #endPlaceholder(addresses: readonly string[]): Promise<void> {
+    await this.#placeholder
       .end(addresses)
       .catch((error: unknown) =>
         this.#options.log.warn(

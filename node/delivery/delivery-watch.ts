@@ -14,7 +14,7 @@ import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
 import { pagesOf } from '../../datapath/rules/flow-query.ts'
 import type { Config } from '../config/keys.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Fault } from '../health/faults.ts'
 import { type OwnService, serviceName } from '../health/service-groups.ts'
@@ -97,7 +97,7 @@ export class DeliveryWatch {
     // Translation is needed only for alias addresses. Once enabled it stays enabled, because connections may outlive
     // their alias address.
     if (this.#own.length === 0 && !accepted.some(isAliasAddress)) return
-    const own = [isStandIn(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
+    const own = [isPlaceholder(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
     this.#own = own
     delivery.setOwnAddresses(own)

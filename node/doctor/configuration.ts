@@ -6,7 +6,7 @@ import { readClusterKeys } from '../members/cluster-keys.ts'
 import { isReachOpen, readReach, withReach } from '../members/reached-at.ts'
 import { CONFIG_FILE_DEFAULT, type Config } from '../config/keys.ts'
 import { loadConfig } from '../config/config.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import { errnoOf } from '../errors.ts'
 import { judgeOwners, judgeWays, othersCanWrite, ownersOf } from '../files/owners.ts'
 import type { HostAttachment } from '../control/host-facts.ts'
@@ -87,11 +87,11 @@ export function judgeInterfaces(
 ): readonly Judgement[] {
   if (attachments.length === 0) return []
   const names = attachments.map(({ interface: name, address, segment }) =>
-    isStandIn(address) ? `${name} ${ipv6}` : `${name} ${address} (${segment})`,
+    isPlaceholder(address) ? `${name} ${ipv6}` : `${name} ${address} (${segment})`,
   )
   // Some clouds assign /32 addresses. The default segment name then differs on every host.
   const alone = attachments.filter(
-    ({ address, segment }) => mayMove && segment === `${address}/32` && !isStandIn(address),
+    ({ address, segment }) => mayMove && segment === `${address}/32` && !isPlaceholder(address),
   )
   const warnings = alone.map(({ interface: name, address }) =>
     warning(

@@ -9,7 +9,7 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
-import { hostAddress, isStandIn } from '../config/stand-in.ts'
+import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
 import { someOf } from '../warnings.ts'
 import { orOk, problem, warning, type Judgement } from './check.ts'
@@ -57,7 +57,7 @@ type Host = Omit<FirewallFacts, 'tables'>
 function toHost(
   config: Host['config'],
 ): Pick<FirewallPacket, 'ctstate' | 'ctstatus' | 'nfproto' | 'daddr' | 'daddrtype'> {
-  const nfproto = isStandIn(config.nodeAddress) ? 'ipv6' : 'ipv4'
+  const nfproto = isPlaceholder(config.nodeAddress) ? 'ipv6' : 'ipv4'
   return { ...FRESH, nfproto, daddr: hostAddress(config), daddrtype: 'local' }
 }
 
@@ -69,7 +69,7 @@ function gossipNeeds({ attachments, config }: Host): Need[] {
     const packet = { ...toHost(config), iifname, protocol: 'tcp', dport: port }
     const what = `gossip from other nodes (tcp/${port} on ${iifname})`
     const needs: Need[] = [{ ...common, packet, what, status: 'problem' }]
-    if (daddr === undefined || isStandIn(nodeAddress)) return needs
+    if (daddr === undefined || isPlaceholder(nodeAddress)) return needs
     const byIpv6 = { ...packet, nfproto: 'ipv6' as const, daddr }
     return [
       ...needs,

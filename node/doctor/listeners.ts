@@ -4,7 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import type { Config } from '../config/keys.ts'
-import { hostAddress } from '../config/stand-in.ts'
+import { hostAddress } from '../config/placeholder.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { contains, parseAddress, parseBlock } from '../config/ipv4.ts'

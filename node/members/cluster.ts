@@ -15,7 +15,7 @@ import type { MetricSource } from '../api/metrics-table.ts'
 import { VERSION } from '../version.ts'
 import type { Warnings } from '../warnings.ts'
 import type { Config } from '../config/keys.ts'
-import { hostAddress, isStandIn } from '../config/stand-in.ts'
+import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { PROBE_INTERVAL_MS, SUSPICION_MIN_MS } from '../constants.ts'
 import type { ClusterKeys } from './cluster-keys.ts'
 import { ClusterPolicy } from './cluster-policy.ts'
@@ -94,7 +94,7 @@ export class Cluster {
       clusterKeys: keys.contents,
       ...(config.gossip.allow === undefined ? {} : { allowList: config.gossip.allow }),
       listen: { address: hostAddress(config), port: config.gossip.port },
-      ...(!isStandIn(config.nodeAddress) && { listenIpv6: config.nodeAddressIpv6 }),
+      ...(!isPlaceholder(config.nodeAddress) && { listenIpv6: config.nodeAddressIpv6 }),
       seeds: config.gossip.seeds,
       known: known.addresses(),
       ...(absent && { absent }),
@@ -131,7 +131,7 @@ export class Cluster {
     this.#known = known
     this.knownBefore = known.ids()
     const { gossip, nodeAddress } = config
-    if (!isStandIn(nodeAddress) && (gossip.mdns ?? gossip.seeds.length === 0)) {
+    if (!isPlaceholder(nodeAddress) && (gossip.mdns ?? gossip.seeds.length === 0)) {
       this.#mdns = new Mdns({
         self: { id: membership.id, address: nodeAddress, port: gossip.port },
         tags: keys.tags,

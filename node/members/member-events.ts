@@ -1,7 +1,7 @@
 /** Turns membership events into log lines, event log entries and metrics. */
 import type { Member, MembershipEvent, DeadReason, MemberStatus } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-log.ts'
-import { memberAddress } from '../config/stand-in.ts'
+import { memberAddress } from '../config/placeholder.ts'
 import type { Logger } from '../log.ts'
 
 /**

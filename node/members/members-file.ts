@@ -21,7 +21,7 @@ import { errnoOf } from '../errors.ts'
 import { parseIp } from '../config/ip.ts'
 import { isUnicast } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
-import { memberAddress } from '../config/stand-in.ts'
+import { memberAddress } from '../config/placeholder.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 
 type Signed = ForgottenMember['signed']

@@ -18,7 +18,7 @@ import { parseJson } from '../bounded-json.ts'
 import { isUnicast, parseAddress } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { checkRules, type Sections } from '../config/rules.ts'
-import { isStandIn } from '../config/stand-in.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
 
@@ -121,7 +121,7 @@ type Keys = Pick<Config, 'nodeAddress' | 'reachedAt'>
 /** Whether the public IP must be discovered: `reachedAt` is not set, and clients connect to an IPv4 node IP. */
 export function isReachOpen(config: Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'reachedAt'>): boolean {
   const { publishNodeAddress, nodeAddress, reachedAt } = config
-  return publishNodeAddress === true && reachedAt === undefined && !isStandIn(nodeAddress)
+  return publishNodeAddress === true && reachedAt === undefined && !isPlaceholder(nodeAddress)
 }
 
 /** The address at which peers and clients reach this host according to the configuration. */

@@ -14,14 +14,14 @@ import { eventually } from '../../patience.ts'
 const P1 = '10.77.0.101'
 const P2 = '10.77.0.102'
 let host: TestHost
-let standIn: ArpStandIn
+let placeholder: ArpStandIn
 
 beforeEach(() => {
   host = createTestHost()
   host.run(`sysctl -qw net.ipv4.conf.all.arp_ignore=1; for a in ${P1} ${P2}; do ip address add $a/32 dev lo; done`)
   const run: Commands['run'] = async (tool, args, input = '') =>
     host.run(`${tool} ${args.join(' ')} <<'END'\n${input}END\n`)
-  standIn = createArpStandIn({ path: '', run, missing: async () => [] })
+  placeholder = createArpStandIn({ path: '', run, missing: async () => [] })
 })
 afterEach(() => host.destroy())
 
@@ -37,22 +37,22 @@ function isFound(address: string): boolean {
 
 it('answers ARP until stopped, and keeps the VIP on lo', async () => {
   expect(isFound(P1)).toBe(false)
-  await standIn.begin(['eth0'], [P1, P2], 60)
+  await placeholder.begin(['eth0'], [P1, P2], 60)
   expect([P1, P2].map(isFound)).toEqual([true, true])
-  await standIn.end([P1])
+  await placeholder.end([P1])
   expect([P1, P2].map(isFound)).toEqual([false, true])
   expect(host.run('ip address show dev lo')).toContain(P1)
 })
 
 it('stops when the lifetime expires', async () => {
-  await standIn.begin(['eth0'], [P1], 1)
+  await placeholder.begin(['eth0'], [P1], 1)
   await eventually('the address is gone', () => !host.run('ip address show dev eth0').includes(P1), Boolean)
   expect(isFound(P1)).toBe(false)
 })
 
 it('does not remove a permanent address added by another program', async () => {
   host.run(`ip address add ${P1}/32 dev eth0`)
-  await standIn.end([P1])
+  await placeholder.end([P1])
   expect(isFound(P1)).toBe(true)
 })
 
@@ -61,7 +61,7 @@ it('stops answering when another host announces the VIP, until this node announc
   const program = host.program()
   const announce = () => program.must({ do: 'announced', announced: { interfaces: [host.eth0], addresses: [P1, P2] } })
   await announce()
-  await standIn.begin(['eth0'], [P1, P2], 60)
+  await placeholder.begin(['eth0'], [P1, P2], 60)
   // Announcements of this host itself may come back to it, by another of its interfaces.
   await announceFromClient(host, P2, host.eth0.mac)
   await announceFromClient(host, P1)
@@ -74,7 +74,7 @@ it('stops answering when another host announces the VIP, until this node announc
   expect(isFound(P1)).toBe(false)
   await announce()
   expect([P1, P2].map(isFound)).toEqual([true, true])
-  await standIn.end([P1, P2])
+  await placeholder.end([P1, P2])
   await program.must({ do: 'undo' })
   expect(host.state()).toBe(before)
 })

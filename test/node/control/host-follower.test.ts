@@ -26,7 +26,7 @@ let attachments: HostAttachment[]
 let version: number
 let knownAs: string
 let news = 0
-let isStandInGone = false
+let isPlaceholderGone = false
 let isTouched = false
 let failure: Error | undefined
 let told: string[]
@@ -71,7 +71,7 @@ beforeEach(() => {
           'stand-in',
           interfaces.map(({ name }) => name),
         ),
-      isMissing: () => isStandInGone,
+      isMissing: () => isPlaceholderGone,
       setMembers: (addresses) => tell('members', addresses),
       setPublished: (addresses) => tell('published', addresses),
     },
@@ -97,28 +97,28 @@ async function follow(): Promise<string[]> {
   return told
 }
 
-const STAND_IN = ['members: 10.1.0.2', 'published: 10.1.0.101']
+const PLACEHOLDER = ['members: 10.1.0.2', 'published: 10.1.0.101']
 const ATTACHED = ['tunnels in UDP: 10.1.0.1', 'stand-in: eth0 eth1']
 
 test('the fallback decapsulator gets all peers that have not left, and no redundant updates', async () => {
-  expect(await follow()).toEqual(STAND_IN)
+  expect(await follow()).toEqual(PLACEHOLDER)
   expect(await follow()).toEqual([])
   version = 2
-  expect(await follow()).toEqual(STAND_IN)
+  expect(await follow()).toEqual(PLACEHOLDER)
 })
 
 test('tunnel programs are re-attached when the gossip address changes', async () => {
   await follow()
   ;[version, knownAs] = [2, '203.0.113.1']
-  expect(await follow()).toEqual([...STAND_IN, 'tunnels in UDP: 203.0.113.1', 'stand-in: eth0 eth1'])
+  expect(await follow()).toEqual([...PLACEHOLDER, 'tunnels in UDP: 203.0.113.1', 'stand-in: eth0 eth1'])
   version = 3
-  expect(await follow()).toEqual(STAND_IN)
+  expect(await follow()).toEqual(PLACEHOLDER)
 })
 
 test('a new plan is applied before its addresses are advertised; an identical plan is not applied', async () => {
   await follow()
   plan = planOf('10.1.0.101')
-  expect(await follow()).toEqual(STAND_IN)
+  expect(await follow()).toEqual(PLACEHOLDER)
   plan = planOf('10.1.0.102')
   expect((await follow()).slice(2)).toEqual(['host: 10.1.0.102', 'accepts: 10.1.0.102'])
 })
@@ -138,7 +138,7 @@ test('a failed host update raises a warning and is retried after a second', asyn
 
 test('removed configuration is restored after a rate-limited netlink notification or a periodic check', async () => {
   await follow()
-  const everything = ['host: 10.1.0.101', ...STAND_IN, ...ATTACHED]
+  const everything = ['host: 10.1.0.101', ...PLACEHOLDER, ...ATTACHED]
   news++
   expect(await follow(), 'our own changes').toEqual([])
   await vi.advanceTimersByTimeAsync(5_000)
@@ -147,9 +147,9 @@ test('removed configuration is restored after a rate-limited netlink notificatio
   await vi.advanceTimersByTimeAsync(4_999)
   expect(await follow()).toEqual([])
   await vi.advanceTimersByTimeAsync(1)
-  isStandInGone = true
+  isPlaceholderGone = true
   expect(await follow()).toEqual(everything)
-  isStandInGone = false
+  isPlaceholderGone = false
   isTouched = true
   await vi.advanceTimersByTimeAsync(29_999)
   expect(await follow()).toEqual([])

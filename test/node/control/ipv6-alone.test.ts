@@ -3,8 +3,8 @@ import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, it } from 'vitest'
 import type { MemberRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import { hostAddress, memberAddress, withoutStandIn } from '../../../node/config/stand-in.ts'
-import { resolveAttachments, addStandIn } from '../../../node/control/host-facts.ts'
+import { hostAddress, memberAddress, withoutPlaceholder } from '../../../node/config/placeholder.ts'
+import { resolveAttachments, addPlaceholder } from '../../../node/control/host-facts.ts'
 import { ownRecord, STARTING } from '../../../node/control/own-record.ts'
 import { isApart, waysTo } from '../../../node/control/path-choice.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
@@ -23,7 +23,7 @@ encryption: all
 `,
   'c.yaml',
 )
-const STAND_IN = '0.241.173.63'
+const PLACEHOLDER = '0.241.173.63'
 const ETH0 = { name: 'eth0', ifindex: 2, mac: '02:00:00:00:00:01', mtu: 1_500, up: true, addresses: [] }
 const LO = { ...ETH0, name: 'lo', ifindex: 1, addresses: [{ address: '127.0.0.1', prefixLength: 8 }] }
 const encryption = { scope: 'all' as const, publicKey: 'k', port: 51_820 }
@@ -32,22 +32,22 @@ describe('an IPv6-only host', () => {
   const known = { eth0: [{ family: 'IPv6', address: '2001:db8::7' } as NetworkInterfaceInfo], lo: [] }
 
   it('has a placeholder IPv4 address, but displays its IPv6 address', () => {
-    expect(config).toMatchObject({ nodeAddress: STAND_IN, nodeAddressIpv6: '2001:db8::7' })
+    expect(config).toMatchObject({ nodeAddress: PLACEHOLDER, nodeAddressIpv6: '2001:db8::7' })
     expect(hostAddress(config)).toBe('2001:db8::7')
-    expect(withoutStandIn(config)).toMatchObject({ nodeAddress: '2001:db8::7' })
-    expect(withoutStandIn(config)).not.toHaveProperty('nodeAddressIpv6')
+    expect(withoutPlaceholder(config)).toMatchObject({ nodeAddress: '2001:db8::7' })
+    expect(withoutPlaceholder(config)).not.toHaveProperty('nodeAddressIpv6')
   })
 
   it('uses the interface with its IPv6 address', () => {
-    const [attachment] = resolveAttachments(config, addStandIn([LO, ETH0], config, known))
-    expect(attachment).toMatchObject({ interface: 'eth0', address: STAND_IN, segment: `${STAND_IN}/32` })
-    const elsewhere = (): unknown => resolveAttachments(config, addStandIn([LO], config, known))
+    const [attachment] = resolveAttachments(config, addPlaceholder([LO, ETH0], config, known))
+    expect(attachment).toMatchObject({ interface: 'eth0', address: PLACEHOLDER, segment: `${PLACEHOLDER}/32` })
+    const elsewhere = (): unknown => resolveAttachments(config, addPlaceholder([LO], config, known))
     expect(elsewhere).toThrow('nodeAddress 2001:db8::7 is not assigned to any interface of this host')
   })
 
   it('advertises its IPv6 address and publishes only IPv6', () => {
     const record = ownRecord(config, [], 'boot', STARTING)
-    expect(record).toMatchObject({ gossipAddress: STAND_IN, gossipIpv6: '2001:db8::7', homes: ['a001:db8::7'] })
+    expect(record).toMatchObject({ gossipAddress: PLACEHOLDER, gossipIpv6: '2001:db8::7', homes: ['a001:db8::7'] })
     expect(record.own).toEqual([{ address: '2001:db8::7', inner: 'a001:db8::7' }])
     expect(memberAddress(record)).toBe('2001:db8::7')
   })

@@ -9,33 +9,33 @@ import type { MemberRecord } from '../../gossip/types.ts'
 import type { Config } from './keys.ts'
 
 /** @param ipv6 address in canonical form (RFC 5952) */
-export function standInFor(ipv6: string): string {
+export function placeholderFor(ipv6: string): string {
   const [first, second, third] = createHash('sha256').update(ipv6).digest()
   // Keep the last byte nonzero, so that the result is never 0.0.0.0.
   return `0.${first}.${second}.${third! | 1}`
 }
 
-export function isStandIn(address: string): boolean {
+export function isPlaceholder(address: string): boolean {
   return address.startsWith('0.')
 }
 
 /** Converts a configuration to its internal form: an IPv6-only host gets a placeholder as `nodeAddress`. */
-export function withStandIn(config: Config): Config {
+export function withPlaceholder(config: Config): Config {
   const { nodeAddress } = config
   return isIpv6Text(nodeAddress)
-    ? { ...config, nodeAddress: standInFor(nodeAddress), nodeAddressIpv6: nodeAddress }
+    ? { ...config, nodeAddress: placeholderFor(nodeAddress), nodeAddressIpv6: nodeAddress }
     : config
 }
 
 /** Converts a configuration back to the form that users write, without the placeholder address. */
-export function withoutStandIn(config: Config): Config {
+export function withoutPlaceholder(config: Config): Config {
   const { nodeAddress, nodeAddressIpv6, ...others } = config
-  return isStandIn(nodeAddress) ? { ...others, nodeAddress: nodeAddressIpv6! } : config
+  return isPlaceholder(nodeAddress) ? { ...others, nodeAddress: nodeAddressIpv6! } : config
 }
 
 /** Returns this host's real node IP, never the placeholder. */
 export function hostAddress({ nodeAddress, nodeAddressIpv6 }: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>): string {
-  return isStandIn(nodeAddress) ? nodeAddressIpv6! : nodeAddress
+  return isPlaceholder(nodeAddress) ? nodeAddressIpv6! : nodeAddress
 }
 
 /** Returns a peer's real node IP instead of its placeholder, if known. */
@@ -43,5 +43,5 @@ export function memberAddress({
   gossipAddress,
   gossipIpv6,
 }: Pick<MemberRecord, 'gossipAddress' | 'gossipIpv6'>): string {
-  return isStandIn(gossipAddress) ? (gossipIpv6 ?? gossipAddress) : gossipAddress
+  return isPlaceholder(gossipAddress) ? (gossipIpv6 ?? gossipAddress) : gossipAddress
 }
