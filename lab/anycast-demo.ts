@@ -75,9 +75,9 @@ export async function runAnycastDemo(
     signal: options.signal,
     progress: (line) => say(`  ${line}`),
   })
-  const story = new Story(lab, options, say)
+  const eventSummary = new EventSummary(lab, options, say)
   try {
-    const events = await story.tell()
+    const events = await eventSummary.tell()
     const claims = events.map(claimOf)
     say('')
     for (const { claim, held } of claims) say(`${held ? 'held  ' : 'FAILED'}  ${claim}`)
@@ -86,12 +86,12 @@ export async function runAnycastDemo(
     if (!options.signal.aborted) throw cause
     throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
-    await story.end()
+    await eventSummary.end()
     await lab.down()
   }
 }
 
-class Story {
+class EventSummary {
   readonly #lab: Lab
   readonly #options: AnycastDemoOptions
   readonly #say: (line: string) => void

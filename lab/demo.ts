@@ -84,15 +84,15 @@ export async function runDemo(options: DemoOptions): Promise<DemoClaim[]> {
     signal: options.signal,
     progress: (line) => say(`  ${line}`),
   })
-  const story = new Story(lab, options)
+  const eventSummary = new EventSummary(lab, options)
   let facts: DemoFacts
   try {
-    facts = await story.tell()
+    facts = await eventSummary.tell()
   } catch (cause) {
     if (!options.signal.aborted) throw cause
     throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
-    await story.end()
+    await eventSummary.end()
     await removeAndVerify(lab, say)
   }
   const claims = demoClaims(facts)
@@ -116,7 +116,7 @@ async function removeAndVerify(lab: Lab, say: (line: string) => void): Promise<v
   say('  cleaned up: all namespaces, processes and files of the lab were removed')
 }
 
-class Story {
+class EventSummary {
   readonly #lab: Lab
   readonly #options: DemoOptions
   readonly #loads: LoadProcess[] = []

@@ -6,7 +6,7 @@ import {
   type HostColumn,
   type HostColumnName,
 } from '../../node/hosts/columns.ts'
-import { storiesOf } from '../../node/hosts/stories.ts'
+import { eventSummariesOf } from '../../node/hosts/event-summaries.ts'
 import { isGone, statesText, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
 import { terminalColumn } from '../host-columns.ts'
@@ -107,10 +107,12 @@ function panels(clusterState: TopData, columns: number, room: number): ScreenLin
     ...panel('addresses', addressLines(clusterState, columns - NAMES - 2), third, 'a'),
   ]
   const left = room === Infinity ? EVENTS_PRINTED : room - above.length
-  const events = (left > 0 ? storiesOf(clusterState.events).slice(-left) : []).map(({ at, text, tone }): ScreenLine => [
-    { text: `${timeText(at, clusterState.cluster.at)} `, style: 'quiet' },
-    { text, ...(tone && { style: tone }) },
-  ])
+  const events = (left > 0 ? eventSummariesOf(clusterState.events).slice(-left) : []).map(
+    ({ at, text, tone }): ScreenLine => [
+      { text: `${timeText(at, clusterState.cluster.at)} `, style: 'quiet' },
+      { text, ...(tone && { style: tone }) },
+    ],
+  )
   const lines = [...above, ...panel('events', events, Infinity, 'e')]
   return lines.map((line) => cutLine(line, columns))
 }

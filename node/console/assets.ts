@@ -20,7 +20,7 @@ export const SHARED_MODULES = [
   'hosts/headline.ts',
   'hosts/requests.ts',
   'hosts/states.ts',
-  'hosts/stories.ts',
+  'hosts/event-summaries.ts',
   'hosts/troubles.ts',
 ] as const
 export const PAGE = 'console/page'

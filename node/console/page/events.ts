@@ -5,7 +5,7 @@ import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { HappeningJson } from '../../api/control-api.ts'
 import { EVENT_WORDS, toneOfEvent, wordsOfEvent } from '../../hosts/event-words.ts'
-import { storiesOf, type Story } from '../../hosts/stories.ts'
+import { eventSummariesOf, type EventSummary } from '../../hosts/event-summaries.ts'
 import { SEVERITY_LABELS } from '../../words.ts'
 import { AddressLink, Badge, compareNames, HostLink, matches, Search, type View } from './parts.ts'
 
@@ -17,22 +17,27 @@ interface TimelineProps {
 
 /** Renders the timeline, newest first. */
 export function Timeline({ events, most }: TimelineProps): View {
-  return h(Stories, { stories: storiesOf(events), most })
+  return h(EventSummaries, { eventSummaries: eventSummariesOf(events), most })
 }
 
-function Stories({ stories, most }: { stories: readonly Story[]; most: number }): View {
-  if (stories.length === 0) return h('p', { class: 'quiet' }, 'No recent events.')
+function EventSummaries({ eventSummaries, most }: { eventSummaries: readonly EventSummary[]; most: number }): View {
+  if (eventSummaries.length === 0) return h('p', { class: 'quiet' }, 'No recent events.')
   return h(
     'ol',
     { class: 'events' },
-    stories
+    eventSummaries
       .slice(-most)
       .toReversed()
-      .map((story) => h(Told, { key: `${story.at} ${story.events[0]!.host} ${story.events[0]!.seq}`, story })),
+      .map((eventSummary) =>
+        h(Told, {
+          key: `${eventSummary.at} ${eventSummary.events[0]!.host} ${eventSummary.events[0]!.seq}`,
+          eventSummary,
+        }),
+      ),
   )
 }
 
-function Told({ story: { at, tone, text, events } }: { story: Story }): View {
+function Told({ eventSummary: { at, tone, text, events } }: { eventSummary: EventSummary }): View {
   return h(
     'li',
     null,
@@ -96,13 +101,16 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
   const [tone, setTone] = useState<keyof typeof TONES>('all')
   const [host, setHost] = useState('')
   const [isMore, setMore] = useState(false)
-  const stories = storiesOf(events)
-  const hosts = [...new Set(stories.flatMap((story) => story.hosts))].toSorted(compareNames)
-  const found = stories.filter(
-    (story) =>
-      (tone === 'all' || story.tone === 'bad' || (tone === 'warning' && story.tone !== undefined)) &&
-      (host === '' || story.hosts.includes(host)) &&
-      matches(text, [story.text, ...story.events.flatMap(({ type, address, why }) => [type, address, why])]),
+  const eventSummaries = eventSummariesOf(events)
+  const hosts = [...new Set(eventSummaries.flatMap((eventSummary) => eventSummary.hosts))].toSorted(compareNames)
+  const found = eventSummaries.filter(
+    (eventSummary) =>
+      (tone === 'all' || eventSummary.tone === 'bad' || (tone === 'warning' && eventSummary.tone !== undefined)) &&
+      (host === '' || eventSummary.hosts.includes(host)) &&
+      matches(text, [
+        eventSummary.text,
+        ...eventSummary.events.flatMap(({ type, address, why }) => [type, address, why]),
+      ]),
   )
   const most = isMore ? Infinity : 100
   const chosen = (event: Event): string => (event.target as HTMLSelectElement).value
@@ -135,7 +143,7 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
         ),
       ),
     ),
-    h(Stories, { stories: found, most }),
+    h(EventSummaries, { eventSummaries: found, most }),
     found.length > most && h('button', { type: 'button', onClick: () => setMore(true) }, `Show all ${found.length}`),
     h('p', { class: 'quiet' }, 'For older events, run ', h('code', null, 'dpr events --cluster')),
     h(

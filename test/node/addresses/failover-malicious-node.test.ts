@@ -27,8 +27,8 @@ it.each([
     for (let seed = SEED; seed < SEED + count; seed++) {
       const life = await liveWithMaliciousNode(seed, size, ms, crash)
       const [worst] = life.outages
-      const story = [`LIAR_SEED=${seed}`, ...life.story].join('\n')
-      expect(worst?.ms ?? 0, `${worst?.address}, unanswered since ${worst?.fromMs} ms\n${story}`).toBeLessThan(
+      const eventSummary = [`LIAR_SEED=${seed}`, ...life.eventSummary].join('\n')
+      expect(worst?.ms ?? 0, `${worst?.address}, unanswered since ${worst?.fromMs} ms\n${eventSummary}`).toBeLessThan(
         OUTAGE_MS_MAX,
       )
       outages.push(worst?.ms ?? 0)

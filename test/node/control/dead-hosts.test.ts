@@ -7,7 +7,7 @@ import { DeadFlowEvents } from '../../../node/control/dead-hosts.ts'
 type Existing = SnapshotMember['existing']
 
 /** Simulates h1's view of host h2 and returns the events of each update. */
-function story() {
+function eventSummary() {
   const news = new DeadFlowEvents()
   const self = memberOf('h1', {}, { self: true })
   const state = { flows: 7, bootId: 'boot-1' }
@@ -28,7 +28,7 @@ const GONE = 'flows-reset h2 the host is confirmed down: 7 flows to it are reset
 
 describe('events about flows to a dead node', () => {
   it('are recorded once when the flows are held and once when they are reset', () => {
-    const { look } = story()
+    const { look } = eventSummary()
     expect(look('suspect', 'forward')).toEqual([])
     expect(look('dead', 'hold')).toEqual([HELD])
     expect(look('dead', 'hold')).toEqual([])
@@ -39,7 +39,7 @@ describe('events about flows to a dead node', () => {
   })
 
   it('are recorded again for the next failure', () => {
-    const { look } = story()
+    const { look } = eventSummary()
     look('dead', 'hold')
     look('dead', 'reset')
     look('alive', 'forward')
@@ -47,7 +47,7 @@ describe('events about flows to a dead node', () => {
   })
 
   it('report a host reboot, unless the flows were already reset', () => {
-    const { look, state } = story()
+    const { look, state } = eventSummary()
     look('dead', 'hold')
     Object.assign(state, { bootId: 'boot-2', flows: 1 })
     expect(look('alive', 'forward')).toEqual(['flows-reset h2 the host has rebooted: 1 flow to it is reset'])
@@ -58,7 +58,7 @@ describe('events about flows to a dead node', () => {
   })
 
   it('are not recorded without flows, or if only the daemon is dead', () => {
-    const { look, state } = story()
+    const { look, state } = eventSummary()
     expect(look('dead', 'forward')).toEqual([])
     state.flows = 0
     expect([look('dead', 'hold'), look('dead', 'reset')]).toEqual([[], []])

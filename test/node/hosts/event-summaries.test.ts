@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { HappeningJson } from '../../../node/api/control-api.ts'
 import { EVENT_TYPES } from '../../../node/event-log.ts'
 import { toneOfEvent, wordsOfEvent } from '../../../node/hosts/event-words.ts'
-import { storiesOf } from '../../../node/hosts/stories.ts'
+import { eventSummariesOf } from '../../../node/hosts/event-summaries.ts'
 
 /** Reads events from lines `seconds host type member address: why`; a dash stands for none. */
 function events(lines: string): HappeningJson[] {
@@ -103,13 +103,13 @@ test.each<[name: string, lines: string, said: string[]]>([
     ],
   ],
 ])('%s', (_name, lines, said) => {
-  expect(storiesOf(events(lines)).map(({ tone, text }) => `${tone ?? '-'} ${text}`)).toEqual(said)
+  expect(eventSummariesOf(events(lines)).map(({ tone, text }) => `${tone ?? '-'} ${text}`)).toEqual(said)
 })
 
 test('a summary lists its nodes, subject first, and keeps every event', () => {
-  const [story] = storiesOf(events(DRAIN))
-  expect(story!.hosts).toEqual(['h1', 'h2', 'h3'])
-  expect(story!.events).toHaveLength(7)
+  const [eventSummary] = eventSummariesOf(events(DRAIN))
+  expect(eventSummary!.hosts).toEqual(['h1', 'h2', 'h3'])
+  expect(eventSummary!.events).toHaveLength(7)
 })
 
 test('every event type has a description, and recoveries are informational', () => {

@@ -12,7 +12,7 @@ import type { HappeningJson } from '../api/control-api.ts'
 import { someOf, type Tone } from '../words.ts'
 import { toneOfEvent } from './event-words.ts'
 
-export interface Story {
+export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
   at: number
   text: string
@@ -62,7 +62,7 @@ interface Draft {
 }
 
 /** Summarizes events. Both the input and the result are ordered oldest first. */
-export function storiesOf(events: readonly HappeningJson[]): Story[] {
+export function eventSummariesOf(events: readonly HappeningJson[]): EventSummary[] {
   const drafts: Draft[] = []
   for (const event of events) {
     const draft = drafts.findLast((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS && goesOn(one, event))
@@ -112,7 +112,7 @@ function isNamed(name: string, { type, host, member, why }: HappeningJson): bool
   return isOwn || member === name || why.split(/[^\w.-]+/u).includes(name)
 }
 
-function told(draft: Draft): Story {
+function told(draft: Draft): EventSummary {
   const { events, host } = draft
   const [first] = events
   const tones = events.map(toneOfEvent)
