@@ -194,7 +194,7 @@ export interface GossipConfig {
   /** How long `stop(true)` waits for peers to acknowledge the leave message. */
   leaveTimeoutMs: number
   /** Minimum interval between two `stranger` events for the same address. */
-  strangerEveryMs: number
+  unknownPeerEveryMs: number
   /** Maximum open connections across all peers. */
   connectionsMax: number
   /** Maximum frame size, sent or received. */
@@ -251,7 +251,7 @@ export function lanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipC
     peerFramesPerSecondMax: 500,
     peerAskFramesPerSecondMax: 4_000,
     leaveTimeoutMs: 1_000,
-    strangerEveryMs: 60_000,
+    unknownPeerEveryMs: 60_000,
     connectionsMax: 512,
     frameBytesMax: 131_072,
     ...changes,

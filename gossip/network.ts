@@ -52,7 +52,7 @@ export interface NetworkHandlers {
    */
   unsupported(connection: PeerConnection, lane: Channel): void
   /** A peer was rejected for a wrong cluster key, invalid data or not being on the allow-list. */
-  stranger(address: string, reason: string): void
+  unknownPeer(address: string, reason: string): void
 }
 
 /** One node's access to the network. */

@@ -15,7 +15,7 @@ import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
 import type { CoreCounters, RpcCounters, LinkCounters } from './counters.ts'
-import { INCOMPLETE_REASON, Strangers, TWIN_REASON } from './rate-limit.ts'
+import { INCOMPLETE_REASON, ReportLimiter, TWIN_REASON } from './rate-limit.ts'
 
 export interface PeerOptions {
   core: Omit<GossipCoreOptions, 'nowMs'>
@@ -53,8 +53,8 @@ export class Peer {
   readonly #clock: Clock
   readonly #links: Links
   readonly #asks: RpcEndpoint
-  readonly #strangers: Strangers
-  readonly #twins: Strangers
+  readonly #unknownPeers: ReportLimiter
+  readonly #twins: ReportLimiter
   readonly #onEvent: (event: MembershipEvent) => void
   readonly #onSetting: (setting: Setting) => void
   /** This node's listen addresses. They are never dialed. */
@@ -76,8 +76,8 @@ export class Peer {
     this.#clock = clock
     this.#onEvent = options.onEvent
     this.#onSetting = options.onSetting ?? (() => undefined)
-    this.#strangers = new Strangers(core.config.strangerEveryMs)
-    this.#twins = new Strangers(core.config.strangerEveryMs)
+    this.#unknownPeers = new ReportLimiter(core.config.unknownPeerEveryMs)
+    this.#twins = new ReportLimiter(core.config.unknownPeerEveryMs)
     this.core = new GossipCore({ ...core, nowMs: clock.now() })
     this.#links = new Links({
       network,
@@ -100,7 +100,7 @@ export class Peer {
           this.#drive((nowMs) => this.core.unreachable(nowMs, id))
           this.#asks.unreachable(id)
         },
-        stranger: (address, reason) => this.#stranger(address, reason),
+        unknownPeer: (address, reason) => this.#unknownPeer(address, reason),
         twin: (address) => this.#twin(address),
       },
     })
@@ -123,7 +123,7 @@ export class Peer {
       unsupported: ({ peer }, lane) => {
         if (lane === 'ask') this.#guarded(() => this.#asks.unsupported(peer))
       },
-      stranger: (address, reason) => this.#stranger(address, reason),
+      unknownPeer: (address, reason) => this.#unknownPeer(address, reason),
     }
   }
 
@@ -302,11 +302,11 @@ export class Peer {
     } else if (verdict.message.kind === 'question') this.#asks.refuse(connection.peer, verdict.message.seq)
   }
 
-  #stranger(address: string, reason: string): void {
+  #unknownPeer(address: string, reason: string): void {
     if (reason === TWIN_REASON) return this.#twin(address)
     // Not worth a warning: a member dialed while this process was stalled, or abandoned a hedged dial.
     if (reason === INCOMPLETE_REASON && this.#isMembers(address)) return
-    if (!this.#running || !this.#strangers.shouldReport(address, this.#clock.now())) return
+    if (!this.#running || !this.#unknownPeers.shouldReport(address, this.#clock.now())) return
     this.#onEvent({ type: 'stranger', address, reason })
   }
 

@@ -172,7 +172,7 @@ const REPORTS_PER_SECOND_MAX = 1
 const REPORTS_BURST = 64
 
 /** Limits reports about unauthenticated peers to one per address and interval, so that they cannot flood the log. */
-export class Strangers {
+export class ReportLimiter {
   readonly #everyMs: number
   readonly #reportedMs = new Map<string, number>()
   readonly #reports = new TokenBucket(REPORTS_PER_SECOND_MAX, REPORTS_BURST, 0)

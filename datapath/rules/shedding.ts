@@ -42,7 +42,7 @@ export class Shedding {
   #isLosing = false
   readonly #marks = new Int32Array(REMEMBERED)
   #credit = 0
-  #strangers = 0
+  #unknownPackets = 0
 
   get isActive(): boolean {
     return this.share < 1
@@ -54,11 +54,11 @@ export class Shedding {
    * @param lost packets dropped because the queue was full
    */
   adapt(handled: number, lost: number): void {
-    const strangers = this.#strangers
-    this.#strangers = 0
+    const outsiders = this.#unknownPackets
+    this.#unknownPackets = 0
     if (lost > 0) {
       // Shedding new flows does not help if most packets belong to known flows.
-      if (strangers * 2 < handled) return
+      if (outsiders * 2 < handled) return
       if (!this.#isLosing) this.#tooMuch = this.share
       this.#isLosing = true
       this.share = Math.max(SHARE_MIN, this.share * Math.min(SMALLER, handled / (handled + lost)))
@@ -75,7 +75,7 @@ export class Shedding {
    * @param mark fingerprint that distinguishes packets with the same hash and is identical in a retransmission
    */
   admits(hash: number, mark: number): boolean {
-    this.#strangers++
+    this.#unknownPackets++
     if (this.isLate) return false
     if (this.share === 1) return true
     const slot = hash & (REMEMBERED - 1)

@@ -89,12 +89,12 @@ export class UdpFlows {
     }
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     if (!checksumKnown && !this.#checksumRight(bytes)) return packet.drop(DROP['udp-checksum'])
-    const isStranger = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
-    if (isStranger && !sentByMember) {
+    const isOutsider = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
+    if (isOutsider && !sentByMember) {
       const moved = flows.ids.find(bytes, this.#payloadAt, this.#payloadEnd, destination, ports)
       if (moved >= 0 && this.#stays(tableIndex, moved, false)) return this.#follow(hash, moved, bytes, nowMs)
     }
-    if (isStranger && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
+    if (isOutsider && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     const verdict = this.#place(tableIndex, entry, sentByMember, treatment, nowMs)
     const made = this.#learn(verdict, tableIndex, hash, entry, sentByMember, nowMs)
     if (made >= 0) this.#read(made, bytes)

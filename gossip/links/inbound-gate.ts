@@ -4,7 +4,7 @@
  * libp2p takes about 0.15 ms. Accepting and resetting the socket takes 0.1 ms.
  *
  *     previously authenticated host    CONNECTS_PER_SECOND
- *     any other host                   the same, plus a shared limit of STRANGERS_PER_SECOND
+ *     any other host                   the same, plus a shared limit of UNKNOWN_PEERS_PER_SECOND
  */
 import { Server, type Socket } from 'node:net'
 import type { Transport } from '@libp2p/interface'
@@ -12,22 +12,22 @@ import { TokenBucket } from '../rate-limit.ts'
 
 /** Connections accepted per host and second. A whole lab cluster may share one address. */
 export const CONNECTS_PER_SECOND = 64
-const STRANGERS_PER_SECOND = 256
+const UNKNOWN_PEERS_PER_SECOND = 256
 /** Burst limit for connections from unknown hosts. A whole cluster may start at once. */
-const STRANGERS_AT_ONCE = 1_024
+const UNKNOWN_PEERS_AT_ONCE = 1_024
 /** Maximum rate-limited hosts and maximum remembered peers: the maximum cluster size plus replacement hosts. */
 const HOSTS_MAX = 2_048
 
 export class InboundGate {
   readonly #now: () => number
   readonly #connects = new Map<string, TokenBucket>()
-  readonly #strangers: TokenBucket
+  readonly #unknownPeers: TokenBucket
   readonly #peers = new Set<string>()
 
   /** @param now ms, monotonic */
   constructor(now: () => number) {
     this.#now = now
-    this.#strangers = new TokenBucket(STRANGERS_PER_SECOND, STRANGERS_AT_ONCE, now())
+    this.#unknownPeers = new TokenBucket(UNKNOWN_PEERS_PER_SECOND, UNKNOWN_PEERS_AT_ONCE, now())
   }
 
   /** Marks a host as a peer after it has authenticated with the cluster key and an allowed identity. */
@@ -48,7 +48,7 @@ export class InboundGate {
     this.#connects.delete(host)
     this.#connects.set(host, connects)
     if (this.#connects.size > HOSTS_MAX) this.#connects.delete(this.#connects.keys().next().value!)
-    return connects.take(nowMs) && (this.isPeer(host) || this.#strangers.take(nowMs))
+    return connects.take(nowMs) && (this.isPeer(host) || this.#unknownPeers.take(nowMs))
   }
 }
 

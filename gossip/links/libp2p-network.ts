@@ -60,7 +60,7 @@ export class Libp2pNetwork implements Network {
       connectionsMax: options.connectionsMax,
       handshakeMs: options.handshakeMs,
       admits: (id) => shared.allowed === undefined || shared.allowed.has(id),
-      onStranger: (address, reason) => shared.handlers?.stranger(address, reason),
+      onUnknownPeer: (address, reason) => shared.handlers?.unknownPeer(address, reason),
     })
     return new Libp2pNetwork(options, keys, node, shared)
   }
@@ -291,7 +291,7 @@ class Libp2pConnection implements PeerConnection {
       if (this.#over) return
       const frames = decoder.push(data.subarray())
       if (frames === undefined) {
-        this.#shared.handlers?.stranger(hostOf(this.address), 'frame too large')
+        this.#shared.handlers?.unknownPeer(hostOf(this.address), 'frame too large')
         this.abort('frame too large')
         return
       }

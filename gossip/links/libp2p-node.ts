@@ -39,7 +39,7 @@ interface NodeOptions {
   /** Whether the peer is allowed to connect. */
   admits: (id: string) => boolean
   /** Called when an inbound connection is rejected, or closes before it has authenticated. */
-  onStranger: (address: string, reason: string) => void
+  onUnknownPeer: (address: string, reason: string) => void
 }
 
 /** libp2p components that its public API does not expose. */
@@ -52,7 +52,7 @@ interface Inner {
 export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   const { listen, keys, connectionsMax, handshakeMs } = options
   const gate = new InboundGate(() => performance.now())
-  const watch = new HandshakeWatch(keys, options.onStranger, (host) => gate.isPeer(host))
+  const watch = new HandshakeWatch(keys, options.onUnknownPeer, (host) => gate.isPeer(host))
   const inner: Partial<Inner> = {}
   const libp2p = await createLibp2p({
     start: false,
@@ -299,7 +299,7 @@ interface Pending {
  */
 export class HandshakeWatch implements ConnectionProtector {
   readonly #keys: KeyRing
-  readonly #onStranger: (address: string, reason: string) => void
+  readonly #onUnknownPeer: (address: string, reason: string) => void
   /** Inbound handshakes in progress, by `timeline` object. */
   readonly #pending = new Map<object, Pending>()
   /** Number of inbound handshakes in progress, by host. */
@@ -312,11 +312,11 @@ export class HandshakeWatch implements ConnectionProtector {
 
   constructor(
     keys: KeyRing,
-    onStranger: (address: string, reason: string) => void,
+    onUnknownPeer: (address: string, reason: string) => void,
     wasPeer: (host: string) => boolean = () => false,
   ) {
     this.#keys = keys
-    this.#onStranger = onStranger
+    this.#onUnknownPeer = onUnknownPeer
     this.#wasPeer = wasPeer
   }
 
@@ -349,7 +349,7 @@ export class HandshakeWatch implements ConnectionProtector {
     connection.addEventListener('close', ({ error }) => {
       if (!this.#end(connection.timeline)) return
       const reason = reasonOf(pending.hasKey, error)
-      if (reason !== undefined) this.#onStranger(pending.host, reason)
+      if (reason !== undefined) this.#onUnknownPeer(pending.host, reason)
     })
     const enciphered = await this.#keys.protect(connection, options)
     pending.hasKey = true
@@ -367,7 +367,7 @@ export class HandshakeWatch implements ConnectionProtector {
 
   /** Reports a connection that was rejected despite a valid cluster key. */
   refused(connection: MultiaddrConnection, reason: string): void {
-    if (this.#end(connection.timeline)) this.#onStranger(farHostOf(connection), reason)
+    if (this.#end(connection.timeline)) this.#onUnknownPeer(farHostOf(connection), reason)
   }
 
   completed(connection: Connection): void {

@@ -28,7 +28,7 @@ interface LinkEvents {
   refused(id: string): void
   /** Messages to the peer could not be sent. */
   unreachable(id: string): void
-  stranger(address: string, reason: string): void
+  unknownPeer(address: string, reason: string): void
   /** Another node uses this node's identity. */
   twin(address: string): void
 }
@@ -248,14 +248,14 @@ export class Links {
     const peering = this.#peerings.get(id)
     if (peering === undefined) return
     this.#flooders.shutOut(id, this.#now())
-    this.#events.stranger(hostOf(peering.current.connection.address), reason)
+    this.#events.unknownPeer(hostOf(peering.current.connection.address), reason)
     this.#endAll(id, reason)
   }
 
   /** Closes a connection on which the peer sent an invalid message. */
   refuse(connection: PeerConnection, reason: string): void {
     this.#counters.framesRefused++
-    this.#events.stranger(hostOf(connection.address), reason)
+    this.#events.unknownPeer(hostOf(connection.address), reason)
     const link = this.#links.get(connection)
     if (link !== undefined) this.#drop(link, reason)
   }
@@ -373,7 +373,7 @@ export class Links {
 
   #dialFailed(entry: DialEntry, failure: DialFailure): void {
     if (entry.keyFailures >= KEY_FAILURES)
-      this.#events.stranger(entry.address, "the peer rejects this node's cluster key")
+      this.#events.unknownPeer(entry.address, "the peer rejects this node's cluster key")
     if (failure === 'self') this.#events.twin(entry.address)
     for (const id of entry.ids) {
       for (let dropped = this.#pending.take(id).length; dropped > 0; dropped--) this.#counters.framesDropped++
@@ -389,7 +389,7 @@ export class Links {
   #bar({ peer, address }: PeerConnection, nowMs: number): string | undefined {
     if (this.#flooders.isShutOut(peer, nowMs)) return 'temporarily banned'
     if (this.#admits(peer)) return undefined
-    this.#events.stranger(hostOf(address), `${peer} is not on the allow-list`)
+    this.#events.unknownPeer(hostOf(address), `${peer} is not on the allow-list`)
     return 'not on the allow-list'
   }
 

@@ -190,7 +190,7 @@ export class Refutation {
       return true
     }
     stallDetector.rivalled(nowMs)
-    if (nowMs - this.#twinToldMs >= config.strangerEveryMs) {
+    if (nowMs - this.#twinToldMs >= config.unknownPeerEveryMs) {
       this.#twinToldMs = nowMs
       const { gossipAddress, gossipPort } = parsed.record
       twin(`${gossipAddress}:${gossipPort}`)

@@ -106,7 +106,7 @@ const FIRST_PORT = 1_024
 const CLIENTS = 64
 const FIRST_CLIENT = parseIpv4('10.10.0.1')
 /** First client whose connections nobody has seen begin, and the one that sends fragments and is never reset. */
-const FIRST_STRANGER = parseIpv4('10.11.0.1')
+const FIRST_OUTSIDER = parseIpv4('10.11.0.1')
 const FRAGMENTING_CLIENT = '10.12.0.1'
 const ROUTER = '10.9.0.254'
 const FRAGMENT_BYTES = 24
@@ -178,7 +178,7 @@ export class Churn {
     else {
       const back = kind === 'fin' ? FIN_AFTER : kind === 'rst' ? RST_AFTER : 0
       const connection = Math.max(0, turn - back)
-      const first = kind === 'orphan' ? FIRST_STRANGER : FIRST_CLIENT
+      const first = kind === 'orphan' ? FIRST_OUTSIDER : FIRST_CLIENT
       put32(packet, 12, first + clientOf(connection))
       setIpv4Checksum(packet, 0, IP_BYTES)
       put16(packet, IP_BYTES, portOf(connection))

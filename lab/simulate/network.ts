@@ -182,7 +182,7 @@ export class SimulatedAccess implements Network, Owner {
   #meet(dial: Dial, to: number, listener: SimulatedAccess): void {
     const { clock } = this.#fabric
     if (listener.#identity.clusterKey !== this.#identity.clusterKey) {
-      listener.handlers.stranger(this.#identity.address, 'the peer uses a different cluster key')
+      listener.handlers.unknownPeer(this.#identity.address, 'the peer uses a different cluster key')
       clock.at(clock.now() + this.#flightsMs(to, 1), () => this.#fail(dial, 'key'))
       return
     }

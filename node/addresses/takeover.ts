@@ -144,7 +144,7 @@ export class Takeover {
   /** Highest epoch ever seen for each VIP. */
   readonly #epochs = new Map<string, number>()
   /** This node's VIPs for which a host outside the cluster answers ARP, with that host's MAC. */
-  readonly #strangers = new Map<string, { mac: string; sinceMs: number }>()
+  readonly #conflictingHosts = new Map<string, { mac: string; sinceMs: number }>()
   readonly #withheld = new Set<string>()
   /** Incremented whenever `#withheld` changes. */
   #withheldVersion = 0
@@ -214,8 +214,8 @@ export class Takeover {
   /** Whether no claim, address conflict or ignored claim can change without new input. */
   get #isAtRest(): boolean {
     return (
-      this.#strangers.size + this.#withheld.size + this.#ignoredClaims.ignoredClaims.size + this.#crowdedOut === 0 &&
-      this.#claims.areAtRest
+      this.#conflictingHosts.size + this.#withheld.size + this.#ignoredClaims.ignoredClaims.size + this.#crowdedOut ===
+        0 && this.#claims.areAtRest
     )
   }
 
@@ -438,7 +438,7 @@ export class Takeover {
   /** Finishes the attempt once the VIP is claimed or its conflict has ended. The flow sync continues. */
   #settle(address: string): void {
     this.#attempts.delete(address)
-    this.#strangers.delete(address)
+    this.#conflictingHosts.delete(address)
   }
 
   // -- claim verification
@@ -478,8 +478,9 @@ export class Takeover {
     const mac = attempt.probes?.answeredBy
     if (mac === undefined) return
     const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
-    if (owner !== undefined) this.#strangers.delete(address)
-    else if (isHome) this.#strangers.set(address, { mac, sinceMs: this.#strangers.get(address)?.sinceMs ?? nowMs })
+    if (owner !== undefined) this.#conflictingHosts.delete(address)
+    else if (isHome)
+      this.#conflictingHosts.set(address, { mac, sinceMs: this.#conflictingHosts.get(address)?.sinceMs ?? nowMs })
     const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
     this.#tell(address, attempt, mac, owner, `${who} answers ARP for the VIP`)
   }
@@ -499,7 +500,7 @@ export class Takeover {
     if (isFree && this.#withheld.delete(address)) {
       this.#settle(address)
       this.#withheldVersion++
-    } else if (!this.#withheld.has(address) && this.#isStrangers(address, input, nowMs)) {
+    } else if (!this.#withheld.has(address) && this.#hasLastingConflict(address, input, nowMs)) {
       this.#withheld.add(address)
       this.#withheldVersion++
     }
@@ -509,9 +510,9 @@ export class Takeover {
    * Whether a host outside the cluster has used this node's VIP for at least `WITHHOLD_MS`. False until a peer has been
    * discovered, because the responding host might be a cluster node.
    */
-  #isStrangers(address: string, { members }: TakeoverInput, nowMs: number): boolean {
-    const stranger = this.#strangers.get(address)
-    if (stranger === undefined || nowMs - stranger.sinceMs < WITHHOLD_MS) return false
+  #hasLastingConflict(address: string, { members }: TakeoverInput, nowMs: number): boolean {
+    const outsider = this.#conflictingHosts.get(address)
+    if (outsider === undefined || nowMs - outsider.sinceMs < WITHHOLD_MS) return false
     return members.some((member) => !member.self && present(member))
   }
 
@@ -524,7 +525,7 @@ export class Takeover {
     this.#claims.keepOnly(addresses, board)
     this.#ignoredClaims.keepOnly(addresses)
     for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
-    for (const known of [this.#strangers, this.#epochs, this.#withheld]) {
+    for (const known of [this.#conflictingHosts, this.#epochs, this.#withheld]) {
       for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
     }
   }
@@ -667,7 +668,7 @@ export class Takeover {
 
   /** Warnings for `dpr status` about VIPs that this node cannot claim or announce. */
   get warnings(): string[] {
-    const texts = [...this.#strangers].map(
+    const texts = [...this.#conflictingHosts].map(
       ([address, { mac }]) => `VIP ${address} is not announced: another host (${mac}) already answers ARP for it`,
     )
     for (const [address, { transfer }] of this.#attempts) {

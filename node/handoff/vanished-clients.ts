@@ -82,7 +82,7 @@ export class VanishedClients {
         this.#silent.delete(record.id)
       }
     }
-    if (this.#silent.size >= members.length) this.#forgetStrangers(members)
+    if (this.#silent.size >= members.length) this.#forgetRemoved(members)
   }
 
   /** Probes the clients when due. Call it several times a second. Rejects on a datapath error. */
@@ -120,7 +120,7 @@ export class VanishedClients {
     this.asked++
   }
 
-  #forgetStrangers(members: readonly Member[]): void {
+  #forgetRemoved(members: readonly Member[]): void {
     const ids = new Set(members.map(({ record }) => record.id))
     for (const id of this.#silent.keys()) if (!ids.has(id)) this.#silent.delete(id)
   }

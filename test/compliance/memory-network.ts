@@ -76,7 +76,7 @@ export class MemoryNetwork implements Network {
       if (target === undefined) return answer(latencyMs, { ok: false, failure: 'refused' })
       if (target.id === this.id) return answer(latencyMs, { ok: false, failure: 'self' })
       if (target.key !== this.key) {
-        target.handlers?.stranger(this.address.split(':')[0]!, 'another key')
+        target.handlers?.unknownPeer(this.address.split(':')[0]!, 'another key')
         return answer(latencyMs, { ok: false, failure: 'key' })
       }
       const near = new End(this, target, 'outbound', address)

@@ -77,7 +77,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
         frame: (connection, lane, frame) => node.frames.push({ connection, lane, text: textOf(frame) }),
         closed: (connection) => node.closed.push(connection),
         unsupported: (connection, lane) => node.unsupported.push({ connection, lane }),
-        stranger: (from, reason) => node.strangers.push({ address: from, reason }),
+        unknownPeer: (from, reason) => node.strangers.push({ address: from, reason }),
       }
       await network.start(handlers)
       return node

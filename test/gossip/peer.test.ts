@@ -225,7 +225,7 @@ test('two nodes with the same id report it and do not raise incarnations endless
   const twin = await start(7, { signer, incarnation: 5 })
   clock.pass(60_000)
   const original = hosts[1]!
-  for (const { peer } of [original, twin]) peer.handlers.stranger('10.1.0.9', TWIN_REASON)
+  for (const { peer } of [original, twin]) peer.handlers.unknownPeer('10.1.0.9', TWIN_REASON)
   const told = [original, twin].map(({ events }) => events.filter(({ type }) => type === 'twin').length)
   expect(Math.max(...told), 'at least one of them knows').toBeGreaterThan(0)
   expect(Math.max(...told), 'once a minute, whichever way it is noticed').toBe(1)
@@ -252,12 +252,12 @@ test.each([
   const a = await start(0, { address: at[0] })
   const b = await start(1, { address: at[1], seeds: [at[0]] })
   clock.until('both see both', () => [a, b].every((host) => seesAll(host, [a, b])))
-  const strangers = () => a.events.filter(({ type }) => type === 'stranger')
-  a.peer.handlers.stranger(hostOf(b.address), INCOMPLETE_REASON)
-  expect(strangers(), 'dialled while this node stood still, and gave up').toEqual([])
-  a.peer.handlers.stranger('10.9.0.1', INCOMPLETE_REASON)
-  a.peer.handlers.stranger(hostOf(b.address), 'the peer uses a different cluster key')
-  expect(strangers()).toHaveLength(2)
+  const unknownPeers = () => a.events.filter(({ type }) => type === 'stranger')
+  a.peer.handlers.unknownPeer(hostOf(b.address), INCOMPLETE_REASON)
+  expect(unknownPeers(), 'dialled while this node stood still, and gave up').toEqual([])
+  a.peer.handlers.unknownPeer('10.9.0.1', INCOMPLETE_REASON)
+  a.peer.handlers.unknownPeer(hostOf(b.address), 'the peer uses a different cluster key')
+  expect(unknownPeers()).toHaveLength(2)
 })
 
 test('a member that left and hedges its dial when it returns is not reported as unauthenticated', async () => {
@@ -266,7 +266,7 @@ test('a member that left and hedges its dial when it returns is not reported as 
   clock.until('both see both', () => [a, b].every((host) => seesAll(host, [a, b])))
   b.peer.leave()
   clock.until('a knows', () => a.peer.core.members(clock.now()).some(({ status }) => status === 'left'))
-  a.peer.handlers.stranger(hostOf(b.address), INCOMPLETE_REASON)
+  a.peer.handlers.unknownPeer(hostOf(b.address), INCOMPLETE_REASON)
   expect(a.events.filter(({ type }) => type === 'stranger')).toEqual([])
 })
 
@@ -275,7 +275,7 @@ test('a malformed message closes the connection and is reported', async () => {
   const closed: PeerConnection[] = []
   const vandal = new MemoryNetwork(world, 'vandal', '10.9.0.1:1')
   const ignore = (): void => undefined
-  const handlers = { opened: ignore, frame: ignore, unsupported: ignore, stranger: ignore }
+  const handlers = { opened: ignore, frame: ignore, unsupported: ignore, unknownPeer: ignore }
   await vandal.start({ ...handlers, closed: (one) => closed.push(one) })
   vandal.dial(a.address, 1_000, (outcome) => {
     if (outcome.ok) outcome.connection.send('probe', Uint8Array.of(1, 2, 3))

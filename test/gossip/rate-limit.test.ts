@@ -1,6 +1,6 @@
 /** Token buckets, and the rate limit on reports about unauthenticated peers. */
 import { expect, test } from 'vitest'
-import { Strangers, TokenBucket } from '../../gossip/rate-limit.ts'
+import { ReportLimiter, TokenBucket } from '../../gossip/rate-limit.ts'
 
 test('a token bucket allows a burst, then the rate', () => {
   const bucket = new TokenBucket(10, 3, 0)
@@ -23,17 +23,17 @@ test('a token is available at the predicted time despite rounding errors', () =>
 })
 
 test('unauthenticated peers are reported once per address and minute', () => {
-  const strangers = new Strangers(60_000)
-  expect(strangers.shouldReport('10.0.0.9', 0)).toBe(true)
-  expect(strangers.shouldReport('10.0.0.9', 59_999)).toBe(false)
-  expect(strangers.shouldReport('10.0.0.8', 59_999)).toBe(true)
-  expect(strangers.shouldReport('10.0.0.9', 60_000)).toBe(true)
+  const unknownPeers = new ReportLimiter(60_000)
+  expect(unknownPeers.shouldReport('10.0.0.9', 0)).toBe(true)
+  expect(unknownPeers.shouldReport('10.0.0.9', 59_999)).toBe(false)
+  expect(unknownPeers.shouldReport('10.0.0.8', 59_999)).toBe(true)
+  expect(unknownPeers.shouldReport('10.0.0.9', 60_000)).toBe(true)
 })
 
 test('reports about many addresses are rate-limited in total', () => {
-  const strangers = new Strangers(60_000)
+  const unknownPeers = new ReportLimiter(60_000)
   const reported = (nowMs: number) =>
-    Array.from({ length: 254 }, (_, i) => strangers.shouldReport(`10.0.0.${i + 1}`, nowMs)).filter(Boolean).length
+    Array.from({ length: 254 }, (_, i) => unknownPeers.shouldReport(`10.0.0.${i + 1}`, nowMs)).filter(Boolean).length
   expect([reported(0), reported(1_000), reported(1_001)]).toEqual([64, 1, 0])
-  expect(strangers.shouldReport('10.0.1.1', 2_000)).toBe(true)
+  expect(unknownPeers.shouldReport('10.0.1.1', 2_000)).toBe(true)
 })

@@ -33,7 +33,7 @@ import { temporaryDirectory } from '../temporary.ts'
 const NAME = `bad${process.pid}`
 const kernelHasWireguard = spawnSync('unshare', ['-n', 'ip', 'link', 'add', 'type', 'wireguard']).status === 0
 /** Time for which refusals are watched; those that repeat are told once a minute. */
-const STRANGER_WATCH_MS = 6_000
+const OUTSIDER_WATCH_MS = 6_000
 
 /** Time limit of a refusal: any takes less, with three tries of a seed that does not answer, and what a busy machine adds. */
 const END_MS = 15_000
@@ -525,7 +525,7 @@ it('a node with a different cluster key never becomes a peer, and is logged at m
   const seeds = (...addresses: string[]) => ({ gossip: { seeds: addresses.map((address) => `${address}:7600`) } })
   const strange = { clusterKeyFile: file('other.key', newClusterKey()), ...seeds('10.2.0.1') }
   // The seed is down, so nobody refuses the key at the start.
-  const stranger = await startedNode(lab, 'h1', { config: writeConfig(lab, 'h1', join(directory, 's.yaml'), strange) })
+  const outsider = await startedNode(lab, 'h1', { config: writeConfig(lab, 'h1', join(directory, 's.yaml'), strange) })
   const since = { h1: logLines(lab, 'h1').length, h2: logLines(lab, 'h2').length }
   other = await startedNode(lab, 'h2', { config: writeConfig(lab, 'h2', join(directory, 'o.yaml'), seeds()) })
 
@@ -538,7 +538,7 @@ it('a node with a different cluster key never becomes a peer, and is logged at m
     () => lines('h2').length,
     (count) => count > 0,
   )
-  const end = performance.now() + STRANGER_WATCH_MS
+  const end = performance.now() + OUTSIDER_WATCH_MS
   while (performance.now() < end) {
     for (const name of ['h1', 'h2']) {
       const peers = (await lab.peers(name)).filter(({ status }) => status === 'alive' || status === 'suspect')
@@ -555,5 +555,5 @@ it('a node with a different cluster key never becomes a peer, and is logged at m
     expect(new Set(told).size, `${name}: ${told.join()}`).toBe(told.length)
     expect(told.filter((address) => ![other, `${other}:7600`].includes(address))).toEqual([])
   }
-  expect(await stopNode(stranger)).toEqual({ code: 0, signal: null })
+  expect(await stopNode(outsider)).toEqual({ code: 0, signal: null })
 })

@@ -15,7 +15,7 @@ import { dprJson, logLines, startedNode, stopNode, type StartOptions, type TestD
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `files${process.pid}`
-const STRANGER = 4_711
+const OUTSIDER = 4_711
 const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 const directory = temporaryDirectory('files')
 let lab: Lab
@@ -43,15 +43,15 @@ it('an upgraded node keeps its identity when other users own its files, and igno
   const id = await ownId()
   await stopNode(older)
 
-  chownSync(key, STRANGER, STRANGER)
-  chownSync(state, STRANGER, STRANGER)
+  chownSync(key, OUTSIDER, OUTSIDER)
+  chownSync(state, OUTSIDER, OUTSIDER)
   chmodSync(runtime, 0o775)
   writeFileSync(join(runtime, 'drained.json'), '{}')
-  lchownSync(join(runtime, 'drained.json'), STRANGER, STRANGER)
+  lchownSync(join(runtime, 'drained.json'), OUTSIDER, OUTSIDER)
   for (const name of ['indices.json', 'served.json', 'control.sock', 'host.lock']) {
     rmSync(join(runtime, name), { force: true })
     symlinkSync(config, join(runtime, name))
-    lchownSync(join(runtime, name), STRANGER, STRANGER)
+    lchownSync(join(runtime, name), OUTSIDER, OUTSIDER)
   }
 
   const daemon = await started({ wrapper: SUPERVISED })

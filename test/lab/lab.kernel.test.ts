@@ -62,15 +62,15 @@ test('an interrupted start leaves nothing', async () => {
 
 test('down never kills a process that reuses a recorded PID', async () => {
   const lab = await bareLab()
-  const stranger = spawn('sleep', ['60'])
-  onTestFinished(() => void stranger.kill('SIGKILL'))
-  await once(stranger, 'spawn')
+  const outsider = spawn('sleep', ['60'])
+  onTestFinished(() => void outsider.kill('SIGKILL'))
+  await once(outsider, 'spawn')
   const file = join(labDirectory(lab.name), 'state.json')
   const state = JSON.parse(readFileSync(file, 'utf8')) as LabState
-  state.servers['h9'] = { pid: stranger.pid!, startTicks: '1' }
+  state.servers['h9'] = { pid: outsider.pid!, startTicks: '1' }
   writeFileSync(file, JSON.stringify(state))
   await labDown(lab.name)
-  expect(isAlive(processRef(stranger.pid!)!)).toBe(true)
+  expect(isAlive(processRef(outsider.pid!)!)).toBe(true)
 })
 
 test('a custom server command gets the host environment, and its children exit with the lab', async () => {

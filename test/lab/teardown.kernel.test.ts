@@ -15,10 +15,10 @@ import { bareLab, uniqueName } from './labs.ts'
 test.each(['with its files', 'without any file'])('removes namespaces whose names were deleted, %s', async (files) => {
   const lab = await bareLab({ segments: 1, hostsPerSegment: 2 })
   const daemon = startNode(lab, 'h2')
-  const stranger = spawn('unshare', ['--net', 'sleep', '60'], { env: { ...process.env, DPR_DIR: '/run/dpr-lab' } })
-  onTestFinished(() => void stranger.kill('SIGKILL'))
-  await once(stranger, 'spawn')
-  await untilPasses(() => expect(networkOf(stranger.pid!)).not.toBe(networkOf(process.pid)))
+  const outsider = spawn('unshare', ['--net', 'sleep', '60'], { env: { ...process.env, DPR_DIR: '/run/dpr-lab' } })
+  onTestFinished(() => void outsider.kill('SIGKILL'))
+  await once(outsider, 'spawn')
+  await untilPasses(() => expect(networkOf(outsider.pid!)).not.toBe(networkOf(process.pid)))
   // The daemon must have read its configuration: without that it would end by itself.
   await untilPasses(async () => expect((await lab.status('h2')).pid).toBe(daemon.pid))
   const pids = [daemon.pid, ...lab.toJSON().hosts.map(({ serverPid }) => serverPid!)]
@@ -30,7 +30,7 @@ test.each(['with its files', 'without any file'])('removes namespaces whose name
   expect(processes.map(({ pid }) => pid)).toEqual(expect.arrayContaining(pids))
   await lab.down()
   expect(leftovers(lab.name, processes)).toEqual([])
-  expect(isAlive(processRef(stranger.pid!)!)).toBe(true)
+  expect(isAlive(processRef(outsider.pid!)!)).toBe(true)
 })
 
 test('kills processes that start in the lab during teardown', async () => {

@@ -124,7 +124,7 @@ class LyingMember {
         handlers.frame(connection, lane, frame)
       },
       unsupported: (connection, lane) => handlers.unsupported(connection, lane),
-      stranger: (address, reason) => handlers.stranger(address, reason),
+      unknownPeer: (address, reason) => handlers.unknownPeer(address, reason),
     }
   }
 

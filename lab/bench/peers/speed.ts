@@ -280,10 +280,10 @@ function sharingProblems(connections: Readonly<Record<string, number>>, servers:
   const all = sum(Object.values(connections))
   const part = all / servers.length
   const idle = servers.filter((server) => (connections[server] ?? 0) < part * PART_MIN)
-  const strangers = Object.keys(connections).filter((host) => !servers.includes(host))
+  const outsiders = Object.keys(connections).filter((host) => !servers.includes(host))
   return [
     ...idle.map((server) => `${server} got ${connections[server] ?? 0} of ${all} connections`),
-    ...strangers.map((host) => `a response came from ${host}, which is not a server`),
+    ...outsiders.map((host) => `a response came from ${host}, which is not a server`),
   ]
 }
 

@@ -17,7 +17,7 @@ import { openJournal } from '../../../datapath/host/journal.ts'
 import { takeHostLock } from '../../../datapath/host/host-context.ts'
 
 const isRoot = process.getuid!() === 0
-const STRANGER = 4_711
+const OUTSIDER = 4_711
 
 let directory = ''
 let voided: string[] = []
@@ -127,14 +127,14 @@ it('a symlink in place of the journal is not read', async () => {
 
 it.runIf(isRoot)('a journal owned by another user is rejected, because root would undo its entries', async () => {
   await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
-  chownSync(file(), STRANGER, STRANGER)
+  chownSync(file(), OUTSIDER, OUTSIDER)
   await expect(openIt()).rejects.toMatchObject({
     code: 'E_JOURNAL',
-    message: `${file()} was not written by a daemon running as this user: it is owned by user ${STRANGER}`,
+    message: `${file()} was not written by a daemon running as this user: it is owned by user ${OUTSIDER}`,
     remedy: `rm ${file()}`,
   })
   // The journal is refused as well if the directory is his, too.
-  chownSync(directory, STRANGER, STRANGER)
+  chownSync(directory, OUTSIDER, OUTSIDER)
   await expect(openIt()).rejects.toMatchObject({ code: 'E_JOURNAL' })
 })
 
@@ -152,7 +152,7 @@ it('the lock does not follow a symlink', () => {
 
 it.runIf(isRoot)('another user cannot block the lock by creating its file', () => {
   writeFileSync(join(directory, 'host.lock'), '')
-  chownSync(join(directory, 'host.lock'), STRANGER, STRANGER)
+  chownSync(join(directory, 'host.lock'), OUTSIDER, OUTSIDER)
   const lock = takeHostLock(directory)
   expect(statSync(join(directory, 'host.lock')).uid).toBe(0)
   lock.release()

@@ -24,7 +24,7 @@ export const INNER = '250.1.0.1'
 export const ALIAS_OF_C = '250.3.0.1'
 const OWN_OF_C = '10.3.0.1'
 export const NODES = ['10.1.0.2', '10.2.0.1'] as const
-const STRANGER = '192.0.2.1'
+const OUTSIDER = '192.0.2.1'
 
 const IPV4_BYTES = 20
 const IPV6_BYTES = 40
@@ -87,7 +87,7 @@ export class RandomPackets {
   /** Outer header of a tunnel to this host. */
   #outer() {
     return {
-      source: this.chance(0.9) ? this.one(NODES) : STRANGER,
+      source: this.chance(0.9) ? this.one(NODES) : OUTSIDER,
       destination: this.chance(0.97) ? OWN : P1,
       tos: this.#tos(),
       ttl: this.one([64, 64, 1]),
@@ -104,7 +104,7 @@ export class RandomPackets {
   }
 
   #published(): string {
-    return this.chance(0.97) ? this.one([P1, P1, P2, OWN]) : this.one([INNER, ALIAS_OF_C, ...NODES, STRANGER])
+    return this.chance(0.97) ? this.one([P1, P1, P2, OWN]) : this.one([INNER, ALIAS_OF_C, ...NODES, OUTSIDER])
   }
 
   #tos(): number {

@@ -77,10 +77,10 @@ describe('ARP announcements', () => {
   it('defends a VIP at most once per ten seconds (RFC 5227, 2.4), and reports every conflict', () => {
     const arpResponder = new ArpResponder(LINK, SCHEDULE)
     arpResponder.update(new Set([P]), 0)
-    const stranger = arp(ARP_REPLY, '10.1.0.101', CLIENT, '10.1.0.9')
+    const outsider = arp(ARP_REPLY, '10.1.0.101', CLIENT, '10.1.0.9')
     const defended: number[] = []
     for (let now = 0; now <= 35_000; now += 500) {
-      const { answer, conflict } = arpResponder.receive(stranger, now)
+      const { answer, conflict } = arpResponder.receive(outsider, now)
       expect(conflict).toEqual({ address: P, mac: CLIENT })
       if (answer === undefined) continue
       defended.push(now)

@@ -82,14 +82,14 @@ export function ipv6Rules(Kind: typeof Harness): void {
       expect(h.core.flows.entries).toBe(0)
     })
 
-    const strangers: [name: string, bytes: number[]][] = [
+    const outsiders: [name: string, bytes: number[]][] = [
       ['unspecified', Array<number>(16).fill(0)],
       ['loopback', [...Array<number>(15).fill(0), 1]],
       ['IPv4 in disguise', [...Array<number>(10).fill(0), 255, 255, 10, 9, 0, 9]],
       ['multicast', [0xff, 2, ...Array<number>(14).fill(1)]],
       ['of the link', [0xfe, 0x80, ...Array<number>(14).fill(1)]],
     ]
-    it.each(strangers)('source %s', (_name, bytes) => {
+    it.each(outsiders)('source %s', (_name, bytes) => {
       const packet = good.slice()
       packet.set(bytes, 8)
       expect(new Kind().send(packet)).toBe('drop ip-source')

@@ -18,9 +18,9 @@ interface Second {
 }
 
 /** Runs the queue for some seconds: packets come evenly spread, and are served in order. */
-function run(shedding: Shedding, seconds: number, strangersPerMs: number, knownPerMs: number): Second[] {
+function run(shedding: Shedding, seconds: number, outsidersPerMs: number, knownPerMs: number): Second[] {
   const out: Second[] = []
-  let stranger = 0
+  let outsider = 0
   let backlogUs = 0
   let waiting: boolean[] = []
   let handled = 0
@@ -30,14 +30,14 @@ function run(shedding: Shedding, seconds: number, strangersPerMs: number, knownP
     let known = 0
     let refused = 0
     for (let ms = 0; ms < 1_000; ms++) {
-      for (let i = 0; i < strangersPerMs + knownPerMs; i++) {
-        const isStranger =
-          Math.imul(i + ms, 0x9e37_79b1) >>> 0 < (2 ** 32 * strangersPerMs) / (strangersPerMs + knownPerMs)
-        if (!isStranger) known++
-        if (waiting.length < QUEUE_FRAMES) waiting.push(isStranger)
+      for (let i = 0; i < outsidersPerMs + knownPerMs; i++) {
+        const isOutsider =
+          Math.imul(i + ms, 0x9e37_79b1) >>> 0 < (2 ** 32 * outsidersPerMs) / (outsidersPerMs + knownPerMs)
+        if (!isOutsider) known++
+        if (waiting.length < QUEUE_FRAMES) waiting.push(isOutsider)
         else {
           dropped++
-          if (!isStranger) lost++
+          if (!isOutsider) lost++
         }
       }
       backlogUs += 1_000
@@ -45,7 +45,7 @@ function run(shedding: Shedding, seconds: number, strangersPerMs: number, knownP
       for (; taken < waiting.length && backlogUs > 0; taken++) {
         handled++
         if (!waiting[taken]) backlogUs -= KNOWN_US
-        else if (shedding.admits(Math.imul(++stranger, 0x9e37_79b1), stranger)) backlogUs -= SERVED_US
+        else if (shedding.admits(Math.imul(++outsider, 0x9e37_79b1), outsider)) backlogUs -= SERVED_US
         else {
           backlogUs -= REFUSED_US
           refused++
@@ -67,8 +67,8 @@ function run(shedding: Shedding, seconds: number, strangersPerMs: number, knownP
 describe('shedding', () => {
   it.each([150, 300, 500])(
     '%d new flows per ms: after the first second, known flows lose almost no packets',
-    (strangers) => {
-      const seconds = run(new Shedding(), 5, strangers, 20)
+    (outsiders) => {
+      const seconds = run(new Shedding(), 5, outsiders, 20)
       for (const { lostShare } of seconds.slice(1)) expect(lostShare).toBeLessThan(0.06)
       expect(seconds.at(-1)!.share).toBeLessThan(1)
     },

@@ -8,7 +8,7 @@ afterEach(cleanups.undoAll)
 
 const idsOf = (...indexes: number[]): Promise<string[]> =>
   Promise.all(indexes.map(async (index) => (await signerOf(index)).id))
-const strangers = (node: Node): string[] =>
+const unknownPeers = (node: Node): string[] =>
   node.events.flatMap((event) => (event.type === 'stranger' ? [event.reason] : []))
 const known = (node: Node): number => node.membership.members().length
 
@@ -19,16 +19,16 @@ describe('an allow-list', () => {
     const second = await cleanups.startNode(1, { allowList, seeds: [first.port] })
     const third = await cleanups.startNode(2, { seeds: [first.port, second.port] })
     await until('the two are members', () => seesAll(first, [second]) && seesAll(second, [first]))
-    await until('the third is noticed', () => [first, second].every((node) => strangers(node).length > 0))
-    expect(strangers(first)).toEqual([`${third.membership.id} is not on the allow-list`])
+    await until('the third is noticed', () => [first, second].every((node) => unknownPeers(node).length > 0))
+    expect(unknownPeers(first)).toEqual([`${third.membership.id} is not on the allow-list`])
     expect([known(first), known(second), known(third)]).toEqual([2, 2, 1])
   })
 
   test('does not connect to an unlisted peer', async () => {
-    const [stranger] = [await cleanups.startNode(2)]
-    const first = await cleanups.startNode(0, { allowList: await idsOf(0, 1), seeds: [stranger.port] })
+    const [unknownPeer] = [await cleanups.startNode(2)]
+    const first = await cleanups.startNode(0, { allowList: await idsOf(0, 1), seeds: [unknownPeer.port] })
     await until('dialled', () => first.membership.counters().dialsFailed > 0)
-    expect([known(first), known(stranger), first.membership.counters().connections]).toEqual([1, 1, 0])
+    expect([known(first), known(unknownPeer), first.membership.counters().connections]).toEqual([1, 1, 0])
   })
 
   test('ignores gossip about unlisted peers', async () => {

@@ -59,7 +59,7 @@ async function listenFor(handshakeMs: number, keys: Uint8Array[]): Promise<Liste
     frame: (_connection, _lane, frame) => listener.frames.push(Buffer.from(frame).toString()),
     closed: (connection) => listener.closed.push(connection),
     unsupported: () => undefined,
-    stranger: (_address, reason) => listener.strangers.push(reason),
+    unknownPeer: (_address, reason) => listener.strangers.push(reason),
   })
   cleanups.add(() => network.stop())
   return listener
@@ -217,8 +217,8 @@ test('a replayed key proof is rejected', async () => {
   cleanups.add(() => void wire.close())
   expect((await dial(member, `${HOST}:${wirePort}`)).ok).toBe(true)
   const answer: Buffer[] = []
-  const stranger = toOurs().on('data', (data) => answer.push(data))
-  stranger.write(Buffer.concat(heard))
+  const unknownPeer = toOurs().on('data', (data) => answer.push(data))
+  unknownPeer.write(Buffer.concat(heard))
   await until('noticed', () => ours.strangers.length > 0)
   expect(ours.strangers).toEqual(['the peer replayed an earlier handshake'])
   expect(Buffer.concat(answer).length, 'a nonce').toBeLessThanOrEqual(24)

@@ -79,7 +79,7 @@ export function makeLinks(): void {
       closed: tell('closed'),
       refused: tell('refused'),
       unreachable: tell('unreachable'),
-      stranger: (address, reason) => void told.push(`stranger ${address}: ${reason}`),
+      unknownPeer: (address, reason) => void told.push(`stranger ${address}: ${reason}`),
       twin: tell('twin'),
     },
   })

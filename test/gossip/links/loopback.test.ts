@@ -98,18 +98,18 @@ describe('a wrong cluster key', () => {
   test('is rejected and reported once, and neither side learns anything', async () => {
     const inside = await cleanups.startNode(0)
     const outside = await cleanups.startNode(1, { seeds: [inside.port], keys: [Buffer.from(generateClusterKey())] })
-    const strangers = (node: Node): MembershipEvent[] => node.events.filter(({ type }) => type === 'stranger')
-    await until('both report', () => strangers(inside).length > 0 && strangers(outside).length > 0)
+    const unknownPeers = (node: Node): MembershipEvent[] => node.events.filter(({ type }) => type === 'stranger')
+    await until('both report', () => unknownPeers(inside).length > 0 && unknownPeers(outside).length > 0)
     // The probe makes three more tries with a third key: still one report inside, for they come from the same address.
     const outcomes = await probeSeeds({
       clusterKey: Buffer.from(generateClusterKey()),
       seeds: [`${HOST}:${inside.port}`, `${HOST}:${await freePort()}`],
     })
     expect(outcomes.map(({ outcome }) => outcome)).toEqual(['refused-key', 'unreachable'])
-    expect(strangers(inside)).toEqual([
+    expect(unknownPeers(inside)).toEqual([
       { type: 'stranger', address: HOST, reason: 'the peer uses a different cluster key' },
     ])
-    expect(strangers(outside)).toHaveLength(1)
+    expect(unknownPeers(outside)).toHaveLength(1)
     expect(inside.membership.members()).toHaveLength(1)
     expect(outside.membership.members()).toHaveLength(1)
   })

@@ -221,7 +221,7 @@ describe('in virtual time', () => {
       opened: ignore,
       closed: ignore,
       unsupported: ignore,
-      stranger: ignore,
+      unknownPeer: ignore,
       frame: (_connection, lane, frame) => lane === 'ask' && heard(frame),
     })
     const connections: PeerConnection[] = []

@@ -99,8 +99,8 @@ describe('an incrementally updated overlay', () => {
       overlay.joined(member)
     }
     const before = overlay.neighbours
-    const stranger = others.findIndex(({ id }) => !overlay.has(id))
-    const [gone] = others.splice(stranger, 1)
+    const unknownPeer = others.findIndex(({ id }) => !overlay.has(id))
+    const [gone] = others.splice(unknownPeer, 1)
     overlay.gone(gone!)
     expect(overlay.neighbours).toBe(before)
   })

@@ -568,7 +568,10 @@ describe('a compromised member cannot cause a broadcast storm', () => {
 
   test.each<[string, (d: Signer) => Partial<Extract<Message, { type: 'push' }>>]>([
     ['a record of a third member', () => records(signRecord(parsedRecord(c, { version: 2 }), b))],
-    ['a record of an unknown member', () => records({ ...signRecord(parsedRecord(b), b), bytes: strangersRecord() })],
+    [
+      'a record of an unknown member',
+      () => records({ ...signRecord(parsedRecord(b), b), bytes: unknownPeersRecord() }),
+    ],
     ['a record of the recipient', () => records(signRecord(parsedRecord(a, { incarnation: 9 }), b))],
     [
       'an accusation of a third member',
@@ -674,7 +677,7 @@ function statusUpdates(accusation: Accusation): Partial<Extract<Message, { type:
   }
 }
 
-function strangersRecord(): Uint8Array {
+function unknownPeersRecord(): Uint8Array {
   const record = { ...parsedRecord(b).record, id: `${b.id.slice(0, -4)}1111` }
   return signRecord({ record, version: 1, left: false }, b).bytes
 }

@@ -74,7 +74,7 @@ function start(world: World): Node {
     frame: (_, __, frame) => node.frames.push({ atMs: world.clock.now(), text: Buffer.from(frame).toString() }),
     closed: () => node.closed.push(world.clock.now()),
     unsupported: () => {},
-    stranger: () => {},
+    unknownPeer: () => {},
   }
   void network.start(handlers)
   return node

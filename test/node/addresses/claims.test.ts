@@ -144,21 +144,21 @@ describe('a node that advertises a VIP as its own address', () => {
 
 describe('an unverified peer that advertises a VIP as its node IP', () => {
   const home = memberOf('h1', { homes: [P] })
-  const stranger = memberOf('h2', { gossipAddress: P })
+  const outsider = memberOf('h2', { gossipAddress: P })
   const view = (accepts: string[], absent: string[] = []) =>
-    publishedView([home, stranger, memberOf('h3', { accepts }, { self: true })], RANGES, new Set(), new Set(absent))
+    publishedView([home, outsider, memberOf('h3', { accepts }, { self: true })], RANGES, new Set(), new Set(absent))
 
   it('is trusted if the VIP is new, and is scheduled for verification', () => {
-    expect(view([])).toMatchObject({ addresses: [], unmet: [stranger] })
+    expect(view([])).toMatchObject({ addresses: [], unmet: [outsider] })
     expect(view([]).refused).toEqual([expect.stringContaining('the node IP of h2')])
   })
   it('is not trusted if the VIP is already active', () => {
     expect(view([P])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
   })
   it('is no longer trusted after verification fails', () => {
-    expect(view([], [memberPlace(stranger)])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
-    const moved = { ...stranger, record: { ...stranger.record, gossipPort: 1 } }
-    expect(view([], [memberPlace(moved)]).unmet, 'another place').toEqual([stranger])
+    expect(view([], [memberPlace(outsider)])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
+    const moved = { ...outsider, record: { ...outsider.record, gossipPort: 1 } }
+    expect(view([], [memberPlace(moved)]).unmet, 'another place').toEqual([outsider])
   })
 })
 

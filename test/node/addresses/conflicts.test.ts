@@ -6,7 +6,7 @@ import { Warnings } from '../../../node/warnings.ts'
 import { memberOf } from '../members.ts'
 
 const P = '10.1.0.101'
-const STRANGER = '02:99:00:00:00:01'
+const OUTSIDER = '02:99:00:00:00:01'
 const members = [memberOf('h1', {}, { self: true }), memberOf('h2')]
 const MEMBER = members[1]!.record.attachments[0]!.mac
 let warnings: Warnings
@@ -24,8 +24,8 @@ function claim(mac: string, atMs: number): void {
 }
 
 it('a host outside the cluster is reported immediately and once, with address and MAC', () => {
-  for (const atMs of [1_000, 2_000, 60_000]) claim(STRANGER, atMs)
-  const why = `address conflict: ${STRANGER}, a host outside the cluster, also uses VIP ${P}, which this node announces; some clients reach that host instead`
+  for (const atMs of [1_000, 2_000, 60_000]) claim(OUTSIDER, atMs)
+  const why = `address conflict: ${OUTSIDER}, a host outside the cluster, also uses VIP ${P}, which this node announces; some clients reach that host instead`
   expect(events).toEqual([{ type: 'address-conflict', address: P, why }])
   expect(warnings.texts).toEqual([why])
 })
@@ -39,8 +39,8 @@ it('a conflict with a peer is tolerated only during a failover', () => {
 })
 
 it('a conflict is cleared after five minutes without conflicting packets', () => {
-  claim(STRANGER, 1_000)
-  const quiet = { conflict: { address: 1, mac: STRANGER, atMs: 1_000 }, members, addressOf: () => P }
+  claim(OUTSIDER, 1_000)
+  const quiet = { conflict: { address: 1, mac: OUTSIDER, atMs: 1_000 }, members, addressOf: () => P }
   watch.check(quiet, 300_000)
   expect(warnings.texts).toHaveLength(1)
   watch.check(quiet, 301_000)

@@ -445,8 +445,8 @@ export class TakeoverNetwork {
   }
 
   #whoHas(asker: TakeoverHost, address: string): string | undefined {
-    const stranger = this.strangers.get(address)
-    if (stranger !== undefined) return stranger
+    const outsider = this.strangers.get(address)
+    if (outsider !== undefined) return outsider
     const owner = this.answering(address).find((index) => index !== asker.index && this.isWired(index, asker.index))
     return owner === undefined ? undefined : macOf(owner)
   }

@@ -24,7 +24,7 @@ import { generateClusterKey, readClusterKeys } from '../../../node/members/clust
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
 
 const isRoot = process.getuid!() === 0
-const STRANGER = 4_711
+const OUTSIDER = 4_711
 
 let directory: string
 let config: Pick<Config, 'clusterKeyFile' | 'gossip' | 'stateDirectory' | 'runtimeDirectory'>
@@ -41,7 +41,7 @@ afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
 function plant(name: string, content = 'planted'): void {
   writeFileSync(at(name), content, { mode: 0o600 })
-  chownSync(at(name), STRANGER, STRANGER)
+  chownSync(at(name), OUTSIDER, OUTSIDER)
 }
 
 /** Findings about owners and their remedies, without the directory of the test. */
@@ -76,10 +76,10 @@ describe('a directory', () => {
   })
 
   test.runIf(isRoot)('owned by another user is reported, with one command that fixes everything', () => {
-    chownSync(at('state'), STRANGER, STRANGER)
+    chownSync(at('state'), OUTSIDER, OUTSIDER)
     chmodSync(at('state'), 0o775)
     expect(said()).toEqual([
-      `state belongs to user ${STRANGER} and has mode 0775: other users can replace this node's files in it; ` +
+      `state belongs to user ${OUTSIDER} and has mode 0775: other users can replace this node's files in it; ` +
         'chown root state && chmod go-w state',
     ])
   })
@@ -87,9 +87,9 @@ describe('a directory', () => {
 
 describe.runIf(isRoot)('a file owned by another user', () => {
   test('is used if the operator configured it, such as a cluster key copied with scp', () => {
-    chownSync(at('key'), STRANGER, STRANGER)
+    chownSync(at('key'), OUTSIDER, OUTSIDER)
     expect(readClusterKeys(config).contents).toHaveLength(1)
-    expect(said()).toEqual([`key belongs to user ${STRANGER}, who can read and change it; chown root key`])
+    expect(said()).toEqual([`key belongs to user ${OUTSIDER}, who can read and change it; chown root key`])
   })
 
   test('is quarantined regardless of its type, and reported until the operator removes it', () => {
@@ -97,9 +97,9 @@ describe.runIf(isRoot)('a file owned by another user', () => {
     plant('run/host.json')
     writeFileSync(at('run/mine'), 'theirs')
     symlinkSync(at('run/mine'), at('run/drained.json'))
-    lchownSync(at('run/drained.json'), STRANGER, STRANGER)
+    lchownSync(at('run/drained.json'), OUTSIDER, OUTSIDER)
     mkdirSync(at('run/control.sock'))
-    chownSync(at('run/control.sock'), STRANGER, STRANGER)
+    chownSync(at('run/control.sock'), OUTSIDER, OUTSIDER)
     writeFileSync(at('state/settings.json'), 'ours')
     setForeignAside(config)
     expect(readdirSync(at('state')).toSorted()).toEqual(['members.json.untrusted-1', 'settings.json'])
@@ -128,17 +128,17 @@ describe.runIf(isRoot)('a file owned by another user', () => {
   test('is not used as the identity unless the configuration lists its node id', async () => {
     const key = Uint8Array.of(1, 2, 3)
     const { path } = await loadOrCreateIdentity(at('state'), async () => key)
-    chownSync(path, STRANGER, STRANGER)
+    chownSync(path, OUTSIDER, OUTSIDER)
     const other = async (): Promise<Uint8Array> => Uint8Array.of(4)
     const named = await loadOrCreateIdentity(at('state'), other, (content) => content.length === 3)
     expect(named).toEqual({ key, path, created: false })
-    expect(said()).toEqual([expect.stringContaining(`identity.key belongs to user ${STRANGER}`)])
+    expect(said()).toEqual([expect.stringContaining(`identity.key belongs to user ${OUTSIDER}`)])
     expect(await loadOrCreateIdentity(at('state'), other)).toEqual({ key: await other(), path, created: true })
     expect(new Uint8Array(readFileSync(`${path}.untrusted-1`))).toEqual(key)
   })
 
   test('is accepted by root if that user runs the daemon', () => {
-    for (const name of ['state', 'run', 'key']) chownSync(at(name), STRANGER, STRANGER)
+    for (const name of ['state', 'run', 'key']) chownSync(at(name), OUTSIDER, OUTSIDER)
     plant('state/identity.key')
     expect(judgeOwners(config, ownersOf(config))).toEqual([])
     expect(judgeOwners(config)).toHaveLength(4)
@@ -147,7 +147,7 @@ describe.runIf(isRoot)('a file owned by another user', () => {
 
 describe('a parent directory', () => {
   const MODE = 'has mode 0775: other users can replace a/b/file; chmod go-w'
-  const LINK = `link is a symlink owned by user ${STRANGER}: other users can replace link/b/file; re-create the symlink: rm link, then ln -s`
+  const LINK = `link is a symlink owned by user ${OUTSIDER}: other users can replace link/b/file; re-create the symlink: rm link, then ln -s`
 
   /** Findings about the way to `directory/a/b/file`. */
   function way(path = 'a/b/file'): string[] {
@@ -171,8 +171,8 @@ describe('a parent directory', () => {
     },
     {
       name: 'owned by another user, sticky or not',
-      change: () => (chownSync(at('a'), STRANGER, 0), chmodSync(at('a'), 0o1755)),
-      said: [`a belongs to user ${STRANGER}: other users can replace a/b/file; chown root a`],
+      change: () => (chownSync(at('a'), OUTSIDER, 0), chmodSync(at('a'), 0o1755)),
+      said: [`a belongs to user ${OUTSIDER}: other users can replace a/b/file; chown root a`],
       needsRoot: true,
     },
     {
@@ -185,7 +185,7 @@ describe('a parent directory', () => {
       name: "behind another user's symlink in a world-writable directory",
       change() {
         symlinkSync(at('a'), at('link'))
-        lchownSync(at('link'), STRANGER, 0)
+        lchownSync(at('link'), OUTSIDER, 0)
         chmodSync(directory, 0o1777)
       },
       path: 'link/b/file',

@@ -105,7 +105,7 @@ async function bytesOf(speaker: MdnsRecords): Promise<Buffer> {
 const FOUR_TAGS = Array.from({ length: 4 }, (_, i) => mdnsTag(new Uint8Array(32).fill(i + 1)))
 const MEMBERS = await bytesOf(node(2))
 const WITH_FOUR_KEYS = await bytesOf(node(2, FOUR_TAGS))
-const STRANGERS = await bytesOf(node(2, [OTHERS]))
+const UNKNOWN_PEERS = await bytesOf(node(2, [OTHERS]))
 
 describe('a datagram', () => {
   const counting = (records: number, offset: number) => {
@@ -121,7 +121,7 @@ describe('a datagram', () => {
       datagram: Buffer.from(MEMBERS.toString('latin1').toUpperCase(), 'latin1'),
       verdict: 'yes',
     },
-    { name: 'of another cluster', datagram: STRANGERS, verdict: 'foreign' },
+    { name: 'of another cluster', datagram: UNKNOWN_PEERS, verdict: 'foreign' },
     {
       name: 'from another port, which expects a unicast response',
       datagram: MEMBERS,
