@@ -46,8 +46,8 @@ import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../nod
 
 import { addressesIn, queryFor, readReply, sign } from '../node/names/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/names/replies.ts'
-import { hostJson } from '../node/survey/responder.ts'
-import * as survey from '../node/survey/messages.ts'
+import { hostJson } from '../node/cluster-query/responder.ts'
+import * as clusterQuery from '../node/cluster-query/messages.ts'
 import { status } from './node/api/control-fixtures.ts'
 
 const SEED = Number(process.env['FUZZ_SEED'] ?? 20_261)
@@ -123,12 +123,12 @@ function mdns(): Parser {
   }
 }
 
-function answerAbout(subject: survey.Subject): string {
+function answerAbout(subject: clusterQuery.Subject): string {
   return `cluster query response: ${subject}`
 }
 
 const NO_SERIES = { local: [1], redirected: [null], received: [0], packets: [2.5], dropped: [] }
-const TOLD: { readonly [About in survey.Subject]: unknown } = {
+const TOLD: { readonly [About in clusterQuery.Subject]: unknown } = {
   host: hostJson(status(), [], { packets: 1, lastEvent: 2 }),
   events: [{ seq: 1, at: 2, ageMs: 3, type: 'started', member: null, address: '10.1.0.101', epoch: 4, why: '"so"' }],
   flows: {
@@ -165,12 +165,12 @@ function numbersIn(value: unknown): number[] {
 
 function answersAboutAHost(): Record<string, Parser> {
   return Object.fromEntries(
-    survey.SUBJECTS.map((subject) => [
+    clusterQuery.SUBJECTS.map((subject) => [
       answerAbout(subject),
       {
         valid: [Buffer.from(JSON.stringify(TOLD[subject]))],
         parse: (bytes) => {
-          const answer = survey.readClusterQueryResponse(subject, bytes)
+          const answer = clusterQuery.readClusterQueryResponse(subject, bytes)
           // Numbers must be small enough for sums, rates and dates of them to make sense.
           for (const number of numbersIn(answer)) expect(Math.abs(number)).toBeLessThanOrEqual(2 ** 53)
           return answer !== undefined
@@ -339,14 +339,14 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   },
   'a cluster query': {
     valid: [
-      survey.encodeClusterQueryRequest('host', {}),
-      survey.encodeClusterQueryRequest('events', { after: '7', latest: '100' }),
-      survey.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '5' }),
-      survey.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: '10.1.0.101:80' }),
+      clusterQuery.encodeClusterQueryRequest('host', {}),
+      clusterQuery.encodeClusterQueryRequest('events', { after: '7', latest: '100' }),
+      clusterQuery.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '5' }),
+      clusterQuery.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: '10.1.0.101:80' }),
     ],
     parse: (bytes) => {
       try {
-        const question = survey.decodeClusterQueryRequest(bytes)
+        const question = clusterQuery.decodeClusterQueryRequest(bytes)
         if (question?.about === 'events') {
           for (const number of Object.values(question.asked)) expect(number).toBeGreaterThanOrEqual(0)
         }
@@ -406,7 +406,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_LATE: ['a flow sync page'],
   TOPIC_WHO: ['a flow lookup request', 'a flow lookup response'],
   TOPIC_OVER: ['a closed-flow notification'],
-  TOPIC_SURVEY: ['a cluster query', ...survey.SUBJECTS.map(answerAbout)],
+  TOPIC_SURVEY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],
   TOPIC_RELEASE: ['a VIP release request', 'a VIP release response'],
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
   TOPIC_POLICY: ['the active policy of a peer'],
@@ -501,7 +501,7 @@ const QUESTIONS: Readonly<Record<string, (words: Record<string, string>) => unkn
     const { client, published } = traceRequest(words)
     for (const { address, port } of [client, published]) expect(address >>> 0 === address && port <= 65_535).toBe(true)
   },
-  'maximum event age': (words) => expect(survey.readWhole(words, 'limit') ?? 0).toBeGreaterThanOrEqual(0),
+  'maximum event age': (words) => expect(clusterQuery.readWhole(words, 'limit') ?? 0).toBeGreaterThanOrEqual(0),
   'follow duration': ({ limit = '' }) => expect(followSeconds(limit)).toBeGreaterThan(0),
   'policy change': (words) => expect(policyFrom(policyBytes(changedPolicy(POLICY, words)))).toBeDefined(),
 }

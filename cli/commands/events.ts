@@ -4,7 +4,7 @@ import type { ClusterEventJson, ClusterEventsJson, EventJson } from '../../node/
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
-import { happenings } from '../../node/survey/happenings.ts'
+import { happenings } from '../../node/cluster-query/happenings.ts'
 import { seen } from '../../node/text.ts'
 import { milliseconds } from '../quantities.ts'
 import { unresponsiveText } from '../cluster-table.ts'

@@ -14,7 +14,7 @@ import {
 import { encodeFlows, TOPIC_WHO } from '../../node/handoff/flow-lookup.ts'
 import { TOPIC_POLICY } from '../../node/members/cluster-policy.ts'
 import { TOPIC_REACH } from '../../node/members/reached-at.ts'
-import * as survey from '../../node/survey/messages.ts'
+import * as clusterQuery from '../../node/cluster-query/messages.ts'
 
 export interface TopicExamples {
   readonly topic: Topic<unknown>
@@ -53,14 +53,14 @@ export function topicExamples(published: string): TopicExamples[] {
       answers: [new Uint8Array()],
     },
     {
-      topic: TOPIC_SURVEY,
+      topic: TOPIC_CLUSTER_QUERY,
       questions: [
-        survey.encodeClusterQueryRequest('host', {}),
-        survey.encodeClusterQueryRequest('events', { after: '0', latest: '1000' }),
-        survey.encodeClusterQueryRequest('flows', { limit: '1000', sort: 'seen' }),
-        survey.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '1000' }),
-        survey.encodeClusterQueryRequest('history', {}),
-        survey.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: `${published}:80` }),
+        clusterQuery.encodeClusterQueryRequest('host', {}),
+        clusterQuery.encodeClusterQueryRequest('events', { after: '0', latest: '1000' }),
+        clusterQuery.encodeClusterQueryRequest('flows', { limit: '1000', sort: 'seen' }),
+        clusterQuery.encodeClusterQueryRequest('flows', { client: '10.9.0.0/16', limit: '1000' }),
+        clusterQuery.encodeClusterQueryRequest('history', {}),
+        clusterQuery.encodeClusterQueryRequest('trace', { client: '10.9.0.9:40000', published: `${published}:80` }),
       ],
       answers: [Buffer.from('{}'), Buffer.from('[]')],
     },
@@ -82,4 +82,4 @@ export function topicExamples(published: string): TopicExamples[] {
   ]
 }
 
-const { TOPIC_SURVEY } = survey
+const { TOPIC_CLUSTER_QUERY } = clusterQuery

@@ -15,11 +15,11 @@ import { controlFigures, peersJson, sample, statusJson } from '../control/status
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { Cluster } from '../members/cluster.ts'
-import { ClusterQueryResponder } from '../survey/responder.ts'
-import { HostHistory, SAMPLE_MS } from '../survey/history.ts'
-import { surveyRoutes } from '../survey/routes.ts'
-import { Survey } from '../survey/survey.ts'
-import { ClusterWatch } from '../survey/watch.ts'
+import { ClusterQueryResponder } from '../cluster-query/responder.ts'
+import { HostHistory, SAMPLE_MS } from '../cluster-query/history.ts'
+import { clusterQueryRoutes } from '../cluster-query/routes.ts'
+import { ClusterQuery } from '../cluster-query/cluster-query.ts'
+import { ClusterWatch } from '../cluster-query/watch.ts'
 import { VERSION } from '../version.ts'
 import { WarningTimes } from '../warning-times.ts'
 import type { Warnings } from '../warnings.ts'
@@ -54,8 +54,12 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
   const { reloader, undo } = sources
   const metrics = makeMetrics(sources)
   const socketPath = `${reloader.config.runtimeDirectory}/${CONTROL_SOCKET}`
-  const { survey, watch } = surveyOf(sources)
-  const routes = { ...queryRoutesOf(sources, metrics), ...surveyRoutes(survey, watch), ...actionsOf(sources) }
+  const { clusterQuery, watch } = clusterQueryOf(sources)
+  const routes = {
+    ...queryRoutesOf(sources, metrics),
+    ...clusterQueryRoutes(clusterQuery, watch),
+    ...actionsOf(sources),
+  }
   const console = new DaemonConsole(reloader.config)
   const server = createControlServer(socketPath, { ...routes, ...console.routes })
   await server.start()
@@ -136,7 +140,7 @@ function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
 }
 
 /** Creates the client that sends cluster queries to peers, and the handlers for the peers' queries. */
-function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
+function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: ClusterWatch } {
   const { cluster, book, undo, parts } = sources
   const { membership } = cluster
   const { control } = parts
@@ -156,8 +160,8 @@ function surveyOf(sources: Sources): { survey: Survey; watch: ClusterWatch } {
     history: () => history.json(boottimeMs()),
   })
   undo.add('answers to members', () => answering.close())
-  const survey = new Survey({ ...told, wall: Date.now })
-  return { survey, watch: new ClusterWatch({ survey, now: boottimeMs }) }
+  const clusterQuery = new ClusterQuery({ ...told, wall: Date.now })
+  return { clusterQuery, watch: new ClusterWatch({ clusterQuery, now: boottimeMs }) }
 }
 
 function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {

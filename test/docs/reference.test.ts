@@ -12,7 +12,7 @@ import { EVENT_TYPES } from '../../node/event-log.ts'
 import { checkedServices } from '../../node/health/health-watch.ts'
 import { flowsFullAt, valueFullAt } from '../../node/health/own-load.ts'
 import { configSchema, LOAD_SOURCES } from '../../node/config/keys.ts'
-import { surveyRoutes } from '../../node/survey/routes.ts'
+import { clusterQueryRoutes } from '../../node/cluster-query/routes.ts'
 import { PAGES, TABLES, filled, tablesIn, topicText } from './reference.ts'
 
 const configDoc = topicText('config')
@@ -150,7 +150,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
   const routes: Routes = {
     ...queryRoutes(stub),
     ...actionRoutes(stub),
-    ...surveyRoutes(stub, stub),
+    ...clusterQueryRoutes(stub, stub),
     ...new DaemonConsole(stub).routes,
   }
   const served = Object.entries(routes).flatMap(([path, methods]) =>

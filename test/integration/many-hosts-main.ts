@@ -4,8 +4,8 @@
  */
 import type { ClusterHostJson, ClusterJson } from '../../node/api/control-api.ts'
 import { createConsoleServer } from '../../node/console/console-server.ts'
-import { hostJson } from '../../node/survey/responder.ts'
-import { ClusterWatch } from '../../node/survey/watch.ts'
+import { hostJson } from '../../node/cluster-query/responder.ts'
+import { ClusterWatch } from '../../node/cluster-query/watch.ts'
 import { peer, status } from '../node/api/control-fixtures.ts'
 
 const [, , listen = '127.0.0.1:9701', hosts = '100'] = process.argv
@@ -31,7 +31,7 @@ function clusterNow(): ClusterJson {
 
 const watch = new ClusterWatch({
   now: () => performance.now(),
-  survey: {
+  clusterQuery: {
     status: () => Promise.resolve(clusterNow()),
     eventsOf: ({ name }, after) =>
       Promise.resolve([

@@ -9,7 +9,7 @@ import type {
   LiveJson,
   RequestsJson,
 } from '../../../node/api/control-api.ts'
-import { hostJson } from '../../../node/survey/responder.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, requests, status } from '../../node/api/control-fixtures.ts'
 
 export const AT = new Date(2026, 10, 23, 3, 12, 7).getTime()

@@ -4,7 +4,7 @@ import { createServer } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
 import type { LiveJson } from '../../../node/api/control-api.ts'
 import { createConsoleServer, type ConsoleServer } from '../../../node/console/console-server.ts'
-import type { ClusterWatch } from '../../../node/survey/watch.ts'
+import type { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { freePort } from '../../compliance/free-port.ts'
 
 const TOKEN = 'a-token-of-24-letters-xx'

@@ -6,7 +6,7 @@ import { afterEach, beforeEach, expect, it } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
 import { DaemonConsole } from '../../../node/daemon/console.ts'
 import type { UndoList } from '../../../node/daemon/undo-list.ts'
-import type { ClusterWatch } from '../../../node/survey/watch.ts'
+import type { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { freePort } from '../../compliance/free-port.ts'
 

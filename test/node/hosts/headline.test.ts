@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { ClusterHostJson, HostJson } from '../../../node/api/control-api.ts'
 import { headline } from '../../../node/hosts/headline.ts'
-import { hostJson } from '../../../node/survey/responder.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
 type Changes = Partial<ClusterHostJson>

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import type { ClusterHostJson } from '../../../node/api/control-api.ts'
 import { isOverloaded, HOST_STATES, statesText, toldHosts, type KnownHost } from '../../../node/hosts/states.ts'
-import { hostJson } from '../../../node/survey/responder.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { TOO_OLD } from '../../../node/words.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 

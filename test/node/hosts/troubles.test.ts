@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { AddressJson, ClusterHostJson, HostJson } from '../../../node/api/control-api.ts'
 import { troubles, troubleText } from '../../../node/hosts/troubles.ts'
 import { VERSION } from '../../../node/version.ts'
-import { hostJson } from '../../../node/survey/responder.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
 type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson> | null }

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { HistorySum, HostHistory, SAMPLE_MS, HISTORY_STEP_MS } from '../../../node/survey/history.ts'
+import { HistorySum, HostHistory, SAMPLE_MS, HISTORY_STEP_MS } from '../../../node/cluster-query/history.ts'
 
 const totals = (local: number) => ({ local, redirected: 0, received: 0, packets: 0, dropped: 0 })
 

@@ -4,14 +4,14 @@ import type { Routes } from '../api/control-server.ts'
 import type { Words } from '../api/flow-request.ts'
 import { NodeError } from '../errors.ts'
 import { readWhole } from './messages.ts'
-import type { Survey } from './survey.ts'
+import type { ClusterQuery } from './cluster-query.ts'
 import type { ClusterWatch } from './watch.ts'
 
 const NDJSON = 'application/x-ndjson'
 
-export function surveyRoutes(survey: Survey, watch: ClusterWatch): Routes {
+export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWatch): Routes {
   return {
-    '/v1/cluster/status': { get: (words) => (only(words), survey.status()) },
+    '/v1/cluster/status': { get: (words) => (only(words), clusterQuery.status()) },
     '/v1/cluster/events': {
       get(words, reply) {
         const { within, follow } = only(words, 'within', 'follow')
@@ -19,23 +19,23 @@ export function surveyRoutes(survey: Survey, watch: ClusterWatch): Routes {
         if (follow !== undefined && follow !== 'true') {
           throw new NodeError('E_USAGE', `follow is ${JSON.stringify(follow)}`, { remedy: 'use follow=true' })
         }
-        if (follow === undefined) return survey.events({ within })
+        if (follow === undefined) return clusterQuery.events({ within })
         reply.type(NDJSON)
         return lines((signal) => watch.followEvents(signal, withinMs))
       },
     },
-    '/v1/cluster/flows': { get: (words) => survey.flows(words) },
+    '/v1/cluster/flows': { get: (words) => clusterQuery.flows(words) },
     '/v1/cluster/history': {
       get(words) {
         const { host, of } = only(words, 'host', 'of')
-        if (of === undefined) return survey.history(host)
-        if (of === 'all' && host === undefined) return survey.wholeHistory()
+        if (of === undefined) return clusterQuery.history(host)
+        if (of === 'all' && host === undefined) return clusterQuery.wholeHistory()
         throw new NodeError('E_USAGE', `of is ${JSON.stringify(of)}`, {
           remedy: 'use of=all, or specify a host parameter instead',
         })
       },
     },
-    '/v1/cluster/trace': { get: (words) => survey.trace(words) },
+    '/v1/cluster/trace': { get: (words) => clusterQuery.trace(words) },
     '/v1/cluster/live': {
       get(words, reply) {
         only(words)

@@ -3,15 +3,15 @@ import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { GossipError, type RpcErrorCode } from '../../../gossip/errors.ts'
 import type { EventJson, FlowJson, FlowsJson, PeerJson } from '../../../node/api/control-api.ts'
-import { ClusterQueryResponder } from '../../../node/survey/responder.ts'
+import { ClusterQueryResponder } from '../../../node/cluster-query/responder.ts'
 import {
   decodeResponse,
   encodeResponse,
   encodeClusterQueryRequest,
   SUBJECTS,
   type Subject,
-} from '../../../node/survey/messages.ts'
-import { Survey } from '../../../node/survey/survey.ts'
+} from '../../../node/cluster-query/messages.ts'
+import { ClusterQuery } from '../../../node/cluster-query/cluster-query.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 import { reading, type BytesHandler } from '../fake-asks.ts'
 
@@ -83,8 +83,8 @@ function member(
 }
 
 /** Survey by h1: these members answer, whatever else there is. */
-function surveyOf(asked: Record<string, Asked | Error>, peers: PeerJson[]): Survey {
-  return new Survey({
+function clusterQueryOf(asked: Record<string, Asked | Error>, peers: PeerJson[]): ClusterQuery {
+  return new ClusterQuery({
     membership: {
       ask(id, _topic, question) {
         const answer = asked[id]
@@ -104,7 +104,7 @@ const fault = (code: RpcErrorCode) => new GossipError(code, 'text', 'remedy')
 describe('status of the whole cluster', () => {
   it("includes each node's status report, or the reason why it is missing", async () => {
     const names = ['h1', 'h2', 'h3', 'h4', 'h5', 'h6', 'h7']
-    const survey = surveyOf(
+    const clusterQuery = clusterQueryOf(
       {
         'id-h1': member('h1', { warnings: ['too hot'] }),
         'id-h2': member('h2'),
@@ -115,7 +115,7 @@ describe('status of the whole cluster', () => {
       },
       names.map((name) => peer(name, name === 'h6' ? { status: 'dead' } : {})),
     )
-    const { hosts, by } = await survey.status()
+    const { hosts, by } = await clusterQuery.status()
     expect(by).toBe('h1')
     expect(hosts.map(({ name, silent }) => [name, silent])).toEqual([
       ['h1', null],
@@ -137,14 +137,14 @@ describe('status of the whole cluster', () => {
 
 describe('events of the whole cluster', () => {
   it("are ordered by age, regardless of the nodes' wall clocks", async () => {
-    const survey = surveyOf(
+    const clusterQuery = clusterQueryOf(
       {
         'id-h1': member('h1', { events: [event(1, 900), event(2, 100)] }),
         'id-h2': member('h2', { events: [event(1, 500)] }),
       },
       [peer('h1'), peer('h2'), peer('h3', { status: 'left' })],
     )
-    const { events, silent } = await survey.events({})
+    const { events, silent } = await clusterQuery.events({})
     expect(events.map(({ host, seq, at }) => [host, seq, at - WALL_MS])).toEqual([
       ['h1', 1, -900],
       ['h2', 1, -500],
@@ -157,7 +157,7 @@ describe('events of the whole cluster', () => {
     const random = (seed: number) =>
       Array.from({ length: 500 }, (_, i) => String.fromCharCode(33 + ((seed * 31 + i * i * 7) % 90)))
     const events = Array.from({ length: 1_000 }, (_, i) => event(i + 1, 1_000 - i, { why: random(i * i).join('') }))
-    const { events: told } = await surveyOf({ 'id-h1': member('h1', { events }) }, [peer('h1')]).events({})
+    const { events: told } = await clusterQueryOf({ 'id-h1': member('h1', { events }) }, [peer('h1')]).events({})
     expect(told.at(-1)!.seq).toBe(1_000)
     expect(told.length).toBeGreaterThan(50)
   })
@@ -165,13 +165,13 @@ describe('events of the whole cluster', () => {
 
 describe('flows of the whole cluster', () => {
   const flows = [flow('10.9.0.9:1000', 300), flow('10.9.0.9:200', 100)]
-  const survey = surveyOf(
+  const clusterQuery = clusterQueryOf(
     { 'id-h1': member('h1', { flows }), 'id-h2': member('h2', { flows: [flow('10.9.0.10:1', 200)] }) },
     [peer('h1'), peer('h2')],
   )
 
   it('are sorted and counted over all members', async () => {
-    const { flows: found, matched, shown } = await survey.flows({ sort: 'seen', limit: '2' })
+    const { flows: found, matched, shown } = await clusterQuery.flows({ sort: 'seen', limit: '2' })
     expect(found.map(({ host, client }) => [host, client])).toEqual([
       ['h1', '10.9.0.9:200'],
       ['h2', '10.9.0.10:1'],
@@ -185,33 +185,36 @@ describe('flows of the whole cluster', () => {
         'id-h1': member('h1', { active: { here: 3, elsewhere: 2 } }),
         'id-h2': member('h2', { active: theirs }),
       }
-      return (await surveyOf(members, [peer('h1'), peer('h2')]).flows({})).active
+      return (await clusterQueryOf(members, [peer('h1'), peer('h2')]).flows({})).active
     }
     expect(await active({ here: 2, elsewhere: 0 })).toBe(5)
     expect(await active(undefined), 'an older version does not say').toBeNull()
   })
 
   it("come from one node's flow table if that node is specified", async () => {
-    expect((await survey.flows({ on: 'h2' })).flows.map(({ host }) => host)).toEqual(['h2'])
-    await expect(survey.flows({ on: 'h3' })).rejects.toMatchObject({ code: 'E_USAGE' })
+    expect((await clusterQuery.flows({ on: 'h2' })).flows.map(({ host }) => host)).toEqual(['h2'])
+    await expect(clusterQuery.flows({ on: 'h3' })).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 
   it('rejects a limit that does not fit in a response', async () => {
-    await expect(survey.flows({ limit: '5000' })).rejects.toMatchObject({ code: 'E_USAGE' })
+    await expect(clusterQuery.flows({ limit: '5000' })).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 })
 
 describe('a slip', () => {
-  const survey = surveyOf({ 'id-h1': member('h1') }, [peer('h1'), peer('h22')])
+  const clusterQuery = clusterQueryOf({ 'id-h1': member('h1') }, [peer('h1'), peer('h22')])
 
   it('in a node name is reported as in a single-node query', async () => {
-    await expect(survey.flows({ to: 'h23' })).rejects.toMatchObject({ code: 'E_USAGE', remedy: 'did you mean h22?' })
-    await expect(survey.history('h23')).rejects.toMatchObject({ code: 'E_USAGE' })
+    await expect(clusterQuery.flows({ to: 'h23' })).rejects.toMatchObject({
+      code: 'E_USAGE',
+      remedy: 'did you mean h22?',
+    })
+    await expect(clusterQuery.history('h23')).rejects.toMatchObject({ code: 'E_USAGE' })
   })
 
   it('that a peer reports is shown without a prefix', async () => {
     const refused = new GossipError('E_ASK_FAILED', 'id-h1 does not answer about survey: NodeError: no room', 'wait')
-    const { hosts } = await surveyOf({ 'id-h1': refused }, [peer('h1')]).status()
+    const { hosts } = await clusterQueryOf({ 'id-h1': refused }, [peer('h1')]).status()
     expect(hosts[0]!.silent).toBe('no room')
   })
 })
@@ -223,7 +226,7 @@ describe('cluster trace', () => {
     { address: '10.99.0.1', announcer: null, anycast: ['h3'] },
     { address: '2001:db8::101', announcer: 'h3' },
   ].map((one) => ({ homes: [], here: false, epoch: 1, forMs: 0, why: '', ...one }))
-  const survey = new Survey({
+  const clusterQuery = new ClusterQuery({
     membership: {
       ask(id) {
         asked.push(id)
@@ -243,7 +246,7 @@ describe('cluster trace', () => {
     { published: '10.1.0.199:80', client: '10.9.0.9:1', by: 'h1' },
   ])('to $published is sent to its owner $by', async ({ published, client, by }) => {
     asked.length = 0
-    expect(await survey.trace({ client, published })).toEqual({ host: by, facts: [['flow', 'text']] })
+    expect(await clusterQuery.trace({ client, published })).toEqual({ host: by, facts: [['flow', 'text']] })
     expect(asked).toEqual([`id-${by}`])
   })
 })
@@ -330,14 +333,14 @@ it.each([
 describe("a peer's response", () => {
   afterEach(() => void vi.restoreAllMocks())
 
-  const survey = (json: string) => surveyOf({ 'id-h2': { ask: () => encodeResponse(json) } }, [peer('h2')])
+  const clusterQuery = (json: string) => clusterQueryOf({ 'id-h2': { ask: () => encodeResponse(json) } }, [peer('h2')])
 
   it.each([
     { what: 'four megabytes of brackets', json: '['.repeat(4 * 1_048_576) },
     { what: 'a megabyte of text', json: `"${'x'.repeat(1_048_576)}"` },
     { what: 'twenty thousand lists', json: `[${'[],'.repeat(20_000)}[]]` },
   ])('that decompresses to $what is rejected before parsing', async ({ json }) => {
-    const asked = survey(json)
+    const asked = clusterQuery(json)
     const parse = vi.spyOn(JSON, 'parse')
     expect((await asked.status()).hosts[0]!.silent).toBe('invalid response')
     expect((await asked.events({})).silent).toEqual([{ name: 'h2', why: 'invalid response' }])
@@ -348,7 +351,7 @@ describe("a peer's response", () => {
 
   it('is truncated to the requested length', async () => {
     const events = Array.from({ length: 1_000 }, (_, i) => event(i + 1, 1_000 - i))
-    const told = await survey(JSON.stringify(events)).eventsOf(peer('h2'), 0, 100)
+    const told = await clusterQuery(JSON.stringify(events)).eventsOf(peer('h2'), 0, 100)
     expect(told.map(({ seq }) => seq)).toEqual(events.slice(-100).map(({ seq }) => seq))
   })
 
@@ -365,7 +368,7 @@ describe("a peer's response", () => {
       ...flow('10.9.0.9:1', i),
       to: name,
     }))
-    const { flows } = await survey(JSON.stringify({ flows: to, matched: 6 })).flows({ sort: 'to' })
+    const { flows } = await clusterQuery(JSON.stringify({ flows: to, matched: 6 })).flows({ sort: 'to' })
     expect(flows.map((one) => one.to)).toEqual(['', 'a\u0307\u0323', 'H2', 'h9', 'h009', 'h10'])
   })
 })

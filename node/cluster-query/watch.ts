@@ -6,7 +6,7 @@ import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson }
 import { NodeError } from '../errors.ts'
 import { happenings } from './happenings.ts'
 import { ratesBetween } from './history.ts'
-import type { Survey } from './survey.ts'
+import type { ClusterQuery } from './cluster-query.ts'
 
 const ROUND_MS = 1_000
 /** Response timeout per node, so that one slow node does not delay the update. */
@@ -39,13 +39,13 @@ interface Account {
 }
 
 export interface WatchOptions {
-  survey: Pick<Survey, 'status' | 'eventsOf'>
+  clusterQuery: Pick<ClusterQuery, 'status' | 'eventsOf'>
   /** Monotonic clock, ms. */
   now: () => number
 }
 
 export class ClusterWatch {
-  readonly #survey: WatchOptions['survey']
+  readonly #clusterQuery: WatchOptions['clusterQuery']
   readonly #now: () => number
   #watchers = 0
   #running = false
@@ -58,8 +58,8 @@ export class ClusterWatch {
   /** Per node, the last fetched event number and the daemon's uptime at that time. */
   readonly #told = new Map<string, { seq: number; uptimeMs: number }>()
 
-  constructor({ survey, now }: WatchOptions) {
-    this.#survey = survey
+  constructor({ clusterQuery, now }: WatchOptions) {
+    this.#clusterQuery = clusterQuery
     this.#now = now
   }
 
@@ -155,7 +155,7 @@ export class ClusterWatch {
   }
 
   async #round(): Promise<void> {
-    const cluster = await this.#survey.status(ANSWER_MS)
+    const cluster = await this.#clusterQuery.status(ANSWER_MS)
     const hosts = cluster.hosts.map((host) => this.#known(host))
     const before = this.#moment
     const isNews = (await this.#fetchEvents(cluster.hosts)) || before === undefined
@@ -198,7 +198,7 @@ export class ClusterWatch {
         const isNew = told === undefined || own.uptimeMs < told.uptimeMs
         if (!isNew && own.lastEvent <= told.seq) return []
         const [after, latest] = isNew ? [0, FIRST_EVENTS] : [told.seq, MORE_EVENTS]
-        const events = await this.#survey.eventsOf(host, after, latest, ANSWER_MS)
+        const events = await this.#clusterQuery.eventsOf(host, after, latest, ANSWER_MS)
         const last = events.at(-1)?.seq
         if (last !== undefined) this.#told.set(id, { seq: last, uptimeMs: own.uptimeMs })
         return events

@@ -113,7 +113,7 @@ export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryReques
 }
 
 /** RPC topic for cluster queries. */
-export const TOPIC_SURVEY: Topic<ClusterQueryRequest> = {
+export const TOPIC_CLUSTER_QUERY: Topic<ClusterQueryRequest> = {
   name: 'survey',
   questionBytes: REQUEST_LIMITS.bytes,
   answerBytes: 65_536,

@@ -1,7 +1,7 @@
 /** Request figures in a member's response to a cluster query. */
 import { expect, test } from 'vitest'
-import { hostJson } from '../../../node/survey/responder.ts'
-import { readClusterQueryResponse } from '../../../node/survey/messages.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
+import { readClusterQueryResponse } from '../../../node/cluster-query/messages.ts'
 import { requests, status } from '../api/control-fixtures.ts'
 
 const HOST = hostJson(status({ loadSource: 'requests', requests: requests() }), [], { packets: 0, lastEvent: 0 })

@@ -26,7 +26,7 @@ import {
   decodeResponse,
   encodeClusterQueryRequest,
   FLOWS_EACH_MAX,
-  TOPIC_SURVEY,
+  TOPIC_CLUSTER_QUERY,
   type Responses,
   type Subject,
 } from './messages.ts'
@@ -38,7 +38,7 @@ const LONG_ANSWERS_MAX = 16
 export const CLUSTER_EVENTS_MAX = 4_096
 const WHOLE_HISTORY_MS = 20_000
 
-export interface SurveySources {
+export interface ClusterQuerySources {
   membership: Pick<Membership, 'ask'>
   peers: () => PeerJson[]
   status: () => StatusJson
@@ -50,11 +50,11 @@ export interface SurveySources {
 
 type Answer<About extends Subject> = { ok: true; value: Responses[About] } | { ok: false; why: string }
 
-export class Survey {
-  readonly #of: SurveySources
+export class ClusterQuery {
+  readonly #of: ClusterQuerySources
   #whole: { atMs: number; answer: Promise<ClusterHistoryJson> } | undefined
 
-  constructor(sources: SurveySources) {
+  constructor(sources: ClusterQuerySources) {
     this.#of = sources
   }
 
@@ -210,7 +210,12 @@ export class Survey {
     if (status === 'dead') return { ok: false, why: 'node is dead' }
     if (status === 'left') return { ok: false, why: 'node has left the cluster' }
     try {
-      const bytes = await this.#of.membership.ask(id, TOPIC_SURVEY, encodeClusterQueryRequest(about, words), timeoutMs)
+      const bytes = await this.#of.membership.ask(
+        id,
+        TOPIC_CLUSTER_QUERY,
+        encodeClusterQueryRequest(about, words),
+        timeoutMs,
+      )
       const value = await decodeResponse(about, bytes)
       return value === undefined ? { ok: false, why: 'invalid response' } : { ok: true, value }
     } catch (error) {

@@ -1,9 +1,9 @@
 /** A malicious peer sends bad responses over real links while a client watches the cluster. */
 import { afterEach, expect, it } from 'vitest'
-import { hostJson } from '../../../node/survey/responder.ts'
-import { encodeResponse, TOPIC_SURVEY } from '../../../node/survey/messages.ts'
-import { Survey } from '../../../node/survey/survey.ts'
-import { ClusterWatch } from '../../../node/survey/watch.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
+import { encodeResponse, TOPIC_CLUSTER_QUERY } from '../../../node/cluster-query/messages.ts'
+import { ClusterQuery } from '../../../node/cluster-query/cluster-query.ts'
+import { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { Cleanups } from '../../gossip/links/loopback-cluster.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
@@ -43,11 +43,11 @@ it.each([
 ])("that responds with $what does not delay the requester's probes", async ({ answers, isBelieved }) => {
   const [asker, maliciousNode] = await cleanups.startCluster(2)
   const packed = { host: await encodeResponse(answers.host), events: await encodeResponse(answers.events) }
-  maliciousNode!.membership.onAsk(TOPIC_SURVEY, (_from, { about }) =>
+  maliciousNode!.membership.onAsk(TOPIC_CLUSTER_QUERY, (_from, { about }) =>
     about === 'events' ? packed.events : packed.host,
   )
   const now = () => performance.now()
-  const survey = new Survey({
+  const clusterQuery = new ClusterQuery({
     membership: asker!.membership,
     peers: () => [peer('liar', { id: maliciousNode!.membership.id })],
     status: () => status(),
@@ -56,7 +56,7 @@ it.each([
   })
   const stop = new AbortController()
   cleanups.add(() => stop.abort())
-  const rounds = new ClusterWatch({ survey, now }).follow(stop.signal)
+  const rounds = new ClusterWatch({ clusterQuery, now }).follow(stop.signal)
   const first = await rounds.next()
   expect(first.value!.cluster.hosts[0]!.own !== null).toBe(isBelieved)
   expect(first.value!.events!.length > 0).toBe(isBelieved)

@@ -1,9 +1,9 @@
 /** The live cluster view, polled once per second in virtual time. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { ClusterEventJson, LiveJson, PeerJson } from '../../../node/api/control-api.ts'
-import { hostJson } from '../../../node/survey/responder.ts'
-import { happenings } from '../../../node/survey/happenings.ts'
-import { ClusterWatch } from '../../../node/survey/watch.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
+import { happenings } from '../../../node/cluster-query/happenings.ts'
+import { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
 beforeEach(() => void vi.useFakeTimers())
@@ -26,7 +26,7 @@ const tell = (host: string, seq: number, at: number, changes: Partial<ClusterEve
 function watched({ events = [] }: { events?: ClusterEventJson[] } = {}) {
   const host = { isLate: false, status: 'alive' as const, startedMs: -60_000 }
   const asked = { rounds: 0, events: [] as number[] }
-  const survey = {
+  const clusterQuery = {
     status() {
       asked.rounds++
       const uptimeMs = Date.now() - host.startedMs
@@ -45,7 +45,7 @@ function watched({ events = [] }: { events?: ClusterEventJson[] } = {}) {
       return Promise.resolve(events.filter(({ seq }) => seq > after))
     },
   }
-  return { asked, events, host, watch: new ClusterWatch({ survey, now: Date.now }) }
+  return { asked, events, host, watch: new ClusterWatch({ clusterQuery, now: Date.now }) }
 }
 
 /** Next message of each follower, a second later at most. */

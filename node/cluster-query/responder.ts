@@ -14,7 +14,7 @@ import { traceFacts } from '../control/trace-words.ts'
 import {
   encodeResponse,
   TEXT_CHARACTERS_MAX,
-  TOPIC_SURVEY,
+  TOPIC_CLUSTER_QUERY,
   type EventsRequest,
   type ClusterQueryRequest,
 } from './messages.ts'
@@ -54,7 +54,7 @@ export class ClusterQueryResponder {
 
   constructor(sources: ResponderSources) {
     this.#of = sources
-    this.close = sources.membership.onAsk(TOPIC_SURVEY, (from, question, signal, cpuAccount) =>
+    this.close = sources.membership.onAsk(TOPIC_CLUSTER_QUERY, (from, question, signal, cpuAccount) =>
       this.#answer(from, question, signal, cpuAccount),
     )
   }
@@ -119,7 +119,7 @@ export class ClusterQueryResponder {
         cpuAccount.work(() => JSON.stringify(all.slice(all.length - count))),
         cpuAccount,
       )
-      if (answer.length <= TOPIC_SURVEY.answerBytes || count === 0) return answer
+      if (answer.length <= TOPIC_CLUSTER_QUERY.answerBytes || count === 0) return answer
     }
   }
 
