@@ -45,7 +45,7 @@ const CONNECTIONS = 20
 const BALANCE_S = 10
 const AFTER_S = 15
 const DETECTION_TIMEOUT_MS = 10_000
-const TAKEOVER_TIMEOUT_MS = 15_000
+const FAILOVER_TIMEOUT_MS = 15_000
 const DETECTION_POLL_MS = 50
 
 export interface DemoOptions {
@@ -160,9 +160,9 @@ class EventSummary {
     this.#drawnLines = 0
     const cutMs = Date.now()
     await this.#lab.killHost(VICTIM)
-    const [detectedMs, takeoverMs] = await Promise.all([
+    const [detectedMs, failoverMs] = await Promise.all([
       this.#detect(),
-      this.#options.isRented === true ? undefined : this.#takeover(),
+      this.#options.isRented === true ? undefined : this.#failover(),
       this.#watch(AFTER_S, `${VICTIM} is down, the site stays up`),
     ])
     this.#act = 'ended'
@@ -186,7 +186,7 @@ class EventSummary {
       detectedMs,
       failures: this.#failures,
       flows: this.#flows ?? noFlows(),
-      takeoverMs,
+      takeoverMs: failoverMs,
     }
   }
 
@@ -312,10 +312,10 @@ class EventSummary {
   }
 
   /** Returns when the failed node's VIP responded again; undefined if it did not. */
-  async #takeover(): Promise<number | undefined> {
+  async #failover(): Promise<number | undefined> {
     const missing = await this.#lab.waitAnswers(
       this.#lab.host(VICTIM).published,
-      TAKEOVER_TIMEOUT_MS,
+      FAILOVER_TIMEOUT_MS,
       this.#options.signal,
     )
     return missing === undefined ? Date.now() : undefined

@@ -185,7 +185,7 @@ const WORKS_OUT_VIP_OWNERS = [
   'node/addresses/vip-owners.ts',
   'node/addresses/claims.ts',
   'node/addresses/own-claims.ts',
-  'node/addresses/takeover.ts',
+  'node/addresses/failover.ts',
   'node/control/cluster-state-builder.ts',
 ]
 /** Claims and routes as records have them; anybody else reads the rows of the picture. */

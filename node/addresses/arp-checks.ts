@@ -6,7 +6,7 @@
  */
 import type { Member } from '../../gossip/types.ts'
 import { present } from './claims.ts'
-import type { TakeoverActions, TakeoverInput } from './takeover-actions.ts'
+import type { FailoverActions, FailoverInput } from './failover-actions.ts'
 
 /**
  * Peers probed in addition to the routers: up to this many live peers, and up to this many that are dead or have left.
@@ -17,14 +17,14 @@ export class ArpChecks {
   probesSent = 0
   lapses = 0
   readonly #isolation: Isolation
-  readonly #actions: TakeoverActions
+  readonly #actions: FailoverActions
   readonly #neighbours = new Map<string, NeighbourWatch>()
   #lapsed: boolean
-  #links: TakeoverInput['links'] = []
+  #links: FailoverInput['links'] = []
   #members: readonly Member[] = []
 
   /** See `Isolation` for `silentMs` and `expectsPeers`. */
-  constructor(actions: TakeoverActions, silentMs: number, expectsPeers: boolean, nowMs: number) {
+  constructor(actions: FailoverActions, silentMs: number, expectsPeers: boolean, nowMs: number) {
     this.#actions = actions
     this.#isolation = new Isolation(silentMs, expectsPeers, nowMs)
     this.#lapsed = expectsPeers
@@ -35,7 +35,7 @@ export class ArpChecks {
     return this.#lapsed
   }
 
-  update({ members, links, lastExchangeAgeMs, unsure }: TakeoverInput, nowMs: number): void {
+  update({ members, links, lastExchangeAgeMs, unsure }: FailoverInput, nowMs: number): void {
     this.#links = links
     this.#members = members
     const peersExpected = members.some((member) => !member.self && present(member))

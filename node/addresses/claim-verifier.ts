@@ -18,7 +18,7 @@ import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
 import type { ArpChecks } from './arp-checks.ts'
 import type { IgnoredClaims, HeldClaim } from './claims.ts'
-import { ACTION_STEP_MS, type TakeoverActions } from './takeover-actions.ts'
+import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150
@@ -107,7 +107,7 @@ export class ClaimVerifier {
   /** Incremented whenever the set of ignored claims changes. */
   version = 0
   probesSent = 0
-  readonly #actions: TakeoverActions
+  readonly #actions: FailoverActions
   readonly #arp: Pick<ArpChecks, 'askNeighbours' | 'answeredMs'>
   readonly #checks = new Map<string, Map<string, Check>>()
   readonly #ignoredClaims = new Map<string, Set<string>>()
@@ -119,7 +119,7 @@ export class ClaimVerifier {
   #probedMs = -Infinity
   #members: readonly Member[] = []
 
-  constructor(actions: TakeoverActions, arp: Pick<ArpChecks, 'askNeighbours' | 'answeredMs'>) {
+  constructor(actions: FailoverActions, arp: Pick<ArpChecks, 'askNeighbours' | 'answeredMs'>) {
     this.#actions = actions
     this.#arp = arp
   }

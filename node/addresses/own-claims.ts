@@ -1,5 +1,5 @@
 /**
- * Manages this node's VIP claims after they are made: pausing, resuming, losing and releasing them. takeover.ts decides
+ * Manages this node's VIP claims after they are made: pausing, resuming, losing and releasing them. failover.ts decides
  * when to claim a VIP and has the state diagram. Pure.
  *
  * A paused claim stays in the member record, so that a brief outage causes no failover. A claim is dropped as soon as
@@ -17,7 +17,7 @@ import {
   type Vip,
   type Rendezvous,
 } from './claims.ts'
-import type { TakeoverActions, TakeoverEvent, TakeoverInput } from './takeover-actions.ts'
+import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
 
 /** Why this node claimed a VIP. See `reasonText`. */
 export type ClaimReason = 'home' | 'returned' | 'took-over' | 'drained'
@@ -59,7 +59,7 @@ interface Claimed extends OwnClaim {
 export class OwnClaims {
   readonly #self: string
   readonly #rendezvous: Rendezvous
-  readonly #actions: TakeoverActions
+  readonly #actions: FailoverActions
   readonly #arp: Pick<ArpChecks, 'isFree'>
   readonly #held = new Map<string, Claimed>()
   readonly #formers = new Map<string, string>()
@@ -77,7 +77,7 @@ export class OwnClaims {
    */
   readonly ends = { lost: 0, released: 0, givenUp: 0 }
 
-  constructor(self: string, rendezvous: Rendezvous, actions: TakeoverActions, arp: Pick<ArpChecks, 'isFree'>) {
+  constructor(self: string, rendezvous: Rendezvous, actions: FailoverActions, arp: Pick<ArpChecks, 'isFree'>) {
     this.#self = self
     this.#rendezvous = rendezvous
     this.#actions = actions
@@ -153,7 +153,7 @@ export class OwnClaims {
   // -----------------------------------------------------------------------------------------------------
 
   /** Stores the current membership for the following calls. */
-  see({ members, serving }: Pick<TakeoverInput, 'members' | 'serving'>): void {
+  see({ members, serving }: Pick<FailoverInput, 'members' | 'serving'>): void {
     this.#members = members
     this.#serving = serving
   }
@@ -202,7 +202,7 @@ export class OwnClaims {
   }
 
   /** Re-evaluates this node's claim to a VIP, if it has one, and keeps, resumes or drops it. */
-  keep(published: Vip, claimants: Claimants, isStill: boolean, input: TakeoverInput, nowMs: number): void {
+  keep(published: Vip, claimants: Claimants, isStill: boolean, input: FailoverInput, nowMs: number): void {
     const { address, homes } = published
     const { first } = claimants
     const mine = this.#held.get(address)
@@ -369,7 +369,7 @@ export class OwnClaims {
     this.#drop(address, claim, undefined, 'given-up', `the announce hook failed ${HOOK_TRIES} times`)
   }
 
-  #drop(address: string, claim: Claimed, winner: Member | undefined, type: TakeoverEvent['type'], why: string): void {
+  #drop(address: string, claim: Claimed, winner: Member | undefined, type: FailoverEvent['type'], why: string): void {
     const { epoch } = claim
     this.#held.delete(address)
     this.#retired.delete(address)

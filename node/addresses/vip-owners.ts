@@ -139,7 +139,7 @@ function sameMembers(before: Found, now: Found): boolean {
   )
 }
 
-/** Whether an owner change involves this node's own claim. takeover.ts reports those changes. */
+/** Whether an owner change involves this node's own claim. failover.ts reports those changes. */
 function isOwnDoing(row: AnnouncedAddress, before: AnnouncedAddress | undefined): boolean {
   const isOurs = (one: AnnouncedAddress | undefined): boolean => one?.vipOwners.some(({ self }) => self) === true
   return isClaimed(row) && (isOurs(row) || isOurs(before))

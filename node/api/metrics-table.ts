@@ -8,7 +8,7 @@ import type { Member } from '../../gossip/types.ts'
 import type { EncryptionJson } from './control-api.ts'
 import type { MdnsCounters } from '../members/mdns.ts'
 import type { Health } from '../health/service-groups.ts'
-import type { TakeoverCounts } from '../addresses/takeover.ts'
+import type { FailoverCounts } from '../addresses/failover.ts'
 import type { NamesFigures } from '../names/names.ts'
 import {
   DROP_REASON_MEANINGS,
@@ -41,7 +41,7 @@ export interface MetricSource {
   lastExchangeAgeMs: number
   mdns: MdnsCounters | undefined
   neighbours: NeighbourCounters
-  claims: TakeoverCounts
+  claims: FailoverCounts
   names: NamesFigures
   process: ProcessFigures
   health: {

@@ -1,7 +1,7 @@
 /**
  * Probes the hosts of peers that appear dead, and reports whether flows to them are forwarded, held or reset
  * (host-watch.ts). A probe takes less than a second and never blocks the control loop. VIP failover is decided
- * separately, in node/addresses/takeover.ts.
+ * separately, in node/addresses/failover.ts.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'

@@ -4,7 +4,7 @@
 import { neighboursOf, gatewaysOf, macsOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import type { Attachment } from '../../gossip/types.ts'
-import type { ClaimLink } from '../addresses/takeover-runner.ts'
+import type { ClaimLink } from '../addresses/failover-runner.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { gossipAttachment } from './own-record.ts'
 

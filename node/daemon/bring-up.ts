@@ -194,10 +194,10 @@ export class BringUp {
 
   async #serve(plan: HostPlan): Promise<void> {
     const { parts, reloader, left, undo } = this.#options
-    const { control, takeover, health } = parts
+    const { control, failover, health } = parts
     await health.first(reloader.config.published, plan.vips)
     control.setAccepted(plan.vips)
-    takeover.start()
+    failover.start()
     this.#isServing = true
     void this.#answerAgain(control)
     undo.add(
@@ -205,9 +205,9 @@ export class BringUp {
       async () => {
         control.withdraw()
         if (left.answered.length > 0) await this.#endPlaceholder(left.answered)
-        await Promise.all([takeover.stop(true), waitForPropagation(control.clusterState.members)])
+        await Promise.all([failover.stop(true), waitForPropagation(control.clusterState.members)])
       },
-      () => takeover.stop(false),
+      () => failover.stop(false),
     )
   }
 

@@ -34,7 +34,7 @@ import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { shownBy } from '../addresses/claims.ts'
 import { RestartLeases } from '../addresses/restart-leases.ts'
-import { TakeoverRunner } from '../addresses/takeover-runner.ts'
+import { FailoverRunner } from '../addresses/failover-runner.ts'
 import { Neighbours } from '../../datapath/paths/neighbours.ts'
 import { HostPing } from '../../datapath/paths/host-ping.ts'
 import { TranslatedServers } from '../../datapath/paths/translated-servers.ts'
@@ -73,7 +73,7 @@ export interface DaemonParts {
   drain: Drain
   health: HealthWatch
   handoff: FlowHandoff
-  takeover: TakeoverRunner
+  failover: FailoverRunner
   forgetting: Forgetting
   names: Names
   /** Transparent delivery and its monitor; undefined if transparent delivery is unavailable. */
@@ -170,7 +170,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     undo,
     { book, log },
   )
-  const takeover = new TakeoverRunner({
+  const failover = new FailoverRunner({
     config,
     membership,
     control,
@@ -184,7 +184,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const names = new Names({ config, control, warnings, book, now: boottimeMs })
   undo.add('names', () => names.close())
   reloader.connect({
-    takeover,
+    failover,
     names,
     cluster,
     control,
@@ -196,7 +196,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   const forgetting = new Forgetting({
     membership,
-    retire: (home) => takeover.retire(home),
+    retire: (home) => failover.retire(home),
     tell: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())
@@ -209,7 +209,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     drain,
     health,
     handoff,
-    takeover,
+    failover,
     forgetting,
     names,
     delivery,

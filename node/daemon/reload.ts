@@ -10,7 +10,7 @@ import { checkRules, type Sections } from '../config/rules.ts'
 import { KEYS, type Config } from '../config/keys.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
-import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
+import type { FailoverRunner } from '../addresses/failover-runner.ts'
 import type { ReloadJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../control/successors.ts'
@@ -24,7 +24,7 @@ import type { Names } from '../names/names.ts'
 import type { Drain } from './drain.ts'
 
 export interface ReloaderParts {
-  takeover: Pick<TakeoverRunner, 'setHooks'>
+  failover: Pick<FailoverRunner, 'setHooks'>
   names: Pick<Names, 'update'>
   cluster: Pick<Cluster, 'adopt'>
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
@@ -104,7 +104,7 @@ export class Reloader {
     this.#adopt(parts, withdrawals.over(config), this.#withdrawals.over(this.#config))
     parts.cluster.adopt(config, keys)
     parts.datapath.setProbeKeys(keys.probeKeys)
-    parts.takeover.setHooks(config.hooks)
+    parts.failover.setHooks(config.hooks)
     parts.names.update(config)
     parts.log.level = config.log.level
     this.#config = config

@@ -25,7 +25,7 @@ import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { ConflictWatch } from '../addresses/conflicts.ts'
 import { GroupWatch } from '../addresses/neighbour-groups.ts'
 import { watchLoad, type OwnLoad } from '../health/own-load.ts'
-import type { TakeoverRunner } from '../addresses/takeover-runner.ts'
+import type { FailoverRunner } from '../addresses/failover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../constants.ts'
 import type { Reloader } from './reload.ts'
 import { MemberDirectory } from '../control/member-directory.ts'
@@ -40,7 +40,7 @@ export interface RoundsParts {
   control: ControlPlane
   load: OwnLoad
   sockets: Pick<OwnSockets, 'correct'>
-  takeover: Pick<TakeoverRunner, 'tick'>
+  failover: Pick<FailoverRunner, 'tick'>
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   metrics: Pick<Metrics, 'observeLate'>
@@ -137,7 +137,7 @@ export class Rounds {
 }
 
 function controlRound(parts: RoundsParts): () => void {
-  const { control, takeover, cluster, mesh, metrics, health, handoff, names, follower, interfaces, book } = parts
+  const { control, failover, cluster, mesh, metrics, health, handoff, names, follower, interfaces, book } = parts
   const { membership } = cluster
   const members = (): Member[] => membership.members()
   let dueMs = Infinity
@@ -171,7 +171,7 @@ function controlRound(parts: RoundsParts): () => void {
       })
     }
     handoff.tick()
-    takeover.tick()
+    failover.tick()
     follower.follow(interfaces.changeCount, nowMs)
   }
 }

@@ -99,7 +99,7 @@ function statusOf(sources: Sources): StatusJson {
 
 function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
   const { classifier, reason } = choice
-  const { datapath, control, drain, health, takeover, mesh } = parts
+  const { datapath, control, drain, health, failover, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
@@ -116,7 +116,7 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
       requests: control.requests.services,
-      warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...takeover.warnings],
+      warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...failover.warnings],
     },
     startedMs,
   )
@@ -185,13 +185,13 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
 }
 
 function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
-  const { neighbours, control, sockets, drain, health, handoff, takeover, names, mesh } = parts
+  const { neighbours, control, sockets, drain, health, handoff, failover, names, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
     policy: cluster.policy.policy.name,
     isSteering: steering() === 'on',
-    warnings: { host: [...warnings.texts, ...health.warnings, ...takeover.warnings], drain: drain.warnings() },
+    warnings: { host: [...warnings.texts, ...health.warnings, ...failover.warnings], drain: drain.warnings() },
     control: controlFigures(
       control.now(),
       control.published,
@@ -203,7 +203,7 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
     process: processFigures(),
     health: health.figures(),
     encryption: mesh?.status() ?? null,
-    claims: takeover.counts,
+    claims: failover.counts,
     names: names.figures,
     neighbours: neighbours.counters(),
     ...cluster.figures(),

@@ -82,7 +82,7 @@ async function untilReset(stage: Stage, victim: string, cutMs: number): Promise<
 }
 
 /** Measures again and again for how long new connections to one address fail. */
-async function repeatTakeover(stage: Stage, how: 'killed' | 'cut'): Promise<void> {
+async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void> {
   const { cluster } = stage
   for (let i = 0; i < stage.repetitions; i++) {
     const victim = ['h2', 'h4', 'h1', 'h3', 'h5'][i % 5]!
@@ -145,14 +145,14 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'a daemon is killed and not restarted: its VIP fails over',
     load: { counts: { echo: 50 } },
     rows: ['new-killed', 'announcers', 'bytes'],
-    run: (stage) => repeatTakeover(stage, 'killed'),
+    run: (stage) => repeatFailover(stage, 'killed'),
   },
   {
     name: 'takeover-cut',
     title: 'a host is silently disconnected: its VIP fails over',
     load: { counts: { echo: 50 } },
     rows: ['new-cut', 'announcers', 'announcers-healed', 'bytes'],
-    run: (stage) => repeatTakeover(stage, 'cut'),
+    run: (stage) => repeatFailover(stage, 'cut'),
   },
   {
     name: 'daemon-killed',

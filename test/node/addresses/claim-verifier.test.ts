@@ -3,14 +3,14 @@
  */
 import { describe, expect, it } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
-import { addressOf, TakeoverNetwork } from './takeover-network.ts'
+import { addressOf, FailoverNetwork } from './failover-network.ts'
 
 const P0 = addressOf(0)
 /** Longest time that a takeover from a silent host may take, and a little for the next in line. */
 const OUTAGE_MS_MAX = 3_000
 
-async function settled(seed: number, size = 5): Promise<TakeoverNetwork> {
-  const net = await TakeoverNetwork.create(seed, size)
+async function settled(seed: number, size = 5): Promise<FailoverNetwork> {
+  const net = await FailoverNetwork.create(seed, size)
   const isHome = () => net.hosts.every(({ index }) => net.vipOwners(addressOf(index)).join() === String(index))
   expect(net.run(5_000, isHome)).toBe(true)
   net.run(1_000)
@@ -18,7 +18,7 @@ async function settled(seed: number, size = 5): Promise<TakeoverNetwork> {
 }
 
 /** Runs on. @returns the longest time for which nobody answered for the address, ms, and who answered for it */
-function outage(net: TakeoverNetwork, address: string, ms: number): { longestMs: number; seen: Set<string> } {
+function outage(net: FailoverNetwork, address: string, ms: number): { longestMs: number; seen: Set<string> } {
   let longestMs = 0
   let answeredMs = net.nowMs
   const seen = new Set<string>()
@@ -32,7 +32,7 @@ function outage(net: TakeoverNetwork, address: string, ms: number): { longestMs:
   return { longestMs, seen }
 }
 
-const told = (net: TakeoverNetwork, index: number) =>
+const told = (net: FailoverNetwork, index: number) =>
   net
     .host(index)
     .events.filter(({ event }) => event.type === 'doubted')
@@ -58,7 +58,7 @@ describe('a claim without ARP replies', () => {
       expect(told(net, 0)).toEqual([
         { type: 'doubted', address: P0, member: 'h004', why: `h004 claims the VIP but does not answer ARP for it` },
       ])
-      expect(net.host(0).takeover.warnings).toEqual([
+      expect(net.host(0).failover.warnings).toEqual([
         `h004 claims ${P0} but does not answer ARP for it: this node ignores the claim`,
       ])
     },
@@ -96,7 +96,7 @@ describe('a claim without ARP replies', () => {
     net.publish(0, [P0, ...many])
     expect(net.run(5_000, () => many.every((address) => net.vipOwners(address).join() === '0'))).toBe(true)
     net.run(1_000)
-    const sent = net.host(0).takeover.counts.probesSent
+    const sent = net.host(0).failover.counts.probesSent
     net.host(4).refusal = 'no'
     net.lie(
       4,
@@ -106,7 +106,7 @@ describe('a claim without ARP replies', () => {
     expect(many.some((address) => net.answering(address).length > 0)).toBe(false)
     net.run(OUTAGE_MS_MAX - 500)
     expect(many.filter((address) => net.answering(address).join() !== '0')).toEqual([])
-    expect(net.host(0).takeover.counts.probesSent - sent, 'two for each, as in any takeover').toBeLessThan(3 * 80 + 40)
+    expect(net.host(0).failover.counts.probesSent - sent, 'two for each, as in any takeover').toBeLessThan(3 * 80 + 40)
   })
 })
 
@@ -126,7 +126,7 @@ describe('a node whose ARP replies are lost', () => {
 })
 
 describe('a correct owner keeps its VIP', () => {
-  const none = (net: TakeoverNetwork) => net.hosts.flatMap(({ index }) => told(net, index))
+  const none = (net: FailoverNetwork) => net.hosts.flatMap(({ index }) => told(net, index))
 
   it('during any number of short stalls', { tags: 'long' }, async () => {
     const net = await settled(10)

@@ -7,7 +7,7 @@
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import type { Claim, OwnRecord } from '../../../gossip/types.ts'
 import { randomStream, type Random } from '../../../lab/simulate/random.ts'
-import { addressOf, SEGMENT, TakeoverNetwork, type TakeoverHost } from './takeover-network.ts'
+import { addressOf, SEGMENT, FailoverNetwork, type FailoverHost } from './failover-network.ts'
 
 const SETTLE_MS = 5_000
 /** Longest restart lease that a record can name. */
@@ -35,7 +35,7 @@ export async function liveWithMaliciousNode(
   ms: number,
   crash: boolean,
 ): Promise<MaliciousNodeLife> {
-  const net = await TakeoverNetwork.create(seed, size)
+  const net = await FailoverNetwork.create(seed, size)
   const random = randomStream(seed, 'liar')
   const maliciousNode = net.host(size - 1)
   const eventSummary: string[] = []
@@ -87,7 +87,7 @@ interface Lie {
   isRaised: boolean
 }
 
-function drawLie(random: Random, net: TakeoverNetwork, maliciousNode: TakeoverHost): Lie {
+function drawLie(random: Random, net: FailoverNetwork, maliciousNode: FailoverHost): Lie {
   const share = pick(random, [0, 0.1, 0.5, 1])
   const addresses = net.hosts.slice(0, -1).flatMap(({ index }) => (random() < share ? [addressOf(index)] : []))
   const step = pick(random, [1, 5, VERSION_MAX])
@@ -111,14 +111,14 @@ function drawLie(random: Random, net: TakeoverNetwork, maliciousNode: TakeoverHo
   return { text, claims, guise, isRaised }
 }
 
-function epochOf(net: TakeoverNetwork, maliciousNode: TakeoverHost, address: string): number {
-  const epochs = net.hosts.flatMap(({ index, takeover }) => {
-    return index === maliciousNode.index ? [] : (takeover.ownClaim(address)?.epoch ?? 0)
+function epochOf(net: FailoverNetwork, maliciousNode: FailoverHost, address: string): number {
+  const epochs = net.hosts.flatMap(({ index, failover }) => {
+    return index === maliciousNode.index ? [] : (failover.ownClaim(address)?.epoch ?? 0)
   })
   return Math.max(...epochs)
 }
 
-function isHighest(net: TakeoverNetwork, maliciousNode: TakeoverHost): boolean {
+function isHighest(net: FailoverNetwork, maliciousNode: FailoverHost): boolean {
   return maliciousNode.lies.every(
     ({ address, epoch }) => epoch === VERSION_MAX || epoch > epochOf(net, maliciousNode, address),
   )

@@ -46,7 +46,7 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   const told: string[] = []
   const log = createLogger({ level: 'silent', format: 'json' }, { write: () => undefined })
   const parts: ReloaderParts = {
-    takeover: { setHooks: () => undefined },
+    failover: { setHooks: () => undefined },
     names: { update: () => undefined },
     cluster: { adopt: () => heard.push('cluster') },
     control: {

@@ -1,5 +1,5 @@
 /** Runs random failures on a simulated failover network and checks its invariants at every step. */
-import { addressOf, TakeoverNetwork } from './takeover-network.ts'
+import { addressOf, FailoverNetwork } from './failover-network.ts'
 import { seededRandom } from '../../gossip/members/fixtures.ts'
 
 /** Time for which an overlap can be seen after hosts have found each other again. */
@@ -9,7 +9,7 @@ const CUT_OFF_MS = 1_300
 const LOOK_MS = 50
 
 export interface Life {
-  net: TakeoverNetwork
+  net: FailoverNetwork
   /** Everything that was done, for whoever has to understand a failure. */
   eventSummary: string[]
   violations: string[]
@@ -17,7 +17,7 @@ export interface Life {
 
 /** @param acts how many things happen, a few seconds apart */
 export async function live(seed: number, size: number, acts: number): Promise<Life> {
-  const net = await TakeoverNetwork.create(seed, size)
+  const net = await FailoverNetwork.create(seed, size)
   const random = seededRandom(seed * 7_919 + 1)
   const life: Life = { net, eventSummary: [], violations: [] }
   const watch = new Watch(life)
@@ -167,7 +167,7 @@ class Watch {
 }
 
 /** Tells what a host believes about an address. */
-function viewOf(net: TakeoverNetwork, index: number, address: string): string {
+function viewOf(net: FailoverNetwork, index: number, address: string): string {
   const members = net.cluster.host(index).core.members(net.nowMs)
   return members
     .map(({ record, status }) => {

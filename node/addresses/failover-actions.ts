@@ -1,9 +1,9 @@
-/** Inputs and output actions of the VIP failover state machine in takeover.ts. */
+/** Inputs and output actions of the VIP failover state machine in failover.ts. */
 import type { Member } from '../../gossip/types.ts'
 import type { ClaimProbe } from './claim-verifier.ts'
 import type { PreviousVipOwner, Vip } from './claims.ts'
 
-export interface TakeoverInput {
+export interface FailoverInput {
   members: readonly Member[]
   published: readonly Vip[]
   links: readonly SegmentLink[]
@@ -29,7 +29,7 @@ export interface SegmentLink {
   acquaintances: readonly string[]
 }
 
-export type TakeoverAction =
+export type FailoverAction =
   /** Sends an ARP probe for a VIP, with sender address 0.0.0.0. */
   | { do: 'probe'; address: string; segment: string; waitMs: number }
   /** Sends an ARP probe to verify a peer's claim, for the VIP or for the claimant's own address. */
@@ -40,9 +40,9 @@ export type TakeoverAction =
   | { do: 'end-pull'; address: string }
   | { do: 'release'; address: string; epoch: number; from: string }
   | { do: 'hook'; hook: 'announce' | 'release'; address: string; epoch: number; reason: string }
-  | { do: 'tell'; event: TakeoverEvent }
+  | { do: 'tell'; event: FailoverEvent }
 
-export interface TakeoverEvent {
+export interface FailoverEvent {
   type: 'claimed' | 'lost' | 'released' | 'given-up' | 'not-claimed' | 'doubted' | 'lapsed' | 'resumed'
   address?: string
   /** Name of the peer involved. */
@@ -55,7 +55,7 @@ export interface TakeoverEvent {
 export const ACTION_STEP_MS = 20
 
 /** Collects the actions of an evaluation and the time at which the next evaluation is due. */
-export class TakeoverActions {
+export class FailoverActions {
   /** Deadline for the next evaluation; Infinity if none is needed until the input changes. */
   wakeMs = Infinity
   /**
@@ -63,13 +63,13 @@ export class TakeoverActions {
    * large cluster.
    */
   routineMs = Infinity
-  #list: TakeoverAction[] = []
+  #list: FailoverAction[] = []
 
-  add(action: TakeoverAction): void {
+  add(action: FailoverAction): void {
     this.#list.push(action)
   }
 
-  tell(event: TakeoverEvent): void {
+  tell(event: FailoverEvent): void {
     this.#list.push({ do: 'tell', event })
   }
 
@@ -86,7 +86,7 @@ export class TakeoverActions {
     this.wake(nowMs + ACTION_STEP_MS)
   }
 
-  take(): TakeoverAction[] {
+  take(): FailoverAction[] {
     const list = this.#list
     this.#list = []
     return list

@@ -4,13 +4,13 @@
  */
 import { describe, expect, it } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
-import { addressOf, compared, ipv6Of, TakeoverNetwork } from './takeover-network.ts'
+import { addressOf, compared, ipv6Of, FailoverNetwork } from './failover-network.ts'
 import { CLAIMS_MAX } from '../../../gossip/members/member-record.ts'
 
 const P0 = addressOf(0)
 
-async function settled(seed: number, size = 5, homeOf = addressOf): Promise<TakeoverNetwork> {
-  const net = await TakeoverNetwork.create(seed, size, homeOf)
+async function settled(seed: number, size = 5, homeOf = addressOf): Promise<FailoverNetwork> {
+  const net = await FailoverNetwork.create(seed, size, homeOf)
   expect(net.run(5_000, () => isHome(net, homeOf))).toBe(true)
   // A second more, until everybody has heard who announces what.
   net.run(1_000)
@@ -18,19 +18,19 @@ async function settled(seed: number, size = 5, homeOf = addressOf): Promise<Take
 }
 
 /** Whether each host announces its own address, and nobody else does. */
-function isHome(net: TakeoverNetwork, homeOf = addressOf): boolean {
+function isHome(net: FailoverNetwork, homeOf = addressOf): boolean {
   return net.hosts.every(({ index }) => net.vipOwners(homeOf(index)).join() === String(index))
 }
 
 /** Runs until exactly one host other than 0 announces host 0's address. @returns how long that took, ms */
-function takenAfter(net: TakeoverNetwork, withinMs: number, address = P0): number {
+function takenAfter(net: FailoverNetwork, withinMs: number, address = P0): number {
   const fromMs = net.nowMs
   expect(net.run(withinMs, () => net.vipOwners(address).length === 1 && net.vipOwners(address)[0] !== 0)).toBe(true)
   return net.nowMs - fromMs
 }
 
 /** Runs on, and collects every set of hosts that is seen to announce an address. */
-function seen(net: TakeoverNetwork, address: string, ms: number): Set<string> {
+function seen(net: FailoverNetwork, address: string, ms: number): Set<string> {
   const sets = new Set<string>()
   net.run(ms, () => {
     sets.add(net.vipOwners(address).join(' and '))
@@ -39,10 +39,10 @@ function seen(net: TakeoverNetwork, address: string, ms: number): Set<string> {
   return sets
 }
 
-const events = (net: TakeoverNetwork, index: number, type: string) =>
+const events = (net: FailoverNetwork, index: number, type: string) =>
   net.host(index).events.filter(({ event }) => event.type === type)
 
-function takeover(homeOf: typeof addressOf): void {
+function failover(homeOf: typeof addressOf): void {
   const home = homeOf(0)
 
   it('the VIP of a killed daemon moves to one node within 0.5 s, with a reason', async () => {
@@ -51,7 +51,7 @@ function takeover(homeOf: typeof addressOf): void {
     expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
     const [heir] = net.vipOwners(home)
     expect(seen(net, home, 10_000), 'and nobody else ever').toEqual(new Set([String(heir)]))
-    expect(net.host(heir!).takeover.ownClaim(home)).toMatchObject({
+    expect(net.host(heir!).failover.ownClaim(home)).toMatchObject({
       epoch: 2,
       reason: 'took-over',
       previous: { why: 'dead' },
@@ -158,8 +158,8 @@ function takeover(homeOf: typeof addressOf): void {
   })
 }
 
-describe('IPv4 failover', () => takeover(addressOf))
-describe('IPv6 failover', { tags: 'long' }, () => takeover(ipv6Of))
+describe('IPv4 failover', () => failover(addressOf))
+describe('IPv6 failover', { tags: 'long' }, () => failover(ipv6Of))
 
 describe('a node at its claim limit', () => {
   const many = (third: number): string[] => Array.from({ length: 200 }, (_, i) => `10.1.${third}.${i + 1}`)
@@ -178,14 +178,14 @@ describe('a node at its claim limit', () => {
     expect(net.run(10_000, isAnnounced)).toBe(true)
     net.run(2_000)
     expect(isAnnounced()).toBe(true)
-    const held = [1, 2].map((index) => net.host(index).takeover.claims.length)
+    const held = [1, 2].map((index) => net.host(index).failover.claims.length)
     expect(held.map((count) => count <= CLAIMS_MAX)).toEqual([true, true])
     expect(many(11).every((address) => net.vipOwners(address)[0] === 1)).toBe(true)
 
     net.killDaemon(2)
     net.run(5_000)
-    expect(net.host(1).takeover.claims).toHaveLength(CLAIMS_MAX)
-    expect(net.host(1).takeover.warnings).toEqual([
+    expect(net.host(1).failover.claims).toHaveLength(CLAIMS_MAX)
+    expect(net.host(1).failover.warnings).toEqual([
       `${all.length - CLAIMS_MAX} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
     ])
 
@@ -194,7 +194,7 @@ describe('a node at its claim limit', () => {
     net.publish(1, [...many(11), one])
     net.run(5_000)
     expect(net.vipOwners(one), 'another one of its own').toEqual([1])
-    expect(net.host(1).takeover.claims).toHaveLength(CLAIMS_MAX)
+    expect(net.host(1).failover.claims).toHaveLength(CLAIMS_MAX)
   })
 })
 
@@ -208,11 +208,11 @@ describe('the preferred owner', () => {
     const sets = seen(net, P0, 6_000)
     expect(net.vipOwners(P0)).toEqual([0])
     expect([...sets].toSorted()).toEqual(['', '0', String(heir)])
-    expect(net.host(0).takeover.ownClaim(P0)).toMatchObject({ epoch: 3, reason: 'returned' })
-    expect(net.host(heir!).takeover.formers.get(P0)).toBe(net.cluster.host(0).id)
+    expect(net.host(0).failover.ownClaim(P0)).toMatchObject({ epoch: 3, reason: 'returned' })
+    expect(net.host(heir!).failover.formers.get(P0)).toBe(net.cluster.host(0).id)
   })
 
-  it.each<[how: string, away: (net: TakeoverNetwork) => void, back: (net: TakeoverNetwork) => void]>([
+  it.each<[how: string, away: (net: FailoverNetwork) => void, back: (net: FailoverNetwork) => void]>([
     ['its daemon was dead', (net) => net.killDaemon(0), (net) => net.restart(0)],
     ['its link was down', (net) => net.unplug(0), (net) => net.plug(0)],
     ['its switch port was dead without loss of carrier', (net) => net.unplug(0, true), (net) => net.plug(0)],
@@ -238,7 +238,7 @@ describe('the preferred owner', () => {
     net.killDaemon(0)
     takenAfter(net, 2_000)
     const [heir] = net.vipOwners(P0)
-    net.host(heir!).takeover.release = () => 'no'
+    net.host(heir!).failover.release = () => 'no'
     net.restart(0)
     expect(seen(net, P0, 6_000), 'a refusal is no silence').toEqual(new Set([String(heir)]))
   })
@@ -253,7 +253,7 @@ describe('the preferred owner', () => {
     net.run(5_000)
     expect(net.vipOwners(P0)).toEqual([0])
     expect(net.vipOwners(printer)).toEqual([])
-    expect(net.host(0).takeover.warnings).toEqual([
+    expect(net.host(0).failover.warnings).toEqual([
       `VIP ${printer} is not announced: another host (02:00:00:00:99:99) already answers ARP for it`,
     ])
     net.run(5_000)
@@ -263,7 +263,7 @@ describe('the preferred owner', () => {
     net.run(5_000)
     expect(listed()).toEqual([P0, printer])
     expect(net.vipOwners(printer)).toEqual([0])
-    expect(net.host(0).takeover.warnings).toEqual([])
+    expect(net.host(0).failover.warnings).toEqual([])
   })
 
   it('on drain, hands its VIP to one peer without a gap, and regains it afterwards', async () => {
@@ -271,8 +271,8 @@ describe('the preferred owner', () => {
     net.drain(0, true)
     takenAfter(net, 3_000)
     const [heir] = net.vipOwners(P0)
-    expect(net.host(heir!).takeover.ownClaim(P0)).toMatchObject({ epoch: 2, reason: 'drained' })
-    expect(net.host(0).takeover.claims).toEqual([])
+    expect(net.host(heir!).failover.ownClaim(P0)).toMatchObject({ epoch: 2, reason: 'drained' })
+    expect(net.host(0).failover.claims).toEqual([])
     expect(seen(net, P0, 10_000)).toEqual(new Set([String(heir)]))
     net.drain(0, false)
     expect(net.run(5_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
@@ -300,14 +300,14 @@ describe('the preferred owner', () => {
     const [heir] = net.vipOwners(P0)
     net.restart(0)
     net.run(20_000)
-    const { claims } = net.host(0).takeover.counts
+    const { claims } = net.host(0).failover.counts
     expect(claims.returned + claims.home, 'it has tried').toBe(1)
     const { length } = events(net, 0, 'given-up')
     expect(seen(net, P0, 600_000).size, 'then somebody else has it for good').toBe(1)
     expect(events(net, 0, 'given-up')).toHaveLength(length)
     expect(net.vipOwners(P0)).not.toContain(0)
     net.brokenHooks.clear()
-    net.host(0).takeover.forgetFailures()
+    net.host(0).failover.forgetFailures()
     expect(net.run(10_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
     expect(heir).toBeGreaterThan(0)
   })
@@ -346,21 +346,21 @@ describe('an isolated host', () => {
     expect(net.nowMs - started).toBeLessThan(3_000)
     net.run(10_000)
     expect(isHome(net)).toBe(true)
-    expect(net.host(0).takeover.counts.claims['took-over']).toBe(0)
+    expect(net.host(0).failover.counts.claims['took-over']).toBe(0)
   })
 
   it('warns while its announcements are suspended', async () => {
     const net = await settled(16)
-    expect(net.host(0).takeover.warnings).toEqual([])
+    expect(net.host(0).failover.warnings).toEqual([])
     net.unplug(0)
     net.run(1_000)
-    expect(net.host(0).takeover.warnings).toEqual([
+    expect(net.host(0).failover.warnings).toEqual([
       'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
         'or a link has been up for 3 s',
     ])
     net.plug(0)
     net.run(10_000)
-    expect(net.host(0).takeover.warnings).toEqual([])
+    expect(net.host(0).failover.warnings).toEqual([])
   })
 
   it('is not affected by a link flap that no peer noticed', async () => {
@@ -369,7 +369,7 @@ describe('an isolated host', () => {
     net.run(300)
     net.plug(0)
     expect(seen(net, P0, 10_000)).toEqual(new Set(['0', '']))
-    expect(net.host(0).takeover.ownClaim(P0)).toMatchObject({ epoch: 1 })
+    expect(net.host(0).failover.ownClaim(P0)).toMatchObject({ epoch: 1 })
   })
 
   it('serves alone when all peers are gone', async () => {
@@ -377,7 +377,7 @@ describe('an isolated host', () => {
     for (const other of [1, 2, 3, 4]) net.unplug(other)
     net.run(8_000)
     for (const { index } of net.hosts) expect(net.vipOwners(addressOf(index)).includes(0), addressOf(index)).toBe(true)
-    expect(net.host(0).takeover.counts.lapses, 'its router answered').toBe(0)
+    expect(net.host(0).failover.counts.lapses, 'its router answered').toBe(0)
   })
 
   it('without a router, waits for the hold-down and then announces only its own VIPs', async () => {
@@ -392,7 +392,7 @@ describe('an isolated host', () => {
 
 describe('two hosts on a segment without a router', () => {
   const CLIENT = '10.1.0.200'
-  async function two(clients: string[]): Promise<TakeoverNetwork> {
+  async function two(clients: string[]): Promise<FailoverNetwork> {
     const net = await settled(22, 2)
     net.clients = clients
     return net
@@ -408,7 +408,7 @@ describe('two hosts on a segment without a router', () => {
     const net = await two([CLIENT])
     net.unplug(0)
     expect(takenAfter(net, 5_000)).toBeLessThan(2_300)
-    expect(net.host(0).takeover.ownClaim(addressOf(1)), 'and the silent one takes nothing').toBeUndefined()
+    expect(net.host(0).failover.ownClaim(addressOf(1)), 'and the silent one takes nothing').toBeUndefined()
     net.plug(0)
     net.run(3_000)
     expect(isHome(net)).toBe(true)
@@ -418,7 +418,7 @@ describe('two hosts on a segment without a router', () => {
     const net = await two([])
     net.unplug(0)
     net.run(8_000)
-    for (const index of [0, 1]) expect(net.host(index).takeover.ownClaim(addressOf(1 - index))).toBeUndefined()
+    for (const index of [0, 1]) expect(net.host(index).failover.ownClaim(addressOf(1 - index))).toBeUndefined()
     expect(events(net, 1, 'not-claimed').at(-1)!.event).toMatchObject({ address: P0 })
     expect(net.vipOwners(addressOf(1)), 'its own it goes on to serve').toEqual([1])
   })
@@ -437,31 +437,31 @@ describe('epochs', () => {
       expect(net.run(8_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
       net.run(500)
     }
-    const high = net.host(4).takeover.ownClaim(P0)!.epoch
+    const high = net.host(4).failover.ownClaim(P0)!.epoch
     expect(high).toBeGreaterThanOrEqual(6)
     net.unplug(4, true)
     for (const other of [1, 2, 3]) net.killDaemon(other)
     for (const other of [0, 1, 2, 3]) net.restart(other)
     expect(net.run(10_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
-    expect(net.host(0).takeover.ownClaim(P0)!.epoch, 'nobody remembers').toBe(1)
+    expect(net.host(0).failover.ownClaim(P0)!.epoch, 'nobody remembers').toBe(1)
     net.plug(4)
     expect(
-      net.run(3_000, () => isHome(net) && net.host(0).takeover.ownClaim(P0)!.epoch > high),
+      net.run(3_000, () => isHome(net) && net.host(0).failover.ownClaim(P0)!.epoch > high),
       'all are home again',
     ).toBe(true)
     const sets = seen(net, P0, 10_000)
     expect(sets).toEqual(new Set(['0']))
-    expect(net.host(0).takeover.ownClaim(P0)!.epoch).toBe(high + 1)
+    expect(net.host(0).failover.ownClaim(P0)!.epoch).toBe(high + 1)
   })
 
   it('also restart when no node claims the maximum epoch any more', async () => {
     const net = await settled(24)
     net.lie(4, [{ address: P0, epoch: VERSION_MAX }])
-    expect(net.run(5_000, () => net.host(0).takeover.ownClaim(P0)?.epoch === VERSION_MAX)).toBe(true)
+    expect(net.run(5_000, () => net.host(0).failover.ownClaim(P0)?.epoch === VERSION_MAX)).toBe(true)
     expect(seen(net, P0, 5_000)).toEqual(new Set(['0']))
     net.lie(4, [])
     expect(seen(net, P0, 3_000)).toEqual(new Set(['0']))
-    expect(net.host(0).takeover.ownClaim(P0)!.epoch).toBe(1)
+    expect(net.host(0).failover.ownClaim(P0)!.epoch).toBe(1)
   })
 })
 
@@ -515,6 +515,6 @@ it('an idle cluster does not recompute failover candidates, but still verifies c
 })
 
 /** Questions of all hosts about claims and addresses. */
-function asked(net: TakeoverNetwork): number {
-  return net.hosts.reduce((sum, { takeover }) => sum + takeover.counts.probesSent, 0)
+function asked(net: FailoverNetwork): number {
+  return net.hosts.reduce((sum, { failover }) => sum + failover.counts.probesSent, 0)
 }

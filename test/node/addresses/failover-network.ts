@@ -1,6 +1,6 @@
 /**
  * Simulates VIP failover with real membership cores (test/gossip/members/virtual-cluster.ts), one L2 segment that
- * carries ARP, and virtual time. A few lines here replace the I/O shell (node/addresses/takeover-runner.ts).
+ * carries ARP, and virtual time. A few lines here replace the I/O shell (node/addresses/failover-runner.ts).
  *
  * A host's link, daemon and kernel can fail independently. The kernel answers ARP for the node IP while the link is up;
  * the daemon answers for the VIPs that it announces.
@@ -12,8 +12,8 @@ import { parseIpBlock } from '../../../node/config/ip.ts'
 import { hash32 } from '../../../lab/simulate/random.ts'
 import { seededRandom } from '../../gossip/members/fixtures.ts'
 import { VirtualCluster } from '../../gossip/members/virtual-cluster.ts'
-import { Takeover } from '../../../node/addresses/takeover.ts'
-import type { TakeoverEvent, TakeoverInput, TakeoverAction } from '../../../node/addresses/takeover-actions.ts'
+import { Failover } from '../../../node/addresses/failover.ts'
+import type { FailoverEvent, FailoverInput, FailoverAction } from '../../../node/addresses/failover-actions.ts'
 import { PullTracker } from '../../../node/handoff/pull-tracker.ts'
 
 export const SEGMENT = '10.1.0.0/16'
@@ -41,11 +41,11 @@ function rendezvous(address: string, id: string): number {
   return hash32(`${address} ${id}`)
 }
 
-export interface TakeoverHost {
+export interface FailoverHost {
   index: number
-  takeover: Takeover
+  failover: Failover
   leases: RestartLeases
-  events: { atMs: number; event: TakeoverEvent }[]
+  events: { atMs: number; event: FailoverEvent }[]
   link: boolean
   /** Addresses that the host's engine answers for. */
   announced: Set<string>
@@ -69,9 +69,9 @@ export interface TakeoverHost {
   life: number
 }
 
-export class TakeoverNetwork {
+export class FailoverNetwork {
   readonly cluster: VirtualCluster
-  readonly hosts: TakeoverHost[] = []
+  readonly hosts: FailoverHost[] = []
   /** Address → MAC of a machine that is no member and has it. */
   readonly strangers = new Map<string, string>()
   /** Whether the segment's router is there. */
@@ -94,7 +94,7 @@ export class TakeoverNetwork {
   isHooked = false
   #incarnation = 1
   /** Results that a host has worked out; while nothing changes they are the same objects, as in the daemon. */
-  readonly #lasting = new WeakMap<TakeoverHost, { of: string } & Pick<TakeoverInput, 'published' | 'links'>>()
+  readonly #lasting = new WeakMap<FailoverHost, { of: string } & Pick<FailoverInput, 'published' | 'links'>>()
 
   private constructor(cluster: VirtualCluster, size: number, homeOf: typeof addressOf) {
     this.cluster = cluster
@@ -102,17 +102,17 @@ export class TakeoverNetwork {
   }
 
   /** Makes a network of `size` hosts that have known each other for long; each is the home of one address. */
-  static async create(seed: number, size: number, homeOf = addressOf): Promise<TakeoverNetwork> {
+  static async create(seed: number, size: number, homeOf = addressOf): Promise<FailoverNetwork> {
     const cluster = await VirtualCluster.create(seed, size)
     cluster.startAcquainted()
-    return new TakeoverNetwork(cluster, size, homeOf)
+    return new FailoverNetwork(cluster, size, homeOf)
   }
 
   get nowMs(): number {
     return this.cluster.nowMs
   }
 
-  host(index: number): TakeoverHost {
+  host(index: number): FailoverHost {
     return this.hosts[index]!
   }
 
@@ -235,10 +235,10 @@ export class TakeoverNetwork {
   #boot(index: number, homes: string[], expectsPeers: boolean): void {
     const life = this.hosts[index]?.life ?? 0
     const leases = new RestartLeases()
-    const host: TakeoverHost = {
+    const host: FailoverHost = {
       index,
       leases,
-      takeover: new Takeover({
+      failover: new Failover({
         self: this.cluster.host(index).id,
         rendezvous,
         leases,
@@ -266,11 +266,11 @@ export class TakeoverNetwork {
     this.#round(host)
   }
 
-  #say(host: TakeoverHost): void {
-    const { index, takeover, draining, homes, lies, guise } = host
+  #say(host: FailoverHost): void {
+    const { index, failover, draining, homes, lies, guise } = host
     this.cluster.setRecord(index, {
-      homes: homes.filter((address) => !takeover.withheld.has(address)),
-      announces: [...takeover.claims.filter(({ address }) => !lies.some((lie) => lie.address === address)), ...lies],
+      homes: homes.filter((address) => !failover.withheld.has(address)),
+      announces: [...failover.claims.filter(({ address }) => !lies.some((lie) => lie.address === address)), ...lies],
       accepts: [...this.accepted],
       draining,
       attachments: [{ segment: SEGMENT, address: `10.1.0.${index + 1}`, mac: macOf(index), mtu: 1_500 }],
@@ -279,7 +279,7 @@ export class TakeoverNetwork {
   }
 
   /** Lets a host look again and again, as timers do: late if it is paused, never again once its process is gone. */
-  #round(host: TakeoverHost): void {
+  #round(host: FailoverHost): void {
     const { life } = host
     const again = (): void => {
       if (this.host(host.index) !== host || host.life !== life) return
@@ -288,29 +288,29 @@ export class TakeoverNetwork {
         return
       }
       this.#look(host)
-      const nextMs = Math.min(host.takeover.wakeMs, this.nowMs + LOOK_EVERY_MS)
+      const nextMs = Math.min(host.failover.wakeMs, this.nowMs + LOOK_EVERY_MS)
       this.cluster.at(Math.max(nextMs, this.nowMs + 5), again)
     }
     this.cluster.at(this.nowMs, again)
   }
 
-  #look(host: TakeoverHost): void {
+  #look(host: FailoverHost): void {
     if (!this.isUp(host.index)) return
     const input = this.#input(host)
     host.leases.note(input.members, this.nowMs)
-    for (const action of host.takeover.evaluate(input, this.nowMs)) this.#do(host, action)
+    for (const action of host.failover.evaluate(input, this.nowMs)) this.#do(host, action)
     this.#pull(host, input.members)
-    const { takeover } = host
+    const { failover } = host
     host.lookedMs = this.nowMs
     host.seen = this.cluster.host(host.index).core.version
-    host.announced = input.unsure ? new Set() : takeover.announced
+    host.announced = input.unsure ? new Set() : failover.announced
     for (const { address } of host.lies) host.announced.delete(address)
-    if (takeover.version === host.version) return
-    host.version = takeover.version
+    if (failover.version === host.version) return
+    host.version = failover.version
     this.#say(host)
   }
 
-  #input(host: TakeoverHost): TakeoverInput {
+  #input(host: FailoverHost): FailoverInput {
     const { core } = this.cluster.host(host.index)
     const members = core.members(this.nowMs)
     return {
@@ -325,8 +325,8 @@ export class TakeoverNetwork {
     }
   }
 
-  #lastingOf(host: TakeoverHost, members: readonly Member[]): Pick<TakeoverInput, 'published' | 'links'> {
-    const { withheld } = host.takeover
+  #lastingOf(host: FailoverHost, members: readonly Member[]): Pick<FailoverInput, 'published' | 'links'> {
+    const { withheld } = host.failover
     const of = JSON.stringify([this.cluster.host(host.index).core.version, [...withheld], host.link, this.clients])
     const known = this.#lasting.get(host)
     if (known?.of === of) return { published: known.published, links: known.links }
@@ -342,12 +342,12 @@ export class TakeoverNetwork {
     return { published, links: lasting.links }
   }
 
-  #do(host: TakeoverHost, action: TakeoverAction): void {
-    const { takeover } = host
+  #do(host: FailoverHost, action: FailoverAction): void {
+    const { failover } = host
     switch (action.do) {
       case 'probe': {
         if (!host.link) {
-          this.#later(host, 1, () => takeover.probed(action.address, 'failed', this.nowMs))
+          this.#later(host, 1, () => failover.probed(action.address, 'failed', this.nowMs))
           return
         }
         let answered = false
@@ -355,10 +355,10 @@ export class TakeoverNetwork {
           const mac = this.#whoHas(host, action.address)
           if (mac === undefined || !this.#isHeard()) return
           answered = true
-          takeover.probed(action.address, { mac }, this.nowMs)
+          failover.probed(action.address, { mac }, this.nowMs)
         })
         this.#later(host, action.waitMs, () => {
-          if (!answered) takeover.probed(action.address, 'silent', this.nowMs)
+          if (!answered) failover.probed(action.address, 'silent', this.nowMs)
         })
         return
       }
@@ -369,7 +369,7 @@ export class TakeoverNetwork {
         const mac = this.#isHeard() ? found : undefined
         const outcome = !host.link ? 'failed' : mac === undefined ? 'silent' : { mac }
         this.#later(host, mac === undefined ? action.waitMs : ARP_MS, () =>
-          takeover.claimProbed(action, outcome, this.nowMs),
+          failover.claimProbed(action, outcome, this.nowMs),
         )
         return
       }
@@ -380,7 +380,7 @@ export class TakeoverNetwork {
             ? (this.router || this.clients !== undefined) && host.link && !this.#wireCut.has(routerOf(host.index))
             : this.isWired(host.index, index)
         if (isThere && this.#isHeard())
-          this.#later(host, ARP_MS, () => takeover.neighbourAnswered(action.segment, this.nowMs))
+          this.#later(host, ARP_MS, () => failover.neighbourAnswered(action.segment, this.nowMs))
         return
       }
       case 'pull':
@@ -396,10 +396,10 @@ export class TakeoverNetwork {
         this.#later(asked, ASK_MS, () => {
           if (asked.refusal === 'silence') return
           const why =
-            asked.refusal === 'honest' ? asked.takeover.release(action.address, action.epoch, id) : asked.refusal
+            asked.refusal === 'honest' ? asked.failover.release(action.address, action.epoch, id) : asked.refusal
           this.#look(asked)
           this.#later(host, ASK_MS, () =>
-            takeover.releaseAnswered(action.address, action.epoch, why === undefined || why === 'yes'),
+            failover.releaseAnswered(action.address, action.epoch, why === undefined || why === 'yes'),
           )
         })
         return
@@ -410,12 +410,12 @@ export class TakeoverNetwork {
       case 'hook':
         if (action.hook === 'release') return
         this.#later(host, HOOK_MS, () => {
-          takeover.hookDone(action.address, action.epoch, !this.brokenHooks.has(host.index), this.nowMs)
+          failover.hookDone(action.address, action.epoch, !this.brokenHooks.has(host.index), this.nowMs)
         })
     }
   }
 
-  #pull(host: TakeoverHost, members: readonly Member[]): void {
+  #pull(host: FailoverHost, members: readonly Member[]): void {
     for (const pull of host.tracker.due(members, this.nowMs)) {
       const from = this.hosts.findIndex(({ index }) => this.cluster.host(index).id === pull.member)
       host.pulls.push({ atMs: this.nowMs, address: pull.address, from })
@@ -424,7 +424,7 @@ export class TakeoverNetwork {
   }
 
   /** Runs something on a daemon: after its pause, and not on the next daemon. */
-  #later(host: TakeoverHost, ms: number, run: () => void): void {
+  #later(host: FailoverHost, ms: number, run: () => void): void {
     const { life } = host
     const then = (): void => {
       if (host.life !== life || this.host(host.index) !== host) return
@@ -444,14 +444,14 @@ export class TakeoverNetwork {
     return this.hosts.findIndex(({ index }) => address === `10.1.0.${index + 1}`)
   }
 
-  #whoHas(asker: TakeoverHost, address: string): string | undefined {
+  #whoHas(asker: FailoverHost, address: string): string | undefined {
     const outsider = this.strangers.get(address)
     if (outsider !== undefined) return outsider
     const owner = this.answering(address).find((index) => index !== asker.index && this.isWired(index, asker.index))
     return owner === undefined ? undefined : macOf(owner)
   }
 
-  #answers({ index, link, lookedMs }: TakeoverHost): boolean {
+  #answers({ index, link, lookedMs }: FailoverHost): boolean {
     return this.isUp(index) && link && !this.isPaused(index) && this.nowMs - lookedMs <= LEASE_MS
   }
 

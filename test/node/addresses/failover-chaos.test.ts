@@ -1,6 +1,6 @@
 /** VIP claims under random failures: invariants that must always hold, and recovery at the end. */
 import { expect, it } from 'vitest'
-import { astray, live, repair } from './takeover-chaos.ts'
+import { astray, live, repair } from './failover-chaos.ts'
 
 /** Number of random lives: `CLAIM_SEEDS=1000` for a long night; the first six have found all that was found so far. */
 const SEEDS = Number(process.env['CLAIM_SEEDS'] ?? 6)

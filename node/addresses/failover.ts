@@ -1,7 +1,7 @@
 /**
  * The VIP failover state machine. Decides which VIPs this node claims: its own, and those of nodes that are dead,
  * draining or have left. Pure: it takes the cluster state and the time, and returns claims and actions for
- * takeover-runner.ts to execute.
+ * failover-runner.ts to execute.
  *
  *             its turn, and no ARP reply                    ┌── outranked, or failback requested ──▶ former owner
  *   unclaimed ────────────────────────────────▶ announced ──┤
@@ -39,9 +39,9 @@ import {
 } from './claims.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
-import { TakeoverActions, ACTION_STEP_MS, type TakeoverAction, type TakeoverInput } from './takeover-actions.ts'
+import { FailoverActions, ACTION_STEP_MS, type FailoverAction, type FailoverInput } from './failover-actions.ts'
 
-export interface TakeoverOptions {
+export interface FailoverOptions {
   self: string
   rendezvous: Rendezvous
   /** Restart leases of peers. The caller keeps them in step with the membership that it passes in. */
@@ -53,7 +53,7 @@ export interface TakeoverOptions {
 }
 
 /** Counters for metrics. */
-export interface TakeoverCounts {
+export interface FailoverCounts {
   claims: Record<ClaimReason, number>
   /** Claims that ended: lost to a higher claim, released on request, or given up after a hook or link failure. */
   lost: number
@@ -133,10 +133,10 @@ interface Ground {
   previous: PreviousVipOwner | undefined
 }
 
-export class Takeover {
+export class Failover {
   readonly #rendezvous: Rendezvous
   readonly #leases: Pick<RestartLeases, 'leftMs'>
-  readonly #actions = new TakeoverActions()
+  readonly #actions = new FailoverActions()
   readonly #arp: ArpChecks
   readonly #claims: OwnClaims
   readonly #ignoredClaims: ClaimVerifier
@@ -155,9 +155,9 @@ export class Takeover {
   #crowdedOut = 0
   #accepts: ReadonlySet<string> = new Set()
   /** Input of the latest full evaluation, if that evaluation found nothing to do and nothing pending. */
-  #settled: { input: TakeoverInput; version: number } | undefined
+  #settled: { input: FailoverInput; version: number } | undefined
 
-  constructor({ self, rendezvous, leases, silentMs, expectsPeers, nowMs }: TakeoverOptions) {
+  constructor({ self, rendezvous, leases, silentMs, expectsPeers, nowMs }: FailoverOptions) {
     this.#rendezvous = rendezvous
     this.#leases = leases
     this.#arp = new ArpChecks(this.#actions, silentMs, expectsPeers, nowMs)
@@ -170,7 +170,7 @@ export class Takeover {
    * checked.
    * @returns the actions to execute, in order
    */
-  evaluate(input: TakeoverInput, nowMs: number): TakeoverAction[] {
+  evaluate(input: FailoverInput, nowMs: number): FailoverAction[] {
     this.#actions.wakeMs = Infinity
     this.#actions.routineMs = Infinity
     this.#claims.see(input)
@@ -223,7 +223,7 @@ export class Takeover {
   // --------------------------------------------------------------------------------------------------
 
   /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
-  #consider(published: Vip, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
+  #consider(published: Vip, claimants: Claimants, input: FailoverInput, nowMs: number): void {
     const { address, homes } = published
     const segment = this.#segment(published, claimants, input)
     const waitMs = this.#claims.givenUpUntilMs(address)
@@ -260,7 +260,7 @@ export class Takeover {
    * Advances the attempt to claim a VIP.
    * @returns the reason for the claim, once the VIP should be claimed
    */
-  #step(now: Situation, input: TakeoverInput, nowMs: number): Ground | undefined {
+  #step(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
     const { published, claimants, isHome } = now
     const { address, homes } = published
     const transfer = this.#attempts.get(address)?.transfer
@@ -283,7 +283,7 @@ export class Takeover {
   }
 
   /** Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. */
-  #prepare(now: Situation, input: TakeoverInput, nowMs: number): void {
+  #prepare(now: Situation, input: FailoverInput, nowMs: number): void {
     const { address } = now.published
     const place = this.#placeInLine(now, input, true)
     if (place === undefined || place > 1) {
@@ -297,7 +297,7 @@ export class Takeover {
   }
 
   /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
-  #takeVacant(now: Situation, input: TakeoverInput, nowMs: number): Ground | undefined {
+  #takeVacant(now: Situation, input: FailoverInput, nowMs: number): Ground | undefined {
     const { published, claimants, segment, isHome } = now
     const { address, homes } = published
     const gone = claimants.gone?.member
@@ -348,7 +348,7 @@ export class Takeover {
   }
 
   /** Takes over a VIP from a live owner in a planned transfer: the owner is draining, or this is a failback. */
-  #transfer(now: Situation, from: Member, kind: Transfer['kind'], input: TakeoverInput, nowMs: number): void {
+  #transfer(now: Situation, from: Member, kind: Transfer['kind'], input: FailoverInput, nowMs: number): void {
     const { published, segment, isHome, epoch } = now
     const { address } = published
     const place = kind === 'returned' ? 0 : this.#placeInLine(now, input, false)
@@ -390,7 +390,7 @@ export class Takeover {
    */
   #placeInLine(
     { published, segment, isWithheld }: Situation,
-    { members }: TakeoverInput,
+    { members }: FailoverInput,
     isVacant: boolean,
   ): number | undefined {
     if (isWithheld) return 0
@@ -402,7 +402,7 @@ export class Takeover {
   }
 
   /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
-  #segment(published: Vip, { first, gone, unverified }: Claimants, { links }: TakeoverInput): string | undefined {
+  #segment(published: Vip, { first, gone, unverified }: Claimants, { links }: FailoverInput): string | undefined {
     const segments = segmentsFor(published, first?.member ?? gone?.member ?? unverified[0]?.member)
     return links.find((link) => link.up && segments.has(link.segment))?.segment
   }
@@ -447,7 +447,7 @@ export class Takeover {
   /**
    * Verifies the claims to a VIP by ARP: that of the current owner, and ignored claims, whose nodes may have recovered.
    */
-  #watch(published: Vip, claimants: Claimants, input: TakeoverInput, nowMs: number): void {
+  #watch(published: Vip, claimants: Claimants, input: FailoverInput, nowMs: number): void {
     const { address, homes } = published
     // Verify claims even while this node outranks them: a correct peer drops its claim when it learns of a higher one.
     const { first, unverified } = claimants
@@ -496,7 +496,7 @@ export class Takeover {
    * Omits a VIP from the member record while a host outside the cluster uses it. Once the conflict ends, the VIP is
    * listed again, and claimed as soon as this host accepts it.
    */
-  #withhold(address: string, isFree: boolean, input: TakeoverInput, nowMs: number): void {
+  #withhold(address: string, isFree: boolean, input: FailoverInput, nowMs: number): void {
     if (isFree && this.#withheld.delete(address)) {
       this.#settle(address)
       this.#withheldVersion++
@@ -510,7 +510,7 @@ export class Takeover {
    * Whether a host outside the cluster has used this node's VIP for at least `WITHHOLD_MS`. False until a peer has been
    * discovered, because the responding host might be a cluster node.
    */
-  #hasLastingConflict(address: string, { members }: TakeoverInput, nowMs: number): boolean {
+  #hasLastingConflict(address: string, { members }: FailoverInput, nowMs: number): boolean {
     const outsider = this.#conflictingHosts.get(address)
     if (outsider === undefined || nowMs - outsider.sinceMs < WITHHOLD_MS) return false
     return members.some((member) => !member.self && present(member))
@@ -520,7 +520,7 @@ export class Takeover {
   // -----------------------------------------------------------------------------
 
   /** Forgets VIPs that have been removed from the cluster. */
-  #keepOnly({ published }: TakeoverInput, board: ClaimBoard): void {
+  #keepOnly({ published }: FailoverInput, board: ClaimBoard): void {
     const addresses = new Set(published.map(({ address }) => address))
     this.#claims.keepOnly(addresses, board)
     this.#ignoredClaims.keepOnly(addresses)
@@ -534,7 +534,7 @@ export class Takeover {
    * Enforces the limit of `CLAIMS_MAX` claims per member record. Slots are reserved for this node's configured VIPs,
    * claimed or not. If their number has grown, the excess VIPs of other nodes are left to the next candidate.
    */
-  #enforceClaimLimit({ published }: TakeoverInput): void {
+  #enforceClaimLimit({ published }: FailoverInput): void {
     const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
     this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
     this.#freeClaims -= this.#claims.keepOthers(this.#freeClaims)
@@ -693,7 +693,7 @@ export class Takeover {
     return texts
   }
 
-  get counts(): TakeoverCounts {
+  get counts(): FailoverCounts {
     const { lapses } = this.#arp
     const probesSent = this.#arp.probesSent + this.#ignoredClaims.probesSent
     return { claims: this.#claims.made, ...this.#claims.ends, lapses, probesSent, probesAnswered: this.#probesAnswered }
@@ -701,7 +701,7 @@ export class Takeover {
 }
 
 /** Whether two inputs are equal, ignoring time and loads. */
-function isSameInput(before: TakeoverInput, now: TakeoverInput): boolean {
+function isSameInput(before: FailoverInput, now: FailoverInput): boolean {
   return (
     before.serving === now.serving &&
     before.drained === now.drained &&

@@ -1,5 +1,5 @@
 /**
- * The I/O shell around the VIP failover state machine (takeover.ts); it makes no decisions itself. It feeds in
+ * The I/O shell around the VIP failover state machine (failover.ts); it makes no decisions itself. It feeds in
  * membership changes and timers, sends ARP probes and requests to peers, starts flow syncs, runs hooks, and passes the
  * resulting claims to the control plane.
  *
@@ -25,8 +25,8 @@ import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
 import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from './claims.ts'
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
-import type { SegmentLink, TakeoverAction, TakeoverEvent } from './takeover-actions.ts'
-import { RELEASE_WAIT_MS, Takeover, type TakeoverCounts } from './takeover.ts'
+import type { SegmentLink, FailoverAction, FailoverEvent } from './failover-actions.ts'
+import { RELEASE_WAIT_MS, Failover, type FailoverCounts } from './failover.ts'
 
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
@@ -44,7 +44,7 @@ const DATAPATH_POLL_MS = 2
 const SILENT_PROBES = 5
 const SILENT_MS_MIN = 1_000
 
-const RECORDED_AS: Record<TakeoverEvent['type'], EventType> = {
+const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
   claimed: 'claimed',
   lost: 'released',
   released: 'released',
@@ -98,7 +98,7 @@ export interface ClaimControl {
   isInForce(): boolean
 }
 
-export interface TakeoverRunnerOptions {
+export interface FailoverRunnerOptions {
   config: Pick<Config, 'gossip' | 'hooks' | 'name'>
   membership: Pick<Membership, 'addresses' | 'ask' | 'id' | 'onAsk' | 'onEvent'>
   control: ClaimControl
@@ -111,9 +111,9 @@ export interface TakeoverRunnerOptions {
   log: Logger
 }
 
-export class TakeoverRunner {
-  readonly #options: TakeoverRunnerOptions
-  readonly #takeover: Takeover
+export class FailoverRunner {
+  readonly #options: FailoverRunnerOptions
+  readonly #failover: Failover
   readonly #hooks: AddressHooks
   /** Time without any gossip response after which this host may be isolated. */
   readonly #silentMs: number
@@ -124,12 +124,12 @@ export class TakeoverRunner {
   #lookedAt = { version: -1, takeover: 0, unsure: false, atMs: -Infinity }
   #running = false
 
-  constructor(options: TakeoverRunnerOptions) {
+  constructor(options: FailoverRunnerOptions) {
     const { config, membership, rendezvous, leases } = options
     const { probeIntervalMs } = config.gossip.preset === 'wan' ? wanConfig() : lanConfig()
     this.#options = options
     this.#silentMs = Math.max(SILENT_MS_MIN, SILENT_PROBES * probeIntervalMs)
-    this.#takeover = new Takeover({
+    this.#failover = new Failover({
       self: membership.id,
       rendezvous,
       leases,
@@ -160,7 +160,7 @@ export class TakeoverRunner {
     for (const end of this.#ends.splice(0)) end()
     if (!release) return
     const { handoff } = this.#options
-    const released = this.#takeover.claims.map(({ address, epoch }) => {
+    const released = this.#failover.claims.map(({ address, epoch }) => {
       handoff.end(address)
       return this.#hook({ hook: 'release', address, epoch, reason: 'stopped' })
     })
@@ -170,22 +170,22 @@ export class TakeoverRunner {
   /** Applies the hook paths of a reloaded configuration. They take effect for the next VIP change. */
   setHooks(paths: HookPaths): void {
     this.#hooks.update(paths)
-    this.#takeover.forgetFailures()
+    this.#failover.forgetFailures()
     this.#evaluateSoon()
   }
 
   /** Records that the operator has permanently removed a preferred owner. */
   retire(home: string): void {
-    this.#takeover.retire(home)
+    this.#failover.retire(home)
     this.#evaluateSoon()
   }
 
-  get counts(): TakeoverCounts {
-    return this.#takeover.counts
+  get counts(): FailoverCounts {
+    return this.#failover.counts
   }
 
   get warnings(): string[] {
-    return this.#takeover.warnings
+    return this.#failover.warnings
   }
 
   /** Runs an evaluation if anything may have changed. Call it every control loop round. */
@@ -198,7 +198,7 @@ export class TakeoverRunner {
       clusterState.unsure === unsure &&
       clusterState.links.claimLinks === this.#links
     const isUncertain = clusterState.lastExchangeAgeMs > this.#silentMs / 2
-    if (isSame && !isUncertain && nowMs < this.#takeover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
+    if (isSame && !isUncertain && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
   }
 
@@ -220,13 +220,13 @@ export class TakeoverRunner {
       isHooked: this.#hooks.movesAddresses,
       isPulled: (address: string) => handoff.isPulled(address),
     }
-    const actions = this.#takeover.evaluate(input, nowMs)
-    const isChanged = this.#takeover.version !== this.#lookedAt.takeover
-    this.#lookedAt = { version, takeover: this.#takeover.version, unsure, atMs: nowMs }
+    const actions = this.#failover.evaluate(input, nowMs)
+    const isChanged = this.#failover.version !== this.#lookedAt.takeover
+    this.#lookedAt = { version, takeover: this.#failover.version, unsure, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
-      const { claims, announced, formers, withheld, ignoredClaims } = this.#takeover
+      const { claims, announced, formers, withheld, ignoredClaims } = this.#failover
       control.setClaims({
         claims,
         reasons: new Map(claims.map(({ address }) => [address, this.#reasonOf(address)])),
@@ -241,13 +241,13 @@ export class TakeoverRunner {
   }
 
   #reasonOf(address: string): string {
-    const { reason, previous } = this.#takeover.ownClaim(address)!
+    const { reason, previous } = this.#failover.ownClaim(address)!
     return reasonText(reason, previous)
   }
 
   #appoint(nowMs: number): void {
     clearTimeout(this.#timer)
-    const { urgentMs } = this.#takeover
+    const { urgentMs } = this.#failover
     if (urgentMs === Infinity) return
     this.#timer = setTimeout(() => this.evaluate(), Math.max(1, urgentMs - nowMs))
   }
@@ -260,7 +260,7 @@ export class TakeoverRunner {
     })
   }
 
-  #do(action: TakeoverAction): void {
+  #do(action: FailoverAction): void {
     const { handoff } = this.#options
     switch (action.do) {
       case 'probe':
@@ -289,25 +289,25 @@ export class TakeoverRunner {
     }
   }
 
-  #tell({ type, ...event }: TakeoverEvent): void {
+  #tell({ type, ...event }: FailoverEvent): void {
     const isBad = type === 'given-up' || type === 'not-claimed' || type === 'doubted' || type === 'lapsed'
     this.#options.book.record({ type: RECORDED_AS[type], ...event }, isBad ? 'warn' : 'info')
   }
 
-  async #probe({ address, segment, waitMs }: TakeoverAction & { do: 'probe' }): Promise<void> {
-    this.#takeover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), boottimeMs())
+  async #probe({ address, segment, waitMs }: FailoverAction & { do: 'probe' }): Promise<void> {
+    this.#failover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), boottimeMs())
     this.#evaluateSoon()
   }
 
-  async #question(question: TakeoverAction & { do: 'question' }): Promise<void> {
+  async #question(question: FailoverAction & { do: 'question' }): Promise<void> {
     const answer = await this.#ask(question.segment, question.target, true, question.waitMs)
-    if (this.#takeover.claimProbed(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
+    if (this.#failover.claimProbed(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
   }
 
-  async #askNeighbour({ target, segment }: TakeoverAction & { do: 'ask' }): Promise<void> {
+  async #askNeighbour({ target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
     const answer = await this.#ask(segment, target, false, NEIGHBOUR_WAIT_MS)
     if (answer === undefined || answer === 'failed') return
-    this.#takeover.neighbourAnswered(segment, boottimeMs())
+    this.#failover.neighbourAnswered(segment, boottimeMs())
     this.#evaluateSoon()
   }
 
@@ -332,7 +332,7 @@ export class TakeoverRunner {
     }
   }
 
-  async #askRelease({ address, epoch, from }: TakeoverAction & { do: 'release' }): Promise<void> {
+  async #askRelease({ address, epoch, from }: FailoverAction & { do: 'release' }): Promise<void> {
     const { membership, log } = this.#options
     try {
       const { stopped, why } = readReleased(
@@ -343,7 +343,7 @@ export class TakeoverRunner {
           { event: 'release-refused', address, epoch, member: from, why },
           'the VIP owner refused to release the VIP',
         )
-      this.#takeover.releaseAnswered(address, epoch, stopped)
+      this.#failover.releaseAnswered(address, epoch, stopped)
     } catch (error) {
       log.warn(
         { event: 'release-unanswered', address, epoch, member: from, error },
@@ -356,10 +356,10 @@ export class TakeoverRunner {
   /** Handles a peer's release request. The peer is not trusted to be entitled to the VIP. */
   async #release(from: string, { address, epoch }: Claim, signal: AbortSignal): Promise<Uint8Array> {
     const { control } = this.#options
-    const { version } = this.#takeover
-    const why = this.#takeover.release(address, epoch, from)
+    const { version } = this.#failover
+    const why = this.#failover.release(address, epoch, from)
     const isOld = boottimeMs() - this.#lookedAt.atMs >= REQUEST_EVALUATION_GAP_MS
-    if (isOld || this.#takeover.version !== version) this.evaluate()
+    if (isOld || this.#failover.version !== version) this.evaluate()
     if (why !== undefined) return packValue({ stopped: false, why })
     const untilMs = boottimeMs() + DATAPATH_WAIT_MS
     while (!control.isInForce() && boottimeMs() < untilMs && !signal.aborted) {
@@ -376,7 +376,7 @@ export class TakeoverRunner {
       log.warn({ event: 'hook-failed', hook, address, epoch, error: failure }, `the ${hook} hook failed`)
     }
     if (run.hook !== 'announce') return
-    this.#takeover.hookDone(run.address, run.epoch, failure === undefined, boottimeMs())
+    this.#failover.hookDone(run.address, run.epoch, failure === undefined, boottimeMs())
     if (failure !== undefined) this.#evaluateSoon()
   }
 }

@@ -5,11 +5,11 @@ import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.ts'
 import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
 import {
-  TakeoverRunner,
+  FailoverRunner,
   type ClaimLink,
   type ClaimClusterState,
-  type TakeoverRunnerOptions,
-} from '../../../node/addresses/takeover-runner.ts'
+  type FailoverRunnerOptions,
+} from '../../../node/addresses/failover-runner.ts'
 import { createLogger } from '../../../node/log.ts'
 import { untilPasses } from '../../patience.ts'
 import { FakeMembership } from '../fake-membership.ts'
@@ -29,10 +29,10 @@ const LINK: ClaimLink = {
 function run(
   membership: FakeMembership,
   clusterState: ClaimClusterState,
-  ask: TakeoverRunnerOptions['neighbours']['ask'],
+  ask: FailoverRunnerOptions['neighbours']['ask'],
   looked: () => void = () => undefined,
 ): void {
-  const runner = new TakeoverRunner({
+  const runner = new FailoverRunner({
     config: { name: 'h1', gossip: { seeds: [], preset: 'lan' }, hooks: {} } as never,
     membership,
     control: {
