@@ -3,7 +3,7 @@ import type { ClusterJson, UnresponsiveNodeJson } from '../node/api/control-api.
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
-import { toldHosts } from '../node/hosts/states.ts'
+import { withStates } from '../node/hosts/states.ts'
 import { troubles, troubleText } from '../node/hosts/troubles.ts'
 import type { Paint } from '../node/words.ts'
 import { hostTable } from './host-columns.ts'
@@ -30,7 +30,7 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   const facts: [string, string][] = [
     ['average load', `${cluster.clusterLoad.toFixed(2)}, policy ${cluster.policy}, as seen by ${by}`],
   ]
-  const mixed = mixedSourcesText(toldHosts(hosts), by)
+  const mixed = mixedSourcesText(withStates(hosts), by)
   if (mixed !== undefined) facts.push(['load sources', mixed])
   const summary = headline(hosts).map(({ text, tone }) => paint(tone, text))
   return [

@@ -1,6 +1,6 @@
 /** Renders node tables in a terminal, and defines how each column adapts to a narrow one. */
 import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/hosts/columns.ts'
-import { toldHosts, type KnownHost } from '../node/hosts/states.ts'
+import { withStates, type KnownHost } from '../node/hosts/states.ts'
 import type { Paint } from '../node/words.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
@@ -48,7 +48,7 @@ export function hostTable(
 ): string {
   const names = columnsFor(wanted, hosts)
   const columns = names.map((name): HostColumn => HOST_COLUMNS[name])
-  const rows = toldHosts(hosts).map((host) =>
+  const rows = withStates(hosts).map((host) =>
     columns.map(({ words, tone }) => {
       const meant = tone?.(host)
       return meant === undefined ? words(host) : paint(meant, words(host))

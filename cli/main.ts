@@ -50,7 +50,7 @@ async function main(argv: readonly string[]): Promise<void> {
   // The daemon writes its log to stdout itself, and keeps running if the disk is full.
   if (request.kind !== 'command' || request.id !== 'node:start') {
     watchStandardOutput((error) => {
-      tell(error)
+      printError(error)
       process.exitCode = exitCodeOf(error)
     })
   }
@@ -83,11 +83,11 @@ async function runCommand(id: string, argv: string[]): Promise<void> {
 function fail(error: unknown): never {
   if (error instanceof Errors.ExitError) process.exit(error.oclif.exit ?? 1)
   const told = asMissingPackage(error)
-  tell(told)
+  printError(told)
   process.exit(exitCodeOf(told))
 }
 
-function tell(error: unknown): void {
+function printError(error: unknown): void {
   for (const line of errorLines(error)) console.error(seen(typeable(line, process.env)))
   if (process.env['DPR_DEBUG'] === '1') console.error(error)
   if (wantsJson(process.argv.slice(2))) console.error(seen(errorJson(error)))

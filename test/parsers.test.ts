@@ -29,7 +29,7 @@ import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/addresses/failover-runner.ts'
 import { followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
 import { TOPIC_HANDSHAKE } from '../node/ejection/diagnosis.ts'
-import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/end-teller.ts'
+import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/flow-end-notifier.ts'
 import {
   acceptedFlows,
   decodePage,

@@ -39,7 +39,7 @@ export default class Events extends Command {
     if (cluster) {
       const answer = await controlGet<ClusterEventsJson>(socket, path, CLUSTER_MS)
       const render = ({ events, silent }: ClusterEventsJson): string =>
-        `${renderEvents(told(events), terminalWidth(), since)}${unresponsiveText(silent, paint)}`
+        `${renderEvents(mergedRows(events), terminalWidth(), since)}${unresponsiveText(silent, paint)}`
       this.log(responseText(answer, json, render))
       return
     }
@@ -77,7 +77,7 @@ const WHOLE_WIDTH = 100
 const HOST_WIDTH = 10
 
 /** Merges an event that several nodes reported into one row, with a node column such as `h1 +3`. */
-function told(events: readonly ClusterEventJson[]): ClusterEventJson[] {
+function mergedRows(events: readonly ClusterEventJson[]): ClusterEventJson[] {
   return happenings(events).map((one) => ({
     ...one,
     host: one.also.length === 0 ? one.host : `${one.host} +${one.also.length}`,
@@ -85,16 +85,16 @@ function told(events: readonly ClusterEventJson[]): ClusterEventJson[] {
 }
 
 /** An event, with the reporting node if it came from a cluster query. */
-type Told = EventJson & Partial<Pick<ClusterEventJson, 'host'>>
+type ReportedEvent = EventJson & Partial<Pick<ClusterEventJson, 'host'>>
 
 /** @param since the value of `--since` */
-export function renderEvents(events: readonly Told[], width = Infinity, since?: string): string {
+export function renderEvents(events: readonly ReportedEvent[], width = Infinity, since?: string): string {
   if (events.length === 0) return since === undefined ? 'no events' : `no events in the last ${since}`
   const columns = events[0]!.host === undefined ? COLUMNS : COLUMNS.toSpliced(1, 0, HOST)
   return textTable(columns, events.map(cells), width)
 }
 
-export function renderEvent(event: Told, width = Infinity): string {
+export function renderEvent(event: ReportedEvent, width = Infinity): string {
   const widths = event.host === undefined ? WIDTHS : WIDTHS.toSpliced(1, 0, HOST_WIDTH)
   const columns = event.host === undefined ? COLUMNS : COLUMNS.toSpliced(1, 0, HOST)
   const [time, ...rest] = cells(event).map((cell, column) => cell.padEnd(widths[column] ?? 0))
@@ -103,7 +103,7 @@ export function renderEvent(event: Told, width = Infinity): string {
   return textTable(untitled, [row], width)
 }
 
-function cells({ at, host, type, member, address, epoch, why }: Told): string[] {
+function cells({ at, host, type, member, address, epoch, why }: ReportedEvent): string[] {
   const teller = host === undefined ? [] : [host]
   const epochText = epoch === null ? '-' : String(epoch)
   return [timeText(new Date(at)), ...teller, type, member ?? '-', address ?? '-', epochText, why]

@@ -53,7 +53,7 @@ export default class Init extends Command {
     const dir = resolve(flags.dir)
     const configFile = join(dir, 'config.yaml')
     const keyFile = join(dir, 'cluster.key')
-    if (flags['key-only']) return this.#tellKey(keyFile, ensureKey(dir, keyFile))
+    if (flags['key-only']) return this.#reportKey(keyFile, ensureKey(dir, keyFile))
     const answers = overrideValues('init', flags)
     const { given, objections } = configFrom(keyFile, answers)
     const hasPlaceholder =
@@ -74,7 +74,7 @@ export default class Init extends Command {
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
     this.log(`${configFile} written: review it, then run ${startCommand(configFile)}`)
-    this.#tellKey(keyFile, isNew, given.gossip.seeds.length > 0)
+    this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (config.publishNodeAddress === true) {
       const passedOn =
         config.encryption === 'none'
@@ -98,7 +98,7 @@ export default class Init extends Command {
     }
   }
 
-  #tellKey(keyFile: string, isNew: boolean, hasSeeds = false): void {
+  #reportKey(keyFile: string, isNew: boolean, hasSeeds = false): void {
     const written = `${keyFile} written: copy it to every other node with mode 0600`
     const remark = hasSeeds
       ? '. If the seed nodes are already running, copy their key here instead, or they will reject this node'

@@ -7,7 +7,7 @@ import {
   type HostColumnName,
 } from '../../node/hosts/columns.ts'
 import { eventSummariesOf } from '../../node/hosts/event-summaries.ts'
-import { isGone, statesText, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
+import { isGone, statesText, withStates, type HostWithStates } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
@@ -31,7 +31,7 @@ const EVENTS_PRINTED = 10
 export function hostsSheet(state: TopState, clusterState: TopData, filter: string): Sheet {
   const { sort, isReversed, columns } = state
   const hosts = sorted(
-    toldHosts(clusterState.cluster.hosts).filter((host) => matches(host, filter)),
+    withStates(clusterState.cluster.hosts).filter((host) => matches(host, filter)),
     sort,
     isReversed,
   )
@@ -55,7 +55,7 @@ export function hostsSheet(state: TopState, clusterState: TopData, filter: strin
   }
 }
 
-function cell(name: HostColumnName | 'balance', host: ToldHost, { cluster }: TopData): Span {
+function cell(name: HostColumnName | 'balance', host: HostWithStates, { cluster }: TopData): Span {
   if (name === 'balance') return { text: isGone(host) ? '' : balance(host.load, cluster.clusterLoad) }
   const { words, tone }: HostColumn = HOST_COLUMNS[name]
   const style = name === 'host' ? 'strong' : tone?.(host)
@@ -72,7 +72,7 @@ export function balance(load: number, average: number): string {
   return `${bar.slice(0, HALF)}│${bar.slice(HALF).replaceAll('·', ' ')}`
 }
 
-function matches(host: ToldHost, filter: string): boolean {
+function matches(host: HostWithStates, filter: string): boolean {
   const { name, address, homes, own } = host
   const texts = [name, address, statesText(host), ...homes, ...(own?.announces ?? [])]
   return texts.some((text) => text.toLowerCase().includes(filter.toLowerCase()))
@@ -81,7 +81,7 @@ function matches(host: ToldHost, filter: string): boolean {
 const names = new Intl.Collator('en', { numeric: true })
 
 /** Sorts nodes by a column: strings ascending, numbers descending. */
-export function sorted(hosts: readonly ToldHost[], sort: Sort, isReversed: boolean): ToldHost[] {
+export function sorted(hosts: readonly HostWithStates[], sort: Sort, isReversed: boolean): HostWithStates[] {
   const sign = isReversed ? -1 : 1
   const { value }: HostColumn = HOST_COLUMNS[sort]
   return hosts.toSorted((a, b) => {

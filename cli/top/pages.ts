@@ -4,14 +4,14 @@
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
-import { serviceState, toldHosts, type ToldHost } from '../../node/hosts/states.ts'
+import { serviceState, withStates, type HostWithStates } from '../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../node/hosts/troubles.ts'
 import { shortCount, duration, goingOn } from '../../node/words.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
-import type { FlowRow, FlowsPageState, Opened, Page, TopData, Told, TopState } from './state.ts'
+import type { FlowRow, FlowsPageState, Opened, Page, TopData, PageResponse, TopState } from './state.ts'
 import { eventText, timeText } from './words.ts'
 
 /** Maximum number of peers listed under "redirects to" and "receives from". */
@@ -72,7 +72,7 @@ const has = (filter: string, line: string): boolean => line.toLowerCase().includ
 // -- node details -----------------------------------------------------------------------------------------------------
 
 function hostLines(page: Page & { kind: 'host' }, clusterState: TopData, columns: number): ScreenLine[] {
-  const host = toldHosts(clusterState.cluster.hosts).find(({ id }) => id === page.id)
+  const host = withStates(clusterState.cluster.hosts).find(({ id }) => id === page.id)
   if (host === undefined) return [[{ text: `${page.name} is no longer in the cluster`, style: 'bad' }]]
   const told = clusterState.events.filter(
     ({ host: by, member, also }) => member === page.name || by === page.name || also.includes(page.name),
@@ -90,7 +90,7 @@ function hostLines(page: Page & { kind: 'host' }, clusterState: TopData, columns
   ]
 }
 
-function hostFacts(host: ToldHost, { cluster }: TopData): Fact[] {
+function hostFacts(host: HostWithStates, { cluster }: TopData): Fact[] {
   const { own, perSecond, states } = host
   const from = cluster.hosts.flatMap(({ name, own: other }) =>
     (other?.sent ?? []).filter(({ to }) => to === host.name).map(({ flows }) => ({ to: name, flows })),
@@ -214,7 +214,7 @@ function flowLines({ flow, told }: Page & { kind: 'flow' }, columns: number): Sc
   ]
 }
 
-function waiting(told: Told<unknown> | undefined): ScreenLine[] {
+function waiting(told: PageResponse<unknown> | undefined): ScreenLine[] {
   return told === undefined || told.ok ? [] : [[{ text: told.why, style: 'bad' }]]
 }
 

@@ -18,7 +18,7 @@ export interface TopData {
 }
 
 /** Result of a page's own request to the daemon. */
-export type Told<Answer> = { ok: true; answer: Answer; at: number } | { ok: false; why: string }
+export type PageResponse<Answer> = { ok: true; answer: Answer; at: number } | { ok: false; why: string }
 
 export type FlowRow = ClusterFlowsJson['flows'][number]
 
@@ -27,14 +27,14 @@ export interface FlowsPageState {
   of: { to: string } | { client: string }
   sort: SortKey
   isReversed: boolean
-  told?: Told<ClusterFlowsJson>
+  told?: PageResponse<ClusterFlowsJson>
 }
 
 export type Page =
   | { kind: 'hosts' }
-  | { kind: 'host'; id: string; name: string; told?: Told<HistoryJson> }
+  | { kind: 'host'; id: string; name: string; told?: PageResponse<HistoryJson> }
   | FlowsPageState
-  | { kind: 'flow'; flow: FlowRow; told?: Told<ClusterTraceJson> }
+  | { kind: 'flow'; flow: FlowRow; told?: PageResponse<ClusterTraceJson> }
   | { kind: 'events' }
   | { kind: 'addresses' }
   | { kind: 'warnings' }
@@ -105,7 +105,7 @@ export function turned(state: TopState, change: Partial<Opened>): TopState {
   return { ...state, open: state.open.with(state.open.length - 1, { ...pageOf(state), ...change }) }
 }
 
-export function withTold(state: TopState, serial: number, told: Told<unknown>): TopState {
+export function withResponse(state: TopState, serial: number, told: PageResponse<unknown>): TopState {
   const open = state.open.map((one) =>
     // The cast is safe: a matching serial number means that this page sent the request.
     one.serial === serial ? { ...one, page: { ...one.page, told } as Page } : one,

@@ -9,7 +9,7 @@ import { parseResponse } from '../output.ts'
 import { seen } from '../../node/text.ts'
 import { pressed, type Effect } from './keys.ts'
 import { viewOf } from './screen.ts'
-import { beginning, withLive, withTold, type TopState } from './state.ts'
+import { beginning, withLive, withResponse, type TopState } from './state.ts'
 
 /** Maximum size of one update: enough for 300 nodes that all redirect to each other, plus warnings and events. */
 const LINE_BYTES_MAX = 16 * 1_048_576
@@ -102,10 +102,10 @@ async function ask(
   try {
     const answer = await controlGet<unknown>(socket, `/v1/cluster/${what}?${queryOf(words)}`, ANSWER_MS)
     const told = { ok: true as const, answer: parseResponse(JSON.stringify(answer)), at: Date.now() }
-    return (state) => withTold(state, serial, told)
+    return (state) => withResponse(state, serial, told)
   } catch (error) {
     const why = seen(sentenceOf(error))
-    return (state) => withTold(state, serial, { ok: false, why })
+    return (state) => withResponse(state, serial, { ok: false, why })
   }
 }
 

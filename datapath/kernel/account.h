@@ -123,7 +123,7 @@ inline_always void publish(struct event *event, __u32 stamp)
 	__sync_lock_test_and_set(&event->stamp, stamp);
 }
 
-inline_always void tell(const struct packet *packet, const struct flow *flow, enum event_type kind)
+inline_always void emit_event(const struct packet *packet, const struct flow *flow, enum event_type kind)
 {
 	__u32 stamp;
 	struct event *event = next_event(packet, kind, &stamp);
@@ -140,7 +140,7 @@ inline_always void tell(const struct packet *packet, const struct flow *flow, en
 }
 
 /* Reports the full IPv6 client address. Must precede the first event of an IPv6 flow. */
-inline_always void tell_client(const struct packet *packet)
+inline_always void emit_client_address(const struct packet *packet)
 {
 	__u32 stamp;
 	struct event *event = next_event(packet, EVENT_CLIENT, &stamp);

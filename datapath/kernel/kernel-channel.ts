@@ -352,7 +352,7 @@ export class KernelChannel {
     news.destination = view.getUint16(at + EVENT.destination, true)
     const generation = core.routing.generation[news.destination] ?? 0
     news.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
-    flows.telling(
+    flows.beginEvent(
       news.client,
       news.published,
       news.ports,
@@ -360,7 +360,7 @@ export class KernelChannel {
       view.getUint16(at + EVENT.is_apart, true) === 1,
     )
     core.follow(news, nowMs)
-    flows.toldAll()
+    flows.endEvent()
   }
 
   /**

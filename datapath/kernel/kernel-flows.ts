@@ -77,9 +77,9 @@ export class KernelFlows implements KernelFlowTable {
   /** Number of flows removed since the presence bits were last rebuilt. */
   #gone = 0
   /** Key of the eBPF event being applied, and whether its flow is in the overflow map. */
-  #told: Tuple = [0, 0, 0, 0]
-  #isToldApart = false
-  #isTelling = false
+  #eventKey: Tuple = [0, 0, 0, 0]
+  #isEventInOverflow = false
+  #isApplyingEvent = false
   /** True during the final pass over the previous daemon's flows. */
   #isLast = false
 
@@ -168,30 +168,30 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   /**
-   * Starts applying an eBPF event. Until `toldAll`, table changes to this flow are not written back to the eBPF maps.
+   * Starts applying an eBPF event. Until `endEvent`, table changes to this flow are not written back to the eBPF maps.
    * @param isApart true if the flow is in the overflow map `flows`
    */
-  telling(client: number, published: number, ports: number, protocol: number, isApart: boolean): void {
-    this.#told[0] = client
-    this.#told[1] = published
-    this.#told[2] = ports
-    this.#told[3] = protocol
-    this.#isToldApart = isApart
-    this.#isTelling = true
+  beginEvent(client: number, published: number, ports: number, protocol: number, isApart: boolean): void {
+    this.#eventKey[0] = client
+    this.#eventKey[1] = published
+    this.#eventKey[2] = ports
+    this.#eventKey[3] = protocol
+    this.#isEventInOverflow = isApart
+    this.#isApplyingEvent = true
   }
 
-  toldAll(): void {
-    this.#isTelling = false
+  endEvent(): void {
+    this.#isApplyingEvent = false
   }
 
   moved(flows: FlowTable, entry: number, from: number, to: number): void {
     if (to === FREE) this.#gone++
     const isTold =
-      this.#isTelling &&
-      flows.client[entry] === this.#told[0] &&
-      flows.ports[entry] === this.#told[2] &&
-      flows.published[entry] === this.#told[1] &&
-      flows.protocol[entry] === this.#told[3]
+      this.#isApplyingEvent &&
+      flows.client[entry] === this.#eventKey[0] &&
+      flows.ports[entry] === this.#eventKey[2] &&
+      flows.published[entry] === this.#eventKey[1] &&
+      flows.protocol[entry] === this.#eventKey[3]
     // A strayed flow is flagged in the eBPF map, so it must be written back to clear the flag.
     if (isTold && from !== STRAYED) this.#follow(entry, from, to)
     else if (to === FREE) {
@@ -211,16 +211,16 @@ export class KernelFlows implements KernelFlowTable {
   #follow(entry: number, from: number, to: number): void {
     if (to === FREE) {
       // Two CPUs may have added the flow concurrently, one of them to the overflow map.
-      this.#isToldApart ||= this.#apart.has(entry)
+      this.#isEventInOverflow ||= this.#apart.has(entry)
       this.#apart.know(entry, false)
       this.#state[entry] = 0
       return
     }
     this.#state[entry]! |= KNOWN_THERE
     if (from !== FREE) return
-    this.#apart.know(entry, this.#isToldApart)
+    this.#apart.know(entry, this.#isEventInOverflow)
     // The eBPF program has set the presence bit, but a rebuild may have cleared it since.
-    this.#halfOpenFlows.notePresent(...this.#told)
+    this.#halfOpenFlows.notePresent(...this.#eventKey)
   }
 
   /** Frees the slots and presence bits of removed flows, so that SYNs can skip the lookup. Call periodically. */
@@ -297,9 +297,9 @@ export class KernelFlows implements KernelFlowTable {
       if (isApart) this.#apart.know(entry, true)
       return
     }
-    this.telling(client, published, ports, protocol, isApart)
+    this.beginEvent(client, published, ports, protocol, isApart)
     const hasRoom = insert(rules, found, nowMs)
-    this.toldAll()
+    this.endEvent()
     if (!hasRoom) this.forget(client, published, ports, protocol)
   }
 

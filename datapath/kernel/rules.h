@@ -296,7 +296,7 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		if (flow->state == STATE_OPENED || flow->state == STATE_LASTED)
 			add_active(flow, -1);
 		write_known(flow->known, &fresh, flow->what & KNOWN_UDP);
-		tell(packet, &fresh, EVENT_SYN);
+		emit_event(packet, &fresh, EVENT_SYN);
 	} else {
 		if (flow->half_open)
 			flow->half_open->hash = 0;
@@ -345,8 +345,8 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	if (opened.state == STATE_OPENED)
 		add_active(&opened, 1);
 	if (packet->is_ipv6)
-		tell_client(packet);
-	tell(packet, &opened, EVENT_OPENED);
+		emit_client_address(packet);
+	emit_event(packet, &opened, EVENT_OPENED);
 	if (flow->half_open)
 		flow->half_open->hash = 0;
 	return 0;
@@ -396,7 +396,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 	if (is_event) {
 		if (!has_event_space() || (state != flow->state && !change_state(flow, state)))
 			return 1;
-		tell(packet, flow, EVENT_PACKET);
+		emit_event(packet, flow, EVENT_PACKET);
 		known->report = (packet->now >> UNIT_SHIFT) + (state == STATE_LASTED ? REPORT_LIVING :
 							       state == flow->state  ? REPORT_ENDED :
 										       LASTED);
@@ -506,7 +506,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 			flow->known->report = at + LASTED;
 		if (packet->quic == QUIC_SHORT && is_quic_spoken(packet))
 			return 1;
-		tell(packet, flow, EVENT_PACKET);
+		emit_event(packet, flow, EVENT_PACKET);
 		return 0;
 	}
 	/* The event ring is full, so retry with the next packet. */
@@ -522,8 +522,8 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 	if (!add_known(&packet->key, hash, &opened))
 		return 1;
 	if (packet->is_ipv6)
-		tell_client(packet);
-	tell(packet, &opened, EVENT_OPENED);
+		emit_client_address(packet);
+	emit_event(packet, &opened, EVENT_OPENED);
 	flow->half_open->hash = 0;
 	return 0;
 }

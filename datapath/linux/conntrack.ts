@@ -119,14 +119,14 @@ export class Conntrack {
  * Whether conntrack is active in this network namespace. If the table is empty, a loopback datagram is sent as a test.
  */
 export async function isTracking(): Promise<boolean> {
-  return (await trackedConnections()) > 0 || ((await isToldToOurselves()) && (await trackedConnections()) > 0)
+  return (await trackedConnections()) > 0 || ((await sendLoopbackDatagram()) && (await trackedConnections()) > 0)
 }
 
 async function trackedConnections(): Promise<number> {
   return Number(await readFile(COUNT_FILE, 'latin1').catch(() => '0'))
 }
 
-async function isToldToOurselves(): Promise<boolean> {
+async function sendLoopbackDatagram(): Promise<boolean> {
   const socket = createSocket('udp4')
   try {
     const signal = AbortSignal.timeout(ECHO_MS)

@@ -29,7 +29,7 @@ import {
   UDP_YOUNG,
   YOUNG,
 } from './flow-table.ts'
-import { ENDED_WORDS, ToldFlowQueue } from './ended-flows.ts'
+import { ENDED_WORDS, FlowNotificationQueue } from './ended-flows.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { LocalFlows } from './local-flows.ts'
 import type { LocalSockets } from './local-sockets.ts'
@@ -90,9 +90,9 @@ export class ActiveFlows implements FlowListener {
   /** Reconciles local TCP flow entries with the kernel's sockets. */
   readonly local: LocalFlows
   /** Local flows that closed without a client FIN or RST. Their entry nodes must be notified. */
-  readonly ended = new ToldFlowQueue(ENDED_WORDS)
+  readonly ended = new FlowNotificationQueue(ENDED_WORDS)
   /** Strayed flows whose packets arrive here again. A flow lookup notifies the interim entry node. */
-  readonly back = new ToldFlowQueue(TUPLE_WORDS)
+  readonly back = new FlowNotificationQueue(TUPLE_WORDS)
   readonly unanswered: UnansweredSyns
   readonly #routing: Routing
   readonly #flowsByMember: Uint32Array

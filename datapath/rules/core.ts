@@ -18,7 +18,7 @@ import { ActiveFlows, type HostCounts, HostLoad, UnansweredSyns } from './active
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { DeadFlows } from './dead-flows.ts'
 import { Decapsulation } from './decapsulation.ts'
-import type { ToldFlowQueue } from './ended-flows.ts'
+import type { FlowNotificationQueue } from './ended-flows.ts'
 import { exportFlows, type FlowPage, type FlowQuery } from './flow-query.ts'
 import type { FlowTable } from './flow-table.ts'
 import { type FlowTrace, type FlowTuple, FlowTracer, FlowWatch } from './flow-trace.ts'
@@ -192,12 +192,12 @@ export class RewritingCore {
   }
 
   /** Local flows that have closed, to be reported to their entry nodes. */
-  get ended(): ToldFlowQueue {
+  get ended(): FlowNotificationQueue {
     return this.#active.ended
   }
 
   /** Anycast flows whose packets arrive at this node again. */
-  get back(): ToldFlowQueue {
+  get back(): FlowNotificationQueue {
     return this.#active.back
   }
 

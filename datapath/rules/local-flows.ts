@@ -25,7 +25,7 @@ export const GRACE_MS = 1_000
  * Minimum age of an established entry before a single list without its socket triggers a close notification. A wrong
  * notification is corrected by the connection's next data packet.
  */
-const TOLD_GRACE_MS = 100
+const NOTIFY_GRACE_MS = 100
 /**
  * Work budget per step, in entries scanned. A socket counts as 64 entries because its lookup misses the CPU cache. One
  * step blocks packet processing for about 0.1 ms.
@@ -187,7 +187,7 @@ export class LocalFlows {
     }
     // The mark may be left from an earlier flow in this entry. The timestamp checks below rule that out.
     const missedBefore = mark === this.#round * 2 - 1
-    const oldEnoughMs = flows.queuedAtMs(entry) + TOLD_GRACE_MS
+    const oldEnoughMs = flows.queuedAtMs(entry) + NOTIFY_GRACE_MS
     const isTold = missedBefore && oldEnoughMs <= this.#previousMs
     if (!isTold && oldEnoughMs <= this.#takenMs) this.#ended(entry)
     if (missedBefore && flows.queuedAtMs(entry) + GRACE_MS <= this.#previousMs) {

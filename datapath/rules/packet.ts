@@ -107,13 +107,16 @@ const REASONS = {
 type Reason = keyof typeof REASONS
 
 /** Internal reasons that are reported under another name, because operators do not need the distinction. */
-const TOLD_AS = {
+const REPORTED_AS = {
   'entry-unproven': 'entry-held',
   'slot-refusing': 'slot',
   'orphan-unasked': 'orphan-asked',
   'orphan-unanswered': 'orphan-absent',
 } as const
-export type TraceReason = Exclude<Reason, keyof typeof TOLD_AS | 'refused' | 'no-flow' | 'fragment' | 'connection-id'>
+export type TraceReason = Exclude<
+  Reason,
+  keyof typeof REPORTED_AS | 'refused' | 'no-flow' | 'fragment' | 'connection-id'
+>
 
 const REASON_NAMES = Object.keys(REASONS) as Reason[]
 /** Maps reason names to numeric codes. */
@@ -133,7 +136,7 @@ export function eventCounterOf(why: number): number {
 /** Returns a reason's display name. Only valid for packets that belong to a flow. */
 export function reasonName(why: number): TraceReason {
   const name = REASON_NAMES[why]!
-  return Object.hasOwn(TOLD_AS, name) ? TOLD_AS[name as keyof typeof TOLD_AS] : (name as TraceReason)
+  return Object.hasOwn(REPORTED_AS, name) ? REPORTED_AS[name as keyof typeof REPORTED_AS] : (name as TraceReason)
 }
 
 export class Packet extends IpView {

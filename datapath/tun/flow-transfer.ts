@@ -62,7 +62,7 @@ export class TunFlowTransfer implements FlowTransfer {
   }
 
   /** Forwards a worker's flow event to the listeners. */
-  tell(...news: Parameters<FlowsListener>): void {
+  emit(...news: Parameters<FlowsListener>): void {
     for (const listener of this.#listeners) listener(...news)
   }
 
@@ -121,7 +121,7 @@ export class TunFlowTransfer implements FlowTransfer {
   deny(flows: FlowTuples): void {
     const parts = partPlaces(tupleCount(flows), (i) => clientOf(flows, i), this.#choice())
     for (const [i, places] of parts.entries()) {
-      if (places.length > 0) this.#worker(i).tell({ type: 'deny', flows: tuplesAt(flows, places) })
+      if (places.length > 0) this.#worker(i).send({ type: 'deny', flows: tuplesAt(flows, places) })
     }
   }
 

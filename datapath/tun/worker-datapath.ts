@@ -138,7 +138,7 @@ export class WorkerDatapath implements Datapath {
             paths: this.#pathsBuffer,
           },
           (error) => this.#failed(error),
-          (...news) => this.transfer.tell(...news),
+          (...news) => this.transfer.emit(...news),
           (counts) => {
             for (const listener of this.#handshakeListeners) listener(counts)
           },
@@ -170,7 +170,7 @@ export class WorkerDatapath implements Datapath {
 
   publish(snapshot: Snapshot): void {
     this.renewLease(snapshot.leaseUntilMs)
-    for (const worker of this.#workers) worker.tell({ type: 'publish', snapshot })
+    for (const worker of this.#workers) worker.send({ type: 'publish', snapshot })
   }
 
   /**
@@ -178,7 +178,7 @@ export class WorkerDatapath implements Datapath {
    */
   setLinks(links: readonly DatapathLink[]): void {
     checkLinks(links)
-    for (const worker of this.#workers) worker.tell({ type: 'links', links })
+    for (const worker of this.#workers) worker.send({ type: 'links', links })
   }
 
   /**
@@ -187,7 +187,7 @@ export class WorkerDatapath implements Datapath {
    */
   setProbeKeys(keys: readonly Uint8Array[]): void {
     this.#options.probeKeys = keys
-    this.#workers[0]?.tell({ type: 'probe-keys', keys })
+    this.#workers[0]?.send({ type: 'probe-keys', keys })
   }
 
   renewLease(untilMs: number): void {
@@ -196,7 +196,7 @@ export class WorkerDatapath implements Datapath {
 
   reconcileLocal(sockets: LocalSockets): void {
     for (const [i, part] of partSockets(sockets, this.#choice).entries()) {
-      this.#workers[i]?.tell({ type: 'local-sockets', sockets: part }, transferOf(part))
+      this.#workers[i]?.send({ type: 'local-sockets', sockets: part }, transferOf(part))
     }
   }
 

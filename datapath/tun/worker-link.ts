@@ -110,7 +110,7 @@ interface Pending {
 export class WorkerLink {
   readonly #setup: Omit<WorkerSetup, 'wakeFd'>
   readonly #failed: (error: Error) => void
-  readonly #told: FlowsListener
+  readonly #onFlows: FlowsListener
   readonly #counted: (counts: readonly HandshakeCounts[]) => void
   readonly #pending = new Map<number, Pending>()
   #worker: Worker | undefined
@@ -133,7 +133,7 @@ export class WorkerLink {
     this.#counted = counted
     this.#setup = setup
     this.#failed = failed
-    this.#told = told
+    this.#onFlows = told
   }
 
   /** Starts the worker. @throws DatapathError if the worker cannot open a resource; call `close` in that case too */
@@ -174,7 +174,7 @@ export class WorkerLink {
   }
 
   /** Sends a message that has no response. Does nothing if the worker has exited. */
-  tell(message: ToWorker, transfer: ArrayBuffer[] = []): void {
+  send(message: ToWorker, transfer: ArrayBuffer[] = []): void {
     if (this.#worker !== undefined) this.#post(this.#worker, message, transfer)
   }
 
@@ -201,7 +201,7 @@ export class WorkerLink {
   }
 
   #receive(message: FromWorker): void {
-    if (message.type === 'flows') this.#told(message.kind, message.flows, message.nowMs)
+    if (message.type === 'flows') this.#onFlows(message.kind, message.flows, message.nowMs)
     if (message.type === 'handshakes') this.#counted(message.counts)
     if (message.type === 'refused') this.#fail(refusalOf(message))
     if (message.type !== 'answer') return

@@ -41,7 +41,7 @@ export class Broadcasts {
   }
 
   /** Queues an update that originates on this node. These updates are not rate-limited. */
-  tell(owed: Owed, fanout: number, nowMs: number): void {
+  originate(owed: Owed, fanout: number, nowMs: number): void {
     this.#note(owed, fanout, undefined, nowMs)
   }
 

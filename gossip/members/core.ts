@@ -392,7 +392,7 @@ export class GossipCore {
 
   #noteNews(owed: Owed, heardFrom: string | undefined, nowMs: number): void {
     const { urgentFanout, forwardFanout } = this.#config
-    if (heardFrom === undefined) this.#broadcasts.tell(owed, urgentFanout, nowMs)
+    if (heardFrom === undefined) this.#broadcasts.originate(owed, urgentFanout, nowMs)
     else if (this.#broadcasts.forward(owed, forwardFanout, heardFrom, nowMs)) this.counters.newsForwarded++
     else this.counters.newsSuppressed++
   }

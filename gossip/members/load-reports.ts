@@ -71,13 +71,13 @@ const REPORT_BYTES = 14
 /** Multiplier that spreads the starting rows of blocks evenly (golden ratio hashing, Knuth 6.4). */
 const STRIDE = 0x9e3779b1
 /** Bucket for reports that must not be sent. */
-const UNTOLD = AGE_STEPS
+const UNSENT = AGE_STEPS
 // Scratch memory for merging and selecting blocks. All nodes in a process share it, which avoids CPU cache misses in
 // simulations with a thousand nodes.
 /** Reports being merged or written, and their table rows. */
 const batch = new ReportBatch()
 const rows = new Int32Array(BATCH_MAX)
-/** Age bucket of each row, or `UNTOLD`. */
+/** Age bucket of each row, or `UNSENT`. */
 let stepByRow = new Uint16Array(1_024)
 /** Number of rows per age bucket. */
 const rowsByStep = new Uint16Array(AGE_STEPS + 1)
@@ -151,7 +151,7 @@ export class LoadReports {
     const steps = stepByRow
     let chosen = 0
     let isFull = false
-    if (steps[OWN] !== UNTOLD) rows[chosen++] = OWN
+    if (steps[OWN] !== UNSENT) rows[chosen++] = OWN
     // The oldest bucket may fit only in part. Vary the starting row, so that different reports are omitted each time.
     const others = length - 1
     const start = 1 + ((Math.imul(++this.#selections, STRIDE) >>> 0) % Math.max(1, others))
@@ -189,8 +189,8 @@ export class LoadReports {
     histogram.fill(0)
     const known = answering ? 1 : 2
     for (let row = 0; row < length; row++) {
-      const isTold = flagsColumn[row] === TOLD && knownColumn[row] !== known
-      const step = isTold ? ageStep(nowMs - sampledAtColumn[row]!) : UNTOLD
+      const isTold = flagsColumn[row] === SENDABLE && knownColumn[row] !== known
+      const step = isTold ? ageStep(nowMs - sampledAtColumn[row]!) : UNSENT
       steps[row] = step
       histogram[step]!++
     }
@@ -226,7 +226,7 @@ const KIND = 21
  */
 const WANTED = 1
 const REPORTED = 2
-const TOLD = WANTED | REPORTED
+const SENDABLE = WANTED | REPORTED
 
 const ROWS_MIN = 32
 
@@ -266,7 +266,7 @@ export class ReportTable {
     return this.#sampledAtMs
   }
 
-  /** Flags by row. `TOLD` means that the row has a report to send. */
+  /** Flags by row. `SENDABLE` means that the row has a report to send. */
   get flagsColumn(): Uint8Array {
     return this.#flags
   }
@@ -378,7 +378,7 @@ export class ReportTable {
     else if (this.#tails.size > 0) this.#tails.delete(row)
   }
 
-  setTold(row: number, told: boolean): void {
+  setGossiped(row: number, told: boolean): void {
     if (told) this.#flags[row]! |= WANTED
     else this.#flags[row]! &= ~WANTED
   }

@@ -142,7 +142,7 @@ export class MemberTable {
    */
   changed(state: MemberState): void {
     this.#rehash(state)
-    this.reports.setTold(state.slot, isPresent(state))
+    this.reports.setGossiped(state.slot, isPresent(state))
     if (state === this.#self) this.reports.beginLife(state.slot, state.record.incarnation)
     this.#setPresent(state, state !== this.#self && isPresent(state))
     const recentAt = this.#recent.indexOf(state)

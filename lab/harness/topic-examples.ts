@@ -3,7 +3,7 @@ import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { TOPIC_RELEASE } from '../../node/addresses/failover-runner.ts'
-import { encodeEnded, TOPIC_OVER } from '../../node/handoff/end-teller.ts'
+import { encodeEnded, TOPIC_OVER } from '../../node/handoff/flow-end-notifier.ts'
 import {
   encodePage,
   encodePullRequest,

@@ -54,7 +54,7 @@ export class ArpChecks {
     // Record no event after a stall, which is reported separately, or for the suspension that follows every startup.
     if (unsure || this.lapses === 0) return
     const why = carrier ? 'no peer responds, and no neighbor replies to ARP' : 'no interface has a carrier'
-    this.#actions.tell(
+    this.#actions.report(
       lapsed ? { type: 'lapsed', why } : { type: 'resumed', why: 'a peer responded, or the hold-down timer expired' },
     )
   }

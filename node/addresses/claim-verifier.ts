@@ -393,7 +393,7 @@ export class ClaimVerifier {
     if (!isNews) return
     this.#ignoredClaims.set(address, (this.#ignoredClaims.get(address) ?? new Set()).add(id))
     this.version++
-    this.#actions.tell({
+    this.#actions.report({
       type: 'doubted',
       address,
       member: name,

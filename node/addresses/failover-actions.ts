@@ -69,7 +69,7 @@ export class FailoverActions {
     this.#list.push(action)
   }
 
-  tell(event: FailoverEvent): void {
+  report(event: FailoverEvent): void {
     this.#list.push({ do: 'tell', event })
   }
 

@@ -339,10 +339,10 @@ export class Failover {
     }
     if (isFree) return { reason: isHome ? 'home' : 'took-over', previous: gone && previousOf(gone, gone.status) }
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
-    if (attempt.probes.answeredBy !== undefined) this.#tellAnswer(address, attempt, isHome, input.members, nowMs)
+    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input.members, nowMs)
     else if (nowMs >= dueMs + TURN_MS && !isHome && !this.#arp.isOn(segment, nowMs)) {
       const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
-      this.#tell(address, attempt, 'wire', undefined, why)
+      this.#reportNotClaimed(address, attempt, 'wire', undefined, why)
     }
     return undefined
   }
@@ -370,7 +370,7 @@ export class Failover {
       this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(from, kind) })
     }
     if (going.outcome === 'refused') {
-      this.#tell(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
+      this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
       going.outcome = undefined
       going.askedMs = undefined
       going.retryMs = nowMs + REFUSED_RETRY_MS
@@ -474,7 +474,7 @@ export class Failover {
    * Reports that another host answers ARP for the VIP. Either the owner is alive and only gossip is partitioned, or the
    * address belongs to a host outside the cluster.
    */
-  #tellAnswer(address: string, attempt: Attempt, isHome: boolean, members: readonly Member[], nowMs: number): void {
+  #reportArpReply(address: string, attempt: Attempt, isHome: boolean, members: readonly Member[], nowMs: number): void {
     const mac = attempt.probes?.answeredBy
     if (mac === undefined) return
     const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
@@ -482,14 +482,14 @@ export class Failover {
     else if (isHome)
       this.#conflictingHosts.set(address, { mac, sinceMs: this.#conflictingHosts.get(address)?.sinceMs ?? nowMs })
     const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
-    this.#tell(address, attempt, mac, owner, `${who} answers ARP for the VIP`)
+    this.#reportNotClaimed(address, attempt, mac, owner, `${who} answers ARP for the VIP`)
   }
 
   /** Reports why a VIP is not claimed, once per distinct reason. */
-  #tell(address: string, attempt: Attempt, what: string, member: Member | undefined, why: string): void {
+  #reportNotClaimed(address: string, attempt: Attempt, what: string, member: Member | undefined, why: string): void {
     if (attempt.told === what) return
     attempt.told = what
-    this.#actions.tell({ type: 'not-claimed', address, ...(member && { member: member.record.name }), why })
+    this.#actions.report({ type: 'not-claimed', address, ...(member && { member: member.record.name }), why })
   }
 
   /**

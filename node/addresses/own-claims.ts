@@ -188,7 +188,7 @@ export class OwnClaims {
     this.#actions.add({ do: 'pull', address, epoch, previous })
     this.#actions.add({ do: 'hook', hook: 'announce', address, epoch, reason })
     const why = reasonText(reason, previous)
-    this.#actions.tell({ type: 'claimed', address, ...(previous && { member: previous.name }), epoch, why })
+    this.#actions.report({ type: 'claimed', address, ...(previous && { member: previous.name }), epoch, why })
   }
 
   /** Pauses all claims. They stay in the member record, but the VIPs are not announced. */
@@ -377,7 +377,7 @@ export class OwnClaims {
     if (winner !== undefined) this.#formers.set(address, winner.record.id)
     this.#actions.add({ do: 'end-pull', address })
     this.#actions.add({ do: 'hook', hook: 'release', address, epoch, reason: type })
-    this.#actions.tell({ type, address, ...(winner && { member: winner.record.name }), epoch, why })
+    this.#actions.report({ type, address, ...(winner && { member: winner.record.name }), epoch, why })
   }
 }
 

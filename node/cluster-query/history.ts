@@ -91,24 +91,24 @@ export class HostHistory {
   }
 }
 
-type Told = Omit<HistoryJson, 'host'>
+type HistoryData = Omit<HistoryJson, 'host'>
 
 /**
  * Aggregates the histories of several nodes: traffic is summed and load is averaged. Nodes record their points at
  * different times, so each point is assigned to the nearest minute.
  */
 export class HistorySum {
-  readonly #hosts: Told[] = []
+  readonly #hosts: HistoryData[] = []
 
-  add(host: Told): void {
+  add(host: HistoryData): void {
     // Skip nodes whose version uses a different step.
     if (host.stepMs === HISTORY_STEP_MS) this.#hosts.push(host)
   }
 
-  json(): Told {
+  json(): HistoryData {
     const length = Math.min(POINTS, Math.max(0, ...this.#hosts.map(({ load }) => load.length)))
     const ageMs = Math.min(HISTORY_STEP_MS, ...this.#hosts.map((host) => host.ageMs))
-    const of = (read: (host: Told) => readonly (number | null)[], isMean = false): (number | null)[] => {
+    const of = (read: (host: HistoryData) => readonly (number | null)[], isMean = false): (number | null)[] => {
       const sums = new Float64Array(length)
       const counts = new Uint32Array(length)
       for (const host of this.#hosts) {

@@ -66,7 +66,7 @@ export class ClusterQueryResponder {
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {
     if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
-    return this.#tell(question, signal, cpuAccount)
+    return this.#buildResponse(question, signal, cpuAccount)
   }
 
   #rateOf(from: string): TokenBucket {
@@ -79,7 +79,11 @@ export class ClusterQueryResponder {
     return rate
   }
 
-  async #tell({ about, asked }: ClusterQueryRequest, signal: AbortSignal, cpuAccount: CpuAccount): Promise<Uint8Array> {
+  async #buildResponse(
+    { about, asked }: ClusterQueryRequest,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
     switch (about) {
       case 'host':
         return encodeResponse(this.#hostText(), cpuAccount)

@@ -56,7 +56,7 @@ export class ClusterWatch {
   #eventsEver = 0
   readonly #accounts = new Map<string, Account>()
   /** Per node, the last fetched event number and the daemon's uptime at that time. */
-  readonly #told = new Map<string, { seq: number; uptimeMs: number }>()
+  readonly #fetchedEvents = new Map<string, { seq: number; uptimeMs: number }>()
 
   constructor({ clusterQuery, now }: WatchOptions) {
     this.#clusterQuery = clusterQuery
@@ -151,7 +151,7 @@ export class ClusterWatch {
     this.#events = []
     this.#eventsEver = 0
     this.#accounts.clear()
-    this.#told.clear()
+    this.#fetchedEvents.clear()
   }
 
   async #round(): Promise<void> {
@@ -193,14 +193,14 @@ export class ClusterWatch {
       hosts.map(async (host) => {
         const { id, own } = host
         if (own === null) return []
-        const told = this.#told.get(id)
+        const told = this.#fetchedEvents.get(id)
         // Event numbers start at 1 again after a daemon restart.
         const isNew = told === undefined || own.uptimeMs < told.uptimeMs
         if (!isNew && own.lastEvent <= told.seq) return []
         const [after, latest] = isNew ? [0, FIRST_EVENTS] : [told.seq, MORE_EVENTS]
         const events = await this.#clusterQuery.eventsOf(host, after, latest, ANSWER_MS)
         const last = events.at(-1)?.seq
-        if (last !== undefined) this.#told.set(id, { seq: last, uptimeMs: own.uptimeMs })
+        if (last !== undefined) this.#fetchedEvents.set(id, { seq: last, uptimeMs: own.uptimeMs })
         return events
       }),
     )

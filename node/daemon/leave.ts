@@ -36,7 +36,7 @@ import type { Supervisor } from './supervisor.ts'
 
 const POLL_MS = 250
 const HANDOVER_POLL_MS = 50
-const TELL_MS = 5_000
+const PROGRESS_MS = 5_000
 /** Maximum wait for routers to converge after anycast routes are withdrawn. */
 const QUIET_MAX_MS = 30_000
 
@@ -94,7 +94,7 @@ async function untilHandedOver({ drain, hurried, log, supervisor, nowMs }: Drain
       return
     }
     supervisor.status(`handing over ${untaken.join(', ')}`)
-    supervisor.extend(TELL_MS)
+    supervisor.extend(PROGRESS_MS)
     await pause(HANDOVER_POLL_MS, hurried)
   }
 }
@@ -114,7 +114,7 @@ async function untilQuiet({ drain, hurried, log, supervisor, nowMs }: DrainWait)
       return
     }
     supervisor.status('waiting for routers to stop sending anycast traffic')
-    supervisor.extend(TELL_MS)
+    supervisor.extend(PROGRESS_MS)
     await pause(POLL_MS, hurried)
   }
 }
@@ -145,12 +145,12 @@ async function untilDrained(wait: DrainWait): Promise<void> {
         )
       return
     }
-    if (nowMs() - toldMs >= TELL_MS) {
+    if (nowMs() - toldMs >= PROGRESS_MS) {
       toldMs = nowMs()
       log.info({ event: 'draining', ...counts(left), leftMs: wait.leftMs() }, 'waiting for connections to finish')
     }
     supervisor.status(`draining: ${left.local} local connections, ${left.redirected} redirected`)
-    supervisor.extend(TELL_MS + POLL_MS)
+    supervisor.extend(PROGRESS_MS + POLL_MS)
     await pause(Math.min(POLL_MS, wait.leftMs()), hurried)
   }
 }

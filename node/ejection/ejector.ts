@@ -44,7 +44,7 @@ interface Pool {
 
 export class Ejector {
   readonly #diagnosis: Pick<Diagnosis, 'stageOf'>
-  readonly #tell: (event: RecordedEvent, level: 'info' | 'warn') => void
+  readonly #emit: (event: RecordedEvent, level: 'info' | 'warn') => void
   readonly #pools = new Map<string, Pool>()
   #clusterState: ClusterState | undefined
   #state = NO_EJECTIONS
@@ -53,7 +53,7 @@ export class Ejector {
 
   constructor(diagnosis: Pick<Diagnosis, 'stageOf'>, tell: (event: RecordedEvent, level: 'info' | 'warn') => void) {
     this.#diagnosis = diagnosis
-    this.#tell = tell
+    this.#emit = tell
     this.#updateState()
   }
 
@@ -128,7 +128,7 @@ export class Ejector {
     if (change.type === 'restored') {
       const { ejection } = pool.ejected.get(id)!
       pool.ejected.delete(id)
-      this.#tell({ type: 'restored', member: ejection.node, why: restoredText(ejection, change.reason) }, 'info')
+      this.#emit({ type: 'restored', member: ejection.node, why: restoredText(ejection, change.reason) }, 'info')
       return
     }
     if (change.type === 'ejected') {
@@ -154,7 +154,7 @@ export class Ejector {
     if (entry.isAnnounced && (stage === 'unknown' || stage === entry.ejection.stage)) return
     entry.ejection = { ...entry.ejection, stage }
     entry.isAnnounced = true
-    this.#tell({ type: 'ejected', member: entry.ejection.node, why: ejectedText(entry.ejection) }, 'warn')
+    this.#emit({ type: 'ejected', member: entry.ejection.node, why: ejectedText(entry.ejection) }, 'warn')
   }
 
   #updateState(): void {

@@ -4,7 +4,7 @@
  *
  *   pull-tracker.ts         decides which peer to pull the flows of which VIP from, and when
  *   flow-pull.ts            pulls them page by page, and serves pulls from the kernel's sockets (own-flows.ts)
- *   new-flow-teller.ts      reports flows that start during the move; UDP sessions are pulled again instead
+ *   new-flow-notifier.ts      reports flows that start during the move; UDP sessions are pulled again instead
  *
  * A mid-stream packet that still has no flow entry is a flow miss. It is handled by:
  *
@@ -13,7 +13,7 @@
  *   rules/handed-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
  *
  * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
- * partition. end-teller.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls backend
+ * partition. flow-end-notifier.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls backend
  * nodes about redirected flows that have been idle for long.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
@@ -40,11 +40,11 @@ import {
   type PulledFlows,
   type PullRequest,
 } from './flow-messages.ts'
-import { FlowEndReceiver, EndTeller, TOPIC_OVER } from './end-teller.ts'
+import { FlowEndReceiver, FlowEndNotifier, TOPIC_OVER } from './flow-end-notifier.ts'
 import type { Dispute } from './flow-disputes.ts'
 import { FlowLists, pullFrom } from './flow-pull.ts'
 import type { HandoffView } from './handoff-view.ts'
-import { TELLING_MS, NewFlowTeller } from './new-flow-teller.ts'
+import { SUBSCRIPTION_MS, NewFlowNotifier } from './new-flow-notifier.ts'
 import { type AskedFlows, FlowLookup, TOPIC_WHO } from './flow-lookup.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
 import { flowMissAction, PreviousVipOwners, type NeighborProber } from './flow-miss-action.ts'
@@ -59,10 +59,10 @@ import { VanishedClients } from './vanished-clients.ts'
  */
 const LATE_ASK_MS = 1_000
 /**
- * How long after a pull a peer's new-flow notifications are accepted: `TELLING_MS` plus the timeout of the last
+ * How long after a pull a peer's new-flow notifications are accepted: `SUBSCRIPTION_MS` plus the timeout of the last
  * message.
  */
-const LATE_ACCEPT_MS = TELLING_MS + LATE_ASK_MS
+const LATE_ACCEPT_MS = SUBSCRIPTION_MS + LATE_ASK_MS
 /** How long unresolved flow misses count as pending, ms. A client that retransmits even later has almost given up. */
 const WAITING_MS = 10_000
 /** Maximum number of new flows per second accepted from one peer's notifications. */
@@ -113,8 +113,8 @@ export class FlowHandoff {
   readonly #lists: FlowLists
   readonly #socketLists: SocketLists
   readonly #own: OwnFlows
-  readonly #newFlows: NewFlowTeller
-  readonly #ends: EndTeller
+  readonly #newFlows: NewFlowNotifier
+  readonly #ends: FlowEndNotifier
   readonly #heardEnds: FlowEndReceiver
   readonly #silent: IdleFlows
   readonly #search: FlowLookup
@@ -156,13 +156,13 @@ export class FlowHandoff {
       members: options.view,
       now,
     })
-    this.#newFlows = new NewFlowTeller({
-      tell: (member, page) => asking.ask(member, TOPIC_LATE, page, LATE_ASK_MS),
+    this.#newFlows = new NewFlowNotifier({
+      notify: (member, page) => asking.ask(member, TOPIC_LATE, page, LATE_ASK_MS),
       watch: (addresses) => datapath.transfer.watch(addresses),
       now,
     })
-    this.#ends = new EndTeller({
-      tell: (member, message) => asking.ask(member, TOPIC_OVER, message, LATE_ASK_MS),
+    this.#ends = new FlowEndNotifier({
+      notify: (member, message) => asking.ask(member, TOPIC_OVER, message, LATE_ASK_MS),
       announcing: (published) => options.view().othersAnnouncing(published),
       now,
     })
@@ -179,7 +179,7 @@ export class FlowHandoff {
         this.#seeMembers()
         return this.#living()
       },
-      isKnown: (published) => this.#own.canTellOf(published),
+      isKnown: (published) => this.#own.hasLoaded(published),
       isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()),
       indexOf: (id) => options.view().indexOf(id),
       isAnnouncing: (id, published) => options.view().othersAnnouncing(published).includes(id),
@@ -198,8 +198,8 @@ export class FlowHandoff {
     })
     this.#resumed = new Set(options.resumed)
     datapath.transfer.onFlows((kind, flows, nowMs) => {
-      if (kind === 'new') this.#newFlows.tell(flows)
-      else if (kind === 'ended') this.#ends.tell(flows)
+      if (kind === 'new') this.#newFlows.notify(flows)
+      else if (kind === 'ended') this.#ends.notify(flows)
       else void this.#search.search(flows, nowMs)
     })
     this.#endings = [
@@ -285,7 +285,7 @@ export class FlowHandoff {
     const nowMs = this.#options.now()
     this.#startPulls(nowMs)
     this.#askAgain(nowMs)
-    void this.#own.learnToTell()
+    void this.#own.loadNewAddresses()
     this.#vanished.tick().catch((error: unknown) => this.#complain(error, 'vanished clients'))
     if (nowMs - this.#expiredMs < 1_000) return
     this.#expiredMs = nowMs

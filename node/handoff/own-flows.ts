@@ -41,7 +41,7 @@ export class OwnFlows {
     this.#options = options
   }
 
-  canTellOf(published: number): boolean {
+  hasLoaded(published: number): boolean {
     return this.#told.has(published)
   }
 
@@ -62,7 +62,7 @@ export class OwnFlows {
   }
 
   /** Loads the sockets of newly steered addresses, if there are any. */
-  async learnToTell(): Promise<void> {
+  async loadNewAddresses(): Promise<void> {
     const scope = this.#options.scope()
     if (!this.areKnown || scope === undefined || this.#isTelling) return
     // Forget removed addresses, so that their sockets are loaded again if they are re-added.
@@ -149,7 +149,7 @@ const UNKNOWN_MAX = 16
 /**
  * Shares one socket scan between concurrent requests, because after a node failure several peers pull several addresses
  * at once. A scan is reused only for requests that arrive before or just after it starts. Connections that appear later
- * are reported by new-flow-teller.ts.
+ * are reported by new-flow-notifier.ts.
  *
  * A node that has just started may be asked about a VIP that it has not learned yet. Its kernel may have sockets on
  * that VIP, so the scan includes it.

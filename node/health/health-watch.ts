@@ -98,7 +98,7 @@ export class HealthWatch {
       services: checkedServices(config),
       run: this.#asClients(checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal }))),
       seed: id,
-      onChange: (change) => this.#say(change),
+      onChange: (change) => this.#reportChange(change),
     })
   }
 
@@ -110,7 +110,7 @@ export class HealthWatch {
     this.#listen()
     await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
     while (!this.#checks.allTested() && boottimeMs() < endMs) await sleep(FIRST_POLL_MS)
-    this.#tell()
+    this.#advertise()
   }
 
   /** Runs the checks that are due and advertises any change. Called every control loop round. */
@@ -118,7 +118,7 @@ export class HealthWatch {
     this.#accepted = this.#control.clusterState.own.accepts
     this.#checks.tick(boottimeMs(), this.#arrivingAt(this.#control.clusterState.announced), this.#accepted)
     this.#listen()
-    this.#tell()
+    this.#advertise()
   }
 
   /** Returns the addresses for which this node is the entry node; the same array until `announced` changes. */
@@ -197,7 +197,7 @@ export class HealthWatch {
     this.#own = this.#ownOf(config)
     this.#arriving = { announced: [], all: [] }
     this.#services = config.services
-    this.#tell()
+    this.#advertise()
   }
 
   /**
@@ -208,7 +208,7 @@ export class HealthWatch {
     const before = this.#faults.get(by) ?? []
     if (JSON.stringify(faults) === JSON.stringify(before)) return
     this.#faults.set(by, [...faults])
-    this.#tell()
+    this.#advertise()
     const changes = faultChanges(before, faults)
     const { begun, ended } = changeWords({
       begun: this.#shown(changes.begun),
@@ -266,7 +266,7 @@ export class HealthWatch {
     return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
   }
 
-  #tell(): void {
+  #advertise(): void {
     const madeOf = [this.#checks.health(), this.#services, this.#accepted, ...this.#faults.values()]
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
@@ -280,7 +280,7 @@ export class HealthWatch {
     return some.map((one) => (one.address === undefined ? one : { ...one, address: shown(one.address) }))
   }
 
-  #say(change: HealthChange): void {
+  #reportChange(change: HealthChange): void {
     const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
     this.#note({ type: 'health', address, why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}` })
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }

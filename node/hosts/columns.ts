@@ -6,7 +6,15 @@ import type { RatesJson } from '../api/control-api.ts'
 import { shortCount, duration, type Tone } from '../words.ts'
 import { newPerSecond, sentFlows, sentText } from './figures.ts'
 import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'
-import { isAboveFull, isGone, measuresRequests, rankOf, type KnownHost, statesText, type ToldHost } from './states.ts'
+import {
+  isAboveFull,
+  isGone,
+  measuresRequests,
+  rankOf,
+  type KnownHost,
+  statesText,
+  type HostWithStates,
+} from './states.ts'
 
 export interface HostColumn {
   /** Column title. Terminals print it in upper case. */
@@ -14,11 +22,11 @@ export interface HostColumn {
   /** Numeric columns are right-aligned. */
   isNumber?: true
   /** Sort key. Strings sort in ascending order, numbers in descending order. */
-  value: (host: ToldHost) => string | number
+  value: (host: HostWithStates) => string | number
   /** Cell text, or `-` if there is no value. */
-  words: (host: ToldHost) => string
+  words: (host: HostWithStates) => string
   /** Severity that determines the cell's color, if any. */
-  tone?: (host: ToldHost) => Tone | undefined
+  tone?: (host: HostWithStates) => Tone | undefined
 }
 
 const NONE = '-'
@@ -28,8 +36,8 @@ const SENT_MAX = 3
 const STATUS = {
   title: 'Status',
   // Sort the most severe status first.
-  value: ({ states }: ToldHost) => -rankOf(states[0]),
-  tone: ({ states }: ToldHost) => states[0].tone,
+  value: ({ states }: HostWithStates) => -rankOf(states[0]),
+  tone: ({ states }: HostWithStates) => states[0].tone,
 }
 
 export const HOST_COLUMNS = {
@@ -143,7 +151,7 @@ export function columnsFor<Name extends string>(names: readonly Name[], hosts: r
 }
 
 /** @param read returns undefined if the value is unknown */
-function number(title: string, read: (host: ToldHost) => number | undefined, format = shortCount): HostColumn {
+function number(title: string, read: (host: HostWithStates) => number | undefined, format = shortCount): HostColumn {
   return {
     title,
     isNumber: true,
@@ -159,7 +167,7 @@ function number(title: string, read: (host: ToldHost) => number | undefined, for
  * Lists the addresses that a node announces. Uses the node's own status report if available, otherwise its gossiped
  * claims with their epochs.
  */
-function announced(host: ToldHost): readonly string[] {
+function announced(host: HostWithStates): readonly string[] {
   if (host.own) return host.own.announces
   // The gossip record of a node that is dead or has left may still contain its old claims.
   if (isGone(host)) return []

@@ -72,7 +72,7 @@ export function eventSummariesOf(events: readonly HappeningJson[]): EventSummary
       if (event.address !== null) draft.addresses.add(event.address)
     }
   }
-  return drafts.map(told)
+  return drafts.map(summarize)
 }
 
 /** The node that an event is about: the named member, or else the reporting node. */
@@ -112,7 +112,7 @@ function isNamed(name: string, { type, host, member, why }: HappeningJson): bool
   return isOwn || member === name || why.split(/[^\w.-]+/u).includes(name)
 }
 
-function told(draft: Draft): EventSummary {
+function summarize(draft: Draft): EventSummary {
   const { events, host } = draft
   const [first] = events
   const tones = events.map(toneOfEvent)

@@ -6,7 +6,7 @@ import type { HappeningJson } from '../api/control-api.ts'
 import type { EventType } from '../event-log.ts'
 import type { Tone } from '../words.ts'
 
-type Told = Pick<HappeningJson, 'type' | 'why'>
+type EventFields = Pick<HappeningJson, 'type' | 'why'>
 
 export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Exclude<Tone, 'good'> }>> = {
   'member-joined': { says: 'a new node joined the cluster' },
@@ -57,7 +57,7 @@ export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Excl
 }
 
 /** Returns an event's severity, or undefined for an informational event. */
-export function toneOfEvent({ type, why }: Told): Exclude<Tone, 'good'> | undefined {
+export function toneOfEvent({ type, why }: EventFields): Exclude<Tone, 'good'> | undefined {
   if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
   // A recovery has the same event type as the failure. Its text ends in "again".
   return why.endsWith('again') ? undefined : wordsOfEvent(type)?.tone

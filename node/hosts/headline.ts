@@ -4,7 +4,7 @@
  */
 import type { ClusterHostJson } from '../api/control-api.ts'
 import { someOf, type Tone } from '../words.ts'
-import { isGone, rankOf, toldHosts, withoutNamesakes, type ToldHost } from './states.ts'
+import { isGone, rankOf, withStates, withoutNamesakes, type HostWithStates } from './states.ts'
 
 /** One part of the summary. Parts are joined with `; `. */
 export interface Phrase {
@@ -17,7 +17,7 @@ export interface Phrase {
  * listed once, under its most severe state.
  */
 export function headline(all: readonly ClusterHostJson[]): Phrase[] {
-  const hosts = toldHosts(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
+  const hosts = withStates(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
   const groups = Map.groupBy(
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
     ({ states: [{ word, services }] }) => [word, services.join(', ')].filter(Boolean).join(' '),
@@ -29,7 +29,7 @@ export function headline(all: readonly ClusterHostJson[]): Phrase[] {
 }
 
 /** Reports that the queried node reaches no peer. That node being isolated is more likely than all peers being down. */
-function isolation(hosts: readonly ToldHost[]): Phrase[] {
+function isolation(hosts: readonly HostWithStates[]): Phrase[] {
   const self = hosts.find((host) => host.self)
   const others = hosts.filter((host) => !host.self)
   if (self === undefined || others.length < 2) return []
@@ -37,7 +37,7 @@ function isolation(hosts: readonly ToldHost[]): Phrase[] {
   return [{ text: `${self.name} cannot reach any of its ${others.length} peers`, tone: 'bad' }]
 }
 
-function serving(hosts: readonly ToldHost[]): Phrase {
+function serving(hosts: readonly HostWithStates[]): Phrase {
   const count = hosts.filter(({ states }) => states.every(({ serves }) => serves)).length
   const nodes = hosts.length === 1 ? 'node' : 'nodes'
   if (count === hosts.length) return { text: `${count > 1 ? 'all ' : ''}${count} ${nodes} serving`, tone: 'good' }
@@ -47,7 +47,7 @@ function serving(hosts: readonly ToldHost[]): Phrase {
   }
 }
 
-function namesOf(hosts: readonly ToldHost[]): string {
+function namesOf(hosts: readonly HostWithStates[]): string {
   if (hosts[0]!.states[0].word !== 'overloaded') return someOf(hosts.map(({ name }) => name))
   if (hosts.every(({ own }) => own?.requests?.refusing)) {
     return `${someOf(hosts.map(({ name }) => name))} (${hosts[0]!.states[0].details})`
@@ -57,7 +57,7 @@ function namesOf(hosts: readonly ToldHost[]): string {
 }
 
 /** Reports mixed versions when the version strings do not show which one is older. */
-function builds(hosts: readonly ToldHost[]): Phrase[] {
+function builds(hosts: readonly HostWithStates[]): Phrase[] {
   const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
   const versions = [...new Set(hosts.flatMap(({ own }) => (own ? [own.version] : [])))]
   return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'doubtful' }]

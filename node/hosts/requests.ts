@@ -3,7 +3,7 @@
  */
 import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
 import { duration, shortCount, someOf } from '../words.ts'
-import { isGone, measuresRequests, type KnownHost, type ToldHost } from './states.ts'
+import { isGone, measuresRequests, type KnownHost, type HostWithStates } from './states.ts'
 
 const NONE = '-'
 
@@ -101,13 +101,13 @@ function serviceText({ inFlight, responses, p50Ms, p99Ms }: ServiceRequestsJson)
  * Names the load source behind a node's displayed load. In a mixed cluster, the node itself may balance by a different
  * source.
  */
-export function loadSourceText(host: ToldHost, ownSource: string): string {
+export function loadSourceText(host: HostWithStates, ownSource: string): string {
   if (host.isRequestScale === measuresRequests(host)) return `by ${ownSource}`
   return `${host.isRequestScale ? 'in estimated requests' : 'by flows'} (the node itself balances by ${ownSource})`
 }
 
 /** Lists the nodes by load source, if only some of them measure requests. */
-export function mixedSourcesText(hosts: readonly ToldHost[], by: string): string | undefined {
+export function mixedSourcesText(hosts: readonly HostWithStates[], by: string): string | undefined {
   const living = hosts.filter((host) => !isGone(host))
   if (!living.some(measuresRequests) || living.every(measuresRequests)) return undefined
   const groups = Map.groupBy(living, (host) =>

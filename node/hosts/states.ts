@@ -107,14 +107,14 @@ export interface HostState extends StateMeaning {
 }
 
 /** A node with its states, most severe first. */
-export type ToldHost = KnownHost & {
+export type HostWithStates = KnownHost & {
   states: readonly [HostState, ...HostState[]]
   /** Whether `load` is measured in requests. The queried node's load source decides this for all nodes. */
   isRequestScale: boolean
 }
 
 /** @param hosts all nodes; versions and paths are judged from the queried node's point of view */
-export function toldHosts(hosts: readonly KnownHost[]): ToldHost[] {
+export function withStates(hosts: readonly KnownHost[]): HostWithStates[] {
   const asked = hosts.find(({ self }) => self)
   const version = asked?.own?.version ?? ''
   // A daemon that is still starting has no paths to its peers yet.
@@ -137,7 +137,7 @@ export function rankOf({ word }: Pick<HostState, 'word'>): number {
  * Formats a node's states: `alive`, `dead (daemon-only)`, `overloaded (load 1.31), partly refusing (tcp/80 refused for
  * 12.0 s)`
  */
-export function statesText({ states }: Pick<ToldHost, 'states'>): string {
+export function statesText({ states }: Pick<HostWithStates, 'states'>): string {
   return states.map(({ word, details }) => (details === '' ? word : `${word} (${details})`)).join(', ')
 }
 
@@ -150,7 +150,7 @@ export function isOverloaded(load: number): boolean {
   return Math.round(load * 100) > 100
 }
 
-type ScaledHost = Omit<ToldHost, 'states'>
+type ScaledHost = Omit<HostWithStates, 'states'>
 
 /** Whether the displayed load means overload. Load source `requests` has no value at which a node is full. */
 export function isAboveFull(host: ScaledHost): boolean {

@@ -5,7 +5,7 @@
 import type { ClusterJson } from '../api/control-api.ts'
 import { duration, someOf, type Tone } from '../words.ts'
 import { announcing } from './announcing.ts'
-import { rankOf, toldHosts, withoutNamesakes, type StateWord, type ToldHost } from './states.ts'
+import { rankOf, withStates, withoutNamesakes, type StateWord, type HostWithStates } from './states.ts'
 
 export interface Trouble {
   tone: Exclude<Tone, 'good'>
@@ -23,7 +23,7 @@ export interface Trouble {
 
 /** @param by name of the queried node */
 export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Trouble[] {
-  const hosts = toldHosts(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
+  const hosts = withStates(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
   const asked = hosts.find(({ self }) => self)
   const said = isAlone ? [aloneTrouble(by, hosts)] : hosts.flatMap((host) => stateTroubles(host, by, asked))
@@ -55,7 +55,9 @@ export function troubleText({ who, what, forMs, remedy }: Trouble): string {
 }
 
 /** Problem text and remedy for each node state. States that are not listed need no action. */
-const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => readonly [what: string, remedy: string]>> = {
+const OF_STATES: Partial<
+  Record<StateWord, (host: HostWithStates, by: string) => readonly [what: string, remedy: string]>
+> = {
   dead: ({ name, address, deadReason }) =>
     deadReason === 'daemon-only'
       ? ['the daemon is not running, but existing connections continue', 'run `systemctl start dpr` on that node']
@@ -102,12 +104,12 @@ const OF_STATES: Partial<Record<StateWord, (host: ToldHost, by: string) => reado
 }
 const CHECK_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
 
-function detailsOf(states: ToldHost['states'], word: StateWord): string {
+function detailsOf(states: HostWithStates['states'], word: StateWord): string {
   return states.find((state) => state.word === word)!.details
 }
 
 /** The details of a state, followed by the last results of the health checks that cause it. */
-function failureOf({ states, own }: ToldHost, word: StateWord): string {
+function failureOf({ states, own }: HostWithStates, word: StateWord): string {
   const { details, services } = states.find((state) => state.word === word)!
   const results = own?.services
     .filter(({ service }) => services.includes(service))
@@ -115,7 +117,7 @@ function failureOf({ states, own }: ToldHost, word: StateWord): string {
   return results === undefined || results.length === 0 ? details : `${details} (${[...new Set(results)].join(', ')})`
 }
 
-function stateTroubles(host: ToldHost, by: string, asked: ToldHost | undefined): Trouble[] {
+function stateTroubles(host: HostWithStates, by: string, asked: HostWithStates | undefined): Trouble[] {
   return host.states.flatMap(({ word, tone, services }): Trouble[] => {
     const say = OF_STATES[word]
     // Skip the state if the node's own warnings already describe the service in more detail.
@@ -130,7 +132,7 @@ function stateTroubles(host: ToldHost, by: string, asked: ToldHost | undefined):
   })
 }
 
-function sinceOf(host: ToldHost, word: StateWord, services: readonly string[]): number | null {
+function sinceOf(host: HostWithStates, word: StateWord, services: readonly string[]): number | null {
   if (word === 'dead' || word === 'suspect') return host.statusForMs ?? null
   if (word === 'draining') return host.drainingForMs ?? null
   if (word === 'overloaded') return host.own?.overloadedForMs ?? null
@@ -138,7 +140,7 @@ function sinceOf(host: ToldHost, word: StateWord, services: readonly string[]): 
   return since.length === 0 ? null : Math.max(...since)
 }
 
-function aloneTrouble(by: string, hosts: readonly ToldHost[]): Trouble {
+function aloneTrouble(by: string, hosts: readonly HostWithStates[]): Trouble {
   const forMs = Math.min(
     ...hosts.flatMap(({ self, statusForMs }) => (self || statusForMs === undefined ? [] : [statusForMs])),
   )
@@ -156,8 +158,8 @@ function aloneTrouble(by: string, hosts: readonly ToldHost[]): Trouble {
 const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 
 /** Reports one problem for each version other than the most common one, listing the nodes that run it. */
-function versionTroubles(hosts: readonly ToldHost[]): Trouble[] {
-  const versionOf = ({ version, own }: ToldHost): string | undefined => version ?? own?.version
+function versionTroubles(hosts: readonly HostWithStates[]): Trouble[] {
+  const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
   const living = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
   const groups = [...Map.groupBy(living, (host) => versionOf(host)!)]
   if (groups.length < 2) return []
@@ -182,7 +184,7 @@ const OF_EJECTION = /^\S+ is ejected for /u
 const AS_WISHED = 'nothing needs to be done'
 
 /** Converts the warnings in a node's status report into problems. */
-function warningTroubles(host: ToldHost): Trouble[] {
+function warningTroubles(host: HostWithStates): Trouble[] {
   const { own } = host
   if (!own) return []
   const isUnhealthy = host.states.some(({ services }) => services.length > 0)
@@ -215,14 +217,14 @@ function warningTroubles(host: ToldHost): Trouble[] {
 }
 
 /** Returns the node's warnings that start with one of these service names. */
-function warningsOf({ own }: ToldHost, services: readonly string[]): string[] {
+function warningsOf({ own }: HostWithStates, services: readonly string[]): string[] {
   return (own?.warnings ?? []).filter((text) => services.some((service) => text.startsWith(`${service} `)))
 }
 
 /**
  * Early warning for a service that failed its last health check but has not yet failed often enough to be unhealthy.
  */
-function failedCheckProblems({ name, own }: ToldHost): Trouble[] {
+function failedCheckProblems({ name, own }: HostWithStates): Trouble[] {
   return (own?.services ?? [])
     .filter(({ isDoubted: isUnverified }) => isUnverified === true)
     .map(({ service, answer }) => ({
@@ -236,7 +238,7 @@ function failedCheckProblems({ name, own }: ToldHost): Trouble[] {
 }
 
 /** Warns about TCP services without a health check, because only a check detects a hung server. UDP has no checks. */
-function uncheckedTroubles({ name, own }: ToldHost): Trouble[] {
+function uncheckedTroubles({ name, own }: HostWithStates): Trouble[] {
   return (own?.services ?? [])
     .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))
     .map(({ service }) => ({
@@ -261,6 +263,6 @@ function together(all: readonly Trouble[]): Trouble[] {
 }
 
 /** Sorts nodes by their most severe state, so that nodes that need attention are at the top of a long list. */
-export function worstFirst<Host extends Pick<ToldHost, 'states'>>(hosts: readonly Host[]): Host[] {
+export function worstFirst<Host extends Pick<HostWithStates, 'states'>>(hosts: readonly Host[]): Host[] {
   return hosts.toSorted((a, b) => rankOf(a.states[0]) - rankOf(b.states[0]))
 }

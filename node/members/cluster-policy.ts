@@ -39,8 +39,8 @@ export const TOPIC_POLICY: Topic<true> = {
 }
 const ASK_MS = 1_000
 /** Burst and rate limit for policy change events. Any member can set the policy, but operators do so rarely. */
-const TOLD_BURST = 16
-const TOLD_PER_SECOND_MAX = 0.1
+const EVENTS_BURST = 16
+const EVENTS_PER_SECOND_MAX = 0.1
 
 export interface ClusterPolicyOptions {
   /** The policy from the configuration file. */
@@ -73,7 +73,7 @@ export class ClusterPolicy {
   #setting: Setting | undefined
   #user: PolicyUser | undefined
   readonly #saver: Saver
-  readonly #telling = new TokenBucket(TOLD_PER_SECOND_MAX, TOLD_BURST, boottimeMs())
+  readonly #telling = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, boottimeMs())
   /** Rate-limited changes to be logged as one event: the policy before them, and their number. */
   #untold: { before: PolicyValue; count: number; timer: NodeJS.Timeout } | undefined
   /** The most recent disk write. */

@@ -31,7 +31,7 @@ export interface NameTaskOptions {
   /** Task name, which is the same on all nodes that can perform this update. */
   task: string
   /** Publishes the addresses. Rejects on failure. */
-  tell: (addresses: readonly string[]) => Promise<NameRound>
+  publish: (addresses: readonly string[]) => Promise<NameRound>
   succeeded: (told: NameRound, wasFailing: boolean) => void
   failed: (error: unknown, isFirst: boolean) => void
   /** Monotonic clock, ms. */
@@ -47,10 +47,10 @@ export interface NameTaskCounts {
 export class RunningTask {
   readonly #options: NameTaskOptions
   readonly #counts: NameTaskCounts = { changed: 0, unchanged: 0, failed: 0 }
-  #isTelling = false
+  #isPublishing = false
   #isOurs = false
   /** Address list that this node last published; undefined if it has published none since it became the updater. */
-  #told: string | undefined
+  #published: string | undefined
   #failures = 0
   /** End time of the latest attempt. `#tried` is the address list of that attempt. */
   #triedMs = -Infinity
@@ -79,29 +79,29 @@ export class RunningTask {
     // On becoming the updater, skip any back-off: all other candidates have failed or are gone.
     if (isOurs && !this.#isOurs) this.#pauseMs = 0
     this.#isOurs = isOurs
-    if (!isOurs) this.#told = undefined
-    if (this.#isTelling || (!isOurs && this.#failures === 0)) return
+    if (!isOurs) this.#published = undefined
+    if (this.#isPublishing || (!isOurs && this.#failures === 0)) return
     const list = addresses.join(' ')
     const elapsedMs = this.#options.now() - this.#triedMs
-    const isNews = isOurs && list !== (this.#failures === 0 ? this.#told : this.#tried)
+    const isNews = isOurs && list !== (this.#failures === 0 ? this.#published : this.#tried)
     const isDue = elapsedMs >= this.#pauseMs || (isNews && (this.#failures === 0 || elapsedMs >= FIRST_PAUSE_MS))
     if (!isDue) return
-    this.#isTelling = true
+    this.#isPublishing = true
     this.#tried = list
-    void this.#tell(addresses).finally(() => {
+    void this.#publish(addresses).finally(() => {
       this.#triedMs = this.#options.now()
-      this.#isTelling = false
+      this.#isPublishing = false
     })
   }
 
-  async #tell(addresses: readonly string[]): Promise<void> {
-    const { tell, succeeded, failed } = this.#options
+  async #publish(addresses: readonly string[]): Promise<void> {
+    const { publish: tell, succeeded, failed } = this.#options
     try {
       const told = await tell(addresses)
       this.#counts[told.changes.length > 0 ? 'changed' : 'unchanged']++
       const wasFailing = this.#failures > 0
       this.#failures = 0
-      this.#told = this.#tried
+      this.#published = this.#tried
       this.#pauseMs = told.againMs
       succeeded(told, wasFailing)
     } catch (error) {

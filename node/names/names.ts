@@ -3,7 +3,7 @@
  * server or runs the operator's hook.
  *
  *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (name-server.ts)
- *                                   (teller.ts)       ╰▶ run the `hooks.names` program
+ *                                   (dns-updater.ts)       ╰▶ run the `hooks.names` program
  *
  * Both can be slow or fail, so the rest of the daemon never waits for them.
  */
@@ -21,7 +21,7 @@ import type { AddressSet } from './dns-messages.ts'
 import { putAddresses, type Replaced, type ZoneAccess } from './name-server.ts'
 import { RunningTask, type NameTaskCounts, type NameRound } from './name-task.ts'
 import { namedAddresses } from './named-addresses.ts'
-import { tellerOf } from './teller.ts'
+import { dnsUpdaterOf } from './dns-updater.ts'
 import { readTsigKeyFile } from './tsig-key.ts'
 
 /** Delay before a new address is published, to batch changes and damp flapping. Removals are published immediately. */
@@ -103,7 +103,7 @@ export class Names {
     this.#options.control.setNames([...this.#tasks.values()].map(({ state }) => state))
     const ours = new Set<About>()
     for (const [about, task] of this.#tasks) {
-      const isOurs = tellerOf(task.state.task, clusterState)?.self === true
+      const isOurs = dnsUpdaterOf(task.state.task, clusterState)?.self === true
       if (isOurs) ours.add(about)
       if (list.length > 0) task.tick(list, isOurs)
     }
@@ -137,7 +137,7 @@ export class Names {
     if (names !== undefined)
       tasks.set(
         'server',
-        this.#taskOf('server', zoneTask(names), (list) => tellServer(names, list)),
+        this.#taskOf('server', zoneTask(names), (list) => updateServer(names, list)),
       )
     const { names: path } = hooks
     if (path !== undefined)
@@ -153,7 +153,7 @@ export class Names {
     const isCurrent = (): boolean => this.#tasks.get(about) === running && !this.#ended.signal.aborted
     const running: RunningTask = new RunningTask({
       task,
-      tell,
+      publish: tell,
       now,
       succeeded({ changes }, wasFailing) {
         if (!isCurrent()) return
@@ -196,7 +196,7 @@ function zoneTask({ zone, records }: ZoneSettings): string {
     .slice(0, TASK_DIGITS)
 }
 
-async function tellServer(names: ZoneSettings, addresses: readonly string[]): Promise<NameRound> {
+async function updateServer(names: ZoneSettings, addresses: readonly string[]): Promise<NameRound> {
   const replaced = await putAddresses(accessOf(names), setsOf(names, addresses))
   return { changes: replaced.map(changeText), againMs: replaced.length > 0 ? CHECK_SOON_MS : CHECK_MS }
 }

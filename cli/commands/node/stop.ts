@@ -48,7 +48,7 @@ export default class NodeStop extends Command {
     if (asked !== undefined) left = await this.#follow(socket, asked, flags.json)
     const wasLeft = await this.#undone(dirname(socket))
     if (flags.json) this.log(jsonText({ daemon: asked !== undefined, left: left ?? null }))
-    else this.log(told(asked !== undefined, wasLeft))
+    else this.log(resultText(asked !== undefined, wasLeft))
     if (left !== undefined && left.untaken.length > 0) this.warn(`no peer has taken over ${left.untaken.join(', ')}`)
     if (left !== undefined && left.local + left.redirected > 0)
       throw new NodeError('E_STOP_CUT', `dropped: ${drainText(left)}`)
@@ -101,7 +101,7 @@ function drainWords(noDrain: boolean, timeout: string | undefined): { drainMs?: 
   return timeout === undefined ? {} : { drainMs: Math.round(milliseconds('timeout', timeout)) }
 }
 
-function told(daemonRan: boolean, wasLeft: boolean): string {
+function resultText(daemonRan: boolean, wasLeft: boolean): string {
   if (daemonRan) return 'daemon stopped; all changes to the host were reverted'
   return wasLeft ? 'no daemon was running; its leftover changes to the host were reverted' : 'no daemon is running'
 }

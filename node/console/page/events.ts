@@ -29,7 +29,7 @@ function EventSummaries({ eventSummaries, most }: { eventSummaries: readonly Eve
       .slice(-most)
       .toReversed()
       .map((eventSummary) =>
-        h(Told, {
+        h(SummaryItem, {
           key: `${eventSummary.at} ${eventSummary.events[0]!.host} ${eventSummary.events[0]!.seq}`,
           eventSummary,
         }),
@@ -37,7 +37,7 @@ function EventSummaries({ eventSummaries, most }: { eventSummaries: readonly Eve
   )
 }
 
-function Told({ eventSummary: { at, tone, text, events } }: { eventSummary: EventSummary }): View {
+function SummaryItem({ eventSummary: { at, tone, text, events } }: { eventSummary: EventSummary }): View {
   return h(
     'li',
     null,

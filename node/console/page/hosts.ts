@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks'
 import type { ClusterJson, ConsoleJson, HappeningJson, HistoryJson } from '../../api/control-api.ts'
 import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
-import { isGone, serviceState, statesText, toldHosts, type ToldHost } from '../../hosts/states.ts'
+import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount, duration } from '../../words.ts'
 import { Chart } from './chart.ts'
@@ -36,7 +36,7 @@ const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'warnings', 'versio
 
 export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   const [text, setText] = useState('')
-  const hosts = toldHosts(cluster.hosts)
+  const hosts = withStates(cluster.hosts)
   const mixed = mixedSourcesText(hosts, cluster.by)
   const rows = worstFirst(hosts).filter((host) =>
     matches(text, [host.name, host.address, ...host.segments, statesText(host)]),
@@ -45,7 +45,7 @@ export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
     'section',
     { class: 'card' },
     h(Search, { text, onText: setText }),
-    h(Table<ToldHost>, {
+    h(Table<HostWithStates>, {
       label: 'nodes',
       columns: columnsFor(COLUMNS, hosts).map((name) => columnOf(name, cluster)),
       rows,
@@ -57,9 +57,9 @@ export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   )
 }
 
-function columnOf(name: HostColumnName, cluster: ClusterJson): ColumnOf<ToldHost> {
+function columnOf(name: HostColumnName, cluster: ClusterJson): ColumnOf<HostWithStates> {
   const { title, value, words, ...align }: HostColumn = HOST_COLUMNS[name]
-  const cell = (host: ToldHost): View | string => {
+  const cell = (host: HostWithStates): View | string => {
     if (name === 'host') return h(HostLink, { name: host.name })
     if (name === 'status') return h(Status, { host })
     return name === 'load' && !isGone(host) ? h(Load, { host, cluster }) : words(host)
@@ -68,12 +68,12 @@ function columnOf(name: HostColumnName, cluster: ClusterJson): ColumnOf<ToldHost
 }
 
 /** Badge with a node's most severe state. The tooltip lists all states. */
-function Status({ host }: { host: ToldHost }): View {
+function Status({ host }: { host: HostWithStates }): View {
   const [{ tone, word, explanation }] = host.states
   return h(Badge, { tone, title: `${statesText(host)}: ${explanation}` }, word)
 }
 
-function Load({ host, cluster }: { host: ToldHost; cluster: ClusterJson }): View {
+function Load({ host, cluster }: { host: HostWithStates; cluster: ClusterJson }): View {
   return h(
     'span',
     { class: 'loaded' },
@@ -91,7 +91,7 @@ interface HostPageProps {
 }
 
 export function HostPage({ name, cluster, events, about, connection }: HostPageProps): View {
-  const host = toldHosts(cluster.hosts).find((one) => one.name === name)
+  const host = withStates(cluster.hosts).find((one) => one.name === name)
   if (host === undefined) return h('p', null, `There is no node ${name} in this cluster.`)
   const { own } = host
   const isAbout = ({ member, host: teller }: HappeningJson): boolean => member === name || teller === name
@@ -122,7 +122,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
   )
 }
 
-function factsOf(host: ToldHost, cluster: ClusterJson): (readonly [string, View | string | unknown[]])[] {
+function factsOf(host: HostWithStates, cluster: ClusterJson): (readonly [string, View | string | unknown[]])[] {
   const { own, perSecond, states } = host
   const source = own && (own.requests || host.isRequestScale) ? ` ${loadSourceText(host, own.loadSource)}` : ''
   const facts: (readonly [string, View | string | unknown[]])[] = [
@@ -235,7 +235,7 @@ export function History({ name, connection }: { name?: string; connection: Conne
 }
 
 /** Button that drains or undrains this node. Draining asks for confirmation. */
-function DrainButton({ host, connection }: { host: ToldHost; connection: Connection }): View {
+function DrainButton({ host, connection }: { host: HostWithStates; connection: Connection }): View {
   const [said, setSaid] = useState('')
   const act = (): void => {
     const question =

@@ -24,7 +24,7 @@ let reading: { token: string | null; stop: AbortController } | undefined
 let latest: LiveJson | undefined
 let latestMs = 0
 
-function tell(message: FromLiveWorker): void {
+function broadcast(message: FromLiveWorker): void {
   for (const [port, heardMs] of windows) {
     if (Date.now() - heardMs > GONE_MS) windows.delete(port)
     else port.postMessage(message)
@@ -41,7 +41,7 @@ async function read(token: string | null): Promise<void> {
     for await (const live of clusterStates(token, mine.stop.signal)) {
       latest = { ...live, events: live.events ?? latest?.events ?? [] }
       latestMs = Date.now()
-      tell({ type: 'live', live })
+      broadcast({ type: 'live', live })
       if (windows.size === 0) break
     }
   } catch (error) {
@@ -53,7 +53,7 @@ async function read(token: string | null): Promise<void> {
   if (reading !== mine) return
   reading = undefined
   latest = undefined
-  tell(ended)
+  broadcast(ended)
   windows.clear()
 }
 

@@ -4,7 +4,7 @@
 import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
-import { isAboveFull, isGone, type ToldHost } from '../../hosts/states.ts'
+import { isAboveFull, isGone, type HostWithStates } from '../../hosts/states.ts'
 import { duration, type Tone } from '../../words.ts'
 import { csvOf } from './csv.ts'
 
@@ -93,7 +93,7 @@ export function Badge({ tone, title, children }: BadgeProps): View {
  * Load bar with a mark at the cluster average. Full width is 1.0, or the highest load in the cluster if that is
  * greater.
  */
-export function LoadBar({ host, average, full }: { host: ToldHost; average: number; full: number }): View {
+export function LoadBar({ host, average, full }: { host: HostWithStates; average: number; full: number }): View {
   const { load } = host
   const part = (value: number): string => `${Math.min(100, (100 * value) / full).toFixed(1)}%`
   const label = `load ${load.toFixed(2)}, average ${average.toFixed(2)}`

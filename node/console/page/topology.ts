@@ -3,7 +3,7 @@ import { h } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
 import { meanCount, requestsOf } from '../../hosts/requests.ts'
-import { isGone, statesText, toldHosts, type ToldHost } from '../../hosts/states.ts'
+import { isGone, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/troubles.ts'
 import { shortCount } from '../../words.ts'
 import { compareNames, fullest, LoadBar, place, type View } from './parts.ts'
@@ -21,7 +21,7 @@ export function Topology({ cluster }: { cluster: ClusterJson }): View {
     observer.observe(frame.current!)
     return () => observer.disconnect()
   }, [])
-  const hosts = toldHosts(cluster.hosts).filter(({ status }) => status !== 'left')
+  const hosts = withStates(cluster.hosts).filter(({ status }) => status !== 'left')
   const layout = layOut(groupsOf(hosts), width)
   const full = fullest(cluster)
   return h(
@@ -49,7 +49,7 @@ export function Topology({ cluster }: { cluster: ClusterJson }): View {
 }
 
 /** Groups nodes by their first segment. Unhealthy nodes come first, so that they stand out in a large cluster. */
-function groupsOf(hosts: readonly ToldHost[]): Group[] {
+function groupsOf(hosts: readonly HostWithStates[]): Group[] {
   const groups = Map.groupBy(hosts, ({ segments }) => segments[0] ?? 'no segment')
   return [...groups]
     .map(([segment, some]) => ({
@@ -64,7 +64,7 @@ function boxOf({ x, y, width, height }: PlacedHost): Record<string, string> {
 }
 
 interface TileProps {
-  host: ToldHost
+  host: HostWithStates
   at: PlacedHost
   average: number
   full: number
@@ -110,7 +110,7 @@ function Tile({ host, at, average, full, isCompact }: TileProps): View {
 }
 
 interface ArrowsProps {
-  hosts: readonly ToldHost[]
+  hosts: readonly HostWithStates[]
   layout: TopologyLayout
   width: number
 }

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { pressed, type Effect, type PressedKey } from '../../../cli/top/keys.ts'
 import { textOf } from '../../../cli/top/lines.ts'
 import { viewOf } from '../../../cli/top/screen.ts'
-import { beginning, pageOf, withLive, withTold, type TopState } from '../../../cli/top/state.ts'
+import { beginning, pageOf, withLive, withResponse, type TopState } from '../../../cli/top/state.ts'
 import { AT, flows, host, live, requestHost, trace } from './fake-cluster.ts'
 
 const HOSTS = [host(1, { load: 0.2 }), host(2, { load: 0.9 }), host(3, { load: 0.4 })]
@@ -80,18 +80,18 @@ test.each([
 })
 
 test('opening a flow from the list shows its trace', () => {
-  const listed = withTold(after('f').state, 1, { ok: true, answer: flows, at: AT })
+  const listed = withResponse(after('f').state, 1, { ok: true, answer: flows, at: AT })
   expect(shown(listed)).toContain('10.9.0.9:40000')
   const { state, errands: effects } = after('<enter>', listed)
   const words = { host: 'h1', client: '10.9.0.9:40000', published: '10.2.0.1:80', protocol: 'tcp' }
   expect(effects).toEqual([{ ask: 'trace', words, serial: 2 }])
-  expect(shown(withTold(state, 2, { ok: true, answer: trace, at: AT }))).toContain('forwarded to h3 by mac')
+  expect(shown(withResponse(state, 2, { ok: true, answer: trace, at: AT }))).toContain('forwarded to h3 by mac')
   expect(pageOf(after('<back> <back>', state).state).page.kind).toBe('hosts')
 })
 
 test('a response for a closed page is ignored', () => {
   const { state } = after('f <back>')
-  expect(withTold(state, 1, { ok: true, answer: flows, at: AT })).toEqual(state)
+  expect(withResponse(state, 1, { ok: true, answer: flows, at: AT })).toEqual(state)
 })
 
 describe('draining', () => {

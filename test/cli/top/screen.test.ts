@@ -4,7 +4,7 @@ import { loadChart, squeezed } from '../../../cli/top/chart.ts'
 import { balance } from '../../../cli/top/hosts.ts'
 import { lineWidth, textOf } from '../../../cli/top/lines.ts'
 import { printed, viewOf } from '../../../cli/top/screen.ts'
-import { beginning, turned, withLive, withTold, type Page, type TopState } from '../../../cli/top/state.ts'
+import { beginning, turned, withLive, withResponse, type Page, type TopState } from '../../../cli/top/state.ts'
 import { shortCount } from '../../../node/words.ts'
 import { AT, flows, happening, history, host, live } from './fake-cluster.ts'
 
@@ -106,7 +106,7 @@ test('a failed request shows the reason', () => {
     serial: 5,
     page: { kind: 'host', id: 'id-h3', name: 'h3' },
   })
-  expect(text(withTold(state, 5, { ok: false, why: 'node is unreachable' }))).toContain('node is unreachable')
+  expect(text(withResponse(state, 5, { ok: false, why: 'node is unreachable' }))).toContain('node is unreachable')
 })
 
 test.each([

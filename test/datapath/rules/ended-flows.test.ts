@@ -1,6 +1,6 @@
 /** Tests close notifications from the backend node to the entry node, for connections that end without a client FIN. */
 import { describe, expect, it } from 'vitest'
-import { ENDED_WORDS, ToldFlowQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
+import { ENDED_WORDS, FlowNotificationQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -98,7 +98,7 @@ describe('a local connection that ends without a client FIN or RST', () => {
 })
 
 it('the notification queue keeps its order and its size limit', () => {
-  const queue = new ToldFlowQueue(ENDED_WORDS)
+  const queue = new FlowNotificationQueue(ENDED_WORDS)
   expect(queue.drain()).toBeUndefined()
   const { flows: table } = passingOn().core
   for (let i = 0; i < 70_000; i++) {

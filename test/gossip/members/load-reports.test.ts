@@ -32,7 +32,7 @@ function tableOf(reports: readonly Report[]): ReportTable {
     table.append(key, incarnation, NOW_MS)
     table.set(row, version, loadUnits(load), kind, NOW_MS - ageMs)
     table.setTail(row, tail)
-    table.setTold(row, true)
+    table.setGossiped(row, true)
   }
   return table
 }

@@ -13,7 +13,7 @@ import { NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { OwnLoad } from '../../../node/health/own-load.ts'
 import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
-import { statesText, toldHosts } from '../../../node/hosts/states.ts'
+import { statesText, withStates } from '../../../node/hosts/states.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
 
@@ -108,7 +108,7 @@ describe('an ejection', () => {
     expect([cluster.table(53).ring.includes(H2), cluster.table(53).refusing]).toEqual([true, undefined])
     expect(cluster.events).toMatchObject([{ type: 'ejected', member: 'h2' }])
     expect(cluster.events[0]!.why).toMatch(/^h2 is ejected for tcp\/80 \(IPv4\).*no reply sent/u)
-    expect(toldHosts(peersJson(cluster.clusterState)).map(statesText)).toEqual([
+    expect(withStates(peersJson(cluster.clusterState)).map(statesText)).toEqual([
       'alive',
       'ejected (tcp/80 ipv4: no-reply)',
       'alive',

@@ -4,7 +4,7 @@ import type { ClusterHostJson } from '../../../node/api/control-api.ts'
 import { HOST_COLUMNS } from '../../../node/hosts/columns.ts'
 import { headline } from '../../../node/hosts/headline.ts'
 import { loadSourceText, mixedSourcesText, responseTime } from '../../../node/hosts/requests.ts'
-import { statesText, toldHosts } from '../../../node/hosts/states.ts'
+import { statesText, withStates } from '../../../node/hosts/states.ts'
 import { troubles, troubleText } from '../../../node/hosts/troubles.ts'
 import { host, requestHost } from '../../cli/top/fake-cluster.ts'
 
@@ -45,7 +45,7 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
     '3.00',
   ],
 ])('%s', (_name, queried, other, state, load) => {
-  const shown = toldHosts([queried, other])[1]!
+  const shown = withStates([queried, other])[1]!
   const column = HOST_COLUMNS.load
   expect([statesText(shown), column.words(shown), column.tone(shown)]).toEqual([state, load, undefined])
 })
@@ -59,13 +59,13 @@ test('admission control is reported once for all nodes', () => {
 })
 
 test('a mixed cluster names its load sources and the scale of the displayed load', () => {
-  const byRequests = toldHosts([requestHost(1), host(2), host(3, { own: null }), host(4, { status: 'dead' })])
+  const byRequests = withStates([requestHost(1), host(2), host(3, { own: null }), host(4, { status: 'dead' })])
   expect(mixedSourcesText(byRequests, 'h1')).toMatch(/^requests on h1; flows on h2; other on h3\. h1 estimates/u)
   expect(loadSourceText(byRequests[1]!, 'flows')).toBe('in estimated requests (the node itself balances by flows)')
-  const byFlows = toldHosts([host(1), requestHost(2)])
+  const byFlows = withStates([host(1), requestHost(2)])
   expect(mixedSourcesText(byFlows, 'h1')).toMatch(/^flows on h1; requests on h2\. h1 counts flows/u)
   expect(loadSourceText(byFlows[1]!, 'requests')).toBe('by flows (the node itself balances by requests)')
-  for (const make of [host, requestHost]) expect(mixedSourcesText(toldHosts([make(1), make(2)]), 'h1')).toBeUndefined()
+  for (const make of [host, requestHost]) expect(mixedSourcesText(withStates([make(1), make(2)]), 'h1')).toBeUndefined()
 })
 
 test('short response times keep two significant digits', () => {

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import type { ClusterHostJson } from '../../../node/api/control-api.ts'
-import { isOverloaded, HOST_STATES, statesText, toldHosts, type KnownHost } from '../../../node/hosts/states.ts'
+import { isOverloaded, HOST_STATES, statesText, withStates, type KnownHost } from '../../../node/hosts/states.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { TOO_OLD } from '../../../node/words.ts'
 import { peer, status } from '../api/control-fixtures.ts'
@@ -80,7 +80,7 @@ describe('a node', () => {
       'fail-open, overloaded (load 1.20), partly failing (tcp/443 failing for 1 min)',
     ],
   ])('%s', (_name, changes, tone, text) => {
-    const [host] = toldHosts([peer('h1', changes)])
+    const [host] = withStates([peer('h1', changes)])
     expect([host!.states[0].tone, statesText(host!)]).toEqual([tone, text])
   })
 })
@@ -97,13 +97,13 @@ test.each([
   ['an invalid version', '0.1.0', ['?'], ['alive']],
 ])("detects a version older than the queried node's: by %s", (_name, asked, versions, texts) => {
   const hosts = versions.map((version, at) => peer(`h${at}`, own({ version })))
-  const [, ...others] = toldHosts([peer('asked', { self: true, ...own({ version: asked }) }), ...hosts])
+  const [, ...others] = withStates([peer('asked', { self: true, ...own({ version: asked }) }), ...hosts])
   expect(others.map(statesText)).toEqual(texts)
 })
 
 test('a starting daemon reports no peer as unreachable', () => {
   const hosts = [peer('h1', { self: true, restarting: true }), peer('h2', { eligible: false })]
-  expect(toldHosts(hosts).map(statesText)).toEqual(['restarting', 'alive'])
+  expect(withStates(hosts).map(statesText)).toEqual(['restarting', 'alive'])
 })
 
 test('a load displayed as 1.00 is not overload', () => {

@@ -12,7 +12,7 @@ function taskOf(
   const task = new RunningTask({
     task: 'zone',
     now: () => nowMs,
-    async tell(addresses) {
+    async publish(addresses) {
       told.push({ atMs: nowMs, list: addresses.join() })
       const result = answer(addresses)
       if (result instanceof Error) throw result
@@ -95,7 +95,7 @@ describe('a DNS update task', () => {
     const task = new RunningTask({
       task: 'zone',
       now: () => 0,
-      tell: (addresses) => {
+      publish: (addresses) => {
         lists.push(addresses.join())
         return new Promise((resolve) => (end = resolve))
       },

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { namedAddresses, type NameableAddress } from '../../../node/names/named-addresses.ts'
-import { tellerOf } from '../../../node/names/teller.ts'
+import { dnsUpdaterOf } from '../../../node/names/dns-updater.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
 import type { Memory } from '../../../node/control/cluster-state.ts'
@@ -134,6 +134,6 @@ describe('the DNS updater', () => {
   ])('%s', (_name, members, expected) => {
     const { config } = clusterStateOf({ members: [h1] })
     for (const one of [members, members.toReversed()])
-      expect(tellerOf('zone', { members: one, config, nowMs: NOW_MS })?.record.name).toBe(expected)
+      expect(dnsUpdaterOf('zone', { members: one, config, nowMs: NOW_MS })?.record.name).toBe(expected)
   })
 })

@@ -11,7 +11,7 @@ import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../
  * Duration of a subscription. Pulls take seconds, and packets reach the old VIP owner until the routers learn the new
  * one.
  */
-export const TELLING_MS = 10_000
+export const SUBSCRIPTION_MS = 10_000
 const LISTENERS_MAX = 256
 const FLOWS_PER_SECOND = 2_000
 const MESSAGES_AT_ONCE = 4
@@ -27,25 +27,25 @@ interface Listener {
   inFlight: number
 }
 
-export interface NewFlowTellerOptions {
+export interface NewFlowNotifierOptions {
   /** Sends a page to a peer. Rejects like `ask`. */
-  tell: (member: string, page: Uint8Array) => Promise<unknown>
+  notify: (member: string, page: Uint8Array) => Promise<unknown>
   /** Resolves once the datapath reports new flows on these addresses. */
   watch: (addresses: readonly number[]) => Promise<void>
   now: () => number
 }
 
-export class NewFlowTeller {
+export class NewFlowNotifier {
   /** Numbers of flows reported and dropped. */
   told = 0
   missed = 0
-  readonly #options: NewFlowTellerOptions
+  readonly #options: NewFlowNotifierOptions
   readonly #listeners = new Map<string, Listener>()
   /** Addresses for which the datapath reports new flows; undefined during an update or after a failed one. */
   #watched: string | undefined = ''
   #watching: Promise<void> = Promise.resolve()
 
-  constructor(options: NewFlowTellerOptions) {
+  constructor(options: NewFlowNotifierOptions) {
     this.#options = options
   }
 
@@ -53,7 +53,7 @@ export class NewFlowTeller {
   async listen(member: string, address: number): Promise<void> {
     const nowMs = this.#options.now()
     const key = `${address} ${member}`
-    const untilMs = nowMs + TELLING_MS
+    const untilMs = nowMs + SUBSCRIPTION_MS
     const known = this.#listeners.get(key)
     if (known !== undefined) known.untilMs = untilMs
     else if (this.#listeners.size < LISTENERS_MAX) {
@@ -70,7 +70,7 @@ export class NewFlowTeller {
   }
 
   /** Notifies the subscribers of new local flows. */
-  tell(flows: FlowTuples): void {
+  notify(flows: FlowTuples): void {
     const nowMs = this.#options.now()
     for (const listener of this.#listeners.values()) {
       if (listener.untilMs <= nowMs) continue
@@ -105,7 +105,7 @@ export class NewFlowTeller {
   async #send(listener: Listener, flows: HandedFlow[]): Promise<void> {
     const { member, address } = listener
     try {
-      await this.#options.tell(member, encodePage({ word: 'ends', address, list: 0, next: LAST_PAGE, flows }))
+      await this.#options.notify(member, encodePage({ word: 'ends', address, list: 0, next: LAST_PAGE, flows }))
       this.told += flows.length
     } catch {
       this.missed += flows.length

@@ -35,27 +35,27 @@ interface Listener {
   unversedUntilMs: number
 }
 
-export interface EndTellerOptions {
+export interface FlowEndNotifierOptions {
   /** Sends a message to a peer. Rejects like `ask`. */
-  tell: (member: string, message: Uint8Array) => Promise<unknown>
+  notify: (member: string, message: Uint8Array) => Promise<unknown>
   /** Returns the peers that are entry nodes for a service address. */
   announcing: (published: number) => readonly string[]
   now: () => number
 }
 
-export class EndTeller {
+export class FlowEndNotifier {
   /** Numbers of flows reported and dropped, counted once per peer. */
   told = 0
   missed = 0
-  readonly #options: EndTellerOptions
+  readonly #options: FlowEndNotifierOptions
   readonly #listeners = new Map<string, Listener>()
 
-  constructor(options: EndTellerOptions) {
+  constructor(options: FlowEndNotifierOptions) {
     this.#options = options
   }
 
   /** Notifies the entry nodes of local flows that have ended. */
-  tell(flows: EndedFlows): void {
+  notify(flows: EndedFlows): void {
     const places = Map.groupBy(Array(flows.length / ENDED_WORDS).keys(), (i) => flows[i * ENDED_WORDS + 1]!)
     for (const [published, ofAddress] of places) {
       const members = this.#options.announcing(published)
@@ -90,7 +90,7 @@ export class EndTeller {
   async #send(member: string, listener: Listener, flows: EndedFlows): Promise<void> {
     const count = flows.length / ENDED_WORDS
     try {
-      await this.#options.tell(member, encodeEnded(flows))
+      await this.#options.notify(member, encodeEnded(flows))
       this.told += count
     } catch (error) {
       this.missed += count

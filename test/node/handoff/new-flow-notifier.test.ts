@@ -2,14 +2,14 @@
  * A subscription to new flows resolves only once the datapath reports them, so that the socket scan can follow safely.
  */
 import { expect, it } from 'vitest'
-import { TELLING_MS, NewFlowTeller } from '../../../node/handoff/new-flow-teller.ts'
+import { SUBSCRIPTION_MS, NewFlowNotifier } from '../../../node/handoff/new-flow-notifier.ts'
 
 /** An engine whose answers the test gives. */
 class Watching {
   nowMs = 0
   readonly asked: { addresses: readonly number[]; answer: (error?: Error) => void }[] = []
-  readonly teller = new NewFlowTeller({
-    tell: async () => undefined,
+  readonly teller = new NewFlowNotifier({
+    notify: async () => undefined,
     watch: (addresses) =>
       new Promise((resolve, reject) => {
         this.asked.push({ addresses, answer: (error) => (error === undefined ? resolve() : reject(error)) })
@@ -63,7 +63,7 @@ it('after a partial failure, the full address set is sent to the datapath again'
   await one.settle()
   one.asked[0]!.answer(new Error('one of two workers is busy'))
   await one.settle()
-  one.nowMs = TELLING_MS
+  one.nowMs = SUBSCRIPTION_MS
   one.begin('end', one.teller.expire())
   await one.settle()
   expect(one.asked.map(({ addresses }) => addresses)).toEqual([[1], []])

@@ -4,7 +4,12 @@
  */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { type EndedFlows, ENDED_WORDS } from '../../../datapath/rules/ended-flows.ts'
-import { decodeEnded, FlowEndReceiver, EndTeller, MESSAGE_FLOWS_MAX } from '../../../node/handoff/end-teller.ts'
+import {
+  decodeEnded,
+  FlowEndReceiver,
+  FlowEndNotifier,
+  MESSAGE_FLOWS_MAX,
+} from '../../../node/handoff/flow-end-notifier.ts'
 
 const [P, ANYCAST, OWN] = [1, 2, 3]
 const ANNOUNCING: Readonly<Record<number, readonly string[]>> = { [P]: ['a'], [ANYCAST]: ['a', 'b'], [OWN]: [] }
@@ -20,8 +25,8 @@ class Scene {
   readonly heard: string[] = []
   readonly answers = new Map<string, () => Promise<unknown>>()
   nowMs = 0
-  readonly teller = new EndTeller({
-    tell: async (member, message) => {
+  readonly teller = new FlowEndNotifier({
+    notify: async (member, message) => {
       const flows = decodeEnded(message)!
       this.heard.push(`${member}: ${flows[2]} + ${flows.length / ENDED_WORDS}`)
       await this.answers.get(member)?.()
@@ -39,7 +44,7 @@ class Scene {
 describe('ended local connections', () => {
   it('are reported immediately to the entry nodes for their address', async () => {
     const scene = new Scene()
-    scene.teller.tell(Uint32Array.from([...flowsTo(P, 2), ...flowsTo(ANYCAST, 3, 5), ...flowsTo(OWN, 4)]))
+    scene.teller.notify(Uint32Array.from([...flowsTo(P, 2), ...flowsTo(ANYCAST, 3, 5), ...flowsTo(OWN, 4)]))
     await scene.pass(0)
     expect(scene.heard).toEqual(['a: 0 + 2', 'b: 5 + 3'])
     await scene.pass(1_000)
@@ -49,8 +54,8 @@ describe('ended local connections', () => {
 
   it('are reported in paced messages, without delaying other peers', async () => {
     const scene = new Scene()
-    scene.teller.tell(flowsTo(P, 1_000))
-    scene.teller.tell(flowsTo(P, 4_000, 1_000))
+    scene.teller.notify(flowsTo(P, 1_000))
+    scene.teller.notify(flowsTo(P, 4_000, 1_000))
     await scene.pass(0)
     expect(scene.heard).toEqual(['a: 0 + 1000'])
     await scene.pass(99)
@@ -66,7 +71,7 @@ describe('ended local connections', () => {
   it('are dropped when the queue for a slow peer is full', async () => {
     const scene = new Scene()
     scene.answers.set('a', () => new Promise(() => undefined))
-    for (let i = 0; i < 8; i++) scene.teller.tell(flowsTo(P, 10_000))
+    for (let i = 0; i < 8; i++) scene.teller.notify(flowsTo(P, 10_000))
     await scene.pass(0)
     // One message of the first call is under way; the rest of that call and five other calls wait.
     expect(scene.teller.missed).toBe(20_000)
@@ -81,7 +86,7 @@ describe('ended local connections', () => {
       [2_000, 1],
       [1_000, 2],
     ] as const) {
-      scene.teller.tell(flowsTo(P, 1))
+      scene.teller.notify(flowsTo(P, 1))
       await scene.pass(passedMs)
       expect(scene.heard).toHaveLength(messages)
     }

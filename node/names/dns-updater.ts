@@ -7,7 +7,7 @@ import type { Member } from '../../gossip/types.ts'
 import { isAnswering, type Nameable } from './named-addresses.ts'
 
 /** @returns the elected node; undefined if no responsive node advertises the task */
-export function tellerOf(
+export function dnsUpdaterOf(
   task: string,
   clusterState: Pick<Nameable, 'members' | 'nowMs' | 'config'>,
 ): Member | undefined {
