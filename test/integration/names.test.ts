@@ -92,7 +92,7 @@ async function untilNamed(hosts: readonly string[]): Promise<number> {
   return Number.parseInt(line)
 }
 
-async function teller(): Promise<string> {
+async function notifier(): Promise<string> {
   const figures = await Promise.all(
     HOSTS.map(async (host) => {
       const socket = `${lab.paths(host).runtime}/control.sock`
@@ -106,7 +106,7 @@ async function teller(): Promise<string> {
 
 it('removes and restores the DNS record of a failed node, even if that node is the DNS updater', async () => {
   await untilNamed(HOSTS)
-  const first = await teller()
+  const first = await notifier()
   const killedMs = Date.now()
   await lab.killHost(first)
   const rest = HOSTS.filter((host) => host !== first)
@@ -126,7 +126,7 @@ it('dpr doctor queries the name server', async () => {
 })
 
 it('warns while the name server is down, and resumes updates afterwards', async () => {
-  const host = await teller()
+  const host = await notifier()
   await server!.stop()
   const warnings = async () => (await lab.status(host)).warnings.join('\n')
   const [dead] = HOSTS.filter((one) => one !== host)

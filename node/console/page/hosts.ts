@@ -94,7 +94,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
   const host = withStates(cluster.hosts).find((one) => one.name === name)
   if (host === undefined) return h('p', null, `There is no node ${name} in this cluster.`)
   const { own } = host
-  const isAbout = ({ member, host: teller }: HappeningJson): boolean => member === name || teller === name
+  const isAbout = ({ member, host: notifier }: HappeningJson): boolean => member === name || notifier === name
   return h(
     'div',
     { class: 'columns' },

@@ -25,7 +25,7 @@ class Scene {
   readonly heard: string[] = []
   readonly answers = new Map<string, () => Promise<unknown>>()
   nowMs = 0
-  readonly teller = new FlowEndNotifier({
+  readonly notifier = new FlowEndNotifier({
     notify: async (member, message) => {
       const flows = decodeEnded(message)!
       this.heard.push(`${member}: ${flows[2]} + ${flows.length / ENDED_WORDS}`)
@@ -44,18 +44,18 @@ class Scene {
 describe('ended local connections', () => {
   it('are reported immediately to the entry nodes for their address', async () => {
     const scene = new Scene()
-    scene.teller.notify(Uint32Array.from([...flowsTo(P, 2), ...flowsTo(ANYCAST, 3, 5), ...flowsTo(OWN, 4)]))
+    scene.notifier.notify(Uint32Array.from([...flowsTo(P, 2), ...flowsTo(ANYCAST, 3, 5), ...flowsTo(OWN, 4)]))
     await scene.pass(0)
     expect(scene.heard).toEqual(['a: 0 + 2', 'b: 5 + 3'])
     await scene.pass(1_000)
     expect(scene.heard).toEqual(['a: 0 + 2', 'b: 5 + 3', 'a: 5 + 3'])
-    expect([scene.teller.told, scene.teller.missed]).toEqual([8, 0])
+    expect([scene.notifier.told, scene.notifier.missed]).toEqual([8, 0])
   })
 
   it('are reported in paced messages, without delaying other peers', async () => {
     const scene = new Scene()
-    scene.teller.notify(flowsTo(P, 1_000))
-    scene.teller.notify(flowsTo(P, 4_000, 1_000))
+    scene.notifier.notify(flowsTo(P, 1_000))
+    scene.notifier.notify(flowsTo(P, 4_000, 1_000))
     await scene.pass(0)
     expect(scene.heard).toEqual(['a: 0 + 1000'])
     await scene.pass(99)
@@ -71,10 +71,10 @@ describe('ended local connections', () => {
   it('are dropped when the queue for a slow peer is full', async () => {
     const scene = new Scene()
     scene.answers.set('a', () => new Promise(() => undefined))
-    for (let i = 0; i < 8; i++) scene.teller.notify(flowsTo(P, 10_000))
+    for (let i = 0; i < 8; i++) scene.notifier.notify(flowsTo(P, 10_000))
     await scene.pass(0)
     // One message of the first call is under way; the rest of that call and five other calls wait.
-    expect(scene.teller.missed).toBe(20_000)
+    expect(scene.notifier.missed).toBe(20_000)
   })
 
   it('are not reported for a minute to a peer that does not support the message', async () => {
@@ -86,11 +86,11 @@ describe('ended local connections', () => {
       [2_000, 1],
       [1_000, 2],
     ] as const) {
-      scene.teller.notify(flowsTo(P, 1))
+      scene.notifier.notify(flowsTo(P, 1))
       await scene.pass(passedMs)
       expect(scene.heard).toHaveLength(messages)
     }
-    expect([scene.teller.told, scene.teller.missed]).toEqual([0, 4])
+    expect([scene.notifier.told, scene.notifier.missed]).toEqual([0, 4])
   })
 })
 

@@ -8,7 +8,7 @@ import { SUBSCRIPTION_MS, NewFlowNotifier } from '../../../node/handoff/new-flow
 class Watching {
   nowMs = 0
   readonly asked: { addresses: readonly number[]; answer: (error?: Error) => void }[] = []
-  readonly teller = new NewFlowNotifier({
+  readonly notifier = new NewFlowNotifier({
     notify: async () => undefined,
     watch: (addresses) =>
       new Promise((resolve, reject) => {
@@ -35,8 +35,8 @@ class Watching {
 
 it('a second subscriber to the same address also waits for the datapath', async () => {
   const one = new Watching()
-  one.begin('a', one.teller.listen('a', 1))
-  one.begin('b', one.teller.listen('b', 1))
+  one.begin('a', one.notifier.listen('a', 1))
+  one.begin('b', one.notifier.listen('b', 1))
   await one.settle()
   expect([one.asked.length, one.ended]).toEqual([1, []])
   one.asked[0]!.answer()
@@ -46,10 +46,10 @@ it('a second subscriber to the same address also waits for the datapath', async 
 
 it('the next subscriber retries a failed datapath update', async () => {
   const one = new Watching()
-  one.begin('a', one.teller.listen('a', 1))
+  one.begin('a', one.notifier.listen('a', 1))
   await one.settle()
   one.asked[0]!.answer(new Error('busy'))
-  one.begin('b', one.teller.listen('b', 1))
+  one.begin('b', one.notifier.listen('b', 1))
   await one.settle()
   expect([one.asked.length, one.ended]).toEqual([2, ['a: busy']])
   one.asked[1]!.answer()
@@ -59,12 +59,12 @@ it('the next subscriber retries a failed datapath update', async () => {
 
 it('after a partial failure, the full address set is sent to the datapath again', async () => {
   const one = new Watching()
-  one.begin('a', one.teller.listen('a', 1))
+  one.begin('a', one.notifier.listen('a', 1))
   await one.settle()
   one.asked[0]!.answer(new Error('one of two workers is busy'))
   await one.settle()
   one.nowMs = SUBSCRIPTION_MS
-  one.begin('end', one.teller.expire())
+  one.begin('end', one.notifier.expire())
   await one.settle()
   expect(one.asked.map(({ addresses }) => addresses)).toEqual([[1], []])
 })
