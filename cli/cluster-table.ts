@@ -4,7 +4,7 @@ import type { HostColumnName } from '../node/hosts/columns.ts'
 import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
 import { withStates } from '../node/hosts/states.ts'
-import { troubles, troubleText } from '../node/hosts/troubles.ts'
+import { problems, problemText } from '../node/hosts/problems.ts'
 import type { Paint } from '../node/words.ts'
 import { hostTable } from './host-columns.ts'
 import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
@@ -35,7 +35,7 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   const summary = headline(hosts).map(({ text, tone }) => paint(tone, text))
   return [
     paragraph(summary.join('; '), width),
-    ...troubles(cluster).map((one) => paragraph(paint(one.tone, troubleText(one)), width)),
+    ...problems(cluster).map((one) => paragraph(paint(one.tone, problemText(one)), width)),
     '',
     hostTable(COLUMNS, hosts, paint, width),
     '',

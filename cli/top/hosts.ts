@@ -8,7 +8,7 @@ import {
 } from '../../node/hosts/columns.ts'
 import { eventSummariesOf } from '../../node/hosts/event-summaries.ts'
 import { isGone, statesText, withStates, type HostWithStates } from '../../node/hosts/states.ts'
-import { troubles, troubleText } from '../../node/hosts/troubles.ts'
+import { problems, problemText } from '../../node/hosts/problems.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
@@ -99,7 +99,7 @@ const NAMES = 9
  * Renders the panels for warnings, VIPs and recent events. A truncated panel names the key that opens the full list.
  */
 function panels(clusterState: TopData, columns: number, room: number): ScreenLine[] {
-  const wrong = troubles(clusterState.cluster).map((one): ScreenLine => [{ text: troubleText(one), style: one.tone }])
+  const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
   // `room` is Infinity when the output is not a terminal.
   const third = Math.floor(room / 3)
   const above = [

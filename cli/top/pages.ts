@@ -5,7 +5,7 @@ import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
 import { serviceState, withStates, type HostWithStates } from '../../node/hosts/states.ts'
-import { troubles, troubleText } from '../../node/hosts/troubles.ts'
+import { problems, problemText } from '../../node/hosts/problems.ts'
 import { shortCount, duration, goingOn } from '../../node/words.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
@@ -241,8 +241,8 @@ function addressLines({ cluster }: TopData, filter: string, columns: number): Sc
 }
 
 function warningLines(clusterState: TopData, filter: string, columns: number): ScreenLine[] {
-  return troubles(clusterState.cluster)
-    .map((one) => ({ style: one.tone, text: troubleText(one) }))
+  return problems(clusterState.cluster)
+    .map((one) => ({ style: one.tone, text: problemText(one) }))
     .filter(({ text }) => has(filter, text))
     .flatMap(({ style, text }) => wrapped(text, columns).map((line): ScreenLine => [{ text: line, style }]))
 }

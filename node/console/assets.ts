@@ -21,7 +21,7 @@ export const SHARED_MODULES = [
   'hosts/requests.ts',
   'hosts/states.ts',
   'hosts/event-summaries.ts',
-  'hosts/troubles.ts',
+  'hosts/problems.ts',
 ] as const
 export const PAGE = 'console/page'
 /** Libraries, by import name. */

@@ -26,7 +26,7 @@ type Wanted = Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'published' | 'at
 export interface Attached {
   attachments: HostAttachment[]
   /** Interface problems, one message each. */
-  troubles: string[]
+  problems: string[]
 }
 
 /**
@@ -38,33 +38,33 @@ export function attachedNow(
   interfaces: readonly KernelLink[],
   before: readonly HostAttachment[],
 ): Attached {
-  const troubles: string[] = []
+  const problems: string[] = []
   const attachments: HostAttachment[] = []
   for (const { interface: name, segment } of wantedInterfaces(config, interfaces, before)) {
     const found = interfaces.find((link) => link.name === name)
     if (found === undefined) {
-      troubles.push(`interface ${name} does not exist`)
+      problems.push(`interface ${name} does not exist`)
       continue
     }
-    if (!found.up) troubles.push(`interface ${name} is down`)
+    if (!found.up) problems.push(`interface ${name} is down`)
     const hookProblem = egressHookProblem(config, found)
-    if (hookProblem !== undefined) troubles.push(`${hookProblem.found}; ${hookProblem.remedy}`)
+    if (hookProblem !== undefined) problems.push(`${hookProblem.found}; ${hookProblem.remedy}`)
     const last = before.find(({ ifindex, interface: named }) => ifindex === found.ifindex && named === name)
     const own = ownAddress(found, config, last?.address)
     if (own !== undefined) attachments.push(attachment(found, own, segment))
     else if (last !== undefined) {
-      troubles.push(`interface ${name} has lost its address ${last.address}`)
+      problems.push(`interface ${name} has lost its address ${last.address}`)
       attachments.push(attachment(found, last, last.segment))
-    } else troubles.push(`interface ${name} has no IPv4 address`)
+    } else problems.push(`interface ${name} has no IPv4 address`)
   }
   if (!interfaces.some((link) => link.addresses.some(({ address }) => address === config.nodeAddress))) {
-    troubles.push(
+    problems.push(
       `node IP ${hostAddress(config)} is not assigned to any interface: peers cannot reach this node at that address`,
     )
   }
   const isFirst = ({ address }: HostAttachment): boolean => address === config.nodeAddress
   const ordered = [...attachments.filter(isFirst), ...attachments.filter((own) => !isFirst(own))]
-  return { attachments: withSourceAddresses(config, interfaces, ordered), troubles }
+  return { attachments: withSourceAddresses(config, interfaces, ordered), problems }
 }
 
 /** Returns the configured interfaces. The default is the interface that has the node IP, or had it last. */
@@ -124,10 +124,10 @@ export class AttachmentFollower {
         log.warn({ event: 'link-table', error }, 'cannot read the interface table; interface changes are not tracked')
       return this.#attachments
     }
-    const { attachments, troubles } = attachedNow(config, interfaces, this.#known)
-    if (troubles.length === 0) warnings.clear('attachments')
-    else if (warnings.raise('attachments', troubles.join('; '))) {
-      log.warn({ event: 'attachment-trouble', troubles }, 'network interface problem')
+    const { attachments, problems } = attachedNow(config, interfaces, this.#known)
+    if (problems.length === 0) warnings.clear('attachments')
+    else if (warnings.raise('attachments', problems.join('; '))) {
+      log.warn({ event: 'attachment-trouble', troubles: problems }, 'network interface problem')
     }
     if (sameAttachments(attachments, this.#attachments)) return this.#attachments
     log.info({ event: 'attachments', attachments }, 'network interfaces changed')

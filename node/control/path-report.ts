@@ -115,7 +115,7 @@ function noAnswer(way: string, { answerAgeMs }: WayJson): string {
 const CLOSED_MAX = 4
 
 /**
- * Warns about live peers to which every path has failed its probes. node/hosts/troubles.ts recognizes these warnings
+ * Warns about live peers to which every path has failed its probes. node/hosts/problems.ts recognizes these warnings
  * by the prefix "packets do not reach ".
  */
 export function pathWarnings(paths: readonly PathJson[]): string[] {

@@ -24,7 +24,7 @@ export class DaemonConsole {
   readonly #config: Config
   #token: string | undefined
   #proxy: ProxySecret | undefined
-  #trouble: unknown
+  #problem: unknown
 
   constructor(config: Config) {
     this.#config = config
@@ -42,7 +42,7 @@ export class DaemonConsole {
       const remedy = 'add console: { listen: "127.0.0.1:9601" } to the configuration, and restart the daemon'
       throw new NodeError('E_USAGE', 'the console is not enabled on this node', { remedy })
     }
-    if (this.#trouble !== undefined) throw this.#trouble
+    if (this.#problem !== undefined) throw this.#problem
     return {
       listen,
       url: `http://${listen}/${this.#token === undefined ? '' : `#token=${this.#token}`}`,
@@ -83,7 +83,7 @@ export class DaemonConsole {
       undo.add('console', () => server.stop())
       await server.start()
     } catch (error) {
-      this.#trouble = error
+      this.#problem = error
       warnings.raise('console', error)
     }
   }

@@ -79,7 +79,7 @@ function chooseClassifier(
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const wish = wishForTun(config)
   if (wish !== undefined) {
-    // Peers match this suffix (hosts/troubles.ts), including peers that run an older version.
+    // Peers match this suffix (hosts/problems.ts), including peers that run an older version.
     const reason = `${wish}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }

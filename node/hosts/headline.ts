@@ -22,10 +22,10 @@ export function headline(all: readonly ClusterHostJson[]): Phrase[] {
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
     ({ states: [{ word, services }] }) => [word, services.join(', ')].filter(Boolean).join(' '),
   )
-  const troubles = [...groups]
+  const problems = [...groups]
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
-  return [...isolation(hosts), serving(hosts), ...troubles, ...builds(hosts)]
+  return [...isolation(hosts), serving(hosts), ...problems, ...builds(hosts)]
 }
 
 /** Reports that the queried node reaches no peer. That node being isolated is more likely than all peers being down. */

@@ -69,10 +69,10 @@ export class Cluster {
     const { config, keys, log, warnings } = options
     const [known, ignored] = await MembersFile.load(config.stateDirectory)
     if (ignored !== undefined) log.warn({ event: 'members-file', reason: ignored }, 'cannot load the saved member list')
-    const { incarnation, trouble } = nextIncarnation(config.stateDirectory, Date.now())
-    if (trouble !== undefined)
+    const { incarnation, problem } = nextIncarnation(config.stateDirectory, Date.now())
+    if (problem !== undefined)
       log.warn(
-        { event: 'incarnation-file', reason: trouble },
+        { event: 'incarnation-file', reason: problem },
         'cannot load the saved incarnation number; using the wall clock',
       )
     const incarnations = new Saver({

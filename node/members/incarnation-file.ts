@@ -25,10 +25,10 @@ const schema = z.object({ version: z.literal(1), incarnation: z.int().min(1).max
  * @param wallMs ms since 1970
  * @returns the incarnation, and the read error if any
  */
-export function nextIncarnation(stateDirectory: string, wallMs: number): { incarnation: number; trouble?: string } {
-  const { last, trouble } = readLast(join(stateDirectory, FILE))
+export function nextIncarnation(stateDirectory: string, wallMs: number): { incarnation: number; problem?: string } {
+  const { last, problem } = readLast(join(stateDirectory, FILE))
   const incarnation = apart(Math.max(1, Math.floor(wallMs / 1_000), last + 1), last)
-  return trouble === undefined ? { incarnation } : { incarnation, trouble }
+  return problem === undefined ? { incarnation } : { incarnation, problem }
 }
 
 /** Saves an incarnation to disk synchronously. @throws NodeError E_FILE_UNWRITABLE */
@@ -48,11 +48,11 @@ function apart(incarnation: number, last: number): number {
   return last === 0 || ahead >= REFUTATIONS ? incarnation : incarnation + REFUTATIONS - ahead
 }
 
-function readLast(path: string): { last: number; trouble?: string } {
+function readLast(path: string): { last: number; problem?: string } {
   try {
     return { last: schema.parse(JSON.parse(readStored(path, BYTES_MAX).toString())).incarnation }
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return { last: 0 }
-    return { last: 0, trouble: `ignoring ${path}: ${error instanceof Error ? error.message : String(error)}` }
+    return { last: 0, problem: `ignoring ${path}: ${error instanceof Error ? error.message : String(error)}` }
   }
 }

@@ -60,10 +60,10 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-const troubles = (): Promise<string[]> => page.locator('.troubles li').allInnerTexts()
+const problems = (): Promise<string[]> => page.locator('.troubles li').allInnerTexts()
 
 async function untilSilent(): Promise<void> {
-  await untilPasses(async () => expect(await troubles()).toEqual([]))
+  await untilPasses(async () => expect(await problems()).toEqual([]))
   expect(await page.title()).toMatch(/^Cluster/u)
 }
 
@@ -228,7 +228,7 @@ it.each(FAULTS)('$name', async ({ name, said, begin, isKept }) => {
   const begunMs = performance.now()
   const repair = await begin()
   const beganMs = performance.now()
-  await untilPasses(async () => expect((await troubles()).join('\n')).toMatch(said))
+  await untilPasses(async () => expect((await problems()).join('\n')).toMatch(said))
   const seenMs = performance.now()
   expect(await page.title()).toMatch(/^\(\d+\) Cluster/u)
   await repair()

@@ -23,7 +23,7 @@ const calm: fc.Arbitrary<Traits> = fc.record({
   eligibleForMs: fc.constantFrom(0, 1, 2_500, 9_999, 10_000, Infinity, Infinity, Infinity),
 })
 
-const troubled: fc.Arbitrary<Traits> = fc
+const affected: fc.Arbitrary<Traits> = fc
   .tuple(
     calm,
     fc.record({
@@ -39,7 +39,7 @@ const strange = fc.constantFrom(NaN, -1, 0, -Infinity, Infinity, 1e300, Number.M
 
 const absurd: fc.Arbitrary<Traits> = fc
   .tuple(
-    troubled,
+    affected,
     fc.record(
       {
         capacity: strange,
@@ -56,7 +56,7 @@ const absurd: fc.Arbitrary<Traits> = fc
   .map(([sane, numbers]) => ({ ...sane, ...numbers }))
 
 /** Views of one to twelve well-formed members, in good times and bad. */
-export const views: fc.Arbitrary<PolicyView> = fc.oneof(viewsOf(calm), viewsOf(troubled))
+export const views: fc.Arbitrary<PolicyView> = fc.oneof(viewsOf(calm), viewsOf(affected))
 
 /** Views like these with numbers that no member should ever report. */
 export const absurdViews: fc.Arbitrary<PolicyView> = viewsOf(absurd)

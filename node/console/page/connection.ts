@@ -23,11 +23,11 @@ export interface Seen {
   /** Time of the last update, by the browser's clock. */
   heardMs: number
   /** Error message of the last attempt. */
-  trouble: string
+  problem: string
 }
 
 export class Connection {
-  #seen: Seen = { about: undefined, cluster: undefined, events: [], state: 'waiting', heardMs: 0, trouble: '' }
+  #seen: Seen = { about: undefined, cluster: undefined, events: [], state: 'waiting', heardMs: 0, problem: '' }
   readonly #changed: (seen: Seen) => void
   #wake: () => void = () => undefined
   #stop = new AbortController()
@@ -104,8 +104,8 @@ export class Connection {
         await this.#listen()
       } catch (error) {
         const isRefused = error instanceof Refused && error.status === 401
-        const trouble = error instanceof Error ? error.message : String(error)
-        this.#set({ state: isRefused ? 'token' : 'silent', trouble })
+        const problem = error instanceof Error ? error.message : String(error)
+        this.#set({ state: isRefused ? 'token' : 'silent', problem })
       }
       const isWaiting = document.hidden || this.#seen.state === 'token'
       await new Promise<void>((resolve) => {
@@ -137,7 +137,7 @@ export class Connection {
           cluster: { ...cluster, hosts: withoutNamesakes(cluster.hosts) },
           state: 'live',
           heardMs: Date.now(),
-          trouble: '',
+          problem: '',
           ...(events && { events }),
         })
       }

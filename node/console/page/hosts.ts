@@ -5,7 +5,7 @@ import type { ClusterJson, ConsoleJson, HappeningJson, HistoryJson } from '../..
 import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
-import { worstFirst } from '../../hosts/troubles.ts'
+import { worstFirst } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../words.ts'
 import { Chart } from './chart.ts'
 import type { Connection } from './connection.ts'

@@ -6,7 +6,7 @@ import { clusterFigures } from '../../hosts/figures.ts'
 import { headline } from '../../hosts/headline.ts'
 import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
-import { troubles } from '../../hosts/troubles.ts'
+import { problems } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../words.ts'
 import { AddressPage, Addresses, ServicePage, ServicesPage } from './addresses.ts'
 import { Connection, type Seen } from './connection.ts'
@@ -16,7 +16,7 @@ import { History, HostPage, HostsPage } from './hosts.ts'
 import { Advice, formWords, type View } from './parts.ts'
 import { Topology } from './topology.ts'
 import { TracePage } from './trace.ts'
-import { Troubles } from './troubles.ts'
+import { Problems } from './problems.ts'
 
 const PAGES = [
   ['', 'Cluster'],
@@ -60,7 +60,7 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
   const title =
     words.length > 0 && page !== 'trace' ? words.join(' ') : (PAGES.find(([name]) => name === page)?.[1] ?? 'Not found')
   const { cluster, state } = seen
-  const wrong = cluster === undefined ? 0 : troubles(cluster).length
+  const wrong = cluster === undefined ? 0 : problems(cluster).length
   useEffect(() => void (document.title = `${wrong > 0 ? `(${wrong}) ` : ''}${title} · DPR`), [title, wrong])
   const current = { host: 'hosts', address: '', service: 'services' }[page] ?? page
   return h(
@@ -86,7 +86,7 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
       state === 'token'
         ? h(TokenForm, { seen, connection })
         : cluster === undefined
-          ? h('p', { class: 'quiet' }, seen.trouble === '' ? 'Querying the cluster …' : `No response: ${seen.trouble}`)
+          ? h('p', { class: 'quiet' }, seen.problem === '' ? 'Querying the cluster …' : `No response: ${seen.problem}`)
           : h(Page, { page, words, seen: { ...seen, cluster }, connection }),
     ),
     cluster !== undefined &&
@@ -152,7 +152,7 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
       { class: 'headline' },
       headline(cluster.hosts).map(({ text, tone }) => h('li', { key: text, class: tone }, text)),
     ),
-    h(Troubles, { cluster }),
+    h(Problems, { cluster }),
     h(
       'ul',
       { class: 'figures' },
@@ -190,7 +190,7 @@ function Legend(): View {
 }
 
 /** Shows whether the data is live or stale. Without this, a frozen page would look like a healthy cluster. */
-function Freshness({ seen: { state, heardMs, cluster, trouble } }: { seen: Seen }): View {
+function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: Seen }): View {
   const [nowMs, setNow] = useState(Date.now)
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), 1_000)
@@ -203,7 +203,7 @@ function Freshness({ seen: { state, heardMs, cluster, trouble } }: { seen: Seen 
     'p',
     { class: isOld ? 'fresh old' : 'fresh' },
     h('span', { role: 'status' }, isOld ? 'stale' : state === 'live' ? 'live' : ''),
-    isOld && ` for ${duration(ageMs)}: ${trouble || 'no updates'}. `,
+    isOld && ` for ${duration(ageMs)}: ${problem || 'no updates'}. `,
     isOld && h(Advice, { text: `On ${cluster.by}: \`systemctl status dpr\`` }),
     cluster !== undefined && ` · seen by ${cluster.by}`,
   )
@@ -217,7 +217,7 @@ function TokenForm({ seen, connection }: { seen: Seen; connection: Connection })
   return h(
     'form',
     { class: 'card', onSubmit: submit },
-    h('p', null, 'Log in to view this cluster (', seen.trouble, ').'),
+    h('p', null, 'Log in to view this cluster (', seen.problem, ').'),
     h('label', null, 'Token ', h('input', { name: 'token', type: 'password', required: true, autoComplete: 'off' })),
     h('button', { type: 'submit' }, 'Log in'),
   )

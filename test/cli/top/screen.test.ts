@@ -40,7 +40,7 @@ test.each(
 })
 
 const REFUSED = { services: [{ service: 'tcp/80', health: 'refused' as const, sinceMs: 0 }] }
-const TROUBLED = [
+const AFFECTED = [
   ...[1, 2, 3, 4].map((at) => host(at, REFUSED)),
   host(5, { load: 2.27 }),
   host(6, { draining: true }),
@@ -60,12 +60,12 @@ test.each([
   [40, 24, ['1 of 7 nodes serving; dead: h7', 'refusing tcp/80: h1, h2, h3, h4; …']],
   [40, 8, ['1 of 7 nodes serving; dead: h7; …', 'average load 0.50; 280 flows;…  03:12:07']],
 ])('the most important facts come first, in %d columns and %d rows', (columns, rows, lines) => {
-  const shown = text(withLive(beginning(columns, rows), live(TROUBLED))).split('\n')
+  const shown = text(withLive(beginning(columns, rows), live(AFFECTED))).split('\n')
   expect(shown.slice(0, lines.length)).toEqual(lines)
 })
 
 test('stale data is marked at every terminal size', () => {
-  expect(text({ ...withLive(beginning(40, 8), live(TROUBLED)), lost: 'gone' })).toMatch(/…  STALE, 03:12:07$/mu)
+  expect(text({ ...withLive(beginning(40, 8), live(AFFECTED)), lost: 'gone' })).toMatch(/…  STALE, 03:12:07$/mu)
 })
 
 test('a terminal that is too small shows the required size', () => {

@@ -83,8 +83,8 @@ const rows: [name: string, interfaces: KernelLink[], attachments: unknown[], tro
 ]
 
 describe('interfaces after a change', () => {
-  test.each(rows)('%s', (_name, interfaces, attachments, troubles) => {
-    expect(attachedNow(CONFIG, interfaces, BEFORE)).toEqual({ attachments, troubles })
+  test.each(rows)('%s', (_name, interfaces, attachments, problems) => {
+    expect(attachedNow(CONFIG, interfaces, BEFORE)).toEqual({ attachments, problems })
   })
 
   test('default to the interface that has the node IP, or had it last', () => {

@@ -65,8 +65,8 @@ describe('the incarnation number', () => {
     (text) => {
       const dir = directory()
       writeFileSync(join(dir, 'incarnation.json'), text)
-      const { incarnation, trouble } = live(dir, 5_000_000)
-      expect([incarnation, trouble?.startsWith('ignoring ')]).toEqual([5_000, true])
+      const { incarnation, problem } = live(dir, 5_000_000)
+      expect([incarnation, problem?.startsWith('ignoring ')]).toEqual([5_000, true])
       expect(live(dir, 0)).toEqual({ incarnation: 5_032 })
     },
   )

@@ -5,7 +5,7 @@ import { HOST_COLUMNS } from '../../../node/hosts/columns.ts'
 import { headline } from '../../../node/hosts/headline.ts'
 import { loadSourceText, mixedSourcesText, responseTime } from '../../../node/hosts/requests.ts'
 import { statesText, withStates } from '../../../node/hosts/states.ts'
-import { troubles, troubleText } from '../../../node/hosts/troubles.ts'
+import { problems, problemText } from '../../../node/hosts/problems.ts'
 import { host, requestHost } from '../../cli/top/fake-cluster.ts'
 
 const HIGH = { load: 3 }
@@ -53,7 +53,7 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
 test('admission control is reported once for all nodes', () => {
   const hosts = [requestHost(1, REFUSING), requestHost(2, REFUSING)]
   expect(headline(hosts).at(-1)!.text).toBe('overloaded: h1, h2 (admission control)')
-  expect(troubles({ by: 'h1', hosts, addresses: [] }).map(troubleText)).toEqual([
+  expect(problems({ by: 'h1', hosts, addresses: [] }).map(problemText)).toEqual([
     expect.stringMatching(/^h1, h2: admission control is refusing .*load\.refuseAboveMs$/u),
   ])
 })

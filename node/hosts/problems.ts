@@ -7,7 +7,7 @@ import { duration, someOf, type Tone } from '../words.ts'
 import { announcing } from './announcing.ts'
 import { rankOf, withStates, withoutNamesakes, type StateWord, type HostWithStates } from './states.ts'
 
-export interface Trouble {
+export interface Problem {
   tone: Exclude<Tone, 'good'>
   /** Node names, or a VIP. */
   who: readonly string[]
@@ -22,14 +22,14 @@ export interface Trouble {
 }
 
 /** @param by name of the queried node */
-export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Trouble[] {
+export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Problem[] {
   const hosts = withStates(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
   const asked = hosts.find(({ self }) => self)
-  const said = isAlone ? [aloneTrouble(by, hosts)] : hosts.flatMap((host) => stateTroubles(host, by, asked))
+  const said = isAlone ? [aloneProblem(by, hosts)] : hosts.flatMap((host) => stateProblems(host, by, asked))
   const nobody = addresses
     .filter((one) => announcing(one).by.length === 0)
-    .map(({ address, why, forMs }): Trouble => ({
+    .map(({ address, why, forMs }): Problem => ({
       tone: 'bad',
       who: [address],
       what: `no node announces this VIP (${why})`,
@@ -40,16 +40,16 @@ export function troubles({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
   const found = [
     ...nobody,
     ...said,
-    ...versionTroubles(hosts),
+    ...versionProblems(hosts),
     ...hosts.flatMap(failedCheckProblems),
-    ...hosts.flatMap(warningTroubles),
-    ...hosts.flatMap(uncheckedTroubles),
+    ...hosts.flatMap(warningProblems),
+    ...hosts.flatMap(uncheckedProblems),
   ]
   return together(found).toSorted((a, b) => Number(b.tone === 'bad') - Number(a.tone === 'bad'))
 }
 
 /** Formats a problem for the terminal: `h2, h3, for 12.0 s: problem; remedy` */
-export function troubleText({ who, what, forMs, remedy }: Trouble): string {
+export function problemText({ who, what, forMs, remedy }: Problem): string {
   const since = forMs === null ? '' : `, for ${duration(forMs)}`
   return `${someOf(who)}${since}: ${what}${remedy === '' ? '' : `; ${remedy.replaceAll('`', '')}`}`
 }
@@ -117,8 +117,8 @@ function failureOf({ states, own }: HostWithStates, word: StateWord): string {
   return results === undefined || results.length === 0 ? details : `${details} (${[...new Set(results)].join(', ')})`
 }
 
-function stateTroubles(host: HostWithStates, by: string, asked: HostWithStates | undefined): Trouble[] {
-  return host.states.flatMap(({ word, tone, services }): Trouble[] => {
+function stateProblems(host: HostWithStates, by: string, asked: HostWithStates | undefined): Problem[] {
+  return host.states.flatMap(({ word, tone, services }): Problem[] => {
     const say = OF_STATES[word]
     // Skip the state if the node's own warnings already describe the service in more detail.
     const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
@@ -140,7 +140,7 @@ function sinceOf(host: HostWithStates, word: StateWord, services: readonly strin
   return since.length === 0 ? null : Math.max(...since)
 }
 
-function aloneTrouble(by: string, hosts: readonly HostWithStates[]): Trouble {
+function aloneProblem(by: string, hosts: readonly HostWithStates[]): Problem {
   const forMs = Math.min(
     ...hosts.flatMap(({ self, statusForMs }) => (self || statusForMs === undefined ? [] : [statusForMs])),
   )
@@ -158,7 +158,7 @@ function aloneTrouble(by: string, hosts: readonly HostWithStates[]): Trouble {
 const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 
 /** Reports one problem for each version other than the most common one, listing the nodes that run it. */
-function versionTroubles(hosts: readonly HostWithStates[]): Trouble[] {
+function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
   const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
   const living = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
   const groups = [...Map.groupBy(living, (host) => versionOf(host)!)]
@@ -184,7 +184,7 @@ const OF_EJECTION = /^\S+ is ejected for /u
 const AS_WISHED = 'nothing needs to be done'
 
 /** Converts the warnings in a node's status report into problems. */
-function warningTroubles(host: HostWithStates): Trouble[] {
+function warningProblems(host: HostWithStates): Problem[] {
   const { own } = host
   if (!own) return []
   const isUnhealthy = host.states.some(({ services }) => services.length > 0)
@@ -196,7 +196,7 @@ function warningTroubles(host: HostWithStates): Trouble[] {
         )
       : [],
   )
-  const warnings = own.warnings.flatMap((what, i): Trouble[] => {
+  const warnings = own.warnings.flatMap((what, i): Problem[] => {
     if (OF_VERSIONS.test(what) || what.startsWith(OF_DRAIN)) return []
     const forMs = own.warningsForMs?.[i] ?? null
     return [
@@ -224,7 +224,7 @@ function warningsOf({ own }: HostWithStates, services: readonly string[]): strin
 /**
  * Early warning for a service that failed its last health check but has not yet failed often enough to be unhealthy.
  */
-function failedCheckProblems({ name, own }: HostWithStates): Trouble[] {
+function failedCheckProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])
     .filter(({ isDoubted: isUnverified }) => isUnverified === true)
     .map(({ service, answer }) => ({
@@ -238,7 +238,7 @@ function failedCheckProblems({ name, own }: HostWithStates): Trouble[] {
 }
 
 /** Warns about TCP services without a health check, because only a check detects a hung server. UDP has no checks. */
-function uncheckedTroubles({ name, own }: HostWithStates): Trouble[] {
+function uncheckedProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])
     .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))
     .map(({ service }) => ({
@@ -253,7 +253,7 @@ function uncheckedTroubles({ name, own }: HostWithStates): Trouble[] {
 }
 
 /** Merges identical problems on several nodes into one entry. */
-function together(all: readonly Trouble[]): Trouble[] {
+function together(all: readonly Problem[]): Problem[] {
   const groups = Map.groupBy(all, ({ tone, what, remedy }) => JSON.stringify([tone, what, remedy]))
   return [...groups.values()].map((some) => {
     const times = some.flatMap(({ forMs }) => forMs ?? [])

@@ -1,7 +1,7 @@
 /** The cluster's problem list: texts and order. */
 import { expect, test } from 'vitest'
 import type { AddressJson, ClusterHostJson, HostJson } from '../../../node/api/control-api.ts'
-import { troubles, troubleText } from '../../../node/hosts/troubles.ts'
+import { problems, problemText } from '../../../node/hosts/problems.ts'
 import { VERSION } from '../../../node/version.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, status } from '../api/control-fixtures.ts'
@@ -161,14 +161,14 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     [],
   ],
 ])('%s', (_name, hosts, said) => {
-  expect(troubles(clusterOf(hosts)).map((one) => `${one.tone} ${troubleText(one)}`)).toEqual(
+  expect(problems(clusterOf(hosts)).map((one) => `${one.tone} ${problemText(one)}`)).toEqual(
     said.map((text) => text.replace('VERSION', VERSION)),
   )
 })
 
 test('a VIP without an owner comes first', () => {
-  const found = troubles(clusterOf([{ status: 'suspect' }, {}], [NOBODY]))
-  expect(found.map(troubleText)[0]).toBe(
+  const found = problems(clusterOf([{ status: 'suspect' }, {}], [NOBODY]))
+  expect(found.map(problemText)[0]).toBe(
     '10.1.0.102, for 4.0 s: no node announces this VIP (h2 is dead); run dpr events --cluster to see why',
   )
   expect(found[0]).toMatchObject({ about: 'address', tone: 'bad' })

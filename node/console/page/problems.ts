@@ -1,7 +1,7 @@
 /** The problem list at the top of the overview, with durations and remedies. Hidden while there are no problems. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import { troubles, type Trouble } from '../../hosts/troubles.ts'
+import { problems, type Problem } from '../../hosts/problems.ts'
 import type { ClusterJson } from '../../api/control-api.ts'
 import { duration, SEVERITY_LABELS } from '../../words.ts'
 import { AddressLink, Advice, Badge, HostLink, withCommas, type View } from './parts.ts'
@@ -10,9 +10,9 @@ import { AddressLink, Advice, Badge, HostLink, withCommas, type View } from './p
 const SHOWN_MAX = 8
 const NAMED_MAX = 8
 
-export function Troubles({ cluster }: { cluster: ClusterJson }): View | null {
+export function Problems({ cluster }: { cluster: ClusterJson }): View | null {
   const [isMore, setMore] = useState(false)
-  const found = troubles(cluster)
+  const found = problems(cluster)
   if (found.length === 0) return null
   const shown = isMore ? found : found.slice(0, SHOWN_MAX)
   return h(
@@ -29,7 +29,7 @@ export function Troubles({ cluster }: { cluster: ClusterJson }): View | null {
   )
 }
 
-function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Trouble }): View {
+function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Problem }): View {
   const named = who
     .slice(0, NAMED_MAX)
     .map((name) => (about === 'host' ? h(HostLink, { key: name, name }) : h(AddressLink, { key: name, address: name })))
