@@ -15,7 +15,7 @@ import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
 import type { CoreCounters, RpcCounters, LinkCounters } from './counters.ts'
-import { INCOMPLETE_REASON, ReportLimiter, TWIN_REASON } from './rate-limit.ts'
+import { INCOMPLETE_REASON, ReportLimiter, DUPLICATE_ID_REASON } from './rate-limit.ts'
 
 export interface PeerOptions {
   core: Omit<GossipCoreOptions, 'nowMs'>
@@ -44,7 +44,7 @@ export type PeerCounters = CoreCounters &
  */
 const EARLY_MS = 20
 /** Rate limit key shared by all duplicate node id reports, regardless of address. */
-const TWIN_KEY = 'twin'
+const DUPLICATE_ID_KEY = 'twin'
 
 export class Peer {
   readonly core: GossipCore
@@ -54,7 +54,7 @@ export class Peer {
   readonly #links: Links
   readonly #asks: RpcEndpoint
   readonly #unknownPeers: ReportLimiter
-  readonly #twins: ReportLimiter
+  readonly #duplicateIds: ReportLimiter
   readonly #onEvent: (event: MembershipEvent) => void
   readonly #onSetting: (setting: Setting) => void
   /** This node's listen addresses. They are never dialed. */
@@ -77,7 +77,7 @@ export class Peer {
     this.#onEvent = options.onEvent
     this.#onSetting = options.onSetting ?? (() => undefined)
     this.#unknownPeers = new ReportLimiter(core.config.unknownPeerEveryMs)
-    this.#twins = new ReportLimiter(core.config.unknownPeerEveryMs)
+    this.#duplicateIds = new ReportLimiter(core.config.unknownPeerEveryMs)
     this.core = new GossipCore({ ...core, nowMs: clock.now() })
     this.#links = new Links({
       network,
@@ -101,7 +101,7 @@ export class Peer {
           this.#asks.unreachable(id)
         },
         unknownPeer: (address, reason) => this.#unknownPeer(address, reason),
-        twin: (address) => this.#twin(address),
+        duplicateId: (address) => this.#duplicateId(address),
       },
     })
     this.#asks = new RpcEndpoint({
@@ -303,7 +303,7 @@ export class Peer {
   }
 
   #unknownPeer(address: string, reason: string): void {
-    if (reason === TWIN_REASON) return this.#twin(address)
+    if (reason === DUPLICATE_ID_REASON) return this.#duplicateId(address)
     // Not worth a warning: a member dialed while this process was stalled, or abandoned a hedged dial.
     if (reason === INCOMPLETE_REASON && this.#isMembers(address)) return
     if (!this.#running || !this.#unknownPeers.shouldReport(address, this.#clock.now())) return
@@ -322,8 +322,8 @@ export class Peer {
     return isFound
   }
 
-  #twin(address: string): void {
-    if (!this.#running || !this.#twins.shouldReport(TWIN_KEY, this.#clock.now())) return
+  #duplicateId(address: string): void {
+    if (!this.#running || !this.#duplicateIds.shouldReport(DUPLICATE_ID_KEY, this.#clock.now())) return
     this.#onEvent({ type: 'twin', address })
   }
 
@@ -332,7 +332,7 @@ export class Peer {
       if (output.type === 'send') this.#send(output.to, output.lane, output)
       else if (output.type === 'setting') this.#onSetting(output.setting)
       else if (output.type === 'forged') this.#links.shutOut(output.from, 'the peer relayed a forged signature')
-      else if (output.event.type === 'twin') this.#twin(output.event.address)
+      else if (output.event.type === 'twin') this.#duplicateId(output.event.address)
       else {
         this.#note(output.event)
         this.#onEvent(output.event)

@@ -157,7 +157,7 @@ export class Flooders {
 }
 
 /** Rejection reason for a peer that has this node's identity. It is reported as a duplicate node id (`twin` event). */
-export const TWIN_REASON = "the peer has this node's identity"
+export const DUPLICATE_ID_REASON = "the peer has this node's identity"
 
 /** Rejection reason for a peer that disconnected before proving a key: a port scanner, or a member that timed out. */
 export const INCOMPLETE_REASON = 'the peer did not complete the handshake'

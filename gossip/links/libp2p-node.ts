@@ -26,7 +26,7 @@ import { type Endpoint, endpointText, hostOf } from '../endpoint.ts'
 import { CONNECTS_PER_SECOND, guardListeners, InboundGate } from './inbound-gate.ts'
 import { type KeyAttempt, type KeyRing, type ProtectOptions, RepeatedKeyError, UnknownKeyError } from './key-ring.ts'
 import type { DialFailure, DialStage } from '../network.ts'
-import { INCOMPLETE_REASON, TWIN_REASON } from '../rate-limit.ts'
+import { INCOMPLETE_REASON, DUPLICATE_ID_REASON } from '../rate-limit.ts'
 
 interface NodeOptions {
   privateKey: PrivateKey
@@ -385,7 +385,7 @@ function reasonOf(hasKey: boolean, error: Error | undefined): string | undefined
   if (error instanceof UnknownKeyError) return 'the peer uses a different cluster key'
   if (error instanceof RepeatedKeyError) return 'the peer replayed an earlier handshake'
   if (!hasKey) return INCOMPLETE_REASON
-  return error?.message.includes('dial self') === true ? TWIN_REASON : undefined
+  return error?.message.includes('dial self') === true ? DUPLICATE_ID_REASON : undefined
 }
 
 function multiaddrOf({ address, port }: Endpoint): string {

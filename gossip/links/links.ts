@@ -30,7 +30,7 @@ interface LinkEvents {
   unreachable(id: string): void
   unknownPeer(address: string, reason: string): void
   /** Another node uses this node's identity. */
-  twin(address: string): void
+  duplicateId(address: string): void
 }
 
 interface LinkOptions {
@@ -276,7 +276,7 @@ export class Links {
     if (this.#stopped) return connection.abort('stopping')
     if (connection.peer === this.#network.id) {
       connection.abort('own identity')
-      this.#events.twin(connection.address)
+      this.#events.duplicateId(connection.address)
       return
     }
     const bar = this.#bar(connection, nowMs)
@@ -374,7 +374,7 @@ export class Links {
   #dialFailed(entry: DialEntry, failure: DialFailure): void {
     if (entry.keyFailures >= KEY_FAILURES)
       this.#events.unknownPeer(entry.address, "the peer rejects this node's cluster key")
-    if (failure === 'self') this.#events.twin(entry.address)
+    if (failure === 'self') this.#events.duplicateId(entry.address)
     for (const id of entry.ids) {
       for (let dropped = this.#pending.take(id).length; dropped > 0; dropped--) this.#counters.framesDropped++
       // If a connection to the peer exists, the refusal came from a firewall and not from the peer.

@@ -121,7 +121,7 @@ interface RefutationParts {
   /** Called when this node's record has changed. */
   changed: (nowMs: number) => void
   /** Called, with a rate limit, when another node uses this node's identity. */
-  twin: (address: string) => void
+  duplicateId: (address: string) => void
 }
 
 /**
@@ -133,7 +133,7 @@ export class Refutation {
   readonly #parts: RefutationParts
   readonly #refutations = new TokenBucket(REFUTATIONS_PER_SECOND, REFUTATIONS_PER_SECOND, 0)
   readonly #jumps = new TokenBucket(JUMPS_PER_SECOND, JUMPS_AT_ONCE, 0)
-  #twinToldMs = -Infinity
+  #duplicateIdToldMs = -Infinity
 
   constructor(parts: RefutationParts) {
     this.#parts = parts
@@ -181,7 +181,7 @@ export class Refutation {
    * @returns false if the record is forged
    */
   meetOurselves(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): boolean {
-    const { config, own, verify, stallDetector, changed, twin } = this.#parts
+    const { config, own, verify, stallDetector, changed, duplicateId } = this.#parts
     if (own.state.status === 'left' || !own.isRivalled(parsed, signed)) return true
     if (!isSignedBy(own.state.id, signed, verify)) return false
     if (this.#jumps.take(nowMs)) {
@@ -190,10 +190,10 @@ export class Refutation {
       return true
     }
     stallDetector.rivalled(nowMs)
-    if (nowMs - this.#twinToldMs >= config.unknownPeerEveryMs) {
-      this.#twinToldMs = nowMs
+    if (nowMs - this.#duplicateIdToldMs >= config.unknownPeerEveryMs) {
+      this.#duplicateIdToldMs = nowMs
       const { gossipAddress, gossipPort } = parsed.record
-      twin(`${gossipAddress}:${gossipPort}`)
+      duplicateId(`${gossipAddress}:${gossipPort}`)
     }
     return true
   }

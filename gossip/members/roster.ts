@@ -106,7 +106,7 @@ export class Roster {
     this.refutation = new Refutation({
       ...parts,
       changed: (nowMs) => this.#ownChanged(nowMs),
-      twin: (address) => actions.emit({ type: 'twin', address }),
+      duplicateId: (address) => actions.emit({ type: 'twin', address }),
     })
     for (const signed of parts.dismissed) {
       const reading = parts.readRecord(signed)

@@ -29,7 +29,7 @@ import { SettingsFile } from './settings-file.ts'
 const REMEMBER_MS = 5_000
 const REMEMBER_ANYWAY_MS = 3_600_000
 /** How long the duplicate node id warning stays active. Gossip repeats the report once per minute. */
-const TWIN_WARNING_MS = 150_000
+const DUPLICATE_ID_WARNING_MS = 150_000
 
 export interface ClusterOptions {
   config: Config
@@ -62,7 +62,7 @@ export class Cluster {
   #timer: NodeJS.Timeout | undefined
   #notedVersion = -1
   #notedMs = -Infinity
-  #twinSeenMs = -Infinity
+  #duplicateIdSeenMs = -Infinity
 
   /** Creates the membership without opening sockets. @throws GossipError */
   static async create(options: ClusterOptions): Promise<Cluster> {
@@ -184,7 +184,7 @@ export class Cluster {
 
   /** Keys and allowed nodes, for `status`. */
   status(): Pick<HostStatus, 'keys' | 'hashKey' | 'allowed'> {
-    if (boottimeMs() - this.#twinSeenMs > TWIN_WARNING_MS) this.#warnings.clear('twin')
+    if (boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
     const links = this.membership.linksByKey()
     return {
       keys: this.#keys.fingerprints.map((fingerprint, index) => ({ fingerprint, links: links[index] ?? 0 })),
@@ -219,7 +219,7 @@ export class Cluster {
     const told = eventLogEntry(event)
     if (told !== undefined) this.#book.note(told)
     if (event.type !== 'twin') return
-    this.#twinSeenMs = boottimeMs()
+    this.#duplicateIdSeenMs = boottimeMs()
     const text =
       `another node (${event.address}) uses this node's identity: ` + 'check whether the state directory was copied'
     this.#warnings.raise('twin', text)

@@ -10,7 +10,7 @@ import type { MembershipEvent, OwnRecord } from '../../gossip/types.ts'
 import { MemoryNetwork, MemoryWorld } from '../compliance/memory-network.ts'
 import { recordOf, seededRandom, signerOf } from './members/fixtures.ts'
 import { VirtualClock } from './members/virtual-clock.ts'
-import { INCOMPLETE_REASON, TWIN_REASON } from '../../gossip/rate-limit.ts'
+import { INCOMPLETE_REASON, DUPLICATE_ID_REASON } from '../../gossip/rate-limit.ts'
 
 interface Host {
   index: number
@@ -222,11 +222,11 @@ test('two nodes with the same id report it and do not raise incarnations endless
   const [first] = await startAll(3)
   clock.pass(2_000)
   const signer = await signerOf(1)
-  const twin = await start(7, { signer, incarnation: 5 })
+  const duplicateId = await start(7, { signer, incarnation: 5 })
   clock.pass(60_000)
   const original = hosts[1]!
-  for (const { peer } of [original, twin]) peer.handlers.unknownPeer('10.1.0.9', TWIN_REASON)
-  const told = [original, twin].map(({ events }) => events.filter(({ type }) => type === 'twin').length)
+  for (const { peer } of [original, duplicateId]) peer.handlers.unknownPeer('10.1.0.9', DUPLICATE_ID_REASON)
+  const told = [original, duplicateId].map(({ events }) => events.filter(({ type }) => type === 'twin').length)
   expect(Math.max(...told), 'at least one of them knows').toBeGreaterThan(0)
   expect(Math.max(...told), 'once a minute, whichever way it is noticed').toBe(1)
   const member = first!.peer.core.members(clock.now()).find(({ record }) => record.id === signer.id)

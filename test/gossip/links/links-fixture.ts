@@ -80,7 +80,7 @@ export function makeLinks(): void {
       refused: tell('refused'),
       unreachable: tell('unreachable'),
       unknownPeer: (address, reason) => void told.push(`stranger ${address}: ${reason}`),
-      twin: tell('twin'),
+      duplicateId: tell('twin'),
     },
   })
 }

@@ -84,12 +84,12 @@ describe('choice of the active connection', () => {
   })
 
   test("a peer with this node's id is rejected as a duplicate", () => {
-    const twin = accept(SELF)
-    expect(twin.ended).toBe('own identity')
+    const duplicateId = accept(SELF)
+    expect(duplicateId.ended).toBe('own identity')
     meet(HIGHER)
     pass(0)
     fail(dials[0]!, 'self')
-    expect(told).toEqual([`twin ${twin.address}`, `twin ${addressOf(HIGHER)}`])
+    expect(told).toEqual([`twin ${duplicateId.address}`, `twin ${addressOf(HIGHER)}`])
   })
 })
 

@@ -162,9 +162,11 @@ test('in a silent partition, connections close and members are declared dead, th
 
 test('a duplicate node id is reported', async () => {
   const [first, second] = await cleanups.startCluster(2)
-  const twin = await cleanups.startNode(1, { seeds: [first!.port, second!.port] })
-  await until('noticed', () => [second!, twin].every(({ events }) => events.some(({ type }) => type === 'twin')))
-  expect([second!, twin].map(({ events }) => events.filter(({ type }) => type === 'twin').length)).toEqual([1, 1])
+  const duplicateId = await cleanups.startNode(1, { seeds: [first!.port, second!.port] })
+  await until('noticed', () => [second!, duplicateId].every(({ events }) => events.some(({ type }) => type === 'twin')))
+  expect([second!, duplicateId].map(({ events }) => events.filter(({ type }) => type === 'twin').length)).toEqual([
+    1, 1,
+  ])
 })
 
 test('saved member addresses replace seeds and are available for the next restart', async () => {

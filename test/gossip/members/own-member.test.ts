@@ -14,14 +14,14 @@ let own: OwnMember
 let stallDetector: StallDetector
 let refutation: Refutation
 let changed: number
-let twins: string[]
+let duplicateIds: string[]
 
 beforeEach(() => {
   own = new OwnMember(signer, 'test', recordOf(0), 100, 0)
   stallDetector = new StallDetector(config)
   changed = 0
-  twins = []
-  const noted = { changed: () => void changed++, twin: (address: string) => void twins.push(address) }
+  duplicateIds = []
+  const noted = { changed: () => void changed++, duplicateId: (address: string) => void duplicateIds.push(address) }
   const parts = { own, stallDetector, verify: verifySignature, awareness: new Awareness(4), counters: zeroCounters() }
   refutation = new Refutation({ config, ...parts, ...noted })
 })
@@ -42,11 +42,11 @@ describe("a record with this node's id from another run", () => {
   })
 
   test('is reported as a duplicate node id after three jumps, and further jumps are limited to one per 5 s', () => {
-    expect([meet(0), meet(0), meet(0), twins.length]).toEqual([true, true, true, 0])
+    expect([meet(0), meet(0), meet(0), duplicateIds.length]).toEqual([true, true, true, 0])
     expect([meet(0), meet(0), stallDetector.isWitness(0)]).toEqual([false, false, false])
-    expect(twins).toEqual(['10.1.0.1:7600'])
+    expect(duplicateIds).toEqual(['10.1.0.1:7600'])
     expect([meet(4_999), meet(5_000), meet(5_001)]).toEqual([false, true, false])
     expect([meet(60_000), meet(60_000), meet(60_000), meet(60_000)]).toEqual([true, true, true, false])
-    expect(twins).toHaveLength(2)
+    expect(duplicateIds).toHaveLength(2)
   })
 })
