@@ -76,7 +76,7 @@ export interface GossipConfig {
    * After a local stall of more than suspicionMinMs/2, this node accuses no member for this long, or until an exchange
    * succeeds.
    */
-  unsureMs: number
+  staleMs: number
   /**
    * Time after which a dead or departed member is removed from the member list. Its address is still dialed. A lower
    * value saves memory, but the member's name is lost sooner.
@@ -219,7 +219,7 @@ export function lanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipC
     suspicionCreditMs: 400,
     introductionMs: 10_000,
     lateToleranceMs: 50,
-    unsureMs: 2_000,
+    staleMs: 2_000,
     forgetAfterMs: 3_600_000,
     forgetQuietMs: 60_000,
     membersMax: 1_024,
@@ -274,7 +274,7 @@ export function wanConfig(changes: Partial<GossipConfig> = {}): Readonly<GossipC
     suspicionCreditMs: 2_000,
     introductionMs: 15_000,
     lateToleranceMs: 100,
-    unsureMs: 5_000,
+    staleMs: 5_000,
     reportIntervalMs: 1_000,
     urgentDelayMs: 50,
     silentStreamMs: 3_000,

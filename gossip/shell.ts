@@ -202,8 +202,8 @@ class Shell implements Membership {
     return this.#peer.core.lastExchangeAgeMs(this.#now())
   }
 
-  isUnsure(): boolean {
-    return this.#peer.core.isUnsure(this.#now())
+  isStale(): boolean {
+    return this.#peer.core.isStale(this.#now())
   }
 
   version(): number {

@@ -307,7 +307,7 @@ export interface Membership {
    * minimum suspicion timeout. True until an exchange succeeds or 2 s pass. During that time the node sends no ARP
    * replies, VIP claims, TCP RSTs or accusations, and keeps new flows local.
    */
-  isUnsure(): boolean
+  isStale(): boolean
   /** Increases whenever the member list, a status or a record changes. Load reports do not affect it. */
   version(): number
   /**

@@ -198,12 +198,12 @@ function packetCounts({ packets, counters }: StatusJson): string {
   return facts.filter(Boolean).join(', ')
 }
 
-function membership({ members, unsure, lastExchangeAgeMs }: StatusJson, paint: Paint): string {
+function membership({ members, unsure: stale, lastExchangeAgeMs }: StatusJson, paint: Paint): string {
   const counts = Object.entries(members).filter(([status, count]) => count > 0 || status === 'alive')
   const heard =
     lastExchangeAgeMs === null ? 'no response from any peer yet' : `last response ${duration(lastExchangeAgeMs)} ago`
   const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${heard}`
-  return unsure ? `${paint('doubtful', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
+  return stale ? `${paint('doubtful', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
 }
 
 /** Formats `a1b2c3d4 (4 links), also accepted: 0f0f0f0f (1 link); 5 nodes are allowed` */

@@ -321,8 +321,8 @@ export class GossipCore {
     return nowMs - this.#lastExchangeMs
   }
 
-  isUnsure(nowMs: number): boolean {
-    return this.#stallDetector.isUnsure(nowMs)
+  isStale(nowMs: number): boolean {
+    return this.#stallDetector.isStale(nowMs)
   }
 
   /** Increases with every event. */
@@ -356,7 +356,7 @@ export class GossipCore {
 
   #end(nowMs: number): CoreOutput[] {
     // Suspicion timeouts are suspended after a stall. The regular probe ticks check them later.
-    const suspicionMs = this.#stallDetector.isUnsure(nowMs) ? Infinity : this.#roster.suspicions.nextDueMs()
+    const suspicionMs = this.#stallDetector.isStale(nowMs) ? Infinity : this.#roster.suspicions.nextDueMs()
     this.#nextTickMs = Math.min(
       this.#nextProbeMs,
       this.#failureDetector.nextDueMs(),

@@ -64,7 +64,7 @@ const RIVALLED_MS = 60_000
  * Detects stalls of this process (stopped, starved of CPU, suspended). After a stall, deadlines have expired while acks
  * were waiting unread, so the node would suspect all its peers. An input that arrives after the scheduled tick reveals
  * the stall. A short stall extends the deadlines. A long stall marks the view as stale until a new exchange succeeds or
- * `unsureMs` passes.
+ * `staleMs` passes.
  *
  * A node with a duplicate id displaces this node's connections, which also makes peers look unresponsive. This node
  * then makes no accusations either.
@@ -72,16 +72,16 @@ const RIVALLED_MS = 60_000
 export class StallDetector {
   readonly #toleranceMs: number
   readonly #stallMs: number
-  readonly #unsureMs: number
+  readonly #staleMs: number
   #appointedMs = Infinity
-  #unsureUntilMs = -Infinity
+  #staleUntilMs = -Infinity
   #rivalledUntilMs = -Infinity
 
   /** An input that is late by more than half the minimum suspicion timeout counts as a stall. */
-  constructor(config: { lateToleranceMs: number; suspicionMinMs: number; unsureMs: number }) {
+  constructor(config: { lateToleranceMs: number; suspicionMinMs: number; staleMs: number }) {
     this.#toleranceMs = config.lateToleranceMs
     this.#stallMs = config.suspicionMinMs / 2
-    this.#unsureMs = config.unsureMs
+    this.#staleMs = config.staleMs
   }
 
   /** Records the time of the next scheduled tick. */
@@ -99,16 +99,16 @@ export class StallDetector {
     // The next inputs must not count the same delay again.
     this.#appointedMs = nowMs
     const stalled = lateMs > this.#stallMs
-    if (stalled) this.#unsureUntilMs = nowMs + this.#unsureMs
+    if (stalled) this.#staleUntilMs = nowMs + this.#staleMs
     return { lateMs, stalled }
   }
 
   exchangeSucceeded(): void {
-    this.#unsureUntilMs = -Infinity
+    this.#staleUntilMs = -Infinity
   }
 
-  isUnsure(nowMs: number): boolean {
-    return nowMs < this.#unsureUntilMs
+  isStale(nowMs: number): boolean {
+    return nowMs < this.#staleUntilMs
   }
 
   /** Records evidence that another node signs with this node's identity key. */
@@ -118,6 +118,6 @@ export class StallDetector {
 
   /** Whether this node's failed probes are reliable enough to accuse other members. */
   isWitness(nowMs: number): boolean {
-    return !this.isUnsure(nowMs) && nowMs >= this.#rivalledUntilMs
+    return !this.isStale(nowMs) && nowMs >= this.#rivalledUntilMs
   }
 }

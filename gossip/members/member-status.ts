@@ -126,12 +126,12 @@ export class MemberStatuses {
 
   /** Declares a member dead if the accusations are now sufficient. `heardFrom` sent the latest update. */
   judge(state: MemberState, heardFrom: string, nowMs: number): void {
-    if (!this.#parts.stallDetector.isUnsure(nowMs)) this.#judge(state, heardFrom, nowMs)
+    if (!this.#parts.stallDetector.isStale(nowMs)) this.#judge(state, heardFrom, nowMs)
   }
 
   /** Re-evaluates all suspects when a suspicion timeout expires. */
   judgeSuspects(nowMs: number): void {
-    if (nowMs < this.#suspicions.nextDueMs() || this.#parts.stallDetector.isUnsure(nowMs)) return
+    if (nowMs < this.#suspicions.nextDueMs() || this.#parts.stallDetector.isStale(nowMs)) return
     for (const state of this.#suspicions.suspects) this.#judge(state, undefined, nowMs)
   }
 

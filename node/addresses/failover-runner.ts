@@ -192,11 +192,9 @@ export class FailoverRunner {
   tick(): void {
     const { clusterState } = this.#options.control
     const nowMs = boottimeMs()
-    const { version, unsure, atMs } = this.#lookedAt
+    const { version, unsure: stale, atMs } = this.#lookedAt
     const isSame =
-      clusterState.version === version &&
-      clusterState.unsure === unsure &&
-      clusterState.links.claimLinks === this.#links
+      clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
     const isUncertain = clusterState.lastExchangeAgeMs > this.#silentMs / 2
     if (isSame && !isUncertain && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
@@ -207,7 +205,7 @@ export class FailoverRunner {
     const { control, handoff } = this.#options
     const clusterState = control.latest()
     const nowMs = boottimeMs()
-    const { members, addresses, own, links, version, unsure, lastExchangeAgeMs } = clusterState
+    const { members, addresses, own, links, version, unsure: stale, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
       members,
@@ -215,14 +213,14 @@ export class FailoverRunner {
       links: links.claimLinks,
       serving: own.serves,
       drained: own.isHeldBack,
-      unsure,
+      unsure: stale,
       lastExchangeAgeMs,
       isHooked: this.#hooks.movesAddresses,
       isPulled: (address: string) => handoff.isPulled(address),
     }
     const actions = this.#failover.evaluate(input, nowMs)
     const isChanged = this.#failover.version !== this.#lookedAt.takeover
-    this.#lookedAt = { version, takeover: this.#failover.version, unsure, atMs: nowMs }
+    this.#lookedAt = { version, takeover: this.#failover.version, unsure: stale, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {

@@ -231,7 +231,7 @@ export class ControlPlane {
       this.#membership.version() === last.version &&
       last.isCalm &&
       !last.unsure &&
-      !this.#isUnsure(nowMs) &&
+      !this.#isStale(nowMs) &&
       this.#membership.lastExchangeAgeMs() < QUIET_ROUND_MS &&
       this.#wanted === last.wanted &&
       this.#mesh?.snapshot === last.wireguard &&
@@ -277,15 +277,15 @@ export class ControlPlane {
   }
 
   #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
-    const unsure = this.#isUnsure(nowMs)
+    const stale = this.#isStale(nowMs)
     // While this node was stalled, peers may have started to forward flow misses to its kernel.
-    if (this.#clusterState?.unsure === true && !unsure) this.#guessesUntilMs = nowMs + GUESSES_MS
+    if (this.#clusterState?.unsure === true && !stale) this.#guessesUntilMs = nowMs + GUESSES_MS
     return {
       nowMs,
       // Read the version before the members, so that the next round sees any change in between.
       version: this.#membership.version(),
       members: this.#membership.members(),
-      unsure,
+      unsure: stale,
       lastExchangeAgeMs: this.#membership.lastExchangeAgeMs(),
       engine: datapath,
       config: this.#record.config,
@@ -310,8 +310,8 @@ export class ControlPlane {
    * Whether the cluster state may be stale because the process stalled. Timers fire in deadline order, so the control
    * loop can detect a stall before the gossip layer does.
    */
-  #isUnsure(nowMs: number): boolean {
-    return this.#membership.isUnsure() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
+  #isStale(nowMs: number): boolean {
+    return this.#membership.isStale() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
   }
 
   #act(clusterState: ClusterState): void {

@@ -65,14 +65,14 @@ export class DeadHosts {
     waiting: Pick<HostWatchInput, 'flowMissesWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
-    const { known, engine: datapath, unsure, nowMs, config } = clusterState
+    const { known, engine: datapath, unsure: stale, nowMs, config } = clusterState
     const members = known.map(({ member }) => member)
     const flowsAt = (id: string): number => {
       const index = known.find((one) => one.id === id)?.index ?? MEMBERS_MAX
       return datapath.flowsByMember[index] ?? 0
     }
     const { version } = this
-    const seen = { ...waiting, unsure, nowMs, members, flowsAt }
+    const seen = { ...waiting, unsure: stale, nowMs, members, flowsAt }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, attachments, config)

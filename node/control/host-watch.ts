@@ -173,7 +173,7 @@ export class HostWatch {
     if (finding !== 'unknown') watched.isGone = false
   }
 
-  #note(member: Member, { nowMs, unsure }: HostWatchInput): void {
+  #note(member: Member, { nowMs, unsure: stale }: HostWatchInput): void {
     const { record, status, deadReason, reportVersion } = member
     const known = this.#byId.get(record.id)
     const watched = known ?? newcomer(member, nowMs)
@@ -195,7 +195,7 @@ export class HostWatch {
       // A report from a dead peer was already in flight when the peer died, so it does not show that the host is up.
       if (status !== 'dead') this.#sign(watched, nowMs)
     }
-    if (unsure) this.#sign(watched, nowMs)
+    if (stale) this.#sign(watched, nowMs)
     if (status === 'alive') {
       watched.isGone = false
       watched.finding = undefined

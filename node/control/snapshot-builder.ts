@@ -29,7 +29,7 @@ export interface SnapshotInputs {
 export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
   const { version, clusterState, tables, leaseUntilMs, flowMissesOf } = inputs
   const placement: Placement = inputs.placement ?? clusterState
-  const { known, addresses, config, claims, unsure, wireguard } = clusterState
+  const { known, addresses, config, claims, unsure: stale, wireguard } = clusterState
   const { groupOf, ipv6GroupOf = groupOf } = placement.services
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
@@ -38,7 +38,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
   const stopped = known
     .filter(({ member }) => hasStopped(member))
     .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))
-  const announced = new Set(unsure ? [] : clusterState.announced)
+  const announced = new Set(stale ? [] : clusterState.announced)
   const indices = new Map(known.map(({ id, index }) => [id, index]))
   const restores = restoredAddress(config)
   return {
@@ -61,7 +61,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...(ipv6GroupOf[service] !== groupOf[service] && { ipv6Table: ipv6GroupOf[service]! }),
     })),
     tables: tables.map((table, group) => ({
-      ...snapshotTable(unsure ? keeping(table) : table),
+      ...snapshotTable(stale ? keeping(table) : table),
       ...refusingOf(placement.policyViews[group]!, placement.ejected?.[group]),
     })),
     leaseUntilMs,

@@ -62,14 +62,14 @@ export class SnapshotPublisher {
     const last = this.#last
     this.flowMissVersion = flowMissesVersion
     const version = this.version + 1
-    const { unsure, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = clusterState
+    const { unsure: stale, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = clusterState
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
     const { restrictions } = clusterState.ejections
     const placement = restrictViews(clusterState, clusterState.config.services, restrictions)
     const tables = this.#tablesOf(clusterState, placement, version)
     const paths = datapath.paths?.version ?? 0
     const versions = [paths, hostsVersion, flowMissesVersion]
-    const madeOf = [lasting, tables, restrictions, unsure, guessesUntilMs, isAwaiting, wireguard, ...versions]
+    const madeOf = [lasting, tables, restrictions, stale, guessesUntilMs, isAwaiting, wireguard, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#datapath.renewLease(leaseUntilMs)
       return
@@ -77,11 +77,11 @@ export class SnapshotPublisher {
     const built = buildSnapshot({ version, clusterState, placement, tables, leaseUntilMs, flowMissesOf })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
-      this.#last = { snapshot: last.snapshot, unsure, madeOf }
+      this.#last = { snapshot: last.snapshot, unsure: stale, madeOf }
       this.#datapath.renewLease(leaseUntilMs)
       return
     }
-    this.#last = { snapshot, unsure, madeOf }
+    this.#last = { snapshot, unsure: stale, madeOf }
     this.#datapath.publish(snapshot)
   }
 

@@ -138,7 +138,7 @@ export function statusJson(
   host: HostStatus,
   startedMs: number,
 ): StatusJson {
-  const { number, config, engine: datapath, self, known, unsure, lastExchangeAgeMs, nowMs } = clusterState
+  const { number, config, engine: datapath, self, known, unsure: stale, lastExchangeAgeMs, nowMs } = clusterState
   const { counters } = datapath
   const { record } = self.member
   const requests = requestsJson(clusterState, host.requests ?? [])
@@ -151,7 +151,7 @@ export function statusJson(
     datapath: host.datapath,
     datapathReason: host.datapathReason,
     hook: host.hook,
-    announces: [...(unsure ? [] : clusterState.announced), ...routesOut(record), ...ownAnnounced(clusterState)],
+    announces: [...(stale ? [] : clusterState.announced), ...routesOut(record), ...ownAnnounced(clusterState)],
     homes: [...config.published, ...config.anycast, ...publishedOwn(config).map(({ address }) => address)],
     ...reachJson(config, host),
     addresses: clusterState.addresses.map((row) => addressJson(row, nowMs)),
@@ -166,7 +166,7 @@ export function statusJson(
     bypass: host.bypass,
     workers: host.workers,
     encryption: host.encryption,
-    unsure,
+    unsure: stale,
     lastExchangeAgeMs: Number.isFinite(lastExchangeAgeMs) ? Math.round(lastExchangeAgeMs) : null,
     paths,
     members: countStatuses(known.map(({ status }) => status)),
@@ -279,7 +279,7 @@ export function controlFigures(
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
-  const { number, engine: datapath, self, addresses, announced, unsure, nowMs } = clusterState
+  const { number, engine: datapath, self, addresses, announced, unsure: stale, nowMs } = clusterState
   return {
     rounds: number,
     engine: datapath,
@@ -287,10 +287,10 @@ export function controlFigures(
     clusterLoad: clusterLoad(clusterState),
     localLimit,
     requests: requestMetrics(clusterState, requests),
-    unsure,
+    unsure: stale,
     draining: self.drains,
     published: addresses.length,
-    announced: unsure ? 0 : announced.length,
+    announced: stale ? 0 : announced.length,
     anycast: addresses.filter(({ isAnycast }) => isAnycast).length,
     unannounced: addresses.filter(({ vipOwners }) => vipOwners.length === 0).length,
     warnings: clusterWarnings(clusterState, pathsJson(clusterState), encryption?.scope, isPolicySet),

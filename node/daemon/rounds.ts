@@ -141,7 +141,7 @@ function controlRound(parts: RoundsParts): () => void {
   const { membership } = cluster
   const members = (): Member[] => membership.members()
   let dueMs = Infinity
-  let { unsure } = control.clusterState
+  let { unsure: stale } = control.clusterState
   let followed: ClusterState | undefined
   return () => {
     const nowMs = boottimeMs()
@@ -161,11 +161,11 @@ function controlRound(parts: RoundsParts): () => void {
     // Skip the rest if the cluster state is unchanged, which is usual on an idle node.
     if (clusterState === followed) return
     followed = clusterState
-    if (clusterState.unsure !== unsure) {
-      unsure = clusterState.unsure
+    if (clusterState.unsure !== stale) {
+      stale = clusterState.unsure
       book.note({
         type: 'unsure',
-        why: unsure
+        why: stale
           ? 'process stalled; cluster state may be stale'
           : 'recovered from the stall; cluster state is current again',
       })

@@ -11,12 +11,12 @@ type Counts = Readonly<Record<string, number>>
 export class DropWatch {
   readonly #lab: Lab
   readonly #before: ReadonlyMap<string, Counts>
-  readonly #unsure: Counts
+  readonly #stale: Counts
 
-  private constructor(lab: Lab, before: ReadonlyMap<string, Counts>, unsure: Counts) {
+  private constructor(lab: Lab, before: ReadonlyMap<string, Counts>, stale: Counts) {
     this.#lab = lab
     this.#before = before
-    this.#unsure = unsure
+    this.#stale = stale
   }
 
   /** Begins to watch every host of the lab. */
@@ -32,7 +32,7 @@ export class DropWatch {
   async since(host: string): Promise<[reason: string, packets: number][]> {
     const { drops } = await settledStatus(this.#lab, host)
     const before = this.#before.get(host)
-    const stoodStill = (await unsureness(this.#lab))[host] !== this.#unsure[host]
+    const stoodStill = (await unsureness(this.#lab))[host] !== this.#stale[host]
     return Object.entries(drops)
       .map(([reason, packets]): [string, number] => [reason, packets - (before?.[reason] ?? 0)])
       .filter(([reason, packets]) => packets !== 0 && !(stoodStill && reason === 'overload'))

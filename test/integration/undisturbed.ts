@@ -46,9 +46,9 @@ export function undisturbed(labOf: () => Lab, body: () => Promise<void>): () => 
         )
       }
       const names = lab.hosts.map(({ name }) => name)
-      const unsure = async (): Promise<boolean[]> =>
+      const stale = async (): Promise<boolean[]> =>
         (await Promise.all(names.map((name) => lab.status(name)))).map((status) => status.unsure)
-      await eventually('all are sure of themselves', unsure, (all) => !all.includes(true))
+      await eventually('all are sure of themselves', stale, (all) => !all.includes(true))
       await agreed(lab, names)
     }
   }

@@ -56,7 +56,7 @@ export class FakeMembership implements Membership {
     return this.#version
   }
 
-  isUnsure(): boolean {
+  isStale(): boolean {
     return this.unsure
   }
 

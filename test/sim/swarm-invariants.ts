@@ -30,7 +30,7 @@ export function noticedMs(config: GossipConfig, members: number): number {
   const round = 2 * (members - 1) * probeIntervalMs
   const suspicion = (awarenessMax + 1) * probeFinalMs + suspicionMinMs * suspicionMaxFactor
   const introduction = Math.min(config.introductionMs, config.dialTimeoutMs)
-  return round + suspicion + introduction + config.unsureMs + SPREAD_MS
+  return round + suspicion + introduction + config.staleMs + SPREAD_MS
 }
 
 export function recoveredMs(config: GossipConfig, members: number): number {

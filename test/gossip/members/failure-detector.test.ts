@@ -255,7 +255,7 @@ describe('a probe', () => {
 })
 
 describe('stall detector', () => {
-  const config = { lateToleranceMs: 50, suspicionMinMs: 1200, unsureMs: 2000 }
+  const config = { lateToleranceMs: 50, suspicionMinMs: 1200, staleMs: 2000 }
   test.each([
     { name: 'on time', atMs: 1000, lateMs: 0, stalled: false },
     { name: 'within the tolerance', atMs: 1050, lateMs: 0, stalled: false },
@@ -267,10 +267,10 @@ describe('stall detector', () => {
     stallDetector.appoint(1000)
     expect(stallDetector.observe(atMs)).toEqual({ lateMs, stalled })
     expect(stallDetector.observe(atMs)).toEqual({ lateMs: 0, stalled: false })
-    expect(stallDetector.isUnsure(atMs)).toBe(stalled)
-    expect(stallDetector.isUnsure(atMs + 2000)).toBe(false)
+    expect(stallDetector.isStale(atMs)).toBe(stalled)
+    expect(stallDetector.isStale(atMs + 2000)).toBe(false)
     stallDetector.exchangeSucceeded()
-    expect(stallDetector.isUnsure(atMs)).toBe(false)
+    expect(stallDetector.isStale(atMs)).toBe(false)
   })
 
   test('a duplicate node id suppresses accusations even if exchanges succeed', () => {
@@ -278,7 +278,7 @@ describe('stall detector', () => {
     expect(stallDetector.isWitness(0)).toBe(true)
     stallDetector.rivalled(0)
     stallDetector.exchangeSucceeded()
-    expect([stallDetector.isUnsure(0), stallDetector.isWitness(59_999), stallDetector.isWitness(60_000)]).toEqual([
+    expect([stallDetector.isStale(0), stallDetector.isWitness(59_999), stallDetector.isWitness(60_000)]).toEqual([
       false,
       false,
       true,

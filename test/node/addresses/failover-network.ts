@@ -318,7 +318,7 @@ export class FailoverNetwork {
       ...this.#lastingOf(host, members),
       serving: !host.draining,
       drained: host.draining,
-      unsure: core.isUnsure(this.nowMs),
+      unsure: core.isStale(this.nowMs),
       isHooked: this.isHooked,
       lastExchangeAgeMs: core.lastExchangeAgeMs(this.nowMs),
       isPulled: (address) => host.tracker.isPulled(address, this.nowMs),

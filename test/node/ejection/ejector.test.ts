@@ -69,9 +69,9 @@ class Cluster {
 
   #round(): void {
     do {
-      const { members, nowMs, unsure } = this
+      const { members, nowMs, unsure: stale } = this
       const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
-      this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure }
+      this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure: stale }
     } while (this.ejector.judge(this.clusterState))
     this.#publisher.publish(this.clusterState, {
       hostsVersion: 0,

@@ -35,13 +35,13 @@ describe('a daemon that was paused for three seconds', () => {
     const doubting = await eventually(
       'h1',
       () => lab.status('h1'),
-      ({ unsure }) => unsure,
+      ({ unsure: stale }) => stale,
     )
     expect(doubting).toMatchObject({ announces: [], localLimit: null })
     const sure = await eventually(
       'h1',
       () => lab.status('h1'),
-      ({ unsure }) => !unsure,
+      ({ unsure: stale }) => !stale,
     )
     // The host has no link: nobody would hear it.
     expect(sure.announces).toEqual([])
@@ -62,7 +62,7 @@ describe('a daemon that was paused for three seconds', () => {
     const after = await eventually(
       'h1',
       () => lab.status('h1'),
-      ({ unsure }) => !unsure,
+      ({ unsure: stale }) => !stale,
     )
     // There is one snapshot in doubt, and one without.
     expect(after.snapshotVersion).toBeGreaterThanOrEqual(before.snapshotVersion + 2)
