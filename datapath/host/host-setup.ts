@@ -34,7 +34,7 @@ import {
 } from './interfaces.ts'
 import { createCommands } from '../linux/command.ts'
 import { addFilters, releaseFilters, runBatch } from './steering.ts'
-import { giveWay, removeYieldTables, type Announced } from './giving-way.ts'
+import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, holdResets, removeTables, setTables } from './nft.ts'
@@ -191,12 +191,12 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   }
 
   /**
-   * Installs the ARP suppression rules (giving-way.ts). If the kernel has no nftables ARP support, continues without
+   * Installs the ARP suppression rules (arp-suppression.ts). If the kernel has no nftables ARP support, continues without
    * them.
    */
   async function letKernelGiveWay(isNews: boolean): Promise<void> {
     try {
-      await giveWay(context, lastAnnounced, isNews)
+      await installArpSuppression(context, lastAnnounced, isNews)
     } catch (error) {
       if (!isStubborn)
         log.warn(

@@ -251,7 +251,7 @@ interface AddressJson {
  *
  * After a crash, the guard process adds them for a few seconds if eBPF programs keep forwarding the flows. A peer that
  * is about to take over then sees that the VIP still answers, which gives the next daemon time to start. If another
- * host announces the VIP anyway, the kernel's replies are suppressed (giving-way.ts).
+ * host announces the VIP anyway, the kernel's replies are suppressed (arp-suppression.ts).
  */
 export interface ArpStandIn {
   /**

@@ -14,7 +14,7 @@ import { readStored, UntrustedFile } from '../linux/stored-file.ts'
 import { isOfIpv6, isSysctlKey, REDIRECTS, REFLECTION } from '../linux/sysctl.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import { NFT_TABLES } from './nft.ts'
-import { YIELD_TABLES } from './giving-way.ts'
+import { YIELD_TABLES } from './arp-suppression.ts'
 import { isAddress, isInterfaceName, isPublishable } from './plan.ts'
 
 const FILE = 'host.json'

@@ -219,7 +219,7 @@ export class KernelChannel {
   #publishedMs = -Infinity
   #hopsMs = -Infinity
   /** Next hops and MTUs of all tunnels as last written, for change detection. */
-  #ways = ''
+  #tunnelPaths = ''
   /** `ConfigSource.offloadsTunnels` as last written. */
   #isOffloading = false
   /** Local half-open TCP flows from the last second. `#asked` is the same count for new UDP flows. */
@@ -327,7 +327,7 @@ export class KernelChannel {
     const isOld =
       nowMs - this.#publishedMs > CONFIG_AGE_MS_MAX ||
       (nowMs >= this.#keepMembersUntilMs && this.#publishedMs < this.#keepMembersUntilMs)
-    if (isOld || (nowMs - this.#hopsMs > HOPS_EVERY_MS && this.#haveWaysChanged(nowMs))) this.#write(nowMs)
+    if (isOld || (nowMs - this.#hopsMs > HOPS_EVERY_MS && this.#haveTunnelPathsChanged(nowMs))) this.#write(nowMs)
   }
 
   #follow(view: DataView, at: number, nowMs: number): void {
@@ -428,7 +428,7 @@ export class KernelChannel {
     const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
     this.#images.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
     this.#publishedMs = nowMs
-    this.#ways = this.#waysNow(nextHop)
+    this.#tunnelPaths = this.#currentTunnelPaths(nextHop)
     this.#keepCrowdedPast()
   }
 
@@ -451,9 +451,12 @@ export class KernelChannel {
   }
 
   /** True if a tunnel's next hop or MTU, or the offload setting, has changed since the snapshot was last written. */
-  #haveWaysChanged(nowMs: number): boolean {
+  #haveTunnelPathsChanged(nowMs: number): boolean {
     if (this.#tunnels().length === 0) return false
-    return this.#waysNow(this.#nextHops(nowMs)) !== this.#ways || this.#offloadsTunnels() !== this.#isOffloading
+    return (
+      this.#currentTunnelPaths(this.#nextHops(nowMs)) !== this.#tunnelPaths ||
+      this.#offloadsTunnels() !== this.#isOffloading
+    )
   }
 
   #offloadsTunnels(): boolean {
@@ -466,7 +469,7 @@ export class KernelChannel {
     return [...mode.keys()].filter((index) => mode[index] === MODE_IPIP)
   }
 
-  #waysNow(nextHop: (address: number) => NextHop | undefined): string {
+  #currentTunnelPaths(nextHop: (address: number) => NextHop | undefined): string {
     const { core, tunnelMtu } = this.#options
     return this.#tunnels()
       .map((index) => {

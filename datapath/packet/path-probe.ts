@@ -29,12 +29,12 @@ export const PROBE_IPIP = 2
  * Flag: reply on all paths. Set when the path is suspect, so that loss on the return path is not blamed on the forward
  * path.
  */
-export const PROBE_EVERY_WAY = 4
+export const PROBE_ALL_PATHS = 4
 /** Flag: this is a path MTU probe, not a reachability probe. */
 export const PROBE_SIZE = 8
 /** Flag: this is a NAT mode probe, addressed to the peer's node IP. */
 export const PROBE_NAT = 16
-const FLAGS = PROBE_REPLY | PROBE_IPIP | PROBE_EVERY_WAY | PROBE_SIZE | PROBE_NAT
+const FLAGS = PROBE_REPLY | PROBE_IPIP | PROBE_ALL_PATHS | PROBE_SIZE | PROBE_NAT
 
 const HEADER_BYTES = 20
 const MAGIC = 0x6450

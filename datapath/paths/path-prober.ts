@@ -19,7 +19,7 @@ import type { IpView } from '../packet/ip-view.ts'
 import {
   PROBE_REPLY,
   PROBE_BYTES,
-  PROBE_EVERY_WAY,
+  PROBE_ALL_PATHS,
   PROBE_IPIP,
   PROBE_NAT,
   PROBE_SIZE,
@@ -28,7 +28,17 @@ import {
   type PathProbe,
 } from '../packet/path-probe.ts'
 import { PathHealth } from './path-health.ts'
-import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, PATH_UP, WAY_COUNT, WAYS, type SharedPaths, type Way } from './path-states.ts'
+import {
+  BY_IPIP,
+  BY_MAC,
+  BY_NAT,
+  DIRECT,
+  PATH_UP,
+  PATH_TYPE_COUNT,
+  PATH_TYPES,
+  type SharedPaths,
+  type PathType,
+} from './path-states.ts'
 import type { SipKey } from '../packet/siphash.ts'
 import { tunnelMtuTo, type Snapshot, type SnapshotMember } from '../snapshot.ts'
 import { TunnelMtu } from './tunnel-mtu.ts'
@@ -65,12 +75,12 @@ const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
 const UNLIMITED = 0xffff
 const NOTHING: readonly Departure[] = []
 /** Probe flags, indexed by path. */
-const FLAG_OF_WAY = [0, PROBE_IPIP, PROBE_NAT] as const
+const FLAG_BY_PATH = [0, PROBE_IPIP, PROBE_NAT] as const
 
 /** A packet to send. */
 export interface Departure {
   member: number
-  way: Way | typeof DIRECT
+  way: PathType | typeof DIRECT
   /** An IPv4 packet; for `BY_IPIP` still without its outer header. */
   packet: Uint8Array
 }
@@ -171,7 +181,7 @@ export class PathProber {
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
     for (const peer of this.#peers.values()) {
       const mac = peer.ways[BY_MAC]
-      for (const way of WAYS) {
+      for (const way of PATH_TYPES) {
         const health = peer.ways[way]
         if (health === undefined) continue
         health.giveUp(nowMs)
@@ -206,13 +216,13 @@ export class PathProber {
     const isGenuine = this.#keys.some((key) => readPathProbe(key, bytes, view, routing.ownAddress, read))
     if (peer === undefined || !isGenuine) return this.#refuse()
     if ((read.flags & PROBE_REPLY) === 0) {
-      const asked = wayOf(read.flags)
+      const asked = pathTypeOf(read.flags)
       const wireBytes = view.totalBytes + (came === BY_IPIP ? OUTER_HEADER_BYTES : 0)
       if (came !== asked || read.wireBytes !== wireBytes) return this.#refuse()
       return this.#answer(peer, view.destination, nowMs)
     }
     if (read.nonce !== nonce) return this.#refuse()
-    const way = wayOf(read.flags)
+    const way = pathTypeOf(read.flags)
     const health = peer.ways[way]
     if ((read.flags & PROBE_SIZE) !== 0) {
       const age = peer.sizeSequence - read.sequence
@@ -255,7 +265,7 @@ export class PathProber {
   #hastenAll(nowMs: number): void {
     const soonMs = nowMs + INTERVAL_MS * this.#options.random()
     for (const { ways } of this.#peers.values()) {
-      for (const way of WAYS) if (!this.#isSpare(ways, way)) ways[way]?.hasten(soonMs)
+      for (const way of PATH_TYPES) if (!this.#isSpare(ways, way)) ways[way]?.hasten(soonMs)
     }
     this.#dueMs = Math.min(this.#dueMs, soonMs)
   }
@@ -313,7 +323,7 @@ export class PathProber {
     peer.ways[BY_NAT] =
       byNat === true ? ((sameMac ? peer.ways[BY_NAT] : undefined) ?? new PathHealth(nowMs)) : undefined
     peer.mtu.setLink(linkMtu)
-    for (const way of WAYS) this.#note(peer, way, peer.ways[way])
+    for (const way of PATH_TYPES) this.#note(peer, way, peer.ways[way])
     this.#noteMtu(peer)
   }
 
@@ -325,16 +335,16 @@ export class PathProber {
 
   // ── probes and replies ─────────────────────────────────────────────────────────────────────────────────────────
 
-  #ask(peer: Peer, way: Way, health: PathHealth, jitter: number, nowMs: number): Departure {
+  #ask(peer: Peer, way: PathType, health: PathHealth, jitter: number, nowMs: number): Departure {
     const isSpare = this.#isSpare(peer.ways, way)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
-    const flags = FLAG_OF_WAY[way] | (health.isSuspect ? PROBE_EVERY_WAY : 0)
+    const flags = FLAG_BY_PATH[way] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#isUsed ? INTERVAL_MS : this.#unusedIntervalMs()
     const sequence = health.sent(nowMs, intervalMs * crowd * jitter)
     return this.#probe(peer, way, flags, sequence, way === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
 
-  #isSpare(ways: Peer['ways'], way: Way): boolean {
+  #isSpare(ways: Peer['ways'], way: PathType): boolean {
     return way === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
   }
 
@@ -356,13 +366,13 @@ export class PathProber {
     if (peer.ways[way]?.state !== PATH_UP || (way === BY_NAT && peer.ifindex !== 0)) return
     const inUse = this.#hasFlows(peer) && peer.ways[BY_MAC]?.state !== PATH_UP
     for (const wireBytes of peer.mtu.due(nowMs, inUse)) {
-      departures.push(this.#probe(peer, way, FLAG_OF_WAY[way] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
+      departures.push(this.#probe(peer, way, FLAG_BY_PATH[way] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
     }
     this.#noteMtu(peer)
     this.#dueMs = Math.min(this.#dueMs, nowMs + SIZES_LOOK_MS)
   }
 
-  #probe(peer: Peer, way: Way, flags: number, sequence: number, wireBytes: number): Departure {
+  #probe(peer: Peer, way: PathType, flags: number, sequence: number, wireBytes: number): Departure {
     const { routing, nonce } = this.#options
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
@@ -382,7 +392,7 @@ export class PathProber {
     const key = this.#keys[0]!
     const said = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
     const direct = writePathProbe(key, said, routing.ownAddress, peer.address, peer.address)
-    const byWay = (way: Way): Departure => ({
+    const byWay = (way: PathType): Departure => ({
       member: peer.index,
       way,
       packet: way === BY_NAT ? direct : writePathProbe(key, said, routing.ownAddress, peer.address, published),
@@ -393,12 +403,12 @@ export class PathProber {
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
-    const best = WAYS.find((way) => peer.ways[way]?.isSuspect === false)
-    if (best !== undefined && (flags & PROBE_EVERY_WAY) === 0) {
+    const best = PATH_TYPES.find((way) => peer.ways[way]?.isSuspect === false)
+    if (best !== undefined && (flags & PROBE_ALL_PATHS) === 0) {
       this.#values[COUNTER.pathAnswersSent]!++
       return [byWay(best)]
     }
-    const answers: Departure[] = WAYS.filter((way) => peer.ways[way] !== undefined).map(byWay)
+    const answers: Departure[] = PATH_TYPES.filter((way) => peer.ways[way] !== undefined).map(byWay)
     // Skip the direct reply for a routed `nat` path, which is already direct, and for hosts without IPv4 (0.0.0.0/8).
     if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
       answers.push({ member: peer.index, way: DIRECT, packet: direct })
@@ -418,8 +428,8 @@ export class PathProber {
 
   // ── state shared with the control plane ────────────────────────────────────────────────────────────────────────
 
-  #note({ index }: Peer, way: Way, health: PathHealth | undefined): void {
-    const slot = WAY_COUNT * index + way
+  #note({ index }: Peer, way: PathType, health: PathHealth | undefined): void {
+    const slot = PATH_TYPE_COUNT * index + way
     const state = health?.state ?? 0
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
@@ -439,8 +449,8 @@ export class PathProber {
   }
 
   #clear(index: number, generation: number): void {
-    for (const way of WAYS) {
-      const slot = WAY_COUNT * index + way
+    for (const way of PATH_TYPES) {
+      const slot = PATH_TYPE_COUNT * index + way
       this.#shared.state[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
       this.#shared.rttMicros[slot] = 0
@@ -452,7 +462,7 @@ export class PathProber {
   }
 }
 
-function wayOf(flags: number): Way {
+function pathTypeOf(flags: number): PathType {
   if ((flags & PROBE_NAT) !== 0) return BY_NAT
   return (flags & PROBE_IPIP) === 0 ? BY_MAC : BY_IPIP
 }

@@ -16,16 +16,16 @@ const NAMES: readonly PathState[] = ['unknown', 'up', 'down']
 export const BY_MAC = 0
 export const BY_IPIP = 1
 export const BY_NAT = 2
-export type Way = typeof BY_MAC | typeof BY_IPIP | typeof BY_NAT
+export type PathType = typeof BY_MAC | typeof BY_IPIP | typeof BY_NAT
 /**
  * Normal IP routing between node IPs. It carries probe replies but no redirected packets. If all paths to a peer fail
  * in one direction, these replies show the peer that the other direction still works.
  */
 export const DIRECT = 3
 /** All paths for redirected packets, in order of preference. */
-export const WAYS: readonly Way[] = [BY_MAC, BY_IPIP, BY_NAT]
+export const PATH_TYPES: readonly PathType[] = [BY_MAC, BY_IPIP, BY_NAT]
 /** Number of array slots per peer. */
-export const WAY_COUNT = 3
+export const PATH_TYPE_COUNT = 3
 
 /** State and RTT of one path to one peer. */
 export interface PathFigures {
@@ -54,7 +54,7 @@ export interface DatapathPaths {
   member(index: number, generation: number): MemberPaths | undefined
 }
 
-/** Shared arrays. Per-peer arrays use the member index; per-path arrays use WAY_COUNT × index + path. */
+/** Shared arrays. Per-peer arrays use the member index; per-path arrays use PATH_TYPE_COUNT × index + path. */
 export interface SharedPaths {
   readonly version: Uint32Array
   readonly generation: Uint32Array
@@ -66,7 +66,7 @@ export interface SharedPaths {
 }
 
 const VERSION_BYTES = 8
-const BYTES_PER_MEMBER = WAY_COUNT * (8 + 8 + 8 + 1) + 4 + 4
+const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (8 + 8 + 8 + 1) + 4 + 4
 
 export function sharedPathsBuffer(): SharedArrayBuffer {
   return new SharedArrayBuffer(VERSION_BYTES + MEMBERS_MAX * BYTES_PER_MEMBER)
@@ -81,12 +81,12 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
   }
   return {
     version: new Uint32Array(buffer, 0, 1),
-    lastAnswerMs: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
-    rttMicros: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
-    leastRttMicros: new Float64Array(buffer, next(WAY_COUNT * 8), WAY_COUNT * MEMBERS_MAX),
+    lastAnswerMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
+    rttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
+    leastRttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     generation: new Uint32Array(buffer, next(4), MEMBERS_MAX),
     tunnelMtu: new Int32Array(buffer, next(4), MEMBERS_MAX),
-    state: new Uint8Array(buffer, next(WAY_COUNT), WAY_COUNT * MEMBERS_MAX),
+    state: new Uint8Array(buffer, next(PATH_TYPE_COUNT), PATH_TYPE_COUNT * MEMBERS_MAX),
   }
 }
 
@@ -103,9 +103,9 @@ export function readPaths(shared: SharedPaths): DatapathPaths {
       index >= MEMBERS_MAX || shared.generation[index] !== generation
         ? undefined
         : {
-            mac: figures(WAY_COUNT * index + BY_MAC),
-            ipip: figures(WAY_COUNT * index + BY_IPIP),
-            nat: figures(WAY_COUNT * index + BY_NAT),
+            mac: figures(PATH_TYPE_COUNT * index + BY_MAC),
+            ipip: figures(PATH_TYPE_COUNT * index + BY_IPIP),
+            nat: figures(PATH_TYPE_COUNT * index + BY_NAT),
             tunnelMtu: shared.tunnelMtu[index]!,
           },
   }

@@ -179,7 +179,9 @@ export class QuicIds {
     if (this.#known.length === 0 || this.#known[entry] === SERVER_CHOSEN) return NONE
     const { published, ports } = this.#flows
     const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
-    return holder === NONE || this.#known[holder] !== SERVER_CHOSEN || this.#goSameWay(holder, entry) ? NONE : holder
+    return holder === NONE || this.#known[holder] !== SERVER_CHOSEN || this.#haveSameBackend(holder, entry)
+      ? NONE
+      : holder
   }
 
   /** True if any QUIC connections are known for this service. */
@@ -210,7 +212,7 @@ export class QuicIds {
     const { published, ports } = this.#flows
     const holder = this.find(bytes, at, end, published[entry]!, ports[entry]!)
     if (holder === NONE || holder === entry || this.#known[holder] !== SERVER_CHOSEN) return false
-    if (!this.#goSameWay(holder, entry)) return false
+    if (!this.#haveSameBackend(holder, entry)) return false
     this.#readLow = this.#low[holder]!
     this.#readHigh = this.#high[holder]!
     this.#keep(entry, this.#bytes[holder]!, SERVER_CHOSEN)
@@ -224,7 +226,7 @@ export class QuicIds {
     // Keep inspecting while the ID maps to an older flow of this connection. Otherwise the ID would expire with that
     // flow.
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
-    return holder !== NONE && !this.#goSameWay(holder, entry)
+    return holder !== NONE && !this.#haveSameBackend(holder, entry)
   }
 
   #name(entry: number, bytes: Uint8Array, at: number, length: number, known: number): void {
@@ -259,7 +261,7 @@ export class QuicIds {
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
     if (holder !== NONE) {
       const isGuess = this.#known[holder]! < SERVER_CHOSEN && this.#known[entry] === SERVER_CHOSEN
-      const isOver = this.#flows.state[holder] === UDP_IDLE && this.#goSameWay(holder, entry)
+      const isOver = this.#flows.state[holder] === UDP_IDLE && this.#haveSameBackend(holder, entry)
       if (!isGuess && !isOver) return
       this.#unchain(holder)
     }
@@ -286,7 +288,7 @@ export class QuicIds {
     this.#next[before] = this.#next[entry]!
   }
 
-  #goSameWay(a: number, b: number): boolean {
+  #haveSameBackend(a: number, b: number): boolean {
     const { destination, generation } = this.#flows
     return destination[a] === destination[b] && generation[a] === generation[b]
   }

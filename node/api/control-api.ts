@@ -179,9 +179,9 @@ export interface PathJson {
   open: boolean
   /** Human-readable probe result, or the reason why the peer is not probed. */
   why: string
-  mac: WayJson | null
-  ipip: WayJson | null
-  nat: WayJson | null
+  mac: PathModeJson | null
+  ipip: PathModeJson | null
+  nat: PathModeJson | null
   /**
    * Path MTU of the tunnel in bytes, including the outer header. In NAT mode, the path MTU to a peer behind a router.
    * null if unknown.
@@ -190,7 +190,7 @@ export interface PathJson {
 }
 
 /** State of one forwarding mode to a peer. `PathJson` has null instead if the mode is unavailable or not probed. */
-export interface WayJson {
+export interface PathModeJson {
   state: 'up' | 'down' | 'unknown'
   /** Time since the last probe response, in ms; null if there was none. */
   answerAgeMs: number | null

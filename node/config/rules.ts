@@ -154,7 +154,7 @@ const publishedIsNotNodeAddress: Rule = (sections) =>
     }))
 
 /** A VIP is either floating (announced with ARP) or anycast (announced with routes), never both. */
-const announcedOneWay: Rule = ({ published, anycast, addressing }) => {
+const floatingOrAnycast: Rule = ({ published, anycast, addressing }) => {
   if (anycast === undefined || anycast.length === 0) return []
   if (addressing === 'nat') {
     const because = 'but addressing nat supports only a single floating VIP'
@@ -469,7 +469,7 @@ const RULES: readonly Rule[] = [
   publishedWithinRanges,
   publishedIsNotNodeAddress,
   nodeAddressOutsideRanges,
-  announcedOneWay,
+  floatingOrAnycast,
   once(['published'], ({ published }) => published),
   once(['anycast'], ({ anycast }) => anycast),
   once(['publishedRanges'], ({ publishedRanges }) => publishedRanges),

@@ -35,7 +35,7 @@ import type { OwnLinks, Routers } from './own-links.ts'
 import type { OwnStanding } from './own-record.ts'
 import { memberWarnings } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
-import { carriesIpv6, choosePath, probeOf, waysTo, type PathChoice, type Ways } from './path-choice.ts'
+import { carriesIpv6, choosePath, probeOf, allowedPathsTo, type PathChoice, type AllowedPaths } from './path-choice.ts'
 
 /** Inputs of a round, gathered by control-plane.ts. The cluster state is computed from these alone. */
 export interface RoundFacts {
@@ -161,7 +161,7 @@ interface MemberBasis {
    * predate a reboot of its host.
    */
   readonly firstGeneration: number
-  readonly ways: Ways
+  readonly ways: AllowedPaths
   /** Destination address of path probes; undefined if the node is not probed. */
   readonly probe: string | undefined
   /** False for an IPv6-only host. */
@@ -192,7 +192,7 @@ interface MemberBasis {
 const NOTHING: ReadonlySet<string> = new Set()
 
 /** Empty path set, used for this node and for nodes that have left. */
-const NO_WAYS: Ways = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
+const NO_PATHS: AllowedPaths = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
 
 export function makeLasting(
   facts: RoundFacts,
@@ -285,7 +285,7 @@ function basisOf(
   const { record, status, self } = member
   const isPeer = !self && status !== 'left'
   const link = isPeer ? commonSegment(links.usable, record.attachments) : undefined
-  const ways = isPeer ? waysTo(link, config, record) : NO_WAYS
+  const ways = isPeer ? allowedPathsTo(link, config, record) : NO_PATHS
   const isLiving = status === 'alive' || status === 'suspect'
   const refused = self ? [] : arriving.filter((address) => !record.accepts.includes(address))
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
@@ -349,9 +349,9 @@ function conclude(
   const { record, report, status, self } = member
   const { index, acceptsOurs, hash, ways, probe } = basis
   const isPeer = !self && status !== 'left'
-  const last = history.wayOpenLast(record.id)
+  const last = history.lastWorkingMode(record.id)
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, basis, last) : undefined
-  if (path?.probed !== undefined && path.open && path.mode !== undefined) history.wayIsOpen(record.id, path.mode)
+  if (path?.probed !== undefined && path.open && path.mode !== undefined) history.setWorkingMode(record.id, path.mode)
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = datapath.flowsByMember[index] ?? 0

@@ -16,7 +16,7 @@ import { memberAddress } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
-import { sharesOwnAddress, type WayTerms } from './path-choice.ts'
+import { sharesOwnAddress, type PathConfig } from './path-choice.ts'
 import type { ClusterState } from './cluster-state.ts'
 
 /** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
@@ -133,7 +133,7 @@ const WITNESSES_MAX = 3
 /** Maximum age of a load report that counts as proof that its sender can still reach this node. */
 const WITNESS_REPORT_MS = 2_000
 
-type OwnTerms = Pick<WayTerms, 'publishNodeAddress'>
+type OwnTerms = Pick<PathConfig, 'publishNodeAddress'>
 
 export interface HostProbePlan {
   id: string

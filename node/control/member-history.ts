@@ -159,11 +159,11 @@ export class MemberHistory {
   }
 
   /** Returns the last forwarding mode that probes confirmed as working for a peer. */
-  wayOpenLast(id: string): ProbedMode | undefined {
+  lastWorkingMode(id: string): ProbedMode | undefined {
     return this.#byId.get(id)?.wayOpenLast
   }
 
-  wayIsOpen(id: string, way: ProbedMode): void {
+  setWorkingMode(id: string, way: ProbedMode): void {
     this.#remembered(id).wayOpenLast = way
   }
 

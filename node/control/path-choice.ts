@@ -27,7 +27,7 @@ const PROBED_SINCE_PROTOCOL = 2
 export type ProbedMode = 'mac' | 'ipip' | 'nat'
 
 /** The forwarding modes to a peer that both member records and the local configuration allow. */
-export interface Ways {
+export interface AllowedPaths {
   /** The shared L2 segment, if packets may be forwarded on it by MAC rewriting. */
   readonly link: { ours: Attachment; theirs: Attachment } | undefined
   /** Allowed forwarding modes, in order of preference. */
@@ -43,7 +43,7 @@ export interface Ways {
 }
 
 /** Configuration keys that determine the forwarding modes. */
-export interface WayTerms extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
+export interface PathConfig extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
   addressing: Addressing
   encryption: Config['encryption']
   publishNodeAddress?: boolean | undefined
@@ -77,7 +77,7 @@ export function encryptionBetween(
  * change.
  */
 export function tunnelPortOf(
-  { tunnels }: Pick<WayTerms, 'tunnels'>,
+  { tunnels }: Pick<PathConfig, 'tunnels'>,
   { tunnelPort }: Pick<MemberRecord, 'tunnelPort'>,
 ): { tunnelPort?: number } {
   return tunnels === 'udp' && tunnelPort !== undefined ? { tunnelPort } : {}
@@ -87,11 +87,11 @@ export function tunnelPortOf(
  * Returns the forwarding modes that are allowed to a peer.
  * @param terms this node's configuration
  */
-export function waysTo(
-  common: Ways['link'],
-  terms: WayTerms,
+export function allowedPathsTo(
+  common: AllowedPaths['link'],
+  terms: PathConfig,
   record: Pick<MemberRecord, 'restores' | 'encryption' | 'own' | 'tunnelPort'> & Partial<Place>,
-): Ways {
+): AllowedPaths {
   const { addressing, encryption: own } = terms
   const encryption = encryptionBetween(own, record)
   if (addressing === 'nat') {
@@ -112,7 +112,7 @@ export function waysTo(
  * reuse private address blocks.
  */
 export function sharesOwnAddress(
-  { publishNodeAddress = false }: Pick<WayTerms, 'publishNodeAddress'>,
+  { publishNodeAddress = false }: Pick<PathConfig, 'publishNodeAddress'>,
   { own = [] }: Pick<MemberRecord, 'own'>,
 ): boolean {
   return publishNodeAddress || own.length > 0
@@ -123,7 +123,7 @@ export function sharesOwnAddress(
  * over IPv6, so both nodes need an IPv6 address and encryption.
  */
 export function isApart(
-  { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<WayTerms, 'addressing'>,
+  { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<PathConfig, 'addressing'>,
   { gossipAddress = '', gossipIpv6, encryption: theirs }: Partial<Place> & Pick<MemberRecord, 'encryption'>,
 ): boolean {
   if (!isPlaceholder(nodeAddress) && !isPlaceholder(gossipAddress)) return false
@@ -134,7 +134,7 @@ export function isApart(
  * Returns the destination address for path probes to a peer; undefined if there is no path or the peer would not reply.
  * @param candidates service addresses steered on this host, in order of preference; probes are IPv4 only
  */
-export function probeOf(record: MemberRecord, ways: Ways, candidates: readonly string[]): string | undefined {
+export function probeOf(record: MemberRecord, ways: AllowedPaths, candidates: readonly string[]): string | undefined {
   if (record.protocol.max < PROBED_SINCE_PROTOCOL || ways.modes.length === 0) return undefined
   const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
   // A tunneled probe can also target the node IP, whose placeholder is the only IPv4 address that an IPv6-only host
@@ -142,7 +142,7 @@ export function probeOf(record: MemberRecord, ways: Ways, candidates: readonly s
   return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
-export function snapshotProbe({ modes }: Ways, address: number): SnapshotProbe {
+export function snapshotProbe({ modes }: AllowedPaths, address: number): SnapshotProbe {
   return {
     mac: modes.includes('mac'),
     ipip: modes.includes('ipip'),
@@ -158,7 +158,7 @@ export function snapshotProbe({ modes }: Ways, address: number): SnapshotProbe {
  * @param last the last mode that worked
  */
 export function choosePath(
-  ways: Ways,
+  ways: AllowedPaths,
   paths: DatapathPaths | undefined,
   isProbed: boolean,
   { index, generation }: { index: number; generation: number },

@@ -1,11 +1,11 @@
 /** Reports the paths to peers for the control socket, metrics and the log. */
 import type { MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
-import type { EncryptionJson, PathJson, WayJson } from '../api/control-api.ts'
+import type { EncryptionJson, PathJson, PathModeJson } from '../api/control-api.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import { someOf } from '../warnings.ts'
 import type { Paint } from '../words.ts'
-import type { ProbedMode, Ways } from './path-choice.ts'
+import type { ProbedMode, AllowedPaths } from './path-choice.ts'
 import type { KnownMember, ClusterState } from './cluster-state.ts'
 
 /** Path counts and round-trip times for the live peers. */
@@ -18,11 +18,11 @@ export interface PathCounts {
   rttMicros: number[]
 }
 
-type FoundWays = Pick<PathJson, ProbedMode>
-const WAY_NAMES: readonly ProbedMode[] = ['mac', 'ipip', 'nat']
+type ProbeResults = Pick<PathJson, ProbedMode>
+const PROBED_MODES: readonly ProbedMode[] = ['mac', 'ipip', 'nat']
 
 /** Formats a forwarding mode: `ipip in WireGuard`, `ipip in UDP` */
-export function wayText(mode: string, encrypted: boolean, tunnelPort?: number): string {
+export function modeText(mode: string, encrypted: boolean, tunnelPort?: number): string {
   if (encrypted) return `${mode} in WireGuard`
   return mode === 'ipip' && tunnelPort !== undefined ? `${mode} in UDP` : mode
 }
@@ -33,7 +33,7 @@ export function pathText(path: PathJson, paint: Paint): string {
   if (mode === null || !open) return paint('bad', `closed (${why})`)
   const rttMicros = ways[mode]?.rttMicros ?? null
   const facts = [
-    wayText(mode, encrypted, tunnelPort),
+    modeText(mode, encrypted, tunnelPort),
     rttMicros !== null && `${(rttMicros / 1_000).toFixed(2)} ms`,
     mode !== 'mac' && tunnelMtu !== null && `MTU ${tunnelMtu}`,
   ]
@@ -48,8 +48,8 @@ export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): 
 
 function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
   const probed = path?.probed
-  const way = (name: ProbedMode): WayJson | null =>
-    probed === undefined || !ways.modes.includes(name) ? null : wayJson(probed[name], nowMs)
+  const way = (name: ProbedMode): PathModeJson | null =>
+    probed === undefined || !ways.modes.includes(name) ? null : modeJson(probed[name], nowMs)
   const found = { mac: way('mac'), ipip: way('ipip'), nat: way('nat') }
   const open = path?.open ?? false
   const mode = path?.mode ?? null
@@ -65,7 +65,7 @@ function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson 
   }
 }
 
-function wayJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number): WayJson {
+function modeJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number): PathModeJson {
   return {
     state,
     answerAgeMs: lastAnswerMs === 0 ? null : Math.max(0, Math.round(nowMs - lastAnswerMs)),
@@ -74,7 +74,7 @@ function wayJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number)
 }
 
 /** Returns the probed tunnel MTU. Frames on a shared L2 segment keep their size, so their path has no probed MTU. */
-function mtuJson({ ipip, nat }: FoundWays, { link }: Ways, probed: MemberPaths | undefined): number | null {
+function mtuJson({ ipip, nat }: ProbeResults, { link }: AllowedPaths, probed: MemberPaths | undefined): number | null {
   const isRouted = ipip !== null || (nat !== null && link === undefined)
   return isRouted && probed !== undefined && probed.tunnelMtu !== 0 ? probed.tunnelMtu : null
 }
@@ -82,8 +82,13 @@ function mtuJson({ ipip, nat }: FoundWays, { link }: Ways, probed: MemberPaths |
 function why(
   mode: PathJson['mode'],
   open: boolean,
-  ways: FoundWays,
-  { addressing, encryption, tunnelPort, isApart }: Pick<Ways, 'addressing' | 'encryption' | 'tunnelPort' | 'isApart'>,
+  ways: ProbeResults,
+  {
+    addressing,
+    encryption,
+    tunnelPort,
+    isApart,
+  }: Pick<AllowedPaths, 'addressing' | 'encryption' | 'tunnelPort' | 'isApart'>,
 ): string {
   const { mac, ipip, nat } = ways
   if (mode === null) {
@@ -98,14 +103,14 @@ function why(
   if (open && encryption === 'all') return 'encryption: all'
   if (open) return addressing === 'auto' ? 'no shared L2 segment' : `addressing: ${addressing}`
   const isEncrypted = (name: ProbedMode) => name === 'ipip' && encryption !== 'none'
-  return WAY_NAMES.map(
-    (name) => ways[name] !== null && noAnswer(wayText(name, isEncrypted(name), tunnelPort), ways[name]),
+  return PROBED_MODES.map(
+    (name) => ways[name] !== null && noAnswer(modeText(name, isEncrypted(name), tunnelPort), ways[name]),
   )
     .filter(Boolean)
     .join(', ')
 }
 
-function noAnswer(way: string, { answerAgeMs }: WayJson): string {
+function noAnswer(way: string, { answerAgeMs }: PathModeJson): string {
   return answerAgeMs === null
     ? `no probe reply over ${way} yet`
     : `no probe reply over ${way} for ${Math.round(answerAgeMs / 1_000)} s`
@@ -147,7 +152,7 @@ export function clearWarnings(paths: readonly PathJson[], scope: EncryptionJson[
   return names.length === 0 ? [] : [`traffic to ${someOf(names)} is unencrypted: encryption is not enabled on the peer`]
 }
 
-function isUnknown(way: WayJson | null): boolean {
+function isUnknown(way: PathModeJson | null): boolean {
   return way?.state === 'unknown'
 }
 
@@ -191,9 +196,9 @@ export class PathLog {
   /** Logs the path changes since the last call. Call it whenever a path may have changed. */
   update(paths: readonly PathJson[]): void {
     const before = this.#known
-    this.#known = new Map(paths.map((path) => [path.name, wayOf(path)]))
+    this.#known = new Map(paths.map((path) => [path.name, modeOf(path)]))
     for (const path of paths) {
-      const [from, way] = [before.get(path.name), wayOf(path)]
+      const [from, way] = [before.get(path.name), modeOf(path)]
       if (from === way) continue
       // A path that has never been up is not reported as down.
       if (from === undefined && way === CLOSED) continue
@@ -212,6 +217,6 @@ function whyText(from: string | undefined, way: string, why: string): string {
   return `${from === undefined ? way : `${from} → ${way}`}: ${why}`
 }
 
-function wayOf({ mode, encrypted, open, tunnelPort }: PathJson): string {
-  return open && mode !== null ? wayText(mode, encrypted, tunnelPort) : CLOSED
+function modeOf({ mode, encrypted, open, tunnelPort }: PathJson): string {
+  return open && mode !== null ? modeText(mode, encrypted, tunnelPort) : CLOSED
 }

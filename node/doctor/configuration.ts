@@ -8,7 +8,7 @@ import { CONFIG_FILE_DEFAULT, type Config } from '../config/keys.ts'
 import { loadConfig } from '../config/config.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import { errnoOf } from '../errors.ts'
-import { judgeOwners, judgeWays, othersCanWrite, ownersOf } from '../files/owners.ts'
+import { judgeOwners, checkParentDirectories, othersCanWrite, ownersOf } from '../files/owners.ts'
 import type { HostAttachment } from '../control/host-facts.ts'
 import { judgementOf, ok, warning, type Judgement } from './check.ts'
 
@@ -52,7 +52,7 @@ function judgeWriters(path: string, config: Config): readonly Judgement[] {
         remedy,
       })),
     ...judgeOwners(config, owners),
-    ...judgeWays([...obeyed, ...keys, stateDirectory, runtimeDirectory], owners),
+    ...checkParentDirectories([...obeyed, ...keys, stateDirectory, runtimeDirectory], owners),
   ].map(({ found, remedy }) => warning(found, remedy))
 }
 

@@ -70,7 +70,7 @@ function writableBy(path: string, stats: Stats, owners: readonly number[]): Owne
  * Finds parent directories that let users other than `owners` replace one of the paths. Returns one finding per
  * directory.
  */
-export function judgeWays(paths: readonly string[], owners: readonly number[]): readonly OwnerFinding[] {
+export function checkParentDirectories(paths: readonly string[], owners: readonly number[]): readonly OwnerFinding[] {
   const ways = new Map<string, OwnerFinding & { to: string[] }>()
   for (const path of new Set(paths)) {
     for (const step of stepsTo(resolve(path))) {

@@ -18,7 +18,7 @@ const PAUSE_MAX_MS = 60_000
 /** Retry delay while a peer is the DNS updater. */
 const ASIDE_PAUSE_MS = 300_000
 /** Consecutive failures after which a peer takes over. A single failure may just be a name server restart. */
-const FAILURES_TO_GIVE_WAY = 2
+const FAILURES_TO_YIELD = 2
 
 export interface NameRound {
   /** Descriptions of the changes made; empty if the records were already correct. */
@@ -64,7 +64,7 @@ export class RunningTask {
 
   /** State of the task for the member record. */
   get state(): NameTask {
-    return { task: this.#options.task, works: this.#failures < FAILURES_TO_GIVE_WAY }
+    return { task: this.#options.task, works: this.#failures < FAILURES_TO_YIELD }
   }
 
   get counts(): Readonly<NameTaskCounts> {

@@ -10,7 +10,13 @@ import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { OUTER_HEADER_BYTES } from '../../../datapath/packet/ipip.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PathProber, type Departure } from '../../../datapath/paths/path-prober.ts'
-import { BY_IPIP, readPaths, sharedPaths, sharedPathsBuffer, type Way } from '../../../datapath/paths/path-states.ts'
+import {
+  BY_IPIP,
+  readPaths,
+  sharedPaths,
+  sharedPathsBuffer,
+  type PathType,
+} from '../../../datapath/paths/path-states.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
 import type { Snapshot, SnapshotMember, SnapshotProbe } from '../../../datapath/snapshot.ts'
 import { member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
@@ -177,7 +183,7 @@ export function net(hosts = 2, options: HostOptions = {}): Net {
 }
 
 /** Makes a loss of all that goes from one host to another by these ways. */
-export function cut(from: number, to: number, ...ways: Way[]): (flight: Flight) => boolean {
+export function cut(from: number, to: number, ...ways: PathType[]): (flight: Flight) => boolean {
   return ({ from: sender, to: receiver, way }) =>
     sender === from && receiver === to && ways.some((lost) => lost === way)
 }

@@ -1,5 +1,5 @@
 import { VERSION } from '../../../node/version.ts'
-import type { PathJson, PeerJson, RequestsJson, StatusJson, WayJson } from '../../../node/api/control-api.ts'
+import type { PathJson, PeerJson, RequestsJson, StatusJson, PathModeJson } from '../../../node/api/control-api.ts'
 
 export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
   return {
@@ -40,7 +40,7 @@ export function requests(changes: Partial<RequestsJson> = {}): RequestsJson {
   }
 }
 
-export function way(state: WayJson['state']): WayJson {
+export function way(state: PathModeJson['state']): PathModeJson {
   return { state, answerAgeMs: 300, rttMicros: 120 }
 }
 

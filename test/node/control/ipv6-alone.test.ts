@@ -6,7 +6,7 @@ import { parseConfig } from '../../../node/config/config.ts'
 import { hostAddress, memberAddress, withoutPlaceholder } from '../../../node/config/placeholder.ts'
 import { resolveAttachments, addPlaceholder } from '../../../node/control/host-facts.ts'
 import { ownRecord, STARTING } from '../../../node/control/own-record.ts'
-import { isApart, waysTo } from '../../../node/control/path-choice.ts'
+import { isApart, allowedPathsTo } from '../../../node/control/path-choice.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
 import type { KnownMember } from '../../../node/control/cluster-state.ts'
 import { memberWarnings } from '../../../node/control/cluster-state-warnings.ts'
@@ -71,12 +71,15 @@ describe('paths between two hosts', () => {
     ['IPv6-only and a peer without encryption', alone, { ...both, encryption: undefined! }, []],
     ['both have IPv4', ipv4, both, ['ipip']],
   ])('%s: %s', (_, here, there, modes) => {
-    expect(waysTo(undefined, termsOf(here), there).modes).toEqual(modes)
+    expect(allowedPathsTo(undefined, termsOf(here), there).modes).toEqual(modes)
     expect(isApart(termsOf(here), there)).toBe(modes.length === 0)
   })
 
   it('`dpr status` explains why there is no path', () => {
-    const known = { member: memberOf('h2', alone), ways: waysTo(undefined, termsOf(ipv4), alone) } as KnownMember
+    const known = {
+      member: memberOf('h2', alone),
+      ways: allowedPathsTo(undefined, termsOf(ipv4), alone),
+    } as KnownMember
     const [path] = pathsJson({ known: [known], nowMs: 0 })
     expect(path!.why).toBe('an IPv6-only host needs WireGuard over IPv6 on both nodes')
   })

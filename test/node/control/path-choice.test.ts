@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { DatapathPaths, PathState } from '../../../datapath/paths/path-states.ts'
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
-import { choosePath, waysTo } from '../../../node/control/path-choice.ts'
+import { choosePath, allowedPathsTo } from '../../../node/control/path-choice.ts'
 import { clearWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/control/path-report.ts'
 import { buildSnapshot } from '../../../node/control/snapshot-builder.ts'
 import { path, way } from '../api/control-fixtures.ts'
@@ -17,7 +17,7 @@ const LINK = { ours: HOST_ATTACHMENT, theirs }
 const HOLDER = { index: 1, generation: 1 }
 
 const ways = (addressing: Addressing = 'auto', encryption: Config['encryption'] = 'none', theirs?: Encryption) =>
-  waysTo(LINK, { addressing, encryption }, theirs === undefined ? {} : { encryption: theirs })
+  allowedPathsTo(LINK, { addressing, encryption }, theirs === undefined ? {} : { encryption: theirs })
 
 describe('UDP tunnels', () => {
   it.each<
@@ -32,7 +32,7 @@ describe('UDP tunnels', () => {
       ...(tunnelPort !== undefined && { tunnelPort }),
       ...(encryption !== 'none' && { encryption: { scope: encryption, publicKey: 'x', port: 1 } }),
     }
-    expect(waysTo(undefined, { addressing: 'auto', encryption, tunnels }, record).tunnelPort).toBe(port)
+    expect(allowedPathsTo(undefined, { addressing: 'auto', encryption, tunnels }, record).tunnelPort).toBe(port)
   })
 })
 

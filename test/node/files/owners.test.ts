@@ -19,7 +19,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
-import { judgeOwners, judgeWays, ownersOf, setForeignAside } from '../../../node/files/owners.ts'
+import { judgeOwners, checkParentDirectories, ownersOf, setForeignAside } from '../../../node/files/owners.ts'
 import { generateClusterKey, readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
 
@@ -151,7 +151,7 @@ describe('a parent directory', () => {
 
   /** Findings about the way to `directory/a/b/file`. */
   function way(path = 'a/b/file'): string[] {
-    return judgeWays([at(path)], [0, process.getuid!()]).map(({ found, remedy }) =>
+    return checkParentDirectories([at(path)], [0, process.getuid!()]).map(({ found, remedy }) =>
       `${found}; ${remedy}`.replaceAll(`${directory}/`, '').replaceAll(directory, '.'),
     )
   }

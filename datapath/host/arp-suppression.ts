@@ -72,7 +72,7 @@ export interface Announced {
  * restores rules that another program removed
  * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
  */
-export async function giveWay(
+export async function installArpSuppression(
   context: HostContext,
   { interfaces, addresses }: Announced,
   isNews: boolean,
