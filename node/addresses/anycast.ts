@@ -27,12 +27,12 @@ export function announcedByRoutes(
 ): string[] {
   const mayGo = isLeaving || !canTake
   return published
-    .filter((one) => own.includes(one.address) && (!mayGo || !isAnnouncedWell(one)))
+    .filter((one) => own.includes(one.address) && (!mayGo || !isAnnouncedByHealthyPeer(one)))
     .map(({ address }) => address)
 }
 
 /** Whether a healthy peer that is not draining announces the address. */
-function isAnnouncedWell({ address, vipOwners }: AnnouncedAddress): boolean {
+function isAnnouncedByHealthyPeer({ address, vipOwners }: AnnouncedAddress): boolean {
   return vipOwners.some(
     ({ self, status, record }) => !self && status === 'alive' && !record.draining && servesAny(record, address),
   )

@@ -11,7 +11,7 @@ const TEXT =
   'cannot join some IPv6 neighbor discovery (NDP) multicast groups: neighbors may not resolve the VIPs of this node. ' +
   'Check the file descriptor limit and raise net.core.optmem_max'
 /** Time without a failure after which all groups count as joined. The datapath retries with every announcement. */
-const WELL_AFTER_MS = 3 * GARP_EVERY_MS
+const RECOVERED_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {
   readonly #warnings: Warnings
@@ -33,7 +33,7 @@ export class GroupWatch {
       this.#missed = missed
       this.#missedMs = nowMs
       if (this.#warnings.raise(ABOUT, TEXT)) this.#book.record({ type: 'resources', why: TEXT }, 'warn')
-    } else if (nowMs - this.#missedMs >= WELL_AFTER_MS && this.#warnings.clear(ABOUT)) {
+    } else if (nowMs - this.#missedMs >= RECOVERED_AFTER_MS && this.#warnings.clear(ABOUT)) {
       this.#book.record({
         type: 'resources',
         why: 'all IPv6 neighbor discovery (NDP) multicast groups are joined again',

@@ -23,7 +23,7 @@ export const DESCRIPTORS_SHARE_MAX = 0.9
  */
 export const FREE_BYTES_MIN = 1_048_576
 /** Time without a shortage before the warning clears, so that a flapping shortage is reported once. */
-export const WELL_AFTER_MS = 30_000
+export const CLEAR_AFTER_MS = 30_000
 
 export interface ResourceReading {
   /** Open file descriptors and their limit. `none` if all are in use; undefined if unknown. */
@@ -105,7 +105,7 @@ export class ResourceWatch {
     if (text !== undefined) {
       this.#shortMs.set(about, nowMs)
       if (this.#warnings.raise(about, text)) this.#book.record({ type: 'resources', why: text }, 'warn')
-    } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= WELL_AFTER_MS) {
+    } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= CLEAR_AFTER_MS) {
       this.#shortMs.delete(about)
       this.#warnings.clear(about)
       this.#book.record({ type: 'resources', why: `enough ${about} again` })

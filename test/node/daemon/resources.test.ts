@@ -8,7 +8,7 @@ import {
   CHECK_EVERY_MS,
   readResources,
   ResourceWatch,
-  WELL_AFTER_MS,
+  CLEAR_AFTER_MS,
   type ResourceReading,
 } from '../../../node/daemon/resources.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
@@ -48,7 +48,7 @@ describe('a shortage of', () => {
     // The shortage is told once, however long it lasts.
     expect(events).toEqual([`warn resources ${warnings.texts[0]}`])
     state.now = WELL
-    await run(WELL_AFTER_MS + CHECK_EVERY_MS)
+    await run(CLEAR_AFTER_MS + CHECK_EVERY_MS)
     expect(warnings.texts).toEqual([])
     expect(events.slice(1)).toEqual([expect.stringMatching(/^info resources enough .* again$/u)])
   }) // prettier-ignore
