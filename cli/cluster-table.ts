@@ -5,7 +5,7 @@ import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
 import { withStates } from '../node/hosts/states.ts'
 import { problems, problemText } from '../node/hosts/problems.ts'
-import type { Paint } from '../node/words.ts'
+import type { Paint } from '../node/format.ts'
 import { hostTable } from './host-columns.ts'
 import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
 

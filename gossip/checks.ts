@@ -52,7 +52,7 @@ export function nameOf({ id, name }: { id: string; name: string }): string {
  * Escapes untrusted text into a single word: whitespace and all other characters outside printable ASCII become
  * `\uXXXX`.
  */
-export function asWord(text: string): string {
+export function escapeToken(text: string): string {
   return text.replace(/[^\x21-\x7e]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }
 

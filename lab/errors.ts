@@ -42,7 +42,7 @@ export class LabError extends Error {
 }
 
 /** Message of an error with its cause: what was waited for, and how far it had come. */
-export function wordsOf(error: unknown): string {
+export function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error)
   return error.cause instanceof Error ? `${error.message} (${error.cause.message})` : error.message
 }

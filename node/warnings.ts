@@ -2,7 +2,7 @@
 import { errorLines } from './errors.ts'
 
 // Re-exported because most warnings list nodes.
-export { someOf } from './words.ts'
+export { someOf } from './format.ts'
 
 export class Warnings {
   readonly #texts = new Map<string, string>()

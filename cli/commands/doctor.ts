@@ -1,7 +1,7 @@
 /** `dpr doctor`: checks the host for missing requirements and conflicts, and suggests fixes. */
 import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../node/errors.ts'
-import type { Paint } from '../../node/words.ts'
+import type { Paint } from '../../node/format.ts'
 import { jsonText, paint } from '../output.ts'
 import type { Finding } from '../../node/doctor/check.ts'
 

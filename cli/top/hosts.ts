@@ -13,7 +13,7 @@ import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { TopData, Sort, TopState } from './state.ts'
-import { vipOwnerSpan, timeText } from './words.ts'
+import { vipOwnerSpan, timeText } from './format.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
   ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] => (name === 'load' ? [name, 'balance'] : [name])),

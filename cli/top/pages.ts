@@ -6,13 +6,13 @@ import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
 import { serviceState, withStates, type HostWithStates } from '../../node/hosts/states.ts'
 import { problems, problemText } from '../../node/hosts/problems.ts'
-import { shortCount, duration, goingOn } from '../../node/words.ts'
+import { shortCount, duration, goingOn } from '../../node/format.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { FlowRow, FlowsPageState, Opened, Page, TopData, PageResponse, TopState } from './state.ts'
-import { eventText, timeText } from './words.ts'
+import { eventText, timeText } from './format.ts'
 
 /** Maximum number of peers listed under "redirects to" and "receives from". */
 const SENT_MAX = 8

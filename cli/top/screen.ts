@@ -3,12 +3,12 @@ import { HOST_COLUMNS } from '../../node/hosts/columns.ts'
 import { clusterFigures } from '../../node/hosts/figures.ts'
 import { headline } from '../../node/hosts/headline.ts'
 import { meanCount } from '../../node/hosts/requests.ts'
-import { shortCount } from '../../node/words.ts'
+import { shortCount } from '../../node/format.ts'
 import { apart, cutLine, ELLIPSIS, flowing, lineWidth, textOf, wrapped, type ScreenLine, type Span } from './lines.ts'
 import { sheetOf, titleOf } from './pages.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import { pageOf, selfOf, type Opened, type TopData, type TopState } from './state.ts'
-import { timeText } from './words.ts'
+import { timeText } from './format.ts'
 
 const COLUMNS_USUAL = 80
 const COLUMNS_MIN = 40

@@ -23,7 +23,7 @@ import type { DialStage } from '../network.ts'
 /** Nonce length, fixed by the specification. */
 const NONCE_BYTES = 24
 /** The multistream-select 1.0 header that both ends send first: a length byte and the protocol line. */
-const FIRST_WORDS = Buffer.from('\x13/multistream/1.0.0\n', 'latin1')
+const MULTISTREAM_HEADER = Buffer.from('\x13/multistream/1.0.0\n', 'latin1')
 /** Maximum number of active keys. A rotation needs two. */
 export const KEYS_MAX = 4
 /** Default handshake timeout, used if the caller passes no abort signal. */
@@ -121,7 +121,7 @@ export class KeyRing implements ConnectionProtector {
     let key = attempt?.key ?? this.#keys[0]!
     let firstWords: Uint8Array | undefined
     if (!isDialler) {
-      firstWords = (await bytes.read({ bytes: FIRST_WORDS.length, signal })).subarray()
+      firstWords = (await bytes.read({ bytes: MULTISTREAM_HEADER.length, signal })).subarray()
       key = this.#recognise(firstWords, remoteNonce)
     } else if (attempt !== undefined) attempt.greeted = true
     this.#keyOf.set(connection.timeline, key)
@@ -145,7 +145,7 @@ export class KeyRing implements ConnectionProtector {
     let found: Uint8Array | undefined
     for (const key of this.#keys) {
       const cipher = xsalsa20(nonce, key)
-      if (timingSafeEqual(cipher.update(enciphered), FIRST_WORDS)) found = key
+      if (timingSafeEqual(cipher.update(enciphered), MULTISTREAM_HEADER)) found = key
       cipher.finalize()
     }
     if (found === undefined) throw new UnknownKeyError('the dialer uses a different cluster key')
@@ -250,8 +250,8 @@ class Enciphered extends AbstractMultiaddrConnection {
    */
   #judge(attempt: KeyAttempt, plain: Uint8Array): void {
     this.#attempt = undefined
-    const length = Math.min(plain.length, FIRST_WORDS.length)
-    attempt.understood = FIRST_WORDS.compare(plain, 0, length, 0, length) === 0
+    const length = Math.min(plain.length, MULTISTREAM_HEADER.length)
+    attempt.understood = MULTISTREAM_HEADER.compare(plain, 0, length, 0, length) === 0
     if (attempt.understood) attempt.progress('answered')
   }
 

@@ -10,7 +10,7 @@
  * appear in `anycast` and `own`, but not in `homes`.
  */
 import {
-  asWord,
+  escapeToken,
   isArrayOf,
   isBytes,
   isInteger,
@@ -287,7 +287,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     gossipPort: map.gossipPort,
     ...(map.gossipIpv6 !== undefined && { gossipIpv6: map.gossipIpv6 }),
     attachments: frozenList(map.attachments, ({ segment, address, mac, mtu }) => ({
-      segment: asWord(segment),
+      segment: escapeToken(segment),
       address,
       mac,
       mtu,
@@ -317,7 +317,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     capacity: map.capacity,
     capacityFlows: map.capacityFlows,
     protocol: Object.freeze({ min: map.protocol.min, max: map.protocol.max }),
-    software: asWord(map.software),
+    software: escapeToken(map.software),
     ...(map.configured !== undefined && { configured: Object.freeze({ ...map.configured }) }),
   })
 }

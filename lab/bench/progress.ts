@@ -18,7 +18,7 @@ export function showProgress(stream: NodeJS.WritableStream & { isTTY?: boolean }
   const bar = stream.isTTY === true ? barOn(stream) : undefined
   const redraw = (): void => {
     const { share, secondsLeft } = pace?.outlook(now()) ?? { share: 0, secondsLeft: undefined }
-    bar?.update(share, { left: secondsLeft === undefined ? '' : `, ${inWords(secondsLeft)} left`, step })
+    bar?.update(share, { left: secondsLeft === undefined ? '' : `, ${formatDuration(secondsLeft)} left`, step })
   }
   const timer = bar === undefined ? undefined : setInterval(redraw, REDRAW_MS)
   bar?.start(1, 0, { left: '', step })
@@ -61,7 +61,7 @@ function barOn(stream: NodeJS.WritableStream): SingleBar {
 function line(pace: Pace | undefined): string {
   if (pace === undefined) return ''
   const { share, secondsLeft } = pace.outlook(now())
-  return `${String(Math.floor(share * 100)).padStart(3)} %, ${inWords(secondsLeft)} left: `
+  return `${String(Math.floor(share * 100)).padStart(3)} %, ${formatDuration(secondsLeft)} left: `
 }
 
 function now(): number {
@@ -112,7 +112,7 @@ export class Pace {
 }
 
 /** Duration in words: `2 h 5 min`, `14 min`, `40 s`. */
-export function inWords(seconds: number): string {
+export function formatDuration(seconds: number): string {
   if (seconds < 90) return `${Math.ceil(seconds)} s`
   const minutes = Math.round(seconds / 60)
   return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`

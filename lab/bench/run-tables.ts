@@ -8,7 +8,7 @@ import { describeMachine, warningsAfter, warningsBefore } from './machine.ts'
 import { observeRun, type Report, type RunFacts } from './report.ts'
 import { type BenchResult, refusals, renderTable, type ResultTable, sectionOf, type TableOptions } from './tables.ts'
 import { claimDirectory, writeReport } from './write-report.ts'
-import { wordsOf } from '../errors.ts'
+import { describeError } from '../errors.ts'
 import { requireRoot } from '../up.ts'
 import { errnoOf, NodeError } from '../../node/errors.ts'
 
@@ -74,7 +74,7 @@ async function measureAll({ benches, options, signal, print, say }: TablesRun): 
       for (const table of result.sections) print(renderTable(table))
     } catch (error) {
       if (signal.aborted) break
-      failures[name] = wordsOf(error)
+      failures[name] = describeError(error)
       print(`\n${name}: no results: ${failures[name]}`)
     }
   }

@@ -15,7 +15,7 @@ import {
 import { listenPrivately, type PrivateSocket } from '../files/private-socket.ts'
 import { isErrorCode, type ErrorCode } from '../error-codes.ts'
 import { NodeError, errnoOf, problemsOf } from '../errors.ts'
-import type { Words } from './flow-request.ts'
+import type { QueryParams } from './flow-request.ts'
 
 const REQUEST_MS_MAX = 5_000
 const IDLE_MS_MAX = 1_000
@@ -50,7 +50,7 @@ const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
 /** Handlers of one route. They throw errors with a code from error-codes.ts; any other exception is a bug. */
 export interface Route {
   /** @param words the query parameters */
-  get?: (words: Words, reply: FastifyReply) => unknown
+  get?: (words: QueryParams, reply: FastifyReply) => unknown
   /** @param body the JSON request body; `{}` if there is none */
   post?: (body: Readonly<Record<string, unknown>>) => unknown
 }
@@ -104,7 +104,7 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
   for (const [url, { get, post }] of Object.entries(routes)) {
     if (get !== undefined)
       app.get(url, { exposeHeadRoute: hasHead(url) }, async (request, reply) =>
-        reply.send(await get(wordsOf(request.query), reply)),
+        reply.send(await get(paramsOf(request.query), reply)),
       )
     if (post !== undefined) app.post(url, async (request, reply) => reply.send(await post(bodyOf(request.body))))
     const understood = [
@@ -150,7 +150,7 @@ function hasHead(url: string): boolean {
 }
 
 /** Reads the query parameters. A repeated parameter is an error. */
-function wordsOf(query: unknown): Words {
+function paramsOf(query: unknown): QueryParams {
   const words: Record<string, string> = {}
   for (const [name, value] of Object.entries(query as Record<string, unknown>)) {
     if (typeof value !== 'string')

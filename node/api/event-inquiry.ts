@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { EventJson } from './control-api.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
-import type { Words } from './flow-request.ts'
+import type { QueryParams } from './flow-request.ts'
 
 /** Maximum number of concurrent event streams. */
 const FOLLOWERS_MAX = 8
@@ -29,7 +29,7 @@ export class EventInquiry {
    * Returns the stored events, or a stream of events with `follow`.
    * @throws NodeError E_USAGE for invalid parameters, E_CONTROL_FAILED if there are too many streams
    */
-  answer(words: Words): EventJson[] | Readable {
+  answer(words: QueryParams): EventJson[] | Readable {
     const { withinMs, isFollowing } = understood(words)
     if (!isFollowing) return this.#book.list(0, withinMs)
     if (this.#followers >= FOLLOWERS_MAX) {
@@ -63,7 +63,7 @@ export class EventInquiry {
   }
 }
 
-function understood({ within, follow, ...rest }: Words): { withinMs: number; isFollowing: boolean } {
+function understood({ within, follow, ...rest }: QueryParams): { withinMs: number; isFollowing: boolean } {
   const [unknown] = Object.keys(rest)
   if (unknown !== undefined) throw usage(`unknown parameter ${unknown}`, 'the valid parameters are within and follow')
   if (follow !== undefined && follow !== 'true') throw usage(`follow is ${JSON.stringify(follow)}`, 'use follow=true')

@@ -7,7 +7,7 @@ import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { formatIp, formatIpBlock, ipBlockOf, mappedIpv4, parseIp, specialIpv6, type Ip } from '../config/ip.ts'
 import { isUnicast, type Block } from '../config/ipv4.ts'
 import { nearest } from '../config/did-you-mean.ts'
-import { FLOW_STATES } from '../words.ts'
+import { FLOW_STATES } from '../format.ts'
 
 export const SORT_KEYS = ['client', 'service', 'state', 'to', 'seen', 'age'] as const
 export type SortKey = (typeof SORT_KEYS)[number]
@@ -20,7 +20,7 @@ export const FOLLOW_SECONDS_DEFAULT = 60
 export const FOLLOW_SECONDS_MAX = 3_600
 
 /** Raw parameter values by name; undefined if absent. */
-export type Words = Readonly<Record<string, string | undefined>>
+export type QueryParams = Readonly<Record<string, string | undefined>>
 
 export interface FlowEnd {
   address: number
@@ -52,7 +52,7 @@ export interface TraceRequest {
   published: FlowEnd
 }
 
-export const FLOWS_WORDS = [
+export const FLOWS_PARAMS = [
   'protocol',
   'client',
   'service',
@@ -63,15 +63,15 @@ export const FLOWS_WORDS = [
   'limit',
   'count',
 ] as const
-export const TRACE_WORDS = ['client', 'published', 'protocol'] as const
+export const TRACE_PARAMS = ['client', 'published', 'protocol'] as const
 
 /**
  * Parses the parameters of `dpr flows`.
  * @param naming formats a parameter name for error messages, for example as `--client`
  * @throws NodeError E_USAGE with the parameter, its value and a fix; `traceRequest` does the same
  */
-export function flowsRequest(words: Words, naming = (name: string): string => name): FlowsRequest {
-  const read = new Reader(words, FLOWS_WORDS, naming)
+export function flowsRequest(words: QueryParams, naming = (name: string): string => name): FlowsRequest {
+  const read = new Reader(words, FLOWS_PARAMS, naming)
   const isCount = read.flag('count')
   const sort = read.oneOf('sort', SORT_KEYS)
   const limit = isCount ? 0 : (read.number('limit', 1, FLOWS_MAX) ?? FLOWS_DEFAULT)
@@ -99,8 +99,8 @@ export function flowsRequest(words: Words, naming = (name: string): string => na
   }
 }
 
-export function traceRequest(words: Words, naming = (name: string): string => name): TraceRequest {
-  const read = new Reader(words, TRACE_WORDS, naming)
+export function traceRequest(words: QueryParams, naming = (name: string): string => name): TraceRequest {
+  const read = new Reader(words, TRACE_PARAMS, naming)
   const client = read.endpoint('client', '10.9.0.9:40000')
   const published = read.endpoint('published', '10.1.0.101:80')
   if ((client.ipv6 === undefined) !== (published.ipv6 === undefined)) {
@@ -118,16 +118,16 @@ export function followSeconds(text: string, naming = (name: string): string => n
 }
 
 /** Encodes parameters as a query string for the control API. */
-export function queryOf(words: Words): string {
+export function queryOf(words: QueryParams): string {
   const given = Object.entries(words).filter((pair): pair is [string, string] => pair[1] !== undefined)
   return new URLSearchParams(given).toString()
 }
 
 class Reader {
-  readonly #words: Words
+  readonly #words: QueryParams
   readonly #naming: (name: string) => string
 
-  constructor(words: Words, known: readonly string[], naming: (name: string) => string) {
+  constructor(words: QueryParams, known: readonly string[], naming: (name: string) => string) {
     this.#words = words
     this.#naming = naming
     const unknown = Object.keys(words).find((name) => !known.includes(name))

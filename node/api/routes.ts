@@ -17,12 +17,12 @@ import type { MetricsText } from './metrics.ts'
 
 const DRAIN_MS_MAX = 86_400_000
 
-const drainWords = z.strictObject({ force: z.boolean().default(false) })
-const stopWords = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).optional() })
+const drainBody = z.strictObject({ force: z.boolean().default(false) })
+const stopBody = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).optional() })
 /** Request body of a policy change. policy-setting.ts validates the values. */
-const policyWords = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
-const forgetWords = z.strictObject({ name: z.string().max(128) })
-const noWords = z.strictObject({})
+const policyBody = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
+const forgetBody = z.strictObject({ name: z.string().max(128) })
+const emptyBody = z.strictObject({})
 
 export interface QueryHandlers {
   peers: () => PeerJson[]
@@ -98,26 +98,26 @@ export function actionRoutes({
     '/v1/drain': {
       get: () => drain.left(),
       post: (body): Promise<DrainJson> => {
-        drain.begin(understood(drainWords, body).force)
+        drain.begin(understood(drainBody, body).force)
         return drain.left()
       },
     },
     '/v1/undrain': {
       post: (body): Promise<DrainJson> => {
-        understood(noWords, body)
+        understood(emptyBody, body)
         drain.end()
         return drain.left()
       },
     },
     '/v1/reload': {
       post: (body): ReloadJson => {
-        understood(noWords, body)
+        understood(emptyBody, body)
         return reload()
       },
     },
     '/v1/stop': {
       post: (body): StopJson => {
-        const words = understood(stopWords, body)
+        const words = understood(stopBody, body)
         if (exits.request?.exit === 'restart') {
           const remedy = 'wait for the restart to finish, then stop the new daemon'
           throw new NodeError('E_STOPPING', 'the daemon is restarting', { remedy })
@@ -130,13 +130,13 @@ export function actionRoutes({
     '/v1/policy': {
       get: () => policy.show(),
       post: (body) => {
-        const { change, force } = understood(policyWords, body)
+        const { change, force } = understood(policyBody, body)
         return policy.write(change, force)
       },
     },
     '/v1/wireguard/rotate-key': { post: () => rotateKey() },
-    '/v1/peers/forget': { post: (body) => forgetting.forget(understood(forgetWords, body).name) },
-    '/v1/peers/recall': { post: (body) => forgetting.recall(understood(forgetWords, body).name) },
+    '/v1/peers/forget': { post: (body) => forgetting.forget(understood(forgetBody, body).name) },
+    '/v1/peers/recall': { post: (body) => forgetting.recall(understood(forgetBody, body).name) },
   }
 }
 

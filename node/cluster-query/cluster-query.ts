@@ -16,11 +16,11 @@ import type {
   UnresponsiveNodeJson,
   StatusJson,
 } from '../api/control-api.ts'
-import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type Words } from '../api/flow-request.ts'
+import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type QueryParams } from '../api/flow-request.ts'
 import { nearest } from '../config/did-you-mean.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import { NodeError, errnoOf } from '../errors.ts'
-import { TOO_OLD } from '../words.ts'
+import { TOO_OLD } from '../format.ts'
 import { HistorySum } from './history.ts'
 import {
   decodeResponse,
@@ -99,7 +99,7 @@ export class ClusterQuery {
    * @param words the filters of a single-node flow query, plus `on` to query only that node's flow table
    * @throws NodeError E_USAGE for invalid parameters
    */
-  async flows({ on, ...words }: Words): Promise<ClusterFlowsJson> {
+  async flows({ on, ...words }: QueryParams): Promise<ClusterFlowsJson> {
     const request = flowsRequest(words)
     const { limit, to } = request
     // Reject an unknown node name, which is probably a typo, instead of returning an empty list.
@@ -144,7 +144,7 @@ export class ClusterQuery {
   }
 
   /** @throws NodeError like `history`, and E_USAGE for an invalid flow */
-  async trace({ host, ...flow }: Words): Promise<ClusterTraceJson> {
+  async trace({ host, ...flow }: QueryParams): Promise<ClusterTraceJson> {
     const { published } = traceRequest(flow)
     const address = published.ipv6 ?? formatAddress(published.address)
     const { addresses, name } = this.#of.status()
@@ -168,7 +168,7 @@ export class ClusterQuery {
     throw new NodeError('E_USAGE', `unknown node ${JSON.stringify(name)}`, { remedy })
   }
 
-  async #only<About extends Subject>(peer: PeerJson, about: About, words: Words): Promise<Responses[About]> {
+  async #only<About extends Subject>(peer: PeerJson, about: About, words: QueryParams): Promise<Responses[About]> {
     const answer = await this.#ask(peer, about, words, CLUSTER_QUERY_TIMEOUT_MS)
     if (answer.ok) return answer.value
     throw new NodeError('E_CONTROL_FAILED', `${peer.name}: ${answer.why}`, {
@@ -180,7 +180,7 @@ export class ClusterQuery {
   async #each<About extends Subject>(
     peers: readonly PeerJson[],
     about: About,
-    words: Words,
+    words: QueryParams,
     take: (host: string, value: Responses[About]) => void,
   ): Promise<UnresponsiveNodeJson[]> {
     const waiting = [...peers]
@@ -204,7 +204,7 @@ export class ClusterQuery {
   async #ask<About extends Subject>(
     { id, status }: PeerJson,
     about: About,
-    words: Words,
+    words: QueryParams,
     timeoutMs: number,
   ): Promise<Answer<About>> {
     if (status === 'dead') return { ok: false, why: 'node is dead' }

@@ -7,13 +7,13 @@ import { promisify } from 'node:util'
 import { deflateRaw, inflateRaw } from 'node:zlib'
 import { z } from 'zod'
 import {
-  FLOWS_WORDS,
+  FLOWS_PARAMS,
   flowsRequest,
-  TRACE_WORDS,
+  TRACE_PARAMS,
   traceRequest,
   type FlowsRequest,
   type TraceRequest,
-  type Words,
+  type QueryParams,
 } from '../api/flow-request.ts'
 import { parseJson, type JsonLimits } from '../bounded-json.ts'
 import { NodeError } from '../errors.ts'
@@ -52,7 +52,7 @@ interface Asked {
 export type ClusterQueryRequest = { [About in Subject]: { about: About; asked: Asked[About] } }[Subject]
 
 /** Parameter parser for each subject. Each throws NodeError E_USAGE for an invalid parameter. */
-const READERS: { readonly [About in Subject]: (words: Words) => Asked[About] } = {
+const READERS: { readonly [About in Subject]: (words: QueryParams) => Asked[About] } = {
   host: () => ({}),
   events: (words) => ({
     after: readWhole(words, 'after') ?? 0,
@@ -69,19 +69,19 @@ const READERS: { readonly [About in Subject]: (words: Words) => Asked[About] } =
 }
 
 /** Known parameters of each subject. Unknown ones may come from a newer version and are ignored. */
-const WORDS: Readonly<Record<Subject, readonly string[]>> = {
+const PARAMETERS: Readonly<Record<Subject, readonly string[]>> = {
   host: [],
   events: ['after', 'within', 'latest'],
-  flows: FLOWS_WORDS,
+  flows: FLOWS_PARAMS,
   history: [],
-  trace: TRACE_WORDS,
+  trace: TRACE_PARAMS,
 }
 
 /** A non-negative integer of up to 15 digits, which a double represents exactly. */
 const WHOLE = /^\d{1,15}$/u
 
 /** @throws NodeError E_USAGE */
-export function readWhole(words: Words, name: string): number | undefined {
+export function readWhole(words: QueryParams, name: string): number | undefined {
   const text = words[name]
   if (text === undefined) return undefined
   if (WHOLE.test(text)) return Number(text)
@@ -90,7 +90,7 @@ export function readWhole(words: Words, name: string): number | undefined {
 
 const questionSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
 
-export function encodeClusterQueryRequest(about: Subject, words: Words): Uint8Array {
+export function encodeClusterQueryRequest(about: Subject, words: QueryParams): Uint8Array {
   return Buffer.from(JSON.stringify({ about, words }))
 }
 
@@ -103,7 +103,7 @@ export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryReques
   if (question === undefined) return undefined
   const { about } = question
   const words: Record<string, string> = {}
-  for (const name of WORDS[about]) {
+  for (const name of PARAMETERS[about]) {
     const word = question.words[name]
     if (word === undefined) continue
     if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)

@@ -10,7 +10,7 @@ import type { Membership } from '../../gossip/types.ts'
 import type { CheckJson, EventJson, HistoryJson, HostJson, PeerJson, StatusJson } from '../api/control-api.ts'
 import type { FlowInquiry } from '../api/flow-inquiry.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
-import { traceFacts } from '../control/trace-words.ts'
+import { traceFacts } from '../control/trace-text.ts'
 import {
   encodeResponse,
   TEXT_CHARACTERS_MAX,

@@ -1,7 +1,7 @@
 /** Control API routes under /v1/cluster, which query all nodes. */
 import { Readable } from 'node:stream'
 import type { Routes } from '../api/control-server.ts'
-import type { Words } from '../api/flow-request.ts'
+import type { QueryParams } from '../api/flow-request.ts'
 import { NodeError } from '../errors.ts'
 import { readWhole } from './messages.ts'
 import type { ClusterQuery } from './cluster-query.ts'
@@ -56,7 +56,7 @@ function jsonOf(value: object): string {
 }
 
 /** @throws NodeError E_USAGE */
-function only(words: Words, ...known: readonly string[]): Words {
+function only(words: QueryParams, ...known: readonly string[]): QueryParams {
   const unknown = Object.keys(words).find((name) => !known.includes(name))
   if (unknown === undefined) return words
   const remedy = known.length === 0 ? 'this route takes no parameters' : `valid parameters: ${known.join(', ')}`

@@ -11,7 +11,7 @@ import { decodeText, seen } from '../text.ts'
 import { nearest } from './did-you-mean.ts'
 import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config, type KeyFlag } from './keys.ts'
 import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rules.ts'
-import { serviceWord, remedyForService } from './service-words.ts'
+import { formatService, remedyForService } from './service-syntax.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, nameSlips, type RepairedText, type Verdict } from './slips.ts'
@@ -305,7 +305,7 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
 /** Reports malformed services with a fix in flag syntax. The schema reports all other service errors. */
 function misspeltServices(given: string, where: string): Problem[] {
   return items(given).flatMap((item) => {
-    const remedy = /^(?:tcp|udp)\/\d+$/u.test(item) ? undefined : remedyForService(item, serviceWord)
+    const remedy = /^(?:tcp|udp)\/\d+$/u.test(item) ? undefined : remedyForService(item, formatService)
     return remedy === undefined ? [] : [{ message: `${where}: ${shown(item)} is not a valid service`, remedy }]
   })
 }

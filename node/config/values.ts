@@ -16,7 +16,7 @@ import {
   specialIpv6,
 } from './ip.ts'
 import { isUnicast, parseAddress, parseBlock } from './ipv4.ts'
-import { asMapping, meantBy, PORT_MAX, remedyForService } from './service-words.ts'
+import { asMapping, meantBy, PORT_MAX, remedyForService } from './service-syntax.ts'
 import { NODE_NAME } from '../../gossip/checks.ts'
 import { endpointText } from '../../gossip/endpoint.ts'
 

@@ -12,10 +12,10 @@ const NODE = join(import.meta.dirname, '..')
 
 /** Daemon modules that the page also imports. They must be pure and import only each other. */
 export const SHARED_MODULES = [
-  'words.ts',
+  'format.ts',
   'hosts/announcing.ts',
   'hosts/columns.ts',
-  'hosts/event-words.ts',
+  'hosts/event-descriptions.ts',
   'hosts/figures.ts',
   'hosts/headline.ts',
   'hosts/requests.ts',

@@ -4,7 +4,7 @@ import type { EncryptionJson, PathJson, PathModeJson } from '../api/control-api.
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import { someOf } from '../warnings.ts'
-import type { Paint } from '../words.ts'
+import type { Paint } from '../format.ts'
 import type { ProbedMode, AllowedPaths } from './path-choice.ts'
 import type { KnownMember, ClusterState } from './cluster-state.ts'
 

@@ -130,7 +130,7 @@ export function faultChanges(before: readonly Fault[], now: readonly Fault[]): F
   return { begun: now.filter((fault) => !wasKnown(fault)), ended: before.filter((fault) => !isFaulty(fault)) }
 }
 
-export function changeWords({ begun, ended }: FaultChanges<Fault>): FaultChanges<string> {
+export function changeTexts({ begun, ended }: FaultChanges<Fault>): FaultChanges<string> {
   return {
     begun: together(begun).map(({ service, at, why }) => `${service} is refused${at}: ${why}`),
     ended: together(ended).map(({ service, at }) => `${service} is healthy${at}`),

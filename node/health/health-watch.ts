@@ -13,7 +13,7 @@ import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
-import { changeWords, faultChanges, faultWarnings, isServed, servingOf, type Fault, type Serving } from './faults.ts'
+import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault, type Serving } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange, type RunServiceCheck } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { hostHeader } from './http-get.ts'
@@ -210,7 +210,7 @@ export class HealthWatch {
     this.#faults.set(by, [...faults])
     this.#advertise()
     const changes = faultChanges(before, faults)
-    const { begun, ended } = changeWords({
+    const { begun, ended } = changeTexts({
       begun: this.#shown(changes.begun),
       ended: this.#shown(changes.ended.filter(this.#isServed)),
     })

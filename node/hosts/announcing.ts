@@ -3,7 +3,7 @@
  * the browser.
  */
 import type { AddressJson } from '../api/control-api.ts'
-import { duration, someOf, type Tone } from '../words.ts'
+import { duration, someOf, type Tone } from '../format.ts'
 
 export interface Announcing {
   /**

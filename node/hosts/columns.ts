@@ -3,7 +3,7 @@
  * selects its own columns and renders them itself. Pure; also runs in the browser.
  */
 import type { RatesJson } from '../api/control-api.ts'
-import { shortCount, duration, type Tone } from '../words.ts'
+import { shortCount, duration, type Tone } from '../format.ts'
 import { newPerSecond, sentFlows, sentText } from './figures.ts'
 import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'
 import {

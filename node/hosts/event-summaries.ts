@@ -9,8 +9,8 @@
  *   announcer         10.1.0.101 h3 ┘
  */
 import type { HappeningJson } from '../api/control-api.ts'
-import { someOf, type Tone } from '../words.ts'
-import { toneOfEvent } from './event-words.ts'
+import { someOf, type Tone } from '../format.ts'
+import { toneOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */

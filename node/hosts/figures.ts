@@ -1,6 +1,6 @@
 /** Per-node and cluster-wide statistics, computed the same way for every view. Pure; also runs in the browser. */
 import type { ClusterHostJson, RatesJson } from '../api/control-api.ts'
-import { shortCount } from '../words.ts'
+import { shortCount } from '../format.ts'
 import { hasRequests, requestsOf } from './requests.ts'
 import type { KnownHost } from './states.ts'
 

@@ -3,7 +3,7 @@
  * --cluster`, `dpr top` and the console. Pure; also runs in the browser.
  */
 import type { ClusterHostJson } from '../api/control-api.ts'
-import { someOf, type Tone } from '../words.ts'
+import { someOf, type Tone } from '../format.ts'
 import { isGone, rankOf, withStates, withoutNamesakes, type HostWithStates } from './states.ts'
 
 /** One part of the summary. Parts are joined with `; `. */

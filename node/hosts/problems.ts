@@ -3,9 +3,9 @@
  * console, `dpr top` and `dpr status --cluster` all show the same texts. Pure; also runs in the browser.
  */
 import type { ClusterJson } from '../api/control-api.ts'
-import { duration, someOf, type Tone } from '../words.ts'
+import { duration, someOf, type Tone } from '../format.ts'
 import { announcing } from './announcing.ts'
-import { rankOf, withStates, withoutNamesakes, type StateWord, type HostWithStates } from './states.ts'
+import { rankOf, withStates, withoutNamesakes, type StateLabel, type HostWithStates } from './states.ts'
 
 export interface Problem {
   tone: Exclude<Tone, 'good'>
@@ -56,7 +56,7 @@ export function problemText({ who, what, forMs, remedy }: Problem): string {
 
 /** Problem text and remedy for each node state. States that are not listed need no action. */
 const OF_STATES: Partial<
-  Record<StateWord, (host: HostWithStates, by: string) => readonly [what: string, remedy: string]>
+  Record<StateLabel, (host: HostWithStates, by: string) => readonly [what: string, remedy: string]>
 > = {
   dead: ({ name, address, deadReason }) =>
     deadReason === 'daemon-only'
@@ -104,12 +104,12 @@ const OF_STATES: Partial<
 }
 const CHECK_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
 
-function detailsOf(states: HostWithStates['states'], word: StateWord): string {
+function detailsOf(states: HostWithStates['states'], word: StateLabel): string {
   return states.find((state) => state.word === word)!.details
 }
 
 /** The details of a state, followed by the last results of the health checks that cause it. */
-function failureOf({ states, own }: HostWithStates, word: StateWord): string {
+function failureOf({ states, own }: HostWithStates, word: StateLabel): string {
   const { details, services } = states.find((state) => state.word === word)!
   const results = own?.services
     .filter(({ service }) => services.includes(service))
@@ -132,7 +132,7 @@ function stateProblems(host: HostWithStates, by: string, asked: HostWithStates |
   })
 }
 
-function sinceOf(host: HostWithStates, word: StateWord, services: readonly string[]): number | null {
+function sinceOf(host: HostWithStates, word: StateLabel, services: readonly string[]): number | null {
   if (word === 'dead' || word === 'suspect') return host.statusForMs ?? null
   if (word === 'draining') return host.drainingForMs ?? null
   if (word === 'overloaded') return host.own?.overloadedForMs ?? null

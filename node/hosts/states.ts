@@ -4,7 +4,7 @@
  * browser.
  */
 import type { ClusterHostJson, PeerJson } from '../api/control-api.ts'
-import { duration, TOO_OLD, type Tone } from '../words.ts'
+import { duration, TOO_OLD, type Tone } from '../format.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
 export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent' | 'perSecond'>>
@@ -95,11 +95,11 @@ export const HOST_STATES = {
   alive: { tone: 'good', serves: true, explanation: 'the node is healthy' },
 } as const satisfies Readonly<Record<string, StateMeaning>>
 
-export type StateWord = keyof typeof HOST_STATES
-const ORDER = Object.keys(HOST_STATES) as StateWord[]
+export type StateLabel = keyof typeof HOST_STATES
+const ORDER = Object.keys(HOST_STATES) as StateLabel[]
 
 export interface HostState extends StateMeaning {
-  word: StateWord
+  word: StateLabel
   /** Names of the affected services; empty if the state is not about services. */
   services: readonly string[]
   /** Node-specific details, such as a duration, value or reason. May be empty. */
@@ -170,7 +170,7 @@ export function withoutNamesakes<Host extends PeerJson>(hosts: readonly Host[]):
   return hosts.filter((host) => !isGone(host) || !living.has(host.name))
 }
 
-function stateOf(word: StateWord, details = '', services: readonly string[] = []): HostState {
+function stateOf(word: StateLabel, details = '', services: readonly string[] = []): HostState {
   return { word, ...HOST_STATES[word], details, services }
 }
 

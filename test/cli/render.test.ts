@@ -4,7 +4,7 @@ import { path, peer, status, way } from '../node/api/control-fixtures.ts'
 import { renderAllowList, renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { parseConfig } from '../../node/config/config.ts'
-import { duration, volume } from '../../node/words.ts'
+import { duration, volume } from '../../node/format.ts'
 import { VERSION } from '../../node/version.ts'
 
 const plain = (_tone: string, text: string): string => text

@@ -6,7 +6,7 @@ import { renderStatus } from '../../cli/commands/status.ts'
 import { textOf } from '../../cli/top/lines.ts'
 import { viewOf } from '../../cli/top/screen.ts'
 import { beginning, turned, withLive, type TopState } from '../../cli/top/state.ts'
-import { plain } from '../../node/words.ts'
+import { plain } from '../../node/format.ts'
 import { requests, status } from '../node/api/control-fixtures.ts'
 import { host, live, requestHost } from './top/fake-cluster.ts'
 

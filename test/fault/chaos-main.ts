@@ -6,7 +6,7 @@
  * Exit code: 0 on success, 1 if an invariant was violated, 2 for invalid arguments, 128 + the signal number if
  * interrupted.
  */
-import { wordsOf } from '../../lab/errors.ts'
+import { describeError } from '../../lab/errors.ts'
 import { writeFileSync } from 'node:fs'
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
@@ -93,7 +93,7 @@ async function removed(): Promise<void> {
     try {
       return await labDown(LAB_NAME)
     } catch (error) {
-      console.error(wordsOf(error))
+      console.error(describeError(error))
     }
   }
 }
@@ -101,6 +101,6 @@ async function removed(): Promise<void> {
 try {
   process.exitCode = await main()
 } catch (error) {
-  console.error(wordsOf(error))
+  console.error(describeError(error))
   process.exitCode = 2
 }

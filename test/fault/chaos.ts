@@ -2,7 +2,7 @@
  * Chaos test: injects a seeded sequence of faults into one cluster under continuous, verified load. After each step the
  * cluster must recover, and the invariants are checked for the duration of that step.
  */
-import { wordsOf } from '../../lab/errors.ts'
+import { describeError } from '../../lab/errors.ts'
 import { clientFlows, lossesOf, total } from './accounts.ts'
 import { carryOut } from './chaos-steps.ts'
 import { chaosSteps, describeStep, SURVIVORS, type Step } from './chaos-plan.ts'
@@ -86,7 +86,7 @@ export async function chaos(
         say(`   recovered after ${((Date.now() - repairedMs) / 1_000).toFixed(1)} s`)
       } catch (error) {
         if (stop.aborted) break
-        bad.push(wordsOf(error))
+        bad.push(describeError(error))
       }
       await pause(step.pauseMs)
       const seen = vipOwners(cluster, sinceMs)

@@ -5,7 +5,7 @@
  *
  * Exit code: 0 if all scenarios passed, 1 if any failed, 2 for invalid arguments.
  */
-import { wordsOf } from '../../lab/errors.ts'
+import { describeError } from '../../lab/errors.ts'
 import { writeFileSync } from 'node:fs'
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
@@ -60,7 +60,7 @@ async function runAll(
       say(`  ${result.problems.length === 0 ? 'passed' : 'failed'}, ${result.seconds} s`)
       // A broken cluster must not break the next scenario.
       if (result.problems.length > 0 && i + 1 < scenarios.length) {
-        await cluster.down().catch((error: unknown) => say(`  ${wordsOf(error)}`))
+        await cluster.down().catch((error: unknown) => say(`  ${describeError(error)}`))
         cluster = undefined
       }
     }
@@ -108,6 +108,6 @@ async function main(): Promise<number> {
 try {
   process.exitCode = await main()
 } catch (error) {
-  console.error(wordsOf(error))
+  console.error(describeError(error))
   process.exitCode = 2
 }

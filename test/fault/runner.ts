@@ -3,7 +3,7 @@
  * hold: a connection is lost or reset only if its host failed, no data is lost or corrupted, each VIP has one owner,
  * and the cluster returns to its initial state.
  */
-import { wordsOf } from '../../lab/errors.ts'
+import { describeError } from '../../lab/errors.ts'
 import { lossesOf, clientFlows, stallsOf, total } from './accounts.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
 import type { FaultCluster, Footprint } from './cluster.ts'
@@ -44,7 +44,7 @@ export async function runScenario(
     await client.untilOpen()
     await scenario.run(stage)
   } catch (error) {
-    stage.problem(wordsOf(error))
+    stage.problem(describeError(error))
   }
   await stage.end()
   await attempt(stage, () => cluster.untilWhole())
@@ -176,6 +176,6 @@ async function attempt(stage: Stage, what: () => Promise<void>): Promise<void> {
   try {
     await what()
   } catch (error) {
-    stage.problem(wordsOf(error))
+    stage.problem(describeError(error))
   }
 }

@@ -36,7 +36,7 @@ export default class NodeStop extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStop)
     const { socket } = flags
-    const words = drainWords(flags['no-drain'], flags.timeout)
+    const words = drainParameters(flags['no-drain'], flags.timeout)
     const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
     const { isInstanceAlive } = await import('../../../node/daemon/single-instance.ts')
     const ask = () => answerUnlessGone(() => controlPost<StopJson>(socket, '/v1/stop', words))
@@ -96,7 +96,7 @@ function withoutDaemon(local: number): DrainJson {
   return { draining: true, forMs: null, stopping: true, ended: true, local, ...nobody }
 }
 
-function drainWords(noDrain: boolean, timeout: string | undefined): { drainMs?: number } {
+function drainParameters(noDrain: boolean, timeout: string | undefined): { drainMs?: number } {
   if (noDrain) return { drainMs: 0 }
   return timeout === undefined ? {} : { drainMs: Math.round(milliseconds('timeout', timeout)) }
 }

@@ -31,7 +31,7 @@ import {
   type Row,
   type RunContext,
 } from '../tables.ts'
-import { wordsOf } from '../../errors.ts'
+import { describeError } from '../../errors.ts'
 
 const MODES = ['mac', 'ipip', 'local'] as const
 const FLOWS = [1, 1_000] as const
@@ -219,7 +219,7 @@ export function compileReference(compiler = 'cc'): Reference {
     const missing = (error as NodeJS.ErrnoException).code === 'ENOENT'
     const refusal = missing
       ? `C compiler ${compiler} not found; on Debian, install the packages gcc and libc6-dev`
-      : wordsOf(error)
+      : describeError(error)
     return { program: undefined, refusal, remove }
   }
 }

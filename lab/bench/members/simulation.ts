@@ -9,7 +9,7 @@ import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { Child } from '../child.ts'
 import { type BenchResult, count, percent, type ResultTable, type Row, type RunContext } from '../tables.ts'
-import { wordsOf } from '../../errors.ts'
+import { describeError } from '../../errors.ts'
 import { plot } from '../../simulate/plot.ts'
 import type { SimulationReport } from '../../simulate/report.ts'
 import { MODELS, type SimulationSpec } from '../../simulate/spec.ts'
@@ -72,7 +72,7 @@ async function runOne(child: Child<ToSimulator, FromSimulator>, job: Job): Promi
     if (report.formedAfterMs === null) job.failure = `seed ${report.spec.seed}: the cluster never formed`
     job.report = report
   } catch (error) {
-    job.failure = wordsOf(error)
+    job.failure = describeError(error)
     // A child that failed once is not to be trusted with the rest.
     throw error
   }

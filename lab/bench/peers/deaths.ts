@@ -8,7 +8,7 @@ import { type Ground, mortalsOf, withLabs } from './labs.ts'
 import { type DeathKind, DEATHS, deathSeconds, LAB_SECONDS, type Plan } from './plan.ts'
 import { serversOf, type Setup } from './setup.ts'
 import type { BenchContext } from '../run-bench.ts'
-import { wordsOf } from '../../errors.ts'
+import { describeError } from '../../errors.ts'
 import type { Lab } from '../../lab.ts'
 import { ProbeClient, SteadyClient } from '../../load/clients.ts'
 import { untilTrue } from '../../waiting.ts'
@@ -52,7 +52,7 @@ async function deathsOn(context: BenchContext, plan: Plan, ground: Ground, pace:
           if (run !== undefined) runs.push(run)
         } catch (error) {
           signal.throwIfAborted()
-          failures.push({ setup: setup.name, death, reason: wordsOf(error) })
+          failures.push({ setup: setup.name, death, reason: describeError(error) })
         }
         progress.advance(deathSeconds(plan) * pace)
       }

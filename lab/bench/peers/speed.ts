@@ -13,7 +13,7 @@ import { setupsOf } from './labs.ts'
 import { LOOK_SECONDS, type Plan, visitSeconds } from './plan.ts'
 import { SERVERS, serversOf, type Setup } from './setup.ts'
 import type { BenchContext } from '../run-bench.ts'
-import { wordsOf } from '../../errors.ts'
+import { describeError } from '../../errors.ts'
 import type { Lab } from '../../lab.ts'
 import { startLoad } from '../../load/clients.ts'
 import type { WorkSummary } from '../../load/work.ts'
@@ -67,7 +67,7 @@ export async function measureSpeed(context: BenchContext, plan: Plan, labs: read
       await work()
     } catch (error) {
       signal.throwIfAborted()
-      absences.push({ setup: setup.name, reason: `failed: ${wordsOf(error)}` })
+      absences.push({ setup: setup.name, reason: `failed: ${describeError(error)}` })
     } finally {
       await setup.stop()
     }

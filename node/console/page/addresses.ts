@@ -4,7 +4,7 @@ import type { AddressJson, ClusterHostJson, ClusterJson, HappeningJson } from '.
 import { announcing } from '../../hosts/announcing.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import { isGone, serviceState } from '../../hosts/states.ts'
-import { duration } from '../../words.ts'
+import { duration } from '../../format.ts'
 import type { Connection } from './connection.ts'
 import { Timeline } from './events.ts'
 import { FlowsOf } from './flows.ts'

@@ -41,7 +41,7 @@ export async function fetchFromDaemon(
   }
   const response = await fetch(path, { ...rest, ...(body !== undefined && { body }), signal, headers }).catch(
     (error: unknown) => {
-      throw inWords(error)
+      throw userFacingError(error)
     },
   )
   if (response.ok) return response
@@ -50,7 +50,7 @@ export async function fetchFromDaemon(
 }
 
 /** Replaces browser-specific errors such as "Failed to fetch" with a user-facing message. */
-function inWords(error: unknown): unknown {
+function userFacingError(error: unknown): unknown {
   if (error instanceof TypeError) return new Error('the daemon that serves this page is not responding')
   const isLate = error instanceof DOMException && error.name === 'TimeoutError'
   return isLate ? new Error(`no response within ${ANSWER_MS / 1_000} s`) : error

@@ -1,7 +1,7 @@
 /** Line chart of the history. The pointer or the arrow keys select the time whose values are shown. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import { duration } from '../../words.ts'
+import { duration } from '../../format.ts'
 import type { View } from './parts.ts'
 
 export interface Series {

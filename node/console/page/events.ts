@@ -4,9 +4,9 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { HappeningJson } from '../../api/control-api.ts'
-import { EVENT_WORDS, toneOfEvent, wordsOfEvent } from '../../hosts/event-words.ts'
+import { EVENT_DESCRIPTIONS, toneOfEvent, describeEventType } from '../../hosts/event-descriptions.ts'
 import { eventSummariesOf, type EventSummary } from '../../hosts/event-summaries.ts'
-import { SEVERITY_LABELS } from '../../words.ts'
+import { SEVERITY_LABELS } from '../../format.ts'
 import { AddressLink, Badge, compareNames, HostLink, matches, Search, type View } from './parts.ts'
 
 interface TimelineProps {
@@ -64,7 +64,7 @@ function SummaryItem({ eventSummary: { at, tone, text, events } }: { eventSummar
 function Line({ event }: { event: HappeningJson }): View {
   const { at, type, member, address, why, host, also } = event
   const tone = toneOfEvent(event)
-  const title = wordsOfEvent(type)?.says
+  const title = describeEventType(type)?.says
   return h(
     'li',
     null,
@@ -153,7 +153,7 @@ export function EventsPage({ events }: { events: readonly HappeningJson[] }): Vi
       h(
         'dl',
         null,
-        Object.entries(EVENT_WORDS).map(([type, { says }]) =>
+        Object.entries(EVENT_DESCRIPTIONS).map(([type, { says }]) =>
           h('div', { key: type }, h('dt', null, type), h('dd', null, says)),
         ),
       ),

@@ -3,8 +3,8 @@ import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterFlowsJson, ClusterJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
-import { FLOW_STATES, goingOn } from '../../words.ts'
-import { formWords, ago, HostLink, place, Table, type View } from './parts.ts'
+import { FLOW_STATES, goingOn } from '../../format.ts'
+import { formValues, ago, HostLink, place, Table, type View } from './parts.ts'
 import { useQuery } from './use-query.ts'
 
 const FLOWS_FIRST = 20
@@ -88,7 +88,7 @@ export function FlowsPage({ between: [on, to], cluster, connection }: FlowsPageP
   const [words, setWords] = useState<Record<string, string>>(on === undefined || to === undefined ? {} : { on, to })
   const submit = (event: SubmitEvent): void => {
     event.preventDefault()
-    setWords(formWords(event))
+    setWords(formValues(event))
   }
   const hosts = (name: string, first: string): View =>
     h(

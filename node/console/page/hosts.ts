@@ -6,7 +6,7 @@ import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColum
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/problems.ts'
-import { shortCount, duration } from '../../words.ts'
+import { shortCount, duration } from '../../format.ts'
 import { Chart } from './chart.ts'
 import type { Connection } from './connection.ts'
 import { Timeline } from './events.ts'
@@ -27,7 +27,7 @@ import {
   type ColumnOf,
   type View,
 } from './parts.ts'
-import { useQuery, errorWords } from './use-query.ts'
+import { useQuery, errorMessage } from './use-query.ts'
 
 /** Refresh interval of the history, which has one point per minute. */
 const HISTORY_MS = 60_000
@@ -243,7 +243,7 @@ function DrainButton({ host, connection }: { host: HostWithStates; connection: C
     if (!host.draining && !confirm(question)) return
     connection.act(host.draining ? '/v1/undrain' : '/v1/drain').then(
       () => setSaid(''),
-      (error: unknown) => setSaid(errorWords(error)),
+      (error: unknown) => setSaid(errorMessage(error)),
     )
   }
   return h(

@@ -7,13 +7,13 @@ import { headline } from '../../hosts/headline.ts'
 import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
 import { problems } from '../../hosts/problems.ts'
-import { shortCount, duration } from '../../words.ts'
+import { shortCount, duration } from '../../format.ts'
 import { AddressPage, Addresses, ServicePage, ServicesPage } from './addresses.ts'
 import { Connection, type Seen } from './connection.ts'
 import { EventsPage, Timeline } from './events.ts'
 import { FlowsPage } from './flows.ts'
 import { History, HostPage, HostsPage } from './hosts.ts'
-import { Advice, formWords, type View } from './parts.ts'
+import { Advice, formValues, type View } from './parts.ts'
 import { Topology } from './topology.ts'
 import { TracePage } from './trace.ts'
 import { Problems } from './problems.ts'
@@ -212,7 +212,7 @@ function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: Seen 
 function TokenForm({ seen, connection }: { seen: Seen; connection: Connection }): View {
   const submit = (event: SubmitEvent): void => {
     event.preventDefault()
-    connection.useToken(formWords(event)['token'] ?? '')
+    connection.useToken(formValues(event)['token'] ?? '')
   }
   return h(
     'form',

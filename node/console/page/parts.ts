@@ -5,7 +5,7 @@ import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
 import { isAboveFull, isGone, type HostWithStates } from '../../hosts/states.ts'
-import { duration, type Tone } from '../../words.ts'
+import { duration, type Tone } from '../../format.ts'
 import { csvOf } from './csv.ts'
 
 /** Return type of a component. */
@@ -218,7 +218,7 @@ export function ago(ms: number): string {
 }
 
 /** Returns a form's non-empty values by field name. */
-export function formWords(event: SubmitEvent): Record<string, string> {
+export function formValues(event: SubmitEvent): Record<string, string> {
   const given = [...new FormData(event.target as HTMLFormElement)].flatMap(([name, value]) =>
     typeof value === 'string' && value.trim() !== '' ? [[name, value.trim()] as const] : [],
   )

@@ -3,7 +3,7 @@ import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import { problems, type Problem } from '../../hosts/problems.ts'
 import type { ClusterJson } from '../../api/control-api.ts'
-import { duration, SEVERITY_LABELS } from '../../words.ts'
+import { duration, SEVERITY_LABELS } from '../../format.ts'
 import { AddressLink, Advice, Badge, HostLink, withCommas, type View } from './parts.ts'
 
 /** Number of problems shown before "Show all". Nodes with the same problem share one line. */

@@ -5,7 +5,7 @@ import type { ClusterJson } from '../../api/control-api.ts'
 import { meanCount, requestsOf } from '../../hosts/requests.ts'
 import { isGone, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/problems.ts'
-import { shortCount } from '../../words.ts'
+import { shortCount } from '../../format.ts'
 import { compareNames, fullest, LoadBar, place, type View } from './parts.ts'
 import { layOut, routeArrows, type Group, type TopologyLayout, type PlacedHost } from './topology-layout.ts'
 

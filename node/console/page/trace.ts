@@ -3,7 +3,7 @@ import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ClusterTraceJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
-import { formWords, Facts, HostLink, type View } from './parts.ts'
+import { formValues, Facts, HostLink, type View } from './parts.ts'
 import { useQuery, type Query } from './use-query.ts'
 
 const TRACE = '/v1/cluster/trace'
@@ -24,7 +24,7 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
   const answer = useQuery<ClusterTraceJson>(connection, question)
   const submit = (event: SubmitEvent): void => {
     event.preventDefault()
-    setQuestion({ path: TRACE, words: formWords(event), turn: (question?.turn ?? 0) + 1 })
+    setQuestion({ path: TRACE, words: formValues(event), turn: (question?.turn ?? 0) + 1 })
   }
   const service = cluster.hosts.find(({ self }) => self)?.services[0]?.service.split('/')[1] ?? '80'
   const first = cluster.addresses[0]?.address ?? '10.1.0.101'

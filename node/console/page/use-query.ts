@@ -28,7 +28,7 @@ export function useQuery<Answer extends object>(connection: Connection, question
       if (!isOver) setAnswer(value)
     }
     const ask = (): void => {
-      connection.ask<Answer>(path, words).then(take, (error: unknown) => take(errorWords(error)))
+      connection.ask<Answer>(path, words).then(take, (error: unknown) => take(errorMessage(error)))
     }
     ask()
     // Skip the refresh in a hidden tab, because each request queries all nodes.
@@ -41,6 +41,6 @@ export function useQuery<Answer extends object>(connection: Connection, question
   return answer
 }
 
-export function errorWords(error: unknown): string {
+export function errorMessage(error: unknown): string {
   return error instanceof Error ? error.message : String(error)
 }

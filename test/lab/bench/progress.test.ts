@@ -1,7 +1,7 @@
 import { Writable } from 'node:stream'
 import { stripVTControlCharacters } from 'node:util'
 import { describe, expect, it } from 'vitest'
-import { inWords, Pace, showProgress } from '../../../lab/bench/progress.ts'
+import { formatDuration, Pace, showProgress } from '../../../lab/bench/progress.ts'
 
 /** A screen that keeps what is written. */
 class Screen extends Writable {
@@ -100,4 +100,4 @@ it.each([
   [3_540, '59 min'],
   [3_599, '1 h 0 min'],
   [7_500, '2 h 5 min'],
-])('%d s are %s', (seconds, words) => expect(inWords(seconds)).toBe(words))
+])('%d s are %s', (seconds, words) => expect(formatDuration(seconds)).toBe(words))

@@ -7,7 +7,7 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import type { FlowsJson } from '../../../node/api/control-api.ts'
 import { FlowInquiry } from '../../../node/api/flow-inquiry.ts'
-import { flowsRequest, traceRequest, type Words } from '../../../node/api/flow-request.ts'
+import { flowsRequest, traceRequest, type QueryParams } from '../../../node/api/flow-request.ts'
 import { MemberDirectory } from '../../../node/control/member-directory.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
 import type { ClusterState } from '../../../node/control/cluster-state.ts'
@@ -70,13 +70,13 @@ function flow(clientPort: number, destination: number, changes: Partial<FlowEntr
   }
 }
 
-async function begun(words: Words): Promise<Readable> {
+async function begun(words: QueryParams): Promise<Readable> {
   const stream = await inquiry.flows(flowsRequest(words))
   streams.push(stream)
   return stream
 }
 
-async function listed(words: Words = {}): Promise<FlowsJson> {
+async function listed(words: QueryParams = {}): Promise<FlowsJson> {
   return JSON.parse((await (await begun(words)).toArray()).join('')) as FlowsJson
 }
 
@@ -117,7 +117,7 @@ describe('lists', () => {
 
   it('distinguish active connections from closed ones', async () => {
     await datapath.importFlows([flow(1, 0), flow(2, 1), flow(3, 1, { state: 'fin' }), flow(4, 0, { state: 'rst' })])
-    for (const words of [{}, { sort: 'client' }, { count: 'true' }] as Words[]) {
+    for (const words of [{}, { sort: 'client' }, { count: 'true' }] as QueryParams[]) {
       expect(await listed(words)).toMatchObject({ matched: 4, active: { here: 1, elsewhere: 1 } })
     }
     expect((await listed()).flows.map(({ active }) => active)).toEqual([true, true, false, false])
@@ -129,7 +129,7 @@ describe('lists', () => {
     await datapath.importFlows([...flows, flow(4, 1)])
     // The third client's flow was handed over, and the client has not spoken here.
     for (const client of clients.slice(0, 2)) datapath.core.addresses.meet(ipNumber(client), parseIpv6(client)!, 0)
-    const shown = async (words: Words) => (await listed(words)).flows.map(({ client }) => client).toSorted()
+    const shown = async (words: QueryParams) => (await listed(words)).flows.map(({ client }) => client).toSorted()
     expect(await shown({})).toEqual(['10.9.0.9:4', '[2001:db8:1::9]:1', '[2001:db8:2::9]:2', '[::]:3'])
     expect(await shown({ sort: 'client', limit: '1' })).toEqual(['10.9.0.9:4'])
     expect(await shown({ client: '2001:db8:2::/48' })).toEqual(['[2001:db8:2::9]:2'])

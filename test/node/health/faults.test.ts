@@ -1,7 +1,7 @@
 /** Service health of a node, combined from health checks and reported faults. */
 import { describe, expect, it } from 'vitest'
 import {
-  changeWords,
+  changeTexts,
   faultChanges,
   faultWarnings,
   isServed,
@@ -92,7 +92,7 @@ describe('faults are reported', () => {
   it('when they begin and end, but a changed reason is not reported as a recovery', () => {
     const before = [fault('tcp/80', P1), fault('tcp/80', P2), fault('udp/53')]
     const now = [fault('tcp/80', P2), fault('udp/53', undefined, 'the firewall drops it')]
-    expect(changeWords(faultChanges(before, now))).toEqual({
+    expect(changeTexts(faultChanges(before, now))).toEqual({
       begun: ['udp/53 is refused: the firewall drops it'],
       ended: [`tcp/80 is healthy at ${P1}`],
     })

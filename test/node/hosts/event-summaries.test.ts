@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { HappeningJson } from '../../../node/api/control-api.ts'
 import { EVENT_TYPES } from '../../../node/event-log.ts'
-import { toneOfEvent, wordsOfEvent } from '../../../node/hosts/event-words.ts'
+import { toneOfEvent, describeEventType } from '../../../node/hosts/event-descriptions.ts'
 import { eventSummariesOf } from '../../../node/hosts/event-summaries.ts'
 
 /** Reads events from lines `seconds host type member address: why`; a dash stands for none. */
@@ -113,7 +113,7 @@ test('a summary lists its nodes, subject first, and keeps every event', () => {
 })
 
 test('every event type has a description, and recoveries are informational', () => {
-  expect(EVENT_TYPES.filter((type) => wordsOfEvent(type) === undefined)).toEqual([])
-  expect(wordsOfEvent('toString')).toBeUndefined()
+  expect(EVENT_TYPES.filter((type) => describeEventType(type) === undefined)).toEqual([])
+  expect(describeEventType('toString')).toBeUndefined()
   expect(toneOfEvent({ type: 'resources', why: 'enough file descriptors again' })).toBeUndefined()
 })

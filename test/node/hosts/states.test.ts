@@ -5,7 +5,7 @@ import { describe, expect, test } from 'vitest'
 import type { ClusterHostJson } from '../../../node/api/control-api.ts'
 import { isOverloaded, HOST_STATES, statesText, withStates, type KnownHost } from '../../../node/hosts/states.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
-import { TOO_OLD } from '../../../node/words.ts'
+import { TOO_OLD } from '../../../node/format.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
 const own = (changes: Parameters<typeof status>[0] = {}): Partial<ClusterHostJson> => ({

@@ -24,7 +24,7 @@ const NAMED: ReadonlyMap<string, Service> = new Map([
 export const PORT_MAX = 65_535
 
 /** Formats a service in command-line syntax. */
-export function serviceWord({ protocol, port }: Service): string {
+export function formatService({ protocol, port }: Service): string {
   return `${protocol}/${port}`
 }
 

@@ -4,11 +4,11 @@
  */
 import type { HappeningJson } from '../api/control-api.ts'
 import type { EventType } from '../event-log.ts'
-import type { Tone } from '../words.ts'
+import type { Tone } from '../format.ts'
 
 type EventFields = Pick<HappeningJson, 'type' | 'why'>
 
-export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Exclude<Tone, 'good'> }>> = {
+export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone?: Exclude<Tone, 'good'> }>> = {
   'member-joined': { says: 'a new node joined the cluster' },
   'member-alive': { says: 'a node is responding again' },
   'member-suspect': {
@@ -60,10 +60,10 @@ export const EVENT_WORDS: Readonly<Record<EventType, { says: string; tone?: Excl
 export function toneOfEvent({ type, why }: EventFields): Exclude<Tone, 'good'> | undefined {
   if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
   // A recovery has the same event type as the failure. Its text ends in "again".
-  return why.endsWith('again') ? undefined : wordsOfEvent(type)?.tone
+  return why.endsWith('again') ? undefined : describeEventType(type)?.tone
 }
 
 /** Describes an event type. Returns undefined for a type that only a newer version knows. */
-export function wordsOfEvent(type: string): (typeof EVENT_WORDS)[EventType] | undefined {
-  return Object.hasOwn(EVENT_WORDS, type) ? EVENT_WORDS[type as EventType] : undefined
+export function describeEventType(type: string): (typeof EVENT_DESCRIPTIONS)[EventType] | undefined {
+  return Object.hasOwn(EVENT_DESCRIPTIONS, type) ? EVENT_DESCRIPTIONS[type as EventType] : undefined
 }

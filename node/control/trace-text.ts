@@ -1,7 +1,7 @@
 /** Formats the result of `dpr trace`: how the datapath handles one client's packets, and why. Pure. */
 import type { TraceJson, TracedMemberJson, VerdictJson } from '../api/control-api.ts'
 import { someOf } from '../warnings.ts'
-import { duration, plain, type Paint } from '../words.ts'
+import { duration, plain, type Paint } from '../format.ts'
 import { pathText } from './path-report.ts'
 
 /** Returns the trace as labeled lines, ordered so that each line builds on the previous ones. */
