@@ -38,7 +38,7 @@ type Interfaces = ReturnType<typeof networkInterfaces>
 export function guessNodeAddress(
   interfaces = networkInterfaces(),
   routed = [defaultRouteInterface(networkTable('route')), defaultIpv6Interface(networkTable('ipv6_route'))],
-  passing = passingAddresses(networkTable('if_inet6')),
+  passing = temporaryAddresses(networkTable('if_inet6')),
 ): string | undefined {
   const ipv4Of = (entries: Interfaces[string] = []) =>
     entries.find(({ family, internal, address }) => family === 'IPv4' && !internal && !address.startsWith('169.254.'))
@@ -68,7 +68,7 @@ export function guessIpv4Address(
 export function guessIpv6Address(
   interfaces = networkInterfaces(),
   preferred = defaultRouteInterface(networkTable('route')),
-  passing = passingAddresses(networkTable('if_inet6')),
+  passing = temporaryAddresses(networkTable('if_inet6')),
 ): string | undefined {
   const global = globalIpv6Of(interfaces, preferred, passing)
   return global.length === 1 ? global[0] : undefined
@@ -81,24 +81,24 @@ function globalIpv6Of(interfaces: Interfaces, name: string | undefined, passing:
 }
 
 /** Flags IFA_F_TEMPORARY and IFA_F_DEPRECATED of <linux/if_addr.h>. */
-const PASSING = 0x21
+const TEMPORARY_FLAGS = 0x21
 
 /**
  * Returns the IPv6 addresses that are temporary (RFC 8981) or deprecated.
  * @param known contents of /proc/net/if_inet6: `Address Index Length Scope Flags Iface`
  */
-export function passingAddresses(known: string): ReadonlySet<string> {
+export function temporaryAddresses(known: string): ReadonlySet<string> {
   return new Set(
     known.split('\n').flatMap((line) => {
       const [digits = '', , , , flags = ''] = line.trim().split(/\s+/u)
-      const isPassing = (Number.parseInt(flags, 16) & PASSING) !== 0
+      const isPassing = (Number.parseInt(flags, 16) & TEMPORARY_FLAGS) !== 0
       return isPassing ? canonicalIp(digits.replaceAll(/(.{4})(?!$)/gu, '$1:')) : []
     }),
   )
 }
 
 /** Returns the seeds (ADDRESS:PORT) that are not on a directly connected subnet. */
-export function elsewhere(seeds: readonly string[], interfaces = networkInterfaces()): string[] {
+export function remoteSeeds(seeds: readonly string[], interfaces = networkInterfaces()): string[] {
   const networks = Object.values(interfaces)
     .flatMap((entries = []) => entries)
     .flatMap(({ cidr }) => parseIpPrefix(cidr ?? '') ?? [])

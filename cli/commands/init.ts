@@ -16,7 +16,7 @@ import { hostAddress, isPlaceholder, withoutPlaceholder } from '../../node/confi
 import { writeFileAtomic } from '../../node/files/atomic-file.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import {
-  elsewhere,
+  remoteSeeds,
   guessIpv4Address,
   guessIpv6Address,
   guessName,
@@ -58,7 +58,7 @@ export default class Init extends Command {
     const { given, objections } = configFrom(keyFile, answers)
     const hasPlaceholder =
       given.publishNodeAddress !== true && given.published.length === 0 && flags['published-ranges'] === undefined
-    const remote = elsewhere(given.gossip.seeds)
+    const remote = remoteSeeds(given.gossip.seeds)
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const config: Config = { ...given, encryption, load: { ...given.load, source: 'requests' } }

@@ -4,7 +4,7 @@ import { columnsFor } from '../../node/hosts/columns.ts'
 import { lettersOf } from './lines.ts'
 import { flowOfRow } from './pages.ts'
 import { viewOf } from './screen.ts'
-import { pageOf, selfOf, SORTS, turned, type FlowsPageState, type Page, type TopState } from './state.ts'
+import { pageOf, selfOf, SORTS, updatePage, type FlowsPageState, type Page, type TopState } from './state.ts'
 
 export type PressedKey =
   | { key: 'up' | 'down' | 'pageup' | 'pagedown' | 'home' | 'end' | 'enter' | 'back' | 'erase' }
@@ -115,7 +115,7 @@ function next<Item>(items: readonly Item[], item: Item): Item {
 
 /** Requests the flows again in a new order. The nodes must sort them, because the response is only a subset. */
 function sorted(state: TopState, page: FlowsPageState): Pressed {
-  return { state: turned(state, { page, at: 0, key: '0', top: 0 }), ...asked(page, pageOf(state).serial) }
+  return { state: updatePage(state, { page, at: 0, key: '0', top: 0 }), ...asked(page, pageOf(state).serial) }
 }
 
 // -- navigation -------------------------------------------------------------------------------------------------------
@@ -124,9 +124,9 @@ function moved(state: TopState, by: number): TopState {
   const { sheet, height, top, at } = viewOf(state)
   const last = sheet.rows.length - 1
   if (last < 0) return state
-  if (!sheet.chooses) return turned(state, { top: Math.max(0, Math.min(top + by, last + 1 - height)) })
+  if (!sheet.chooses) return updatePage(state, { top: Math.max(0, Math.min(top + by, last + 1 - height)) })
   const next = Math.max(0, Math.min(at + by, last))
-  return turned(state, { at: next, key: sheet.rows[next]!.key, top })
+  return updatePage(state, { at: next, key: sheet.rows[next]!.key, top })
 }
 
 function entered(state: TopState): Pressed {
@@ -162,7 +162,7 @@ function opened(state: TopState, page: Page): Pressed {
 
 /** Clears the filter if there is one, otherwise closes the page. */
 function back(state: TopState): TopState {
-  if (pageOf(state).filter !== '') return turned(state, { filter: '' })
+  if (pageOf(state).filter !== '') return updatePage(state, { filter: '' })
   return state.open.length === 1 ? state : { ...state, open: state.open.slice(0, -1) }
 }
 
@@ -202,14 +202,14 @@ function typed(state: TopState, typing: NonNullable<TopState['typing']>, key: Pr
   const { typing: _, ...rest } = state
   const written = (text: string): Pressed => {
     const next = { ...state, typing: { ...typing, text: text.slice(0, TYPED_MAX) } }
-    return { state: typing.what === 'filter' ? turned(next, { filter: next.typing.text }) : next }
+    return { state: typing.what === 'filter' ? updatePage(next, { filter: next.typing.text }) : next }
   }
   if ('text' in key) return written(typing.text + key.text)
   switch (key.key) {
     case 'erase':
       return written(lettersOf(typing.text).slice(0, -1).join(''))
     case 'back':
-      return { state: typing.what === 'filter' ? turned(rest, { filter: '' }) : rest }
+      return { state: typing.what === 'filter' ? updatePage(rest, { filter: '' }) : rest }
     case 'enter':
       if (typing.what === 'filter' || typing.text === '') return { state: rest }
       return opened(rest, flowsOf({ client: typing.text.trim() }))

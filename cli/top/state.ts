@@ -101,7 +101,7 @@ export function pageOf({ open }: TopState): Opened {
 }
 
 /** Updates the visible page. */
-export function turned(state: TopState, change: Partial<Opened>): TopState {
+export function updatePage(state: TopState, change: Partial<Opened>): TopState {
   return { ...state, open: state.open.with(state.open.length - 1, { ...pageOf(state), ...change }) }
 }
 

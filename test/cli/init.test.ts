@@ -10,13 +10,13 @@ import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 import {
   defaultIpv6Interface,
   defaultRouteInterface,
-  elsewhere,
+  remoteSeeds,
   guessIpv4Address,
   guessIpv6Address,
   guessName,
   guessNodeAddress,
   startCommand,
-  passingAddresses,
+  temporaryAddresses,
 } from '../../cli/host-guesses.ts'
 
 let dir: string
@@ -80,7 +80,7 @@ describe('dpr init', () => {
   const of = (family: string, ...addresses: string[]) =>
     addresses.map((address) => ({ address, family, internal: false }) as NetworkInterfaceInfo)
   const ETH0 = of('IPv6', 'fe80::1', '2001:db8::8', '2001:db8::7')
-  const PASSING = passingAddresses('20010db8000000000000000000000008 02 40 00 01 eth0\n')
+  const PASSING = temporaryAddresses('20010db8000000000000000000000008 02 40 00 01 eth0\n')
   test.each([
     [
       "the default route's address",
@@ -150,7 +150,7 @@ describe('dpr init', () => {
     expect(stdout).toContain('encryption is set to cross-segment because 203.0.113.9:7600 is on another subnet')
     expect(loadConfig({ file: config, env: {}, flags: {} }).encryption).toBe('cross-segment')
     const own = { address: '10.1.0.1', cidr: '10.1.0.1/24', family: 'IPv4', internal: false } as NetworkInterfaceInfo
-    expect(elsewhere(['10.1.0.2:7600', '10.2.0.2:7600'], { eth0: [own] })).toEqual(['10.2.0.2:7600'])
+    expect(remoteSeeds(['10.1.0.2:7600', '10.2.0.2:7600'], { eth0: [own] })).toEqual(['10.2.0.2:7600'])
   })
 
   test('reports an invalid VIP, but not the range derived from it', async () => {

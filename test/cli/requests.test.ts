@@ -5,7 +5,7 @@ import { renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { textOf } from '../../cli/top/lines.ts'
 import { viewOf } from '../../cli/top/screen.ts'
-import { beginning, turned, withLive, type TopState } from '../../cli/top/state.ts'
+import { beginning, updatePage, withLive, type TopState } from '../../cli/top/state.ts'
 import { plain } from '../../node/format.ts'
 import { requests, status } from '../node/api/control-fixtures.ts'
 import { host, live, requestHost } from './top/fake-cluster.ts'
@@ -54,7 +54,7 @@ test('top fits the request columns into 80 columns, and shows services on a host
   const state = withLive(beginning(80, 40), live(MIXED))
   expect(screen(state)).toContain('IN FLIGHT | P50 | P99 | CAPACITY')
   expect(screen(state)).toContain('average load 0.50; 12 in flight;')
-  const page = screen(turned(state, { page: { kind: 'host', id: 'id-h1', name: 'h1' } }))
+  const page = screen(updatePage(state, { page: { kind: 'host', id: 'id-h1', name: 'h1' } }))
   expect(page).toContain('requests tcp/443 | 12 in flight; p50 35 ms, p99 90 ms')
   expect(page).toContain('flows | 10 active\n')
 })

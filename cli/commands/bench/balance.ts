@@ -1,6 +1,6 @@
 /** `dpr bench balance`: response times with DPR's default configuration, HAProxy leastconn and DNS round robin. */
 import { Command, Flags } from '@oclif/core'
-import { benchFlags, carryOut } from './report-command.ts'
+import { benchFlags, runBenchCommand } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
 
 export default class BenchBalance extends Command {
@@ -18,7 +18,7 @@ export default class BenchBalance extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(BenchBalance)
     const options = { simulatedOnly: flags.simulated }
-    await carryOut(this, { bench: 'balance', flags, options, needsRoot: !flags.simulated }, async (context) => {
+    await runBenchCommand(this, { bench: 'balance', flags, options, needsRoot: !flags.simulated }, async (context) => {
       const { runBalance } = await import('../../../lab/bench/balance/run.ts')
       return runBalance(options, context)
     })

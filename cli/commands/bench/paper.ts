@@ -1,6 +1,6 @@
 /** `dpr bench paper`: reproduces the experiments of the original DPR paper. */
 import { Command } from '@oclif/core'
-import { benchFlags, carryOut, datapathFlag, datapathsOf } from './report-command.ts'
+import { benchFlags, runBenchCommand, datapathFlag, datapathsOf } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
 
 export default class BenchPaper extends Command {
@@ -16,7 +16,7 @@ export default class BenchPaper extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(BenchPaper)
     const options = { datapaths: datapathsOf(flags.datapath) }
-    await carryOut(this, { bench: 'paper', flags, options, needsRoot: true }, async (context) => {
+    await runBenchCommand(this, { bench: 'paper', flags, options, needsRoot: true }, async (context) => {
       const { runPaper } = await import('../../../lab/bench/paper/run.ts')
       return runPaper(options, context)
     })

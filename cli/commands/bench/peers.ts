@@ -1,6 +1,6 @@
 /** `dpr bench peers`: compares DPR with other load balancers. */
 import { Command } from '@oclif/core'
-import { benchFlags, carryOut, datapathFlag, datapathsOf } from './report-command.ts'
+import { benchFlags, runBenchCommand, datapathFlag, datapathsOf } from './report-command.ts'
 import { REPORTS } from '../../../lab/bench/benches.ts'
 
 export default class BenchPeers extends Command {
@@ -15,7 +15,7 @@ export default class BenchPeers extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(BenchPeers)
     const options = { datapaths: datapathsOf(flags.datapath) }
-    await carryOut(this, { bench: 'peers', flags, options, needsRoot: true }, async (context) => {
+    await runBenchCommand(this, { bench: 'peers', flags, options, needsRoot: true }, async (context) => {
       const { runPeers } = await import('../../../lab/bench/peers/run.ts')
       return runPeers(options, context)
     })

@@ -55,7 +55,7 @@ interface BenchCommand {
  * Runs a benchmark and prints its summary and report path. On a signal, cleans up and exits with 128 + the signal
  * number.
  */
-export async function carryOut(
+export async function runBenchCommand(
   command: Command,
   { bench, flags, options, needsRoot }: BenchCommand,
   measure: (context: BenchContext) => Promise<Report>,

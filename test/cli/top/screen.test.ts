@@ -4,7 +4,7 @@ import { loadChart, squeezed } from '../../../cli/top/chart.ts'
 import { balance } from '../../../cli/top/hosts.ts'
 import { lineWidth, textOf } from '../../../cli/top/lines.ts'
 import { printed, viewOf } from '../../../cli/top/screen.ts'
-import { beginning, turned, withLive, withResponse, type Page, type TopState } from '../../../cli/top/state.ts'
+import { beginning, updatePage, withLive, withResponse, type Page, type TopState } from '../../../cli/top/state.ts'
 import { shortCount } from '../../../node/format.ts'
 import { AT, flows, happening, history, host, live } from './fake-cluster.ts'
 
@@ -34,7 +34,7 @@ test.each(
   ),
 )('the page %s fills exactly %j', (_kind, size, page) => {
   const [columns, rows] = size as [number, number]
-  const { lines } = viewOf(turned(withLive(beginning(columns, rows), live(many)), { page: page as Page }))
+  const { lines } = viewOf(updatePage(withLive(beginning(columns, rows), live(many)), { page: page as Page }))
   expect(lines.length).toBeLessThanOrEqual(rows)
   expect(Math.max(...lines.map(lineWidth))).toBeLessThanOrEqual(columns)
 })
@@ -87,11 +87,11 @@ test('problems are listed below the nodes', () => {
 })
 
 test('a node page shows services, load and events', () => {
-  const shown = text(turned(withLive(beginning(100, 40), live(many)), { page: PAGES[1]! }))
+  const shown = text(updatePage(withLive(beginning(100, 40), live(many)), { page: PAGES[1]! }))
   expect(shown).toContain('load           0.30 by flows; cluster average 0.50')
   expect(shown).toContain('█')
   expect(
-    text(turned(withLive(beginning(100, 40), live(many, [happening({ member: 'h3' })])), { page: PAGES[1]! })),
+    text(updatePage(withLive(beginning(100, 40), live(many, [happening({ member: 'h3' })])), { page: PAGES[1]! })),
   ).toContain('03:11:07')
 })
 
@@ -102,7 +102,7 @@ test('piped output has every node and no key hints', () => {
 })
 
 test('a failed request shows the reason', () => {
-  const state = turned(withLive(beginning(80, 24), live(many)), {
+  const state = updatePage(withLive(beginning(80, 24), live(many)), {
     serial: 5,
     page: { kind: 'host', id: 'id-h3', name: 'h3' },
   })
