@@ -4,11 +4,11 @@
  * implementations pass the same compliance test suite.
  */
 import type { FlowPage, FlowQuery } from './rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, Sightings } from './rules/flow-trace.ts'
+import type { FlowTrace, FlowTuple, TracedPackets } from './rules/flow-trace.ts'
 import type { LocalSockets } from './rules/local-sockets.ts'
 import type { DatapathPaths } from './paths/path-states.ts'
 import type { Snapshot } from './snapshot.ts'
-import type { FlowTransfer } from './rules/handed-flows.ts'
+import type { FlowTransfer } from './rules/handoff-flows.ts'
 import type { FlowState } from './rules/flow-states.ts'
 
 /** Counters since the datapath was opened. The names are stable because they are exported as metrics. */
@@ -170,7 +170,7 @@ export interface Datapath {
    * Returns the flow's packets and their verdicts since the previous call. The first call starts the trace, which
    * expires at `untilMs` (CLOCK_BOOTTIME). Only one flow is traced at a time; tracing another flow replaces it.
    */
-  followFlow(flow: FlowTuple, untilMs: number): Promise<Sightings>
+  followFlow(flow: FlowTuple, untilMs: number): Promise<TracedPackets>
   /** Adds or replaces flow entries in batches. Returns the number of entries accepted. */
   importFlows(flows: FlowEntry[]): Promise<number>
   /**

@@ -61,6 +61,6 @@ export class DatapathError extends Error {
 }
 
 /** Whether an error only means that eBPF is unavailable. The daemon can still run without eBPF. */
-export function isAboutBpf(error: unknown): error is DatapathError {
+export function isBpfError(error: unknown): error is DatapathError {
   return error instanceof DatapathError && (error.code === 'E_NO_BPF' || error.code === 'E_NO_LIBBPF')
 }

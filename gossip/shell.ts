@@ -46,7 +46,7 @@ export interface MembershipOptions {
   known?: readonly string[]
   /** Saved result of `absent()`, and its age. */
   absent?: { record: Uint8Array; ageMs: number }
-  /** Saved signed records from `forgotten()`. */
+  /** Saved signed records from `hide_from_verifier()`. */
   forgotten?: readonly SignedRecord[]
   record: OwnRecord
   /** Settings that `settings()` returned before a restart. */

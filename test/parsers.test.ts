@@ -16,13 +16,13 @@ import { describe, expect, test } from 'vitest'
 import { arpReply, parseArp } from '../datapath/packet/arp.ts'
 import { parseIpv4, put16, u16 } from '../datapath/packet/bytes.ts'
 import { addWords, fold, pseudoHeaderSum } from '../datapath/packet/checksum.ts'
-import { readIcmpSign, readTooBig } from '../datapath/packet/icmp.ts'
+import { readIcmpLiveness, readTooBig } from '../datapath/packet/icmp.ts'
 import { IpView } from '../datapath/packet/ip-view.ts'
 import { parseNd, solicitation } from '../datapath/packet/nd.ts'
 import { PROBE_NAT, readPathProbe, writePathProbe } from '../datapath/packet/path-probe.ts'
 import { sipKey } from '../datapath/packet/siphash.ts'
 import { ENDED_WORDS } from '../datapath/rules/ended-flows.ts'
-import { tupleCount } from '../datapath/rules/handed-flows.ts'
+import { tupleCount } from '../datapath/rules/handoff-flows.ts'
 import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
@@ -256,7 +256,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   },
   'an ICMP reply to a host probe': {
     valid: [icmpError({ source: '10.1.0.2', destination: '10.1.0.1' }, 3, 3, tcpPacket())],
-    parse: (bytes) => readIcmpSign(bytes, 7) !== undefined,
+    parse: (bytes) => readIcmpLiveness(bytes, 7) !== undefined,
   },
   'a flow sync request': {
     valid: [encodePullRequest({ address: PUBLISHED, epoch: 3, rewritten: true, udpSessions: 'too', list: 1, page: 2 })],

@@ -4,7 +4,7 @@
  */
 import { DatapathError } from '../errors.ts'
 import { type AttachedMap, mapsOf, programId } from '../kernel/program-info.ts'
-import { type FilterPlace, filterName, filterProgram, putFilter, removeFilter } from '../kernel/tc-filter.ts'
+import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from '../kernel/tc-filter.ts'
 import { close } from '../linux/libc.ts'
 import type { InterfaceIdentity } from '../linux/links.ts'
 
@@ -18,7 +18,7 @@ const HOOKS: readonly Hook[] = ['first', 'last', 'egress']
 export const DELIVERY_MAPS = ['delivery', 'translations', 'aliases', 'datagrams'] as const
 export type DeliveryMap = (typeof DELIVERY_MAPS)[number]
 
-function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPlace, ipv6: FilterPlace] {
+function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPosition, ipv6: FilterPosition] {
   const [ipv4, ipv6] = PRIORITIES[hook === 'last' ? 'last' : 'first']
   const place = { ifindex, ...(hook === 'egress' && { isEgress: true as const }) }
   return [

@@ -1,6 +1,6 @@
 /**
  * Suppresses the kernel's ARP and NDP replies for a VIP that another host has taken over. While the daemon is down, the
- * kernel may answer ARP for this node's VIPs (`ArpStandIn` in interfaces.ts). A peer may still take over such a VIP,
+ * kernel may answer ARP for this node's VIPs (`KernelArpFallback` in interfaces.ts). A peer may still take over such a VIP,
  * for example if the guard process is late or a restart is slow. Two hosts would then answer for one VIP, with no
  * daemon to detect it. Two nftables rules prevent this. They stay installed as long as the node owns a VIP:
  *

@@ -5,7 +5,7 @@
  *
  * The test may cause the kernel to load the same modules as a running daemon would.
  */
-import { DatapathError, isAboutBpf } from '../errors.ts'
+import { DatapathError, isBpfError } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
 import { openTap } from '../tun/tap.ts'
 import { BypassProgram } from '../kernel/bypass.ts'
@@ -35,7 +35,7 @@ export interface DryRun {
  * @throws DatapathError E_NOT_ROOT if a network namespace cannot be created
  */
 export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
-  return inOwnNetwork(async () => {
+  return inTemporaryNamespace(async () => {
     const devices: number[] = []
     try {
       devices.push(...openDevice(workers))
@@ -67,7 +67,7 @@ function openDevice(workers: number): number[] {
   try {
     return openTap(DEVICE, { seed: 0, workers }).fds
   } catch (error) {
-    if (workers === 1 || !isAboutBpf(error)) throw error
+    if (workers === 1 || !isBpfError(error)) throw error
     return openDevice(1)
   }
 }
@@ -97,7 +97,7 @@ function refusalOfClassifiers(): string | undefined {
  * may run on this thread in the meantime.
  * @throws DatapathError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
  */
-export async function inOwnNetwork<T>(act: () => Promise<T>): Promise<T> {
+export async function inTemporaryNamespace<T>(act: () => Promise<T>): Promise<T> {
   const home = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
   if (home < 0 || libc.unshare(libc.CLONE_NEWNET) < 0) {
     const why = libc.describeErrno(libc.errno())

@@ -8,7 +8,7 @@ import koffi from 'koffi'
 import { DatapathError } from '../errors.ts'
 import type { Classifier } from '../kernel/classifier.ts'
 import type { Commands } from '../linux/command.ts'
-import { setAside, trustedUsers } from '../linux/stored-file.ts'
+import { quarantineFile, trustedUsers } from '../linux/stored-file.ts'
 import { openJournal, type Journal } from './journal.ts'
 import type { TableWriter } from './table-writer.ts'
 
@@ -73,7 +73,7 @@ export class LockedJournal {
  * Returns a predicate that matches a journal's interface by name and index, so that a re-created interface does not
  * match.
  */
-export function isThe({ interface: name, ifindex }: { interface: string; ifindex: number }) {
+export function matchesInterface({ interface: name, ifindex }: { interface: string; ifindex: number }) {
   return (own: { name: string; ifindex: number }) => own.name === name && own.ifindex === ifindex
 }
 
@@ -142,7 +142,7 @@ function openLockFile(runtimeDirectory: string, file: string): number {
       // If another user created the file, that user could hold the lock forever.
       if (attempt === OPEN_ATTEMPTS || trustedUsers().includes(fstatSync(descriptor).uid)) return descriptor
       closeSync(descriptor)
-      setAside(file)
+      quarantineFile(file)
     }
   } catch (error) {
     throw new DatapathError(

@@ -24,8 +24,8 @@ import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
 import {
   addLoopbackAddresses,
-  createArpStandIn,
-  standInLines,
+  createKernelArpFallback,
+  kernelArpLines,
   keepDevices,
   prepareInterfaces,
   releaseAddresses,
@@ -37,7 +37,7 @@ import { addFilters, releaseFilters, runBatch } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
-import { CLAMP_TABLE, RESET_TABLE, resetTables, holdResets, removeTables, setTables } from './nft.ts'
+import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, type HostPlan, type RoutePlan } from './plan.ts'
 import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines } from './routes.ts'
@@ -108,7 +108,7 @@ export interface HostSetup {
    * Whether state that rtnetlink does not report (nftables rules, sysctls, IPv6 addresses) may have changed since the
    * last `update`. Runs no external command.
    */
-  mayBeTouched(): boolean
+  mayHaveChanged(): boolean
   /**
    * Sets the VIPs that this node announces, and on which interfaces. If the daemon dies and eBPF programs keep
    * forwarding the flows, the kernel answers ARP for these VIPs for a few seconds. It stops answering once another host
@@ -117,7 +117,7 @@ export interface HostSetup {
   announced(announced: Announced): Promise<void>
   /**
    * Fails open: removes the steering filters and leaves everything else in place.
-   * @param options.holdResets true to suppress RSTs from the VIPs for another 60 s, so that redirected flows survive
+   * @param options.suppressResets true to suppress RSTs from the VIPs for another 60 s, so that redirected flows survive
    * until steering resumes; false to stop suppressing them
    * @param options.holdSeconds suppression time, if longer than 60 s
    */
@@ -155,7 +155,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   let interfaceNames: string[] = []
   let hasIpv6 = false
   /**
-   * Value of `untold()` at the start of the last update. If that update changed the value itself, `mayBeTouched`
+   * Value of `untold()` at the start of the last update. If that update changed the value itself, `mayHaveChanged`
    * returns true until one more update has run.
    */
   let seen = ''
@@ -336,7 +336,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
     const journal = await context.journal()
     for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks]) judged.add(name)
-    if (hold.holdResets) await holdResets(context, [...judged], hold.holdSeconds)
+    if (hold.holdResets) await suppressResets(context, [...judged], hold.holdSeconds)
     await releaseFilters(context, NOTHING)
     steering = false
     if (routes !== undefined) await leaseRoutes(context, routes.addresses, routes.device, routes.leaseSeconds)
@@ -369,7 +369,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         const { guard: flowMiss, filters, fallbacks, tables } = journal.entries
         if (flowMiss === undefined && filters.length === 0) {
           for (const { interface: name } of fallbacks) judged.add(name)
-          if (starting && tables.length > 0) await holdResets(context, [...judged])
+          if (starting && tables.length > 0) await suppressResets(context, [...judged])
           return
         }
         if (flowMiss !== undefined) await endForeignGuard(flowMiss)
@@ -418,13 +418,13 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     update: (plan) => inTurn(() => goTo(plan)),
 
-    mayBeTouched: () => untold() !== seen,
+    mayHaveChanged: () => untold() !== seen,
 
     announced: (announced) =>
       inTurn(async () => {
         lastAnnounced = announced
         const names = announced.interfaces.map(({ name }) => name)
-        arp = classifier?.name === PROGRAMS_NAME ? standInLines(names, announced.addresses, CRASH_SECONDS) : []
+        arp = classifier?.name === PROGRAMS_NAME ? kernelArpLines(names, announced.addresses, CRASH_SECONDS) : []
         if (steering) await armGuard()
         // Arm the guard first. Until it has the new VIP list, the `taken` set must still block VIPs that a peer has
         // just taken over.
@@ -451,7 +451,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
           // Remove the VIPs before `RESET_TABLE`, because the kernel sends no RST for an address that it does not have.
           async () => {
             const { addresses, steered } = (await context.journal()).entries
-            await createArpStandIn(commands).end([...addresses, ...steered])
+            await createKernelArpFallback(commands).end([...addresses, ...steered])
           },
           () => removeYieldTables(context),
           () => releaseAddresses(context, NOTHING),

@@ -4,7 +4,7 @@
  *
  * Every host has all VIPs on `lo`, so that its network stack accepts them. They are on no other interface, so with
  * arp_ignore=1 the kernel does not answer ARP for them. During a restart they may briefly be on other interfaces too;
- * see `ArpStandIn`.
+ * see `KernelArpFallback`.
  *
  * Anycast VIPs are on `lo` only while they are announced. Otherwise they are on a separate device; see
  * anycast-device.ts.
@@ -15,13 +15,13 @@
 import { removeDeliveryFilters } from '../delivery/filters.ts'
 import { DatapathError } from '../errors.ts'
 import { deleteDevices, readDevice, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
-import { interfaceGone, isThe, type HostContext } from './host-context.ts'
+import { interfaceGone, matchesInterface, type HostContext } from './host-context.ts'
 import type { HostPlan } from './plan.ts'
 import { removeFallback, removeQdisc } from './steering.ts'
 import {
   neededChanges,
   checkIpv6,
-  isOfIpv6,
+  isIpv6Sysctl,
   ipv6Settings,
   neededSettings,
   readSysctl,
@@ -115,11 +115,11 @@ export async function releaseInterfaces(
   { interfaces, vips }: Pick<HostPlan, 'interfaces' | 'vips'>,
 ): Promise<void> {
   const journal = await context.journal()
-  const kept = (entry: { interface: string; ifindex: number }) => interfaces.some(isThe(entry))
+  const kept = (entry: { interface: string; ifindex: number }) => interfaces.some(matchesInterface(entry))
   const keptSysctl = (owner: { name: string; ifindex: number } | undefined) =>
     owner === undefined ? interfaces.length + vips.length > 0 : kept({ interface: owner.name, ifindex: owner.ifindex })
   const { sysctls, qdiscs, fallbacks, reflection } = journal.entries
-  const stale = sysctls.filter((change) => !isOfIpv6(change) && !keptSysctl(change.owner))
+  const stale = sysctls.filter((change) => !isIpv6Sysctl(change) && !keptSysctl(change.owner))
   if (reflection === undefined && stale.length === 0 && [...qdiscs, ...fallbacks].every(kept)) return
 
   const present = await readInterfaces(context.commands)
@@ -153,7 +153,7 @@ export async function releaseIpv6Settings(
   const journal = await context.journal()
   const { sysctls } = journal.entries
   const wanted = wantedIpv6Settings(plan, present)
-  const stale = sysctls.filter((change) => isOfIpv6(change) && !wanted.some(({ key }) => key === change.key))
+  const stale = sysctls.filter((change) => isIpv6Sysctl(change) && !wanted.some(({ key }) => key === change.key))
   if (stale.length === 0) return
   for (const change of stale) {
     const { owner } = change
@@ -253,7 +253,7 @@ interface AddressJson {
  * is about to take over then sees that the VIP still answers, which gives the next daemon time to start. If another
  * host announces the VIP anyway, the kernel's replies are suppressed (arp-suppression.ts).
  */
-export interface ArpStandIn {
+export interface KernelArpFallback {
   /**
    * Makes the kernel answer for the VIPs on these interfaces for `seconds` (an integer). @throws DatapathError
    * E_HOST_COMMAND
@@ -266,13 +266,13 @@ export interface ArpStandIn {
   end(addresses: readonly string[]): Promise<void>
 }
 
-export function createArpStandIn(commands: Commands): ArpStandIn {
+export function createKernelArpFallback(commands: Commands): KernelArpFallback {
   async function batch(lines: readonly string[]): Promise<void> {
     if (lines.length > 0) await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
   }
   return {
     async begin(interfaces, addresses, seconds) {
-      if (seconds >= 1) await batch(standInLines(interfaces, addresses, seconds))
+      if (seconds >= 1) await batch(kernelArpLines(interfaces, addresses, seconds))
     },
 
     async end(addresses) {
@@ -291,7 +291,7 @@ export function createArpStandIn(commands: Commands): ArpStandIn {
 }
 
 /** `ip -batch` commands that make the kernel answer ARP and NDP for the VIPs on these interfaces. */
-export function standInLines(interfaces: readonly string[], addresses: readonly string[], seconds: number): string[] {
+export function kernelArpLines(interfaces: readonly string[], addresses: readonly string[], seconds: number): string[] {
   return interfaces.flatMap((name) =>
     addresses.map((address) => {
       const settings = isIpv6Text(address) ? `${DEPRECATED} nodad` : `preferred_lft ${seconds}`

@@ -11,7 +11,7 @@ import { z } from 'zod'
 import { DatapathError } from '../errors.ts'
 import { removeHalfWritten, replaceAtomically } from '../linux/atomic-file.ts'
 import { readStored, UntrustedFile } from '../linux/stored-file.ts'
-import { isOfIpv6, isSysctlKey, REDIRECTS, REFLECTION } from '../linux/sysctl.ts'
+import { isIpv6Sysctl, isSysctlKey, REDIRECTS, REFLECTION } from '../linux/sysctl.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import { NFT_TABLES } from './nft.ts'
 import { YIELD_TABLES } from './arp-suppression.ts'
@@ -110,7 +110,7 @@ function fileEntries(entries: JournalEntries): z.infer<typeof fileSchema> {
   const of = (isIpv6: boolean) => ({
     addresses: entries.addresses.filter((text) => isIpv6Text(text) === isIpv6),
     steered: entries.steered.filter((text) => isIpv6Text(text) === isIpv6),
-    sysctls: entries.sysctls.filter((change) => isOfIpv6(change) === isIpv6),
+    sysctls: entries.sysctls.filter((change) => isIpv6Sysctl(change) === isIpv6),
     tables: entries.tables.filter((table) => table.startsWith('ip6 ') === isIpv6),
   })
   const ipv6 = of(true)

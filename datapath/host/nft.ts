@@ -325,7 +325,7 @@ export async function removeTables(context: HostContext, name: typeof CLAMP_TABL
  * Suppresses RSTs from all VIPs that are or were steered, for the time without a daemon. @param seconds see
  * `ResetGuard`
  */
-export async function holdResets(context: HostContext, interfaces: readonly string[], seconds = 0): Promise<void> {
+export async function suppressResets(context: HostContext, interfaces: readonly string[], seconds = 0): Promise<void> {
   const journal = await context.journal()
   const { steered: addresses, tables, own } = journal.entries
   if (addresses.length === 0) return

@@ -61,14 +61,14 @@ export async function addRoutes(
       draft.routes = [...draft.routes, ...added]
     })
   }
-  const signs = await readSigns(context.commands, addresses.some(isIpv6Text))
+  const signs = await readRouteSignals(context.commands, addresses.some(isIpv6Text))
   const isLasting = (address: string) => signs.routes.get(address) === true && signs.onLoopback.get(address) === true
   const missing = addresses.filter((address) => !isLasting(address))
   await batch(context.commands, routeLines(journal.entries, missing, device, undefined))
 }
 
 /** Existing routes and `lo` addresses by VIP. The value is true if the entry is permanent. */
-interface Signs {
+interface RouteSignals {
   routes: ReadonlyMap<string, boolean>
   onLoopback: ReadonlyMap<string, boolean>
 }
@@ -79,7 +79,7 @@ async function list(commands: Commands, ...args: string[]): Promise<unknown> {
 
 const OUR_ROUTES = ['route', 'show', 'proto', String(ROUTE_PROTOCOL)]
 
-async function readSigns(commands: Commands, hasIpv6: boolean): Promise<Signs> {
+async function readRouteSignals(commands: Commands, hasIpv6: boolean): Promise<RouteSignals> {
   const ipv4 = (await list(commands, ...OUR_ROUTES)) as RouteJson[]
   const ipv6 = hasIpv6 ? ((await list(commands, '-6', ...OUR_ROUTES)) as RouteJson[]) : []
   const [lo] = (await list(commands, 'address', 'show', 'dev', 'lo')) as AddressJson[]
@@ -108,7 +108,7 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
   if (!kept.some(isIpv4)) lines.push(`address delete ${LEASE_ADDRESS}/32 dev lo`)
   await batch(context.commands, lines, ['-force']).catch(async (error: unknown) => {
     // Some entries may already have expired.
-    const signs = await readSigns(context.commands, stale.some(isIpv6Text))
+    const signs = await readRouteSignals(context.commands, stale.some(isIpv6Text))
     const isLeft = hidden.some((address) => signs.onLoopback.has(address)) || stale.some((one) => signs.routes.has(one))
     if (isLeft) throw error
   })

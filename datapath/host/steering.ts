@@ -14,14 +14,14 @@ import {
   deleteBypassLine,
   deleteFallbackLine,
   deleteIpv6ProgramLines,
-  deleteLeavingLine,
+  deleteEgressFilterLine,
   deleteLine,
   deletePreferenceLine,
   IPV6_PREFERENCES,
   isOurs,
-  leavingFilter,
-  type LeavingFamily,
-  leavingLine,
+  egressFilterState,
+  type EgressFamily,
+  addEgressFilterLine,
   mentionsBypass,
   mentionsFallback,
   mentionsPreference,
@@ -39,7 +39,7 @@ import { isAliasAddress } from '../packet/alias-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import { addAliasGuard, removeAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
-import { isThe, type HostContext } from './host-context.ts'
+import { matchesInterface, type HostContext } from './host-context.ts'
 
 /** Name of the eBPF datapath's XDP program. */
 const XDP_PROGRAM = 'dpr_xdp'
@@ -47,7 +47,7 @@ const XDP_PROGRAM = 'dpr_xdp'
 /** An interface as recorded in the journal. */
 type JournalInterface = JournalEntries['fallbacks'][number]
 
-const LEAVING_FAMILIES: readonly LeavingFamily[] = ['ip', 'ipv6']
+const EGRESS_FAMILIES: readonly EgressFamily[] = ['ip', 'ipv6']
 
 /**
  * Maximum number of XDP program IDs in the journal. Each daemon start may add one, with a higher ID than all earlier
@@ -101,7 +101,7 @@ export async function addFilters(
   })
   // Outgoing packets from an alias address are steered too, because they may only leave through a tunnel.
   const inner = plan.vips.filter(isAliasAddress)
-  const leaving = await leavingChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
+  const leaving = await egressChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),
     ...leaving,
@@ -128,7 +128,7 @@ export async function addFilters(
 }
 
 /** Returns the tc commands that add or remove the egress filters for packets from alias addresses. */
-async function leavingChanges(
+async function egressChanges(
   commands: Commands,
   interfaces: HostPlan['interfaces'],
   withoutEgressHook: readonly string[],
@@ -141,11 +141,11 @@ async function leavingChanges(
     const sources = withoutEgressHook.includes(name) ? [] : inner
     const isWanted = { ip: sources.some((text) => !isIpv6Text(text)), ipv6: sources.some(isIpv6Text) }
     const listing = await commands.run('tc', ['filter', 'show', 'dev', name, 'egress'])
-    for (const family of LEAVING_FAMILIES) {
-      const there = leavingFilter(listing, device, family)
+    for (const family of EGRESS_FAMILIES) {
+      const there = egressFilterState(listing, device, family)
       if (there === 'foreign' || there === (isWanted[family] ? 'there' : 'none')) continue
-      if (there !== 'none') lines.push(deleteLeavingLine(name, family))
-      if (isWanted[family]) lines.push(leavingLine(name, device, family))
+      if (there !== 'none') lines.push(deleteEgressFilterLine(name, family))
+      if (isWanted[family]) lines.push(addEgressFilterLine(name, device, family))
     }
   }
   return lines
@@ -158,7 +158,7 @@ export async function releaseFilters(
 ): Promise<void> {
   const { classifier, device } = context
   const journal = await context.journal()
-  const stale = journal.entries.filters.filter((entry) => !interfaces.some(isThe(entry)))
+  const stale = journal.entries.filters.filter((entry) => !interfaces.some(matchesInterface(entry)))
   if (stale.length === 0) return
   if (interfaces.length === 0) await removeAliasGuard(context)
   for (const entry of stale) {
@@ -168,7 +168,7 @@ export async function releaseFilters(
     classifier?.forget(entry.ifindex)
   }
   await journal.record((draft) => {
-    draft.filters = draft.filters.filter((entry) => interfaces.some(isThe(entry)))
+    draft.filters = draft.filters.filter((entry) => interfaces.some(matchesInterface(entry)))
   })
 }
 
@@ -268,10 +268,10 @@ export async function removeFilters(
   await unlessGone(commands, { interface: name, ifindex }, async () => {
     const listing = await commands.run('tc', ['filter', 'show', 'dev', name, 'ingress'])
     const egress = await commands.run('tc', ['filter', 'show', 'dev', name, 'egress'])
-    const leaving = LEAVING_FAMILIES.filter((family) => leavingFilter(egress, '', family) === 'stale')
+    const leaving = EGRESS_FAMILIES.filter((family) => egressFilterState(egress, '', family) === 'stale')
     const lines = [
       ...removalLines(name, listing, preferences, devices),
-      ...leaving.map((family) => deleteLeavingLine(name, family)),
+      ...leaving.map((family) => deleteEgressFilterLine(name, family)),
     ]
     await runBatch(commands, mentionsBypass(listing) ? [deleteBypassLine(name), ...lines] : lines)
   })

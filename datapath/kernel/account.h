@@ -23,14 +23,14 @@ inline_always void count_sent(struct per_cpu *per_cpu, __u64 hash, __u32 sequenc
 	count(per_cpu, COUNT_FLOWS_SENT);
 }
 
-inline_always int pass(struct per_cpu *per_cpu, enum counter reason)
+inline_always int punt(struct per_cpu *per_cpu, enum counter reason)
 {
 	count(per_cpu, reason);
 	return TO_WORKER;
 }
 
 /* Returns the number of active local flows, including a capped number of half-open flows. See active-flows.ts. */
-inline_always __s32 active_here(const struct table *table, __u32 at)
+inline_always __s32 active_local_flows(const struct table *table, __u32 at)
 {
 	__u32 span = at >> SPAN_SHIFT;
 	__s32 half_open = 0, asked = 0;

@@ -1,7 +1,7 @@
 /** IPv4 address maps for the tunnel programs in fallback.bpf.c and udp.bpf.c. */
 import { isIPv4 } from 'node:net'
 import { Entries, HashMap } from './bpf-maps.ts'
-import { refused } from './refusal.ts'
+import { bpfError } from './bpf-errors.ts'
 import { DatapathError } from '../errors.ts'
 import { errno } from '../linux/libc.ts'
 
@@ -81,7 +81,7 @@ export class AddressMap {
   }
 
   #refused(what: string): DatapathError {
-    return refused({ what: `cannot ${what} eBPF map ${this.#name}`, errno: errno() })
+    return bpfError({ what: `cannot ${what} eBPF map ${this.#name}`, errno: errno() })
   }
 }
 

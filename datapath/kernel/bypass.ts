@@ -12,7 +12,7 @@ import { errno } from '../linux/libc.ts'
 import { Classifier, type ClassifierLog } from './classifier.ts'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { type KernelObject, loadObject } from './libbpf.ts'
-import { refused } from './refusal.ts'
+import { bpfError } from './bpf-errors.ts'
 import { BYPASS_NAME } from '../linux/tc.ts'
 import { put32 } from '../packet/bytes.ts'
 import { FlowMirror, type MirrorShape } from './flow-mirror.ts'
@@ -49,7 +49,7 @@ export class BypassProgram extends Classifier {
       this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'], reused })
       const { flows, '.bss': counter } = this.#object.maps
       if (!new HashMap(flows).takesBatches()) {
-        throw refused({ what: 'batched eBPF map updates are unavailable', errno: errno() })
+        throw bpfError({ what: 'batched eBPF map updates are unavailable', errno: errno() })
       }
       this.use(this.#object.programs.dpr_bypass)
       return { bypass: { flows, counter } }

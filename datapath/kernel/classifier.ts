@@ -7,7 +7,7 @@
  * rp_filter. With asymmetric routing, strict rp_filter would drop exactly the packets that the classifier delivers
  * directly.
  */
-import { type FilterPlace, filterName, putFilter, removeFilter } from './tc-filter.ts'
+import { type FilterPosition, filterName, putFilter, removeFilter } from './tc-filter.ts'
 import { readSysctl } from '../linux/sysctl.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
 import type { InterfaceIdentity } from '../linux/links.ts'
@@ -32,7 +32,7 @@ export interface ClassifierLog {
 }
 
 /** Returns the tc filter position of `dpr_reply` (dpr.bpf.c), which tunnels replies back to the entry node. */
-export function replyPlace({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIpv6 = false): FilterPlace {
+export function replyFilterPosition({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIpv6 = false): FilterPosition {
   const place = { ifindex, isEgress: true } as const
   return isIpv6
     ? { ...place, priority: IPV6_PROGRAM_PREFERENCE, isIpv6: true }
@@ -43,7 +43,7 @@ export function replyPlace({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIp
  * Detaches the reply programs from an interface, even those of an earlier daemon. Third-party filters are not touched.
  */
 export function removeReplies(link: Pick<InterfaceIdentity, 'ifindex'>): void {
-  for (const place of [replyPlace(link), replyPlace(link, true)]) {
+  for (const place of [replyFilterPosition(link), replyFilterPosition(link, true)]) {
     if (filterName(place) === PROGRAMS_NAME) removeFilter(place)
   }
 }

@@ -53,7 +53,7 @@ inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u1
 	if (packet->tcp_flags & (SYN | FIN | RST))
 		return TO_METER;
 	if (packet->payload == 0 || !(m = active_meter()) ||
-	    meter_open_flow(m, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP, packet->payload))
+	    meter_open_flow(m, client_key(&packet->key), packet->key.protocol == IPPROTO_UDP, packet->payload))
 		return TC_ACT_OK;
 	return TO_METER;
 }
@@ -80,7 +80,7 @@ inline_always int send_mac(struct ethhdr *ethernet, struct tcp_packet *packet, c
 {
 	if (packet->ip.ttl <= 1)
 		return to_worker(per_cpu, PASS_ODD);
-	spend_hop(&packet->ip, FORWARDS_MAX);
+	decrement_ttl(&packet->ip, FORWARDS_MAX);
 	write_macs(ethernet, member);
 	count(per_cpu, COUNT_MAC);
 	return bpf_redirect(member->ifindex, 0);
@@ -105,11 +105,11 @@ inline_always int send_ipip(struct __sk_buff *skb, struct tcp_packet *packet, __
 	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(per_cpu, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
-	spend_hop(&packet->ip, 255);
+	decrement_ttl(&packet->ip, 255);
 	if (destination != published &&
 	    replace_address(skb, protocol, offsetof(struct iphdr, daddr), destination, published) != 0)
 		return drop(per_cpu);
-	return send_in(&outer, skb, member, per_cpu);
+	return encapsulate_and_send(&outer, skb, member, per_cpu);
 }
 
 /*
@@ -165,18 +165,18 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 			return to_worker(per_cpu, PASS_TUNNEL);
 		source = find_alias_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source)
-			return give_back_ipv6(skb, config, per_cpu, source, data + ETH_HLEN, available);
+			return relay_reply_ipv6(skb, config, per_cpu, source, data + ETH_HLEN, available);
 		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, &packet);
 	} else {
 		if (data + TUNNELLED_BYTES > (void *)(long)skb->data_end)
 			return to_worker(per_cpu, PASS_TUNNEL);
 		source = find_address(config, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source && (source->flags & ADDRESS_ALIAS))
-			return give_back(skb, config, per_cpu, source, data + ETH_HLEN, available);
+			return relay_reply(skb, config, per_cpu, source, data + ETH_HLEN, available);
 		published = source ? NULL : read_tunnelled(config, data + ETH_HLEN, available, &packet);
 	}
 	outer = data + ETH_HLEN;
-	if (!published || !came_rightly(config, outer, skb->ifindex))
+	if (!published || !is_allowed_transport(config, outer, skb->ifindex))
 		return to_worker(per_cpu, PASS_TUNNEL);
 	is_congested = (outer->tos & 3) == CONGESTED;
 	if (decide(config, per_cpu, published, &packet) != TO_STACK)
@@ -206,7 +206,7 @@ inline_always int is_of_host(const struct config *config, __be32 address)
 }
 
 /* True if the packet may need backend selection: a SYN, any UDP packet, or any packet of a stateless service. */
-inline_always int is_placed(const struct config *config, const struct packet *packet)
+inline_always int needs_backend_selection(const struct config *config, const struct packet *packet)
 {
 	__u32 number = table_of(config, &packet->key);
 
@@ -259,7 +259,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 		if (reason != 0 || table_of(config, &packet.key) == 0)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
-		if (is_placed(config, &packet) && is_of_host(config, packet.key.client))
+		if (needs_backend_selection(config, &packet) && is_of_host(config, packet.key.client))
 			packet.from_member = 1;
 	}
 	if (reason != 0)
@@ -334,13 +334,13 @@ int dpr_reply(struct __sk_buff *skb)
 	if (size > home->size || needs_segmentation(skb, packet->ip.protocol, home))
 		return to_worker(per_cpu, PASS_SIZE);
 	write_outer(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
-	return send_in(&outer, skb, home, per_cpu);
+	return encapsulate_and_send(&outer, skb, home, per_cpu);
 }
 
 /* ── IPv6 ─────────────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /* Decrements the hop limit, which must be above 1, and caps it at `most`. */
-inline_always void spend_hop_ipv6(struct ipv6hdr *ip, __u8 most)
+inline_always void decrement_hop_limit(struct ipv6hdr *ip, __u8 most)
 {
 	__u8 left = ip->hop_limit - 1;
 
@@ -359,7 +359,7 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 	if (packet->ip.hop_limit <= 1)
 		return to_worker(per_cpu, PASS_ODD);
 	if (member->mode == MODE_MAC && !is_own) {
-		spend_hop_ipv6(&packet->ip, FORWARDS_MAX);
+		decrement_hop_limit(&packet->ip, FORWARDS_MAX);
 		write_macs(ethernet, member);
 		count(per_cpu, COUNT_MAC);
 		return bpf_redirect(member->ifindex, 0);
@@ -371,10 +371,10 @@ inline_always int send_ipv6(struct __sk_buff *skb, struct ethhdr *ethernet, stru
 	if (size > member->size || needs_segmentation(skb, protocol, member))
 		return to_worker(per_cpu, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], member);
-	spend_hop_ipv6(&packet->ip, 255);
+	decrement_hop_limit(&packet->ip, 255);
 	if (is_own && replace_address_ipv6(skb, protocol, offsetof(struct ipv6hdr, daddr), word, reserved_word(word)) != 0)
 		return drop(per_cpu);
-	return send_in(&outer, skb, member, per_cpu);
+	return encapsulate_and_send(&outer, skb, member, per_cpu);
 }
 
 SEC("tc")
@@ -409,7 +409,7 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	if (size > home->size || needs_segmentation(skb, packet->ip.nexthdr, home))
 		return to_worker(per_cpu, PASS_SIZE);
 	write_outer_ipv6(&outer, &packet->ip, &config->members[config->self & (MEMBERS - 1)], home);
-	return send_in(&outer, skb, home, per_cpu);
+	return encapsulate_and_send(&outer, skb, home, per_cpu);
 }
 
 __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
@@ -448,7 +448,7 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 			return TC_ACT_UNSPEC;
 		packet.key.published = published->counterpart;
 		inner.in6_u.u6_addr32[0] = reserved_word(inner.in6_u.u6_addr32[0]);
-		if (is_placed(config, &packet)) {
+		if (needs_backend_selection(config, &packet)) {
 			if (find_alias_ipv6(config, &inner))
 				packet.from_member = 1;
 			else if (find_address(config, packet.key.client))
@@ -513,14 +513,14 @@ int dpr_xdp(struct xdp_md *context)
 	if (bytes->ip.ttl <= 1 || !knows_next_hop(member) || member->ifindex != context->ingress_ifindex || member->port)
 		return XDP_PASS;
 	if (member->mode == MODE_MAC) {
-		spend_hop(&bytes->ip, FORWARDS_MAX);
+		decrement_ttl(&bytes->ip, FORWARDS_MAX);
 		write_macs(ethernet, member);
 		count(per_cpu, COUNT_MAC);
 	} else {
 		if (bpf_ntohs(bytes->ip.tot_len) > member->size || !may_fit(&bytes->ip))
 			return XDP_PASS;
 		write_outer(&outer, &bytes->ip, &config->members[config->self & (MEMBERS - 1)], member);
-		spend_hop(&bytes->ip, 255);
+		decrement_ttl(&bytes->ip, 255);
 		if (bpf_xdp_adjust_head(context, -(int)sizeof(outer)) != 0) {
 			drop(per_cpu);
 			return XDP_DROP;

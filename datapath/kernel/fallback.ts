@@ -10,7 +10,7 @@
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './address-map.ts'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { type KernelObject, loadObject } from './libbpf.ts'
-import { refused } from './refusal.ts'
+import { bpfError } from './bpf-errors.ts'
 import { filterProgram, putFilter, removeFilter } from './tc-filter.ts'
 import { DatapathError } from '../errors.ts'
 import { errno } from '../linux/libc.ts'
@@ -169,7 +169,7 @@ export function putServices(fd: number, services: readonly NodePort[]): void {
     service.keys.view.setUint16(0, port)
     service.keys.view.setUint16(2, protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP, true)
     if (!serviceMap.addOne(service, 0))
-      throw refused({ what: 'cannot add an entry to eBPF map services', errno: errno() })
+      throw bpfError({ what: 'cannot add an entry to eBPF map services', errno: errno() })
   }
 }
 

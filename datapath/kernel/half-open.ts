@@ -58,11 +58,11 @@ export class HalfOpenFlows {
   }
 
   /**
-   * Starts rebuilding the presence bits. Call `keepPresent` for every flow in the eBPF maps, then `endTidying`, which
+   * Starts rebuilding the presence bits. Call `keepPresent` for every flow in the eBPF maps, then `endRebuild`, which
    * clears all other bits. A live flow's bit is never cleared, even briefly: its SYN could otherwise go to another
    * backend node than its ACK.
    */
-  beginTidying(): void {
+  beginRebuild(): void {
     this.#kept.fill(0)
   }
 
@@ -73,7 +73,7 @@ export class HalfOpenFlows {
     this.#kept[word] = this.#kept[word]! | (1 << (place & 31))
   }
 
-  endTidying(): void {
+  endRebuild(): void {
     const { words } = this.#halfOpenFlows
     for (const [word, kept] of this.#kept.entries()) {
       const bucket = Math.floor(word / PRESENT_WORDS)

@@ -75,12 +75,12 @@ inline_always int swap_state(struct handshake *record, __u32 from, __u32 to)
 	return __sync_val_compare_and_swap(&record->state, from, to) == from;
 }
 
-inline_always __u64 where_is(const struct flow_key *key)
+inline_always __u64 service_key(const struct flow_key *key)
 {
 	return key->published | (__u64)key->protocol << 32;
 }
 
-/* Counts a handshake event. `who` and `where` are the packed flow key from `who_is` and `where_is`. */
+/* Counts a handshake event. `who` and `where` are the packed flow key from `client_key` and `service_key`. */
 verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
 {
 	struct handshakes *tables = handshake_tables();
@@ -209,6 +209,6 @@ verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sende
 }
 
 /* Expands to the `who`, `where` and `id` arguments. `initial` is the SYN's sequence number, or 0 for UDP. */
-#define HANDSHAKE(key, hash, initial) who_is(key), where_is(key), handshake_id(hash, initial)
+#define HANDSHAKE(key, hash, initial) client_key(key), service_key(key), handshake_id(hash, initial)
 
 #endif

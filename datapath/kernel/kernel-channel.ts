@@ -8,7 +8,7 @@
  * it.
  */
 import { randomBytes } from 'node:crypto'
-import type { RewritingCore } from '../rules/core.ts'
+import type { ForwardingCore } from '../rules/core.ts'
 import { COUNTER, type CounterName, DROP, type DropReason } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { MODE_IPIP } from '../rules/routing.ts'
@@ -172,7 +172,7 @@ export class KernelMemory {
 
 export interface KernelChannelOptions {
   memory: KernelMemory
-  core: RewritingCore
+  core: ForwardingCore
   flows: KernelFlows
   load: HostLoad
   values: Float64Array
@@ -387,7 +387,7 @@ export class KernelChannel {
     const { ids } = this.#options.core.flows
     const now = (ticksOf(nowMs, nowMs) >>> QUIC_SHIFT) | 1
     for (const { protocol, port } of services) {
-      if (protocol !== PROTOCOL_UDP || !addresses.some(({ address }) => ids.isSpokenAt(address, port))) continue
+      if (protocol !== PROTOCOL_UDP || !addresses.some(({ address }) => ids.hasConnectionsAt(address, port))) continue
       this.#shared.view.setUint8(SHARED.quic + port, now & 0xff)
     }
     this.#quicMs = nowMs

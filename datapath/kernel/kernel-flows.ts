@@ -23,7 +23,7 @@ import {
 } from '../rules/flow-table.ts'
 import { put32 } from '../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import type { RewritingCore } from '../rules/core.ts'
+import type { ForwardingCore } from '../rules/core.ts'
 import { FlowMirror } from './flow-mirror.ts'
 import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration, writeKnown } from './known.ts'
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
@@ -51,13 +51,13 @@ const KNOWN_THERE = 2
 /** Maximum entries queued for a flush. */
 const PENDING_MAX = 256
 
-type Rules = Pick<RewritingCore, 'flows' | 'routing'>
+type Rules = Pick<ForwardingCore, 'flows' | 'routing'>
 
 export class KernelFlows implements KernelFlowTable {
   readonly handshakes: HandshakeMemory
   readonly #known: KnownFlows
   /** Overflow map for flows whose bucket in `#known` is full. */
-  readonly #apart: FlowMirror
+  readonly #overflow: FlowMirror
   readonly #flows: HashMap
   readonly #halfOpenFlows: HalfOpenFlows
   readonly #memory: Pick<KernelMemory, 'predecessor' | 'forgetPredecessor'>
@@ -106,7 +106,7 @@ export class KernelFlows implements KernelFlowTable {
       },
     }
     this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
-    this.#apart = new FlowMirror(maps.flows, shape, capacity)
+    this.#overflow = new FlowMirror(maps.flows, shape, capacity)
     this.#flows = new HashMap(maps.flows)
     this.#halfOpenFlows = new HalfOpenFlows(halfOpenFlows, shared)
     this.#memory = memory
@@ -116,21 +116,21 @@ export class KernelFlows implements KernelFlowTable {
   }
 
   get refused(): number {
-    return this.#apart.refused
+    return this.#overflow.refused
   }
 
   has(entry: number): boolean {
-    return this.#state[entry] !== 0 || this.#apart.has(entry)
+    return this.#state[entry] !== 0 || this.#overflow.has(entry)
   }
 
   /** True if the flow is already in the eBPF maps and not merely queued. */
   #isThere(entry: number): boolean {
-    return (this.#state[entry]! & KNOWN_THERE) !== 0 || this.#apart.has(entry)
+    return (this.#state[entry]! & KNOWN_THERE) !== 0 || this.#overflow.has(entry)
   }
 
   correct(): void {
     if (this.#isStale) this.flush()
-    else this.#apart.correct()
+    else this.#overflow.correct()
   }
 
   flush(): void {
@@ -143,11 +143,11 @@ export class KernelFlows implements KernelFlowTable {
       this.#halfOpenFlows.notePresent(...tupleOf(flows, entry))
       const hasRoom = this.#known.put(flows, entry, this.#nowMs())
       this.#state[entry] = hasRoom ? KNOWN_THERE : 0
-      if (!hasRoom) this.#apart.admit(flows, entry)
+      if (!hasRoom) this.#overflow.admit(flows, entry)
     }
     this.#pendingCount = 0
     this.#isStale = false
-    this.#apart.flush()
+    this.#overflow.flush()
   }
 
   /** Queues the entry. The next flush writes its state at that time to the eBPF maps. */
@@ -163,8 +163,8 @@ export class KernelFlows implements KernelFlowTable {
     const isThere = (this.#state[entry]! & KNOWN_THERE) !== 0
     this.#state[entry] = 0
     this.#isStale = true
-    if (isThere && !this.#known.remove(...tupleOf(flows, entry))) this.#apart.know(entry, true)
-    this.#apart.revoke(flows, entry)
+    if (isThere && !this.#known.remove(...tupleOf(flows, entry))) this.#overflow.know(entry, true)
+    this.#overflow.revoke(flows, entry)
   }
 
   /**
@@ -211,14 +211,14 @@ export class KernelFlows implements KernelFlowTable {
   #follow(entry: number, from: number, to: number): void {
     if (to === FREE) {
       // Two CPUs may have added the flow concurrently, one of them to the overflow map.
-      this.#isEventInOverflow ||= this.#apart.has(entry)
-      this.#apart.know(entry, false)
+      this.#isEventInOverflow ||= this.#overflow.has(entry)
+      this.#overflow.know(entry, false)
       this.#state[entry] = 0
       return
     }
     this.#state[entry]! |= KNOWN_THERE
     if (from !== FREE) return
-    this.#apart.know(entry, this.#isEventInOverflow)
+    this.#overflow.know(entry, this.#isEventInOverflow)
     // The eBPF program has set the presence bit, but a rebuild may have cleared it since.
     this.#halfOpenFlows.notePresent(...this.#eventKey)
   }
@@ -228,11 +228,11 @@ export class KernelFlows implements KernelFlowTable {
     this.#known.free(this.#nowMs())
     if (this.#gone < TIDY_AFTER || flows.entries > TIDY_ENTRIES_MAX) return
     this.#gone = 0
-    this.#halfOpenFlows.beginTidying()
+    this.#halfOpenFlows.beginRebuild()
     for (const entry of flows.used()) {
       if (this.has(entry)) this.#halfOpenFlows.keepPresent(...tupleOf(flows, entry))
     }
-    this.#halfOpenFlows.endTidying()
+    this.#halfOpenFlows.endRebuild()
   }
 
   opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined {
@@ -294,7 +294,7 @@ export class KernelFlows implements KernelFlowTable {
     const { client, published, ports, protocol } = found
     const entry = entryOf(rules.flows, found)
     if (entry >= 0) {
-      if (isApart) this.#apart.know(entry, true)
+      if (isApart) this.#overflow.know(entry, true)
       return
     }
     this.beginEvent(client, published, ports, protocol, isApart)

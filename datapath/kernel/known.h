@@ -5,7 +5,7 @@
 #include <stddef.h>
 #include "maps.h"
 
-inline_always __u64 who_is(const struct flow_key *key)
+inline_always __u64 client_key(const struct flow_key *key)
 {
 	return key->client | (__u64)((__u32)key->published_port << 16 | key->client_port) << 32;
 }
@@ -26,23 +26,23 @@ inline_always int is_member(const struct member *member, const struct flow *flow
 	return ((member->generation ^ flow->generation) & GENERATION_MASK) == 0;
 }
 
-inline_always struct places *places_of(__u64 hash)
+inline_always struct flow_bucket *flow_bucket_of(__u64 hash)
 {
 	__u32 number = hash >> shared.places_shift;
 
 	return bpf_map_lookup_elem(&known, &number);
 }
 
-inline_always struct known *find_known(struct places *places, const struct flow_key *key, __u64 hash)
+inline_always struct known *find_known(struct flow_bucket *flow_bucket, const struct flow_key *key, __u64 hash)
 {
-	__u64 who = who_is(key);
+	__u64 who = client_key(key);
 	__u32 protocol = protocol_flag(key);
 
 #pragma unroll
 	for (int i = 0; i < PLACES; i++) {
-		struct known *known = &places->flows[i];
+		struct known *known = &flow_bucket->flows[i];
 		if (known->who == who && known->published == key->published && (known->what & KNOWN_UDP) == protocol)
-			return &places->flows[opaque(i, hash) & (PLACES - 1)];
+			return &flow_bucket->flows[opaque(i, hash) & (PLACES - 1)];
 	}
 	return NULL;
 }
@@ -86,25 +86,25 @@ inline_always int change_state(const struct flow *flow, __u32 state)
 }
 
 /* Reserves a free slot in the bucket. Returns NULL if the bucket is full. */
-inline_always struct known *take_place(struct places *places, __u64 hash)
+inline_always struct known *reserve_slot(struct flow_bucket *flow_bucket, __u64 hash)
 {
 #pragma unroll
 	for (int i = 0; i < PLACES; i++)
-		if (places->flows[i].client == 0 &&
-		    __sync_val_compare_and_swap(&places->flows[i].client, 0, TAKEN) == 0)
-			return &places->flows[opaque(i, hash) & (PLACES - 1)];
+		if (flow_bucket->flows[i].client == 0 &&
+		    __sync_val_compare_and_swap(&flow_bucket->flows[i].client, 0, TAKEN) == 0)
+			return &flow_bucket->flows[opaque(i, hash) & (PLACES - 1)];
 	return NULL;
 }
 
 /* Adds a flow to its bucket or to the overflow map. Returns false if both are full. */
 inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow *flow)
 {
-	struct places *places = places_of(hash);
-	struct known apart = { .who = who_is(key), .published = key->published }, *known;
+	struct flow_bucket *flow_bucket = flow_bucket_of(hash);
+	struct known apart = { .who = client_key(key), .published = key->published }, *known;
 
-	if (!places)
+	if (!flow_bucket)
 		return 0;
-	known = take_place(places, hash);
+	known = reserve_slot(flow_bucket, hash);
 	if (!known) {
 		write_known(&apart, flow, protocol_flag(key));
 		flow->is_apart = 1;

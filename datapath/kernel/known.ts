@@ -157,7 +157,7 @@ export class KnownFlows {
   }
 
   /**
-   * Calls `each` for the flows in the next `places` slots.
+   * Calls `each` for the flows in the next `flow_bucket` slots.
    * @param from 0, or the cursor that the previous call returned
    * @returns the next cursor, or a negative number at the end
    */

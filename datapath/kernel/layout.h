@@ -89,7 +89,7 @@ struct known {
 
 #define PLACES 4
 
-struct places {
+struct flow_bucket {
 	struct known flows[PLACES];
 };
 
@@ -242,7 +242,7 @@ struct table {
 /* QUIC timestamps are 8-bit values in units of 2^13 ticks (8.6 s). */
 #define QUIC_SHIFT 13
 /* A port counts as a QUIC port for about 90 s after a handshake or a refresh by the worker. */
-#define QUIC_SPOKEN 10
+#define QUIC_PORT_LIFETIME 10
 
 /* A snapshot of the datapath configuration, serialized for the eBPF programs. */
 struct config {

@@ -9,7 +9,7 @@ import { dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import koffi from 'koffi'
 import { DatapathError } from '../errors.ts'
-import { refused, type LinuxVersion } from './refusal.ts'
+import { bpfError, type LinuxVersion } from './bpf-errors.ts'
 
 /**
  * Libraries to try: the system's libbpf first, then the bundled copy (lib/build.sh). libbpf 1.0 was released in 2022,
@@ -146,7 +146,7 @@ export function loadObject<Program extends string, Map extends string>({
   if (!existsSync(path)) throw new DatapathError('E_NO_BPF', `${path} is missing`, COMPILE)
   if (isStale(path)) throw new DatapathError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
   const object = lib.open(path, null)
-  if (object === 0) throw refused({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
+  if (object === 0) throw bpfError({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
   let isOpen = true
   const close = (): void => {
     if (isOpen) lib.close(object)
@@ -154,7 +154,7 @@ export function loadObject<Program extends string, Map extends string>({
   }
   const log = Buffer.alloc(LOG_BYTES)
   const check = (what: string, result: number): void => {
-    if (result < 0) throw refused({ what: `cannot ${what}`, errno: -result, words: lastLines(log), since })
+    if (result < 0) throw bpfError({ what: `cannot ${what}`, errno: -result, words: lastLines(log), since })
   }
   try {
     for (const [name, count] of Object.entries(entries)) {

@@ -87,7 +87,7 @@ __attribute__((noinline)) int count_redirected(__u32 member, __u64 who, __u32 is
 	hash = meter_hash(m, who, is_udp);
 	way = add_metered(hash, member, 0, FLOW_REDIRECTED | (is_udp ? FLOW_UDP : 0));
 	if (way < METER_WAYS && (is_udp || !m->is_flooded))
-		set_phase(m, &meter_bucket_of(m, hash)->flows[forgotten(way, hash) & (METER_WAYS - 1)], PHASE_OPENING);
+		set_phase(m, &meter_bucket_of(m, hash)->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)], PHASE_OPENING);
 	if (!m->has_redirected)
 		m->has_redirected = 1;
 	return 0;

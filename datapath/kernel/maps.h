@@ -41,7 +41,7 @@ struct {
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct places);
+	__type(value, struct flow_bucket);
 } known SEC(".maps");
 
 /* Overflow map for flows whose bucket in `known` is full. */

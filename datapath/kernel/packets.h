@@ -121,7 +121,7 @@ inline_always void replace_word(__sum16 *checksum, __be16 *word, __be16 with)
 }
 
 /* Decrements the TTL, which must be above 1, and caps it at `most`. */
-inline_always void spend_hop(struct iphdr *ip, __u8 most)
+inline_always void decrement_ttl(struct iphdr *ip, __u8 most)
 {
 	__be16 *word = (__be16 *)&ip->ttl;
 	__u8 ttl = ip->ttl - 1;
@@ -198,7 +198,7 @@ inline_always int may_fit(const struct iphdr *ip)
 }
 
 /* True if a tunnel packet arrived through WireGuard, or comes from a peer that may send unencrypted packets. */
-inline_always int came_rightly(const struct config *config, const struct iphdr *outer, __u32 ifindex)
+inline_always int is_allowed_transport(const struct config *config, const struct iphdr *outer, __u32 ifindex)
 {
 	const struct address *sender = find_address(config, outer->saddr);
 

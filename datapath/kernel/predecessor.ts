@@ -17,7 +17,7 @@ import { Entries, HashMap, Mapping } from './bpf-maps.ts'
 import { type Layout, ticksOf } from './layout.ts'
 import { type FoundFlow, KnownFlows, readKnown } from './known.ts'
 import { FlowHash } from './half-open.ts'
-import { type FilterPlace, filterProgram } from './tc-filter.ts'
+import { type FilterPosition, filterProgram } from './tc-filter.ts'
 import type { KernelOpening } from '../rules/kernel-flow-table.ts'
 
 /** Overflow map entries read per batch. A batch takes about 2 ms. */
@@ -39,7 +39,7 @@ export interface PredecessorMaps {
   /** `max_entries` of each map. */
   sizes: { flows: number; known?: number; openings: number }
   /** The tc filter positions where the old program may be attached, and its program ID. */
-  places: readonly FilterPlace[]
+  places: readonly FilterPosition[]
   program: number
 }
 

@@ -10,7 +10,7 @@ import { getSystemErrorMessage } from 'node:util'
 import { type AttachedMap, mapsOf, programId, programName } from './program-info.ts'
 import { DatapathError } from '../errors.ts'
 import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
-import { Classifier, type ClassifierLog, replyPlace } from './classifier.ts'
+import { Classifier, type ClassifierLog, replyFilterPosition } from './classifier.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../linux/libc.ts'
 import type { KernelMaps } from './kernel-channel.ts'
@@ -18,8 +18,8 @@ import { BUCKET, BUCKET_HALF_OPEN_FLOWS, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED,
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './libbpf.ts'
 import { Mapping } from './bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './predecessor.ts'
-import { sinceAtomics } from './refusal.ts'
-import { type FilterPlace, filterName, filterProgram, putFilter } from './tc-filter.ts'
+import { sinceAtomics } from './bpf-errors.ts'
+import { type FilterPosition, filterName, filterProgram, putFilter } from './tc-filter.ts'
 import type { InterfaceIdentity } from '../linux/links.ts'
 
 const OBJECT = 'dpr.bpf.o'
@@ -50,7 +50,7 @@ const HALF_OPEN_FLOWS_MAX = 32_768
  * to the overflow map `flows`, which is sized for a quarter of all flows.
  */
 const ENTRIES_PER_BUCKET = 2
-const APART_SHARE = 0.25
+const OVERFLOW_SHARE = 0.25
 /** Fraction of the host's memory that the `known` map may use: 64 MiB on a 4 GiB host. */
 const PLACES_MEMORY_SHARE = 1 / 64
 
@@ -102,7 +102,7 @@ export class Programs extends Classifier {
     const handshakes = Math.min(HALF_OPEN_FLOWS_MAX, flowTableEntries * unprovenShare)
     const buckets = 2 ** Math.max(1, Math.round(Math.log2(handshakes / BUCKET_HALF_OPEN_FLOWS)))
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
-    const flowsApart = Math.ceil(flowTableEntries * APART_SHARE)
+    const flowsApart = Math.ceil(flowTableEntries * OVERFLOW_SHARE)
     const processors = processorsOf(readPossible())
     const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1 }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
@@ -166,11 +166,11 @@ export class Programs extends Classifier {
   }
 
   override attachReplies(link: InterfaceIdentity, hasIpv6 = false): void {
-    this.#attachReplies(link, replyPlace(link), this.#object?.programs.dpr_reply)
-    if (hasIpv6) this.#attachReplies(link, replyPlace(link, true), this.#object?.programs.dpr_reply_ipv6)
+    this.#attachReplies(link, replyFilterPosition(link), this.#object?.programs.dpr_reply)
+    if (hasIpv6) this.#attachReplies(link, replyFilterPosition(link, true), this.#object?.programs.dpr_reply_ipv6)
   }
 
-  #attachReplies({ name }: InterfaceIdentity, place: FilterPlace, program: number | undefined): void {
+  #attachReplies({ name }: InterfaceIdentity, place: FilterPosition, program: number | undefined): void {
     // Skip replacing the program with itself, which would send a needless netlink notification.
     if (program === undefined || filterProgram(place) === programId(program)) return
     const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))

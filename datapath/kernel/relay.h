@@ -87,7 +87,7 @@ inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *
 }
 
 /* Sends a relayed reply to the client. Its source must already be the node IP. */
-inline_always int send_back(struct __sk_buff *skb, struct per_cpu *per_cpu, const struct member *self, int is_congested)
+inline_always int send_to_client(struct __sk_buff *skb, struct per_cpu *per_cpu, const struct member *self, int is_congested)
 {
 	count(per_cpu, COUNT_STRIPPED);
 	count(per_cpu, COUNT_RETURNED);
@@ -102,7 +102,7 @@ inline_always int send_back(struct __sk_buff *skb, struct per_cpu *per_cpu, cons
  * Relays a backend node's reply: decapsulates it, rewrites the source from the alias address to the node IP and sends
  * it to the client.
  */
-inline_always int give_back(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, const struct address *inner,
+inline_always int relay_reply(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, const struct address *inner,
 			    struct tunnelled *tunnelled, __u32 available)
 {
 	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
@@ -121,7 +121,7 @@ inline_always int give_back(struct __sk_buff *skb, const struct config *config, 
 	int verdict, is_in_udp = 0;
 
 	if (self->ifindex == 0 || inner->successor != HERE || !is_simple_tunnel(config, outer, inner, packet->ip.tos) ||
-	    !came_rightly(config, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
+	    !is_allowed_transport(config, outer, skb->ifindex) || packet->ip.ttl <= 1 ||
 	    read_packet(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(per_cpu, PASS_TUNNEL);
 	verdict = refuse_reply(config, per_cpu, outer, &key, read.tcp_flags, &is_in_udp);
@@ -132,14 +132,14 @@ inline_always int give_back(struct __sk_buff *skb, const struct config *config, 
 	packet = (void *)(long)skb->data + ETH_HLEN;
 	if ((void *)(&packet->ip + 1) > (void *)(long)skb->data_end)
 		return drop(per_cpu);
-	spend_hop(&packet->ip, 255);
+	decrement_ttl(&packet->ip, 255);
 	if (replace_address(skb, key.protocol, offsetof(struct iphdr, saddr), key.published, own) != 0)
 		return drop(per_cpu);
-	return send_back(skb, per_cpu, self, is_congested);
+	return send_to_client(skb, per_cpu, self, is_congested);
 }
 
-/* Like `give_back`, for IPv6. */
-inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
+/* Like `relay_reply`, for IPv6. */
+inline_always int relay_reply_ipv6(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
 				 const struct address *inner, struct tunnelled_ipv6 *tunnelled, __u32 available)
 {
 	const struct member *self = &config->members[config->self & (MEMBERS - 1)];
@@ -159,7 +159,7 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *con
 
 	if (self->ifindex == 0 || inner->successor != HERE ||
 	    !is_simple_tunnel(config, outer, inner, traffic_class(&packet->ip)) ||
-	    !came_rightly(config, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
+	    !is_allowed_transport(config, outer, skb->ifindex) || packet->ip.hop_limit <= 1 ||
 	    read_packet_ipv6(packet, carried_bytes(outer, available), &read) != 0)
 		return to_worker(per_cpu, PASS_TUNNEL);
 	verdict = refuse_reply(config, per_cpu, outer, &key, read.tcp_flags, &is_in_udp);
@@ -173,7 +173,7 @@ inline_always int give_back_ipv6(struct __sk_buff *skb, const struct config *con
 	packet->ip.hop_limit--;
 	if (replace_address_ipv6(skb, key.protocol, offsetof(struct ipv6hdr, saddr), word, own) != 0)
 		return drop(per_cpu);
-	return send_back(skb, per_cpu, self, is_congested);
+	return send_to_client(skb, per_cpu, self, is_congested);
 }
 
 #endif

@@ -111,7 +111,7 @@ inline_always struct meter_bucket *meter_bucket_of(struct meter *m, __u32 hash)
 }
 
 /* Hides a value from the verifier, which then checks the following code once instead of once per value. */
-inline_always __u32 forgotten(__u32 value, __u32 hash)
+inline_always __u32 hide_from_verifier(__u32 value, __u32 hash)
 {
 	value += hash;
 	asm volatile("" : "+r"(value));
@@ -127,7 +127,7 @@ inline_always __u32 find_metered(const struct meter_bucket *bucket, __u32 hash)
 	for (int i = 0; i < METER_WAYS; i++)
 		if (bucket->tags[i] == hash)
 			way = i;
-	return forgotten(way, hash);
+	return hide_from_verifier(way, hash);
 }
 
 inline_always int is_counted(__u32 phase)
@@ -194,7 +194,7 @@ __attribute__((noinline)) __u32 add_metered(__u32 hash, __u32 member, __u32 serv
 			rank = 0;
 		else if (flow->phase != PHASE_OPENING && flow->bytes < LARGE_BYTES)
 			rank += 1 << 28;
-		rank = forgotten(rank * METER_WAYS + i, hash);
+		rank = hide_from_verifier(rank * METER_WAYS + i, hash);
 		best = rank > best ? rank : best;
 	}
 	if (best < METER_WAYS)

@@ -32,7 +32,7 @@
 /* After this many full handshakes without a pair of tickets, the server is no longer expected to send them. */
 #define TICKET_MEMORY 64
 /* Maximum size of two session tickets plus the HTTP/2 preface. */
-#define GREETING_BYTES_MAX 1400
+#define PREAMBLE_BYTES_MAX 1400
 #define RECORDS_MAX 5
 
 /* Sizes of HTTP/2 control frames. WebSocket pings and pongs are at most as long as a WINDOW_UPDATE. */
@@ -232,7 +232,7 @@ __attribute__((noinline)) int meter_request(struct __sk_buff *skb)
 		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
 	if (way >= METER_WAYS)
 		return 0;
-	flow = &bucket->flows[forgotten(way, hash) & (METER_WAYS - 1)];
+	flow = &bucket->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)];
 	if (s.tcp_flags & SYN) {
 		set_phase(m, flow, m->is_flooded ? PHASE_IDLE : PHASE_OPENING);
 	} else if (s.is_udp) {
@@ -298,7 +298,7 @@ inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *f
 {
 	__u32 at = s->at, end = s->at + s->bytes;
 
-	if (s->bytes > (flow->stage == STAGE_OPEN ? CONTROL_BYTES_MAX : GREETING_BYTES_MAX))
+	if (s->bytes > (flow->stage == STAGE_OPEN ? CONTROL_BYTES_MAX : PREAMBLE_BYTES_MAX))
 		return 1;
 	for (int i = 0; i < RECORDS_MAX && at < end; i++) {
 		__u8 head[8] = {};
@@ -416,7 +416,7 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	 * The first ticket of a pair may be mistaken for a response, until the second shows that the server sends
 	 * pairs.
 	 */
-	if (flow->ticket == 0 || flow->bytes > GREETING_BYTES_MAX)
+	if (flow->ticket == 0 || flow->bytes > PREAMBLE_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
 	if (is_waiting(flow))
 		end_wait(m, flow);
@@ -440,7 +440,7 @@ inline_always int meter_response(struct __sk_buff *skb)
 		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
 	if (way >= METER_WAYS)
 		return 0;
-	way = forgotten(way, hash) & (METER_WAYS - 1);
+	way = hide_from_verifier(way, hash) & (METER_WAYS - 1);
 	flow = &bucket->flows[way];
 	if (flow->flags & FLOW_REDIRECTED)
 		return 0;
@@ -485,7 +485,7 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 		return 0;
 	}
 	/* Data acknowledged one round trip after Finished is session tickets and SETTINGS, not a response. */
-	return advance > GREETING_BYTES_MAX ||
+	return advance > PREAMBLE_BYTES_MAX ||
 	       (advance > SETTINGS_BYTES_MAX && m->now - flow->since > flow->earlier + flow->earlier / 4 + 2 * TICKET_DELAY);
 }
 
@@ -504,7 +504,7 @@ inline_always void meter_redirected(struct __sk_buff *skb)
 	way = find_metered(bucket, hash);
 	if (way >= METER_WAYS)
 		return;
-	flow = &bucket->flows[forgotten(way, hash) & (METER_WAYS - 1)];
+	flow = &bucket->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)];
 	if ((flow->flags & FLOW_REDIRECTED) && ((s.tcp_flags & (FIN | RST)) || is_answered(skb, m, flow, &s)))
 		free_metered(m, bucket, way);
 }

@@ -20,8 +20,8 @@
 inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_syn, __u32 at,
 			     struct flow *flow)
 {
-	struct places *places = is_syn && !may_be_known(bucket, hash) ? NULL : places_of(hash);
-	struct known *known = places ? find_known(places, key, hash) : NULL;
+	struct flow_bucket *flow_bucket = is_syn && !may_be_known(bucket, hash) ? NULL : flow_bucket_of(hash);
+	struct known *known = flow_bucket ? find_known(flow_bucket, key, hash) : NULL;
 	struct half_open *half_open;
 
 	if (!known && may_be_known(bucket, hash))
@@ -43,12 +43,12 @@ inline_always int forwards(const struct config *config, const struct flow *flow)
 	return (member->flags & MEMBER_FORWARD) && is_member(member, flow);
 }
 
-inline_always int towards(const struct config *config, struct per_cpu *per_cpu, struct packet *packet, __u32 destination)
+inline_always int verdict_for(const struct config *config, struct per_cpu *per_cpu, struct packet *packet, __u32 destination)
 {
 	if (destination == HERE || destination == config->self)
 		return TO_STACK;
 	if (config->members[destination & (MEMBERS - 1)].mode == MODE_NONE)
-		return pass(per_cpu, PASS_DESTINATION);
+		return punt(per_cpu, PASS_DESTINATION);
 	packet->destination = destination;
 	return TO_MEMBER;
 }
@@ -117,7 +117,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 		return HERE;
 	standing = live_standing();
 	if (table->limit != 0 &&
-	    (standing == NOT_LIVE ? active_here(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
+	    (standing == NOT_LIVE ? active_local_flows(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
 	if (published->successor != HERE) {
 		if (takes_new(config, published->successor))
@@ -127,7 +127,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 	if (standing != NOT_LIVE) {
 		destination = choose_live(number, packet->key.protocol == IPPROTO_UDP);
 		if (destination < UNPLACED)
-			count_redirected(destination, who_is(&packet->key), packet->key.protocol == IPPROTO_UDP);
+			count_redirected(destination, client_key(&packet->key), packet->key.protocol == IPPROTO_UDP);
 		return destination;
 	}
 	cursor = &shared.cursors[number & (TABLES - 1)];
@@ -220,7 +220,7 @@ inline_always void note_placed(const struct config *config, const struct packet 
 	__u32 member = index_of(config, destination);
 
 	if (start_handshake(handshake_id(hash, packet->sequence), member, packet->now))
-		count_handshake(who_is(&packet->key), where_is(&packet->key), member, HANDSHAKES_STARTED);
+		count_handshake(client_key(&packet->key), service_key(&packet->key), member, HANDSHAKES_STARTED);
 }
 
 inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __u32 initial)
@@ -246,7 +246,7 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 	int moved = move_syn(config, table, published, packet, flow, hash);
 
 	if (moved < 0)
-		return pass(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
+		return punt(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
 	if (!moved && flow->what && !opens_new_connection(config, published, flow, packet)) {
 		if (flow->half_open) {
 			flow->half_open->created = packet->now;
@@ -255,12 +255,12 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 				flow->known->initial = packet->sequence;
 			flow->known->seen = packet->now >> UNIT_SHIFT;
 		}
-		return towards(config, per_cpu, packet, flow->destination);
+		return verdict_for(config, per_cpu, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return pass(per_cpu, PASS_ODD);
+		return punt(per_cpu, PASS_ODD);
 	if (!moved && flow->known && !has_event_space())
-		return pass(per_cpu, PASS_NEWS);
+		return punt(per_cpu, PASS_NEWS);
 	if (packet->from_member) {
 		if (is_new)
 			count(per_cpu, COUNT_FLOWS_RECEIVED);
@@ -279,12 +279,12 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
 				if (flow->half_open)
 					flow->half_open->hash = 0;
-				return pass(per_cpu, PASS_STALE);
+				return punt(per_cpu, PASS_STALE);
 			}
 		}
 		if (destination != HERE) {
 			if (destination == UNPLACED || !takes_new(config, destination))
-				return pass(per_cpu, PASS_DESTINATION);
+				return punt(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 		}
@@ -303,7 +303,7 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		put_half_open(bucket, hash, &fresh);
 	}
 	note_half_open(packet->now, fresh.destination == HERE, 0);
-	return towards(config, per_cpu, packet, fresh.destination);
+	return verdict_for(config, per_cpu, packet, fresh.destination);
 }
 
 /* True if a FIN or RST has an out-of-window sequence number. The backend node ignores such a packet too. */
@@ -422,14 +422,14 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	if (!flow->what)
-		return pass(per_cpu, PASS_UNKNOWN);
+		return punt(per_cpu, PASS_UNKNOWN);
 	if (flow->what & KNOWN_WATCHED)
-		return pass(per_cpu, PASS_WATCHED);
+		return punt(per_cpu, PASS_WATCHED);
 	if (flow->destination != HERE) {
 		if (packet->from_member)
-			return pass(per_cpu, PASS_ODD);
+			return punt(per_cpu, PASS_ODD);
 		if (!forwards(config, flow))
-			return pass(per_cpu, PASS_DESTINATION);
+			return punt(per_cpu, PASS_DESTINATION);
 	}
 	/*
 	 * Punt if the flow was closed or half-open when this node took over the VIP (see flow-misses.ts). Node IPs never
@@ -437,12 +437,12 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&
 	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
-		return pass(per_cpu, PASS_STALE);
+		return punt(per_cpu, PASS_STALE);
 	if (is_stray(published, packet, flow))
-		return pass(per_cpu, PASS_STALE);
+		return punt(per_cpu, PASS_STALE);
 	if (flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
-		return pass(per_cpu, PASS_NEWS);
-	return towards(config, per_cpu, packet, flow->destination);
+		return punt(per_cpu, PASS_NEWS);
+	return verdict_for(config, per_cpu, packet, flow->destination);
 }
 
 /* True if a UDP flow keeps its current backend node. */
@@ -473,11 +473,11 @@ inline_always __u8 quic_time(const struct packet *packet)
 }
 
 /* True if the packet's service port has had QUIC connections recently. */
-inline_always int is_quic_spoken(const struct packet *packet)
+inline_always int has_quic_connections(const struct packet *packet)
 {
 	__u8 latest = shared.quic[port_index(packet->key.published_port)];
 
-	return latest != 0 && (__u8)(quic_time(packet) - latest) <= QUIC_SPOKEN;
+	return latest != 0 && (__u8)(quic_time(packet) - latest) <= QUIC_PORT_LIFETIME;
 }
 
 /*
@@ -504,7 +504,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 			has_lasted = change_state(flow, STATE_LASTED);
 		if (has_lasted)
 			flow->known->report = at + LASTED;
-		if (packet->quic == QUIC_SHORT && is_quic_spoken(packet))
+		if (packet->quic == QUIC_SHORT && has_quic_connections(packet))
 			return 1;
 		emit_event(packet, flow, EVENT_PACKET);
 		return 0;
@@ -544,22 +544,22 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 	};
 
 	if (flow->what & KNOWN_WATCHED)
-		return pass(per_cpu, PASS_WATCHED);
+		return punt(per_cpu, PASS_WATCHED);
 	if (flow->what) {
 		if (!stays(config, table, published, packet, flow))
-			return pass(per_cpu, PASS_STALE);
+			return punt(per_cpu, PASS_STALE);
 		if (follow_udp(packet, flow, bucket, hash))
-			return pass(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
-		return towards(config, per_cpu, packet, flow->destination);
+			return punt(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
+		return verdict_for(config, per_cpu, packet, flow->destination);
 	}
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return pass(per_cpu, PASS_ODD);
+		return punt(per_cpu, PASS_ODD);
 	if (packet->from_member) {
 		count(per_cpu, COUNT_FLOWS_RECEIVED);
 	} else {
 		__u32 destination = HERE;
 		if ((published->flags & ADDRESS_ANYCAST) && table->is_settling)
-			return pass(per_cpu, PASS_DESTINATION);
+			return punt(per_cpu, PASS_DESTINATION);
 		/*
 		 * Another entry node may get this flow's other packets, so use the Maglev table, which all nodes agree
 		 * on.
@@ -571,7 +571,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 			destination = place(config, per_cpu, table, number, published, packet);
 		if (destination != HERE && destination != config->self) {
 			if (destination == UNPLACED || !takes_new(config, destination))
-				return pass(per_cpu, PASS_DESTINATION);
+				return punt(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
 			if (is_relayed(published))
@@ -581,14 +581,14 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 	}
 	put_half_open(bucket, hash, &fresh);
 	note_half_open(packet->now, fresh.destination == HERE, 1);
-	return towards(config, per_cpu, packet, fresh.destination);
+	return verdict_for(config, per_cpu, packet, fresh.destination);
 }
 
 /*
  * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
  * them against packets of unknown flows on QUIC ports.
  */
-inline_always int is_for_ids(const struct address *published, const struct packet *packet, const struct flow *flow)
+inline_always int needs_quic_inspection(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
 	/* The backend node learns the ID too, because a new entry node fetches it from there after a failover. */
 	if (packet->quic == QUIC_LONG) {
@@ -600,7 +600,7 @@ inline_always int is_for_ids(const struct address *published, const struct packe
 	/* The VIP's connection IDs are still being synced. For UDP, `acknowledged` holds the connection ID length. */
 	if ((published->flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
 		return 1;
-	return !flow->what && is_quic_spoken(packet);
+	return !flow->what && has_quic_connections(packet);
 }
 
 inline_always int decide(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
@@ -614,18 +614,18 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 	struct flow flow = {};
 
 	if (number == 0)
-		return pass(per_cpu, PASS_PROTOCOL);
+		return punt(per_cpu, PASS_PROTOCOL);
 	if (!bucket)
-		return pass(per_cpu, PASS_ODD);
+		return punt(per_cpu, PASS_ODD);
 	packet->now = now(per_cpu);
 	packet->from_member = opaque(packet->from_member, hash);
 	find_flow(&packet->key, hash, bucket, is_syn || is_udp, packet->now, &flow);
 	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what))
-		return pass(per_cpu, PASS_DESTINATION);
+		return punt(per_cpu, PASS_DESTINATION);
 	if (is_stateless(table, published) && !packet->from_member && !flow.what) {
 		__u32 destination;
 		if (!packet->is_ipv6 && is_no_client(packet->key.client))
-			return pass(per_cpu, PASS_ODD);
+			return punt(per_cpu, PASS_ODD);
 		if (table->ring_slots == 0)
 			return TO_STACK;
 		if (!is_udp)
@@ -633,14 +633,14 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 		destination = client_slot(config, table, &packet->key);
 		if (destination != config->self && !(is_syn && is_refusing(config, table, destination))) {
 			if (!(config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
-				return pass(per_cpu, PASS_DESTINATION);
+				return punt(per_cpu, PASS_DESTINATION);
 			if (is_syn) {
 				repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now);
 				note_placed(config, packet, hash, destination);
 			}
 			if (is_syn || is_udp)
 				count_sent(per_cpu, hash, packet->sequence);
-			return towards(config, per_cpu, packet, destination);
+			return verdict_for(config, per_cpu, packet, destination);
 		}
 		if (!is_syn && !is_udp)
 			return TO_STACK;
@@ -649,8 +649,8 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 		/* Leave a new UDP flow to the tc hook. Seen by both XDP and tc, its first packet would count as two. */
 		if (packet->is_early && !flow.what)
 			return TO_WORKER;
-		if (!table->stateless && is_for_ids(published, packet, &flow))
-			return pass(per_cpu, PASS_QUIC);
+		if (!table->stateless && needs_quic_inspection(published, packet, &flow))
+			return punt(per_cpu, PASS_QUIC);
 		return decide_udp(config, per_cpu, table, number - 1, published, packet, &flow, bucket, hash);
 	}
 	if (is_syn)

@@ -46,7 +46,7 @@ const KIND = 'bpf'
 const HANDLE = 1
 const REPLY_BYTES = 4_096
 
-export interface FilterPlace {
+export interface FilterPosition {
   ifindex: number
   priority: number
   /** True to match IPv6 frames instead of IPv4. */
@@ -78,27 +78,27 @@ const recv = libc.func('recv', 'long', ['int', 'void *', 'size_t', 'int']) as Tr
  * Attaches a direct-action program for untagged frames of one address family. An existing DPR filter is replaced
  * atomically.
  */
-export function putFilter(place: FilterPlace, programFd: number, name: string): NetlinkAck {
+export function putFilter(place: FilterPosition, programFd: number, name: string): NetlinkAck {
   return request(encodePut(place, programFd, name))
 }
 
-export function removeFilter(place: FilterPlace): NetlinkAck {
+export function removeFilter(place: FilterPosition): NetlinkAck {
   return request(encodeRemove(place))
 }
 
 /** Returns the ID of the eBPF program at a filter position, or undefined if there is none. */
-export function filterProgram(place: FilterPlace): number | undefined {
+export function filterProgram(place: FilterPosition): number | undefined {
   const options = filterOptions(place)
   return options && valueOf(options, TCA_BPF_ID)?.readUInt32LE(0)
 }
 
 /** Returns the name of the eBPF filter at a position, even a third-party one, or undefined if there is none. */
-export function filterName(place: FilterPlace): string | undefined {
+export function filterName(place: FilterPosition): string | undefined {
   const options = filterOptions(place)
   return options && valueOf(options, TCA_BPF_NAME)?.toString('latin1').replace(/\0.*$/su, '')
 }
 
-function filterOptions(place: FilterPlace): Buffer | undefined {
+function filterOptions(place: FilterPosition): Buffer | undefined {
   const reply = exchange(encode(RTM_GETTFILTER, 0, place, [attribute(TCA_KIND, text(KIND))]))
   if (!Buffer.isBuffer(reply) || reply.length < 36 || reply.readUInt16LE(4) !== RTM_NEWTFILTER) return undefined
   return valueOf(reply.subarray(36, reply.readUInt32LE(0)), TCA_OPTIONS)
@@ -114,7 +114,7 @@ function valueOf(attributes: Buffer, wanted: number): Buffer | undefined {
   return undefined
 }
 
-export function encodePut(place: FilterPlace, programFd: number, name: string): Buffer {
+export function encodePut(place: FilterPosition, programFd: number, name: string): Buffer {
   const options = [
     attribute(TCA_BPF_FD, word(programFd)),
     attribute(TCA_BPF_NAME, text(name)),
@@ -126,7 +126,7 @@ export function encodePut(place: FilterPlace, programFd: number, name: string): 
   ])
 }
 
-export function encodeRemove(place: FilterPlace): Buffer {
+export function encodeRemove(place: FilterPosition): Buffer {
   return encode(RTM_DELTFILTER, 0, place, [attribute(TCA_KIND, text(KIND))])
 }
 
@@ -183,7 +183,7 @@ function describe(errno: number): string {
   return errno === 0 ? '' : getSystemErrorMessage(-errno)
 }
 
-function encode(type: number, flags: number, place: FilterPlace, attributes: Buffer[]): Buffer {
+function encode(type: number, flags: number, place: FilterPosition, attributes: Buffer[]): Buffer {
   const head = Buffer.alloc(36)
   head.writeUInt16LE(type, 4)
   head.writeUInt16LE(NLM_F_REQUEST | NLM_F_ACK | flags, 6)

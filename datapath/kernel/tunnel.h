@@ -73,7 +73,7 @@ inline_always int needs_segmentation(const struct __sk_buff *skb, __u8 protocol,
 #define SEGMENT_HEADERS 72
 
 /* Encapsulates a packet and sends it to a peer. Modifies `outer` if the peer uses UDP encapsulation. */
-inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct per_cpu *per_cpu)
+inline_always int encapsulate_and_send(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct per_cpu *per_cpu)
 {
 	__u64 flags = ADJUST_FIXED_GSO | ADJUST_ENCAP_IPV4;
 	__u32 bytes = sizeof(*outer), size = bpf_ntohs(outer->tot_len);
@@ -87,7 +87,7 @@ inline_always int send_in(struct iphdr *outer, struct __sk_buff *skb, const stru
 	per_cpu->counters[COUNT_TUNNEL_BYTES] += size;
 	if (member->port) {
 		write_udp(&udp, skb, member->port, bpf_ntohs(outer->tot_len) - sizeof(*outer));
-		name_protocol(outer, IPPROTO_UDP, sizeof(udp));
+		set_outer_protocol(outer, IPPROTO_UDP, sizeof(udp));
 		flags |= ADJUST_ENCAP_UDP;
 		bytes += sizeof(udp);
 	}

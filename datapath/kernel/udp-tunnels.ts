@@ -5,7 +5,7 @@
  */
 import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './address-map.ts'
 import { type KernelObject, loadObject } from './libbpf.ts'
-import { type FilterPlace, filterName, filterProgram, putFilter, removeFilter } from './tc-filter.ts'
+import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from './tc-filter.ts'
 import { DatapathError } from '../errors.ts'
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 
@@ -105,14 +105,16 @@ export function removeUdpTunnels(link: Pick<InterfaceIdentity, 'ifindex'>): void
   for (const place of placesOn(link)) if (filterName(place) === NAME) removeFilter(place)
 }
 
-function placesOn({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): [arriving: FilterPlace, leaving: FilterPlace] {
+function placesOn({
+  ifindex,
+}: Pick<InterfaceIdentity, 'ifindex'>): [arriving: FilterPosition, leaving: FilterPosition] {
   return [
     { ifindex, priority: ARRIVING_PREFERENCE },
     { ifindex, priority: LEAVING_PREFERENCE, isEgress: true },
   ]
 }
 
-function put({ name }: InterfaceIdentity, place: FilterPlace, programFd: number): void {
+function put({ name }: InterfaceIdentity, place: FilterPosition, programFd: number): void {
   const there = filterName(place)
   const direction = place.isEgress === true ? 'egress' : 'ingress'
   const { errno, reason } =

@@ -50,11 +50,11 @@ int dpr_wrap(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	outer.saddr = here.own;
 	if (!is_bare) {
-		name_protocol(&outer, IPPROTO_UDP, 0);
+		set_outer_protocol(&outer, IPPROTO_UDP, 0);
 		return store_outer(skb, &outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;
 	}
 	write_udp(&udp, skb, *port, bpf_ntohs(outer.tot_len) - sizeof(outer));
-	name_protocol(&outer, IPPROTO_UDP, sizeof(udp));
+	set_outer_protocol(&outer, IPPROTO_UDP, sizeof(udp));
 	if (bpf_skb_adjust_room(skb, sizeof(udp), BPF_ADJ_ROOM_NET, 0) != 0 || store_outer(skb, &outer) != 0 ||
 	    bpf_skb_store_bytes(skb, UDP_AT, &udp, sizeof(udp), BPF_F_RECOMPUTE_CSUM) != 0)
 		return TC_ACT_SHOT;
@@ -83,7 +83,7 @@ int dpr_unwrap(struct __sk_buff *skb)
 	if ((version != 4 && version != 6) || packet.udp.check != 0 ||
 	    bpf_ntohs(outer->tot_len) < sizeof(packet) || header_sum(outer) != 0xffff)
 		return TC_ACT_UNSPEC;
-	name_protocol(outer, version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6, -(__s32)sizeof(packet.udp));
+	set_outer_protocol(outer, version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6, -(__s32)sizeof(packet.udp));
 	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(packet.udp), BPF_ADJ_ROOM_NET, ADJUST_FIXED_GSO) != 0)
 		return TC_ACT_UNSPEC;
 	return store_outer(skb, outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;

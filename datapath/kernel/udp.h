@@ -29,7 +29,7 @@ inline_always void write_udp(struct udphdr *udp, struct __sk_buff *skb, __be16 p
 }
 
 /* Sets the outer header's protocol, adds `more` to its length and recomputes its checksum. */
-inline_always void name_protocol(struct iphdr *outer, __u8 protocol, __s32 more)
+inline_always void set_outer_protocol(struct iphdr *outer, __u8 protocol, __s32 more)
 {
 	outer->protocol = protocol;
 	outer->tot_len = bpf_htons(bpf_ntohs(outer->tot_len) + more);

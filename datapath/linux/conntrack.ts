@@ -41,7 +41,7 @@ import {
   NLA_TYPE_MASK,
   NLMSG_HEADER_BYTES,
   u16le,
-  type TakeMessage,
+  type MessageHandler,
 } from './netlink.ts'
 import { failure } from './sock-diag.ts'
 import { u16, u32 } from '../packet/bytes.ts'
@@ -226,7 +226,7 @@ let serverFlags = 0
  * Returns a message handler that adds dumped connections to a list, except those whose server `isGone`. Only IPv4
  * servers are checked; IPv6 servers are assumed to exist.
  */
-export function takeConnections(list: SocketList, isGone: (server: number) => boolean): TakeMessage {
+export function takeConnections(list: SocketList, isGone: (server: number) => boolean): MessageHandler {
   return (type, bytes, at, end) => {
     if (type !== CT_NEW || end - at < NFGENMSG_BYTES) return false
     if (bytes[at] !== libc.AF_INET && bytes[at] !== libc.AF_INET6) return true

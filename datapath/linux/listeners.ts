@@ -22,7 +22,7 @@ import {
   NLMSG_HEADER_BYTES,
   u16le,
   u32le,
-  type TakeMessage,
+  type MessageHandler,
 } from './netlink.ts'
 import { INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
 
@@ -129,7 +129,7 @@ function listenerRequest(family: number, protocol: Protocol, sequence: number): 
 }
 
 /** Returns a message handler that adds dumped sockets to `listeners`. */
-function takeListeners(protocol: Protocol, listeners: Listeners): TakeMessage {
+function takeListeners(protocol: Protocol, listeners: Listeners): MessageHandler {
   return (type, bytes, at, end) => {
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
     if (bytes[at + 1] !== LISTENING[protocol] || u32le(bytes, at + 40) === LOOPBACK_IFINDEX) return true

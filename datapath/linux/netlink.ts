@@ -57,7 +57,7 @@ export function dumpProgress(sequence: number): DumpProgress {
 }
 
 /** Handles one table message, given its type and payload range. @returns false if the message was ignored */
-export type TakeMessage = (type: number, bytes: Uint8Array, at: number, end: number) => boolean
+export type MessageHandler = (type: number, bytes: Uint8Array, at: number, end: number) => boolean
 
 /** Parses one response datagram. Malformed data is counted in `ignored` and never throws. */
 export function readResponses(
@@ -65,7 +65,7 @@ export function readResponses(
   start: number,
   length: number,
   dump: DumpProgress,
-  take: TakeMessage,
+  take: MessageHandler,
 ): void {
   const end = Math.min(start + length, bytes.length)
   let at = start
@@ -82,7 +82,7 @@ export function readResponses(
   }
 }
 
-function readMessage(bytes: Uint8Array, at: number, length: number, dump: DumpProgress, take: TakeMessage): void {
+function readMessage(bytes: Uint8Array, at: number, length: number, dump: DumpProgress, take: MessageHandler): void {
   const type = u16le(bytes, at + 4)
   const body = at + NLMSG_HEADER_BYTES
   if (u32le(bytes, at + 8) !== dump.sequence) {
@@ -168,9 +168,9 @@ export interface DumpCounters {
 }
 
 /** A dump request and the handler for its responses. */
-export interface DumpTaker {
+export interface DumpHandler {
   request: (sequence: number) => Uint8Array
-  take: TakeMessage
+  take: MessageHandler
   /** Discards the results so far, because the dump restarts. */
   again: () => void
 }
@@ -203,7 +203,7 @@ export class NetlinkDump {
    * @returns false if the kernel does not support the table
    * @throws the error created by `failure`
    */
-  async run(taker: DumpTaker): Promise<boolean> {
+  async run(taker: DumpHandler): Promise<boolean> {
     if (this.#busy) throw new Error('a netlink dump is already in progress')
     this.#busy = true
     try {
@@ -224,7 +224,7 @@ export class NetlinkDump {
     if (!this.#busy) this.#release()
   }
 
-  async #run({ request, take, again }: DumpTaker): Promise<boolean> {
+  async #run({ request, take, again }: DumpHandler): Promise<boolean> {
     for (let attempt = 1; ; attempt++) {
       const dump = dumpProgress(++this.#sequence)
       await this.#ask(request(dump.sequence))
@@ -247,7 +247,7 @@ export class NetlinkDump {
   }
 
   /** Waits for at least one datagram and parses all that have arrived. */
-  async #receive(dump: DumpProgress, take: TakeMessage): Promise<void> {
+  async #receive(dump: DumpProgress, take: MessageHandler): Promise<void> {
     const received = await libc.recvmmsgInPool(this.#fd, this.#headers.address, BUFFERS, libc.MSG_WAITFORONE)
     if (received <= 0) throw this.#failure('the netlink request timed out, or the kernel is out of memory')
     const { view } = this.#headers

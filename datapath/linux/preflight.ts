@@ -23,11 +23,11 @@ const NEEDED: readonly Capability[] = ['CAP_NET_ADMIN', 'CAP_NET_RAW']
 
 /** Checks the host without changing it. @throws DatapathError E_NOT_ROOT, E_TOOL_MISSING_* or E_NO_TUN */
 export async function checkHost(commands: Commands): Promise<void> {
-  const lack = (await lackOfRights()) ?? (await commands.missing())[0] ?? (await lackOfTun())
+  const lack = (await checkCapabilities()) ?? (await commands.missing())[0] ?? (await checkTunDevice())
   if (lack !== undefined) throw lack
 }
 
-export async function lackOfRights(): Promise<DatapathError | undefined> {
+export async function checkCapabilities(): Promise<DatapathError | undefined> {
   const missing = missingCapabilities(await readOwnStatus(), process.geteuid?.() === 0)
   if (missing.length === 0) return undefined
   return new DatapathError(
@@ -38,7 +38,7 @@ export async function lackOfRights(): Promise<DatapathError | undefined> {
   )
 }
 
-export async function lackOfTun(): Promise<DatapathError | undefined> {
+export async function checkTunDevice(): Promise<DatapathError | undefined> {
   try {
     await (await open('/dev/net/tun', 'r+')).close()
     return undefined

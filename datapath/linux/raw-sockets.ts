@@ -72,7 +72,7 @@ export function routeAsFrom(fd: number, address: number): void {
  * for any forwarded packet. Otherwise the kernel would reject the packet and report the error only locally.
  * @param domain address family of the socket
  */
-export function leaveSizesToRouters(fd: number, domain: number): void {
+export function ignoreCachedPathMtu(fd: number, domain: number): void {
   const memory = new libc.NativeMemory(4)
   memory.view.setInt32(0, PMTUDISC_PROBE, true)
   const isIpv6 = domain === libc.AF_INET6

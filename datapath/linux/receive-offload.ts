@@ -14,7 +14,7 @@ const IFREQ_DATA = 16
  * disables LRO automatically only if IP forwarding is on.
  * @returns false also if the interface does not exist or does not support the query
  */
-export function mergesPackets(name: string): boolean {
+export function isLroEnabled(name: string): boolean {
   const request = new libc.NativeMemory(IFREQ_BYTES)
   const command = new libc.NativeMemory(8)
   request.bytes.set(new TextEncoder().encode(name).subarray(0, IFREQ_DATA - 1))

@@ -26,7 +26,7 @@ import * as libc from './libc.ts'
 import {
   NetlinkDump,
   type DumpCounters,
-  type TakeMessage,
+  type MessageHandler,
   ATTRIBUTE_HEADER_BYTES,
   finishRequest,
   NLM_F_ACK,
@@ -95,7 +95,7 @@ export class SockDiag {
     return { ended, left: wanted.length - ended }
   }
 
-  async #walk(list: SocketList, take: TakeMessage): Promise<boolean> {
+  async #walk(list: SocketList, take: MessageHandler): Promise<boolean> {
     for (const family of [libc.AF_INET, libc.AF_INET6]) {
       const before = list.count
       const isOffered = await this.#dump.run({
@@ -229,7 +229,7 @@ function jumpOrTest(view: DataView, at: number, code: number, bytes: number, oth
 }
 
 /** Returns a message handler that adds dumped sockets to a list. */
-export function takeSockets(list: SocketList): TakeMessage {
+export function takeSockets(list: SocketList): MessageHandler {
   return (type, bytes, at, end) => {
     if (type !== SOCK_DIAG_BY_FAMILY || end - at < INET_DIAG_MSG_BYTES) return false
     readSocket(bytes, at, list)

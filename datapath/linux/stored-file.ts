@@ -69,7 +69,7 @@ export function isOpenToOthers(directory: string): boolean {
  * Quarantines an untrusted file by renaming it. It is not deleted, because it may be its owner's only copy.
  * @returns whether the rename succeeded
  */
-export function setAside(path: string): boolean {
+export function quarantineFile(path: string): boolean {
   const asideOf = (number: number): string => `${path}.untrusted-${number}`
   let number = 1
   while (number < ASIDE_MAX && lstatSync(asideOf(number), { throwIfNoEntry: false }) !== undefined) number++

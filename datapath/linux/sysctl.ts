@@ -71,7 +71,7 @@ interface Setting {
   owner: { name: string; ifindex: number }
 }
 
-export function isOfIpv6({ key }: Pick<SysctlChange, 'key'>): boolean {
+export function isIpv6Sysctl({ key }: Pick<SysctlChange, 'key'>): boolean {
   return key.startsWith('net/ipv6/')
 }
 

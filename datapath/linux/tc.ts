@@ -49,12 +49,12 @@ const IPV6_PREFERENCE = 48_111
 const IPV6_PORTS_PREFERENCE = 48_112
 /** Priorities that DPR uses only while there are IPv6 VIPs. */
 export const IPV6_PREFERENCES: readonly number[] = [NEIGHBOUR_PREFERENCE, IPV6_PREFERENCE, IPV6_PORTS_PREFERENCE]
-const LEAVING = {
+const EGRESS_FILTERS = {
   ip: { preference: 48_104, source: `ip src ${ALIAS_RANGE}` },
   ipv6: { preference: 48_114, source: `ip6 src ${ALIAS_RANGE_IPV6}` },
 } as const
 /** Address family of an alias address egress filter. */
-export type LeavingFamily = keyof typeof LEAVING
+export type EgressFamily = keyof typeof EGRESS_FILTERS
 /** Class ID that marks DPR's non-redirecting filters. */
 const PASSING_CLASS = 'bbee:1'
 
@@ -89,7 +89,7 @@ const BEHIND_IPV6 = 40
 /**
  * Extension headers that can precede TCP or UDP: hop-by-hop, destination options, routing and fragment (RFC 8200, 4).
  */
-const HIDING_HEADERS = [0, 60, 43, 44] as const
+const EXTENSION_HEADERS = [0, 60, 43, 44] as const
 /** ICMPv6 error types 1 to 4 (RFC 4443). The second entry matches types 2 and 3. */
 const ICMPV6_ERRORS = [
   { type: 1, mask: 0xff },
@@ -154,7 +154,7 @@ export function wantedFilters(
 function ipv6Keys(ports: readonly NodePort[]): Pick<Steered, 'preference' | 'keys'>[] {
   const errors = ICMPV6_ERRORS.map(({ type, mask }) => key(BEHIND_IPV6, type * 2 ** 24, mask * 2 ** 24))
   return [
-    ...HIDING_HEADERS.map((header) => ({ preference: IPV6_PREFERENCE, keys: nextHeaderKey(header) })),
+    ...EXTENSION_HEADERS.map((header) => ({ preference: IPV6_PREFERENCE, keys: nextHeaderKey(header) })),
     ...[
       ...ports.map(({ protocol, port }) => `${nextHeaderKey(IPPROTO[protocol])} ${key(BEHIND_IPV6, port, 0xffff)}`),
       ...errors.map((error) => `${nextHeaderKey(ICMPV6_PROTOCOL)} ${error}`),
@@ -218,8 +218,8 @@ export function addLine(interfaceName: string, { preference, mac, address, keys 
 }
 
 /** tc command that adds the egress filter for packets from alias addresses. */
-export function leavingLine(interfaceName: string, device: string, family: LeavingFamily): string {
-  const { preference, source } = LEAVING[family]
+export function addEgressFilterLine(interfaceName: string, device: string, family: EgressFamily): string {
+  const { preference, source } = EGRESS_FILTERS[family]
   return (
     `filter add dev ${interfaceName} egress protocol ${family} pref ${preference} u32 match ${source} ` +
     `action mirred egress redirect dev ${device}`
@@ -227,20 +227,20 @@ export function leavingLine(interfaceName: string, device: string, family: Leavi
 }
 
 /** tc command that deletes the egress filter for packets from alias addresses. */
-export function deleteLeavingLine(interfaceName: string, family: LeavingFamily): string {
-  return `filter del dev ${interfaceName} egress protocol ${family} pref ${LEAVING[family].preference} u32`
+export function deleteEgressFilterLine(interfaceName: string, family: EgressFamily): string {
+  return `filter del dev ${interfaceName} egress protocol ${family} pref ${EGRESS_FILTERS[family].preference} u32`
 }
 
 /**
  * Returns the state of the alias address egress filter, given the interface's egress listing. `stale` means that it
  * redirects to a deleted or different device. `foreign` means that another program's filter uses its priority.
  */
-export function leavingFilter(
+export function egressFilterState(
   listing: string,
   device: string,
-  family: LeavingFamily,
+  family: EgressFamily,
 ): 'none' | 'there' | 'stale' | 'foreign' {
-  const { preference: own } = LEAVING[family]
+  const { preference: own } = EGRESS_FILTERS[family]
   if (!mentionsPreference(listing, own)) return 'none'
   const filters = parseFilters(listing).filter(({ preference }) => preference === own)
   if (filters.some((filter) => filter.kind !== 'u32')) return 'foreign'

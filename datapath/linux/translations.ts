@@ -1,6 +1,6 @@
 /**
  * Detects whether this host may DNAT connections to a server that has no local socket and that the local port probe
- * (outside-view.ts) cannot see. Examples are a rule for a specific interface, `iifname "eth0" tcp dport 80 redirect to
+ * (hairpin-device.ts) cannot see. Examples are a rule for a specific interface, `iifname "eth0" tcp dport 80 redirect to
  * :8080`, and third-party eBPF programs. It inspects /proc and `nft list ruleset`, which includes iptables-nft rules.
  */
 import { readFile } from 'node:fs/promises'

@@ -45,7 +45,7 @@ function aliasIpv4Of(own: number): number {
 }
 
 /** The set of node IPs that map to the given alias addresses. False positives are possible but rare. */
-export class OwnAddressesOf {
+export class NodeIpSet {
   readonly #inner: ReadonlySet<number>
   readonly #ipv6: ReadonlySet<number>
 

@@ -1,6 +1,6 @@
 /**
  * ICMP (RFC 792) and ICMPv6 (RFC 4443) handling: errors about client flows (`IcmpQuote`), errors about this host's
- * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpSign`). "Fragmentation needed" errors
+ * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpLiveness`). "Fragmentation needed" errors
  * for clients are built in segment.ts.
  */
 import { u16, u32, put16 } from './bytes.ts'
@@ -165,7 +165,7 @@ export function writeEcho(bytes: Uint8Array, at: number, id: number, sequence: n
   put16(bytes, at + 2, ~fold(addWords(0, bytes, at, ECHO_BYTES)) & 0xffff)
 }
 
-export interface IcmpSign {
+export interface IcmpLiveness {
   /** IPv4 address of the responding host, as an unsigned number. */
   address: number
   sign: 'answers' | 'refuses'
@@ -180,7 +180,7 @@ export interface IcmpSign {
  *
  * @param id identifier of our echo requests
  */
-export function readIcmpSign(packet: Uint8Array, id: number): IcmpSign | undefined {
+export function readIcmpLiveness(packet: Uint8Array, id: number): IcmpLiveness | undefined {
   const headerBytes = ((packet[0] ?? 0) & 15) * 4
   if (headerBytes < IPV4_HEADER_BYTES_MIN || packet.length < headerBytes + ICMP_HEADER_BYTES) return undefined
   if (packet[0]! >> 4 !== 4 || packet[9] !== PROTOCOL_ICMP) return undefined

@@ -257,12 +257,12 @@ export class IpView {
  * The formerly reserved range 240/4 is allowed, because Linux treats it as unicast and large networks use it
  * internally.
  */
-export function isNoClient(address: number): boolean {
+export function isInvalidClient(address: number): boolean {
   const first = address >>> 24
   return first === 0 || first === 127 || first >>> 4 === 14 || address === 0xffff_ffff
 }
 
 /** Whether `client` is a valid client address for the service address `published`. Both are address numbers. */
 export function mayBeClientOf(client: number, published: number): boolean {
-  return isIpv6Number(published) ? isIpv6Number(client) : !isNoClient(client)
+  return isIpv6Number(published) ? isIpv6Number(client) : !isInvalidClient(client)
 }

@@ -39,7 +39,7 @@ export function isIpv6Number(address: number): boolean {
  * Whether an IPv6 address is invalid as a client address (RFC 4291, 2.5): unspecified, loopback, IPv4-mapped, multicast
  * or link-local.
  */
-export function isNoIpv6Client(bytes: Uint8Array, at: number): boolean {
+export function isInvalidIpv6Client(bytes: Uint8Array, at: number): boolean {
   const first = u32(bytes, at)
   return first === 0 || first >>> 24 === 0xff || first >>> 22 === LINK_PREFIX
 }

@@ -8,7 +8,7 @@ import { randomInt } from 'node:crypto'
 import { connect, isIPv4 } from 'node:net'
 import { parseIpv4, put16, put32 } from '../packet/bytes.ts'
 import { PROTOCOL_ICMP } from '../packet/ip-view.ts'
-import { ECHO_BYTES, readIcmpSign, writeEcho } from '../packet/icmp.ts'
+import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../packet/icmp.ts'
 import * as libc from '../linux/libc.ts'
 
 /** Result of a ping. `refuses`: the host is up but its daemon is not. `failed`: the probe could not be sent. */
@@ -125,7 +125,7 @@ export class HostPing {
     for (let i = 0; i < PACKETS_PER_POLL_MAX; i++) {
       const length = libc.recvfrom(this.#fd, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) return
-      const found = readIcmpSign(this.#memory.bytes.subarray(0, length), this.#id)
+      const found = readIcmpLiveness(this.#memory.bytes.subarray(0, length), this.#id)
       if (found === undefined) continue
       for (const hear of this.#open.get(found.address) ?? []) hear(found.sign)
     }

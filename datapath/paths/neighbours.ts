@@ -72,7 +72,7 @@ export class Neighbours {
   /** Rejects all pending queries and closes the sockets. Idempotent; a later query reopens them. */
   close(): void {
     for (const [ifindex, { questions }] of this.#links) {
-      questions.deafen()
+      questions.failAll()
       this.#end(ifindex)
     }
   }
@@ -95,7 +95,7 @@ export class Neighbours {
           ),
         )
       } else if (!socket.send(isIpv6 ? solicitation(mac, undefined, target) : whoHas(mac, sender, target))) {
-        questions.deafen()
+        questions.failAll()
         this.#end(ifindex)
       }
     })
@@ -130,7 +130,7 @@ export class Neighbours {
         if (frame === undefined) break
         questions.receive(frame)
       }
-      if (socket.wentDown) questions.deafen()
+      if (socket.wentDown) questions.failAll()
     }
     questions.expire(boottimeMs())
     if (questions.count === 0) this.#end(ifindex)
@@ -243,7 +243,7 @@ export class PendingQueries {
   }
 
   /** Fails all queries, because the link was down and replies may have been missed. */
-  deafen(): void {
+  failAll(): void {
     for (const target of this.#open.keys()) this.#settle(target, () => true, 'deaf')
   }
 

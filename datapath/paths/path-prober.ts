@@ -73,12 +73,12 @@ const SIZES_LOOK_MS = 500
 const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
 /** MTU value that means no limit. */
 const UNLIMITED = 0xffff
-const NOTHING: readonly Departure[] = []
+const NOTHING: readonly OutgoingProbe[] = []
 /** Probe flags, indexed by path. */
 const FLAG_BY_PATH = [0, PROBE_IPIP, PROBE_NAT] as const
 
 /** A packet to send. */
-export interface Departure {
+export interface OutgoingProbe {
   member: number
   way: PathType | typeof DIRECT
   /** An IPv4 packet; for `BY_IPIP` still without its outer header. */
@@ -173,9 +173,9 @@ export class PathProber {
   }
 
   /** Returns the probes that are due. Cheap if there are none. */
-  due(nowMs: number): readonly Departure[] {
+  due(nowMs: number): readonly OutgoingProbe[] {
     if (nowMs < this.#dueMs) return NOTHING
-    const departures: Departure[] = []
+    const departures: OutgoingProbe[] = []
     this.#dueMs = Infinity
     // Probes that are sent together share one jitter value, so that they stay batched.
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
@@ -209,7 +209,7 @@ export class PathProber {
    * @param came path on which the packet arrived; a probe must arrive on the path that it tests
    * @returns replies to send
    */
-  receive(bytes: Uint8Array, view: IpView, came: Departure['way'], nowMs: number): readonly Departure[] {
+  receive(bytes: Uint8Array, view: IpView, came: OutgoingProbe['way'], nowMs: number): readonly OutgoingProbe[] {
     const read = this.#read
     const peer = this.#byAddress.get(view.source)
     const { routing, nonce } = this.#options
@@ -335,7 +335,7 @@ export class PathProber {
 
   // ── probes and replies ─────────────────────────────────────────────────────────────────────────────────────────
 
-  #ask(peer: Peer, way: PathType, health: PathHealth, jitter: number, nowMs: number): Departure {
+  #ask(peer: Peer, way: PathType, health: PathHealth, jitter: number, nowMs: number): OutgoingProbe {
     const isSpare = this.#isSpare(peer.ways, way)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
     const flags = FLAG_BY_PATH[way] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
@@ -361,7 +361,7 @@ export class PathProber {
    * Sends the MTU probes that are due, on routed paths only. On a shared L2 segment, packets are forwarded at their
    * original size.
    */
-  #askSizes(peer: Peer, departures: Departure[], nowMs: number): void {
+  #askSizes(peer: Peer, departures: OutgoingProbe[], nowMs: number): void {
     const way = peer.ways[BY_NAT] === undefined ? BY_IPIP : BY_NAT
     if (peer.ways[way]?.state !== PATH_UP || (way === BY_NAT && peer.ifindex !== 0)) return
     const inUse = this.#hasFlows(peer) && peer.ways[BY_MAC]?.state !== PATH_UP
@@ -372,7 +372,7 @@ export class PathProber {
     this.#dueMs = Math.min(this.#dueMs, nowMs + SIZES_LOOK_MS)
   }
 
-  #probe(peer: Peer, way: PathType, flags: number, sequence: number, wireBytes: number): Departure {
+  #probe(peer: Peer, way: PathType, flags: number, sequence: number, wireBytes: number): OutgoingProbe {
     const { routing, nonce } = this.#options
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
@@ -381,7 +381,7 @@ export class PathProber {
     return { member: peer.index, way, packet: writePathProbe(key, said, routing.ownAddress, peer.address, target) }
   }
 
-  #answer(peer: Peer, published: number, nowMs: number): readonly Departure[] {
+  #answer(peer: Peer, published: number, nowMs: number): readonly OutgoingProbe[] {
     const refill = ((nowMs - peer.refilledMs) / 1_000) * ANSWERS_PER_SECOND
     peer.answerTokens = Math.min(ANSWERS_BURST, peer.answerTokens + Math.max(0, refill))
     peer.refilledMs = nowMs
@@ -392,7 +392,7 @@ export class PathProber {
     const key = this.#keys[0]!
     const said = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
     const direct = writePathProbe(key, said, routing.ownAddress, peer.address, peer.address)
-    const byWay = (way: PathType): Departure => ({
+    const byWay = (way: PathType): OutgoingProbe => ({
       member: peer.index,
       way,
       packet: way === BY_NAT ? direct : writePathProbe(key, said, routing.ownAddress, peer.address, published),
@@ -408,7 +408,7 @@ export class PathProber {
       this.#values[COUNTER.pathAnswersSent]!++
       return [byWay(best)]
     }
-    const answers: Departure[] = PATH_TYPES.filter((way) => peer.ways[way] !== undefined).map(byWay)
+    const answers: OutgoingProbe[] = PATH_TYPES.filter((way) => peer.ways[way] !== undefined).map(byWay)
     // Skip the direct reply for a routed `nat` path, which is already direct, and for hosts without IPv4 (0.0.0.0/8).
     if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
       answers.push({ member: peer.index, way: DIRECT, packet: direct })
@@ -417,7 +417,7 @@ export class PathProber {
     return answers
   }
 
-  #refuse(): readonly Departure[] {
+  #refuse(): readonly OutgoingProbe[] {
     this.#values[COUNTER.pathProbesRefused]!++
     return NOTHING
   }

@@ -33,7 +33,7 @@ import { ENDED_WORDS, FlowNotificationQueue } from './ended-flows.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { LocalFlows } from './local-flows.ts'
 import type { LocalSockets } from './local-sockets.ts'
-import { TUPLE_WORDS } from './handed-flows.ts'
+import { TUPLE_WORDS } from './handoff-flows.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import type { Routing } from './routing.ts'
@@ -135,7 +135,7 @@ export class ActiveFlows implements FlowListener {
   ) {
     this.#addresses = addresses
     this.flows = new FlowTable(flowTableEntries, key, this, unprovenShare)
-    this.local = new LocalFlows(this.flows, (entry) => this.#endedUnseen(entry))
+    this.local = new LocalFlows(this.flows, (entry) => this.#queueCloseNotification(entry))
     this.#routing = routing
     this.#flowsByMember = flowsByMember
     this.#movedByMember = movedByMember
@@ -168,7 +168,7 @@ export class ActiveFlows implements FlowListener {
     } else {
       this.#load.addYoung((to === YOUNG ? 1 : 0) - (from === YOUNG ? 1 : 0))
       this.#setEstablished(this.#localEstablished + active)
-      if (this.#bypass !== undefined && !isIpv6Number(client)) this.#guideBypass(this.#bypass, entry, from, to)
+      if (this.#bypass !== undefined && !isIpv6Number(client)) this.#syncBypass(this.#bypass, entry, from, to)
     }
   }
 
@@ -181,7 +181,7 @@ export class ActiveFlows implements FlowListener {
   }
 
   /** Queues a close notification for the flow's entry node, unless this node is the only entry node for the VIP. */
-  #endedUnseen(entry: number): void {
+  #queueCloseNotification(entry: number): void {
     const published = this.flows.published[entry]!
     if (this.#routing.sentHereUntilMs(published) === Infinity && !this.#routing.isAnycast(published)) return
     this.ended.add(this.flows, entry)
@@ -255,7 +255,7 @@ export class ActiveFlows implements FlowListener {
    * one second, it was lost or the SYN was spoofed, and the bypass is revoked. The eBPF program ends the bypass on a
    * FIN or RST. The bypass is restored if a later packet or the socket list shows that the connection is still open.
    */
-  #guideBypass(bypass: LocalBypass, entry: number, from: number, to: number): void {
+  #syncBypass(bypass: LocalBypass, entry: number, from: number, to: number): void {
     const known = bypass.has(entry)
     if (to === FREE || to === HALF_OPEN) {
       if (known) bypass.revoke(this.flows, entry)

@@ -5,7 +5,7 @@
  *
  *   malformed ─────────────────▶ drop, counted by reason
  *   IPIP to this node ─────────▶ decapsulate if from a peer and for a VIP, then as from a peer (decapsulation.ts)
- *   node IP or alias address ──▶ own-addresses.ts
+ *   node IP or alias address ──▶ node-ip-mode.ts
  *   NAT mode, to the node IP ──▶ restore the VIP, then as from a peer
  *   from a peer ───────────────▶ deliver locally, never redirect again
  *   non-first fragment ────────▶ follow the first fragment (fragments.ts)
@@ -59,11 +59,11 @@ import {
 } from './packet.ts'
 import type { LocalBypass, KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
 import { LoopGuard } from './loop-guard.ts'
-import { NewFlowQueue } from './handed-flows.ts'
+import { NewFlowQueue } from './handoff-flows.ts'
 import { DestinationChoice } from './destination-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
-import { OwnAddresses, UNDECIDED } from './own-addresses.ts'
-import { Whereabouts } from './whereabouts.ts'
+import { NodeIpRules, UNDECIDED } from './node-ip-mode.ts'
+import { BackendLookup } from './backend-lookup.ts'
 
 export * from './packet.ts'
 
@@ -95,7 +95,7 @@ export interface CoreOptions {
   resetsPerSecond?: number
 }
 
-export class RewritingCore {
+export class ForwardingCore {
   readonly packet: Packet
   readonly addresses: Ipv6Addresses
   readonly flows: FlowTable
@@ -117,7 +117,7 @@ export class RewritingCore {
   readonly #icmp: IcmpErrors
   readonly #decapsulation: Decapsulation
   readonly #fragments: Fragments
-  readonly #own: OwnAddresses
+  readonly #own: NodeIpRules
   readonly #loopGuard = new LoopGuard()
   readonly #tracer: FlowTracer
   readonly #asksShare: number
@@ -181,13 +181,13 @@ export class RewritingCore {
     this.#choice = choice
     this.#tcp = new TcpFlows(parts)
     this.#udp = new UdpFlows(parts)
-    const whereabouts = new Whereabouts(active, routing, choice, packet, (protocol) =>
+    const whereabouts = new BackendLookup(active, routing, choice, packet, (protocol) =>
       protocol === PROTOCOL_TCP ? this.#tcp.pressureUntilMs : this.#udp.pressureUntilMs,
     )
     this.#icmp = new IcmpErrors(flows, routing, choice, packet, flowMisses, addresses, whereabouts)
     this.#decapsulation = new Decapsulation(routing, this.#icmp, packet, ownAddresses)
     this.#fragments = new Fragments(key, routing, choice, values, packet)
-    this.#own = new OwnAddresses(routing, choice, packet, this.#icmp, this.#fragments, whereabouts, flows, handshakes)
+    this.#own = new NodeIpRules(routing, choice, packet, this.#icmp, this.#fragments, whereabouts, flows, handshakes)
     this.#tracer = new FlowTracer({ ...parts, tcp: this.#tcp, udp: this.#udp, bypass: bypass ?? kernel })
   }
 
@@ -227,7 +227,7 @@ export class RewritingCore {
   }
 
   /** Sets the node IPs, which receive IPIP packets and packets redirected in NAT mode. */
-  setOwnAddresses(addresses: readonly number[]): void {
+  setNodeIps(addresses: readonly number[]): void {
     this.#decapsulation.setOwn(addresses)
   }
 
@@ -267,7 +267,7 @@ export class RewritingCore {
   }
 
   /** Runs a table change as part of a flow handoff, so that it does not count as connections opening or closing. */
-  handOver<Result>(change: () => Result): Result {
+  duringHandoff<Result>(change: () => Result): Result {
     this.#active.isHandingOver = true
     try {
       return change()
@@ -388,7 +388,7 @@ export class RewritingCore {
     let reason = packet.parse(bytes, offset, available)
     if (reason !== 0) return packet.drop(reason)
     let sentByMember = fromMember
-    if (this.#decapsulation.endsHere()) {
+    if (this.#decapsulation.isTunnelToThisNode()) {
       reason = this.#decapsulation.strip(bytes, nowMs)
       if (reason !== 0) return packet.drop(reason)
       this.#values[COUNTER.packetsDecapsulated]!++
@@ -405,11 +405,11 @@ export class RewritingCore {
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||
-          this.routing.isOwnOfOther(packet.source) ||
-          this.routing.ownAt(packet.source) !== undefined ||
-          (isPlaced(packet) && this.routing.isSourceOfNode(packet.source)))
+          this.routing.isPeerNodeIp(packet.source) ||
+          this.routing.localAliasByNodeIp(packet.source) !== undefined ||
+          (needsBackendSelection(packet) && this.routing.isSourceOfNode(packet.source)))
     }
-    if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.namesNode()) {
+    if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.isToNodeIp()) {
       return this.#atNodeAddress(bytes, fromMember, checksumKnown, nowMs)
     }
     const treatment = this.routing.flowMissPolicyOf(packet.destination)
@@ -480,7 +480,7 @@ export class RewritingCore {
 /**
  * True if the packet can open a flow. Other TCP packets follow their entry even if the client has since become a node.
  */
-function isPlaced({ protocol, flags }: Packet): boolean {
+function needsBackendSelection({ protocol, flags }: Packet): boolean {
   return protocol === PROTOCOL_UDP || (protocol === PROTOCOL_TCP && (flags & (TCP_SYN | TCP_ACK)) === TCP_SYN)
 }
 

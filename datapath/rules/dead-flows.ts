@@ -127,7 +127,7 @@ export class DeadFlows {
     const end = flows.entries === 0 ? capacity : Math.min(capacity, this.#cursor + SLICE_ENTRIES)
     for (let entry = flows.entries === 0 ? end : this.#cursor; entry < end; entry++) {
       if (flows.state[entry] === FREE || !this.#isGone(entry)) continue
-      if (!this.#giveUp(entry, nowMs, send)) {
+      if (!this.#abort(entry, nowMs, send)) {
         this.#cursor = entry
         return
       }
@@ -166,7 +166,7 @@ export class DeadFlows {
    * Aborts a flow and notifies its client.
    * @returns false if the RST rate limit is reached, in which case the entry is unchanged
    */
-  #giveUp(entry: number, nowMs: number, send: SendReset): boolean {
+  #abort(entry: number, nowMs: number, send: SendReset): boolean {
     const flows = this.#flows
     const isTcp = flows.protocol[entry] === PROTOCOL_TCP
     const sequence = this.#lastAck(entry)

@@ -39,7 +39,7 @@ export class Decapsulation {
   }
 
   /** True if the packet is an IPIP or 6in4 packet addressed to this node. */
-  endsHere(): boolean {
+  isTunnelToThisNode(): boolean {
     const { protocol, destination, isIpv6 } = this.#packet
     return (protocol === PROTOCOL_IPIP || protocol === PROTOCOL_IPV6) && !isIpv6 && this.#own.has(destination)
   }
@@ -59,7 +59,8 @@ export class Decapsulation {
     const outerTos = packet.tos
     const innerOffset = packet.offset + outerBytes
     packet.sender = packet.source
-    const reason = packet.parse(bytes, innerOffset, packet.totalBytes - outerBytes) || this.#refusal(bytes, nowMs)
+    const reason =
+      packet.parse(bytes, innerOffset, packet.totalBytes - outerBytes) || this.#innerDropReason(bytes, nowMs)
     if (reason !== 0) return reason
     if (packet.isIpv6 !== isIpv6Inside) return DROP['not-ipv4']
     if (!propagateEcn(bytes, outerTos, innerOffset)) return DROP['ipip-ecn']
@@ -68,11 +69,11 @@ export class Decapsulation {
   }
 
   /** Validates the inner packet. Returns 0 if a peer could legitimately send it, otherwise a drop reason. */
-  #refusal(bytes: Uint8Array, nowMs: number): number {
+  #innerDropReason(bytes: Uint8Array, nowMs: number): number {
     const packet = this.#packet
     const routing = this.#routing
-    // A reply to be relayed to the client. own-addresses.ts validates it further.
-    if (routing.ownOf(packet.source) !== undefined) return 0
+    // A reply to be relayed to the client. node-ip-mode.ts validates it further.
+    if (routing.localAliasByAlias(packet.source) !== undefined) return 0
     // Path probes travel between two datapaths, so the client and VIP checks do not apply.
     if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
     if (routing.flowMissPolicyOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
@@ -96,7 +97,7 @@ export class Decapsulation {
   }
 
   /** True if NAT mode is on and the packet is addressed to the node IP, so it may have been redirected. */
-  namesNode(): boolean {
+  isToNodeIp(): boolean {
     const { protocol, destination, isIpv6 } = this.#packet
     return (
       !isIpv6 &&

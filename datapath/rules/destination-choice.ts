@@ -2,7 +2,7 @@
  * Backend selection: the next ring slot for a new flow, the Maglev table for flows without an entry, and the forwarding
  * mode for the chosen node. See Bestavros et al. 1998, section 3.
  *
- * The selection methods have no side effects, so `dpr trace` can call them. `count` and `took` commit a choice.
+ * The selection methods have no side effects, so `dpr trace` can call them. `count` and `commitRingSlot` commit a choice.
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -74,7 +74,7 @@ export class DestinationChoice {
       const slot = this.maglevSlot(table)
       const isSilent = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
       const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isSilent ? LOCAL : slot
-      return this.towards(destination, isCrowded ? REASON.crowded : REASON.slot)
+      return this.verdictFor(destination, isCrowded ? REASON.crowded : REASON.slot)
     }
     const { localLimit, ring } = table
     if (ring.length === 0) return packet.local(REASON['ring-empty'])
@@ -87,11 +87,11 @@ export class DestinationChoice {
     // Redirect to the new VIP owner, which receives this flow once the routers update. It knows the flow only if it is
     // the backend node itself. It learns of flows served here through flow sync.
     const successor = this.#routing.successorOf(packet.destination)
-    if (successor !== undefined) return this.towards(successor, REASON.former)
+    if (successor !== undefined) return this.verdictFor(successor, REASON.former)
     if (live !== undefined) return this.#chooseLive(live, table, tableIndex)
     const next = this.#routing.slotAhead(tableIndex, ring, 0)
     if (next === this.#routing.self) return packet.local(REASON['ring-self'])
-    return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.towards(next, REASON.ring)
+    return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.verdictFor(next, REASON.ring)
   }
 
   /** Returns the selector that uses live request counts, if it applies to this service table. */
@@ -109,7 +109,7 @@ export class DestinationChoice {
       return VERDICT_RESET
     }
     packet.member = member
-    return present[member] === 0 ? packet.local(REASON['ring-absent']) : this.towards(member, REASON['lowest-score'])
+    return present[member] === 0 ? packet.local(REASON['ring-absent']) : this.verdictFor(member, REASON['lowest-score'])
   }
 
   /** Converts a destination (`LOCAL` or a node index) to a node index. */
@@ -139,7 +139,7 @@ export class DestinationChoice {
   }
 
   /** Advances the ring cursor if `choose` placed the flow by the ring. */
-  took(tableIndex: number): void {
+  commitRingSlot(tableIndex: number): void {
     const { why, member, source, ports, protocol } = this.#packet
     const isLive = why === REASON['lowest-score']
     if (isLive || why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
@@ -163,11 +163,11 @@ export class DestinationChoice {
   }
 
   /** Returns the verdict for the ring slot that the client's address and port hash to. */
-  slotTowards(ring: Uint16Array): number {
+  verdictByHash(ring: Uint16Array): number {
     const packet = this.#packet
     const destination = this.bySlot(ring, packet.source, packet.sourcePort)
     if (destination === this.#routing.self || this.#routing.existing[destination] === EXISTING_FORWARD) {
-      return this.towards(destination, REASON.slot)
+      return this.verdictFor(destination, REASON.slot)
     }
     packet.member = destination
     return packet.hold(REASON['slot-held'])
@@ -239,7 +239,7 @@ export class DestinationChoice {
   }
 
   /** Returns the verdict that delivers the packet locally or forwards it to the given node. */
-  towards(destination: number, why: number): number {
+  verdictFor(destination: number, why: number): number {
     const packet = this.#packet
     packet.why = why
     if (destination === LOCAL || destination === this.#routing.self) return VERDICT_LOCAL

@@ -10,7 +10,7 @@
  * node, and its next data packet makes it active again.
  */
 import { ENDED, ESTABLISHED, FIN, type FlowTable, OPENED, STRAYED } from './flow-table.ts'
-import type { MemberNumber } from './handed-flows.ts'
+import type { MemberNumber } from './handoff-flows.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 
 /**

@@ -9,7 +9,7 @@
  *        steady state ─────────────────────▶ hold, and start a flow lookup
  *   2  `FlowLookups` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
  *   3  node/handoff/flow-lookup.ts asks all peers whether they have the socket.
- *   4  A positive response creates an entry (`takeHanded` in handed-flows.ts). Otherwise `FlowLookups.deny` caches
+ *   4  A positive response creates an entry (`mergeHandoffFlows` in handoff-flows.ts). Otherwise `FlowLookups.deny` caches
  *      the negative result.
  *   5  `replay` in ../tun/packet-loop.ts reprocesses the held packets, which are now forwarded or delivered locally.
  *
@@ -21,7 +21,7 @@ import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import { type Packet, REASON } from './packet.ts'
 import type { DestinationChoice } from './destination-choice.ts'
-import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handed-flows.ts'
+import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handoff-flows.ts'
 
 /**
  * Cluster-wide flow lookup rate limit. At 0.3 µs per flow, answering takes about 5 % of a core. Every lookup goes to
@@ -181,7 +181,7 @@ export class FlowMisses {
   }
 
   /** True if a flow's buffered packets can be reprocessed. */
-  mayGo(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
+  mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry >= 0 && !this.isStale(entry)) return true
     const treatment = this.#routing.flowMissPolicyOf(published)
@@ -478,7 +478,7 @@ export class HeldPackets {
   /**
    * Finds the next flow that is ready and dequeues its packets, oldest first. Reprocess the packets only after this
    * call returns, because a packet that is held again is buffered again.
-   * @param mayGo returns true if a flow is ready
+   * @param mayReplay returns true if a flow is ready
    * @param copy called with each packet; the bytes are valid only during the call
    * @param looksMax maximum number of flows to examine
    * @returns the number of packets dequeued, or 0 if no flow was ready

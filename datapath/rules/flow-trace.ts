@@ -120,7 +120,7 @@ export interface FlowTrace {
 }
 
 /** One observed packet of the traced flow. */
-export interface PacketSighting {
+export interface TracedPacket {
   /** Time of the verdict, in CLOCK_BOOTTIME ms. */
   atMs: number
   verdict: VerdictName
@@ -135,8 +135,8 @@ export interface PacketSighting {
   tunnelled: boolean
 }
 
-export interface Sightings {
-  sightings: PacketSighting[]
+export interface TracedPackets {
+  sightings: TracedPacket[]
   /** Number of packets not recorded because the buffer was full. */
   missed: number
 }
@@ -146,8 +146,8 @@ const NEXT_SLOTS = 8
 /** TTL of the simulated packet. Any value that allows forwarding will do. */
 const TTL = 64
 /** Node index for verdicts that do not refer to a node. */
-const NOBODY = -1
-const SIGHTINGS_MAX = 256
+const NO_MEMBER = -1
+const TRACED_PACKETS_MAX = 256
 /** Drop reasons for parse failures, after which `packet` still holds the previous packet's fields. */
 const UNPARSED: ReadonlySet<number> = new Set(
   (['ip-truncated', 'not-ipv4', 'ip-header-length', 'ip-total-length', 'ip-checksum'] as const).map(
@@ -264,7 +264,7 @@ export class FlowTracer {
       payloadBytes: 0,
     })
     packet.ttl = TTL
-    packet.member = NOBODY
+    packet.member = NO_MEMBER
     const verdict =
       flow.protocol === PROTOCOL_TCP
         ? tcp.judge(tableIndex, hash, entry, sentByMember, treatment, true, nowMs)
@@ -273,7 +273,7 @@ export class FlowTracer {
     return {
       verdict: verdictName(verdict),
       reason: isLeft ? 'entry-gone' : reasonName(packet.why),
-      ...(verdict !== VERDICT_LOCAL && packet.member !== NOBODY && { member: packet.member }),
+      ...(verdict !== VERDICT_LOCAL && packet.member !== NO_MEMBER && { member: packet.member }),
     }
   }
 
@@ -355,7 +355,7 @@ export class FlowWatch {
   #flow: FlowTuple | undefined
   #untilMs = 0
   #missed = 0
-  #seen: PacketSighting[] = []
+  #seen: TracedPacket[] = []
   readonly #kernel: Pick<KernelFlowTable, 'watch'> | undefined
 
   /** @param kernel the eBPF datapath, which must be told to punt the traced flow's packets to user space */
@@ -364,7 +364,7 @@ export class FlowWatch {
   }
 
   /** Starts or extends the trace of a flow. Returns the packets recorded since the last call. */
-  follow(flow: FlowTuple, untilMs: number): Sightings {
+  follow(flow: FlowTuple, untilMs: number): TracedPackets {
     if (this.#flow === undefined || !isSameFlow(this.#flow, flow)) this.#clear(flow)
     this.#untilMs = untilMs
     this.on = true
@@ -398,7 +398,7 @@ export class FlowWatch {
     ) {
       return
     }
-    if (this.#seen.length === SIGHTINGS_MAX) {
+    if (this.#seen.length === TRACED_PACKETS_MAX) {
       this.#missed++
       return
     }

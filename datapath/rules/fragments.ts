@@ -6,7 +6,7 @@
  *   first fragment ─▶ route by ports, record the result, release queued fragments
  *   later fragment ─▶ first seen? ──▶ follow it; drop if the first was dropped or if they overlap
  *                  └▶ from a peer? ─▶ deliver locally, like all packets from peers
- *                  └▶ otherwise ────▶ queue (`EarlyFragments`)
+ *                  └▶ otherwise ────▶ queue (`FragmentQueue`)
  *
  * Only the backend node reassembles datagrams. Fragments are buffered here only until their destination is known.
  */
@@ -115,7 +115,7 @@ export class Fragments {
     if (where === LOCAL || where === RESTORED) return packet.local(REASON.fragment)
     if (sentByMember) return packet.drop(DROP.loop)
     const held = this.#routing.present[where] === 1 && this.#routing.generation[where] === this.#generation[slot]
-    return held ? this.#choice.towards(where, REASON.fragment) : packet.drop(DROP['destination-gone'])
+    return held ? this.#choice.verdictFor(where, REASON.fragment) : packet.drop(DROP['destination-gone'])
   }
 
   /**
@@ -154,7 +154,7 @@ export interface Datagram {
  * Fragments expire after two seconds, and the oldest is evicted when either ring is full. A flood therefore only
  * shortens the time that other fragments can wait. Data is copied, and nothing is allocated per packet.
  */
-export class EarlyFragments {
+export class FragmentQueue {
   /** Number of queued fragments. */
   waiting = 0
   /** Number of fragments that expired or did not fit. The caller resets this counter. */

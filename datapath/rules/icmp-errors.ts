@@ -12,7 +12,7 @@ import { ipv6Number } from '../packet/ipv6-number.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { FlowMisses } from './flow-misses.ts'
 import type { DestinationChoice } from './destination-choice.ts'
-import { GONE, UNKNOWN, type Whereabouts } from './whereabouts.ts'
+import { GONE, UNKNOWN, type BackendLookup } from './backend-lookup.ts'
 
 const ICMP_HEADER_BYTES = 8
 const UNREACHABLE = 3
@@ -26,7 +26,7 @@ export class IcmpErrors {
   readonly #packet: Packet
   readonly #flowMisses: FlowMisses
   readonly #addresses: Ipv6Addresses
-  readonly #whereabouts: Whereabouts
+  readonly #whereabouts: BackendLookup
   readonly #quote = new IcmpQuote()
 
   constructor(
@@ -36,7 +36,7 @@ export class IcmpErrors {
     packet: Packet,
     flowMisses: FlowMisses,
     addresses: Ipv6Addresses,
-    whereabouts: Whereabouts,
+    whereabouts: BackendLookup,
   ) {
     this.#addresses = addresses
     this.#flows = flows
@@ -56,14 +56,14 @@ export class IcmpErrors {
     const { protocol, client, ports } = this.#quote
     const destination = this.#whereabouts.of(protocol, client, published, ports, nowMs)
     if (destination === GONE) return packet.drop(DROP['destination-gone'], REASON['entry-gone'])
-    if (destination !== UNKNOWN) return this.#choice.towards(destination, packet.why)
+    if (destination !== UNKNOWN) return this.#choice.verdictFor(destination, packet.why)
     if (!this.#routing.isAnycast(published)) return packet.local(REASON['no-flow'])
     return this.#flowMisses.quoted(this.#flows.hashOf(client, published, ports, protocol), client, ports, nowMs)
   }
 
   /**
    * For an ICMP error from a backend node to a client, returns the quoted flow's destination or `UNKNOWN`
-   * (whereabouts.ts).
+   * (backend-lookup.ts).
    */
   repliedBy(bytes: Uint8Array, published: number, nowMs: number): number {
     const quote = this.#quote

@@ -20,7 +20,7 @@ export class Ipv6Addresses {
   #published: ReadonlyMap<number, Uint8Array> = new Map()
   #inner: ReadonlySet<number> = new Set()
   /** Client addresses. Allocated when the first IPv6 client appears. */
-  #clients: ClientPlaces | undefined
+  #clients: ClientAddressCache | undefined
 
   /** @param flowsMax flow table capacity */
   constructor(flowsMax: number) {
@@ -54,7 +54,7 @@ export class Ipv6Addresses {
 
   /** Caches a client's address. If two addresses hash to the same number, the first is kept while it has flows. */
   meet(client: number, bytes: Uint8Array, at: number): void {
-    this.#clients ??= new ClientPlaces(this.#size)
+    this.#clients ??= new ClientAddressCache(this.#size)
     this.#clients.meet(client, bytes, at)
   }
 
@@ -76,7 +76,7 @@ export class Ipv6Addresses {
  * Client address cache: a chained hash table keyed by the number's low bits, plus a FIFO eviction queue of the slots
  * that no flow references.
  */
-class ClientPlaces {
+class ClientAddressCache {
   readonly #size: number
   readonly #words: Uint32Array
   readonly #number: Uint32Array

@@ -68,6 +68,6 @@ export class LoopGuard {
 }
 
 /** Decrements the TTL and caps it at `FORWARDS_MAX` before MAC forwarding. The TTL must be greater than 1. */
-export function spendHop(bytes: Uint8Array, { offset, ttl }: IpView): void {
+export function consumeHop(bytes: Uint8Array, { offset, ttl }: IpView): void {
   setTtl(bytes, offset, Math.min(ttl - 1, FORWARDS_MAX))
 }

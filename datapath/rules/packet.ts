@@ -8,10 +8,10 @@
  * The eBPF equivalent is `struct packet` in datapath/kernel/.
  */
 import { COUNTER, type CounterName } from '../counters.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE, IpView, isNoClient } from '../packet/ip-view.ts'
-import { ipv6Number, isNoIpv6Client } from '../packet/ipv6-number.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE, IpView, isInvalidClient } from '../packet/ip-view.ts'
+import { ipv6Number, isInvalidIpv6Client } from '../packet/ipv6-number.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
-import type { OwnInnerAddress } from './routing.ts'
+import type { LocalAliasAddress } from './routing.ts'
 
 /** Packet verdicts. */
 export const VERDICT_LOCAL = 1
@@ -164,7 +164,7 @@ export class Packet extends IpView {
   /**
    * Node-IP mode: the node IP that is the on-wire destination (`destination` holds its alias) or the source of a reply.
    */
-  own: OwnInnerAddress | undefined
+  own: LocalAliasAddress | undefined
   /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */
   isRestored = false
   /** True if the packet is a first fragment, so that queued fragments of its datagram can now be processed. */
@@ -196,7 +196,7 @@ export class Packet extends IpView {
       return 0
     }
     this.destination = addresses.publishedAt(bytes, offset + IPV6_DESTINATION)
-    if (this.destination === 0 || isNoIpv6Client(bytes, source)) return 0
+    if (this.destination === 0 || isInvalidIpv6Client(bytes, source)) return 0
     this.source = ipv6Number(bytes, source)
     addresses.meet(this.source, bytes, source)
     return 0
@@ -204,7 +204,7 @@ export class Packet extends IpView {
 
   /** True if the source is a valid client address. */
   get isOfClient(): boolean {
-    return this.isIpv6 ? this.source !== 0 || this.destination === 0 : !isNoClient(this.source)
+    return this.isIpv6 ? this.source !== 0 || this.destination === 0 : !isInvalidClient(this.source)
   }
 
   /** True if the packet is a reply that a peer has tunneled from this node's alias address. */

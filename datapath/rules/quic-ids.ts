@@ -185,7 +185,7 @@ export class QuicIds {
   }
 
   /** True if any QUIC connections are known for this service. */
-  isSpokenAt(published: number, ports: number): boolean {
+  hasConnectionsAt(published: number, ports: number): boolean {
     return this.#known.length > 0 && this.#nextLength(serviceOf(published, ports), Infinity, 0) > 0
   }
 

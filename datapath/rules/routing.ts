@@ -4,7 +4,7 @@
  */
 import { MEMBERS_MAX } from '../counters.ts'
 import { put16, put32 } from '../packet/bytes.ts'
-import { OwnAddressesOf } from '../packet/alias-address.ts'
+import { NodeIpSet } from '../packet/alias-address.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable } from '../snapshot.ts'
@@ -57,9 +57,9 @@ export function macKey(bytes: Uint8Array, at: number): number {
 }
 
 /** An alias address of this node, with the node IP that it represents. */
-export type OwnInnerAddress = SnapshotAddress & Required<Pick<SnapshotAddress, 'own'>>
+export type LocalAliasAddress = SnapshotAddress & Required<Pick<SnapshotAddress, 'own'>>
 
-function isOwnAddress(address: SnapshotAddress): address is OwnInnerAddress {
+function isOwnAddress(address: SnapshotAddress): address is LocalAliasAddress {
   return address.own !== undefined
 }
 
@@ -111,12 +111,12 @@ export class Routing {
   haveClientsMoved = false
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
-  #ownByAlias: ReadonlyMap<number, OwnInnerAddress> = new Map()
-  #ownByOwn: ReadonlyMap<number, OwnInnerAddress> = new Map()
+  #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
+  #ownByOwn: ReadonlyMap<number, LocalAliasAddress> = new Map()
   /** Maps each peer's alias address to the peer's index. */
   #aliasOwners: ReadonlyMap<number, number> = new Map()
   /** Node IPs of peers that have an alias address. */
-  #ownOfOthers = new OwnAddressesOf([])
+  #ownOfOthers = new NodeIpSet([])
   /** `SnapshotMember.sourceAddresses` of all nodes. */
   sourceAddresses: ReadonlySet<number> = new Set()
   /** True if any alias address exists (node-IP mode). Otherwise the alias address methods can be skipped. */
@@ -240,7 +240,7 @@ export class Routing {
     this.#aliasOwners = new Map(
       snapshot.addresses.flatMap(({ address, home }) => (home === undefined ? [] : [[address, home]])),
     )
-    this.#ownOfOthers = new OwnAddressesOf(snapshot.addresses.filter(({ home }) => home !== undefined))
+    this.#ownOfOthers = new NodeIpSet(snapshot.addresses.filter(({ home }) => home !== undefined))
     this.sourceAddresses = new Set(
       own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
     )
@@ -343,12 +343,12 @@ export class Routing {
   }
 
   /** Looks up one of this node's address pairs by node IP. */
-  ownAt(address: number): OwnInnerAddress | undefined {
+  localAliasByNodeIp(address: number): LocalAliasAddress | undefined {
     return this.#ownByOwn.get(address)
   }
 
   /** Looks up one of this node's address pairs by alias address. */
-  ownOf(inner: number): OwnInnerAddress | undefined {
+  localAliasByAlias(inner: number): LocalAliasAddress | undefined {
     return this.#ownByAlias.get(inner)
   }
 
@@ -375,7 +375,7 @@ export class Routing {
   }
 
   /** True if the address is a peer's client-facing node IP. */
-  isOwnOfOther(address: number): boolean {
+  isPeerNodeIp(address: number): boolean {
     return this.#ownOfOthers.has(address)
   }
 

@@ -14,7 +14,7 @@ import { COUNTER, DROP } from '../counters.ts'
 import type { DeadFlows } from './dead-flows.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
-import type { NewFlowQueue } from './handed-flows.ts'
+import type { NewFlowQueue } from './handoff-flows.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent, LocalBypass } from './kernel-flow-table.ts'
 import type { FlowMisses } from './flow-misses.ts'
@@ -190,7 +190,7 @@ export class TcpFlows {
     this.#flows.remove(entry)
     this.#insert(hash, flow.YOUNG, destination, nowMs)
     this.#sentTo(destination, nowMs)
-    return this.#choice.towards(destination, REASON.entry)
+    return this.#choice.verdictFor(destination, REASON.entry)
   }
 
   /**
@@ -217,12 +217,12 @@ export class TcpFlows {
     const disagrees = this.#disagrees(entry, sentByMember)
     if (opens) {
       if (entry >= 0 && !disagrees && !this.#opensNewConnection(entry, nowMs)) {
-        return choice.towards(flows.destination[entry]!, REASON.entry)
+        return choice.verdictFor(flows.destination[entry]!, REASON.entry)
       }
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
       if (sentByMember) return packet.local(REASON['from-member'])
       // Replacing an existing entry needs no free space.
-      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
+      if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
@@ -242,11 +242,11 @@ export class TcpFlows {
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
     if (treatment !== FLOW_MISSES_HOLD) {
-      if (entry < 0 && flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
-      if (nowMs < this.#pressureUntilMs) return choice.towards(choice.maglevSlot(table), REASON['after-table-full'])
+      if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
+      if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
       // If a peer that has not responded yet may have the socket, do not guess by hash, even during a SYN flood.
       if (treatment < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
-        return choice.towards(choice.maglevSlot(table), REASON.crowded)
+        return choice.verdictFor(choice.maglevSlot(table), REASON.crowded)
       }
     }
     return this.#flowMisses.judge(hash, treatment, nowMs)
@@ -296,7 +296,7 @@ export class TcpFlows {
       return VERDICT_RESET
     }
     if (!this.#choice.holdsGeneration(entry)) return packet.drop(DROP['destination-gone'], REASON['entry-gone'])
-    if (routing.existing[destination] === EXISTING_FORWARD) return this.#choice.towards(destination, REASON.entry)
+    if (routing.existing[destination] === EXISTING_FORWARD) return this.#choice.verdictFor(destination, REASON.entry)
     packet.member = destination
     return packet.hold(REASON['entry-held'])
   }
@@ -311,7 +311,7 @@ export class TcpFlows {
     if (entry >= 0) {
       if (!opens) return this.#known(entry)
       if (!this.#opensNewConnection(entry, nowMs))
-        return this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
+        return this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
     }
     // Route by hash even if the control plane is stalled. Without entries, falling back to local delivery would also
     // capture existing flows.
@@ -319,10 +319,10 @@ export class TcpFlows {
     if (opens && table.refusing !== undefined) {
       const slot = this.#choice.maglevSlot(table)
       if (this.#choice.isRefusing(table, slot)) {
-        return this.#choice.towards(this.#choice.alternativeTo(table, slot), REASON['slot-refusing'])
+        return this.#choice.verdictFor(this.#choice.alternativeTo(table, slot), REASON['slot-refusing'])
       }
     }
-    return this.#choice.slotTowards(table.ring)
+    return this.#choice.verdictByHash(table.ring)
   }
 
   /** True if a SYN that matches an existing entry opens a new connection, false if it is a retransmission. */
@@ -446,7 +446,7 @@ export class TcpFlows {
       this.#choice.countOnce(hash ^ this.#packet.sequence, hash, isLocal)
       return
     }
-    this.#choice.took(tableIndex)
+    this.#choice.commitRingSlot(tableIndex)
     if (!isCounted) {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
     }

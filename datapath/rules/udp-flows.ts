@@ -85,7 +85,7 @@ export class UdpFlows {
       }
       this.#seen(entry, nowMs)
       this.#read(entry, bytes)
-      return this.#choice.towards(flows.destination[entry]!, REASON.entry)
+      return this.#choice.verdictFor(flows.destination[entry]!, REASON.entry)
     }
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     if (!checksumKnown && !this.#checksumRight(bytes)) return packet.drop(DROP['udp-checksum'])
@@ -104,7 +104,7 @@ export class UdpFlows {
   /** Predicts the verdict of `decide` without side effects or load shedding. `entry` is the flow's entry, or −1. */
   foresee(tableIndex: number, entry: number, sentByMember: boolean, treatment: number, nowMs: number): number {
     return entry >= 0 && this.#stays(tableIndex, entry, sentByMember)
-      ? this.#choice.towards(this.#flows.destination[entry]!, REASON.entry)
+      ? this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
       : this.#place(tableIndex, entry, sentByMember, treatment, nowMs)
   }
 
@@ -136,7 +136,7 @@ export class UdpFlows {
    */
   #follow(hash: number, known: number, bytes: Uint8Array, nowMs: number): number {
     const destination = this.#flows.destination[known]!
-    const verdict = this.#choice.towards(destination, REASON['connection-id'])
+    const verdict = this.#choice.verdictFor(destination, REASON['connection-id'])
     this.#choice.count()
     const entry = this.#insert(hash, destination, nowMs)
     if (entry >= 0) this.#read(entry, bytes)
@@ -164,15 +164,16 @@ export class UdpFlows {
     const table: SnapshotTable = this.#routing.tables[tableIndex]!
     if (sentByMember) return this.#packet.local(REASON['from-member'])
     if (this.#routing.isStateless(table, this.#packet.destination)) {
-      return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.slotTowards(table.ring)
+      return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.verdictByHash(table.ring)
     }
-    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.towards(choice.maglevSlot(table), REASON['table-full'])
+    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
     // Policy `hash` always selects by ring slot.
     if (table.stateless && this.#choice.leaseFresh) return choice.choose(table, tableIndex, entry, nowMs)
-    if (nowMs < this.#pressureUntilMs) return choice.towards(choice.maglevSlot(table), REASON['after-table-full'])
+    if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
-    if (this.#routing.isAnycast(this.#packet.destination)) return choice.towards(choice.maglevSlot(table), REASON.slot)
-    if (treatment === FLOW_MISSES_HOLD) return choice.towards(choice.maglevSlot(table), REASON.takeover)
+    if (this.#routing.isAnycast(this.#packet.destination))
+      return choice.verdictFor(choice.maglevSlot(table), REASON.slot)
+    if (treatment === FLOW_MISSES_HOLD) return choice.verdictFor(choice.maglevSlot(table), REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 
@@ -199,7 +200,7 @@ export class UdpFlows {
       this.#choice.countOnce(hash, hash, isLocal)
       return NO_ENTRY
     }
-    this.#choice.took(tableIndex)
+    this.#choice.commitRingSlot(tableIndex)
     if (entry < 0) {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
     }

@@ -1,10 +1,10 @@
 /**
  * The datapath's part of flow handoff between nodes. On the main thread, `TunFlowTransfer` partitions the flows by the
  * worker that owns each client, and merges the results. In each worker, `WorkerFlowTransfer` looks up or inserts the
- * flows in the flow table. See rules/handed-flows.ts for the semantics.
+ * flows in the flow table. See rules/handoff-flows.ts for the semantics.
  */
 import type { WorkerLink } from './worker-link.ts'
-import type { RewritingCore } from '../rules/core.ts'
+import type { ForwardingCore } from '../rules/core.ts'
 import { COUNTER } from '../counters.ts'
 import { ESTABLISHED, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
@@ -18,21 +18,21 @@ import {
   tupleCount,
   tuplesAt,
   type FlowTuples,
-  handedAt,
-  sliceHanded,
-  transferOfHanded,
-  type HandedFlows,
+  handoffFlowsAt,
+  sliceHandoffFlows,
+  transferOfHandoffFlows,
+  type HandoffFlows,
   type MemberNumber,
   type StaleFlows,
-  type Taken,
+  type MergeResult,
   FLOW_IS_HERE,
   FLOW_OPENS_HERE,
   FLOW_WAS_HERE,
   portsOf,
   publishedOf,
-  takeHanded,
-} from '../rules/handed-flows.ts'
-import { partPlaces } from './workers.ts'
+  mergeHandoffFlows,
+} from '../rules/handoff-flows.ts'
+import { partitionIndices } from './workers.ts'
 import type { QueueChoice } from '../kernel/queue.ts'
 
 /**
@@ -66,12 +66,14 @@ export class TunFlowTransfer implements FlowTransfer {
     for (const listener of this.#listeners) listener(...news)
   }
 
-  async take(flows: HandedFlows): Promise<Taken> {
+  async take(flows: HandoffFlows): Promise<MergeResult> {
     const choice = this.#choice()
     const parts =
       choice.workers === 1
         ? [flows]
-        : partPlaces(flows.client.length, (i) => flows.client[i]!, choice).map((places) => handedAt(flows, places))
+        : partitionIndices(flows.client.length, (i) => flows.client[i]!, choice).map((places) =>
+            handoffFlowsAt(flows, places),
+          )
     const results = await Promise.all(parts.map((part, i) => this.#takeInSlices(this.#worker(i), part)))
     return results.reduce(sumOf)
   }
@@ -86,7 +88,7 @@ export class TunFlowTransfer implements FlowTransfer {
 
   async endHere(flows: FlowTuples, asker?: MemberNumber): Promise<Uint8Array<ArrayBuffer>> {
     const answers = new Uint8Array(tupleCount(flows))
-    const parts = partPlaces(answers.length, (i) => clientOf(flows, i), this.#choice())
+    const parts = partitionIndices(answers.length, (i) => clientOf(flows, i), this.#choice())
     await Promise.all(
       parts.map(async (places, i) => {
         if (places.length === 0) return
@@ -105,7 +107,7 @@ export class TunFlowTransfer implements FlowTransfer {
 
   async nextSequences(flows: FlowTuples, where: FlowsPlace): Promise<FlowSequences> {
     const sequences = new Uint32Array(tupleCount(flows))
-    const parts = partPlaces(sequences.length, (i) => clientOf(flows, i), this.#choice())
+    const parts = partitionIndices(sequences.length, (i) => clientOf(flows, i), this.#choice())
     await Promise.all(
       parts.map(async (places, i) => {
         if (places.length === 0) return
@@ -119,7 +121,7 @@ export class TunFlowTransfer implements FlowTransfer {
   }
 
   deny(flows: FlowTuples): void {
-    const parts = partPlaces(tupleCount(flows), (i) => clientOf(flows, i), this.#choice())
+    const parts = partitionIndices(tupleCount(flows), (i) => clientOf(flows, i), this.#choice())
     for (const [i, places] of parts.entries()) {
       if (places.length > 0) this.#worker(i).send({ type: 'deny', flows: tuplesAt(flows, places) })
     }
@@ -132,7 +134,7 @@ export class TunFlowTransfer implements FlowTransfer {
 
   async end(flows: EndedFlows, member: MemberNumber, sinceMs: number): Promise<number> {
     const count = flows.length / ENDED_WORDS
-    const parts = partPlaces(count, (i) => flows[i * ENDED_WORDS]!, this.#choice())
+    const parts = partitionIndices(count, (i) => flows[i * ENDED_WORDS]!, this.#choice())
     const counts = await Promise.all(
       parts.map(async (places, i) => {
         if (places.length === 0) return 0
@@ -144,18 +146,18 @@ export class TunFlowTransfer implements FlowTransfer {
     return counts.reduce((sum, one) => sum + one, 0)
   }
 
-  async #takeInSlices(worker: WorkerLink, flows: HandedFlows): Promise<Taken> {
-    let sum: Taken = { taken: 0, refused: 0 }
+  async #takeInSlices(worker: WorkerLink, flows: HandoffFlows): Promise<MergeResult> {
+    let sum: MergeResult = { taken: 0, refused: 0 }
     for (let from = 0; from < flows.client.length; from += TAKE_SLICE) {
-      const slice = sliceHanded(flows, from, Math.min(flows.client.length, from + TAKE_SLICE))
+      const slice = sliceHandoffFlows(flows, from, Math.min(flows.client.length, from + TAKE_SLICE))
       const build = (request: number) => ({ type: 'take' as const, request, flows: slice })
-      sum = sumOf(sum, (await worker.ask(build, transferOfHanded(slice))) as Taken)
+      sum = sumOf(sum, (await worker.ask(build, transferOfHandoffFlows(slice))) as MergeResult)
     }
     return sum
   }
 }
 
-function sumOf(a: Taken, b: Taken): Taken {
+function sumOf(a: MergeResult, b: MergeResult): MergeResult {
   return { taken: a.taken + b.taken, refused: a.refused + b.refused }
 }
 
@@ -170,7 +172,7 @@ interface Task {
  * because the first entries of a large table cost much more (page faults on untouched memory).
  */
 export class WorkerFlowTransfer {
-  readonly #core: RewritingCore
+  readonly #core: ForwardingCore
   readonly #values: Float64Array
   readonly #clock: () => number
   readonly #tasks: Task[] = []
@@ -178,7 +180,7 @@ export class WorkerFlowTransfer {
     this.#core.flows.hashOf(client, published, ports, PROTOCOL_TCP)
 
   /** @param clock returns the time in ms, for measuring slices */
-  constructor(core: RewritingCore, values: Float64Array, clock: () => number) {
+  constructor(core: ForwardingCore, values: Float64Array, clock: () => number) {
     this.#core = core
     this.#values = values
     this.#clock = clock
@@ -198,9 +200,9 @@ export class WorkerFlowTransfer {
     }
   }
 
-  take(handed: HandedFlows, done: (sum: Taken) => void): void {
+  take(handed: HandoffFlows, done: (sum: MergeResult) => void): void {
     const count = handed.client.length
-    const sum: Taken = { taken: 0, refused: 0 }
+    const sum: MergeResult = { taken: 0, refused: 0 }
     let from = 0
     this.#tasks.push({
       piece: (nowMs) => {
@@ -214,9 +216,9 @@ export class WorkerFlowTransfer {
     })
   }
 
-  #takePart(handed: HandedFlows, from: number, to: number, sum: Taken, nowMs: number): void {
+  #takePart(handed: HandoffFlows, from: number, to: number, sum: MergeResult, nowMs: number): void {
     const { flows, routing, flowMisses } = this.#core
-    const taken = this.#core.handOver(() => takeHanded(flows, routing, handed, nowMs, from, to))
+    const taken = this.#core.duringHandoff(() => mergeHandoffFlows(flows, routing, handed, nowMs, from, to))
     for (let i = from; i < to; i++) {
       const [client, published, ports] = [handed.client[i]!, handed.published[i]!, handed.ports[i]!]
       flowMisses.asked.answered(this.#hashOf(client, published, ports), client, published, ports)
@@ -245,7 +247,7 @@ export class WorkerFlowTransfer {
           if (generations.get(destination) !== generation && !routing.isGone(destination, generation)) continue
           // Entries created after the request are not stale.
           if (flows.createdAtMs(entry) >= sinceMs) continue
-          this.#core.handOver(() => flows.remove(entry))
+          this.#core.duringHandoff(() => flows.remove(entry))
           forgotten++
         }
         from = to
@@ -333,7 +335,7 @@ export class WorkerFlowTransfer {
   #stray(entry: number, nowMs: number): void {
     const { flows } = this.#core
     const state = flows.state[entry]
-    if (state === OPENED || state === ESTABLISHED) this.#core.handOver(() => flows.stray(entry, nowMs))
+    if (state === OPENED || state === ESTABLISHED) this.#core.duringHandoff(() => flows.stray(entry, nowMs))
   }
 
   deny(flows: FlowTuples, nowMs: number): void {

@@ -3,13 +3,13 @@
  * VIPs, path probes to peers, and ICMP errors about tunnel packets.
  */
 import { randomBytes } from 'node:crypto'
-import type { RewritingCore } from '../rules/core.ts'
+import type { ForwardingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { DatapathError } from '../errors.ts'
 import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { boottimeMs } from '../linux/libc.ts'
-import { PathProber, type Departure } from '../paths/path-prober.ts'
+import { PathProber, type OutgoingProbe } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths } from '../paths/path-states.ts'
 import { sipKey, type SipKey } from '../packet/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
@@ -50,14 +50,14 @@ interface ProbeSenderOptions {
 export interface LeadOptions extends Omit<ProbeSenderOptions, 'routing' | 'values'> {
   nodeAddress: number
   setup: WorkerSetup
-  core: RewritingCore
+  core: ForwardingCore
   common: CommonMemory
   /** This host's node IPs, updated when its interfaces change. */
   ownAddresses: ReadonlySet<number>
 }
 
 export class Lead {
-  readonly #core: RewritingCore
+  readonly #core: ForwardingCore
   readonly #values: Float64Array
   /** Counters of all workers. */
   readonly #shared: readonly SharedCounters[]
@@ -194,7 +194,7 @@ class ProbeSender {
     this.#options = options
   }
 
-  send({ member, way, packet }: Departure): void {
+  send({ member, way, packet }: OutgoingProbe): void {
     if (packet.length > PACKET_BYTES_MAX - OUTER_HEADER_BYTES) return
     this.#memory.bytes.set(packet, HEADROOM_BYTES)
     const isLinked = this.#options.routing.ifindex[member] !== 0

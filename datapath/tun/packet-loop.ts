@@ -11,7 +11,7 @@
  */
 import { u16, u32 } from '../packet/bytes.ts'
 import {
-  type RewritingCore,
+  type ForwardingCore,
   VERDICT_HOLD,
   VERDICT_IPIP,
   VERDICT_LOCAL,
@@ -25,7 +25,7 @@ import {
 import { COUNTER, DROP } from '../counters.ts'
 import * as libc from '../linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
-import { EARLY_PACKETS_MAX, EarlyFragments } from '../rules/fragments.ts'
+import { EARLY_PACKETS_MAX, FragmentQueue } from '../rules/fragments.ts'
 import { HeldPackets, PER_FLOW } from '../rules/flow-misses.ts'
 import type { KernelChannel } from '../kernel/kernel-channel.ts'
 import {
@@ -62,7 +62,7 @@ export interface PacketLoopOptions extends Omit<TransmitterOptions, 'framesMax'>
 }
 
 export class PacketLoop {
-  readonly #core: RewritingCore
+  readonly #core: ForwardingCore
   readonly #values: Float64Array
   readonly #tapFd: number
   readonly #transmit: Transmitter
@@ -71,7 +71,7 @@ export class PacketLoop {
 
   readonly #memory = new libc.NativeMemory(BATCH_FRAMES * SLOT_BYTES)
   readonly #slots = slotsOf(this.#memory, BATCH_FRAMES)
-  readonly #early = new EarlyFragments()
+  readonly #early = new FragmentQueue()
   readonly #held = new HeldPackets()
   readonly #releaseMemory = new libc.NativeMemory(RELEASE_SLOTS * SLOT_BYTES)
   readonly #releaseSlots = slotsOf(this.#releaseMemory, RELEASE_SLOTS)
@@ -197,7 +197,7 @@ export class PacketLoop {
       if (this.#released + PER_FLOW > RELEASE_SLOTS) this.#departFromRelease()
       const from = this.#released
       const taken = this.#held.release(
-        (hash, client, published, ports) => this.#core.flowMisses.mayGo(hash, client, published, ports, nowMs),
+        (hash, client, published, ports) => this.#core.flowMisses.mayReplay(hash, client, published, ports, nowMs),
         (bytes, index) => {
           this.#releaseSlots[from + index]!.set(bytes, VNET_AT)
           copied[index] = bytes.length

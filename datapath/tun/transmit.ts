@@ -3,7 +3,7 @@
  * packet socket, or as IP packets through a raw socket. Packets are sent in batches (sendmmsg), and GSO packets stay
  * unsegmented where possible. A packet is counted once its send result is known.
  */
-import { type Packet, REASON, type RewritingCore } from '../rules/core.ts'
+import { type Packet, REASON, type ForwardingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { SendReset } from '../rules/dead-flows.ts'
 import * as libc from '../linux/libc.ts'
@@ -33,7 +33,7 @@ import {
   writeSegmentHeader,
 } from '../packet/segment.ts'
 import type { NativeMemory } from '../linux/libc.ts'
-import { spendHop } from '../rules/loop-guard.ts'
+import { consumeHop } from '../rules/loop-guard.ts'
 import type { WireguardSocket } from '../linux/raw-sockets.ts'
 import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
@@ -74,8 +74,8 @@ const CUTS_MAX = 1_024
 /** Maximum batch size for packets sent to clients from a service address: relayed replies, RSTs and ACK probes. */
 const NAMED_MAX = 128
 
-interface RawPiecesOptions {
-  core: RewritingCore
+interface RawTransmitterOptions {
+  core: ForwardingCore
   values: Float64Array
   tapFd: number
   tapMac: Uint8Array
@@ -87,7 +87,7 @@ interface RawPiecesOptions {
   icmpPerSecond: number
 }
 
-export interface TransmitterOptions extends RawPiecesOptions {
+export interface TransmitterOptions extends RawTransmitterOptions {
   /**
    * The eBPF copy of the flow table. It is flushed before any packet is sent, because a response may arrive
    * immediately.
@@ -112,7 +112,7 @@ export interface TransmitterOptions extends RawPiecesOptions {
 }
 
 export class Transmitter {
-  readonly #core: RewritingCore
+  readonly #core: ForwardingCore
   readonly #values: Float64Array
   readonly #mirror: TransmitterOptions['mirror']
   readonly #tapFd: number
@@ -126,7 +126,7 @@ export class Transmitter {
   readonly #nodeAddress: number
   readonly #tunnelMtu: Int32Array
   readonly #frames: SendBatch
-  readonly #raw: RawPieces
+  readonly #raw: RawTransmitter
 
   constructor(options: TransmitterOptions) {
     this.#core = options.core
@@ -143,7 +143,7 @@ export class Transmitter {
     this.#nodeAddress = options.nodeAddress
     this.#tunnelMtu = options.tunnelMtu
     this.#frames = new SendBatch(options.framesMax, SOCKADDR_LL_BYTES)
-    this.#raw = new RawPieces(options, () => this.flush())
+    this.#raw = new RawTransmitter(options, () => this.flush())
   }
 
   /**
@@ -175,7 +175,7 @@ export class Transmitter {
       this.#values[DROP['destination-gone']]!++
       return
     }
-    spendHop(slot, this.#core.packet)
+    consumeHop(slot, this.#core.packet)
     this.#queueFrame(slot, slotAddress, frameBytes, ownMac)
   }
 
@@ -306,7 +306,7 @@ export class Transmitter {
    */
   #largest(slot: Uint8Array): number {
     const { packet } = this.#core
-    const isSuper = isSuperPacket(slot)
+    const isSuper = isGsoPacket(slot)
     if (!isSuper && vnet.vnetGsoType(slot, VNET_AT) !== vnet.GSO_NONE) {
       this.#values[DROP['vnet-header']]!++
       return 0
@@ -339,12 +339,12 @@ export class Transmitter {
  * fragmentation and encapsulation as needed, and generates ICMP errors for oversized packets with DF. New headers are
  * written to a separate buffer; payloads are sent from the receive slot without copying.
  */
-class RawPieces {
-  readonly #core: RewritingCore
+class RawTransmitter {
+  readonly #core: ForwardingCore
   readonly #values: Float64Array
   readonly #nodeAddress: number
   readonly #flushAll: () => void
-  readonly #tap: Pick<RawPiecesOptions, 'tapFd' | 'tapMac'>
+  readonly #tap: Pick<RawTransmitterOptions, 'tapFd' | 'tapMac'>
   readonly #errorFrame = new libc.NativeMemory(IP_AT + IPV6_MTU_MIN)
   readonly #cutMemory = new libc.NativeMemory(CUTS_MAX * CUT_BYTES)
   readonly #cuts = this.#cutMemory.bytes
@@ -359,7 +359,7 @@ class RawPieces {
   #icmpRefilledMs = 0
 
   /** @param flushAll sends all queued packets, including these batches, and then calls `sent` */
-  constructor(options: RawPiecesOptions, flushAll: () => void) {
+  constructor(options: RawTransmitterOptions, flushAll: () => void) {
     const { core, values, nodeAddress, share, icmpPerSecond } = options
     this.#core = core
     this.#values = values
@@ -399,7 +399,7 @@ class RawPieces {
   /** Queues the packet for a raw IP socket. Completes its checksum, and segments or fragments it to fit `innerMtu`. */
   fit(slot: Uint8Array, slotAddress: number, innerMtu: number, outerBytes: number): void {
     const { packet } = this.#core
-    if (packet.totalBytes > innerMtu && isSuperPacket(slot)) {
+    if (packet.totalBytes > innerMtu && isGsoPacket(slot)) {
       const headerBytes = packet.headerBytes + packet.tcpHeaderBytes
       this.#segments(slot, slotAddress, Math.min(vnet.vnetGsoSize(slot, VNET_AT), innerMtu - headerBytes), outerBytes)
       return
@@ -540,7 +540,7 @@ class RawPieces {
   /** Queues a RST or an ACK probe from a service address to a client. `ports` is in the flow table's format. */
   reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind): void {
     const { addresses, routing } = this.#core
-    const from = routing.ownOf(published)?.own.address ?? published
+    const from = routing.localAliasByAlias(published)?.own.address ?? published
     const at = this.#nextCut()
     const isIpv6 = isIpv6Number(from)
     if (isIpv6) {
@@ -634,7 +634,7 @@ function isIcmp({ protocol }: Packet): boolean {
 }
 
 /** Whether the frame is a TCP GSO packet. */
-function isSuperPacket(slot: Uint8Array): boolean {
+function isGsoPacket(slot: Uint8Array): boolean {
   const type = vnet.vnetGsoType(slot, VNET_AT)
   return type === vnet.GSO_TCPV4 || type === vnet.GSO_TCPV6
 }

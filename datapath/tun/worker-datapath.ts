@@ -14,9 +14,9 @@ import {
   type FlowEntry,
   type HandshakeCounts,
 } from '../datapath.ts'
-import { isAboutBpf } from '../errors.ts'
+import { isBpfError } from '../errors.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
+import type { FlowTrace, FlowTuple, TracedPackets } from '../rules/flow-trace.ts'
 import { formatMac } from '../packet/bytes.ts'
 import { transferOf, type LocalSockets } from '../rules/local-sockets.ts'
 import { readPaths, sharedPaths, sharedPathsBuffer } from '../paths/path-states.ts'
@@ -26,7 +26,7 @@ import type { BypassMaps } from '../kernel/bypass.ts'
 import { WORKERS_MAX, workerOf, type QueueChoice } from '../kernel/queue.ts'
 import { openTap, type Tap } from './tap.ts'
 import { WorkerLink } from './worker-link.ts'
-import { commonBuffer, nextPlace, partFlows, partSockets, workerPlace, WorkerStates } from './workers.ts'
+import { commonBuffer, nextPlace, partitionFlows, partitionSockets, workerPlace, WorkerStates } from './workers.ts'
 import { TunFlowTransfer } from './flow-transfer.ts'
 import * as libc from '../linux/libc.ts'
 
@@ -195,7 +195,7 @@ export class WorkerDatapath implements Datapath {
   }
 
   reconcileLocal(sockets: LocalSockets): void {
-    for (const [i, part] of partSockets(sockets, this.#choice).entries()) {
+    for (const [i, part] of partitionSockets(sockets, this.#choice).entries()) {
       this.#workers[i]?.send({ type: 'local-sockets', sockets: part }, transferOf(part))
     }
   }
@@ -221,12 +221,12 @@ export class WorkerDatapath implements Datapath {
     return (await this.#workerFor(flow).ask((request) => ({ type: 'trace', request, flow }))) as FlowTrace
   }
 
-  async followFlow(flow: FlowTuple, untilMs: number): Promise<Sightings> {
-    return (await this.#workerFor(flow).ask((request) => ({ type: 'follow', request, flow, untilMs }))) as Sightings
+  async followFlow(flow: FlowTuple, untilMs: number): Promise<TracedPackets> {
+    return (await this.#workerFor(flow).ask((request) => ({ type: 'follow', request, flow, untilMs }))) as TracedPackets
   }
 
   async importFlows(flows: FlowEntry[]): Promise<number> {
-    const parts = partFlows(flows, this.#choice)
+    const parts = partitionFlows(flows, this.#choice)
     const taken = await Promise.all(parts.map((part, i) => importInSlices(this.#worker(i), part)))
     return taken.reduce((sum, count) => sum + count, 0)
   }
@@ -257,7 +257,7 @@ export class WorkerDatapath implements Datapath {
     try {
       return openTap(device, this.#choice, queueFrames)
     } catch (error) {
-      if (!isAboutBpf(error)) throw error
+      if (!isBpfError(error)) throw error
       this.#reason = error.message.split('\n', 1)[0]!
     }
     this.#choice = { seed: 0, workers: 1 }

@@ -8,7 +8,7 @@ import * as libc from '../linux/libc.ts'
 import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import type { DatapathLink, FlowEntry, HandshakeCounts } from '../datapath.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, Sightings } from '../rules/flow-trace.ts'
+import type { FlowTrace, FlowTuple, TracedPackets } from '../rules/flow-trace.ts'
 import type { LocalSockets } from '../rules/local-sockets.ts'
 import type { Snapshot } from '../snapshot.ts'
 import type { EndedFlows } from '../rules/ended-flows.ts'
@@ -18,11 +18,11 @@ import type {
   FlowSequences,
   FlowsPlace,
   FlowTuples,
-  HandedFlows,
+  HandoffFlows,
   MemberNumber,
   StaleFlows,
-  Taken,
-} from '../rules/handed-flows.ts'
+  MergeResult,
+} from '../rules/handoff-flows.ts'
 import type { KernelMaps } from '../kernel/kernel-channel.ts'
 import type { BypassMaps } from '../kernel/bypass.ts'
 
@@ -71,7 +71,7 @@ export type ToWorker =
   | { type: 'follow'; request: number; flow: FlowTuple; untilMs: number }
   | { type: 'import'; request: number; flows: FlowEntry[] }
   /** The messages from here to `watch` are for flow handoff; see flow-transfer.ts. */
-  | { type: 'take'; request: number; flows: HandedFlows }
+  | { type: 'take'; request: number; flows: HandoffFlows }
   | { type: 'forget'; request: number; stale: StaleFlows }
   | { type: 'end-here'; request: number; flows: FlowTuples; asker: MemberNumber | undefined }
   | { type: 'next-sequences'; request: number; flows: FlowTuples; where: FlowsPlace }
@@ -84,12 +84,12 @@ export type FromWorker =
   | { type: 'ready' }
   | { type: 'refused'; code: string; message: string; remedy: string }
   /** Response to a request: a flow export, a trace, an import (number of accepted flows) or a flow handoff request. */
-  | { type: 'answer'; request: number; value: FlowPage | FlowTrace | Sightings | number | HandoffAnswer }
+  | { type: 'answer'; request: number; value: FlowPage | FlowTrace | TracedPackets | number | HandoffAnswer }
   /** Flow events: flow misses that need a lookup, new flows on watched VIPs, or ended flows. */
   | { type: 'flows'; kind: FlowsKind; flows: FlowTuples; nowMs: number }
   | { type: 'handshakes'; counts: HandshakeCounts[] }
 
-export type HandoffAnswer = Taken | Uint8Array<ArrayBuffer> | FlowSequences
+export type HandoffAnswer = MergeResult | Uint8Array<ArrayBuffer> | FlowSequences
 
 /** A worker that has not exited within this time is terminated. */
 const CLOSE_MS = 2_000

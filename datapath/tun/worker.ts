@@ -7,7 +7,7 @@
  * (workers.ts).
  */
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
-import { RewritingCore } from '../rules/core.ts'
+import { ForwardingCore } from '../rules/core.ts'
 import { COUNTER, sharedCounters } from '../counters.ts'
 import { LINKS_MAX, type DatapathLink } from '../datapath.ts'
 import { RESETS_PER_SECOND } from '../rules/dead-flows.ts'
@@ -22,11 +22,11 @@ import { DeviceQueue } from './device-queue.ts'
 import { LEAD_FDS, Lead } from './lead.ts'
 import type { FlowMirror } from '../kernel/flow-mirror.ts'
 import { PacketLoop } from './packet-loop.ts'
-import { leaveSizesToRouters, routeAsFrom, WireguardSocket } from '../linux/raw-sockets.ts'
+import { ignoreCachedPathMtu, routeAsFrom, WireguardSocket } from '../linux/raw-sockets.ts'
 import { JUDGED_MARK } from '../kernel/classifier.ts'
 import { WorkerFlowTransfer } from './flow-transfer.ts'
 import { commonMemory } from './workers.ts'
-import { importFlows } from '../rules/handed-flows.ts'
+import { importFlows } from '../rules/handoff-flows.ts'
 import type { FromWorker, HandoffAnswer, ToWorker, WorkerSetup } from './worker-link.ts'
 import { Mapping } from '../kernel/bpf-maps.ts'
 import { METER } from '../requests/layout.ts'
@@ -52,7 +52,7 @@ const POLLFD_BYTES = 8
 const OWN_FDS = 2
 
 interface Opened {
-  core: RewritingCore
+  core: ForwardingCore
   links: readonly DatapathLink[]
   ownAddresses: Set<number>
   macOfInterface: Map<number, Uint8Array>
@@ -95,7 +95,7 @@ function openIpv6Socket(): number {
   if (fd < 0) return fd
   descriptors.push(fd)
   setOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  leaveSizesToRouters(fd, libc.AF_INET6)
+  ignoreCachedPathMtu(fd, libc.AF_INET6)
   return fd
 }
 
@@ -116,7 +116,7 @@ function openAll(): Opened {
   setOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
   const clientFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
   setOption(clientFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
-  leaveSizesToRouters(clientFd, libc.AF_INET)
+  ignoreCachedPathMtu(clientFd, libc.AF_INET)
   const rawIpv6Fd = openIpv6Socket()
   const wireguard = new WireguardSocket(SEND_BUFFER_BYTES)
   const bypass = setup.bypass && new BypassFlows(setup.bypass, setup.flowTableEntries)
@@ -128,7 +128,7 @@ function openAll(): Opened {
   const share = setup.index / setup.shared.length
   const nodeAddress = setup.links[0]!.address
   const ownAddresses = new Set(setup.links.map(({ address }) => address))
-  const core = new RewritingCore({
+  const core = new ForwardingCore({
     flowTableEntries: setup.flowTableEntries,
     key: sipKey(setup.hashKey),
     ownAddresses: [...ownAddresses],
@@ -333,7 +333,7 @@ function followAddresses({ core, links, ownAddresses }: Opened): void {
   ownAddresses.clear()
   for (const { address } of [setup.links[0]!, ...links]) ownAddresses.add(address)
   if (core.routing.version > 0) ownAddresses.add(core.routing.ownAddress)
-  core.setOwnAddresses([...ownAddresses])
+  core.setNodeIps([...ownAddresses])
 }
 
 /** Handles all queued messages. @returns false if the worker should exit */
@@ -384,7 +384,7 @@ function handleMessages(opened: Opened, nowMs: number): boolean {
       case 'import': {
         answer(
           message.request,
-          core.handOver(() => importFlows(core.flows, core.routing, message.flows, nowMs)),
+          core.duringHandoff(() => importFlows(core.flows, core.routing, message.flows, nowMs)),
         )
         break
       }

@@ -34,7 +34,7 @@ export function nextPlace(worker: number, next: number, { workers }: QueueChoice
 }
 
 /** Partitions flows by worker. */
-export function partFlows(flows: FlowEntry[], choice: QueueChoice): FlowEntry[][] {
+export function partitionFlows(flows: FlowEntry[], choice: QueueChoice): FlowEntry[][] {
   if (choice.workers === 1) return [flows]
   const parts: FlowEntry[][] = Array.from({ length: choice.workers }, () => [])
   for (const flow of flows) parts[workerOf(flow.clientAddress, choice)]!.push(flow)
@@ -42,7 +42,7 @@ export function partFlows(flows: FlowEntry[], choice: QueueChoice): FlowEntry[][
 }
 
 /** Partitions the indices 0 to `count` - 1 by the worker that owns each client. */
-export function partPlaces(count: number, clientAt: (place: number) => number, choice: QueueChoice): number[][] {
+export function partitionIndices(count: number, clientAt: (place: number) => number, choice: QueueChoice): number[][] {
   const parts: number[][] = Array.from({ length: choice.workers }, () => [])
   for (let i = 0; i < count; i++) parts[workerOf(clientAt(i), choice)]!.push(i)
   return parts
@@ -51,7 +51,7 @@ export function partPlaces(count: number, clientAt: (place: number) => number, c
 /**
  * Partitions a socket list by worker. Each part has only its worker's clients, but `shownPorts` covers the whole list.
  */
-export function partSockets(list: LocalSockets, choice: QueueChoice): LocalSockets[] {
+export function partitionSockets(list: LocalSockets, choice: QueueChoice): LocalSockets[] {
   const { workers } = choice
   if (workers === 1) return [list]
   const count = list.client.length

@@ -90,7 +90,7 @@ export class Harness {
   static readonly isAlone: boolean = true
 
   readonly shared = sharedCounters(sharedCountersBuffer())
-  readonly core: core.RewritingCore
+  readonly core: core.ForwardingCore
   snapshot: Snapshot
   nowMs: number
 
@@ -110,7 +110,7 @@ export class Harness {
     }: HarnessOptions = {},
   ) {
     this.nowMs = nowMs
-    this.core = new core.RewritingCore({
+    this.core = new core.ForwardingCore({
       flowTableEntries,
       key: sipKey(new Uint8Array(16).fill(7)),
       ownAddresses: [parseIpv4(own)],

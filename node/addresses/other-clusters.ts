@@ -4,7 +4,7 @@
  * Detection uses hello packets sent to the anycast addresses. The clusters share no key, so a foreign hello is
  * unauthenticated and only a hint.
  */
-import type { ForeignAnycastHost, Greetings } from '../../datapath/paths/greetings.ts'
+import type { ForeignAnycastHost, AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Logger } from '../log.ts'
@@ -19,7 +19,7 @@ export const GREET_MS = 10_000
 const GONE_AFTER_MS = 3.5 * GREET_MS
 
 export interface OtherClustersOptions {
-  greetings: Pick<Greetings, 'greet' | 'receive'>
+  greetings: Pick<AnycastBeacons, 'send' | 'receive'>
   /** Anycast addresses in the active configuration. */
   anycast: () => readonly string[]
   /** Cluster keys, as used for path probes. Hellos are signed with the first key. */
@@ -64,6 +64,6 @@ export class OtherClusters {
           log.info({ event: 'anycast-shared', address, from }, 'the other cluster is no longer detected')
       }
     }
-    for (const address of addresses) greetings.greet(parseIpv4(address), keys[0]!)
+    for (const address of addresses) greetings.send(parseIpv4(address), keys[0]!)
   }
 }

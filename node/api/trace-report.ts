@@ -3,7 +3,7 @@
  * state. Does no I/O.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { FlowTrace, PacketSighting, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
+import type { FlowTrace, TracedPacket, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
 import type { PathJson, SightingJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
@@ -154,7 +154,7 @@ function whyNot({ known }: DirectoryEntry, path: PathJson | null, isIpv6: boolea
 }
 
 export function sightingJson(
-  { atMs, verdict, member, reason, flags, bytes, fromMember, tunnelled }: PacketSighting,
+  { atMs, verdict, member, reason, flags, bytes, fromMember, tunnelled }: TracedPacket,
   book: MemberDirectory,
   missed: number,
   clock: { boottimeMs: number; wallMs: number },

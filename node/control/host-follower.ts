@@ -37,7 +37,7 @@ const COMPARE_MS = 600_000
 const NOTIFIED_CHECK_INTERVAL_MS = 5_000
 
 export interface HostFollowerOptions {
-  host: Pick<HostSetup, 'announced' | 'mayBeTouched' | 'update'>
+  host: Pick<HostSetup, 'announced' | 'mayHaveChanged' | 'update'>
   datapath: Pick<Datapath, 'setLinks'>
   control: Pick<ControlPlane, 'setAccepted'> & {
     readonly clusterState: Pick<ClusterState, 'plan' | 'wanted' | 'announced' | 'addresses'>
@@ -131,7 +131,7 @@ export class HostFollower {
       if (isFirst) this.#comparedMs = nowMs
       this.#news = news
       this.#lookedMs = nowMs
-      if (isFirst || !(isNews || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayBeTouched())) return
+      if (isFirst || !(isNews || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayHaveChanged())) return
       this.#comparedMs = nowMs
       this.#changing = this.#restore(plan, this.#changing)
       return

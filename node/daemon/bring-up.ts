@@ -22,7 +22,7 @@ import type { Warnings } from '../warnings.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 import { createFallbackDecap } from '../../datapath/kernel/fallback.ts'
 import { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
-import { createArpStandIn } from '../../datapath/host/interfaces.ts'
+import { createKernelArpFallback } from '../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import { waitForPropagation, type ClientResets } from './leave.ts'
 import type { DaemonParts } from './parts.ts'
@@ -51,7 +51,7 @@ export interface BringUpOptions {
 
 export class BringUp {
   readonly #options: BringUpOptions
-  readonly #placeholder = createArpStandIn(createCommands())
+  readonly #placeholder = createKernelArpFallback(createCommands())
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #alone: Omit<LeftDatapath, 'flows'> | undefined

@@ -54,7 +54,7 @@ import type { LinkTable, KernelLink } from '../../datapath/linux/links.ts'
 import { probeSeeds } from '../../gossip/links/seeds.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { GREET_MS, OtherClusters } from '../addresses/other-clusters.ts'
-import { Greetings } from '../../datapath/paths/greetings.ts'
+import { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { BringUp } from './bring-up.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
@@ -193,7 +193,7 @@ class Daemon {
 
   /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */
   #greet({ cluster }: Joined): void {
-    const greetings = new Greetings(parseIpv4(this.#reloader.config.nodeAddress))
+    const greetings = new AnycastBeacons(parseIpv4(this.#reloader.config.nodeAddress))
     const close = (): void => greetings.close()
     this.#undo.add('greetings', close, close)
     const others = new OtherClusters({

@@ -10,7 +10,7 @@ import type { Datapath } from '../../datapath/datapath.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { readStored, UntrustedFile } from '../../datapath/linux/stored-file.ts'
-import type { HandedFlows } from '../../datapath/rules/handed-flows.ts'
+import type { HandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 
 const FILE = 'datapath.bin'
@@ -26,7 +26,7 @@ export interface LeftDatapath {
   plan: HostPlan
   /** Index and MAC address of each interface in the snapshot, in snapshot order. */
   macs: readonly string[]
-  flows: readonly HandedFlows[]
+  flows: readonly HandoffFlows[]
 }
 
 interface Stored extends LeftDatapath {
@@ -37,8 +37,8 @@ interface Stored extends LeftDatapath {
 }
 
 /** Exports all flows from the datapath in the flow handoff format. */
-export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: number): Promise<HandedFlows[]> {
-  const pages: HandedFlows[] = []
+export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: number): Promise<HandoffFlows[]> {
+  const pages: HandoffFlows[] = []
   for (let from = 0; from >= 0;) {
     const page = await datapath.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })
     const { protocol, client, published, ports, state, destination, generation, ids } = page

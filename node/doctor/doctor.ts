@@ -4,8 +4,8 @@
  */
 import type { DatapathError } from '../../datapath/errors.ts'
 import { createCommands } from '../../datapath/linux/command.ts'
-import { mergesPackets } from '../../datapath/linux/receive-offload.ts'
-import { lackOfRights, lackOfTun } from '../../datapath/linux/preflight.ts'
+import { isLroEnabled } from '../../datapath/linux/receive-offload.ts'
+import { checkCapabilities, checkTunDevice } from '../../datapath/linux/preflight.ts'
 import { readSysctl } from '../../datapath/linux/sysctl.ts'
 import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
@@ -75,7 +75,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   )
   const lacks = missing.flatMap((lack) => judgementOf(lack))
   await check('tools', () => orOk(lacks, 'ip, tc and nft are installed'))
-  if (missing.length > 0 || (await lackOfRights()) !== undefined) {
+  if (missing.length > 0 || (await checkCapabilities()) !== undefined) {
     const found = 'skipped: the remaining checks need the missing privileges or tools'
     await check('all else', () => [warning(found, 'fix the problems above, then run dpr doctor again')])
     return findings
@@ -99,7 +99,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
 
 /** @param refusal the error from loading the eBPF programs, if they failed to load */
 async function examineKernel(subject: ExaminedHost, refusal: DatapathError | undefined, check: Check): Promise<void> {
-  const lack = await lackOfTun()
+  const lack = await checkTunDevice()
   await check('kernel', () => (lack === undefined ? checkKernel(subject, refusal) : judgementOf(lack)))
   await check('bpf engine', () => checkBpfDatapath(subject.config, refusal))
 }
@@ -113,7 +113,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
     return judgeFilters(listings, device, readHooks(subject))
   })
   await check('reverse paths', async () => judgeReversePaths(await readReversePaths(subject)))
-  await check('offloads', () => judgeMerging(attachments.map((own) => own.interface).filter(mergesPackets)))
+  await check('offloads', () => judgeMerging(attachments.map((own) => own.interface).filter(isLroEnabled)))
   await check('lo', async () => judgeLoopback(await readLoopback(subject, listings)))
   await check('tunnels', async () => {
     kinds = await readLinkKinds(commands)

@@ -8,7 +8,7 @@ import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { readWireguardKey } from '../wireguard/key-file.ts'
 import { readListeningProcesses } from './listeners.ts'
 import { deleteDevices, readDevice } from '../../datapath/linux/ip.ts'
-import { inOwnNetwork } from '../../datapath/host/dry-run.ts'
+import { inTemporaryNamespace } from '../../datapath/host/dry-run.ts'
 import { ask } from '../firewall/read-firewall.ts'
 import { judgementOf, ok, problem, type Judgement } from './check.ts'
 
@@ -52,7 +52,7 @@ export async function checkEncryption(commands: Commands, config: Config): Promi
 
 /** Tests for kernel WireGuard by creating a device in a temporary network namespace. This may load the module. */
 function hasModule(commands: Commands): Promise<boolean> {
-  return inOwnNetwork(async () => {
+  return inTemporaryNamespace(async () => {
     try {
       await commands.run('ip', ['link', 'add', 'dev', 'wg', 'type', 'wireguard'])
       return true
@@ -71,7 +71,7 @@ function tryWireguard(commands: Commands, port: number): Promise<readonly Judgem
   // wireguard-go names its control socket after the device, and all network namespaces share the socket directory.
   const name = `dprtry${process.pid}`
   const key = () => randomBytes(32).toString('base64')
-  return inOwnNetwork(async () => {
+  return inTemporaryNamespace(async () => {
     try {
       await openWireguard(commands, name, { privateKey: key(), publicKey: '', port, mtu: MTU })
       await setPeers(commands, name, {

@@ -7,7 +7,12 @@ import { dryRun, type DryRun } from '../../datapath/host/dry-run.ts'
 import { clause, errnoOf } from '../errors.ts'
 import { workersOf } from '../control/host-facts.ts'
 import { judgementOf, ok, warning, type Judgement, type ExaminedHost, problem } from './check.ts'
-import { lackOfRights, missingCapabilities, readOwnStatus, type Capability } from '../../datapath/linux/preflight.ts'
+import {
+  checkCapabilities,
+  missingCapabilities,
+  readOwnStatus,
+  type Capability,
+} from '../../datapath/linux/preflight.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { wishForTun } from '../daemon/datapath-choice.ts'
 import type { Config } from '../config/keys.ts'
@@ -29,7 +34,7 @@ const OPTIONAL: readonly Capability[] = ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMI
  * unit may give the daemon fewer capabilities than this process has.
  */
 export async function checkPrivileges(datapath: Rights['engine']): Promise<readonly Judgement[]> {
-  const lack = await lackOfRights()
+  const lack = await checkCapabilities()
   if (lack !== undefined) return judgementOf(lack)
   const missing = missingCapabilities(await readOwnStatus(), process.geteuid?.() === 0, OPTIONAL)
   const sysctlsWritable = await access('/proc/sys/net/ipv4/conf/all/arp_ignore', constants.W_OK).then(

@@ -5,7 +5,7 @@
  */
 import { lstatSync, readdirSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
-import { nameBefore, setAside, trustedUsers } from '../../datapath/linux/stored-file.ts'
+import { nameBefore, quarantineFile, trustedUsers } from '../../datapath/linux/stored-file.ts'
 import type { Config } from '../config/keys.ts'
 import { someOf } from '../warnings.ts'
 
@@ -143,7 +143,7 @@ function replaceableBy({ directory, path, stats }: Step, owners: readonly number
 export function setForeignAside({ stateDirectory, runtimeDirectory }: Directories): void {
   const trusted = trustedUsers()
   for (const path of [...pathsOf(stateDirectory, KNOWLEDGE), ...pathsOf(runtimeDirectory, RUNTIME)]) {
-    if (foreignOwner(path, trusted) !== undefined) setAside(path)
+    if (foreignOwner(path, trusted) !== undefined) quarantineFile(path)
   }
 }
 

@@ -1,7 +1,13 @@
 /** Reads this node's secret files. They must be accessible only to their owner, and are never replaced silently. */
 import { closeSync, fstatSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
-import { isOpenToOthers, openStored, setAside, trustedUsers, UntrustedFile } from '../../datapath/linux/stored-file.ts'
+import {
+  isOpenToOthers,
+  openStored,
+  quarantineFile,
+  trustedUsers,
+  UntrustedFile,
+} from '../../datapath/linux/stored-file.ts'
 import type { ErrorCode } from '../error-codes.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 
@@ -34,7 +40,7 @@ export function readPrivateFile(file: PrivateFile): Uint8Array | undefined {
     const isOurs = !(error instanceof UntrustedFile) && !isOpenToOthers(dirname(path))
     if (isOurs && error instanceof NodeError) throw error
     if (isOurs) throw new NodeError(code, `cannot read ${path} (${errnoOf(error) ?? 'error'})`, { cause: error })
-    setAside(path)
+    quarantineFile(path)
     return undefined
   }
 }

@@ -15,7 +15,7 @@
  * minute per pair.
  */
 import { STRAY_WINDOW } from '../../datapath/rules/tcp-flows.ts'
-import { type FlowSequences, type FlowTuples, publishedOf } from '../../datapath/rules/handed-flows.ts'
+import { type FlowSequences, type FlowTuples, publishedOf } from '../../datapath/rules/handoff-flows.ts'
 
 /**
  * Maximum sequence number distance, in bytes, that counts as proof. A random guess is this close in 1 of 32,768 cases.

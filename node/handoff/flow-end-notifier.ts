@@ -10,7 +10,7 @@
  * support the message are skipped for a while. Dropped notifications are made up for by polling (idle-flows.ts).
  */
 import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
-import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handed-flows.ts'
+import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handoff-flows.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { CannotAnswer, ACK_BYTES } from './flow-messages.ts'
 

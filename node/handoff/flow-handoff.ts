@@ -10,7 +10,7 @@
  *
  *   rules/flow-misses.ts        holds the packet as flow-miss-action.ts specifies for its address, and reports the flow here
  *   flow-lookup.ts        asks all peers which one has the connection, and answers such lookups
- *   rules/handed-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
+ *   rules/handoff-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
  *
  * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
  * partition. flow-end-notifier.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls backend

@@ -1,7 +1,7 @@
 /**
  * Flow lookup: finds the backend node of a connection that has no flow entry. The datapath holds the packets and
  * reports the flows (rules/flow-misses.ts). This module asks all live peers in batches, and the peer with the socket claims
- * the flow. Results go into the flow table (rules/handed-flows.ts), which releases the held packets. If exactly one
+ * the flow. Results go into the flow table (rules/handoff-flows.ts), which releases the held packets. If exactly one
  * peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered from
  * the flow table, which mirrors the kernel's sockets.
  *
@@ -32,9 +32,9 @@ import {
   tupleCount,
   tuplesAt,
   type FlowTuples,
-  handedFlows,
-  type HandedFlows,
-} from '../../datapath/rules/handed-flows.ts'
+  createHandoffFlows,
+  type HandoffFlows,
+} from '../../datapath/rules/handoff-flows.ts'
 import { lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
@@ -363,7 +363,7 @@ export class FlowLookup {
     const index = this.#options.indexOf(id)
     if (index === undefined) return
     const count = tupleCount(flows)
-    const handed: HandedFlows = handedFlows(count, 'all', sinceMs)
+    const handed: HandoffFlows = createHandoffFlows(count, 'all', sinceMs)
     for (let i = 0; i < count; i++) {
       handed.protocol[i] = PROTOCOL_TCP
       handed.client[i] = clientOf(flows, i)

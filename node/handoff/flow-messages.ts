@@ -15,7 +15,7 @@
 
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { handedFlows, type HandedFlows, sliceHanded } from '../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, type HandoffFlows, sliceHandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
@@ -292,10 +292,10 @@ export interface Belief {
  * could manipulate anyway.
  * @returns the flows to add to the datapath, and the number of rejected flows
  */
-export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: HandedFlows; refused: number } {
+export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: HandoffFlows; refused: number } {
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
   const isRefused = page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten)
-  const flows = handedFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)
+  const flows = createHandoffFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)
   const hasIds = page.flows.some(({ id }) => id !== undefined)
   const ids = new Uint32Array(hasIds ? flows.client.length * ID_WORDS : 0)
   let count = 0
@@ -320,5 +320,5 @@ export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: Hande
     count++
   }
   if (hasIds) flows.ids = ids
-  return { flows: sliceHanded(flows, 0, count), refused: page.flows.length - count }
+  return { flows: sliceHandoffFlows(flows, 0, count), refused: page.flows.length - count }
 }

@@ -34,7 +34,7 @@ import {
 import type { HandoffView } from './handoff-view.ts'
 import { stateOfSocket } from './own-flows.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import type { FlowTransfer, HandedFlows } from '../../datapath/rules/handed-flows.ts'
+import type { FlowTransfer, HandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 
 // -- client ----------------------------------------------------------------------------------------------------------
 
@@ -69,7 +69,7 @@ export interface MemberPullOptions {
   belief: Belief
   question: Pick<PullRequest, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
-  admit: (flows: HandedFlows) => Promise<HandedFlows>
+  admit: (flows: HandoffFlows) => Promise<HandoffFlows>
   /** Whether the flows are still needed. */
   isWanted: () => boolean
   now: () => number

@@ -5,7 +5,7 @@
  */
 import { encodePage, fitPage, LAST_PAGE, type HandedFlow } from './flow-messages.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/rules/handed-flows.ts'
+import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/rules/handoff-flows.ts'
 
 /**
  * Duration of a subscription. Pulls take seconds, and packets reach the old VIP owner until the routers learn the new

@@ -15,7 +15,7 @@ import {
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { HandoffView } from './handoff-view.ts'
-import { handedFlows, type HandedFlows } from '../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, type HandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 export interface OwnFlowsOptions {
@@ -115,13 +115,13 @@ export function stateOfSocket(state: number): number | undefined {
  * @param self index of this node
  * @param address restricts the result to one service address
  */
-export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: number, address?: number): HandedFlows {
+export function flowsOfSockets(listed: LocalSockets, self: number, sinceMs: number, address?: number): HandoffFlows {
   const places: number[] = []
   for (let i = 0; i < listed.client.length; i++) {
     const isWanted = address === undefined || listed.published[i] === address
     if (isWanted && stateOfSocket(listed.state[i]!) !== undefined) places.push(i)
   }
-  const flows = handedFlows(places.length, 'destination', sinceMs)
+  const flows = createHandoffFlows(places.length, 'destination', sinceMs)
   flows.protocol.fill(PROTOCOL_TCP)
   flows.destination.fill(self)
   for (const [to, from] of places.entries()) {

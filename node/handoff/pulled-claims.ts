@@ -5,11 +5,11 @@
  *
  *   one peer claims a connection ──▶ that peer gets it
  *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (flow-lookup.ts)
- *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handed-flows.ts), once
+ *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handoff-flows.ts), once
  */
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { type HandedFlows, handedAt } from '../../datapath/rules/handed-flows.ts'
+import { type HandoffFlows, handoffFlowsAt } from '../../datapath/rules/handoff-flows.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')
@@ -37,7 +37,7 @@ export class PulledClaims {
    * Records a peer's flows and waits for the other peers.
    * @returns the flows to import into the datapath
    */
-  async admit(flows: HandedFlows): Promise<HandedFlows> {
+  async admit(flows: HandoffFlows): Promise<HandoffFlows> {
     const isLate = this.#others.areOver
     const all = Array.from(flows.client.keys())
     const contested = new Set(all.filter((i) => this.#note(flows, i) && isLate))
@@ -47,14 +47,14 @@ export class PulledClaims {
       const claimant = this.#claimants.get(keyOf(flows, i))
       return claimant === undefined || claimant === flows.destination[i] || contested.has(i)
     })
-    return places.length === all.length ? flows : handedAt(flows, places)
+    return places.length === all.length ? flows : handoffFlowsAt(flows, places)
   }
 
   /**
    * Records a peer's claim to a connection.
    * @returns whether this is the first claim that conflicts with an earlier one
    */
-  #note(flows: HandedFlows, i: number): boolean {
+  #note(flows: HandoffFlows, i: number): boolean {
     if (flows.word !== 'destination' || flows.state[i] !== ESTABLISHED) return false
     const key = keyOf(flows, i)
     const claimant = this.#claimants.get(key)
@@ -72,6 +72,6 @@ export class PulledClaims {
  * Keys a connection by client address and port only. Connections from one client port to two services on different
  * nodes thus look disputed, and a flow lookup resolves them.
  */
-function keyOf({ client, ports }: HandedFlows, i: number): number {
+function keyOf({ client, ports }: HandoffFlows, i: number): number {
   return client[i]! * 65_536 + (ports[i]! >>> 16)
 }

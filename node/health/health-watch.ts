@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { OutsideView } from '../../datapath/tun/outside-view.ts'
+import { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { CheckJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
@@ -50,7 +50,7 @@ export interface HealthWatchOptions {
 
 export class HealthWatch {
   readonly #checks: HealthChecks
-  readonly #outside = new OutsideView()
+  readonly #outside = new HairpinDevice()
   readonly #stopped = new AbortController()
   readonly #control: HealthWatchOptions['control']
   readonly #log: HealthWatchOptions['log']

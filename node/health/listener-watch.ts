@@ -6,7 +6,7 @@ import { createCommands } from '../../datapath/linux/command.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { ListenerTable } from '../../datapath/linux/listeners.ts'
 import { readTranslations, type Translations } from '../../datapath/linux/translations.ts'
-import type { OutsideView } from '../../datapath/tun/outside-view.ts'
+import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { probeAll, probeByLoopback } from './port-probe.ts'
@@ -17,7 +17,7 @@ const TRANSLATIONS_MS = 10_000
 const TRANSLATIONS_SHARE = 0.005
 
 export interface ListenerWatchOptions {
-  outside: Pick<OutsideView, 'portProbe'>
+  outside: Pick<HairpinDevice, 'portProbe'>
   report: (faults: readonly Fault[]) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void

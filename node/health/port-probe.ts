@@ -2,7 +2,7 @@
  * Probes a port that has no listening socket on the host. `closed` always means an observed TCP RST or ICMP port
  * unreachable.
  *
- * A probe does not take the same path as a client: it enters through a TUN device (outside-view.ts, IPv4 only) or
+ * A probe does not take the same path as a client: it enters through a TUN device (hairpin-device.ts, IPv4 only) or
  * through loopback. If DNAT rules could send clients to a server that the probe cannot reach, a refusal is ignored. NAT
  * rules can only cause a refusal to be ignored; they never take a node out of service.
  */
@@ -10,7 +10,7 @@ import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
 import type { Translations } from '../../datapath/linux/translations.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { OutsideView } from '../../datapath/tun/outside-view.ts'
+import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { ProbeResult, ProbeTarget } from './listener-states.ts'
 import type { OwnService } from './service-groups.ts'
 
@@ -21,7 +21,7 @@ interface Endpoint extends OwnService {
 }
 
 export interface ProbePaths {
-  outside: Pick<OutsideView, 'portProbe'>
+  outside: Pick<HairpinDevice, 'portProbe'>
   loopback: (endpoint: Endpoint) => Promise<ProbeResult>
   /** Reads the host's DNAT rules. Expensive, so it is called only when the result depends on them. */
   translations: () => Promise<Translations>

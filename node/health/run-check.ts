@@ -5,7 +5,7 @@
  * always terminates.
  */
 import { isIPv6 } from 'node:net'
-import type { OutsideView, HairpinAddresses } from '../../datapath/tun/outside-view.ts'
+import type { HairpinDevice, HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
@@ -17,7 +17,7 @@ export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: 
 /** Maximum number of response bytes to read. A longer response is truncated and still counts. */
 const ANSWER_BYTES_MAX = 65_536
 
-export function checkRunner(outside: Pick<OutsideView, 'use'>, web: WebCheck): RunCheck {
+export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
   const check = async (
     spec: CheckSpec,
     way: HairpinAddresses,

@@ -13,7 +13,7 @@
 import { join } from 'node:path'
 import { z } from 'zod'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { readStored, setAside } from '../../datapath/linux/stored-file.ts'
+import { readStored, quarantineFile } from '../../datapath/linux/stored-file.ts'
 import { endpointText, readEndpoint } from '../../gossip/endpoint.ts'
 import type { ForgottenMember, Member } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
@@ -122,7 +122,7 @@ export class MembersFile {
     } catch (error) {
       if (errnoOf(error) === 'ENOENT') return [known]
       // Keep the file as a backup, because a newer version may have written it and may need it again.
-      setAside(known.#path)
+      quarantineFile(known.#path)
       return [known, `ignoring ${known.#path}: ${error instanceof Error ? error.message : String(error)}`]
     }
   }

@@ -5,7 +5,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { readStored, setAside } from '../../datapath/linux/stored-file.ts'
+import { readStored, quarantineFile } from '../../datapath/linux/stored-file.ts'
 import type { Setting, SignedSetting } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { errnoOf } from '../errors.ts'
@@ -37,7 +37,7 @@ export class SettingsFile {
     } catch (error) {
       if (errnoOf(error) === 'ENOENT') return [[]]
       // Keep the file as a backup, because a newer version may have written it and may need it again.
-      setAside(this.#path)
+      quarantineFile(this.#path)
       return [[], `ignoring ${this.#path}: ${error instanceof Error ? error.message : String(error)}`]
     }
   }

@@ -2,22 +2,22 @@
  * A fake datapath without packet I/O, using the real decision core and flow table. For testing the code that sends it
  * snapshots.
  */
-import { RewritingCore } from '../../datapath/rules/core.ts'
+import { ForwardingCore } from '../../datapath/rules/core.ts'
 import { COUNTER, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
 import type { Datapath, DatapathLink, DatapathState, FlowEntry } from '../../datapath/datapath.ts'
 import type { FlowPage, FlowQuery } from '../../datapath/rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, Sightings } from '../../datapath/rules/flow-trace.ts'
+import type { FlowTrace, FlowTuple, TracedPackets } from '../../datapath/rules/flow-trace.ts'
 import { transferOf, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { WorkerFlowTransfer } from '../../datapath/tun/flow-transfer.ts'
-import { type FlowTransfer, type FlowsListener, importFlows } from '../../datapath/rules/handed-flows.ts'
+import { type FlowTransfer, type FlowsListener, importFlows } from '../../datapath/rules/handoff-flows.ts'
 
 export class FakeDatapath implements Datapath {
   readonly kind = 'tun'
   #shared = sharedCounters(sharedCountersBuffer())
-  #core: RewritingCore | undefined
+  #core: ForwardingCore | undefined
   #transfer: WorkerFlowTransfer | undefined
   readonly #listeners: FlowsListener[] = []
 
@@ -34,7 +34,7 @@ export class FakeDatapath implements Datapath {
   }
 
   /** Core of the engine, for tests that send packets through it and have its news told. */
-  get core(): RewritingCore {
+  get core(): ForwardingCore {
     return this.#opened().core
   }
 
@@ -57,7 +57,7 @@ export class FakeDatapath implements Datapath {
     if (this.#core !== undefined) throw new Error('the engine is open already')
     this.#shared = sharedCounters(sharedCountersBuffer())
     const key = sipKey(new Uint8Array(16))
-    this.#core = new RewritingCore({ flowTableEntries: 1_024, key, ownAddresses: [], shared: this.#shared })
+    this.#core = new ForwardingCore({ flowTableEntries: 1_024, key, ownAddresses: [], shared: this.#shared })
     this.#transfer = new WorkerFlowTransfer(this.#core, this.#shared.values, boottimeMs)
   }
 
@@ -73,7 +73,7 @@ export class FakeDatapath implements Datapath {
   }
 
   setLinks(links: readonly DatapathLink[]): void {
-    this.#core?.setOwnAddresses(links.map(({ address }) => address))
+    this.#core?.setNodeIps(links.map(({ address }) => address))
   }
 
   renewLease(untilMs: number): void {
@@ -104,7 +104,7 @@ export class FakeDatapath implements Datapath {
     return structuredClone(this.#opened().core.trace(flow, boottimeMs()))
   }
 
-  async followFlow(flow: FlowTuple, untilMs: number): Promise<Sightings> {
+  async followFlow(flow: FlowTuple, untilMs: number): Promise<TracedPackets> {
     return structuredClone(this.#opened().core.watch.follow(flow, untilMs))
   }
 
@@ -112,7 +112,7 @@ export class FakeDatapath implements Datapath {
     return this.#core === undefined ? 0 : importFlows(this.#core.flows, this.#core.routing, flows, boottimeMs())
   }
 
-  #opened(): { core: RewritingCore; transfer: WorkerFlowTransfer } {
+  #opened(): { core: ForwardingCore; transfer: WorkerFlowTransfer } {
     if (this.#core === undefined || this.#transfer === undefined) throw new Error('the engine is not open')
     return { core: this.#core, transfer: this.#transfer }
   }

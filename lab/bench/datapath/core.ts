@@ -7,7 +7,7 @@ import { COUNTER, sharedCounters, sharedCountersBuffer } from '../../../datapath
 import { threadCpuMs } from '../../../datapath/linux/libc.ts'
 import { formatIpv4, parseIpv4, put16 } from '../../../datapath/packet/bytes.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
-import { RewritingCore, VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC } from '../../../datapath/rules/core.ts'
+import { ForwardingCore, VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC } from '../../../datapath/rules/core.ts'
 import { FLOW_TIMEOUT_MS, HALF_OPEN } from '../../../datapath/rules/flow-table.ts'
 import { median, summarize, type Target } from '../statistics.ts'
 import {
@@ -167,7 +167,7 @@ function measure(spec: Case): CoreRaw {
 class CoreBench {
   readonly #spec: Case
   readonly #shared = sharedCounters(sharedCountersBuffer())
-  readonly #core: RewritingCore
+  readonly #core: ForwardingCore
   readonly #syns = templates('S')
   readonly #acks = templates('A')
   #nowMs = 1_000
@@ -175,7 +175,7 @@ class CoreBench {
 
   constructor(spec: Case) {
     this.#spec = spec
-    this.#core = new RewritingCore({
+    this.#core = new ForwardingCore({
       flowTableEntries: DEFAULTS.datapath.flowTableEntries,
       key: sipKey(new Uint8Array(16).fill(7)),
       ownAddresses: [parseIpv4('10.1.0.1')],

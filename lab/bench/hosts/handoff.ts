@@ -17,7 +17,7 @@ import { B, Harness, P1 } from '../../harness/core-harness.ts'
 import type { Lab } from '../../lab.ts'
 import type { LabSpecOptions } from '../../spec.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
-import { handedFlows } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
 import { untilTrue } from '../../waiting.ts'
 import { Crowd, CROWD_SERVER, type Proof } from './crowd.ts'
@@ -205,7 +205,7 @@ interface Slices {
 /** Measures how flows are taken into a table of the default size, whose memory nobody has touched. */
 function measureTake(flows: number): Slices {
   const { core, desk, values } = newDesk()
-  const handed = handedFlows(flows, 'destination', 0)
+  const handed = createHandoffFlows(flows, 'destination', 0)
   handed.protocol.fill(6)
   handed.published.fill(parseIpv4(P1))
   handed.state.fill(1)

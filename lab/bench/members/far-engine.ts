@@ -11,7 +11,7 @@ import { parseIpv4, put16, put32 } from '../../../datapath/packet/bytes.ts'
 import { IpView, PROTOCOL_IPIP, PROTOCOL_PROBE } from '../../../datapath/packet/ip-view.ts'
 import { OUTER_HEADER_BYTES, writeOuterHeader } from '../../../datapath/packet/ipip.ts'
 import type { SipKey } from '../../../datapath/packet/siphash.ts'
-import { PathProber, type Departure } from '../../../datapath/paths/path-prober.ts'
+import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
 import { BY_IPIP, DIRECT, readPaths, sharedPaths, sharedPathsBuffer } from '../../../datapath/paths/path-states.ts'
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
 import type { SnapshotMember } from '../../../datapath/snapshot.ts'
@@ -93,7 +93,7 @@ export class FarEngine {
     ).length
   }
 
-  #send({ member, way, packet }: Departure): void {
+  #send({ member, way, packet }: OutgoingProbe): void {
     const to = this.#members[member]!.address
     const { bytes, address } = this.#memory
     const outerBytes = way === BY_IPIP ? OUTER_HEADER_BYTES : 0

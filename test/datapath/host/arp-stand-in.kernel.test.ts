@@ -5,7 +5,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
-import { createArpStandIn, type ArpStandIn } from '../../../datapath/host/interfaces.ts'
+import { createKernelArpFallback, type KernelArpFallback } from '../../../datapath/host/interfaces.ts'
 import type { Commands } from '../../../datapath/linux/command.ts'
 import { announceFromClient } from './frames.ts'
 import { createTestHost, DEVICE, type TestHost } from './namespaces.ts'
@@ -14,14 +14,14 @@ import { eventually } from '../../patience.ts'
 const P1 = '10.77.0.101'
 const P2 = '10.77.0.102'
 let host: TestHost
-let placeholder: ArpStandIn
+let placeholder: KernelArpFallback
 
 beforeEach(() => {
   host = createTestHost()
   host.run(`sysctl -qw net.ipv4.conf.all.arp_ignore=1; for a in ${P1} ${P2}; do ip address add $a/32 dev lo; done`)
   const run: Commands['run'] = async (tool, args, input = '') =>
     host.run(`${tool} ${args.join(' ')} <<'END'\n${input}END\n`)
-  placeholder = createArpStandIn({ path: '', run, missing: async () => [] })
+  placeholder = createKernelArpFallback({ path: '', run, missing: async () => [] })
 })
 afterEach(() => host.destroy())
 

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
-import { createArpStandIn } from '../../../datapath/host/interfaces.ts'
+import { createKernelArpFallback } from '../../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { JUDGED_MARK } from '../../../datapath/kernel/classifier.ts'
 import type { Commands } from '../../../datapath/linux/command.ts'
@@ -245,7 +245,7 @@ it('the kernel answers NDP for a VIP while no daemon runs, until another host an
   host.run(`ip address add ${P6}/128 dev lo`)
   const run: Commands['run'] = async (tool, args, input = '') =>
     host.run(`${tool} ${args.join(' ')} <<'END'\n${input}END\n`)
-  const placeholder = createArpStandIn({ path: '', run, missing: async () => [] })
+  const placeholder = createKernelArpFallback({ path: '', run, missing: async () => [] })
   const ask = () => host.runInClient(`ip neigh flush dev eth0; bash -c 'echo >/dev/udp/${P6}/9'`)
   const neighbour = () => host.runInClient(`ip neigh show ${P6}`)
   const program = host.program()

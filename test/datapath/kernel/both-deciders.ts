@@ -46,7 +46,7 @@ import {
   UDP_YOUNG,
 } from '../../../datapath/rules/flow-table.ts'
 import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
-import { spendHop } from '../../../datapath/rules/loop-guard.ts'
+import { consumeHop } from '../../../datapath/rules/loop-guard.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
@@ -305,7 +305,7 @@ export class BothDeciders {
       return []
     const { source, destination, sourcePort, destinationPort, ports, protocol } = view
     if (protocol !== TCP && protocol !== UDP) return []
-    const published = routing.ownAt(destination)?.address ?? destination
+    const published = routing.localAliasByNodeIp(destination)?.address ?? destination
     const reply = ((destinationPort << 16) | sourcePort) >>> 0
     return [
       { client: source, published, ports, protocol },
@@ -456,7 +456,7 @@ export class BothDeciders {
       case core.VERDICT_LOCAL:
         return { verdict: 'local', packet: left(), isSumWrong }
       case core.VERDICT_MAC:
-        spendHop(buffer, view)
+        consumeHop(buffer, view)
         return {
           verdict: 'sent',
           packet: left(),

@@ -10,7 +10,7 @@ import { createServer, type Server } from 'node:net'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
 import type { DatapathCounters } from '../../../datapath/datapath.ts'
-import { removeReplies, replyPlace } from '../../../datapath/kernel/classifier.ts'
+import { removeReplies, replyFilterPosition } from '../../../datapath/kernel/classifier.ts'
 import { filterProgram, putFilter } from '../../../datapath/kernel/tc-filter.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../../../datapath/linux/tc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -147,7 +147,7 @@ it.each([H1, H1_IPV6])('a client of h1 is served by h2, with GSO packets in both
 it('the reply program is attached once and does not replace a third-party filter', () => {
   enter(namespaceFile(namespaceOf('h2')))
   const link = linkOf('h2')
-  const place = replyPlace(link)
+  const place = replyFilterPosition(link)
   const there = () => run('h2', 'tc filter show dev eth0 egress')
   const id = filterProgram(place)
   expect(there()).toContain(`pref ${BYPASS_PREFERENCE} bpf chain 0 handle 0x1 ${PROGRAMS_NAME}`)

@@ -12,7 +12,13 @@ import { P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { socketsOn, socketTexts, type SocketSpec } from '../linux/socket-lists.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import { HostLoad } from '../../../datapath/rules/active-flows.ts'
-import { nextPlace, partFlows, partSockets, workerPlace, WorkerStates } from '../../../datapath/tun/workers.ts'
+import {
+  nextPlace,
+  partitionFlows,
+  partitionSockets,
+  workerPlace,
+  WorkerStates,
+} from '../../../datapath/tun/workers.ts'
 
 /** Number of workers with which the remainder shows all of the hash's low 16 bits. */
 const WIDE = 0x1_0000
@@ -61,7 +67,7 @@ describe('per-worker parts', () => {
     fc.assert(
       fc.property(fc.array(spec), (specs) => {
         const list = socketsOn(P1, specs, 77)
-        const parts = partSockets(list, CHOICE)
+        const parts = partitionSockets(list, CHOICE)
         expect(parts).toHaveLength(3)
         expect(parts.flatMap(socketTexts).toSorted()).toEqual(socketTexts(list).toSorted())
         expect(parts.reduce((sum, { established }) => sum + established, 0)).toBe(list.established)
@@ -78,13 +84,13 @@ describe('per-worker parts', () => {
     const list = socketsOn(P1, [{ port: 1 }], 1)
     const flows: FlowEntry[] = []
     const one = { seed: 1, workers: 1 }
-    expect(partSockets(list, one)[0]).toBe(list)
-    expect(partFlows(flows, one)[0]).toBe(flows)
+    expect(partitionSockets(list, one)[0]).toBe(list)
+    expect(partitionFlows(flows, one)[0]).toBe(flows)
   })
 
   it('of a flow list go to the workers of their clients', () => {
     const flows = Array.from({ length: 100 }, (_, clientAddress) => ({ clientAddress }) as FlowEntry)
-    const parts = partFlows(flows, CHOICE)
+    const parts = partitionFlows(flows, CHOICE)
     expect(parts.flat()).toHaveLength(100)
     for (const [i, part] of parts.entries()) {
       expect(part.length).toBeGreaterThan(10)

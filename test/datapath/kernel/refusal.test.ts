@@ -1,10 +1,10 @@
 /** Tests how bpf(2) errors are translated into a cause and a remedy for the operator. */
 import { constants } from 'node:os'
 import { expect, it } from 'vitest'
-import { refused, sinceAtomics, type Circumstances, type KernelRefusal } from '../../../datapath/kernel/refusal.ts'
+import { bpfError, sinceAtomics, type BpfEnvironment, type BpfFailure } from '../../../datapath/kernel/bpf-errors.ts'
 
 const { EPERM, EACCES, EINVAL, ENOSYS, ENOMEM } = constants.errno
-const HOST: Circumstances = {
+const HOST: BpfEnvironment = {
   release: '6.1.0-40-amd64',
   missing: [],
   isInUserNamespace: false,
@@ -16,7 +16,7 @@ const HOST: Circumstances = {
 const since = sinceAtomics('x64')
 const words = 'func#0 @0\nBPF_STX uses reserved fields'
 
-it.each<[string, Partial<KernelRefusal>, Partial<Circumstances>, string, string]>([
+it.each<[string, Partial<BpfFailure>, Partial<BpfEnvironment>, string, string]>([
   ['no BPF', { errno: ENOSYS }, { hasBpf: false }, 'this kernel has no BPF', 'CONFIG_BPF_SYSCALL'],
   [
     'a seccomp profile that returns ENOSYS',
@@ -92,7 +92,7 @@ it.each<[string, Partial<KernelRefusal>, Partial<Circumstances>, string, string]
   ['a verifier error', { errno: EINVAL, words, since }, {}, "rejected by the kernel's eBPF verifier", 'the daemon log'],
   ['no memory', { errno: ENOMEM, since }, {}, 'not enough memory', 'flowTableEntries'],
 ])('%s', (_name, refusal, host, reason, remedy) => {
-  const error = refused({ what: 'cannot load it', errno: 0, ...refusal }, { ...HOST, ...host })
+  const error = bpfError({ what: 'cannot load it', errno: 0, ...refusal }, { ...HOST, ...host })
   const [first, ...rest] = error.message.split('\n')
   expect(first).toMatch(/^cannot load it: \S/u)
   expect(first).toContain(reason)

@@ -2,7 +2,7 @@
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { isNoClient } from '../../../datapath/packet/ip-view.ts'
+import { isInvalidClient } from '../../../datapath/packet/ip-view.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { RULES } from '../rules/all.ts'
@@ -29,7 +29,7 @@ it('the programs and the core reject the same client addresses', () => {
     for (const rest of ['0.0.1', '255.255.254', '255.255.255']) {
       const source = `${first}.${rest}`
       const isPassedOn = h.sendUnread(tcpPacket({ source })) === 'passed on'
-      expect(isPassedOn, source).toBe(isNoClient(parseIpv4(source)))
+      expect(isPassedOn, source).toBe(isInvalidClient(parseIpv4(source)))
     }
   }
 })

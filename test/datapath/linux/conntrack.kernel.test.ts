@@ -15,7 +15,7 @@ import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { SocketReader } from '../../../datapath/linux/socket-reader.ts'
 import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { OutsideView } from '../../../datapath/tun/outside-view.ts'
+import { HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { socketTexts } from './socket-lists.ts'
@@ -179,7 +179,7 @@ it('a closed connection is no longer listed', async () => {
 })
 
 it('a port probe finds open ports without the server noticing', async () => {
-  const outside = new OutsideView()
+  const outside = new HairpinDevice()
   onTestFinished(() => outside.close())
   command(
     'nft',
@@ -199,7 +199,7 @@ it('a port probe finds open ports without the server noticing', async () => {
 })
 
 it('a reflected connection reaches the container although the port looks closed locally', async () => {
-  const outside = new OutsideView()
+  const outside = new HairpinDevice()
   const ask = (address: string, localAddress: string): Promise<string> =>
     new Promise((resolve) => {
       const socket = connect({ host: address, port: 80, localAddress })

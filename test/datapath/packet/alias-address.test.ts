@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
-import { aliasAddressOf, isAliasAddress, OwnAddressesOf } from '../../../datapath/packet/alias-address.ts'
+import { aliasAddressOf, isAliasAddress, NodeIpSet } from '../../../datapath/packet/alias-address.ts'
 
 test.each([
   ['203.0.113.7', '251.0.113.7'],
@@ -27,7 +27,7 @@ test('node IPs are recognized from their alias addresses', () => {
     return { address: ipNumber(text), ...(ipv6 && { ipv6 }) }
   }
   const own = ['203.0.113.7', '2001:db8::7', 'fd12:3456::1']
-  const known = new OwnAddressesOf(own.map((text) => addressOf(aliasAddressOf(text))))
+  const known = new NodeIpSet(own.map((text) => addressOf(aliasAddressOf(text))))
   for (const text of own) expect(known.has(ipNumber(text)), text).toBe(true)
   for (const text of ['203.0.113.8', '2001:db8::8', 'fd12:3456::2']) expect(known.has(ipNumber(text)), text).toBe(false)
 })

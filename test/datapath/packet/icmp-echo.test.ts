@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { addWords, fold } from '../../../datapath/packet/checksum.ts'
 import { ipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
-import { ECHO_BYTES, readIcmpSign, writeEcho } from '../../../datapath/packet/icmp.ts'
+import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../../../datapath/packet/icmp.ts'
 
 const HOST = '10.2.0.2'
 const ID = 0x4711
@@ -26,7 +26,7 @@ describe('ICMP as evidence that a host is up', () => {
     ['a header longer than the packet', icmp(0, 0).subarray(0, 40).fill(0x4f, 0, 1), undefined],
     ['nothing', new Uint8Array(0), undefined],
   ])('%s', (_, packet, sign) => {
-    expect(readIcmpSign(packet, ID)).toEqual(sign)
+    expect(readIcmpLiveness(packet, ID)).toEqual(sign)
   })
 
   it('sends a valid echo request', () => {

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { greeting, readForeignGreeting } from '../../../datapath/paths/greetings.ts'
+import { writeBeacon, readForeignBeacon } from '../../../datapath/paths/anycast-beacons.ts'
 import { parseIpv4, put16, put32 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
@@ -12,7 +12,7 @@ const [OURS, OLD, THEIRS] = [1, 2, 3].map((byte) => sipKey(new Uint8Array(16).fi
 const ADDRESS = '203.0.113.10'
 
 function packet(key: Int32Array, { ttl = 254, about = ADDRESS, bytes = 36 } = {}): Uint8Array {
-  const made = greeting(parseIpv4('10.8.0.7'), parseIpv4(about), key)
+  const made = writeBeacon(parseIpv4('10.8.0.7'), parseIpv4(about), key)
   put32(made, 16, parseIpv4(ADDRESS))
   made[8] = ttl
   put16(made, 2, bytes)
@@ -22,26 +22,26 @@ function packet(key: Int32Array, { ttl = 254, about = ADDRESS, bytes = 36 } = {}
 
 describe('a greeting', () => {
   it('a beacon from another cluster identifies its sender', () => {
-    expect(readForeignGreeting(packet(THEIRS), [OURS, OLD])).toEqual({ address: ADDRESS, from: '10.8.0.7' })
+    expect(readForeignBeacon(packet(THEIRS), [OURS, OLD])).toEqual({ address: ADDRESS, from: '10.8.0.7' })
   })
 
   it('a beacon from this cluster is ignored, with any of its keys', () => {
-    for (const key of [OURS, OLD]) expect(readForeignGreeting(packet(key), [OURS, OLD])).toBeUndefined()
+    for (const key of [OURS, OLD]) expect(readForeignBeacon(packet(key), [OURS, OLD])).toBeUndefined()
   })
 
   it('a beacon is valid only for its own VIP', () => {
-    expect(readForeignGreeting(packet(OURS, { about: '203.0.113.11' }), [OURS])).toBeDefined()
+    expect(readForeignBeacon(packet(OURS, { about: '203.0.113.11' }), [OURS])).toBeDefined()
   })
 
   it('a beacon from too many hops away is ignored', () => {
-    expect(readForeignGreeting(packet(THEIRS, { ttl: 238 }), [OURS])).toBeUndefined()
-    expect(readForeignGreeting(packet(THEIRS, { ttl: 239 }), [OURS])).toBeDefined()
+    expect(readForeignBeacon(packet(THEIRS, { ttl: 238 }), [OURS])).toBeUndefined()
+    expect(readForeignBeacon(packet(THEIRS, { ttl: 239 }), [OURS])).toBeDefined()
   })
 
   it('only a complete beacon is accepted', () => {
     const other = packet(THEIRS)
     other[20] = 8
     for (const wrong of [packet(THEIRS, { bytes: 35 }), other, other.subarray(0, 30), new Uint8Array(0)])
-      expect(readForeignGreeting(wrong, [OURS])).toBeUndefined()
+      expect(readForeignBeacon(wrong, [OURS])).toBeUndefined()
   })
 })

@@ -166,7 +166,7 @@ describe('queries', () => {
     expect(heard).toEqual([])
     questions.expire(200)
     expect(heard).toEqual(['silent', 'silent'])
-    questions.deafen()
+    questions.failAll()
     expect(heard).toEqual(['silent', 'silent', 'deaf'])
     expect(questions.count).toBe(0)
   })

@@ -9,7 +9,7 @@ import {
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { OUTER_HEADER_BYTES } from '../../../datapath/packet/ipip.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
-import { PathProber, type Departure } from '../../../datapath/paths/path-prober.ts'
+import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
 import {
   BY_IPIP,
   readPaths,
@@ -115,7 +115,7 @@ export class Host {
   }
 }
 
-export interface Flight extends Departure {
+export interface Flight extends OutgoingProbe {
   from: number
   to: number
   atMs: number
@@ -164,7 +164,7 @@ export class Net {
     this.#leave(to, this.hosts[to]!.prober.receive(buffer, view, way, this.nowMs))
   }
 
-  #leave(from: number, departures: readonly Departure[]): void {
+  #leave(from: number, departures: readonly OutgoingProbe[]): void {
     for (const departure of departures) {
       const bytes = departure.packet.length + (departure.way === BY_IPIP ? OUTER_HEADER_BYTES : 0)
       const flight = { ...departure, from, to: departure.member, atMs: this.nowMs, bytes }

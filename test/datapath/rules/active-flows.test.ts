@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { B, C, Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows, takeHanded, TUPLE_WORDS } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, mergeHandoffFlows, TUPLE_WORDS } from '../../../datapath/rules/handoff-flows.ts'
 import type { SnapshotAddress } from '../../../datapath/snapshot.ts'
 
 describe('SYNs without a following ACK', () => {
@@ -123,7 +123,7 @@ describe('redirected flows', () => {
   it('count as moved, not as new, after a handoff', () => {
     const { h } = moved()
     const { members } = h.snapshot
-    const handed = handedFlows(1, 'destination', h.nowMs)
+    const handed = createHandoffFlows(1, 'destination', h.nowMs)
     handed.protocol[0] = 6
     handed.client[0] = h.clientNumber('10.9.0.8')
     handed.published[0] = h.snapshot.addresses[0]!.address
@@ -131,7 +131,9 @@ describe('redirected flows', () => {
     handed.state[0] = FLOW_STATES.indexOf('established')
     handed.destination[0] = C
     handed.generation[0] = members[C]!.generation
-    expect(h.core.handOver(() => takeHanded(h.core.flows, h.core.routing, handed, h.nowMs))).toMatchObject({ taken: 1 })
+    expect(h.core.duringHandoff(() => mergeHandoffFlows(h.core.flows, h.core.routing, handed, h.nowMs))).toMatchObject({
+      taken: 1,
+    })
     expect([h.shared.flowsByMember[C], h.shared.movedByMember[C]]).toEqual([1, 1])
   })
 })

@@ -9,7 +9,7 @@ import { B, C, Harness, P1, P2, SELF, tableOf } from '../../../lab/harness/core-
 import { tcpPacket, type TcpFields, udpPacket } from '../../../lab/harness/packets.ts'
 import { socketsOn, type SocketSpec } from '../linux/socket-lists.ts'
 import type { LocalBypass } from '../../../datapath/rules/kernel-flow-table.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 
 /** A bypass that remembers in words what it was told; the kernel's part of the rules is left to the caller. */

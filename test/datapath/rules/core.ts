@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { type Harness, B, C, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,

@@ -9,7 +9,7 @@ import { IpView, PROTOCOL_TCP, TCP_ACK, TCP_RST } from '../../../datapath/packet
 import { RESET_BYTES, writeReset } from '../../../datapath/packet/reset.ts'
 import { type Harness, B, C, member, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function deadFlowRules(Kind: typeof Harness): void {

@@ -6,7 +6,7 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { SnapshotAddress, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, member, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import type { TraceReason } from '../../../datapath/rules/packet.ts'
 
 const CLIENT = '10.9.0.9'

@@ -13,7 +13,7 @@ import {
   tcpPacket,
   udpPacket,
 } from '../../../lab/harness/packets.ts'
-import { EarlyFragments } from '../../../datapath/rules/fragments.ts'
+import { FragmentQueue } from '../../../datapath/rules/fragments.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function fragmentRules(Kind: typeof Harness): void {
@@ -37,7 +37,7 @@ export function fragmentRules(Kind: typeof Harness): void {
 
   /** The core with what the packet loop does around it: early fragments wait, and are decided again. */
   class Loop extends Kind {
-    readonly early = new EarlyFragments(64 * 1024, 64, 2_000)
+    readonly early = new FragmentQueue(64 * 1024, 64, 2_000)
 
     /** Sends a frame. @returns each packet that left with its verdict, in order */
     frame(packet: Uint8Array, fromMember = false): [packet: Uint8Array, verdict: string][] {
@@ -243,7 +243,7 @@ export function fragmentRules(Kind: typeof Harness): void {
       )
       fc.assert(
         fc.property(fc.array(operation, { maxLength: 200 }), (operations) => {
-          const early = new EarlyFragments(2_048, 8, 2_000)
+          const early = new FragmentQueue(2_048, 8, 2_000)
           const out = new Uint8Array(1_000)
           let model: { id: number; packet: Uint8Array; sinceMs: number }[] = []
           let kept = 0
@@ -285,7 +285,7 @@ export function fragmentRules(Kind: typeof Harness): void {
         [100_000, 4],
         [4 * view(1, 100).packet.length, 100],
       ] as const) {
-        const early = new EarlyFragments(bytesMax, packetsMax, 2_000)
+        const early = new FragmentQueue(bytesMax, packetsMax, 2_000)
         for (let id = 1; id <= 10; id++) {
           const { view: parsed, packet } = view(id, 100)
           early.keep(parsed, packet, 0, packet.length, 0)
@@ -299,14 +299,14 @@ export function fragmentRules(Kind: typeof Harness): void {
     })
 
     it('reject a fragment larger than the whole buffer', () => {
-      const early = new EarlyFragments(100, 4, 2_000)
+      const early = new FragmentQueue(100, 4, 2_000)
       const { view: parsed, packet } = view(1, 100)
       early.keep(parsed, packet, 0, packet.length, 0)
       expect([early.waiting, early.dropped]).toEqual([0, 1])
     })
 
     it('keep fragments for two seconds and no longer', () => {
-      const early = new EarlyFragments()
+      const early = new FragmentQueue()
       const { view: parsed, packet } = view(1, 100)
       early.keep(parsed, packet, 0, packet.length, 0)
       early.expire(1_999)

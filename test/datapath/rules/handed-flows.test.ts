@@ -16,7 +16,7 @@ import {
   HeldPackets,
 } from '../../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows, takeHanded, type HandedFlows } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, mergeHandoffFlows, type HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 const CLIENT = '10.9.0.9'
 const PORTS = ((40_000 << 16) | 80) >>> 0
@@ -26,7 +26,7 @@ const ack = tcpPacket({ ...fields, flags: 'A', id: 2 })
 const fin = tcpPacket({ ...fields, flags: 'FA', sequence: 1_001, id: 3 })
 
 interface Handed {
-  word?: HandedFlows['word']
+  word?: HandoffFlows['word']
   destination?: number
   generation?: number
   state?: FlowState
@@ -37,7 +37,7 @@ interface Handed {
 
 function hand(h: Harness, handed: Handed = {}): number {
   const { word = 'destination', destination = C, generation = 1, state = 'established', sinceMs = h.nowMs } = handed
-  const flows = handedFlows(1, word, sinceMs)
+  const flows = createHandoffFlows(1, word, sinceMs)
   flows.protocol[0] = 6
   flows.client[0] = parseIpv4(CLIENT)
   flows.published[0] = parseIpv4(handed.published ?? P1)
@@ -45,7 +45,7 @@ function hand(h: Harness, handed: Handed = {}): number {
   flows.state[0] = FLOW_STATES.indexOf(state)
   flows.destination[0] = destination
   flows.generation[0] = generation
-  return takeHanded(h.core.flows, h.core.routing, flows, h.nowMs).taken
+  return mergeHandoffFlows(h.core.flows, h.core.routing, flows, h.nowMs).taken
 }
 
 describe('a handed-off flow', () => {

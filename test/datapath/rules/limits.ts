@@ -8,7 +8,7 @@ import { sipKey } from '../../../datapath/packet/siphash.ts'
 import { type Harness, B, C, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { icmpError, pattern, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */

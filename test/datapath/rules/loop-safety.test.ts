@@ -12,7 +12,7 @@ import type { Snapshot, SnapshotMember, SnapshotTable } from '../../../datapath/
 import { mulberry32 } from '../../../lab/load/load.ts'
 import { member, P1, P2, B, Harness } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import { FORWARDS_MAX, spendHop } from '../../../datapath/rules/loop-guard.ts'
+import { FORWARDS_MAX, consumeHop } from '../../../datapath/rules/loop-guard.ts'
 import * as core from '../../../datapath/rules/core.ts'
 
 /** Lower 32 bits of the MAC of the router through which clients come. */
@@ -46,7 +46,7 @@ interface Knowledge {
 
 class Cluster {
   readonly dice: Dice
-  readonly hosts: core.RewritingCore[]
+  readonly hosts: core.ForwardingCore[]
   readonly #knows: Knowledge
   nowMs = 1_000
   #version = 0
@@ -57,7 +57,7 @@ class Cluster {
     this.hosts = Array.from(
       { length: hosts },
       (_, host) =>
-        new core.RewritingCore({
+        new core.ForwardingCore({
           flowTableEntries: 16,
           key: sipKey(new Uint8Array(16).fill(7)),
           ownAddresses: [addressOf(host)],
@@ -113,7 +113,7 @@ class Cluster {
   }
 
   /** Injects a client's packet. @returns how often it was forwarded before it ended somewhere */
-  inject(packet: Uint8Array, limit: number, meanwhile = (_host: core.RewritingCore): void => undefined): number {
+  inject(packet: Uint8Array, limit: number, meanwhile = (_host: core.ForwardingCore): void => undefined): number {
     let at = this.dice.below(this.hosts.length)
     let sender = -1
     const frame = new Uint8Array(HEADROOM + packet.length)
@@ -126,7 +126,7 @@ class Cluster {
       host.leaseFresh = this.dice.chance(0.9)
       const fromMember = host.routing.isMemberMac(mac, 0, this.nowMs)
       const verdict = host.decide(frame, start, frame.length - start, fromMember, false, this.nowMs)
-      if (verdict === core.VERDICT_MAC) spendHop(frame, host.packet)
+      if (verdict === core.VERDICT_MAC) consumeHop(frame, host.packet)
       this.nowMs += this.dice.below(3)
       const { packet: view, routing } = host
       const { member: next } = view
@@ -217,7 +217,7 @@ describe('loop safety', () => {
     for (let seed = 1; seed <= 30; seed++) {
       const cluster = new Cluster(seed, 2 + (seed % 4), { member: 0.9, mac: 0 })
       // Every packet of the flood is forwarded, and takes some slot.
-      const flood = (host: core.RewritingCore): void => {
+      const flood = (host: core.ForwardingCore): void => {
         for (let port = 1; port <= 3_000; port++) {
           const packet = tcpPacket({ source: '10.9.7.7', sourcePort: port, flags: 'A' })
           host.decide(packet, 0, packet.length, false, true, cluster.nowMs)

@@ -23,7 +23,7 @@ import {
   udpPacket,
 } from '../../../lab/harness/packets.ts'
 import { slowParse, slowSum, slowTransportValid, type SlowPacket } from '../packet/slow-parser.ts'
-import { FORWARDS_MAX, spendHop } from '../../../datapath/rules/loop-guard.ts'
+import { FORWARDS_MAX, consumeHop } from '../../../datapath/rules/loop-guard.ts'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 import * as segment from '../../../datapath/packet/segment.ts'
 
@@ -76,7 +76,7 @@ export class PacketFuzzer {
   readonly #random: () => number
   readonly #entries: number
   readonly #shared = sharedCounters(sharedCountersBuffer())
-  readonly #core: core.RewritingCore
+  readonly #core: core.ForwardingCore
   readonly #view = new IpView()
   #snapshot: Snapshot
   #nowMs = 1_000
@@ -86,7 +86,7 @@ export class PacketFuzzer {
     this.seed = seed
     this.#random = mulberry32(seed)
     this.#entries = this.#one([16, 64, 1_024])
-    this.#core = new core.RewritingCore({
+    this.#core = new core.ForwardingCore({
       flowTableEntries: this.#entries,
       key: sipKey(new Uint8Array(16).fill(seed)),
       ownAddresses: [parseIpv4(SELF_ADDRESS)],
@@ -391,7 +391,7 @@ export class PacketFuzzer {
     const whole = buffer.slice(view.offset, view.offset + view.totalBytes)
     const rightBefore = slowTransportValid(whole)
     if (verdict === core.VERDICT_MAC) {
-      spendHop(buffer, view)
+      consumeHop(buffer, view)
       const left = this.#leaves(buffer.subarray(view.offset, view.offset + view.totalBytes))
       must(left.ttl >= 1 && left.ttl <= FORWARDS_MAX, `TTL ${left.ttl}`)
       return

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { type Harness, B, C, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { handedAt, takeHanded } from '../../../datapath/rules/handed-flows.ts'
+import { handoffFlowsAt, mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { pattern, type UdpFields, udpPacket } from '../../../lab/harness/packets.ts'
 import {
   idOf,
@@ -276,8 +276,8 @@ export function quicRules(Kind: typeof Harness): void {
       const { protocol, client, published, ports, destination, generation, ids } = page
       const state = new Uint8Array(client.length).fill(FLOW_STATES.indexOf('confirmed'))
       const columns = { protocol, client, published, ports, state, destination, generation, ...(ids && { ids }) }
-      const flows = handedAt({ word: 'rewriter', sinceMs: to.nowMs, ...columns }, [...client.keys()])
-      return takeHanded(to.core.flows, to.core.routing, flows, to.nowMs).taken
+      const flows = handoffFlowsAt({ word: 'rewriter', sinceMs: to.nowMs, ...columns }, [...client.keys()])
+      return mergeHandoffFlows(to.core.flows, to.core.routing, flows, to.nowMs).taken
     }
 
     it('include their connection IDs and ID lengths', () => {

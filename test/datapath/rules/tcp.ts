@@ -303,7 +303,7 @@ export function tcpRules(Kind: typeof Harness): void {
         dontFragment: fc.boolean(),
         sequence: fc.nat(0xffff_ffff),
       })
-      const rewriter = new core.RewritingCore({
+      const rewriter = new core.ForwardingCore({
         flowTableEntries: 16,
         key: sipKey(new Uint8Array(16)),
         ownAddresses: [],

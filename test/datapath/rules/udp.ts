@@ -15,7 +15,7 @@ import {
   withByte,
 } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
-import { importFlows } from '../../../datapath/rules/handed-flows.ts'
+import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function udpRules(Kind: typeof Harness): void {

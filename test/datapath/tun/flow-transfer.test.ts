@@ -4,7 +4,7 @@ import { ENDED, ESTABLISHED, FIN, HALF_OPEN, LOCAL, OPENED, STRAYED } from '../.
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { B, C, Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows, type HandedFlows, type Taken } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, type HandoffFlows, type MergeResult } from '../../../datapath/rules/handoff-flows.ts'
 import { WorkerFlowTransfer, SLICE_MS } from '../../../datapath/tun/flow-transfer.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
@@ -36,8 +36,8 @@ class Bench {
   }
 }
 
-function handed(count: number): HandedFlows {
-  const flows = handedFlows(count, 'destination', 0)
+function handed(count: number): HandoffFlows {
+  const flows = createHandoffFlows(count, 'destination', 0)
   flows.protocol.fill(6)
   flows.client.fill(CLIENT)
   flows.published.fill(parseIpv4(P1))
@@ -110,7 +110,7 @@ describe('flow transfer', () => {
 
   it('imports many flows in several slices, and responds once', () => {
     const bench = new Bench()
-    const answers: Taken[] = []
+    const answers: MergeResult[] = []
     const many = handed(1_000)
     many.generation[7] = 2 // of a member that is not there
     bench.transfer.take(many, (sum) => answers.push(sum))
@@ -124,7 +124,7 @@ describe('flow transfer', () => {
 
   it('responds to an empty import', () => {
     const bench = new Bench()
-    const answers: Taken[] = []
+    const answers: MergeResult[] = []
     bench.transfer.take(handed(0), (sum) => answers.push(sum))
     bench.work()
     expect(answers).toEqual([{ taken: 0, refused: 0 }])

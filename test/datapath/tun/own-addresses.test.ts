@@ -1,6 +1,6 @@
 /**
  * The exact IPv4 and IPv6 packets that the worker sends in node-IP mode. The rules for who may send what are tested in
- * rules/own-addresses.ts.
+ * rules/node-ip-mode.ts.
  */
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import * as libc from '../../../datapath/linux/libc.ts'

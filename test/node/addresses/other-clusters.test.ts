@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import type { ForeignAnycastHost } from '../../../datapath/paths/greetings.ts'
+import type { ForeignAnycastHost } from '../../../datapath/paths/anycast-beacons.ts'
 import { GREET_MS, OtherClusters } from '../../../node/addresses/other-clusters.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
@@ -9,7 +9,7 @@ function watch() {
   const warnings = new Warnings()
   const logged: string[] = []
   const others = new OtherClusters({
-    greetings: { greet: (address) => state.greeted.push(address), receive: () => state.came.splice(0) },
+    greetings: { send: (address) => state.greeted.push(address), receive: () => state.came.splice(0) },
     anycast: () => state.anycast,
     keys: () => [new Uint8Array(16)],
     warnings,

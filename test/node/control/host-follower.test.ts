@@ -48,7 +48,7 @@ beforeEach(() => {
   follower = new HostFollower({
     host: {
       announced: async () => undefined,
-      mayBeTouched: () => isTouched,
+      mayHaveChanged: () => isTouched,
       update: async ({ vips }) => tell('host', vips),
     },
     datapath: {

@@ -6,7 +6,7 @@ import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { leaveDatapath, takeDatapath, type LeftDatapath } from '../../../node/daemon/datapath-file.ts'
 import { withBefore } from '../../../node/control/snapshot-builder.ts'
 import { B, C, Harness, member, P1 } from '../../../lab/harness/core-harness.ts'
-import { handedFlows } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
 const directory = temporaryDirectory('datapath')
@@ -16,7 +16,7 @@ const left: LeftDatapath = {
   snapshot,
   plan: { device: 'dpr0', interfaces: [], vips: [P1], clamps: [] },
   macs: ['2 02:00:00:00:00:0a'],
-  flows: [handedFlows(3, 'rewriter', 7)],
+  flows: [createHandoffFlows(3, 'rewriter', 7)],
 }
 
 describe('the saved datapath state', () => {

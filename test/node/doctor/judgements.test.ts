@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { DatapathError } from '../../../datapath/errors.ts'
-import { mergesPackets } from '../../../datapath/linux/receive-offload.ts'
+import { isLroEnabled } from '../../../datapath/linux/receive-offload.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { judgeAnycast, type AnycastFacts } from '../../../node/doctor/anycast.ts'
 import {
@@ -239,7 +239,7 @@ describe('offloads', () => {
     expect(said(judgeMerging(merging))).toEqual(like(found))
   })
 
-  it('are not read from a missing interface', () => expect(mergesPackets('dpr-none')).toBe(false))
+  it('are not read from a missing interface', () => expect(isLroEnabled('dpr-none')).toBe(false))
 })
 
 describe('lo', () => {

@@ -22,7 +22,7 @@ import { reading, type BytesHandler } from '../fake-asks.ts'
 import { memberOf } from '../members.ts'
 import { encodePage, LAST_PAGE, TOPIC_LATE, type Asking } from '../../../node/handoff/flow-messages.ts'
 import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 const P = '10.1.0.101'
 const CLIENT = '10.9.0.9'
@@ -201,7 +201,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
   })
 
   it('old flow entries are removed unless their backend node confirms them', async () => {
-    const stale = handedFlows(1, 'destination', 0)
+    const stale = createHandoffFlows(1, 'destination', 0)
     stale.protocol[0] = PROTOCOL_TCP
     stale.client[0] = numberOf(CLIENT)
     stale.published[0] = numberOf(P)

@@ -7,8 +7,8 @@ import {
   type FlowTransfer,
   tupleCount,
   type FlowTuples,
-  type HandedFlows,
-} from '../../../datapath/rules/handed-flows.ts'
+  type HandoffFlows,
+} from '../../../datapath/rules/handoff-flows.ts'
 
 type Answer =
   | 'cannot tell yet'
@@ -44,7 +44,7 @@ class Scene {
   readonly disputes: Dispute[] = []
   /** Runs while a question is on its way. */
   meanwhile: () => unknown = () => undefined
-  taken: HandedFlows[] = []
+  taken: HandoffFlows[] = []
   denied: FlowTuples[] = []
   asked = 0
   nowMs = 1_000
@@ -55,7 +55,7 @@ class Scene {
       onAsk: () => () => undefined,
     },
     handoff: {
-      take: (flows: HandedFlows) => (this.taken.push(flows), Promise.resolve({ taken: flows.client.length })),
+      take: (flows: HandoffFlows) => (this.taken.push(flows), Promise.resolve({ taken: flows.client.length })),
       deny: (flows: FlowTuples) => void this.denied.push(flows),
       endHere: (flows: FlowTuples) => Promise.resolve(new Uint8Array(tupleCount(flows)).fill(1)),
       nextSequences: (flows: FlowTuples) => Promise.resolve(new Uint32Array(tupleCount(flows)).fill(this.seen)),

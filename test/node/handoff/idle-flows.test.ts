@@ -4,7 +4,7 @@ import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows, portsOf, tupleCount } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, portsOf, tupleCount } from '../../../datapath/rules/handoff-flows.ts'
 import { member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { decodeFlows } from '../../../node/handoff/flow-lookup.ts'
 import { IdleFlows } from '../../../node/handoff/idle-flows.ts'
@@ -58,7 +58,7 @@ class Scene {
 
   /** Makes flows with client ports 1 and 2 at b, and 3 at c. */
   async passOn(): Promise<void> {
-    const flows = handedFlows(3, 'destination', boottimeMs())
+    const flows = createHandoffFlows(3, 'destination', boottimeMs())
     flows.protocol.fill(PROTOCOL_TCP)
     flows.client.fill(parseIpv4('10.9.0.9'))
     flows.published.fill(parseIpv4(P1))

@@ -6,7 +6,7 @@ import { expect, it } from 'vitest'
 import { socketArrays, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
 import { NO_CPU_ACCOUNT } from '../../../gossip/topic.ts'
 import { OwnFlows, SocketLists } from '../../../node/handoff/own-flows.ts'
-import type { HandedFlows } from '../../../datapath/rules/handed-flows.ts'
+import type { HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 const [P, Q] = [0x0a01_0065, 0x0a01_0066]
 
@@ -25,7 +25,7 @@ function setUp() {
   const scope = (): SocketScope => new SocketScope(published, [80])
   const own = new OwnFlows({
     datapath: {
-      transfer: { take: async (flows: HandedFlows) => ({ taken: taken.push(flows.client.length), refused: 0 }) },
+      transfer: { take: async (flows: HandoffFlows) => ({ taken: taken.push(flows.client.length), refused: 0 }) },
       reconcileLocal: (list: LocalSockets) => void counted.push(list),
     } as never,
     sockets: sockets as never,

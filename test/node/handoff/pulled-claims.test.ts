@@ -1,20 +1,20 @@
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { handedFlows, type HandedFlows } from '../../../datapath/rules/handed-flows.ts'
+import { createHandoffFlows, type HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { PulledClaims } from '../../../node/handoff/pulled-claims.ts'
 
 const [A, B] = [1, 2]
 
 interface Named {
   state?: FlowState
-  word?: HandedFlows['word']
+  word?: HandoffFlows['word']
   protocol?: number
 }
 
 /** Flows of one client, by its ports, that end on a member. */
-function flowsOf(destination: number, clientPorts: readonly number[], named: Named = {}): HandedFlows {
+function flowsOf(destination: number, clientPorts: readonly number[], named: Named = {}): HandoffFlows {
   const { state = 'established', word = 'destination', protocol = 6 } = named
-  const flows = handedFlows(clientPorts.length, word, 0)
+  const flows = createHandoffFlows(clientPorts.length, word, 0)
   flows.client.fill(0x0a09_0009)
   flows.ports.set(clientPorts.map((port) => port * 65_536 + 80))
   flows.destination.fill(destination)
@@ -28,7 +28,7 @@ describe('flows that peers report during a flow sync', () => {
   let taken: string[]
   let claims: PulledClaims
 
-  const name = async (flows: HandedFlows): Promise<void> => {
+  const name = async (flows: HandoffFlows): Promise<void> => {
     const { destination, ports } = await claims.admit(flows)
     taken.push([destination[0] === A ? 'a:' : 'b:', ...Array.from(ports, (both) => both >>> 16)].join(' '))
   }

@@ -15,19 +15,19 @@ import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY } from './packet.ts'
 import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_RST } from '../packet/ip-view.ts'
-import { EXISTING_RESET, type OwnInnerAddress, type Routing } from './routing.ts'
-import type { Whereabouts } from './whereabouts.ts'
+import { EXISTING_RESET, type LocalAliasAddress, type Routing } from './routing.ts'
+import type { BackendLookup } from './backend-lookup.ts'
 
 /** No verdict: continue with the other rules. */
 export const UNDECIDED = 0
 
-export class OwnAddresses {
+export class NodeIpRules {
   readonly #routing: Routing
   readonly #choice: DestinationChoice
   readonly #packet: Packet
   readonly #icmp: IcmpErrors
   readonly #fragments: Fragments
-  readonly #whereabouts: Whereabouts
+  readonly #whereabouts: BackendLookup
   readonly #flows: FlowTable
   readonly #handshakes: Handshakes
 
@@ -37,7 +37,7 @@ export class OwnAddresses {
     packet: Packet,
     icmp: IcmpErrors,
     fragments: Fragments,
-    whereabouts: Whereabouts,
+    whereabouts: BackendLookup,
     flows: FlowTable,
     handshakes: Handshakes,
   ) {
@@ -60,10 +60,10 @@ export class OwnAddresses {
     const packet = this.#packet
     const routing = this.#routing
     if (packet.stripped > 0) {
-      const own = routing.ownOf(packet.source)
+      const own = routing.localAliasByAlias(packet.source)
       return own === undefined ? UNDECIDED : this.#reply(own, bytes, nowMs)
     }
-    const own = routing.ownAt(packet.destination)
+    const own = routing.localAliasByNodeIp(packet.destination)
     if (routing.isAlias(packet.source)) {
       // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.flowMissPolicyOf(packet.destination) === undefined
@@ -96,12 +96,12 @@ export class OwnAddresses {
    * Returns the verdict for a reply that a backend node has tunneled to this node. Non-first fragments carry no ports,
    * so they must wait for the first fragment. Otherwise any peer could send arbitrary data to any client.
    */
-  #reply(own: OwnInnerAddress, bytes: Uint8Array, nowMs: number): number {
+  #reply(own: LocalAliasAddress, bytes: Uint8Array, nowMs: number): number {
     const packet = this.#packet
     packet.own = own
     if (packet.ttl <= 1) return packet.drop(DROP['ip-ttl'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
-    const isAllowed = this.#isGiven(bytes, own.address, nowMs) && this.#answer(bytes, nowMs)
+    const isAllowed = this.#isFromBackend(bytes, own.address, nowMs) && this.#answer(bytes, nowMs)
     const verdict = isAllowed ? VERDICT_REPLY : packet.drop(DROP['inner-reply'])
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
@@ -111,7 +111,7 @@ export class OwnAddresses {
   }
 
   /** True if this node redirected the flow to the peer that sent the reply. */
-  #isGiven(bytes: Uint8Array, inner: number, nowMs: number): boolean {
+  #isFromBackend(bytes: Uint8Array, inner: number, nowMs: number): boolean {
     const packet = this.#packet
     const { protocol, destination, destinationPort, sourcePort } = packet
     const ports = ((destinationPort << 16) | sourcePort) >>> 0
@@ -124,7 +124,7 @@ export class OwnAddresses {
     return true
   }
 
-  /** Updates the handshake record of the flow that `#isGiven` found. Returns true if the reply should be relayed. */
+  /** Updates the handshake record of the flow that `#isFromBackend` found. Returns true if the reply should be relayed. */
   #answer(bytes: Uint8Array, nowMs: number): boolean {
     const flows = this.#flows
     const { entry } = this.#whereabouts

@@ -51,7 +51,7 @@ interface PendingProbe {
   readonly heard: (found: 'open' | 'closed') => void
 }
 
-export class OutsideView {
+export class HairpinDevice {
   readonly #packet = new libc.NativeMemory(PACKET_BYTES_MAX)
   readonly #view = new IpView()
   /** Virtual neighbor address by VIP, least recently used first. */

@@ -32,7 +32,7 @@ const NEW_FLOWS_MAX = 1_024
 
 export interface FlowTransfer {
   /** Imports flows from peers in batches, then reprocesses the packets that were held for them. */
-  take(flows: HandedFlows): Promise<Taken>
+  take(flows: HandoffFlows): Promise<MergeResult>
   /** Removes redirected flows from the table and returns how many were removed. */
   forget(stale: StaleFlows): Promise<number>
   /**
@@ -104,7 +104,7 @@ export function portsOf(flows: FlowTuples, index: number): number {
 }
 
 /** Flows received from peers, as parallel arrays that can be transferred between threads without copying. */
-export interface HandedFlows {
+export interface HandoffFlows {
   /**
    * Source of the flows: their backend node (`destination`), their entry node (`rewriter`) or a flow lookup (`all`).
    */
@@ -126,7 +126,7 @@ export interface HandedFlows {
   ids?: Uint32Array<ArrayBuffer>
 }
 
-export interface Taken {
+export interface MergeResult {
   /** Number of flows imported or already present. */
   taken: number
   /** Number of flows rejected because the existing entry wins, the table is full, or the node or service is unknown. */
@@ -146,7 +146,7 @@ export interface StaleFlows {
   destinations: readonly MemberNumber[]
 }
 
-export function handedFlows(count: number, word: HandedFlows['word'], sinceMs: number): HandedFlows {
+export function createHandoffFlows(count: number, word: HandoffFlows['word'], sinceMs: number): HandoffFlows {
   return {
     word,
     sinceMs,
@@ -161,13 +161,13 @@ export function handedFlows(count: number, word: HandedFlows['word'], sinceMs: n
 }
 
 /** Returns a copy of the flows from `from` up to `to`. */
-export function sliceHanded(flows: HandedFlows, from: number, to: number): HandedFlows {
+export function sliceHandoffFlows(flows: HandoffFlows, from: number, to: number): HandoffFlows {
   const ids = flows.ids?.slice(from * ID_WORDS, to * ID_WORDS)
   return { ...pickHanded(flows, (column) => column.slice(from, to)), ...(ids && { ids }) }
 }
 
 /** Returns a copy of the flows at the given indices. */
-export function handedAt(flows: HandedFlows, places: readonly number[]): HandedFlows {
+export function handoffFlowsAt(flows: HandoffFlows, places: readonly number[]): HandoffFlows {
   const picked = pickHanded(flows, (column) => {
     const picked = column.slice(0, places.length)
     for (const [to, from] of places.entries()) picked[to] = column[from]!
@@ -178,7 +178,7 @@ export function handedAt(flows: HandedFlows, places: readonly number[]): HandedF
 
 type Column = Uint8Array<ArrayBuffer> | Uint16Array<ArrayBuffer> | Uint32Array<ArrayBuffer>
 
-function pickHanded(flows: HandedFlows, pick: (column: Column) => Column): HandedFlows {
+function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): HandoffFlows {
   const { word, sinceMs } = flows
   return {
     word,
@@ -193,7 +193,7 @@ function pickHanded(flows: HandedFlows, pick: (column: Column) => Column): Hande
   }
 }
 
-export function transferOfHanded(flows: HandedFlows): ArrayBuffer[] {
+export function transferOfHandoffFlows(flows: HandoffFlows): ArrayBuffer[] {
   return Object.values(flows).flatMap((column: unknown) =>
     ArrayBuffer.isView(column) ? [column.buffer as ArrayBuffer] : [],
   )
@@ -203,20 +203,20 @@ export function transferOfHanded(flows: HandedFlows): ArrayBuffer[] {
 const CODES: readonly number[] = FLOW_STATES.map((state: FlowState) => STATE_CODES[state])
 
 /** Merges the flows from index `from` up to `to` into the flow table. Call between packets. */
-export function takeHanded(
+export function mergeHandoffFlows(
   table: flow.FlowTable,
   routing: Routing,
-  flows: HandedFlows,
+  flows: HandoffFlows,
   nowMs: number,
   from = 0,
   to = flows.client.length,
-): Taken {
+): MergeResult {
   let taken = 0
   for (let i = from; i < to; i++) if (takeOne(table, routing, flows, i, nowMs)) taken++
   return { taken, refused: to - from - taken }
 }
 
-function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i: number, nowMs: number): boolean {
+function takeOne(table: flow.FlowTable, routing: Routing, flows: HandoffFlows, i: number, nowMs: number): boolean {
   const client = flows.client[i]!
   const published = flows.published[i]!
   const ports = flows.ports[i]!
@@ -246,7 +246,7 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandedFlows, i:
     if (
       protocol === PROTOCOL_UDP
         ? existingUdpEntryWins(table, routing, known, flows, i)
-        : isBetter(table, routing, known, flows, state)
+        : existingTcpEntryWins(table, routing, known, flows, state)
     )
       return false
     const isClaimed = flows.word === 'destination' && destination !== flow.LOCAL && state === flow.ESTABLISHED
@@ -270,7 +270,7 @@ function existingUdpEntryWins(
   table: flow.FlowTable,
   routing: Routing,
   entry: number,
-  { state, ids }: HandedFlows,
+  { state, ids }: HandoffFlows,
   i: number,
 ): boolean {
   if (isGone(table, routing, entry)) return false
@@ -291,11 +291,11 @@ function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: num
 }
 
 /** True if the existing TCP entry takes precedence over the handed-off flow. */
-function isBetter(
+function existingTcpEntryWins(
   table: flow.FlowTable,
   routing: Routing,
   entry: number,
-  { word, sinceMs }: HandedFlows,
+  { word, sinceMs }: HandoffFlows,
   handed: number,
 ): boolean {
   const state = table.state[entry]!

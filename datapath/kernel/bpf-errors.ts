@@ -16,7 +16,7 @@ import { missingCapabilities, type Capability } from '../linux/preflight.ts'
 export type LinuxVersion = readonly [number, number]
 
 /** Facts about this process and its kernel that can explain a bpf(2) error. */
-export interface Circumstances {
+export interface BpfEnvironment {
   /** Kernel release, as printed by `uname -r`. */
   release: string
   /** Capabilities that eBPF needs and this process lacks. */
@@ -33,7 +33,7 @@ export interface Circumstances {
   lockedBytesMax: number
 }
 
-export interface KernelRefusal {
+export interface BpfFailure {
   /** Description of the failed operation. The message appends a colon and the cause. */
   what: string
   /** Positive errno value. */
@@ -59,7 +59,7 @@ export function sinceAtomics(arch: string = ownArch()): LinuxVersion {
 }
 
 /** Builds an E_NO_BPF error with the cause on the first line, the verifier log after it, and a remedy. */
-export function refused(refusal: KernelRefusal, host: Circumstances = circumstances()): DatapathError {
+export function bpfError(refusal: BpfFailure, host: BpfEnvironment = circumstances()): DatapathError {
   const { what, errno, words = '' } = refusal
   const kernelSays = getSystemErrorMessage(-errno)
   const { reason, remedy } = explained(refusal, host)
@@ -68,8 +68,8 @@ export function refused(refusal: KernelRefusal, host: Circumstances = circumstan
 }
 
 function explained(
-  { errno, words = '', since }: KernelRefusal,
-  host: Circumstances,
+  { errno, words = '', since }: BpfFailure,
+  host: BpfEnvironment,
 ): { reason?: string; remedy: string } {
   if (errno === ENOSYS) {
     return host.hasBpf
@@ -112,7 +112,7 @@ const filtered = {
 }
 
 /** Finds what denies this process access to eBPF. Causes that would mask others are checked first. */
-function forbiddenBy(host: Circumstances): { reason: string; remedy: string } | undefined {
+function forbiddenBy(host: BpfEnvironment): { reason: string; remedy: string } | undefined {
   const { missing, isInUserNamespace, isFiltered, lockdown, lockedBytesMax, release } = host
   if (missing.length > 0) {
     const names = isOlder(release, OWN_RIGHTS) ? 'CAP_SYS_ADMIN' : missing.join(', ').replace(/, (?=\w+$)/u, ' and ')
@@ -150,7 +150,7 @@ function isOlder(release: string, [major, minor]: LinuxVersion): boolean {
   return ownMajor < major || (ownMajor === major && ownMinor < minor)
 }
 
-function circumstances(): Circumstances {
+function circumstances(): BpfEnvironment {
   const status = readOr('/proc/self/status', '')
   // CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON.
   const missing = missingCapabilities(status, true, ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMIN', 'CAP_NET_ADMIN'])

@@ -1,5 +1,5 @@
 /**
- * Detects another cluster that announces the same anycast VIP by mistake. A node sends a beacon (`greeting`) to the VIP
+ * Detects another cluster that announces the same anycast VIP by mistake. A node sends a beacon (`writeBeacon`) to the VIP
  * through the routers, so any host that receives it must also be announcing the VIP. The beacon is an ICMP message with
  * an experimental type (RFC 4727, section 4), which kernels ignore.
  *
@@ -20,7 +20,7 @@ import { routeAsFrom } from '../linux/raw-sockets.ts'
 const ICMP_EXPERIMENT = 253
 const MAGIC = 0x6470_7231
 const HEADER_BYTES = 20
-const GREETING_BYTES = 16
+const BEACON_BYTES = 16
 const TTL = 255
 const ROUTERS_MAX = 16
 
@@ -47,8 +47,8 @@ export interface ForeignAnycastHost {
 }
 
 /** Builds a beacon as an IPv4 packet. @param key the cluster's key */
-export function greeting(source: number, address: number, key: SipKey): Uint8Array {
-  const bytes = new Uint8Array(HEADER_BYTES + GREETING_BYTES)
+export function writeBeacon(source: number, address: number, key: SipKey): Uint8Array {
+  const bytes = new Uint8Array(HEADER_BYTES + BEACON_BYTES)
   bytes[0] = 0x45
   put16(bytes, 2, bytes.length)
   bytes[8] = TTL
@@ -60,7 +60,7 @@ export function greeting(source: number, address: number, key: SipKey): Uint8Arr
   put32(bytes, 24, MAGIC)
   put32(bytes, 28, sipHash4(key, MAGIC, address, 0, 0))
   put32(bytes, 32, sipHashHigh())
-  put16(bytes, 22, ~fold(addWords(0, bytes, HEADER_BYTES, GREETING_BYTES)) & 0xffff)
+  put16(bytes, 22, ~fold(addWords(0, bytes, HEADER_BYTES, BEACON_BYTES)) & 0xffff)
   return bytes
 }
 
@@ -70,11 +70,11 @@ export function greeting(source: number, address: number, key: SipKey): Uint8Arr
  * @param keys this cluster's keys
  * @returns undefined if the packet is not a beacon or comes from this cluster
  */
-export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]): ForeignAnycastHost | undefined {
+export function readForeignBeacon(bytes: Uint8Array, keys: readonly SipKey[]): ForeignAnycastHost | undefined {
   const view = new IpView()
   if (view.parse(bytes, 0, bytes.length) !== 0 || view.protocol !== PROTOCOL_ICMP) return undefined
   const at = view.headerBytes
-  if (view.totalBytes - at < GREETING_BYTES || bytes[8]! < TTL - ROUTERS_MAX) return undefined
+  if (view.totalBytes - at < BEACON_BYTES || bytes[8]! < TTL - ROUTERS_MAX) return undefined
   if (u16(bytes, at) !== ICMP_EXPERIMENT << 8 || u32(bytes, at + 4) !== MAGIC) return undefined
   const isOurs = keys.some(
     (key) =>
@@ -85,7 +85,7 @@ export function readForeignGreeting(bytes: Uint8Array, keys: readonly SipKey[]):
 }
 
 /** Sends and receives beacons. The sockets are opened by the first send, and a failure is retried on the next send. */
-export class Greetings {
+export class AnycastBeacons {
   readonly #memory = new libc.NativeMemory(PACKET_BYTES_MAX + SOCKADDR_IN_BYTES)
   readonly #nodeAddress: number
   #sending = CLOSED
@@ -95,9 +95,9 @@ export class Greetings {
     this.#nodeAddress = nodeAddress
   }
 
-  greet(address: number, key: SipKey): void {
+  send(address: number, key: SipKey): void {
     if (this.#sending === CLOSED || this.#receiving === CLOSED) this.#open()
-    const packet = greeting(this.#nodeAddress, address, key)
+    const packet = writeBeacon(this.#nodeAddress, address, key)
     const { bytes } = this.#memory
     bytes.set(packet)
     put16(bytes, PACKET_BYTES_MAX, libc.AF_INET << 8)
@@ -112,7 +112,7 @@ export class Greetings {
     for (let i = 0; i < PACKETS_PER_POLL_MAX && this.#receiving !== CLOSED; i++) {
       const length = libc.recvfrom(this.#receiving, this.#memory.address, PACKET_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
       if (length < 0) break
-      const foreign = readForeignGreeting(this.#memory.bytes.subarray(0, length), keys)
+      const foreign = readForeignBeacon(this.#memory.bytes.subarray(0, length), keys)
       if (foreign !== undefined) found.push(foreign)
     }
     return found

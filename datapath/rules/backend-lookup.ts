@@ -19,7 +19,7 @@ export const UNKNOWN = -1
 /** Result for a flow whose backend node has left the cluster. */
 export const GONE = -2
 
-export class Whereabouts {
+export class BackendLookup {
   /** The entry found by the last call to `of`, or −1. */
   entry = -1
   readonly #active: ActiveFlows
